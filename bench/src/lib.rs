@@ -15,6 +15,7 @@ pub mod process;
 pub mod profile;
 pub mod restart;
 pub mod scale;
+mod steal;
 pub mod training;
 pub mod watch;
 pub mod workload;

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use crate::layout_change::{LayoutChange, Reached};
 use crate::load::{Latencies, Load, Measured, Pace, Slice, run, run_until};
 use crate::peer::{Godwit, Peer, Route};
+use crate::steal::Steal;
 use crate::workload::{Keys, Kind, Workload};
 
 const CLIENTS: usize = 256;
@@ -30,6 +31,8 @@ const SLICE_S: f64 = 0.25;
 const CALM: Duration = Duration::from_secs(30);
 /// How much earlier than the load's own clock the change's may have begun: they are of two processes.
 const CLOCKS_APART_S: f64 = 1.0;
+/// By what share of the processors' time the steal of two phases may differ before their ratio comes with a warning.
+const STEAL_APART_MAX: f64 = 0.03;
 
 /// What is measured.
 #[derive(Clone, Debug)]
@@ -94,11 +97,13 @@ pub struct Phase {
     pub p99_us: f64,
     /// The longest that one took.
     pub max_us: f64,
+    /// The share of the processors' time, 0 to 1, that a hypervisor gave to others. None where the system does not tell.
+    pub steal: Option<f64>,
 }
 
 impl Phase {
     /// Of the slices that ended within `from..to`, in seconds since the load began.
-    fn of(slices: &[Slice], from: f64, to: f64) -> Self {
+    fn of(slices: &[Slice], steal: &Steal, from: f64, to: f64) -> Self {
         let mut phase = Phase::default();
         let (mut latencies, mut operations, mut begun) = (Latencies::default(), 0, 0.0);
         for slice in slices {
@@ -116,6 +121,7 @@ impl Phase {
             p50_us: latencies.quantile_us(0.5),
             p99_us: latencies.quantile_us(0.99),
             max_us: latencies.quantile_us(1.0),
+            steal: steal.share(from, to),
             ..phase
         }
     }
@@ -176,7 +182,6 @@ pub async fn migrate(options: &MigrateOptions, told: impl Fn(&str)) -> anyhow::R
     };
     let loaded = run_until(&load, usage, enough.notified());
     let changing = async {
-        begun.notified().await;
         let began = Instant::now();
         tokio::time::sleep(CALM).await;
         let from = began.elapsed();
@@ -186,8 +191,13 @@ pub async fn migrate(options: &MigrateOptions, told: impl Fn(&str)) -> anyhow::R
         enough.notify_one();
         anyhow::Ok((from.as_secs_f64(), to.as_secs_f64(), states))
     };
-    let ((measured, _), (from, to, states)) = tokio::try_join!(loaded, changing)?;
-    let report = report(options, per_s, &measured, from, to)?;
+    let watched = async {
+        begun.notified().await;
+        let (changed, steal) = Steal::during(changing).await;
+        Ok((changed?, steal))
+    };
+    let ((measured, _), ((from, to, states), steal)) = tokio::try_join!(loaded, watched)?;
+    let report = report(options, per_s, &measured, &steal, from, to)?;
     Ok(MigrateReport { states, ..report })
 }
 
@@ -195,6 +205,7 @@ fn report(
     options: &MigrateOptions,
     per_s: f64,
     measured: &Measured,
+    steal: &Steal,
     from: f64,
     to: f64,
 ) -> anyhow::Result<MigrateReport> {
@@ -204,10 +215,10 @@ fn report(
         "the change ended {to:.0} s after the load began, which is too near its end; give it more than {end:.0} s"
     );
     let (before, during, after) = (
-        Phase::of(&measured.slices, 0.0, from),
+        Phase::of(&measured.slices, steal, 0.0, from),
         // The slice in which it ended belongs to it.
-        Phase::of(&measured.slices, from, to + SLICE_S),
-        Phase::of(&measured.slices, to + SLICE_S, end),
+        Phase::of(&measured.slices, steal, from, to + SLICE_S),
+        Phase::of(&measured.slices, steal, to + SLICE_S, end),
     );
     Ok(MigrateReport {
         change: options.change,
@@ -219,15 +230,15 @@ fn report(
         after,
         p99_ratio: during.p99_us / before.p99_us,
         states: Vec::new(),
-        timeline: timeline(&measured.slices, end),
+        timeline: timeline(&measured.slices, steal, end),
     })
 }
 
 /// What clients saw second by second.
-fn timeline(slices: &[Slice], end: f64) -> Vec<Phase> {
+fn timeline(slices: &[Slice], steal: &Steal, end: f64) -> Vec<Phase> {
     let seconds = (0..end as u32).map(f64::from);
     seconds
-        .map(|second| Phase::of(slices, second, second + 1.0))
+        .map(|second| Phase::of(slices, steal, second, second + 1.0))
         .collect()
 }
 
@@ -244,6 +255,7 @@ impl fmt::Display for MigrateReport {
             "p50 us",
             "p99 us",
             "max us",
+            "steal %",
         ]);
         for (name, phase) in [
             ("before", &self.before),
@@ -259,13 +271,30 @@ impl fmt::Display for MigrateReport {
                 format!("{:.0}", phase.p50_us),
                 format!("{:.0}", phase.p99_us),
                 format!("{:.0}", phase.max_us),
+                phase
+                    .steal
+                    .map_or_else(String::new, |share| format!("{:.0}", share * 100.0)),
             ]);
         }
         writeln!(
             f,
             "{} of {} MiB in {:.1} s under {:.0} operations a second; p99 during / before: {:.2}\n{table}",
             self.change, self.mebibytes, self.change_s, self.per_s, self.p99_ratio
-        )
+        )?;
+        if let (Some(before), Some(during)) = (self.before.steal, self.during.steal)
+            && (during - before).abs() > STEAL_APART_MAX
+        {
+            let (taken, ratio) = if during > before {
+                ("more", "high")
+            } else {
+                ("less", "low")
+            };
+            writeln!(
+                f,
+                "the hypervisor took {taken} of the processors during the change than before: the ratio may be too {ratio}"
+            )?;
+        }
+        Ok(())
     }
 }
 
@@ -289,8 +318,21 @@ mod tests {
     fn what_was_not_begun_has_failed() {
         let mut slices = [slice(0.5, 2_000), slice(1.0, 2_000)];
         slices.iter_mut().for_each(|slice| slice.dropped = 7);
-        let phase = Phase::of(&slices, 0.0, 1.0);
+        let phase = Phase::of(&slices, &Steal::default(), 0.0, 1.0);
         assert_eq!((phase.failures, phase.dropped), (16, 14));
+    }
+
+    #[test]
+    fn a_ratio_of_phases_with_unlike_steal_comes_with_a_warning() {
+        let told = |before, during| {
+            let mut report = MigrateReport::default();
+            (report.before.steal, report.during.steal) = (before, during);
+            report.to_string()
+        };
+        assert!(told(Some(0.02), Some(0.2)).contains("too high"));
+        assert!(told(Some(0.2), Some(0.02)).contains("too low"));
+        assert!(!told(Some(0.2), Some(0.21)).contains("hypervisor"));
+        assert!(!told(None, None).contains("hypervisor"));
     }
 
     #[test]
@@ -321,16 +363,24 @@ mod tests {
             settings: Vec::new(),
             seed: 1,
         };
-        let report = report(&options, 200.0, &measured, 19.9, 29.9).expect("it ended in time");
+        let mut steal = Steal::default();
+        steal.note(0.0, "cpu  0 0 0 0 0 0 0 0");
+        steal.note(20.0, "cpu  200 0 0 0 0 0 0 0");
+        steal.note(30.0, "cpu  275 0 0 0 0 0 0 25");
+        let report = report(&options, 200.0, &measured, &steal, 19.9, 29.9).expect("it ended in time");
         assert!((report.before.ops_s - 200.0).abs() < 1.0 && report.before.failures == 0);
         assert!((report.during.p99_us / 2_000.0 - 1.0).abs() < 1e-2, "{report:?}");
         assert_eq!(report.during.failures, 20);
         assert!((report.p99_ratio - 2.0).abs() < 0.02);
         assert!((report.after.seconds - 30.0).abs() < 1.0, "{report:?}");
-        let late_clock = super::report(&options, 200.0, &measured, 20.0, 30.5);
+        assert_eq!(
+            (report.before.steal, report.during.steal),
+            (Some(0.0), Some(0.25))
+        );
+        let late_clock = super::report(&options, 200.0, &measured, &steal, 20.0, 30.5);
         assert!(late_clock.is_ok(), "the load's clock began a moment later");
         assert!(
-            super::report(&options, 200.0, &measured, 40.0, 50.0).is_err(),
+            super::report(&options, 200.0, &measured, &steal, 40.0, 50.0).is_err(),
             "too near the end"
         );
     }
