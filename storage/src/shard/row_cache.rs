@@ -1,8 +1,9 @@
 //! Rows that were written to files or read from them lately, kept in memory for the next reader.
 //!
 //! A version never changes, and a replica's id is never used twice: what (replica, revision, key) names once, it names
-//! for ever, so nothing ever has to be taken out but to make room. The key is kept beside the row, and only its checksum
-//! is part of the name: of two keys of one revision with one checksum the row that came last is kept.
+//! for ever, so nothing ever has to be taken out but to make room. Of each key the newest version that came is kept, or
+//! the cache would grow with every write. Only the key's checksum is part of the name: of two keys with one checksum
+//! one is kept.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -29,17 +30,31 @@ const ROW_BYTES_GUESS: u64 = 512;
 const PART_BYTES: u64 = 4 << 20;
 const PARTS_MAX: u64 = 1024;
 
-/// Replica, revision and the key's checksum.
-type Name = (u64, u64, u32);
+/// Replica and the key's checksum.
+type Name = (u64, u32);
 /// Of no random seed, so that simulations repeat themselves.
 type Hashing = BuildHasherDefault<DefaultHasher>;
-type Rows = Cache<Name, (Key, Row), Weight, Hashing, DefaultLifecycle<Name, (Key, Row)>>;
+type Rows = Cache<Name, Kept, Weight, Hashing, DefaultLifecycle<Name, Kept>>;
+
+/// A version of a key.
+#[derive(Clone)]
+struct Kept {
+    revision: u64,
+    key: Key,
+    row: Row,
+}
+
+impl Kept {
+    fn is(&self, revision: u64, key: &[u8]) -> bool {
+        self.revision == revision && *self.key == *key
+    }
+}
 
 #[derive(Clone)]
 struct Weight;
 
-impl Weighter<Name, (Key, Row)> for Weight {
-    fn weight(&self, _: &Name, (key, row): &(Key, Row)) -> u64 {
+impl Weighter<Name, Kept> for Weight {
+    fn weight(&self, _: &Name, Kept { key, row, .. }: &Kept) -> u64 {
         key.len() as u64 + row.value.len() as u64 + ROW_OVERHEAD_BYTES
     }
 }
@@ -89,8 +104,8 @@ impl RowCache {
 
     pub(crate) fn get(&self, replica: u64, revision: u64, key: &[u8]) -> Option<Row> {
         let counted = self.0.as_ref()?;
-        let found = counted.rows.get(&(replica, revision, crc32c::crc32c(key)));
-        let row = found.and_then(|(kept, row)| (*kept == *key).then_some(row));
+        let found = counted.rows.get(&(replica, crc32c::crc32c(key)));
+        let row = found.and_then(|kept| kept.is(revision, key).then_some(kept.row));
         let count = if row.is_some() {
             &counted.hits
         } else {
@@ -120,14 +135,21 @@ impl RowCache {
     /// Forgets a row that nobody will ask for.
     pub(crate) fn forget(&self, replica: u64, revision: u64, key: &[u8]) {
         if let Some(counted) = &self.0 {
-            counted.rows.remove(&(replica, revision, crc32c::crc32c(key)));
+            counted
+                .rows
+                .remove_if(&(replica, crc32c::crc32c(key)), |kept| kept.is(revision, key));
         }
     }
 
+    /// Keeps a row, unless a later version of its key is kept.
     pub(crate) fn insert(&self, replica: u64, revision: u64, key: &[u8], row: &Row) {
         if let Some(counted) = &self.0 {
-            let name = (replica, revision, crc32c::crc32c(key));
-            counted.rows.insert(name, (Key::from(key), row.clone()));
+            let name = (replica, crc32c::crc32c(key));
+            let is_later = |kept: Kept| kept.revision > revision && *kept.key == *key;
+            if !counted.rows.peek(&name).is_some_and(is_later) {
+                let (key, row) = (Key::from(key), row.clone());
+                counted.rows.insert(name, Kept { revision, key, row });
+            }
         }
     }
 
@@ -177,18 +199,19 @@ mod tests {
     #[test]
     fn memory_is_bounded_and_what_is_kept_is_right() {
         let cache = RowCache::new(100_000);
+        let key = |name: &str, revision: u64| format!("{name}{revision}").into_bytes();
         for revision in 0..1_000 {
-            cache.insert(1, revision, b"k", &row(revision));
-            cache.insert(1, revision, b"l", &row(revision + 2));
-            cache.insert(2, revision, b"k", &row(revision + 1));
+            cache.insert(1, revision, &key("k", revision), &row(revision));
+            cache.insert(1, revision, &key("l", revision), &row(revision + 2));
+            cache.insert(2, revision, &key("k", revision), &row(revision + 1));
         }
         let kept: Vec<u64> = (0..1_000)
-            .filter(|revision| cache.get(1, *revision, b"k").is_some())
+            .filter(|revision| cache.get(1, *revision, &key("k", *revision)).is_some())
             .collect();
         assert!(!kept.is_empty() && kept.len() < 100, "{}", kept.len());
         for revision in kept {
-            assert_eq!(cache.get(1, revision, b"k"), Some(row(revision)));
-            let other = cache.get(1, revision, b"l");
+            assert_eq!(cache.get(1, revision, &key("k", revision)), Some(row(revision)));
+            let other = cache.get(1, revision, &key("l", revision));
             assert!(other.is_none_or(|other| other == row(revision + 2)));
         }
         assert!((1..=100_000).contains(&cache.stats().bytes));
@@ -225,6 +248,18 @@ mod tests {
         );
         cache.forget(1, 3, b"a");
         assert!(cache.get(1, 3, b"a").is_none() && cache.get(1, 4, b"c").is_some());
+    }
+
+    #[test]
+    fn a_key_that_is_written_again_and_again_takes_the_room_of_one_row() {
+        let cache = RowCache::new(1 << 20);
+        for revision in (1..=100).chain([50]) {
+            cache.insert(1, revision, b"k", &row(revision));
+        }
+        cache.forget(1, 99, b"k");
+        assert_eq!(cache.stats().bytes, 1 + 1_000 + ROW_OVERHEAD_BYTES);
+        assert_eq!(cache.get(1, 100, b"k"), Some(row(100)));
+        assert_eq!(cache.get(1, 50, b"k"), None);
     }
 
     /// A part that holds much stops its readers when it grows; one that holds less than a value never keeps it.
