@@ -51,6 +51,25 @@ impl Change {
     }
 }
 
+/// Makes changes in their order. Most are rows behind all others.
+fn make(tx: &mut WriteTx<'_>, table: &str, changes: &[Change]) -> Result<(), WriteEngineError> {
+    let puts = changes
+        .iter()
+        .map_while(|change| Some((&change.key[..], change.value.as_deref()?)));
+    let mut puts = puts.peekable();
+    let appended = match puts.peek() {
+        Some(_) => tx.append(table, puts)?,
+        None => 0,
+    };
+    for Change { key, value, .. } in &changes[appended..] {
+        match value {
+            Some(value) => tx.put(table, key, value)?,
+            None => tx.delete(table, key)?,
+        }
+    }
+    Ok(())
+}
+
 /// Whether a part of the changes was committed, and not the rest.
 struct Halfway<'e> {
     engine: &'e Engine,
@@ -105,23 +124,14 @@ impl Engine {
         let mut added_bytes = 0;
         loop {
             let piece = self.take_piece(&mut changes);
-            let make = |tx: &mut WriteTx<'_>| -> Result<(), WriteEngineError> {
-                for Change { key, value, .. } in &piece {
-                    match value {
-                        Some(value) => tx.put(table, key, value)?,
-                        None => tx.delete(table, key)?,
-                    }
-                }
-                Ok(())
-            };
             if changes.peek().is_none() {
                 return self.write(durability, |tx| {
-                    make(tx)?;
+                    make(tx, table, &piece)?;
                     last(tx, added_bytes)
                 });
             }
             added_bytes += self.write(Durability::Unsynced, |tx| {
-                make(tx)?;
+                make(tx, table, &piece)?;
                 Ok::<_, WriteEngineError>(tx.added_bytes())
             })?;
             *is_begun = true;
@@ -198,6 +208,20 @@ mod tests {
             "{written_bytes} for {pages_bytes}"
         );
         assert_eq!(count(&engine), 4_000);
+    }
+
+    #[test]
+    fn rows_that_do_not_come_behind_all_others_are_written_too() {
+        let engine = open(&Arc::new(SimDisk::new(1)));
+        let removal = Change::remove(Bytes::copy_from_slice(&11_u32.to_be_bytes()), 1);
+        let changes = puts(10..13)
+            .chain(puts(8..11))
+            .chain([removal])
+            .chain(puts(20..22));
+        assert_eq!(write(&engine, changes).unwrap(), 6 * 1_004);
+        let rows = engine.read().unwrap().range(TABLE, ..).unwrap();
+        let keys: Vec<u8> = rows.map(|row| row.unwrap().0[3]).collect();
+        assert_eq!(keys, [8, 9, 10, 12, 20, 21]);
     }
 
     /// Closing a file makes durable whatever was committed to it.

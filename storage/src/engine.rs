@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use redb::{
-    Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
+    CursorError, Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
     ReadableTableMetadata, StorageBackend, StorageError, Table, TableDefinition, TableError, TableHandle,
     WriteTransaction,
 };
@@ -294,6 +294,29 @@ impl<'tx> WriteTx<'tx> {
         })?;
         self.added_bytes += row_bytes(key, value.len()) - replaced.map_or(0, |old| row_bytes(key, old));
         Ok(())
+    }
+
+    /// Puts rows at the end of a table for as long as each key is greater than all that are there, and says how many it took.
+    /// Each page is built once, where [`WriteTx::put`] builds it, and the branch above it, again and again.
+    pub(crate) fn append<'r>(
+        &mut self,
+        table: &str,
+        rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
+    ) -> Result<usize, WriteEngineError> {
+        let (mut taken, mut bytes) = (0, 0);
+        self.with_table(table, |table| {
+            let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
+            for (key, value) in rows {
+                match end.insert_before(key, value) {
+                    Ok(()) => (taken, bytes) = (taken + 1, bytes + row_bytes(key, value.len())),
+                    Err(CursorError::Storage(error)) => return Err(error),
+                    Err(_) => break,
+                }
+            }
+            end.close()
+        })?;
+        self.added_bytes += bytes;
+        Ok(taken)
     }
 
     /// Removes a key, if it is there.
