@@ -3,7 +3,11 @@
 //! An export reads from its own view of the file, so checkpoints go on while it is sent, and holds
 //! one frame in memory. The view keeps the file's old pages alive: drop the export when the receiver
 //! is gone. Every record is verified before it is sent, since a replica must not spread damage.
+//!
+//! Rows lie in the order of their revisions, so what was written while they were sent lies behind them in a later
+//! checkpoint, and an export can go on with that ([`Export::follow`]). The rows of one checkpoint are a round.
 
+use std::iter::Peekable;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -11,9 +15,14 @@ use bytes::Bytes;
 use super::file::{OpenShardError, ROWS, SESSIONS, position, read_checkpoint};
 use super::frame::{BeginBody, EndBody, FRAME_BYTES, FrameCursor, FrameKind, RecordBody, RecordsBody};
 use super::machine::Position;
-use super::record::{CheckpointBody, Kind, UnsealError, verify};
+use super::record::{CheckpointBody, Kind, UnsealError, row_key, verify};
 use super::store::{ShardStore, Shared};
 use crate::engine::{ReadEngineError, Rows};
+
+/// The most rounds of an export.
+const ROUNDS_MAX: usize = 16;
+/// No further round begins once so many times the bytes of the first are sent: the export gains too little on the writers.
+const SENT_TIMES_MAX: u64 = 4;
 
 /// Why an export stopped.
 #[derive(Debug, thiserror::Error)]
@@ -33,18 +42,23 @@ pub enum ExportError {
 pub struct Export {
     shared: Arc<Shared>,
     checkpoint: CheckpointBody,
-    rows: Rows,
+    rows: Peekable<Rows>,
     sessions: Rows,
     stage: Stage,
     cursor: FrameCursor,
     rows_sent: u64,
     sessions_sent: u64,
+    /// Bytes of the frames of rows so far.
+    row_bytes: u64,
+    /// The same at the end of each round that another followed.
+    rounds: Vec<u64>,
 }
 
 /// The frame that is due.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     Begin,
+    Later,
     Rows,
     Sessions,
     End,
@@ -58,12 +72,14 @@ impl ShardStore {
         Ok(Export {
             shared: self.shared.clone(),
             checkpoint: read_checkpoint(&view)?,
-            rows: view.range(ROWS, ..)?,
+            rows: view.range(ROWS, ..)?.peekable(),
             sessions: view.range(SESSIONS, ..)?,
             stage: Stage::Begin,
             cursor: FrameCursor::default(),
             rows_sent: 0,
             sessions_sent: 0,
+            row_bytes: 0,
+            rounds: Vec::new(),
         })
     }
 }
@@ -79,15 +95,63 @@ impl Export {
         self.checkpoint.applied.as_ref().map(position)
     }
 
+    /// Makes this the export of the newest checkpoint, if all rows so far are sent and that one continues them; whether
+    /// it has. May be asked between any two frames. [`Export::mark`] and [`Export::applied`] are the new checkpoint's then.
+    ///
+    /// # Errors
+    /// When the newest checkpoint cannot be read, or rows of the first were missing.
+    pub fn follow(&mut self) -> Result<bool, ExportError> {
+        if self.stage != Stage::Rows || self.has_rows() || !self.is_gaining() {
+            return Ok(false);
+        }
+        let view = self.shared.read().newest.clone();
+        let later = read_checkpoint(&view)?;
+        if !later.continues(&self.checkpoint) {
+            return Ok(false);
+        }
+        self.check_rows()?;
+        let first = row_key(self.checkpoint.revision + 1, &[]);
+        (self.rows, self.sessions) = (
+            view.range(ROWS, &first[..]..)?.peekable(),
+            view.range(SESSIONS, ..)?,
+        );
+        self.rounds.push(self.row_bytes);
+        (self.checkpoint, self.stage) = (later, Stage::Later);
+        Ok(true)
+    }
+
+    /// Whether a row of this round is left.
+    fn has_rows(&mut self) -> bool {
+        let Export { rows, checkpoint, .. } = self;
+        while rows.next_if(|stored| is_foreign(checkpoint, stored)).is_some() {}
+        rows.peek().is_some()
+    }
+
+    /// Whether another round is worth it.
+    fn is_gaining(&self) -> bool {
+        let (Some(first), Some(before)) = (self.rounds.first(), self.rounds.last()) else {
+            return true;
+        };
+        self.rounds.len() + 1 < ROUNDS_MAX
+            && self.row_bytes - before <= *first
+            && self.row_bytes < first * SENT_TIMES_MAX
+    }
+
     fn next_frame(&mut self) -> Result<Option<Bytes>, ExportError> {
         loop {
             match self.stage {
                 Stage::Begin => return Ok(Some(self.begin())),
+                Stage::Later => {
+                    self.stage = Stage::Rows;
+                    return Ok(Some(self.cursor.encode(FrameKind::Later, &self.checkpoint)));
+                }
                 Stage::Rows => match self.take_rows()? {
                     body if body.records.is_empty() => self.stage = Stage::Sessions,
                     body => {
                         self.rows_sent += body.records.len() as u64;
-                        return Ok(Some(self.cursor.encode(FrameKind::Rows, &body)));
+                        let frame = self.cursor.encode(FrameKind::Rows, &body);
+                        self.row_bytes += frame.len() as u64;
+                        return Ok(Some(frame));
                     }
                 },
                 Stage::Sessions => match take_records(&mut self.sessions, Kind::Session)? {
@@ -105,7 +169,7 @@ impl Export {
 
     fn take_rows(&mut self) -> Result<RecordsBody, ExportError> {
         let Export { rows, checkpoint, .. } = self;
-        let mut own = rows.filter(|stored| !matches!(stored, Ok((key, _)) if !checkpoint.owns_row(key)));
+        let mut own = rows.filter(|stored| !is_foreign(checkpoint, stored));
         take_records(&mut own, Kind::Row)
     }
 
@@ -120,16 +184,18 @@ impl Export {
     }
 
     /// A record whose key is damaged looks like another shard's, and is passed over: only the count shows that.
+    /// After the first round it is the receiver that counts, for it knows which rows are forgotten since.
+    fn check_rows(&self) -> Result<(), ExportError> {
+        match self.rounds.is_empty() {
+            true => check_count("rows", self.checkpoint.rows, self.rows_sent),
+            false => Ok(()),
+        }
+    }
+
     fn end(&mut self) -> Result<Bytes, ExportError> {
         self.stage = Stage::Done;
-        let (sent, expected) = (
-            (self.rows_sent, self.sessions_sent),
-            (self.checkpoint.rows, self.checkpoint.sessions),
-        );
-        if sent != expected {
-            let why = format!("(rows, sessions) should be {expected:?}, found {sent:?}");
-            return Err(OpenShardError::Corrupt(why).into());
-        }
+        self.check_rows()?;
+        check_count("sessions", self.checkpoint.sessions, self.sessions_sent)?;
         let body = EndBody {
             rows: self.rows_sent,
             sessions: self.sessions_sent,
@@ -160,6 +226,19 @@ impl std::fmt::Debug for Export {
             .field("sequence", &self.cursor.sequence)
             .finish_non_exhaustive()
     }
+}
+
+/// Whether a row in the file is another shard's.
+fn is_foreign(checkpoint: &CheckpointBody, stored: &Result<(Bytes, Bytes), ReadEngineError>) -> bool {
+    matches!(stored, Ok((key, _)) if !checkpoint.owns_row(key))
+}
+
+fn check_count(what: &str, expected: u64, found: u64) -> Result<(), ExportError> {
+    if found == expected {
+        return Ok(());
+    }
+    let why = format!("there should be {expected} {what}, found {found}");
+    Err(OpenShardError::Corrupt(why).into())
 }
 
 /// Records up to a frame's size.

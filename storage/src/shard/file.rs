@@ -206,6 +206,14 @@ impl CheckpointBody {
         let key = split_row_key(row_key).map_or(&[][..], |(_, key)| key);
         bounds::contains(&self.start, self.end.as_deref(), key)
     }
+
+    /// Whether this checkpoint's rows are those of an earlier one and rows of higher revisions, less what its floor forgets.
+    /// Not so across a split or a merge, nor where a row may have come and gone in between: it may have been a deletion.
+    pub(crate) fn continues(&self, earlier: &CheckpointBody) -> bool {
+        (self.r#gen, &self.start, &self.end) == (earlier.r#gen, &earlier.start, &earlier.end)
+            && self.revision > earlier.revision
+            && self.floor <= earlier.revision
+    }
 }
 
 /// Whose file a view is of.
@@ -246,7 +254,8 @@ pub(crate) fn check_owner(found: &IdentityBody, expected: &IdentityBody) -> Resu
     Ok(())
 }
 
-fn restore(checkpoint: &CheckpointBody) -> State {
+/// The state that a checkpoint tells of, without rows and sessions.
+pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
     let limits = Limits::from(&checkpoint.limits);
     let range = ShardRange {
         start: checkpoint.start.clone(),

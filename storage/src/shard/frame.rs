@@ -3,7 +3,7 @@
 //! ```text
 //! bytes  0..4   magic "GWSF"
 //! byte   4      format version (1)
-//! byte   5      kind: 1 begin, 2 rows, 3 sessions, 4 end
+//! byte   5      kind: 1 begin, 2 rows, 3 sessions, 4 end, 5 later
 //! bytes  6..8   zero
 //! bytes  8..16  sequence number from 0, little-endian
 //! bytes 16..20  payload length, little-endian
@@ -14,6 +14,9 @@
 //! A stream is one begin frame, rows in the order of their keys, sessions in the order of their ids,
 //! one end frame with the counts and a checksum over all frames before it. Records travel sealed as
 //! they lie in the sender's file, so a row is verified from disk to disk.
+//!
+//! Behind the last row of a checkpoint there may be a later frame: the stream is of the checkpoint in it from
+//! there on, and goes on with the rows that this one has more.
 
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -35,6 +38,7 @@ pub(crate) enum FrameKind {
     Rows = 2,
     Sessions = 3,
     End = 4,
+    Later = 5,
 }
 
 /// Why a frame was not accepted. The whole stream is void then.
@@ -183,6 +187,7 @@ fn frame_kind(format: u8, kind: u8) -> Result<FrameKind, FrameError> {
         (FORMAT, 2) => Ok(FrameKind::Rows),
         (FORMAT, 3) => Ok(FrameKind::Sessions),
         (FORMAT, 4) => Ok(FrameKind::End),
+        (FORMAT, 5) => Ok(FrameKind::Later),
         (found, kind) => Err(FrameError::UnknownFormat { found, kind }),
     }
 }

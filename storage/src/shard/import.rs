@@ -3,9 +3,12 @@
 //! Frames are checked and written to a file beside the replica's own as they come. When the end
 //! frame's counts and checksum agree, [`Import::finish`] writes the file's identity, which is the
 //! receiving replica's; until then the file has none and nobody would open it.
-//! [`ShardStore::install`] reads it whole, syncs it, renames it over the replica's file, and swaps the
+//! [`ShardStore::install`] syncs it, renames it over the replica's file, and swaps the
 //! state in memory. The rename is the one moment that counts: a crash before it leaves the old state, a crash
 //! after it the new one.
+//!
+//! A replica that has a state to lose reads the file back whole before it does. A new one takes the index that was built
+//! as the frames came (`arrivals`): while it read, it would fall behind again.
 
 use std::io;
 use std::path::PathBuf;
@@ -14,11 +17,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use prost::Message;
 
+use super::arrivals::Arrivals;
 use super::checkpoint::CaptureError;
-use super::file::{Loaded, OpenShardError, ROWS, SESSIONS, load, position, session_id, write_meta};
+use super::estate::removals;
+use super::file::{
+    Loaded, OpenShardError, ROWS, SESSIONS, load, load_born, position, session_id, write_meta,
+};
 use super::frame::{BeginBody, EndBody, FrameCursor, FrameError, FrameKind, RecordBody, RecordsBody};
 use super::machine::Position;
 use super::record::{CheckpointBody, Kind, Row, SessionBody, UnsealError, split_row_key, unseal};
+use super::split::Born;
 use super::store::{
     Activity, Inner, ShardStore, Shared, beside, create_draft, move_into_place, open_engine, remove_leftover,
 };
@@ -30,6 +38,8 @@ use crate::seeded_bug;
 /// Frames, of a mebibyte each, between two commits after which the engine may use old pages again, and need not remember them.
 /// They sync nothing: the file counts for nothing until it is complete, and what is written to it goes to the disk in `pieces`.
 const FRAMES_PER_COMMIT: u64 = 8;
+/// Forgotten rows that are removed for each record that arrives: more than one, so that few are left for the end.
+const REMOVALS_PER_RECORD: usize = 2;
 
 /// Why an import failed. The replica's state is as it was; the import is of no further use.
 #[derive(Debug, thiserror::Error)]
@@ -90,11 +100,15 @@ pub struct Import {
     target: Target,
     cursor: FrameCursor,
     stage: Stage,
-    begin: Option<BeginBody>,
+    /// The latest that the stream has named.
+    checkpoint: CheckpointBody,
+    arrivals: Arrivals,
     /// The last key seen in the table that is being received.
     last_key: Bytes,
+    /// Rows that came, with those that are forgotten since.
     rows: u64,
-    sessions: u64,
+    /// Bytes of the rows and sessions in the file, and their keys.
+    live_bytes: u64,
 }
 
 /// A snapshot that was received whole and lies beside the replica's file. Installing it syncs it.
@@ -103,6 +117,8 @@ pub struct Import {
 pub struct ImportedFile {
     target: Target,
     checkpoint: CheckpointBody,
+    /// What the file holds, until it is installed.
+    born: Option<Born>,
 }
 
 /// The temporary file of an import. Removed when dropped, unless it was moved into place.
@@ -144,22 +160,24 @@ impl ShardStore {
             target,
             cursor: FrameCursor::default(),
             stage: Stage::Nothing,
-            begin: None,
+            checkpoint: CheckpointBody::default(),
+            arrivals: Arrivals::default(),
             last_key: Bytes::new(),
             rows: 0,
-            sessions: 0,
+            live_bytes: 0,
         })
     }
 
     /// Replaces the replica's state by an imported one, on disk and in memory. Waits for the entry
     /// that is being applied; readers go on with the old state until the new one is in place.
-    pub fn install(&self, imported: ImportedFile) -> Result<(), InstallError> {
+    pub fn install(&self, mut imported: ImportedFile) -> Result<(), InstallError> {
         if !Arc::ptr_eq(&self.shared, &imported.target.shared) {
             return Err(InstallError::OtherReplica);
         }
         let _turn = self.shared.turn();
         self.shared.write().begin(Activity::Install)?;
-        let installed = self.replace_file(&imported);
+        let born = imported.born.take().filter(|_| self.applied().is_none());
+        let installed = self.replace_file(&imported, born);
         let mut inner = self.shared.write();
         match installed {
             Ok(mut replacement) => {
@@ -180,7 +198,7 @@ impl ShardStore {
         }
     }
 
-    fn replace_file(&self, imported: &ImportedFile) -> Result<Inner, InstallError> {
+    fn replace_file(&self, imported: &ImportedFile, born: Option<Born>) -> Result<Inner, InstallError> {
         let Shared {
             disk,
             failpoints,
@@ -192,7 +210,10 @@ impl ShardStore {
         let temporary = &imported.target.path;
         let check = || -> Result<_, OpenShardError> {
             let engine = open_engine(&**disk, temporary, *cache_bytes)?;
-            let loaded = load(&engine, owner)?;
+            let loaded = match born {
+                Some(born) => load_born(&engine, owner, born)?,
+                None => load(&engine, owner)?,
+            };
             if seeded_bug::is_on("B15") {
                 // Seeded bug B15: the old rows get the new state's position before the new rows take their place.
                 let live = self.shared.read().engine.clone();
@@ -237,11 +258,12 @@ impl Import {
     }
 
     /// Completes the file once the end frame has come.
-    pub fn finish(self) -> Result<ImportedFile, ImportError> {
-        let (Stage::All, Some(begin)) = (self.stage, self.begin) else {
+    pub fn finish(mut self) -> Result<ImportedFile, ImportError> {
+        if self.stage != Stage::All {
             return Err(ImportError::Incomplete);
-        };
-        let (target, checkpoint) = (self.target, begin.checkpoint);
+        }
+        self.remove_forgotten(usize::MAX)?;
+        let (target, checkpoint) = (self.target, self.checkpoint);
         let Shared {
             owner, failpoints, ..
         } = &*target.shared;
@@ -250,7 +272,15 @@ impl Import {
             .write(Durability::Synced, |tx| write_meta(tx, owner, &checkpoint))?;
         drop(self.engine);
         failpoint!(failpoints, "shard.import.after_finish").map_err(OpenShardError::Io)?;
-        Ok(ImportedFile { target, checkpoint })
+        let born = Some(Born {
+            state: self.arrivals.into_state(&checkpoint),
+            live_bytes: self.live_bytes,
+        });
+        Ok(ImportedFile {
+            target,
+            checkpoint,
+            born,
+        })
     }
 
     fn take(&mut self, frame: &Bytes) -> Result<(), ImportError> {
@@ -258,6 +288,7 @@ impl Import {
         let (kind, payload) = self.cursor.decode(frame)?;
         match (self.stage, kind) {
             (Stage::Nothing, FrameKind::Begin) => self.take_begin(self.body(payload)?),
+            (Stage::Rows, FrameKind::Later) => self.take_later(self.body(payload)?),
             (Stage::Rows, FrameKind::Rows) => self.take_rows(&self.body(payload)?),
             (Stage::Rows | Stage::Sessions, FrameKind::Sessions) => self.take_sessions(&self.body(payload)?),
             (Stage::Rows | Stage::Sessions, FrameKind::End) => {
@@ -283,17 +314,35 @@ impl Import {
                 shard_id: begin.shard_id,
             });
         }
-        self.begin = Some(begin);
+        self.checkpoint = begin.checkpoint;
         self.stage = Stage::Rows;
+        Ok(())
+    }
+
+    fn take_later(&mut self, later: CheckpointBody) -> Result<(), ImportError> {
+        self.check_rows()?;
+        if !later.continues(&self.checkpoint) {
+            return Err(self
+                .cursor
+                .malformed("its checkpoint does not continue the one before")
+                .into());
+        }
+        self.arrivals.forget(later.floor);
+        self.checkpoint = later;
         Ok(())
     }
 
     fn take_rows(&mut self, body: &RecordsBody) -> Result<(), ImportError> {
         for RecordBody { key, record } in &body.records {
-            let _: Row = unseal(Kind::Row, key, record.clone())?;
-            self.check_order(key, split_row_key(key).is_some())?;
+            let row: Row = unseal(Kind::Row, key, record.clone())?;
+            let place = split_row_key(key).filter(|(revision, _)| *revision <= self.checkpoint.revision);
+            self.check_order(key, place.is_some() && self.checkpoint.owns_row(key))?;
+            if let Some((revision, key)) = place {
+                self.arrivals.add_row(revision, key, &row);
+            }
         }
         self.rows += body.records.len() as u64;
+        self.remove_forgotten(body.records.len() * REMOVALS_PER_RECORD)?;
         self.store(ROWS, body)
     }
 
@@ -303,23 +352,32 @@ impl Import {
             self.last_key = Bytes::new();
         }
         for RecordBody { key, record } in &body.records {
-            let _: SessionBody = unseal(Kind::Session, key, record.clone())?;
-            self.check_order(key, session_id(key).is_some())?;
+            let session: SessionBody = unseal(Kind::Session, key, record.clone())?;
+            let is_taken = session_id(key).is_some_and(|id| self.arrivals.add_session(id, &session));
+            self.check_order(key, is_taken)?;
         }
-        self.sessions += body.records.len() as u64;
         self.store(SESSIONS, body)
     }
 
     fn take_end(&mut self, end: &EndBody, checksum: u32) -> Result<(), ImportError> {
         let sent = (end.rows, end.sessions, end.checksum);
-        let arrived = (self.rows, self.sessions, checksum);
-        let promised = self.begin.as_ref().map(|begin| &begin.checkpoint);
-        let promised = promised.map(|checkpoint| (checkpoint.rows, checkpoint.sessions));
-        if sent != arrived || promised != Some((self.rows, self.sessions)) {
+        let arrived = (self.rows, self.arrivals.sessions(), checksum);
+        if sent != arrived || end.sessions != self.checkpoint.sessions {
             let why = format!("(rows, sessions, checksum) sent {sent:?}, arrived {arrived:?}");
             return Err(self.cursor.malformed(why).into());
         }
+        self.check_rows()?;
         self.stage = Stage::All;
+        Ok(())
+    }
+
+    /// At the end of a checkpoint's rows there are as many as it says.
+    fn check_rows(&self) -> Result<(), ImportError> {
+        let (promised, held) = (self.checkpoint.rows, self.arrivals.rows());
+        if promised != held {
+            let why = format!("the checkpoint has {promised} rows, and {held} are here");
+            return Err(self.cursor.malformed(why).into());
+        }
         Ok(())
     }
 
@@ -332,7 +390,7 @@ impl Import {
         Ok(())
     }
 
-    fn store(&self, table: &str, body: &RecordsBody) -> Result<(), ImportError> {
+    fn store(&mut self, table: &str, body: &RecordsBody) -> Result<(), ImportError> {
         failpoint!(self.target.shared.failpoints, "shard.import.frame").map_err(OpenShardError::Io)?;
         let durability = match self.cursor.sequence % FRAMES_PER_COMMIT {
             0 => Durability::Synced,
@@ -340,9 +398,30 @@ impl Import {
         };
         let records = body.records.iter();
         let changes = records.map(|stored| Change::put(stored.key.clone(), stored.record.clone()));
-        Ok(self
+        self.write(durability, table, changes)
+    }
+
+    fn remove_forgotten(&mut self, most: usize) -> Result<(), ImportError> {
+        let row_keys: Vec<Bytes> = self.arrivals.take_forgotten(most).collect();
+        if row_keys.is_empty() {
+            return Ok(());
+        }
+        self.write(Durability::Unsynced, ROWS, removals(row_keys.into_iter()))
+    }
+
+    fn write(
+        &mut self,
+        durability: Durability,
+        table: &str,
+        changes: impl Iterator<Item = Change>,
+    ) -> Result<(), ImportError> {
+        let added_bytes = self
             .engine
-            .write_many(durability, table, changes, |_, _| Ok(()))?)
+            .write_many(durability, table, changes, |tx, added_before| {
+                Ok(added_before + tx.added_bytes())
+            })?;
+        self.live_bytes = self.live_bytes.saturating_add_signed(added_bytes);
+        Ok(())
     }
 }
 
