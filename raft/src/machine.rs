@@ -130,6 +130,12 @@ pub trait SnapshotSource: Send {
 
     /// The next frame; `None` after the last. *Blocking.*
     fn next_frame(&mut self) -> Result<Option<Bytes>, MachineFault>;
+
+    /// Goes on to a later checkpoint, if this is the moment for it and the frames so far are of use for that one; whether it
+    /// has, and so has a later mark. Asked between frames, and true only a bounded number of times. *Blocking.*
+    fn follow(&mut self) -> Result<bool, MachineFault> {
+        Ok(false)
+    }
 }
 
 /// Receives snapshot frames.

@@ -319,11 +319,6 @@ pub(crate) struct Sending {
 }
 
 impl Sending {
-    /// The time by which snapshots are paced.
-    pub(crate) fn uptime(&self) -> Duration {
-        self.transfer.transfers.uptime()
-    }
-
     /// Waits until a frame of this size may be sent, and counts it. Of a move it is sent at no fewer than `least` bytes a
     /// second, as far as all snapshots together may.
     pub(crate) async fn pace(&self, bytes: usize, least: u64) {
@@ -343,7 +338,7 @@ impl Sending {
 
     /// The last frame was sent.
     pub(crate) fn ends(&self) {
-        let since = self.uptime();
+        let since = self.transfer.transfers.uptime();
         self.transfer.note(SnapshotProgress::Installing { since });
     }
 }

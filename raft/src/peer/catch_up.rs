@@ -5,6 +5,9 @@
 //! behind is held to the rate of moves as well ([`pacing`](crate::pacing)), but never below twice the rate at which the log
 //! grows, or it would not end; and not at all once this host's log is nearly as long as it may be, since the log that such
 //! a replica still needs is what makes it long.
+//!
+//! While the state is on its way openraft tells the replica of every commit, in a stream of one empty append each. It can do
+//! nothing with them, so each such stream begins with a pause, in which many commits become one.
 
 use std::time::Duration;
 
@@ -12,6 +15,7 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::AppendEntriesRequest;
 
 use super::growth::Growth;
+use super::network::Lane;
 use super::pipeline::{command_bytes, last_of};
 use crate::transfers::Transfers;
 use crate::types::{LogId, TypeConfig};
@@ -22,6 +26,9 @@ const BEHIND_MIN: u64 = 2 << 20;
 const GROWTH_TIMES: u64 = 2;
 /// How much of its longest the log may have while a replica is held back.
 pub(super) const LOG_FILL_MAX: f64 = 0.875;
+
+/// How long a stream of appends waits whose replica is being sent a state.
+const STATE_PAUSE: Duration = Duration::from_millis(100);
 
 /// What one append brings a replica, of what was committed before.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,12 +102,15 @@ impl CatchUp {
     pub(super) fn held_back<'s, S>(
         self,
         input: S,
+        lane: Lane,
         host: impl OwnHost + Send + 's,
     ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 's
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 's,
     {
-        let begin = (self, input, host, Duration::ZERO);
+        let gets_state = lane == Lane::Append && self.transfers.progress(self.group, self.to).is_some();
+        let pause = if gets_state { STATE_PAUSE } else { Duration::ZERO };
+        let begin = (self, input, host, pause);
         stream::unfold(begin, |(mut this, mut input, host, wait)| async move {
             // Before the next is asked for, not before it is sent: it is dated by when it was asked for.
             if !wait.is_zero() {
@@ -274,6 +284,28 @@ mod tests {
         assert!(other.wait(Duration::ZERO, Some(step), &HELD_BACK) > Duration::from_secs(1));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn who_is_sent_a_state_hears_of_commits_seldom_and_of_heartbeats_at_once() {
+        let transfers = transfers();
+        let took = async |lane| {
+            let began = tokio::time::Instant::now();
+            let commit = AppendEntriesRequest::<TypeConfig> {
+                vote: Vote::new_committed(1, 1),
+                prev_log_id: None,
+                entries: Vec::new(),
+                leader_commit: Some(LogId::new(LeaderId::new(1, 1), 12)),
+            };
+            let held_back = catch_up(&transfers).held_back(stream::iter([commit]), lane, HELD_BACK);
+            assert_eq!(held_back.count().await, 1);
+            began.elapsed()
+        };
+        let transfer = transfers.announce(7, TO, false);
+        assert_eq!(took(Lane::Append).await, STATE_PAUSE);
+        assert_eq!(took(Lane::Heartbeat).await, Duration::ZERO);
+        drop(transfer);
+        assert_eq!(took(Lane::Append).await, Duration::ZERO);
+    }
+
     /// Appends as openraft makes them, of which all but the last few leave much behind them.
     #[tokio::test(start_paused = true)]
     async fn appends_are_held_back_until_little_is_left() {
@@ -298,7 +330,7 @@ mod tests {
                 is_exempt,
                 ..HELD_BACK
             };
-            let held_back = catch_up(&transfers).held_back(input, host);
+            let held_back = catch_up(&transfers).held_back(input, Lane::Append, host);
             let last: Vec<u64> = held_back
                 .map(|append| last_of(&append).map_or(0, |id| id.index()))
                 .collect()

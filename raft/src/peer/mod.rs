@@ -1,7 +1,8 @@
 //! How hosts reach each other: one long-lived stream to each peer for all groups, snapshots on their own.
 //!
 //! `link` is the outgoing side, `incoming` the other, `wire` what lies between them, `network` what openraft sees,
-//! `snapshot` the transfer of a whole state, which goes by gRPC (`service`), `catch_up` how fast the log behind it follows.
+//! `snapshot` and `receive` the transfer of a whole state, which goes by gRPC (`service`), `catch_up` how fast the log behind
+//! it follows.
 //! A message lost with its connection is reported to the caller at once, never waited for.
 
 mod catch_up;
@@ -10,6 +11,7 @@ mod incoming;
 mod link;
 mod network;
 mod pipeline;
+mod receive;
 mod service;
 mod snapshot;
 

@@ -4,6 +4,7 @@
 //! peer feeds them to its replica in order. Heartbeats and votes overtake them.
 
 use std::future::Future;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -32,7 +33,6 @@ use crate::proto::message::Body;
 use crate::state_machine::{Cell, RaftSnapshot, SnapshotContent};
 use crate::transfers::Transfers;
 use crate::types::{Member, TypeConfig, Vote};
-use std::sync::Arc;
 
 /// Appends to one replica that travel at once.
 const IN_FLIGHT_MAX: usize = 32;
@@ -82,6 +82,7 @@ impl NetworkFactory {
             transfers: self.transfers.clone(),
             log: self.log.clone(),
             keep_entries: self.keep_entries,
+            under_way: Mutex::default(),
         }
     }
 }
@@ -113,6 +114,8 @@ pub(crate) struct Sender {
     transfers: Transfers,
     log: LogHub,
     keep_entries: u64,
+    /// A snapshot between two of its rounds. Never locked: openraft wants a sender that is `Sync`.
+    under_way: Mutex<Option<snapshot::UnderWay>>,
 }
 
 impl Sender {
@@ -222,7 +225,7 @@ impl NetStreamAppend<TypeConfig> for Sender {
             }
         };
         let catch_up = CatchUp::new(self.transfers.clone(), self.group, self.to);
-        let input = catch_up.held_back(input, &*self);
+        let input = catch_up.held_back(input, self.lane, &*self);
         let replies = pipeline(input, self.lane, IN_FLIGHT_MAX, start).boxed();
         async move { Ok(replies) }.boxed()
     }
@@ -315,8 +318,9 @@ impl NetSnapshot<TypeConfig> for Sender {
             known: sent.meta.last_log_id,
             keep_entries: self.keep_entries,
         };
+        let under_way = self.under_way.get_mut().expect("it is never locked");
         tokio::select! {
-            sent = transfer.send() => sent,
+            sent = transfer.send(under_way) => sent,
             closed = cancel => Err(closed.into()),
         }
     }

@@ -8,7 +8,8 @@ use std::sync::{Arc, OnceLock};
 use storage::seeded_bug;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{MESSAGE_BYTES_MAX, PROTOCOL, snapshot};
+use super::receive::receive;
+use super::{MESSAGE_BYTES_MAX, PROTOCOL};
 use crate::host::{Lookup, RaftHost};
 use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
@@ -80,7 +81,7 @@ impl Peer for PeerService {
         check(&host, head.hello.take())?;
         let reply = match host.lookup(head.group, head.to_replica) {
             Lookup::Here(replica) => match host.transfers().receive(head.group) {
-                Some(receiving) => snapshot::receive(host.env(), &replica, receiving, head, frames).await?,
+                Some(receiving) => receive(host.env(), &replica, receiving, head, frames).await?,
                 None => proto::SnapshotReply {
                     vote: None,
                     refusal: Some(busy()),

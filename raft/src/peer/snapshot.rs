@@ -1,41 +1,46 @@
-//! Sending and receiving a whole state.
+//! Sending a whole state.
 //!
-//! A transfer has a connection of its own. The sender reads its last checkpoint frame by frame on the blocking
-//! executor and never holds the whole in memory; the receiver writes the frames beside its present state, and only
-//! a complete, verified import is handed to the group. How many there are at once, and at what rates, is `transfers`' affair.
+//! A transfer has a connection of its own. The sender reads its last checkpoint frame by frame on the blocking executor and
+//! never holds the whole in memory. How many there are at once, and at what rates, is `transfers`' affair.
+//!
+//! A state that is written to meanwhile is followed from checkpoint to checkpoint ([`SnapshotSource::follow`]), so that little log
+//! is left behind it. openraft goes on with the log behind the snapshot that it named when it called, whatever arrived. So each
+//! round is a call of its own: one that ends at a later checkpoint fails and leaves its stream open ([`UnderWay`]), and openraft
+//! calls again with the later snapshot.
+//!
+//! What must hold: no call succeeds unless the state that arrived covers the snapshot that it named.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, stream};
 use hyper_util::rt::TokioIo;
 use openraft::StorageError;
-use openraft::errors::{Fatal, NetworkError, StreamingError, Unreachable};
+use openraft::errors::{NetworkError, StreamingError, Unreachable};
 use openraft::raft::SnapshotResponse;
-use openraft::storage::Snapshot;
 use storage::log::{LogGroup, LogHub};
 use storage::seeded_bug;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint, Uri};
-use tonic::{Status, Streaming};
 
 use super::growth::Growth;
 use super::link::CONNECT_TIMEOUT;
 use super::{MESSAGE_BYTES_MAX, Peers};
 use crate::convert::{self, Mark};
-use crate::env::Env;
-use crate::host::Registered;
-use crate::machine::{Imported, Machine, MachineFault, SnapshotSource};
+use crate::machine::{MachineFault, SnapshotSource};
 use crate::proto;
 use crate::proto::peer_client::PeerClient;
 use crate::proto::refusal::Kind;
-use crate::state_machine::{Cell, SnapshotContent, meta_of};
-use crate::transfers::{Receiving, Sending, Transfers};
+use crate::state_machine::Cell;
+use crate::transfers::{Sending, Transfer, Transfers};
 use crate::types::{LogId, TypeConfig, Vote};
 
 /// How long to leave a receiver alone that has its hands full.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// How many times as fast as the log grows a state is sent, at least: slower, it would bring a log longer than itself.
+/// How many times as fast as the log grows a state is sent, at least: each round is then a third of the one before.
 const GROWTH_TIMES: u64 = 3;
 /// HTTP/2 windows: enough for a few large frames in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -57,8 +62,65 @@ pub(super) struct Outgoing {
     pub(super) keep_entries: u64,
 }
 
+type SendError = StreamingError<TypeConfig>;
+
+/// A stream of frames that is open. Dropped, it ends early, and the receiver notices that the last frame is missing.
+pub(super) struct UnderWay {
+    transfer: Arc<Transfer>,
+    feed: Feed,
+    reply: BoxFuture<'static, Result<proto::SnapshotReply, SendError>>,
+}
+
+/// Where frames come from, where they go, and how fast.
+struct Feed {
+    source: Box<dyn SnapshotSource>,
+    frames: mpsc::Sender<proto::SnapshotFrame>,
+    sending: Sending,
+    growth: Growth,
+}
+
+/// How a round ended.
+enum Round {
+    /// The source went on to a later checkpoint.
+    Followed(Feed),
+    /// No more frames are sent. They were of the state up to this entry.
+    Last(Option<LogId>),
+}
+
 impl Outgoing {
-    pub(super) async fn send(self) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+    /// Sends a round: the first, or the next of what an earlier call left `open`.
+    pub(super) async fn send(
+        self,
+        open: &mut Option<UnderWay>,
+    ) -> Result<SnapshotResponse<TypeConfig>, SendError> {
+        let UnderWay {
+            transfer,
+            feed,
+            mut reply,
+        } = match open.take() {
+            Some(under_way) => under_way,
+            None => self.begin().await?,
+        };
+        let (reply, sent) = tokio::select! {
+            biased;
+            round = self.send_round(feed) => match round? {
+                Round::Last(sent) => (reply.await?, sent),
+                Round::Followed(feed) => {
+                    *open = Some(UnderWay { transfer, feed, reply });
+                    return Err(NetworkError::from_string("it goes on with a later snapshot").into());
+                }
+            },
+            refused = &mut reply => (refused?, None),
+        };
+        let response = heed(reply, &transfer).await?;
+        match sent >= self.known {
+            true => Ok(response),
+            false => Err(NetworkError::from_string("an earlier snapshot has arrived").into()),
+        }
+    }
+
+    /// Waits for its turn, and opens the stream.
+    async fn begin(&self) -> Result<UnderWay, SendError> {
         let is_voter = self.cell.mark().is_voter(self.to);
         let transfer = Arc::new(self.transfers.announce(self.group, self.to, is_voter));
         let were_put_off = self.transfers.is_bringing(self.group);
@@ -69,22 +131,7 @@ impl Outgoing {
             transfer.comes_again();
             return Err(NetworkError::from_string("a later snapshot was taken meanwhile").into());
         }
-        let reply = self.send_in_turn(sending).await?;
-        match (reply.vote, reply.refusal) {
-            (Some(vote), None) => {
-                transfer.arrives();
-                Ok(SnapshotResponse::new(convert::vote_from_proto(&vote)))
-            }
-            (_, Some(refusal)) => {
-                // Its turn is over by now, and another may have it: this one waits.
-                if refusal.kind() == Kind::Busy {
-                    transfer.waits();
-                    tokio::time::sleep(BUSY_PAUSE).await;
-                }
-                Err(Unreachable::from_string(refusal.detail).into())
-            }
-            (None, None) => Err(NetworkError::from_string("an empty snapshot reply").into()),
-        }
+        self.open(transfer, sending).await
     }
 
     /// Whether the log behind the snapshot that openraft knows is purged already, or about to be: all would be sent again.
@@ -94,10 +141,7 @@ impl Outgoing {
         index(durable) > index(self.known) + self.keep_entries
     }
 
-    async fn send_in_turn(
-        &self,
-        sending: Sending,
-    ) -> Result<proto::SnapshotReply, StreamingError<TypeConfig>> {
+    async fn open(&self, transfer: Arc<Transfer>, sending: Sending) -> Result<UnderWay, SendError> {
         let address = self.peers.address(self.host);
         let address = address.ok_or_else(|| Unreachable::from_string("its address is not known"))?;
         let channel = connect(&self.peers, address)
@@ -113,67 +157,120 @@ impl Outgoing {
             "sending a snapshot"
         );
         let mut client = PeerClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
-        let reply = client.install_snapshot(self.frames(source, sending)?).await;
-        let reply = reply.map_err(|status| NetworkError::from_string(status.message()))?;
-        Ok(reply.into_inner())
+        let (frames, rest) = mpsc::channel(1);
+        let all = stream::iter([self.head(source.as_ref())?]).chain(ReceiverStream::new(rest));
+        let reply = async move {
+            let reply = client.install_snapshot(all).await;
+            let reply = reply.map_err(|status| NetworkError::from_string(status.message()))?;
+            Ok(reply.into_inner())
+        };
+        let growth = Growth::begin(self.transfers.uptime(), self.appended_bytes());
+        let feed = Feed {
+            source,
+            frames,
+            sending,
+            growth,
+        };
+        Ok(UnderWay {
+            transfer,
+            feed,
+            reply: reply.boxed(),
+        })
     }
 
-    fn head(&self, source: &dyn SnapshotSource) -> Result<proto::SnapshotFrame, NetworkError<TypeConfig>> {
+    fn appended_bytes(&self) -> u64 {
+        self.log.appended_bytes(LogGroup(self.from))
+    }
+
+    fn mark_of(&self, source: &dyn SnapshotSource) -> Result<Mark, SendError> {
         let mut mark = Mark::decode(source.mark()).map_err(|e| NetworkError::new(&e))?;
         if seeded_bug::is_on("B11") {
             // Seeded bug B11: the copy is said to hold what was applied after it was made.
             mark = self.cell.mark();
         }
+        Ok(mark)
+    }
+
+    fn head(&self, source: &dyn SnapshotSource) -> Result<proto::SnapshotFrame, SendError> {
         let head = proto::SnapshotHead {
             hello: Some(self.peers.hello(self.host)),
             group: self.group,
             from_replica: self.from,
             to_replica: self.to,
             vote: Some(convert::vote_to_proto(&self.vote)),
-            mark: Some(mark.to_proto()),
+            mark: Some(self.mark_of(source)?.to_proto()),
         };
         Ok(proto::SnapshotFrame {
             head: Some(head),
             frame: Bytes::new(),
+            later: None,
         })
     }
 
-    /// A failure to read ends the stream early; the receiver notices that the last frame is missing.
-    fn frames(
-        &self,
-        source: Box<dyn SnapshotSource>,
-        sending: Sending,
-    ) -> Result<impl Stream<Item = proto::SnapshotFrame> + Send + use<>, NetworkError<TypeConfig>> {
-        let head = self.head(source.as_ref())?;
-        let env = self.peers.env().clone();
-        let (log, of_group) = (self.log.clone(), LogGroup(self.from));
-        let growth = Growth::begin(self.transfers.uptime(), log.appended_bytes(of_group));
-        let rest = stream::unfold(Some((source, sending)), move |turn| {
-            let (env, log) = (env.clone(), log.clone());
-            async move {
-                let (mut source, sending) = turn?;
-                let (source, read) = env
-                    .background(move || {
-                        let read = source.next_frame();
-                        (source, read)
-                    })
-                    .await;
-                let frame = read
-                    .inspect_err(|e| tracing::error!(error = %e, "cannot read a snapshot"))
-                    .ok()?;
-                let Some(frame) = frame else {
-                    sending.ends();
-                    return None;
-                };
-                let least = growth.outpaced(GROWTH_TIMES, sending.uptime(), log.appended_bytes(of_group));
-                sending.pace(frame.len(), least).await;
-                Some((
-                    proto::SnapshotFrame { head: None, frame },
-                    Some((source, sending)),
-                ))
+    /// Sends frames up to the first one of a later checkpoint, or to the last.
+    async fn send_round(&self, mut feed: Feed) -> Result<Round, SendError> {
+        loop {
+            let mut source = feed.source;
+            let reading = self
+                .peers
+                .env()
+                .background(move || (read(source.as_mut()), source));
+            let (read, source) = reading.await;
+            feed.source = source;
+            let (has_followed, frame) = read.map_err(|e| {
+                tracing::error!(error = %e, "cannot read a snapshot");
+                NetworkError::new(&e)
+            })?;
+            let mark = self.mark_of(feed.source.as_ref())?;
+            let Some(frame) = frame else {
+                feed.sending.ends();
+                return Ok(Round::Last(mark.applied));
+            };
+            let least = feed
+                .growth
+                .outpaced(GROWTH_TIMES, self.transfers.uptime(), self.appended_bytes());
+            feed.sending.pace(frame.len(), least).await;
+            let later = has_followed.then(|| mark.to_proto());
+            let message = proto::SnapshotFrame {
+                head: None,
+                frame,
+                later,
+            };
+            if feed.frames.send(message).await.is_err() {
+                // The reply says why nobody takes it.
+                return Ok(Round::Last(None));
             }
-        });
-        Ok(stream::iter([head]).chain(rest))
+            if has_followed {
+                return Ok(Round::Followed(feed));
+            }
+        }
+    }
+}
+
+/// Whether the source went on to a later checkpoint, and its next frame.
+fn read(source: &mut dyn SnapshotSource) -> Result<(bool, Option<Bytes>), MachineFault> {
+    Ok((source.follow()?, source.next_frame()?))
+}
+
+/// What the receiver's reply means for openraft, and for the transfer.
+async fn heed(
+    reply: proto::SnapshotReply,
+    transfer: &Transfer,
+) -> Result<SnapshotResponse<TypeConfig>, SendError> {
+    match (reply.vote, reply.refusal) {
+        (Some(vote), None) => {
+            transfer.arrives();
+            Ok(SnapshotResponse::new(convert::vote_from_proto(&vote)))
+        }
+        (_, Some(refusal)) => {
+            // Its turn is over by now, and another may have it: this one waits.
+            if refusal.kind() == Kind::Busy {
+                transfer.waits();
+                tokio::time::sleep(BUSY_PAUSE).await;
+            }
+            Err(Unreachable::from_string(refusal.detail).into())
+        }
+        (None, None) => Err(NetworkError::from_string("an empty snapshot reply").into()),
     }
 }
 
@@ -205,64 +302,4 @@ async fn connect(peers: &Peers, address: String) -> Result<Channel, String> {
         Ok(Err(e)) => Err(std::error::Error::source(&e).map_or_else(|| e.to_string(), ToString::to_string)),
         Err(_) => Err("timed out while connecting".into()),
     }
-}
-
-/// Receives one snapshot for a registered replica.
-pub(super) async fn receive(
-    env: &Env,
-    replica: &Registered,
-    receiving: Receiving,
-    head: proto::SnapshotHead,
-    frames: Streaming<proto::SnapshotFrame>,
-) -> Result<proto::SnapshotReply, Status> {
-    let malformed = |e: convert::Malformed| Status::invalid_argument(e.to_string());
-    let vote = convert::required_vote(head.vote).map_err(malformed)?;
-    let mark = head
-        .mark
-        .ok_or_else(|| Status::invalid_argument("a snapshot without its mark"))?;
-    let mark = Mark::from_proto(mark).map_err(malformed)?;
-    let imported = import(env, replica.cell.machine().clone(), &receiving, frames).await?;
-    let content = SnapshotContent::Received {
-        imported,
-        stamp: mark.stamp,
-    };
-    let snapshot = Snapshot {
-        meta: meta_of(&mark),
-        snapshot: content,
-    };
-    let stopped = |e: Fatal<TypeConfig>| Status::aborted(e.to_string());
-    let core = replica.core.running().await.map_err(stopped)?;
-    let response = core
-        .install_full_snapshot(vote, snapshot)
-        .await
-        .map_err(stopped)?;
-    Ok(proto::SnapshotReply {
-        vote: Some(convert::vote_to_proto(&response.vote)),
-        refusal: None,
-    })
-}
-
-async fn import(
-    env: &Env,
-    machine: Arc<dyn Machine>,
-    receiving: &Receiving,
-    mut frames: Streaming<proto::SnapshotFrame>,
-) -> Result<Imported, Status> {
-    let failed = |e: MachineFault| Status::data_loss(e.to_string());
-    let mut sink = env
-        .background(move || machine.begin_import())
-        .await
-        .map_err(failed)?;
-    while let Some(message) = frames.message().await? {
-        receiving.note(message.frame.len());
-        let (back, pushed) = env
-            .background(move || {
-                let pushed = sink.push(message.frame);
-                (sink, pushed)
-            })
-            .await;
-        pushed.map_err(failed)?;
-        sink = back;
-    }
-    env.background(move || sink.finish()).await.map_err(failed)
 }

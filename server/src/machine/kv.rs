@@ -172,6 +172,10 @@ impl SnapshotSource for KvSource {
     fn next_frame(&mut self) -> Result<Option<Bytes>, MachineFault> {
         self.0.next().transpose().map_err(export_fault)
     }
+
+    fn follow(&mut self) -> Result<bool, MachineFault> {
+        self.0.follow().map_err(export_fault)
+    }
 }
 
 struct KvSink(Import);

@@ -180,6 +180,35 @@ async fn a_shard_that_is_written_to_all_the_while_is_copied_once() {
     );
 }
 
+/// As rows, which cost the new replica less than the log that made them.
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_written_while_a_shard_is_copied_comes_with_the_copy() {
+    let slowly = format!("snapshot.bytes_per_s={}", SHARD_BYTES / 10);
+    let cluster = start(&[slowly, "checkpoint.interval_ms=200".to_owned()]).await;
+    let client = cluster.client().await;
+    let to_host = usage(&cluster, 3).await.host_id;
+    let received = async || usage(&cluster, 3).await.snapshots.unwrap().received_bytes as usize;
+    let value = "v".repeat(SHARD_BYTES / VALUES as usize);
+    let mut acknowledged = write_all(&client, &keys(VALUES), &value).await;
+    let before = received().await;
+    let moving = begin_move(&cluster, &in_order(&cluster).await[0], to_host).await;
+    eventually("the copy has begun", || async {
+        let has_begun = received().await > before;
+        has_begun.then_some(()).ok_or_else(|| "nothing came".to_owned())
+    })
+    .await;
+    acknowledged.extend(write_all(&client, &keys(1), &"w".repeat(SHARD_BYTES / 4)).await);
+    let ended = cluster.wait_for(moving).await;
+    assert_eq!(ended.state, "Done", "{ended:?}");
+    let bytes = received().await - before;
+    assert!(
+        (SHARD_BYTES * 5 / 4..SHARD_BYTES * 3 / 2).contains(&bytes),
+        "{bytes} bytes"
+    );
+    lead_from(&cluster, &in_order(&cluster).await[0], to_host).await;
+    check_all(&client, &acknowledged).await;
+}
+
 /// A snapshot that waits behind another has been followed by later ones when its turn comes, and the log behind it is gone.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shard_that_is_written_to_while_it_waits_for_its_turn_is_copied_once() {
