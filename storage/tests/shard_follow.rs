@@ -114,11 +114,7 @@ fn any_operation(chance: &mut SplitMix64) -> Operation {
             ttl_ms: 60_000,
             on: None,
         }),
-        1 => Operation::RevokeLease(RevokeLease {
-            key,
-            lease,
-            ..RevokeLease::default()
-        }),
+        1 => Operation::RevokeLease(RevokeLease { key, lease }),
         2 | 3 => delete(0, 0, &name).operation.unwrap(),
         _ => Operation::Put(Put {
             key,

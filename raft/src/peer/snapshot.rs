@@ -40,8 +40,8 @@ use crate::types::{LogId, TypeConfig, Vote};
 
 /// How long to leave a receiver alone that has its hands full.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// How many times as fast as the log grows a state is sent, at least: each round is then a third of the one before.
-const GROWTH_TIMES: u64 = 3;
+/// How many times as fast as the log grows a state is sent, at least: each round is then half of the one before.
+const GROWTH_TIMES: u64 = 2;
 /// HTTP/2 windows: enough for a few large frames in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;

@@ -256,7 +256,7 @@ pub struct SnapshotConfig {
     pub bytes_per_s: u64,
     /// Bytes a second of those that are part of a move, together and within `bytes_per_s`; 0: no less. Voters that fell behind
     /// and replicas that replace lost ones are not held to it. The log behind such a snapshot is sent at the same rate. The
-    /// snapshot goes no slower than three times what the log grows by, and the log than twice.
+    /// snapshot and its log go no slower than twice what the log grows by.
     pub move_bytes_per_s: u64,
     /// Snapshots that leave the host at once; further ones wait.
     pub sends_max: u32,
