@@ -131,10 +131,16 @@ pub trait SnapshotSource: Send {
     /// The next frame; `None` after the last. *Blocking.*
     fn next_frame(&mut self) -> Result<Option<Bytes>, MachineFault>;
 
-    /// Goes on to a later checkpoint, if this is the moment for it and the frames so far are of use for that one; whether it
-    /// has, and so has a later mark. Asked between frames, and true only a bounded number of times. *Blocking.*
-    fn follow(&mut self) -> Result<bool, MachineFault> {
+    /// Whether there is a later checkpoint for which the frames so far are of use, and this is the moment to go on to it.
+    /// Asked between frames. *Blocking.*
+    fn can_follow(&mut self) -> Result<bool, MachineFault> {
         Ok(false)
+    }
+
+    /// Goes on to the last durable checkpoint if it can, which it can only a bounded number of times. The mark is that
+    /// checkpoint's then. *Blocking.*
+    fn follow(&mut self) -> Result<(), MachineFault> {
+        Ok(())
     }
 }
 

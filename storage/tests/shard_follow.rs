@@ -197,8 +197,12 @@ fn nothing_is_followed_while_rows_are_left() {
         assert!(!export.follow().unwrap());
         export.next().unwrap().unwrap();
     }
+    assert!(export.can_follow().unwrap());
+    // Asking settles nothing: it goes on to what is the newest when it does.
+    apply(&journey.sender, 2, &[]);
+    checkpoint(&journey.sender);
     assert!(export.follow().unwrap());
-    assert_eq!(export.applied(), Some(at(2)));
+    assert_eq!(export.applied(), Some(at(3)));
 }
 
 #[test]

@@ -79,10 +79,26 @@ struct Feed {
     growth: Growth,
 }
 
+/// What a source has next.
+enum Next {
+    Frame(Bytes),
+    Later,
+    End,
+}
+
+impl Next {
+    fn of(source: &mut dyn SnapshotSource) -> Result<Self, MachineFault> {
+        if source.can_follow()? {
+            return Ok(Self::Later);
+        }
+        Ok(source.next_frame()?.map_or(Self::End, Self::Frame))
+    }
+}
+
 /// How a round ended.
 enum Round {
-    /// The source went on to a later checkpoint.
-    Followed(Feed),
+    /// There is a later checkpoint to go on with.
+    Overtaken(Feed),
     /// No more frames are sent. They were of the state up to this entry.
     Last(Option<LogId>),
 }
@@ -105,7 +121,7 @@ impl Outgoing {
             biased;
             round = self.send_round(feed) => match round? {
                 Round::Last(sent) => (reply.await?, sent),
-                Round::Followed(feed) => {
+                Round::Overtaken(feed) => {
                     *open = Some(UnderWay { transfer, feed, reply });
                     return Err(NetworkError::from_string("it goes on with a later snapshot").into());
                 }
@@ -207,49 +223,55 @@ impl Outgoing {
         })
     }
 
-    /// Sends frames up to the first one of a later checkpoint, or to the last.
-    async fn send_round(&self, mut feed: Feed) -> Result<Round, SendError> {
+    /// Sends frames until there is a later checkpoint to go on with, or to the last.
+    async fn send_round(&self, feed: Feed) -> Result<Round, SendError> {
+        // Not before openraft has named its snapshot: a checkpoint in between would be named, and perhaps never sent.
+        let (mut feed, ()) = self.read(feed, |source| source.follow()).await?;
+        let mark = self.mark_of(feed.source.as_ref())?;
+        let mut later = Some(mark.to_proto());
         loop {
-            let mut source = feed.source;
-            let reading = self
-                .peers
-                .env()
-                .background(move || (read(source.as_mut()), source));
-            let (read, source) = reading.await;
-            feed.source = source;
-            let (has_followed, frame) = read.map_err(|e| {
-                tracing::error!(error = %e, "cannot read a snapshot");
-                NetworkError::new(&e)
-            })?;
-            let mark = self.mark_of(feed.source.as_ref())?;
-            let Some(frame) = frame else {
-                feed.sending.ends();
-                return Ok(Round::Last(mark.applied));
+            let next;
+            (feed, next) = self.read(feed, Next::of).await?;
+            let frame = match next {
+                Next::Frame(frame) => frame,
+                Next::Later => return Ok(Round::Overtaken(feed)),
+                Next::End => {
+                    feed.sending.ends();
+                    return Ok(Round::Last(mark.applied));
+                }
             };
             let least = feed
                 .growth
                 .outpaced(GROWTH_TIMES, self.transfers.uptime(), self.appended_bytes());
             feed.sending.pace(frame.len(), least).await;
-            let later = has_followed.then(|| mark.to_proto());
             let message = proto::SnapshotFrame {
                 head: None,
                 frame,
-                later,
+                later: later.take(),
             };
             if feed.frames.send(message).await.is_err() {
                 // The reply says why nobody takes it.
                 return Ok(Round::Last(None));
             }
-            if has_followed {
-                return Ok(Round::Followed(feed));
-            }
         }
     }
-}
 
-/// Whether the source went on to a later checkpoint, and its next frame.
-fn read(source: &mut dyn SnapshotSource) -> Result<(bool, Option<Bytes>), MachineFault> {
-    Ok((source.follow()?, source.next_frame()?))
+    /// Asks the source for something in the background.
+    async fn read<T: Send + 'static>(
+        &self,
+        mut feed: Feed,
+        ask: fn(&mut dyn SnapshotSource) -> Result<T, MachineFault>,
+    ) -> Result<(Feed, T), SendError> {
+        let mut source = feed.source;
+        let reading = self
+            .peers
+            .env()
+            .background(move || (ask(source.as_mut()), source));
+        let (read, source) = reading.await;
+        feed.source = source;
+        let read = read.inspect_err(|e| tracing::error!(error = %e, "cannot read a snapshot"));
+        Ok((feed, read.map_err(|e| NetworkError::new(&e))?))
+    }
 }
 
 /// What the receiver's reply means for openraft, and for the transfer.

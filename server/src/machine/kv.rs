@@ -173,8 +173,12 @@ impl SnapshotSource for KvSource {
         self.0.next().transpose().map_err(export_fault)
     }
 
-    fn follow(&mut self) -> Result<bool, MachineFault> {
-        self.0.follow().map_err(export_fault)
+    fn can_follow(&mut self) -> Result<bool, MachineFault> {
+        self.0.can_follow().map_err(export_fault)
+    }
+
+    fn follow(&mut self) -> Result<(), MachineFault> {
+        self.0.follow().map(drop).map_err(export_fault)
     }
 }
 

@@ -17,7 +17,7 @@ use super::frame::{BeginBody, EndBody, FRAME_BYTES, FrameCursor, FrameKind, Reco
 use super::machine::Position;
 use super::record::{CheckpointBody, Kind, UnsealError, row_key, verify};
 use super::store::{ShardStore, Shared};
-use crate::engine::{ReadEngineError, Rows};
+use crate::engine::{ReadEngineError, ReadView, Rows};
 
 /// The most rounds of an export.
 const ROUNDS_MAX: usize = 16;
@@ -101,14 +101,9 @@ impl Export {
     /// # Errors
     /// When the newest checkpoint cannot be read, or rows of the first were missing.
     pub fn follow(&mut self) -> Result<bool, ExportError> {
-        if self.stage != Stage::Rows || self.has_rows() || !self.is_gaining() {
+        let Some((view, later)) = self.later()? else {
             return Ok(false);
-        }
-        let view = self.shared.read().newest.clone();
-        let later = read_checkpoint(&view)?;
-        if !later.continues(&self.checkpoint) {
-            return Ok(false);
-        }
+        };
         self.check_rows()?;
         let first = row_key(self.checkpoint.revision + 1, &[]);
         (self.rows, self.sessions) = (
@@ -118,6 +113,24 @@ impl Export {
         self.rounds.push(self.row_bytes);
         (self.checkpoint, self.stage) = (later, Stage::Later);
         Ok(true)
+    }
+
+    /// Whether [`Export::follow`] would go on now.
+    ///
+    /// # Errors
+    /// When the newest checkpoint cannot be read.
+    pub fn can_follow(&mut self) -> Result<bool, ExportError> {
+        Ok(self.later()?.is_some())
+    }
+
+    /// The checkpoint to go on with.
+    fn later(&mut self) -> Result<Option<(Arc<ReadView>, CheckpointBody)>, ExportError> {
+        if self.stage != Stage::Rows || self.has_rows() || !self.is_gaining() {
+            return Ok(None);
+        }
+        let view = self.shared.read().newest.clone();
+        let later = read_checkpoint(&view)?;
+        Ok(later.continues(&self.checkpoint).then_some((view, later)))
     }
 
     /// Whether a row of this round is left.
