@@ -16,6 +16,9 @@ use storage::shard::{ApplyError, CaptureError, ReadError, ShardOptions, ShardSto
 use storage::sim_disk::SimDisk;
 
 const PATH: &str = "/shard";
+/// redb's pages, and the first byte of one that is a branch.
+const PAGE_BYTES: usize = 4096;
+const BRANCH_PAGE: u8 = 2;
 
 /// Pages are read from the disk each time.
 fn uncached() -> ShardOptions {
@@ -78,6 +81,31 @@ fn a_damaged_file_is_refused_at_open_or_holds_what_was_written() {
         }
     }
     assert!(refused > 100, "only {refused} of 1500 flips were noticed");
+}
+
+/// Who reads all rows in their order never looks at the keys of a branch: only who looks a row up is led astray.
+#[test]
+fn a_damaged_branch_is_refused_at_open() {
+    let disk = Arc::new(SimDisk::new(6));
+    let store = filled(&disk, options());
+    let expected = pairs(&store);
+    drop(store);
+    let image = disk.image(Path::new(PATH)).unwrap();
+    let pages = image.chunks(PAGE_BYTES).enumerate();
+    let mut refused = 0;
+    for (page, bytes) in pages.filter(|(_, bytes)| bytes[0] == BRANCH_PAGE) {
+        let used = bytes.iter().rposition(|byte| *byte != 0).unwrap();
+        for byte in (0..=used).map(|at| (page * PAGE_BYTES + at) as u64) {
+            disk.put_image(Path::new(PATH), image.clone()).unwrap();
+            disk.flip(Path::new(PATH), byte, 5).unwrap();
+            match ShardStore::open(disk.clone(), Path::new(PATH), &identity(1), uncached()) {
+                Err(_) => refused += 1,
+                // The page is of an earlier checkpoint.
+                Ok(store) => assert_eq!(pairs(&store), expected, "byte {byte}"),
+            }
+        }
+    }
+    assert!(refused > 100, "only {refused} flips met a branch that is in use");
 }
 
 #[test]

@@ -9,9 +9,9 @@
 //! ```
 //!
 //! Numbers in keys are big-endian. A checkpoint changes all of it in one transaction, so what the
-//! tables hold is always the state at the checkpoint's applied position. At open every record is
-//! verified and counted: a damaged one, or a missing one, makes the file corrupt as a whole, and its
-//! owner rebuilds the replica from its peers.
+//! tables hold is always the state at the checkpoint's applied position. At open every page is
+//! verified, and every record verified and counted: a damaged one, or a missing one, makes the file corrupt as a
+//! whole, and its owner rebuilds the replica from its peers.
 
 use std::io;
 
@@ -29,7 +29,7 @@ use super::record::{
 use super::retention::Retention;
 use super::split::Born;
 use crate::engine::{
-    Engine, EngineOptions, OpenEngineError, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx,
+    Engine, OpenEngineError, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx,
 };
 use crate::seeded_bug;
 
@@ -88,17 +88,6 @@ pub(crate) struct Loaded {
     pub(crate) view: ReadView,
     /// Bytes of the rows and sessions and their keys.
     pub(crate) live_bytes: u64,
-}
-
-/// How shard files are opened: they are large and commit seldom, and every record is verified at
-/// open anyway.
-pub(crate) fn engine_options(cache_bytes: usize) -> EngineOptions {
-    EngineOptions {
-        cache_bytes,
-        quick_repair: true,
-        verify_on_open: false,
-        is_draft: false,
-    }
 }
 
 /// Writes whose file this is and what it holds.

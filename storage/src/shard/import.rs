@@ -23,13 +23,12 @@ use super::estate::removals;
 use super::file::{
     Loaded, OpenShardError, ROWS, SESSIONS, load, load_born, position, session_id, write_meta,
 };
+use super::folder::{beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover};
 use super::frame::{BeginBody, EndBody, FrameCursor, FrameError, FrameKind, RecordBody, RecordsBody};
 use super::machine::Position;
 use super::record::{CheckpointBody, Kind, Row, SessionBody, UnsealError, split_row_key, unseal};
 use super::split::Born;
-use super::store::{
-    Activity, Inner, ShardStore, Shared, beside, create_draft, move_into_place, open_engine, remove_leftover,
-};
+use super::store::{Activity, Inner, ShardStore, Shared};
 use crate::bulk::Change;
 use crate::engine::{Durability, Engine, WriteEngineError};
 use crate::failpoint;
@@ -209,10 +208,9 @@ impl ShardStore {
         } = &*self.shared;
         let temporary = &imported.target.path;
         let check = || -> Result<_, OpenShardError> {
-            let engine = open_engine(&**disk, temporary, *cache_bytes)?;
             let loaded = match born {
-                Some(born) => load_born(&engine, owner, born)?,
-                None => load(&engine, owner)?,
+                Some(born) => load_born(&open_engine(&**disk, temporary, *cache_bytes)?, owner, born)?,
+                None => load(&open_verified(&**disk, temporary, *cache_bytes)?, owner)?,
             };
             if seeded_bug::is_on("B15") {
                 // Seeded bug B15: the old rows get the new state's position before the new rows take their place.

@@ -31,6 +31,7 @@ pub mod export;
 mod extent;
 mod file;
 mod fingerprint;
+mod folder;
 mod frame;
 mod fresh;
 pub mod import;

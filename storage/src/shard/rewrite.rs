@@ -22,9 +22,10 @@ use bytes::Bytes;
 
 use super::checkpoint::CaptureError;
 use super::file::{OpenShardError, ROWS, SESSIONS, read_checkpoint, read_identity, write_meta};
+use super::folder::{beside, create_engine, remove_leftover};
 use super::frame::FRAME_BYTES;
 use super::record::{CheckpointBody, Kind, verify};
-use super::store::{Activity, Inner, ShardStore, Shared, beside, create_engine, remove_leftover};
+use super::store::{Activity, Inner, ShardStore, Shared};
 use crate::bulk::Change;
 use crate::engine::{Durability, Engine, ReadEngineError, ReadView, Rows, TableView, WriteEngineError};
 use crate::failpoint;

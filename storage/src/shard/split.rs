@@ -23,14 +23,12 @@ use prost::Message;
 
 use super::estate::Estate;
 use super::file::{OpenShardError, SESSIONS, checkpoint_body, write_meta};
+use super::folder::{beside, create_engine, move_into_place, remove_leftover};
 use super::fresh::FreshRows;
 use super::machine::{Position, Refusal, ShardRange, State};
 use super::record::{IdentityBody, Kind, seal};
 use super::stage::Staged;
-use super::store::{
-    CreateShardError, Inner, ShardIdentity, ShardStore, beside, create_engine, move_into_place, owner,
-    remove_leftover,
-};
+use super::store::{CreateShardError, Inner, ShardIdentity, ShardStore, owner};
 use crate::disk::Disk;
 use crate::engine::{Durability, Engine};
 use crate::failpoint;

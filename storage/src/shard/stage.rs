@@ -14,10 +14,11 @@ use bytes::Bytes;
 
 use super::estate::{Estate, copy_rows, remove_rows};
 use super::file::{OpenShardError, ROWS};
+use super::folder::{beside, create_engine, remove_leftover};
 use super::machine::Refusal;
 use super::record::split_row_key;
 use super::split::Split;
-use super::store::{CreateShardError, ShardStore, beside, create_engine, remove_leftover};
+use super::store::{CreateShardError, ShardStore};
 use crate::disk::Disk;
 use crate::engine::{Durability, Engine, Rows};
 use crate::failpoint;

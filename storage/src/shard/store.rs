@@ -22,7 +22,10 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use bytes::Bytes;
 
 use super::command::{Batch, DecodeError, decode_batch};
-use super::file::{Loaded, OpenShardError, checkpoint_body, engine_options, load, load_born, write_meta};
+use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, write_meta};
+use super::folder::{
+    beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover, remove_leftovers,
+};
 use super::fresh::FreshRows;
 use super::key::Key;
 use super::limits::Limits;
@@ -36,8 +39,8 @@ use super::scrub::ScrubPoint;
 use super::split::Heir;
 use super::stage::Staged;
 use super::values::StoredValues;
-use crate::disk::{Disk, OpenMode};
-use crate::engine::{Durability, Engine, EngineOptions, ReadView, TableView, WriteEngineError};
+use crate::disk::Disk;
+use crate::engine::{Durability, Engine, ReadView, TableView, WriteEngineError};
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
 
@@ -236,10 +239,12 @@ impl ShardStore {
         failpoint!(options.failpoints, "shard.create.before_rename").map_err(OpenShardError::Io)?;
         move_into_place(&*disk, &temporary, path).map_err(OpenShardError::Io)?;
         failpoint!(options.failpoints, "shard.create.after_rename").map_err(OpenShardError::Io)?;
-        Ok(ShardStore::open(disk, path, &identity, options)?)
+        let engine = open_engine(&*disk, path, options.cache_bytes)?;
+        let loaded = load(&engine, &owner(&identity))?;
+        Ok(Self::of(disk, path, &identity, options, engine, loaded)?)
     }
 
-    /// Opens the file of a replica at its newest checkpoint. Of `identity` only the ids count: the
+    /// Opens the file of a replica at its newest checkpoint, and verifies all of it. Of `identity` only the ids count: the
     /// range is the shard's own affair.
     pub fn open(
         disk: Arc<dyn Disk>,
@@ -247,7 +252,9 @@ impl ShardStore {
         identity: &ShardIdentity,
         options: ShardOptions,
     ) -> Result<ShardStore, OpenShardError> {
-        Self::open_with(disk, path, identity, options, load)
+        let engine = open_verified(&*disk, path, options.cache_bytes)?;
+        let loaded = load(&engine, &owner(identity))?;
+        Self::of(disk, path, identity, options, engine, loaded)
     }
 
     /// Opens the file that an heir has just written, with what the heir holds in memory instead of what the file says;
@@ -259,30 +266,28 @@ impl ShardStore {
         options: ShardOptions,
         heir: &Heir,
     ) -> Result<ShardStore, OpenShardError> {
-        match heir.take_born() {
-            Some(born) => Self::open_with(disk, path, identity, options, |engine, owner| {
-                load_born(engine, owner, born)
-            }),
-            None => Self::open(disk, path, identity, options),
-        }
+        let Some(born) = heir.take_born() else {
+            return Self::open(disk, path, identity, options);
+        };
+        let engine = open_engine(&*disk, path, options.cache_bytes)?;
+        let loaded = load_born(&engine, &owner(identity), born)?;
+        Self::of(disk, path, identity, options, engine, loaded)
     }
 
-    fn open_with(
+    fn of(
         disk: Arc<dyn Disk>,
         path: &Path,
         identity: &ShardIdentity,
         options: ShardOptions,
-        load: impl FnOnce(&Engine, &IdentityBody) -> Result<Loaded, OpenShardError>,
+        engine: Engine,
+        loaded: Loaded,
     ) -> Result<ShardStore, OpenShardError> {
-        let owner = owner(identity);
-        let engine = open_engine(&*disk, path, options.cache_bytes)?;
-        let loaded = load(&engine, &owner)?;
         remove_leftovers(&*disk, path).map_err(OpenShardError::Io)?;
         let shared = Shared {
             disk,
             failpoints: options.failpoints,
             path: path.to_owned(),
-            owner,
+            owner: owner(identity),
             cache_bytes: options.cache_bytes,
             row_cache: options.row_cache,
             keeps_written: AtomicBool::new(false),
@@ -507,76 +512,6 @@ fn unless_taken(right: &Mutex<()>) -> Option<MutexGuard<'_, ()>> {
         Err(TryLockError::WouldBlock) => None,
         Err(TryLockError::Poisoned(_)) => panic!("{PANICKED}"),
     }
-}
-
-/// The path of a temporary file for `path`.
-pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".");
-    name.push(suffix);
-    PathBuf::from(name)
-}
-
-/// Removes what interrupted creations, imports and rewrites left behind.
-fn remove_leftovers(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    let mut suffixes = ["new", "import", "rewrite", "survivor", "stage"].into_iter();
-    suffixes.try_for_each(|suffix| remove_leftover(disk, &beside(path, suffix)))
-}
-
-/// Removes a file, if it is there.
-pub(crate) fn remove_leftover(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    if disk.exists(path)? {
-        disk.remove(path)
-    } else {
-        Ok(())
-    }
-}
-
-pub(crate) fn create_engine(
-    disk: &dyn Disk,
-    path: &Path,
-    cache_bytes: usize,
-) -> Result<Engine, OpenShardError> {
-    let file = disk.open(path, OpenMode::CreateNew).map_err(OpenShardError::Io)?;
-    Ok(Engine::open(file, engine_options(cache_bytes))?)
-}
-
-/// An engine for [`move_into_place`]. Without this the file of an empty shard is synced seven times, and hundreds of new
-/// shards take ten seconds.
-pub(crate) fn create_draft(
-    disk: &dyn Disk,
-    path: &Path,
-    cache_bytes: usize,
-) -> Result<Engine, OpenShardError> {
-    let file = disk.open(path, OpenMode::CreateNew).map_err(OpenShardError::Io)?;
-    let options = EngineOptions {
-        is_draft: true,
-        ..engine_options(cache_bytes)
-    };
-    Ok(Engine::open(file, options)?)
-}
-
-pub(crate) fn open_engine(
-    disk: &dyn Disk,
-    path: &Path,
-    cache_bytes: usize,
-) -> Result<Engine, OpenShardError> {
-    if !disk.exists(path).map_err(OpenShardError::Io)? {
-        return Err(OpenShardError::Missing);
-    }
-    let file = disk.open(path, OpenMode::Existing).map_err(OpenShardError::Io)?;
-    // The engine would make a database of an empty file.
-    if file.is_empty().map_err(OpenShardError::Io)? {
-        return Err(OpenShardError::Corrupt("the file is empty".into()));
-    }
-    Ok(Engine::open(file, engine_options(cache_bytes))?)
-}
-
-/// Puts a closed file in the place of another, durably and at once.
-pub(crate) fn move_into_place(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
-    // Closing an engine writes its header; a rename vouches for synced content only.
-    disk.open(from, OpenMode::Existing)?.sync_data()?;
-    disk.rename(from, to)
 }
 
 pub(crate) fn owner(identity: &ShardIdentity) -> IdentityBody {

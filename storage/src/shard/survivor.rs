@@ -12,12 +12,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::file::{OpenShardError, ROWS, SESSIONS, check_owner, read_checkpoint, read_identity, write_meta};
+use super::folder::{beside, create_engine, move_into_place, open_engine, remove_leftover};
 use super::record::Kind;
 use super::rewrite::{RewriteError, copy_table};
-use super::store::{
-    ShardIdentity, ShardOptions, ShardStore, beside, create_engine, move_into_place, open_engine, owner,
-    remove_leftover,
-};
+use super::store::{ShardIdentity, ShardOptions, ShardStore, owner};
 use crate::disk::Disk;
 use crate::engine::{Durability, ReadEngineError, WriteEngineError};
 
