@@ -237,7 +237,7 @@ async fn wait_for(
         let ended = ours.filter(|migration| migration.ended_ms > 0);
         match ended {
             Some(ended) if ended.state == "Done" => return Ok(reached),
-            Some(ended) => anyhow::bail!("the change ended as {}", ended.state),
+            Some(ended) => anyhow::bail!("the change ended as {}: {ended:?}", ended.state),
             None => anyhow::ensure!(Instant::now() < deadline, "no end of the change: {ours:?}"),
         }
         tokio::time::sleep(LOOK_PAUSE).await;
