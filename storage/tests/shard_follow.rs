@@ -17,6 +17,7 @@ use storage::shard::{Export, ShardStore, Split, encode_split};
 use storage::sim_disk::SimDisk;
 
 const RECEIVER: &str = "/receiver";
+const COPY: &str = "/copy";
 
 /// A shard on its way to a new replica.
 struct Journey {
@@ -78,9 +79,15 @@ impl Journey {
             self.import.push(frame.unwrap()).unwrap();
         }
         self.receiver.install(self.import.finish().unwrap()).unwrap();
-        assert_eq!(&Held::by(&self.receiver), expected);
-        drop(self.receiver);
-        assert_eq!(&Held::by(&reopen(self.disk, Path::new(RECEIVER))), expected);
+        let image = self.disk.image(Path::new(RECEIVER)).unwrap();
+        drop(create(self.disk.clone(), Path::new(COPY)));
+        self.disk.put_image(Path::new(COPY), image).unwrap();
+        for store in [self.receiver, reopen(self.disk, Path::new(COPY))] {
+            assert_eq!(store.state_hash(), expected.hash);
+            // What was forgotten on the way leaves with it.
+            checkpoint(&store);
+            assert_eq!(&Held::by(&store), expected);
+        }
     }
 }
 

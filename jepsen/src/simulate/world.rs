@@ -247,6 +247,8 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
     config.log.segment_bytes = plan.segment_bytes;
     config.log.live_bytes_max = plan.live_bytes_max;
     config.checkpoint.interval_ms = plan.checkpoint_ms;
+    // Small shards keep forgotten versions as large ones do.
+    config.checkpoint.sweep_rows_min = 0;
     // Disks are filled to see what comes of it.
     config.storage.free_bytes_min = 0;
     // A watcher waits for it at the end.

@@ -8,6 +8,7 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use storage::shard::SweepLimits;
 
 use super::PolicyName;
 use crate::memory;
@@ -333,15 +334,23 @@ pub struct CheckpointConfig {
     /// bytes; 0: none. Where nothing is said, `godwit serve` takes a quarter of what it may count on (the machine's memory, or its
     /// container's), 256 MiB at least.
     pub row_cache_bytes: u64,
+    /// The share of a shard file's rows, 0 to 100, that may be forgotten versions while the shard is written to. The more may wait, the
+    /// more of them go together, and the less is written for each.
+    pub dead_percent_max: u64,
+    /// A file with fewer rows keeps no forgotten versions.
+    pub sweep_rows_min: u64,
 }
 
 impl Default for CheckpointConfig {
     fn default() -> Self {
+        let sweep = SweepLimits::default();
         CheckpointConfig {
             interval_ms: 2_000,
             dirty_bytes_max: 64 * MIB,
             cache_bytes: MIB,
             row_cache_bytes: memory::CACHE_BYTES_MIN,
+            dead_percent_max: sweep.dead_percent_max,
+            sweep_rows_min: sweep.rows_min,
         }
     }
 }

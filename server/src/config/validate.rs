@@ -288,6 +288,8 @@ impl HostConfig {
             dirty,
             64 * 1024..=4096 * MIB,
         );
+        let dead = self.checkpoint.dead_percent_max;
+        within(checks, "checkpoint.dead_percent_max", dead, 0..=100);
     }
 
     fn check_profiling(&self, checks: &mut Checks) {

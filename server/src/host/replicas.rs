@@ -13,7 +13,8 @@ use placement::{KeyRange, ReplicaId, ShardId};
 use raft::{Group, Machine, MachineFault, OpenGroupError, StartGroup, Urgency};
 use storage::log::LogGroup;
 use storage::shard::{
-    CreateShardError, Heir, Limits, OpenShardError, ShardIdentity, ShardOptions, ShardStore, UnknownLimit,
+    CreateShardError, Heir, Limits, OpenShardError, ShardIdentity, ShardOptions, ShardStore, SweepLimits,
+    UnknownLimit,
 };
 
 use super::folder::{FolderError, Orders};
@@ -442,6 +443,10 @@ impl Host {
             failpoints: self.failpoints().clone(),
             row_cache: self.shared.row_cache.clone(),
             cache_bytes: usize::try_from(self.config().checkpoint.cache_bytes).unwrap_or(usize::MAX),
+            sweep: SweepLimits {
+                rows_min: self.config().checkpoint.sweep_rows_min,
+                dead_percent_max: self.config().checkpoint.dead_percent_max,
+            },
             ..ShardOptions::default()
         }
     }

@@ -3,15 +3,13 @@
 //! Rows come in the order of their revisions, as they are read when a file is opened, so the same calls make the same index. What
 //! only the last checkpoint of a stream knows, its leases above all, is put together with them at the end.
 
-use std::collections::{BTreeMap, VecDeque};
-
-use bytes::Bytes;
+use std::collections::BTreeMap;
 
 use super::file::restore;
 use super::index::{Head, KeyIndex};
 use super::key::Key;
 use super::machine::State;
-use super::record::{CheckpointBody, Row, SessionBody, row_key};
+use super::record::{CheckpointBody, Row, SessionBody};
 use super::session::Sessions;
 
 /// What is known of the records that have arrived.
@@ -21,8 +19,6 @@ pub(super) struct Arrivals {
     /// The keys whose newest row names a lease.
     leased: BTreeMap<Key, u64>,
     sessions: Sessions,
-    /// Rows that left the index and are still in the file.
-    forgotten: VecDeque<(u64, Key)>,
 }
 
 impl Arrivals {
@@ -40,23 +36,20 @@ impl Arrivals {
         self.sessions.restore(id, body)
     }
 
-    /// Forgets what nobody sees at `floor` or above. All rows up to that revision must have arrived.
+    /// Forgets what nobody sees at `floor` or above. All rows up to that revision must have arrived. They stay in the file, until
+    /// the replica's own checkpoints sweep them.
     pub(super) fn forget(&mut self, floor: u64) {
-        let mut gone = self.keys.reclaim(floor);
-        // Neighbours share a page.
-        gone.sort_unstable_by_key(|(revision, _)| *revision);
-        self.forgotten.extend(gone);
+        self.keys.condemn(floor);
     }
 
-    /// The keys in the file of at most `most` forgotten rows, which the caller removes.
-    pub(super) fn take_forgotten(&mut self, most: usize) -> impl Iterator<Item = Bytes> {
-        let taken = self.forgotten.drain(..most.min(self.forgotten.len()));
-        taken.map(|(revision, key)| row_key(revision, &key).into())
-    }
-
-    /// How many rows arrived and are not forgotten.
+    /// How many rows arrived.
     pub(super) fn rows(&self) -> u64 {
         self.keys.versions()
+    }
+
+    /// How many of them are forgotten.
+    pub(super) fn dead_rows(&self) -> u64 {
+        self.keys.condemned()
     }
 
     /// How many sessions arrived.

@@ -13,6 +13,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
+use super::dead::SweepLimits;
 use super::estate::removals;
 use super::file::{ROWS, SESSIONS, checkpoint_body, position, write_meta};
 use super::fresh::FreshRows;
@@ -87,7 +88,7 @@ impl ShardStore {
     pub fn capture(&self, mark: Bytes) -> Result<Capture, CaptureError> {
         let mut inner = self.shared.write();
         inner.begin(Activity::Checkpoint)?;
-        let removed = inner.reclaim();
+        let removed = inner.reclaim(&self.shared.sweep);
         let rows = Arc::new(std::mem::take(&mut inner.state.fresh));
         inner.frozen = Some(rows.clone());
         let sessions = inner.state.sessions.take_changed();
@@ -263,11 +264,14 @@ impl Inner {
         }
     }
 
-    /// Takes the versions that nobody sees any more out of memory; those in the file are returned.
-    fn reclaim(&mut self) -> Vec<(u64, Key)> {
+    /// Takes versions that nobody sees any more out of memory; those in the file are returned.
+    fn reclaim(&mut self, limits: &SweepLimits) -> Vec<(u64, Key)> {
         let mut removed = std::mem::take(&mut self.unremoved);
         self.reclaimed = self.state.retention.floor();
-        let gone = self.state.keys.reclaim(self.reclaimed);
+        let keys = &mut self.state.keys;
+        let left_max = limits.left_max(keys.versions(), keys.condemned(), self.state.fresh.count());
+        keys.condemn(self.reclaimed);
+        let gone = keys.sweep(left_max);
         let in_file = |(revision, key): &(u64, Key)| !self.state.fresh.remove(*revision, key);
         removed.extend(gone.into_iter().filter(in_file));
         removed

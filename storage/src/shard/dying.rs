@@ -1,8 +1,7 @@
 //! The versions that nobody will see any more once the floor has come so far, in the order in which that happens.
 //!
-//! There is one for each superseded version that is still retained, so what one takes counts. It names its key and the
-//! revision at which it died, and not its own: that is the key's last before. They lie in pieces: a queue that doubles
-//! would hold room for as many again.
+//! There is one for each superseded version that is still retained, so what one takes counts. They lie in pieces: a queue that
+//! doubles would hold room for as many again.
 
 use std::collections::VecDeque;
 
@@ -11,12 +10,18 @@ use super::key::Key;
 /// Entries in one piece.
 const PIECE: usize = 1_024;
 
-/// A version that nobody sees once the floor reaches `died_at`: the key's last before that revision, or the deletion at that
-/// revision where there is none before it any more.
+/// A version that nobody sees once the floor reaches `died_at`: the revision that superseded it, or its own if it is a deletion.
 #[derive(Debug, Clone)]
 pub(super) struct Dying {
+    pub(super) revision: u64,
     pub(super) died_at: u64,
     pub(super) key: Key,
+}
+
+impl Dying {
+    pub(super) fn is_deletion(&self) -> bool {
+        self.revision == self.died_at
+    }
 }
 
 /// The dying, ascending in `died_at`.
@@ -90,6 +95,7 @@ mod tests {
     fn dying(died_at: u64) -> Dying {
         let name = if died_at.is_multiple_of(3) { "b" } else { "a" };
         Dying {
+            revision: 0,
             died_at,
             key: Key::from(name.as_bytes()),
         }

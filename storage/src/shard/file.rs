@@ -178,6 +178,7 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         leases: state.leases.bodies(),
         is_frozen: state.is_frozen,
         strains: state.retention.strains(),
+        dead_rows: state.keys.condemned(),
     }
 }
 
@@ -198,10 +199,12 @@ impl CheckpointBody {
 
     /// Whether this checkpoint's rows are those of an earlier one and rows of higher revisions, less what its floor forgets.
     /// Not so across a split or a merge, nor where a row may have come and gone in between: it may have been a deletion.
+    /// Nor for a while after a merge, where rows may be dead by a part's floor, and not by this one's.
     pub(crate) fn continues(&self, earlier: &CheckpointBody) -> bool {
         (self.r#gen, &self.start, &self.end) == (earlier.r#gen, &earlier.start, &earlier.end)
             && self.revision > earlier.revision
             && self.floor <= earlier.revision
+            && (self.strains.is_empty() || self.dead_rows == 0)
     }
 }
 

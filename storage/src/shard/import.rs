@@ -19,7 +19,6 @@ use prost::Message;
 
 use super::arrivals::Arrivals;
 use super::checkpoint::CaptureError;
-use super::estate::removals;
 use super::file::{
     Loaded, OpenShardError, ROWS, SESSIONS, load, load_born, position, session_id, write_meta,
 };
@@ -37,8 +36,6 @@ use crate::seeded_bug;
 /// Frames, of a mebibyte each, between two commits after which the engine may use old pages again, and need not remember them.
 /// They sync nothing: the file counts for nothing until it is complete, and what is written to it goes to the disk in `pieces`.
 const FRAMES_PER_COMMIT: u64 = 8;
-/// Forgotten rows that are removed for each record that arrives: more than one, so that few are left for the end.
-const REMOVALS_PER_RECORD: usize = 2;
 
 /// Why an import failed. The replica's state is as it was; the import is of no further use.
 #[derive(Debug, thiserror::Error)]
@@ -104,8 +101,8 @@ pub struct Import {
     arrivals: Arrivals,
     /// The last key seen in the table that is being received.
     last_key: Bytes,
-    /// Rows that came, with those that are forgotten since.
-    rows: u64,
+    /// How many rows that are not forgotten must be here at the end of this checkpoint's.
+    promised: u64,
     /// Bytes of the rows and sessions in the file, and their keys.
     live_bytes: u64,
 }
@@ -162,7 +159,7 @@ impl ShardStore {
             checkpoint: CheckpointBody::default(),
             arrivals: Arrivals::default(),
             last_key: Bytes::new(),
-            rows: 0,
+            promised: 0,
             live_bytes: 0,
         })
     }
@@ -256,12 +253,17 @@ impl Import {
     }
 
     /// Completes the file once the end frame has come.
-    pub fn finish(mut self) -> Result<ImportedFile, ImportError> {
+    pub fn finish(self) -> Result<ImportedFile, ImportError> {
         if self.stage != Stage::All {
             return Err(ImportError::Incomplete);
         }
-        self.remove_forgotten(usize::MAX)?;
-        let (target, checkpoint) = (self.target, self.checkpoint);
+        let target = self.target;
+        // Which of the dead are in a file differs from replica to replica.
+        let checkpoint = CheckpointBody {
+            rows: self.arrivals.rows(),
+            dead_rows: self.arrivals.dead_rows(),
+            ..self.checkpoint
+        };
         let Shared {
             owner, failpoints, ..
         } = &*target.shared;
@@ -312,6 +314,7 @@ impl Import {
                 shard_id: begin.shard_id,
             });
         }
+        self.promised = begin.checkpoint.rows;
         self.checkpoint = begin.checkpoint;
         self.stage = Stage::Rows;
         Ok(())
@@ -326,6 +329,7 @@ impl Import {
                 .into());
         }
         self.arrivals.forget(later.floor);
+        self.promised = later.rows.saturating_sub(later.dead_rows);
         self.checkpoint = later;
         Ok(())
     }
@@ -339,8 +343,6 @@ impl Import {
                 self.arrivals.add_row(revision, key, &row);
             }
         }
-        self.rows += body.records.len() as u64;
-        self.remove_forgotten(body.records.len() * REMOVALS_PER_RECORD)?;
         self.store(ROWS, body)
     }
 
@@ -359,7 +361,7 @@ impl Import {
 
     fn take_end(&mut self, end: &EndBody, checksum: u32) -> Result<(), ImportError> {
         let sent = (end.rows, end.sessions, end.checksum);
-        let arrived = (self.rows, self.arrivals.sessions(), checksum);
+        let arrived = (self.arrivals.rows(), self.arrivals.sessions(), checksum);
         if sent != arrived || end.sessions != self.checkpoint.sessions {
             let why = format!("(rows, sessions, checksum) sent {sent:?}, arrived {arrived:?}");
             return Err(self.cursor.malformed(why).into());
@@ -371,7 +373,7 @@ impl Import {
 
     /// At the end of a checkpoint's rows there are as many as it says.
     fn check_rows(&self) -> Result<(), ImportError> {
-        let (promised, held) = (self.checkpoint.rows, self.arrivals.rows());
+        let (promised, held) = (self.promised, self.arrivals.rows() - self.arrivals.dead_rows());
         if promised != held {
             let why = format!("the checkpoint has {promised} rows, and {held} are here");
             return Err(self.cursor.malformed(why).into());
@@ -396,23 +398,6 @@ impl Import {
         };
         let records = body.records.iter();
         let changes = records.map(|stored| Change::put(stored.key.clone(), stored.record.clone()));
-        self.write(durability, table, changes)
-    }
-
-    fn remove_forgotten(&mut self, most: usize) -> Result<(), ImportError> {
-        let row_keys: Vec<Bytes> = self.arrivals.take_forgotten(most).collect();
-        if row_keys.is_empty() {
-            return Ok(());
-        }
-        self.write(Durability::Unsynced, ROWS, removals(row_keys.into_iter()))
-    }
-
-    fn write(
-        &mut self,
-        durability: Durability,
-        table: &str,
-        changes: impl Iterator<Item = Change>,
-    ) -> Result<(), ImportError> {
         let added_bytes = self
             .engine
             .write_many(durability, table, changes, |tx, added_before| {

@@ -3,11 +3,13 @@
 //! Rows lie in the file by revision, so that a checkpoint appends; this index is what finds a key.
 //! It is rebuilt at open by recording every row in the order of revisions, the same call as `apply`
 //! makes. A key costs about 150 bytes and what it is longer than [`Key`] holds itself, and each older
-//! version that is retained some 40: values stay out.
+//! version that is retained some 50: values stay out.
 //!
-//! A version leaves when nobody can see it: superseded at or before the retention's floor, or a
-//! deletion itself that old. [`KeyIndex::reclaim`] finds those in the order in which they died
-//! without visiting any other key.
+//! A version is dead when nobody can see it: superseded at or before the retention's floor, or a
+//! deletion itself that old. [`KeyIndex::condemn`] finds those in the order in which they died
+//! without visiting any other key, and [`KeyIndex::sweep`] takes them out in the order in which they lie.
+//!
+//! What must hold: a deletion leaves no sooner than the versions before it, or the last of those would be the key's again.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -15,6 +17,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::dead::Dead;
 use super::dying::{Dying, DyingQueue};
 use super::fingerprint::Fingerprint;
 use super::key::Key;
@@ -72,16 +75,6 @@ impl Versions {
         }
         self.older.push(revision);
     }
-
-    /// The version that died with the change of a revision: what that superseded, or, if that has left, the deletion itself.
-    fn dead_of(&self, died_at: u64) -> Option<u64> {
-        let before = self.older.partition_point(|revision| *revision < died_at);
-        if let Some(at) = before.checked_sub(1) {
-            return Some(self.older[at]);
-        }
-        let is_living_head = self.head.mod_revision == died_at && self.head.is_live();
-        (!is_living_head).then_some(died_at)
-    }
 }
 
 /// All keys of a shard and their revisions.
@@ -90,6 +83,10 @@ pub(crate) struct KeyIndex {
     keys: BTreeMap<Key, Versions>,
     /// Ascending in `died_at`.
     dying: DyingQueue,
+    /// Also some that have left with a later deletion.
+    dead: Dead,
+    /// How many of `versions` are condemned.
+    condemned: u64,
     versions: u64,
     live_keys: u64,
     live_bytes: u64,
@@ -143,12 +140,11 @@ impl KeyIndex {
             self.count(key, &superseded, -1);
             // A deletion has been dying since it was recorded.
             if superseded.is_live() {
-                self.expect_death(head.mod_revision, &own);
+                self.expect_death(superseded.mod_revision, head.mod_revision, &own);
             }
         }
-        // After what it superseded: a key leaves with the last of its versions.
         if !head.is_live() {
-            self.expect_death(head.mod_revision, &own);
+            self.expect_death(head.mod_revision, head.mod_revision, &own);
         }
         (own, superseded)
     }
@@ -179,13 +175,23 @@ impl KeyIndex {
         self.live_bytes -= upper.live_bytes;
         self.print_sum = self.print_sum.wrapping_sub(upper.print_sum);
         upper.dying = self.dying.split_off(key);
+        self.condemned = 0;
+        for dead in self.dead.take() {
+            let half = if *dead.key >= *key { &mut upper } else { &mut *self };
+            if half.has(&dead.key, dead.revision) {
+                half.condemned += 1;
+                half.dead.push(dead);
+            }
+        }
         upper
     }
 
     /// Takes in the keys of another index, none of which is here. Visits each of them.
-    pub(crate) fn absorb(&mut self, other: KeyIndex) {
+    pub(crate) fn absorb(&mut self, mut other: KeyIndex) {
         self.keys.extend(other.keys);
         self.dying.absorb(other.dying);
+        other.dead.take().for_each(|dead| self.dead.push(dead));
+        self.condemned += other.condemned;
         self.versions += other.versions;
         self.live_keys += other.live_keys;
         self.live_bytes += other.live_bytes;
@@ -270,26 +276,33 @@ impl KeyIndex {
         self.keys.range::<[u8], _>(bounds)
     }
 
-    /// Drops the versions that nobody sees at `floor` or above, and names them.
-    pub(crate) fn reclaim(&mut self, floor: u64) -> Vec<(u64, Key)> {
-        let mut gone = Vec::new();
-        while let Some(Dying { died_at, key }) = self.dying.pop_dead(floor) {
-            let dead = self
-                .keys
-                .get(&key[..])
-                .and_then(|versions| versions.dead_of(died_at));
-            if let Some(revision) = dead
-                && self.remove(&key, revision)
-            {
-                gone.push((revision, key));
-            }
+    /// Notes which versions nobody sees at `floor` or above. They stay until they are swept.
+    pub(crate) fn condemn(&mut self, floor: u64) {
+        while let Some(dead) = self.dying.pop_dead(floor) {
+            self.dead.push(dead);
+            self.condemned += 1;
         }
+    }
+
+    /// Drops condemned versions until at most `left_max` are left, and names them.
+    pub(crate) fn sweep(&mut self, left_max: u64) -> Vec<(u64, Key)> {
+        let mut gone = Vec::new();
+        while let Some(swept) = self.dead.sweep(left_max) {
+            swept.iter().for_each(|dead| self.remove(dead, &mut gone));
+        }
+        self.versions -= gone.len() as u64;
+        self.condemned -= gone.len() as u64;
         gone
     }
 
-    /// Whether [`KeyIndex::reclaim`] would drop any.
+    /// Whether there is a version that nobody sees at `floor` or above.
     pub(crate) fn has_dead(&self, floor: u64) -> bool {
-        self.dying.has_dead(floor)
+        self.condemned > 0 || self.dying.has_dead(floor)
+    }
+
+    /// How many versions are condemned and not swept yet.
+    pub(crate) fn condemned(&self) -> u64 {
+        self.condemned
     }
 
     /// How many versions are recorded: as many rows as a checkpoint's file holds.
@@ -321,33 +334,36 @@ impl KeyIndex {
         print.number(self.live_keys).number(self.print_sum)
     }
 
-    fn expect_death(&mut self, died_at: u64, key: &Key) {
+    fn expect_death(&mut self, revision: u64, died_at: u64, key: &Key) {
         let key = key.clone();
-        self.dying.push(Dying { died_at, key });
+        self.dying.push(Dying {
+            revision,
+            died_at,
+            key,
+        });
     }
 
-    fn remove(&mut self, key: &Key, revision: u64) -> bool {
-        let Some(versions) = self.keys.get_mut(key) else {
-            return false;
+    /// Takes out a version, if it is still there, and with a deletion all before it.
+    fn remove(&mut self, dead: &Dying, gone: &mut Vec<(u64, Key)>) {
+        let Some(Versions { head, older }) = self.keys.get_mut(&dead.key) else {
+            return;
         };
-        if versions.head.mod_revision == revision {
-            // It is a deletion, and what it superseded has died before it.
-            debug_assert!(
-                versions.older.is_empty(),
-                "{key:?} keeps versions older than its end"
-            );
-            self.keys.remove(key);
-        } else {
-            let Ok(at) = versions.older.binary_search(&revision) else {
-                return false;
-            };
-            versions.older.remove(at);
-            if versions.older.is_empty() {
-                versions.older = Vec::new();
-            }
+        let end = older.partition_point(|revision| *revision <= dead.revision);
+        let start = match dead.is_deletion() {
+            true => 0,
+            false => older.partition_point(|revision| *revision < dead.revision),
+        };
+        gone.extend(
+            older
+                .drain(start..end)
+                .map(|revision| (revision, dead.key.clone())),
+        );
+        if head.mod_revision == dead.revision {
+            gone.push((dead.revision, dead.key.clone()));
+            self.keys.remove(&dead.key);
+        } else if older.is_empty() {
+            *older = Vec::new();
         }
-        self.versions -= 1;
-        true
     }
 
     fn count(&mut self, key: &[u8], head: &Head, sign: i64) {
@@ -407,6 +423,11 @@ mod tests {
         index
     }
 
+    fn reclaim(index: &mut KeyIndex, floor: u64) -> Vec<(u64, Key)> {
+        index.condemn(floor);
+        index.sweep(0)
+    }
+
     fn names(gone: Vec<(u64, Key)>) -> Vec<u64> {
         gone.into_iter().map(|(revision, _)| revision).collect()
     }
@@ -428,18 +449,48 @@ mod tests {
     #[test]
     fn the_dead_leave_in_order_and_the_visible_stay() {
         let mut index = index(&[("a", 1), ("a", 2), ("b", 1), ("a", 0), ("a", 1), ("b", 0)]);
-        assert_eq!(names(index.reclaim(1)), []);
+        assert_eq!(names(reclaim(&mut index, 1)), []);
         assert!(!index.has_dead(1) && index.has_dead(2));
-        assert_eq!(names(index.reclaim(2)), [1]);
+        assert_eq!(names(reclaim(&mut index, 2)), [1]);
         assert!(!index.has_dead(2));
-        assert_eq!(names(index.reclaim(5)), [2, 4]);
+        assert_eq!(names(reclaim(&mut index, 5)), [2, 4]);
         assert_eq!(index.revision_at(b"a", 5), Some(5));
-        let mut gone = names(index.reclaim(6));
+        let mut gone = names(reclaim(&mut index, 6));
         gone.sort();
         assert_eq!(gone, [3, 6]);
         assert_eq!(index.head(b"b"), None);
         assert!(index.keys.values().all(|versions| versions.older.is_empty()) && index.dying.is_empty());
         assert_eq!((index.versions(), index.live_keys()), (1, 1));
+    }
+
+    /// The sweep may come to a deletion before it comes round to what that deleted.
+    #[test]
+    fn a_deletion_takes_what_it_deleted_with_it() {
+        let mut index = KeyIndex::default();
+        index.record(b"a", head(1, 1));
+        index.record(b"b", head(2, 1));
+        index.record(b"b", head(3, 2));
+        assert_eq!(names(reclaim(&mut index, 3)), [2]);
+        index.record(b"a", head(1_000, 0));
+        index.record(b"a", head(2_000, 1));
+        index.condemn(1_500);
+        assert_eq!(names(index.sweep(1)), [1, 1_000]);
+        assert_eq!((index.revision_at(b"a", 1_500), index.condemned()), (None, 0));
+        let upper = index.clone().split_off(b"a");
+        assert_eq!((upper.versions(), upper.condemned()), (2, 0));
+        assert_eq!(names(index.sweep(0)), []);
+    }
+
+    #[test]
+    fn the_condemned_go_with_their_keys() {
+        let mut lower = index(&[("a", 1), ("b", 1), ("a", 2), ("b", 2), ("b", 3)]);
+        lower.condemn(5);
+        let upper = lower.split_off(b"b");
+        assert_eq!((lower.condemned(), upper.condemned()), (1, 2));
+        assert_eq!(names(upper.clone().sweep(0)), [2, 4]);
+        lower.absorb(upper);
+        assert_eq!(names(lower.sweep(0)), [1, 2, 4]);
+        assert_eq!((lower.versions(), lower.condemned()), (2, 0));
     }
 
     /// Replicas forget at different times; none of them may show more than another.
@@ -457,7 +508,7 @@ mod tests {
         };
         for floor in 0..=6 {
             let before: Vec<_> = ["a", "b", "absent"].map(|key| seen(&index, key, floor)).into();
-            index.reclaim(floor);
+            reclaim(&mut index, floor);
             let after: Vec<_> = ["a", "b", "absent"].map(|key| seen(&index, key, floor)).into();
             assert_eq!(before, after, "floor {floor}");
         }
@@ -472,7 +523,7 @@ mod tests {
         let mut never = KeyIndex::default();
         never.record(b"a", head(2, 1));
         assert_eq!(print(&deleted), print(&never));
-        deleted.reclaim(9);
+        reclaim(&mut deleted, 9);
         assert_eq!(print(&deleted), print(&never));
         never.record(b"a", head(3, 2));
         assert_ne!(print(&deleted), print(&never));

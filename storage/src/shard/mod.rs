@@ -25,6 +25,7 @@ mod bounds;
 pub mod changes;
 pub mod checkpoint;
 pub mod command;
+mod dead;
 mod dying;
 mod estate;
 pub mod export;
@@ -61,6 +62,7 @@ pub use command::{
     Batch, DecodeError, EndedLease, NewGroup, decode_batch, encode_batch, encode_ended_leases,
     encode_merge_step, encode_new_group, encode_scrub, encode_split, encoded_mutations,
 };
+pub use dead::SweepLimits;
 pub use export::{Export, ExportError};
 pub use file::OpenShardError;
 pub use frame::FrameError;

@@ -231,6 +231,9 @@ pub(crate) struct CheckpointBody {
     /// Parts of the range whose past goes less far back.
     #[prost(message, repeated, tag = "15")]
     pub(crate) strains: Vec<StrainBody>,
+    /// How many of `rows` are known to be dead.
+    #[prost(uint64, tag = "16")]
+    pub(crate) dead_rows: u64,
 }
 
 /// A part of the range that was another shard's: from `start` to the next one's.

@@ -22,6 +22,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use bytes::Bytes;
 
 use super::command::{Batch, DecodeError, decode_batch};
+use super::dead::SweepLimits;
 use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, write_meta};
 use super::folder::{
     beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover, remove_leftovers,
@@ -74,6 +75,8 @@ pub struct ShardOptions {
     pub row_cache: RowCache,
     /// When [`ShardStore::rewrite_if_sparse`] rewrites the file.
     pub rewrite: RewriteLimits,
+    /// How many forgotten rows checkpoints leave in the file.
+    pub sweep: SweepLimits,
     /// What a shard that is being created accepts. An existing shard keeps its own.
     pub limits: Limits,
 }
@@ -85,6 +88,7 @@ impl Default for ShardOptions {
             cache_bytes: 1 << 20,
             row_cache: RowCache::default(),
             rewrite: RewriteLimits::default(),
+            sweep: SweepLimits::default(),
             limits: Limits::default(),
         }
     }
@@ -145,6 +149,7 @@ pub(crate) struct Shared {
     /// Whether readers are to find what checkpoints write in the cache.
     pub(crate) keeps_written: AtomicBool,
     pub(crate) rewrite: RewriteLimits,
+    pub(crate) sweep: SweepLimits,
     /// Held by whoever writes the file. Taken before `inner`.
     file: Mutex<()>,
     /// Held by whoever changes the state: entries and installations, one at a time.
@@ -292,6 +297,7 @@ impl ShardStore {
             row_cache: options.row_cache,
             keeps_written: AtomicBool::new(false),
             rewrite: options.rewrite,
+            sweep: options.sweep,
             file: Mutex::new(()),
             turn: Mutex::new(()),
             inner: RwLock::new(Inner::new(engine, loaded)),

@@ -15,7 +15,7 @@ use storage::shard::command::{
 };
 use storage::shard::{
     Acted, Limits, Outcome, OutcomeKind, Position, Refusal, RewriteLimits, RowCache, ShardIdentity,
-    ShardOptions, ShardStore, encode_batch,
+    ShardOptions, ShardStore, SweepLimits, encode_batch,
 };
 
 pub(crate) fn identity(replica_id: u64) -> ShardIdentity {
@@ -40,6 +40,7 @@ pub(crate) fn options() -> ShardOptions {
             file_bytes_min: 64 << 10,
             live_percent_min: 50,
         },
+        sweep: SweepLimits::default(),
         limits: Limits {
             key_bytes_max: 8,
             value_bytes_max: 1 << 20,

@@ -1,0 +1,153 @@
+//! A replica that leaves forgotten versions in its file for a while shows what one does that removes them at once.
+
+// In a test's own functions, too, an unwrap is an assertion.
+#![allow(clippy::unwrap_used)]
+
+mod shard_support;
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use shard_support::*;
+use storage::seed::SplitMix64;
+use storage::shard::command::Mutation;
+use storage::shard::{ShardOptions, ShardStore, SweepLimits};
+use storage::sim_disk::SimDisk;
+
+const AT_ONCE: u64 = 0;
+
+/// A replica on a disk of its own.
+struct Replica {
+    disk: Arc<SimDisk>,
+    options: ShardOptions,
+    store: ShardStore,
+}
+
+fn path() -> PathBuf {
+    Path::new("/shard").to_owned()
+}
+
+impl Replica {
+    fn new(dead_percent_max: u64) -> Replica {
+        let sweep = SweepLimits {
+            rows_min: 0,
+            dead_percent_max,
+        };
+        let (disk, options) = (Arc::new(SimDisk::new(1)), ShardOptions { sweep, ..options() });
+        let store = ShardStore::create(disk.clone(), &path(), identity(1), options.clone()).unwrap();
+        Replica { disk, options, store }
+    }
+
+    fn reopened(self) -> Replica {
+        drop(self.store);
+        let store = ShardStore::open(self.disk.clone(), &path(), &identity(1), self.options.clone()).unwrap();
+        Replica { store, ..self }
+    }
+
+    /// What can be read now, and as far back as anything can.
+    fn shown(&self, keys: u64) -> impl PartialEq + std::fmt::Debug + use<> {
+        let oldest = self.store.oldest_revision(b"a", None);
+        let then = |key| self.store.get_at(format!("k{key}").as_bytes(), oldest).unwrap();
+        (self.store.state_hash(), (0..keys).map(then).collect::<Vec<_>>())
+    }
+}
+
+/// Random writes, a batch every tenth of the retention.
+struct Writer {
+    chance: SplitMix64,
+    keys: u64,
+    sequence: u64,
+    clock_ms: u64,
+}
+
+impl Writer {
+    fn begin(seed: u64, keys: u64, replicas: [&Replica; 2]) -> Writer {
+        println!("seed {seed}");
+        for replica in replicas {
+            apply(&replica.store, 0, &[open_session(1)]);
+        }
+        Writer {
+            chance: SplitMix64::new(seed),
+            keys,
+            sequence: 0,
+            clock_ms: 0,
+        }
+    }
+
+    /// The same batch for each, and a checkpoint.
+    fn write(&mut self, replicas: [&Replica; 2], value: &[u8]) {
+        let mutations: Vec<Mutation> = (0..100).map(|_| self.mutation(value)).collect();
+        self.clock_ms += 50;
+        for replica in replicas {
+            apply(&replica.store, self.clock_ms, &mutations);
+            checkpoint(&replica.store);
+        }
+    }
+
+    fn mutation(&mut self, value: &[u8]) -> Mutation {
+        self.sequence += 1;
+        let key = format!("k{}", self.chance.below(self.keys));
+        match self.chance.one_in(5) {
+            true => delete(1, self.sequence, &key),
+            false => put(1, self.sequence, &key, value),
+        }
+    }
+}
+
+#[test]
+fn no_reader_sees_the_dead_and_they_go_once_nothing_is_written() {
+    const KEYS: u64 = 300;
+    for seed in 0..4 {
+        let (eager, mut lazy) = (Replica::new(AT_ONCE), Replica::new(50));
+        let mut writer = Writer::begin(seed, KEYS, [&eager, &lazy]);
+        for step in 0..100 {
+            writer.write([&eager, &lazy], b"value");
+            if writer.chance.one_in(8) {
+                lazy = lazy.reopened();
+            }
+            assert_eq!(lazy.shown(KEYS), eager.shown(KEYS), "step {step}");
+        }
+        let versions = |replica: &Replica| replica.store.stats().versions;
+        assert!(versions(&lazy) > versions(&eager) * 3 / 2 && versions(&lazy) < versions(&eager) * 5 / 2);
+        assert!(lazy.store.has_forgotten_rows());
+        checkpoint(&lazy.store);
+        assert!(!lazy.store.has_forgotten_rows());
+        assert_eq!(versions(&lazy.reopened()), versions(&eager));
+    }
+}
+
+#[test]
+fn a_copy_follows_a_shard_that_keeps_its_dead() {
+    const KEYS: u64 = 300;
+    let (eager, lazy, receiver) = (Replica::new(AT_ONCE), Replica::new(50), Replica::new(50));
+    let mut writer = Writer::begin(5, KEYS, [&eager, &lazy]);
+    (0..40).for_each(|_| writer.write([&eager, &lazy], b"value"));
+    let (mut export, mut import) = (
+        lazy.store.export().unwrap(),
+        receiver.store.begin_import().unwrap(),
+    );
+    for _round in 0..10 {
+        for frame in export.by_ref().take(2) {
+            import.push(frame.unwrap()).unwrap();
+        }
+        (0..3).for_each(|_| writer.write([&eager, &lazy], b"value"));
+        assert!(export.follow().unwrap());
+    }
+    export.for_each(|frame| import.push(frame.unwrap()).unwrap());
+    receiver.store.install(import.finish().unwrap()).unwrap();
+    assert_eq!(receiver.shown(KEYS), eager.shown(KEYS));
+    writer.write([&eager, &receiver], b"value");
+    assert_eq!(receiver.reopened().shown(KEYS), eager.shown(KEYS));
+}
+
+#[test]
+fn the_dead_that_go_together_cost_fewer_writes() {
+    let (eager, lazy) = (Replica::new(AT_ONCE), Replica::new(25));
+    let mut writer = Writer::begin(6, 2_000, [&eager, &lazy]);
+    let written = || [&eager, &lazy].map(|replica| replica.disk.stats().bytes_written);
+    (0..100).for_each(|_| writer.write([&eager, &lazy], &[7; 250]));
+    let before = written();
+    (0..100).for_each(|_| writer.write([&eager, &lazy], &[7; 250]));
+    let [of_eager, of_lazy] = [0, 1].map(|at| written()[at] - before[at]);
+    assert!(of_lazy * 3 < of_eager * 2, "{of_lazy} bytes against {of_eager}");
+}
