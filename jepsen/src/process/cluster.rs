@@ -57,6 +57,7 @@ tail_bytes = 131072
 
 [checkpoint]
 interval_ms = 500
+sweep_rows_min = 0
 
 [balancer]
 enabled = false
