@@ -3,10 +3,13 @@
 //! ```text
 //! cargo run --release -p storage --example shard_open -- fill FILE [KEYS] [VALUE_BYTES] [VERSIONS]
 //! cargo run --release -p storage --example shard_open -- open FILE
+//! cargo run --release -p storage --example shard_open -- overwrite FILE [KEYS] [VALUE_BYTES] [DEAD_PERCENT]
 //! ```
 //!
 //! Two processes, so that the memory reported by `open` is that of the open shard alone.
 
+use std::ops::Range;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,11 +19,14 @@ use prost::Message;
 use storage::disk::RealDisk;
 use storage::seed::SplitMix64;
 use storage::shard::command::{Mutation, OpenSession, Operation, Put};
-use storage::shard::{Position, ShardIdentity, ShardOptions, ShardStore, encode_batch};
+use storage::shard::{Position, ShardIdentity, ShardOptions, ShardStore, SweepLimits, encode_batch};
 
 const BATCH: u64 = 500;
 const KEYS_PER_CHECKPOINT: u64 = 100_000;
 const READS: u64 = 200_000;
+/// Under `overwrite`, by the entries' stamps: a key is written once a minute in the mean, for three times the retention.
+const MINUTES: u64 = 15;
+const CHECKPOINTS_A_MINUTE: u64 = 30;
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
@@ -34,7 +40,18 @@ fn main() {
             fill(Path::new(file), keys, value_bytes, versions);
         }
         (Some("open"), Some(file)) => open(Path::new(file)),
-        _ => eprintln!("usage: shard_open fill FILE [KEYS] [VALUE_BYTES] [VERSIONS] | shard_open open FILE"),
+        (Some("overwrite"), Some(file)) => {
+            let dead_percent_max = number(4, SweepLimits::default().dead_percent_max);
+            overwrite(
+                Path::new(file),
+                number(2, 65_536),
+                number(3, 1_024),
+                dead_percent_max,
+            );
+        }
+        _ => eprintln!(
+            "usage: shard_open fill FILE [KEYS] [VALUE_BYTES] [VERSIONS] | open FILE | overwrite FILE [KEYS] [VALUE_BYTES] [DEAD_PERCENT]"
+        ),
     }
 }
 
@@ -45,7 +62,13 @@ fn fill(path: &Path, keys: u64, value_bytes: u64, versions: u64) {
     let (mut applying, mut checkpointing) = (Duration::ZERO, Duration::ZERO);
     let puts = keys * versions;
     for first in (0..puts).step_by(BATCH as usize) {
-        let payload = batch(first, (first + BATCH).min(puts), keys, value_bytes);
+        // All within the retention.
+        let payload = batch(
+            1,
+            first..(first + BATCH).min(puts),
+            |number| number % keys,
+            value_bytes,
+        );
         let index = first / BATCH + 1;
         let started = Instant::now();
         store
@@ -69,6 +92,42 @@ fn fill(path: &Path, keys: u64, value_bytes: u64, versions: u64) {
         "checkpoint of {KEYS_PER_CHECKPOINT} rows, synced: {:.2?} a row",
         checkpointing / puts as u32
     );
+}
+
+/// Keys are overwritten at random until versions die as fast as they come: what checkpoints cost then.
+fn overwrite(path: &Path, keys: u64, value_bytes: u64, dead_percent_max: u64) {
+    let sweep = SweepLimits {
+        dead_percent_max,
+        ..SweepLimits::default()
+    };
+    let options = ShardOptions {
+        sweep,
+        ..ShardOptions::default()
+    };
+    let store = ShardStore::create(Arc::new(RealDisk), path, identity(), options).expect("create the shard");
+    let puts = keys.div_ceil(CHECKPOINTS_A_MINUTE);
+    let any_key = |number| SplitMix64::new(number).below(keys);
+    for minute in 0..MINUTES {
+        let (written_before, mut checkpointing) = (own_figure("io", "write_bytes:"), Duration::ZERO);
+        for step in minute * CHECKPOINTS_A_MINUTE..(minute + 1) * CHECKPOINTS_A_MINUTE {
+            let (index, stamped_ms) = (step + 1, step * 60_000 / CHECKPOINTS_A_MINUTE);
+            let payload = batch(stamped_ms, step * puts..index * puts, any_key, value_bytes);
+            store
+                .apply(Position { term: 1, index }, Some(&payload))
+                .expect("apply");
+            let started = Instant::now();
+            let capture = store.capture(Bytes::new()).expect("capture");
+            capture.write().expect("checkpoint");
+            checkpointing += started.elapsed();
+        }
+        println!(
+            "minute {minute}: checkpoints take {:.1?} and write {} bytes a put; {} versions in {} MiB",
+            checkpointing / keys as u32,
+            (own_figure("io", "write_bytes:") - written_before) / keys,
+            store.stats().versions,
+            std::fs::metadata(path).expect("the shard's file").blocks() >> 11,
+        );
+    }
 }
 
 fn open(path: &Path) {
@@ -107,19 +166,18 @@ fn key(number: u64) -> Vec<u8> {
     format!("{mixed:016x}").into_bytes()
 }
 
-fn batch(first: u64, end: u64, keys: u64, value_bytes: u64) -> Bytes {
+fn batch(stamped_ms: u64, numbers: Range<u64>, key_of: impl Fn(u64) -> u64, value_bytes: u64) -> Bytes {
     let open = mutation(0, Operation::OpenSession(OpenSession {}));
-    let puts = (first..end).map(|number| {
+    let puts = numbers.map(|number| {
         let put = Put {
-            key: key(number % keys).into(),
+            key: key(key_of(number)).into(),
             value: vec![number as u8; value_bytes as usize].into(),
             return_previous: false,
             lease: 0,
         };
         mutation(number + 1, Operation::Put(put))
     });
-    // All within the retention.
-    encode_batch(1, std::iter::once(open).chain(puts))
+    encode_batch(stamped_ms, std::iter::once(open).chain(puts))
 }
 
 fn mutation(sequence: u64, operation: Operation) -> Bytes {
@@ -144,10 +202,15 @@ fn identity() -> ShardIdentity {
     }
 }
 
-/// Memory of this process, from Linux's own account of it.
+/// Memory of this process.
 fn resident_kib() -> u64 {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
+    own_figure("status", "VmRSS:")
+}
+
+/// A figure of Linux's own account of this process.
+fn own_figure(file: &str, label: &str) -> u64 {
+    let account = std::fs::read_to_string(Path::new("/proc/self").join(file)).unwrap_or_default();
+    let line = account.lines().find_map(|line| line.strip_prefix(label));
     let number = line.and_then(|rest| rest.split_whitespace().next()?.parse().ok());
     number.unwrap_or_default()
 }
