@@ -10,6 +10,7 @@
 //!   mutation apply once.
 //! - [`store`]: [`ShardStore`], the machine over a file: open, apply, read.
 //! - [`checkpoint`]: writing the state down while entries are still applied.
+//! - `dead`: which forgotten versions a checkpoint takes out of the file.
 //! - [`changes`]: changes by revision, as watchers are told of them.
 //! - [`export`], [`import`]: a checkpoint as a stream of checksummed frames, and back.
 //! - [`scrub`]: everything that a replica holds in one number, to be compared with that of its peers.

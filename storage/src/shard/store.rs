@@ -166,7 +166,7 @@ pub(crate) struct Inner {
     pub(crate) state: State,
     /// Rows that a checkpoint is writing.
     pub(crate) frozen: Option<Arc<FreshRows>>,
-    /// Versions superseded at or before this revision have left the index; never above the retention's floor.
+    /// Versions superseded at or before this revision may have left the index; never above the retention's floor.
     pub(crate) reclaimed: u64,
     /// The highest floor of the shards that were merged into this one.
     pub(super) merged_floor: u64,
