@@ -320,13 +320,15 @@ impl Look<'_> {
         }
     }
 
-    /// No progress of the learner for too long, whether its leader says so or no leader does.
+    /// No progress of the learner for too long, or for as long no leader to tell of any: an election takes less.
     fn stalled(&self, dst: Placed) -> Option<AbortReason> {
         let advanced = self
             .leader
             .and_then(|leader| leader.progress.get(&dst.replica))
             .map(|p| p.advanced_ms);
-        let since_ms = advanced.unwrap_or(0).max(self.migration.since_ms);
+        let since_ms = advanced
+            .unwrap_or(self.observation.led_ms)
+            .max(self.migration.since_ms);
         let limit_ms = self.placement.limits().timeouts.no_progress_ms;
         (self.now_ms >= since_ms.saturating_add(limit_ms)).then_some(AbortReason::NoProgress)
     }

@@ -19,6 +19,8 @@ pub struct Observation {
     pub sampled_ms: u64,
     /// What its leader says; `None` if none answered.
     pub leader: Option<LeaderView>,
+    /// When a leader last told how far the others are, or since when one is looked for; mechanism time.
+    pub led_ms: u64,
     /// What the leader of the shard that is absorbed says; `None` but for a merge.
     pub other_leader: Option<LeaderView>,
     /// What the hosts of its replicas (and of replicas to be destroyed) say; a host that did not answer is absent.

@@ -242,6 +242,8 @@ impl Cluster {
             shard,
             sampled_ms: self.now_ms,
             leader: self.observe_leader(controller, shard),
+            // A shard without a leader has had none since the migration's last step: more is given up than by a host.
+            led_ms: 0,
             hosts: hosts.collect(),
         }
     }

@@ -94,6 +94,17 @@ fn a_membership_older_than_the_logs_is_not_believed() {
 }
 
 #[test]
+fn a_long_catch_up_outlasts_an_election_but_not_a_long_time_without_a_leader() {
+    let (mut cluster, mut observation) = caught_up();
+    let limit_ms = cluster.placement.limits().timeouts.no_progress_ms;
+    cluster.now_ms += limit_ms;
+    (observation.leader, observation.led_ms) = (None, cluster.now_ms - 1);
+    assert_eq!(next(&cluster, &observation), None);
+    cluster.now_ms += limit_ms;
+    assert_eq!(next(&cluster, &observation), Some(MigrationState::Aborting));
+}
+
+#[test]
 fn a_snapshot_on_its_way_is_no_catching_up() {
     let (cluster, observation) = caught_up();
     for in_flight in [Some(true), None] {

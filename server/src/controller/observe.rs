@@ -39,6 +39,8 @@ pub(crate) struct Observer {
 struct Seen {
     hosts: BTreeMap<HostId, HostSeen>,
     progress: BTreeMap<(ShardId, ReplicaId), Progress>,
+    /// See [`Observation::led_ms`].
+    led_ms: BTreeMap<ShardId, u64>,
 }
 
 #[derive(Default)]
@@ -134,7 +136,9 @@ impl Observer {
 
     /// The picture of one shard.
     pub(crate) fn observation(&self, shard: ShardId) -> Observation {
-        let seen = self.lock();
+        let sampled_ms = self.clock.now_ms();
+        let mut seen = self.lock();
+        let led_ms = *seen.led_ms.entry(shard).or_insert(sampled_ms);
         let leader = seen.leader(shard);
         let hosts = seen.hosts.iter().filter(|(_, host)| host.looked);
         let view_of = |host: &HostSeen| {
@@ -156,7 +160,8 @@ impl Observer {
         };
         Observation {
             shard,
-            sampled_ms: self.clock.now_ms(),
+            sampled_ms,
+            led_ms,
             leader: leader.map(|(host, view)| seen.leader_view(host, view)),
             other_leader: None,
             hosts: hosts.map(|(host, known)| (*host, view_of(known))).collect(),
@@ -301,6 +306,9 @@ impl Seen {
         if view.leader != view.replica_id {
             return;
         }
+        if !view.progress.is_empty() {
+            self.led_ms.insert(ShardId(view.shard_id), now_ms);
+        }
         for member in &view.progress {
             let key = (ShardId(view.shard_id), ReplicaId(member.replica_id));
             let known = self.progress.entry(key).or_default();
@@ -406,6 +414,18 @@ mod tests {
             }],
             ..GroupView::default()
         }
+    }
+
+    #[test]
+    fn it_is_remembered_when_a_shard_was_led_last() {
+        let mut seen = Seen::default();
+        let without_leader = GroupView {
+            leader: 0,
+            ..view(None)
+        };
+        seen.note_progress(&view(None), 61_000);
+        seen.note_progress(&without_leader, 62_000);
+        assert_eq!(seen.led_ms[&ShardId(3)], 61_000);
     }
 
     #[test]
