@@ -182,6 +182,11 @@ impl Cluster {
     }
 
     pub(crate) fn send(&mut self, mut order: Order) {
+        if let Action::ReopenReplica { replica, .. } = order.action
+            && let Some(group) = self.groups.get_mut(&order.shard)
+        {
+            group.note_candidates(replica, &self.up);
+        }
         match self.network {
             Network::Prompt => self.deliver(&order),
             Network::Losing => self.trace.push(format!("{} lost", name(&order.action))),
@@ -334,7 +339,7 @@ impl Cluster {
         }
         disk.replicas.insert(replica, order.shard);
         let group = self.groups.get_mut(&order.shard).ok_or("no group")?;
-        group.begin_anew(order, &self.up);
+        group.begin_anew(order);
         Ok("opened as a group of one")
     }
 

@@ -40,6 +40,8 @@ pub(crate) struct Group {
     controller_term: ControllerTerm,
     /// Copies that never vote again.
     pub(crate) fenced: BTreeSet<ReplicaId>,
+    /// For each replica that a recovery ordered opened: who could be chosen from when it was first ordered.
+    candidates: BTreeMap<ReplicaId, BTreeSet<ReplicaId>>,
     /// Acknowledged entries that a recovery lost.
     pub(crate) entries_lost: u64,
     /// Obeys late orders to change the membership as well: a fault that the tests must find.
@@ -249,9 +251,17 @@ impl Group {
         }
     }
 
+    /// Notes who has survived as `replica` is ordered opened. The order may be long on its way, and others come back meanwhile.
+    pub(crate) fn note_candidates(&mut self, replica: ReplicaId, up: &BTreeSet<HostId>) {
+        let copies = self.copies.iter();
+        let asked = copies.filter(|(id, copy)| self.fenced.contains(id) && up.contains(&copy.host));
+        let asked = asked.map(|(id, _)| *id).collect();
+        self.candidates.entry(replica).or_insert(asked);
+    }
+
     /// One copy goes on alone, as another replica. No survivor has more than it, and with a majority of the old group
     /// among the survivors nothing is lost.
-    pub(crate) fn begin_anew(&mut self, order: &Order, up: &BTreeSet<HostId>) {
+    pub(crate) fn begin_anew(&mut self, order: &Order) {
         let Action::ReopenReplica {
             host,
             from,
@@ -266,7 +276,7 @@ impl Group {
             return;
         };
         let matched = self.copies[&from].matched;
-        let asked = |id: &ReplicaId| self.fenced.contains(id) && up.contains(&self.copies[id].host);
+        let asked = |id: &ReplicaId| self.candidates[&replica].contains(id);
         for (id, copy) in self.copies.iter().filter(|(id, _)| asked(id)) {
             assert!(
                 copy.matched <= matched,

@@ -465,6 +465,87 @@ proptest! {
     }
 }
 
+/// A survivor is chosen and its host declared dead; the order to open it arrives when that host is back, and another with more.
+#[test]
+fn an_order_to_reopen_may_arrive_after_a_better_survivor() {
+    use Event::*;
+    let events = [
+        Restart { host: 1 },
+        Run { ticks: 4 },
+        Run { ticks: 7 },
+        Ask {
+            replication_factor: 3,
+        },
+        Ask {
+            replication_factor: 4,
+        },
+        Lose { shard: 1 },
+        Crash { host: 3 },
+        Crash { host: 2 },
+        Crash { host: 5 },
+        Prompt,
+        Run { ticks: 7 },
+        Restart { host: 3 },
+        Restart { host: 3 },
+        KillController,
+        Propose {
+            kind: 0,
+            shard: 4,
+            replica: 2,
+            host: 4,
+            urgent: true,
+        },
+        Propose {
+            kind: 5,
+            shard: 1,
+            replica: 0,
+            host: 5,
+            urgent: true,
+        },
+        Run { ticks: 9 },
+        KillController,
+        Decommission { host: 5 },
+        Unreliable { delay_max_ms: 8342 },
+        Transfer { shard: 4, voter: 0 },
+        Restart { host: 1 },
+        Restart { host: 4 },
+        Run { ticks: 4 },
+        Transfer { shard: 2, voter: 4 },
+        Admit {
+            host: 1,
+            admission: 0,
+        },
+        Crash { host: 5 },
+        Run { ticks: 4 },
+        Run { ticks: 3 },
+        KillController,
+        Lose { shard: 2 },
+        Propose {
+            kind: 3,
+            shard: 3,
+            replica: 1,
+            host: 6,
+            urgent: true,
+        },
+        KillController,
+        Run { ticks: 5 },
+        Decommission { host: 6 },
+        Burst { writes: 1966 },
+        Restart { host: 3 },
+        Restart { host: 2 },
+        Crash { host: 3 },
+        Burst { writes: 952 },
+        Propose {
+            kind: 4,
+            shard: 2,
+            replica: 4,
+            host: 3,
+            urgent: false,
+        },
+    ];
+    run(17_558_322_199_241_425_095, &events, None);
+}
+
 /// The random test is worth something only if its runs get into every state.
 #[test]
 fn the_interleavings_reach_every_state() {
