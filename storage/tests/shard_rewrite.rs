@@ -49,6 +49,10 @@ fn fill_and_delete(store: &ShardStore, keys: u64, value_bytes: usize) {
     apply(store, 900, &[put(1, next(), "last", b"one")]);
     apply(store, 1_800, &[put(1, next(), "last", b"two")]);
     checkpoint(store);
+    // As a host does: a large file gives the last of them up once nothing is written.
+    while store.has_forgotten_rows() {
+        checkpoint(store);
+    }
 }
 
 fn names(disk: &dyn Disk, dir: &Path) -> Vec<String> {
