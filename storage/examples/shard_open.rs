@@ -3,6 +3,7 @@
 //! ```text
 //! cargo run --release -p storage --example shard_open -- fill FILE [KEYS] [VALUE_BYTES] [VERSIONS]
 //! cargo run --release -p storage --example shard_open -- open FILE
+//! cargo run --release -p storage --example shard_open -- copy FILE
 //! cargo run --release -p storage --example shard_open -- overwrite FILE [KEYS] [VALUE_BYTES] [DEAD_PERCENT]
 //! ```
 //!
@@ -40,6 +41,7 @@ fn main() {
             fill(Path::new(file), keys, value_bytes, versions);
         }
         (Some("open"), Some(file)) => open(Path::new(file)),
+        (Some("copy"), Some(file)) => copy(Path::new(file)),
         (Some("overwrite"), Some(file)) => {
             let dead_percent_max = number(4, SweepLimits::default().dead_percent_max);
             overwrite(
@@ -50,7 +52,7 @@ fn main() {
             );
         }
         _ => eprintln!(
-            "usage: shard_open fill FILE [KEYS] [VALUE_BYTES] [VERSIONS] | open FILE | overwrite FILE [KEYS] [VALUE_BYTES] [DEAD_PERCENT]"
+            "usage: shard_open fill FILE [KEYS] [VALUE_BYTES] [VERSIONS] | open FILE | copy FILE | overwrite FILE [KEYS] [VALUE_BYTES] [DEAD_PERCENT]"
         ),
     }
 }
@@ -158,6 +160,51 @@ fn open(path: &Path) {
     let started = Instant::now();
     let page = store.scan(b"", None, 100_000, usize::MAX).expect("scan");
     println!("scan: {:.2?} a pair", started.elapsed() / page.pairs.len() as u32);
+}
+
+/// The shard is copied to a new replica beside it, as a move would: what that takes of a processor and of the disk.
+fn copy(path: &Path) {
+    let opened = ShardStore::open(Arc::new(RealDisk), path, &identity(), ShardOptions::default());
+    let sender = opened.expect("open the shard");
+    let target = path.with_extension("copy");
+    let created = ShardStore::create(Arc::new(RealDisk), &target, identity(), ShardOptions::default());
+    let receiver = created.expect("create the new replica");
+    let (mut export, mut import) = (
+        sender.export().expect("export"),
+        receiver.begin_import().expect("import"),
+    );
+    let (mut sending, mut receiving, mut bytes) = (Duration::ZERO, Duration::ZERO, 0);
+    let calls = || (own_figure("io", "syscr:"), own_figure("io", "syscw:"));
+    let (calls_before, started) = (calls(), Instant::now());
+    while let Some(frame) = on_processor(&mut sending, || export.next()) {
+        let frame = frame.expect("a frame");
+        bytes += frame.len() as u64;
+        on_processor(&mut receiving, || import.push(frame)).expect("take a frame");
+    }
+    drop(on_processor(&mut receiving, || import.finish()).expect("finish"));
+    let (took, mebibytes) = (started.elapsed(), (bytes >> 20).max(1));
+    let each = |time: Duration| time / mebibytes as u32;
+    println!("{mebibytes} MiB in {took:.2?}; for each:");
+    println!(
+        "processor: {:.2?} to send, {:.2?} to receive",
+        each(sending),
+        each(receiving)
+    );
+    println!(
+        "system calls: {} reads, {} writes",
+        (calls().0 - calls_before.0) / mebibytes,
+        (calls().1 - calls_before.1) / mebibytes
+    );
+    std::fs::remove_file(target).expect("remove the copy");
+}
+
+/// Does `work`, and adds the processor time that it takes to `total`.
+fn on_processor<T>(total: &mut Duration, work: impl FnOnce() -> T) -> T {
+    let used = || Duration::from_nanos(own_figure("schedstat", ""));
+    let before = used();
+    let done = work();
+    *total += used() - before;
+    done
 }
 
 /// Keys come in no order, as those of hashed users would.
