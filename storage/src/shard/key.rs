@@ -17,10 +17,23 @@ const INLINE_BYTES: usize = 22;
 /// A key: cheap to clone, equal to and ordered as its bytes.
 #[derive(Clone)]
 pub(crate) enum Key {
-    /// The first `len` of these bytes.
+    /// The first `len` of these bytes. The others are zero.
     Inline { len: u8, bytes: [u8; INLINE_BYTES] },
     /// More bytes than that.
     Shared(Arc<[u8]>),
+}
+
+impl Key {
+    /// Of a key that lies in the tree, numbers that are ordered as it is, and are compared without a call. The last two bytes of the
+    /// first are the first two of the second; where only zeros tell two keys apart, the shorter comes first.
+    #[inline]
+    fn words(&self) -> Option<(u128, u64, u8)> {
+        let Key::Inline { len, bytes } = self else {
+            return None;
+        };
+        let (front, back) = (bytes.first_chunk()?, bytes.last_chunk()?);
+        Some((u128::from_be_bytes(*front), u64::from_be_bytes(*back), *len))
+    }
 }
 
 impl From<&[u8]> for Key {
@@ -69,8 +82,12 @@ impl PartialOrd for Key {
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
-        (**self).cmp(&**other)
+        match (self.words(), other.words()) {
+            (Some(own), Some(others)) => own.cmp(&others),
+            _ => (**self).cmp(&**other),
+        }
     }
 }
 
@@ -113,6 +130,24 @@ mod tests {
             assert_eq!(key, key.clone());
         }
         assert_eq!(size_of::<Key>(), 24);
+    }
+
+    #[test]
+    fn a_byte_at_any_place_and_any_length_order_keys_as_they_do_bytes() {
+        let mut names = Vec::new();
+        for len in 0..INLINE_BYTES + 3 {
+            names.push(vec![0; len]);
+            for (at, byte) in (0..len).flat_map(|at| [(at, 1), (at, 0xff)]) {
+                names.push((0..len).map(|place| if place == at { byte } else { 0 }).collect());
+            }
+        }
+        let keys: Vec<Key> = names.iter().map(|name| Key::from(&name[..])).collect();
+        for (one, other) in keys
+            .iter()
+            .flat_map(|one| keys.iter().map(move |other| (one, other)))
+        {
+            assert_eq!(one.cmp(other), (**one).cmp(&**other), "{one:?}, {other:?}");
+        }
     }
 
     #[test]
