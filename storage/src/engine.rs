@@ -209,7 +209,7 @@ impl Engine {
     /// The bytes that the file takes on the disk. Space inside that no row uses is part of it: redb
     /// uses such space again and seldom gives it back.
     pub fn taken_bytes(&self) -> io::Result<u64> {
-        self.pieces.file.taken_bytes()
+        self.pieces.file().taken_bytes()
     }
 
     /// Memory for cached pages, in bytes.
@@ -484,30 +484,60 @@ pub struct Rows {
     _database: Arc<OpenDatabase>,
 }
 
-type StoredRow = Result<
-    (
-        redb::AccessGuard<'static, &'static [u8]>,
-        redb::AccessGuard<'static, &'static [u8]>,
-    ),
-    StorageError,
->;
+/// A row where it lies in its page, which it keeps in memory.
+pub(crate) struct RowInPage(InPage, InPage);
+
+type InPage = redb::AccessGuard<'static, &'static [u8]>;
+type StoredRow = Result<(InPage, InPage), StorageError>;
+
+impl RowInPage {
+    pub(crate) fn key(&self) -> &[u8] {
+        self.0.value()
+    }
+
+    pub(crate) fn value(&self) -> &[u8] {
+        self.1.value()
+    }
+
+    fn copied(self) -> (Bytes, Bytes) {
+        (
+            Bytes::copy_from_slice(self.key()),
+            Bytes::copy_from_slice(self.value()),
+        )
+    }
+}
+
+/// The same as [`Rows`], for who passes many on and keeps none.
+pub(crate) struct RowsInPages(Rows);
+
+impl Iterator for RowsInPages {
+    type Item = Result<RowInPage, ReadEngineError>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        self.0.step(|rows| rows.next())
+    }
+}
 
 impl Rows {
+    /// Does without a copy of each row.
+    pub(crate) fn in_pages(self) -> RowsInPages {
+        RowsInPages(self)
+    }
+
     fn step(
         &mut self,
         advance: impl FnOnce(&mut redb::Range<'static, &'static [u8], &'static [u8]>) -> Option<StoredRow>,
-    ) -> Option<Result<(Bytes, Bytes), ReadEngineError>> {
+    ) -> Option<Result<RowInPage, ReadEngineError>> {
         let rows = self.rows.as_mut()?;
-        let copied = shielded(|| {
+        let found = shielded(|| {
             advance(rows).map(|row| {
                 let (key, value) = row?;
-                Ok::<_, StorageError>((
-                    Bytes::copy_from_slice(key.value()),
-                    Bytes::copy_from_slice(value.value()),
-                ))
+                // A row that lies outside its page panics here, behind the shield, or never.
+                let _ = (key.value(), value.value());
+                Ok::<_, StorageError>(RowInPage(key, value))
             })
         });
-        match copied {
+        match found {
             Ok(row) => row.map(|row| row.map_err(ReadEngineError::from)),
             Err(panic) => {
                 // After a panic the iterator's own state is not to be trusted.
@@ -522,13 +552,13 @@ impl Iterator for Rows {
     type Item = Result<(Bytes, Bytes), ReadEngineError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.step(|rows| rows.next())
+        Some(self.step(|rows| rows.next())?.map(RowInPage::copied))
     }
 }
 
 impl DoubleEndedIterator for Rows {
     fn next_back(&mut self) -> Option<Self::Item> {
-        self.step(|rows| rows.next_back())
+        Some(self.step(|rows| rows.next_back())?.map(RowInPage::copied))
     }
 }
 
@@ -541,20 +571,20 @@ struct Backend {
 
 impl StorageBackend for Backend {
     fn len(&self) -> io::Result<u64> {
-        self.pieces.file.len()
+        self.pieces.file().len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.pieces.file.read(offset, out)
+        self.pieces.read(offset, out)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.pieces.file.set_len(len)
+        self.pieces.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         match self.is_draft {
-            true => self.pieces.check(),
+            true => self.pieces.write_out(),
             false => self.pieces.sync(),
         }
     }
@@ -746,7 +776,7 @@ mod tests {
         assert!(engine.taken_bytes().unwrap() > 0);
     }
 
-    /// redb writes the pages of an unsynced commit when a reader needs their room: the sync is left to the next writer.
+    /// redb writes the pages of an unsynced commit when a reader needs their room: the disk is left to the next writer.
     #[test]
     fn a_reader_that_makes_room_does_not_wait_for_the_disk() {
         for is_draft in [false, true] {
@@ -766,11 +796,15 @@ mod tests {
             put(Durability::Synced, "read", 300).unwrap();
             put(Durability::Unsynced, "buffered", 100).unwrap();
             disk.fail_sync(1);
-            let before = disk.stats();
+            let (before, unsynced_before) = (disk.stats(), engine.pieces.unsynced_bytes());
             let read = engine.read().unwrap().range("read", ..).unwrap();
             assert_eq!(keys(read).len(), 300);
             let after = disk.stats();
-            assert!(after.bytes_written > before.bytes_written, "no page made room");
+            assert!(
+                engine.pieces.unsynced_bytes() > unsynced_before,
+                "no page made room"
+            );
+            assert_eq!(after.bytes_written, before.bytes_written);
             assert_eq!(after.syncs, before.syncs);
             let committed = put(Durability::Synced, "more", 1);
             assert!(committed.is_err(), "a draft: {is_draft}");

@@ -17,6 +17,7 @@ pub mod clock;
 pub mod disk;
 pub mod engine;
 pub mod failpoint;
+mod gather;
 pub mod log;
 mod pieces;
 mod reclaim;

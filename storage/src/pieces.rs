@@ -6,7 +6,7 @@
 //! their turn. What is durable a moment earlier than its owner asks harms nobody: a commit counts from its last sync on.
 //!
 //! Only the thread that changes the database syncs, between its transactions if it can: a reader for whom redb makes room in
-//! its cache writes a page as well, and a request waits for the reader.
+//! its cache writes a page as well, and a request waits for the reader. Until a sync, pages wait in [`gather`](crate::gather).
 //!
 //! What must hold: once a sync has failed, nothing is written or synced any more. The system may have dropped what it was
 //! given, and would tell the next sync that all is well; and the owner may not have heard of the failure, since redb passes
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::disk::BlockFile;
+use crate::gather::Gather;
 use crate::seeded_bug;
 
 /// Bytes between two syncs: one to three milliseconds of a disk's time.
@@ -27,6 +28,8 @@ const PIECE_BYTES: u64 = 256 << 10;
 const PIECE_BYTES_MAX: u64 = 1 << 20;
 /// How much more than a piece is written before pieces grow.
 const PIECES_MIN: u64 = 16;
+/// What stays behind a piece, for the next: the end of what redb has appended, between whose pages it has yet to write others.
+const KEPT_BYTES: u64 = 256 << 10;
 
 thread_local! {
     /// Whether this thread changes a database.
@@ -47,7 +50,7 @@ pub(crate) fn as_writer<T>(change: impl FnOnce() -> T) -> T {
 
 #[derive(Debug)]
 pub(crate) struct Pieces {
-    pub(crate) file: Arc<dyn BlockFile>,
+    gather: Gather,
     unsynced: AtomicU64,
     /// Bytes since its owner asked for a sync last.
     gathered: AtomicU64,
@@ -58,22 +61,38 @@ pub(crate) struct Pieces {
 impl Pieces {
     pub(crate) fn new(file: Arc<dyn BlockFile>) -> Self {
         Self {
-            file,
+            gather: Gather::new(file),
             unsynced: AtomicU64::new(0),
             gathered: AtomicU64::new(0),
             failed: AtomicBool::new(false),
         }
     }
 
-    /// Writes all of `bytes` at `offset`. A writer syncs if two pieces are full.
+    /// The file, for its size: it may lack the latest writes.
+    pub(crate) fn file(&self) -> &dyn BlockFile {
+        self.gather.file()
+    }
+
+    /// Fills `out` from `offset`.
+    pub(crate) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.gather.read(offset, out)
+    }
+
+    /// Cuts or grows the file.
+    pub(crate) fn set_len(&self, len: u64) -> io::Result<()> {
+        self.check()?;
+        self.gather.set_len(len)
+    }
+
+    /// Takes all of `bytes` for `offset`. A writer syncs if two pieces are full.
     pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.check()?;
-        self.file.write(offset, bytes)?;
+        self.gather.write(offset, bytes)?;
         let written = bytes.len() as u64;
         self.gathered.fetch_add(written, Ordering::Relaxed);
         let unsynced = self.unsynced.fetch_add(written, Ordering::Relaxed) + written;
-        match IS_WRITER.get() && unsynced >= 2 * self.piece_bytes() {
-            true => self.synced(self.file.sync_in_turn()),
+        match IS_WRITER.get() && unsynced >= 2 * self.piece_bytes() + KEPT_BYTES {
+            true => self.sync_piece(),
             false => Ok(()),
         }
     }
@@ -81,10 +100,21 @@ impl Pieces {
     /// Syncs if a piece is full.
     pub(crate) fn sync_if_due(&self) -> io::Result<()> {
         self.check()?;
-        match self.unsynced.load(Ordering::Relaxed) >= self.piece_bytes() {
-            true => self.synced(self.file.sync_in_turn()),
+        match self.unsynced_bytes() >= self.piece_bytes() + KEPT_BYTES {
+            true => self.sync_piece(),
             false => Ok(()),
         }
+    }
+
+    /// What was written and is not durable, roughly.
+    pub(crate) fn unsynced_bytes(&self) -> u64 {
+        self.unsynced.load(Ordering::Relaxed)
+    }
+
+    fn sync_piece(&self) -> io::Result<()> {
+        let kept = self.gather.write_out(KEPT_BYTES)?;
+        self.unsynced.store(kept, Ordering::Relaxed);
+        self.synced(self.file().sync_in_turn())
     }
 
     fn piece_bytes(&self) -> u64 {
@@ -94,13 +124,20 @@ impl Pieces {
 
     /// Makes everything written before the call durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.check()?;
+        self.write_out()?;
         self.gathered.store(0, Ordering::Relaxed);
-        self.synced(self.file.sync_data())
+        self.unsynced.store(0, Ordering::Relaxed);
+        self.synced(self.file().sync_data())
+    }
+
+    /// Gives the system everything written before the call, so that who opens the file anew finds it.
+    pub(crate) fn write_out(&self) -> io::Result<()> {
+        self.check()?;
+        self.gather.write_out(0).map(drop)
     }
 
     /// An error once a sync has failed, or the file was given up.
-    pub(crate) fn check(&self) -> io::Result<()> {
+    fn check(&self) -> io::Result<()> {
         match self.failed.load(Ordering::Acquire) {
             true => Err(io::Error::other("an earlier write or sync of the file failed")),
             false => Ok(()),
@@ -113,7 +150,6 @@ impl Pieces {
     }
 
     fn synced(&self, outcome: io::Result<()>) -> io::Result<()> {
-        self.unsynced.store(0, Ordering::Relaxed);
         match outcome {
             // Seeded bug B17: a sync that failed counts as done.
             Err(_) if seeded_bug::is_on("B17") => Ok(()),
@@ -165,21 +201,28 @@ mod tests {
         }
     }
 
+    /// Writes a page that was not written before.
+    fn append(pieces: &Pieces) {
+        static END: AtomicU64 = AtomicU64::new(0);
+        let offset = END.fetch_add(4096, Ordering::Relaxed);
+        pieces.write(offset, &[0; 4096]).unwrap();
+    }
+
     #[test]
     fn no_sync_waits_for_much_and_small_writes_cause_none() {
         let file = Arc::new(Counted::default());
         let pieces = Pieces::new(file.clone());
         for _ in 0..10 {
-            pieces.write(0, &[0; 4096]).unwrap();
+            append(&pieces);
         }
         pieces.sync().unwrap();
         assert_eq!(*file.synced.lock().unwrap(), [40_960]);
         for _ in 0..1_000 {
-            pieces.write(0, &[0; 4096]).unwrap();
+            append(&pieces);
             pieces.sync_if_due().unwrap();
         }
         let synced = file.synced.lock().unwrap();
-        assert_eq!(synced.len() as u64, 1 + 1_000 * 4096 / PIECE_BYTES);
+        assert_eq!(synced.len() as u64, 1 + (1_000 * 4096 - KEPT_BYTES) / PIECE_BYTES);
         assert!(
             synced.iter().all(|bytes| *bytes as u64 <= PIECE_BYTES),
             "{synced:?}"
@@ -190,7 +233,7 @@ mod tests {
     fn a_long_transaction_is_synced_meanwhile_but_by_no_reader() {
         let file = Arc::new(Counted::default());
         let pieces = Pieces::new(file.clone());
-        let write = || (0..1_024).for_each(|_| pieces.write(0, &[0; 4096]).unwrap());
+        let write = || (0..1_024).for_each(|_| append(&pieces));
         write();
         assert!(file.synced.lock().unwrap().is_empty());
         as_writer(write);
@@ -205,10 +248,10 @@ mod tests {
         for in_a_write in [true, false] {
             let file = Arc::new(Counted::default());
             let pieces = Pieces::new(file.clone());
-            pieces.write(0, &[0; 4096]).unwrap();
+            append(&pieces);
             file.fails.store(true, Ordering::Relaxed);
             let failed = match in_a_write {
-                true => as_writer(|| pieces.write(0, &[0; 2 * PIECE_BYTES as usize])),
+                true => as_writer(|| pieces.write(0, &[0; (2 * PIECE_BYTES + KEPT_BYTES) as usize])),
                 false => pieces.sync(),
             };
             failed.unwrap_err();
@@ -225,7 +268,7 @@ mod tests {
         let pieces = Pieces::new(file.clone());
         let write = |mebibytes| {
             for _ in 0..mebibytes * 256 {
-                pieces.write(0, &[0; 4096]).unwrap();
+                append(&pieces);
                 pieces.sync_if_due().unwrap();
             }
             pieces.sync().unwrap();
@@ -233,10 +276,11 @@ mod tests {
         };
         let synced = write(64);
         assert!(synced.len() < 100, "{}", synced.len());
-        assert!(synced.iter().all(|bytes| *bytes as u64 <= PIECE_BYTES_MAX));
+        let most = PIECE_BYTES_MAX + KEPT_BYTES;
+        assert!(synced.iter().all(|bytes| *bytes as u64 <= most));
         assert_eq!(
             write(4).len() as u64,
-            (4 << 20) / PIECE_BYTES + 1,
+            ((4 << 20) - KEPT_BYTES) / PIECE_BYTES + 1,
             "the next begins anew"
         );
     }

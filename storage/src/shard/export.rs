@@ -13,11 +13,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::file::{OpenShardError, ROWS, SESSIONS, position, read_checkpoint};
-use super::frame::{BeginBody, EndBody, FRAME_BYTES, FrameCursor, FrameKind, RecordBody, RecordsBody};
+use super::frame::{BeginBody, EndBody, FrameCursor, FrameKind, RecordsFrame};
 use super::machine::Position;
 use super::record::{CheckpointBody, Kind, UnsealError, row_key, verify};
 use super::store::{ShardStore, Shared};
-use crate::engine::{ReadEngineError, ReadView, Rows};
+use crate::engine::{ReadEngineError, ReadView, RowInPage, RowsInPages};
 
 /// The most rounds of an export.
 const ROUNDS_MAX: usize = 16;
@@ -42,8 +42,8 @@ pub enum ExportError {
 pub struct Export {
     shared: Arc<Shared>,
     checkpoint: CheckpointBody,
-    rows: Peekable<Rows>,
-    sessions: Rows,
+    rows: Peekable<RowsInPages>,
+    sessions: RowsInPages,
     stage: Stage,
     cursor: FrameCursor,
     rows_sent: u64,
@@ -72,8 +72,8 @@ impl ShardStore {
         Ok(Export {
             shared: self.shared.clone(),
             checkpoint: read_checkpoint(&view)?,
-            rows: view.range(ROWS, ..)?.peekable(),
-            sessions: view.range(SESSIONS, ..)?,
+            rows: view.range(ROWS, ..)?.in_pages().peekable(),
+            sessions: view.range(SESSIONS, ..)?.in_pages(),
             stage: Stage::Begin,
             cursor: FrameCursor::default(),
             rows_sent: 0,
@@ -107,8 +107,8 @@ impl Export {
         self.check_rows()?;
         let first = row_key(self.checkpoint.revision + 1, &[]);
         (self.rows, self.sessions) = (
-            view.range(ROWS, &first[..]..)?.peekable(),
-            view.range(SESSIONS, ..)?,
+            view.range(ROWS, &first[..]..)?.in_pages().peekable(),
+            view.range(SESSIONS, ..)?.in_pages(),
         );
         self.rounds.push(self.row_bytes);
         (self.checkpoint, self.stage) = (later, Stage::Later);
@@ -159,19 +159,19 @@ impl Export {
                     return Ok(Some(self.cursor.encode(FrameKind::Later, &self.checkpoint)));
                 }
                 Stage::Rows => match self.take_rows()? {
-                    body if body.records.is_empty() => self.stage = Stage::Sessions,
-                    body => {
-                        self.rows_sent += body.records.len() as u64;
-                        let frame = self.cursor.encode(FrameKind::Rows, &body);
+                    rows if rows.records() == 0 => self.stage = Stage::Sessions,
+                    rows => {
+                        self.rows_sent += rows.records();
+                        let frame = self.cursor.encode_records(FrameKind::Rows, rows);
                         self.row_bytes += frame.len() as u64;
                         return Ok(Some(frame));
                     }
                 },
                 Stage::Sessions => match take_records(&mut self.sessions, Kind::Session)? {
-                    body if body.records.is_empty() => self.stage = Stage::End,
-                    body => {
-                        self.sessions_sent += body.records.len() as u64;
-                        return Ok(Some(self.cursor.encode(FrameKind::Sessions, &body)));
+                    sessions if sessions.records() == 0 => self.stage = Stage::End,
+                    sessions => {
+                        self.sessions_sent += sessions.records();
+                        return Ok(Some(self.cursor.encode_records(FrameKind::Sessions, sessions)));
                     }
                 },
                 Stage::End => return self.end().map(Some),
@@ -180,7 +180,7 @@ impl Export {
         }
     }
 
-    fn take_rows(&mut self) -> Result<RecordsBody, ExportError> {
+    fn take_rows(&mut self) -> Result<RecordsFrame, ExportError> {
         let Export { rows, checkpoint, .. } = self;
         let mut own = rows.filter(|stored| !is_foreign(checkpoint, stored));
         take_records(&mut own, Kind::Row)
@@ -242,8 +242,8 @@ impl std::fmt::Debug for Export {
 }
 
 /// Whether a row in the file is another shard's.
-fn is_foreign(checkpoint: &CheckpointBody, stored: &Result<(Bytes, Bytes), ReadEngineError>) -> bool {
-    matches!(stored, Ok((key, _)) if !checkpoint.owns_row(key))
+fn is_foreign(checkpoint: &CheckpointBody, stored: &Result<RowInPage, ReadEngineError>) -> bool {
+    matches!(stored, Ok(row) if !checkpoint.owns_row(row.key()))
 }
 
 fn check_count(what: &str, expected: u64, found: u64) -> Result<(), ExportError> {
@@ -256,17 +256,16 @@ fn check_count(what: &str, expected: u64, found: u64) -> Result<(), ExportError>
 
 /// Records up to a frame's size.
 fn take_records(
-    source: &mut impl Iterator<Item = Result<(Bytes, Bytes), ReadEngineError>>,
+    source: &mut impl Iterator<Item = Result<RowInPage, ReadEngineError>>,
     kind: Kind,
-) -> Result<RecordsBody, ExportError> {
-    let (mut records, mut bytes) = (Vec::new(), 0);
-    while bytes < FRAME_BYTES
+) -> Result<RecordsFrame, ExportError> {
+    let mut frame = RecordsFrame::new();
+    while !frame.is_full()
         && let Some(stored) = source.next()
     {
-        let (key, record) = stored?;
-        verify(kind, &key, &record)?;
-        bytes += key.len() + record.len();
-        records.push(RecordBody { key, record });
+        let stored = stored?;
+        verify(kind, stored.key(), stored.value())?;
+        frame.push(stored.key(), stored.value());
     }
-    Ok(RecordsBody { records })
+    Ok(frame)
 }

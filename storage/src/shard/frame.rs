@@ -1,4 +1,4 @@
-//! Frames: a checkpoint in pieces of about 1 MiB, each sealed and numbered.
+//! Frames: a checkpoint in pieces of about 256 KiB, each sealed and numbered.
 //!
 //! ```text
 //! bytes  0..4   magic "GWSF"
@@ -18,13 +18,18 @@
 //! Behind the last row of a checkpoint there may be a later frame: the stream is of the checkpoint in it from
 //! there on, and goes on with the rows that this one has more.
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 
 use super::record::CheckpointBody;
 
-/// Where a frame of rows or sessions ends, in bytes of payload; one record may reach over it.
-pub(crate) const FRAME_BYTES: usize = 1 << 20;
+/// Where a frame of rows or sessions ends, in bytes of payload; one record may reach over it. A frame is gone through
+/// several times on each side, and so little stays in a processor's own cache meanwhile.
+const FRAME_BYTES: usize = 256 << 10;
+/// Room for the record that reaches over, if it is of a usual size.
+const OVERHANG_BYTES: usize = 16 << 10;
+/// How protobuf begins the fields 1 and 2 where they have a length.
+const FIELD_TAGS: [u8; 2] = [0x0a, 0x12];
 const MAGIC: [u8; 4] = *b"GWSF";
 const FORMAT: u8 = 1;
 const CHECKSUM_AT: usize = 20;
@@ -114,6 +119,13 @@ pub(crate) struct RecordBody {
     pub(crate) record: Bytes,
 }
 
+/// A frame whose payload is a [`RecordsBody`], while it is filled: each record is copied once, from where it lies.
+#[derive(Debug)]
+pub(crate) struct RecordsFrame {
+    frame: BytesMut,
+    records: u64,
+}
+
 /// What must have arrived.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct EndBody {
@@ -125,20 +137,62 @@ pub(crate) struct EndBody {
     pub(crate) checksum: u32,
 }
 
+impl RecordsFrame {
+    pub(crate) fn new() -> Self {
+        Self {
+            frame: blank(FRAME_BYTES + OVERHANG_BYTES),
+            records: 0,
+        }
+    }
+
+    pub(crate) fn push(&mut self, key: &[u8], record: &[u8]) {
+        let field_len = |bytes: &[u8]| 1 + prost::length_delimiter_len(bytes.len()) + bytes.len();
+        self.begin_field(FIELD_TAGS[0], field_len(key) + field_len(record));
+        for (tag, bytes) in FIELD_TAGS.into_iter().zip([key, record]) {
+            self.begin_field(tag, bytes.len());
+            self.frame.extend_from_slice(bytes);
+        }
+        self.records += 1;
+    }
+
+    /// How many records it has.
+    pub(crate) fn records(&self) -> u64 {
+        self.records
+    }
+
+    pub(crate) fn is_full(&self) -> bool {
+        self.frame.len() >= HEADER_BYTES + FRAME_BYTES
+    }
+
+    fn begin_field(&mut self, tag: u8, len: usize) {
+        self.frame.put_u8(tag);
+        prost::encode_length_delimiter(len, &mut self.frame).expect("a growable buffer takes any length");
+    }
+}
+
 impl FrameCursor {
     /// The next frame of the stream.
     pub(crate) fn encode(&mut self, kind: FrameKind, payload: &impl Message) -> Bytes {
-        let payload_len = payload.encoded_len();
-        let mut frame = BytesMut::with_capacity(HEADER_BYTES + payload_len);
-        frame.extend_from_slice(&MAGIC);
-        frame.extend_from_slice(&[FORMAT, kind as u8, 0, 0]);
-        frame.extend_from_slice(&self.sequence.to_le_bytes());
-        let payload_len = u32::try_from(payload_len).expect("a frame holds little more than a record");
-        frame.extend_from_slice(&payload_len.to_le_bytes());
-        frame.extend_from_slice(&[0; HEADER_BYTES - CHECKSUM_AT]);
+        let mut frame = blank(payload.encoded_len());
         payload
             .encode(&mut frame)
             .expect("a growable buffer takes any message");
+        self.seal(kind, frame)
+    }
+
+    /// The next frame of the stream, of rows or sessions.
+    pub(crate) fn encode_records(&mut self, kind: FrameKind, records: RecordsFrame) -> Bytes {
+        self.seal(kind, records.frame)
+    }
+
+    /// Fills in the header before a payload.
+    fn seal(&mut self, kind: FrameKind, mut frame: BytesMut) -> Bytes {
+        let payload_len = u32::try_from(frame.len() - HEADER_BYTES);
+        let mut header = &mut frame[..CHECKSUM_AT];
+        header.put_slice(&MAGIC);
+        header.put_slice(&[FORMAT, kind as u8, 0, 0]);
+        header.put_u64_le(self.sequence);
+        header.put_u32_le(payload_len.expect("a frame holds little more than a record"));
         let checksum = checksum(&frame);
         frame[CHECKSUM_AT..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
         self.advance(checksum);
@@ -179,6 +233,13 @@ impl FrameCursor {
         self.sequence += 1;
         self.checksum = crc32c::crc32c_append(self.checksum, &checksum.to_le_bytes());
     }
+}
+
+/// A header of zeros, and room for a payload.
+fn blank(payload_bytes: usize) -> BytesMut {
+    let mut frame = BytesMut::with_capacity(HEADER_BYTES + payload_bytes);
+    frame.put_bytes(0, HEADER_BYTES);
+    frame
 }
 
 fn frame_kind(format: u8, kind: u8) -> Result<FrameKind, FrameError> {
@@ -228,6 +289,23 @@ mod tests {
         for len in 0..sent.len() {
             FrameCursor::default().decode(&sent.slice(..len)).unwrap_err();
         }
+    }
+
+    #[test]
+    fn records_are_written_as_prost_would() {
+        let sized = |len| RecordBody {
+            key: vec![1; len / 100 + 1].into(),
+            record: vec![2; len].into(),
+        };
+        let records = [1, 127, 128, 20_000, 2 * FRAME_BYTES].map(sized).to_vec();
+        let mut filled = RecordsFrame::new();
+        for RecordBody { key, record } in &records {
+            assert!(!filled.is_full());
+            filled.push(key, record);
+        }
+        assert_eq!((filled.is_full(), filled.records()), (true, 5));
+        let ours = FrameCursor::default().encode_records(FrameKind::Rows, filled);
+        assert!(ours == FrameCursor::default().encode(FrameKind::Rows, &RecordsBody { records }));
     }
 
     #[test]

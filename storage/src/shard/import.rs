@@ -33,9 +33,9 @@ use crate::engine::{Durability, Engine, WriteEngineError};
 use crate::failpoint;
 use crate::seeded_bug;
 
-/// Frames, of a mebibyte each, between two commits after which the engine may use old pages again, and need not remember them.
+/// Frames, 8 MiB together, between two commits after which the engine may use old pages again, and need not remember them.
 /// They sync nothing: the file counts for nothing until it is complete, and what is written to it goes to the disk in `pieces`.
-const FRAMES_PER_COMMIT: u64 = 8;
+const FRAMES_PER_COMMIT: u64 = 32;
 
 /// Why an import failed. The replica's state is as it was; the import is of no further use.
 #[derive(Debug, thiserror::Error)]

@@ -23,7 +23,6 @@ use bytes::Bytes;
 use super::checkpoint::CaptureError;
 use super::file::{OpenShardError, ROWS, SESSIONS, read_checkpoint, read_identity, write_meta};
 use super::folder::{beside, create_engine, remove_leftover};
-use super::frame::FRAME_BYTES;
 use super::record::{CheckpointBody, Kind, verify};
 use super::store::{Activity, Inner, ShardStore, Shared};
 use crate::bulk::Change;
@@ -31,6 +30,8 @@ use crate::engine::{Durability, Engine, ReadEngineError, ReadView, Rows, TableVi
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
 
+/// Bytes of rows that are copied at once; one row may reach over it.
+const PIECE_BYTES: usize = 1 << 20;
 /// Pieces between two syncs: bounds what the engine keeps in memory.
 const PIECES_PER_SYNC: u64 = 16;
 
@@ -335,7 +336,7 @@ fn take_piece(
     kind: Kind,
 ) -> Result<Vec<(Bytes, Bytes)>, OpenShardError> {
     let (mut piece, mut bytes) = (Vec::new(), 0);
-    while bytes < FRAME_BYTES
+    while bytes < PIECE_BYTES
         && let Some(stored) = source.next()
     {
         let (key, record) = stored?;
