@@ -15,7 +15,7 @@ pub(crate) const BURST: Duration = Duration::from_millis(100);
 pub struct SnapshotRates {
     /// Bytes a second of all of them together; 0: as many as go.
     pub bytes_per_s: u64,
-    /// Bytes a second of those that are part of a move, together, or twice what the shard's log grows by if that is more;
+    /// Bytes a second of those that are part of a move, together, or what a shard's log needs to be outrun if that is more;
     /// 0: as many as the other rate lets go. The log behind one is sent at the same rate.
     pub move_bytes_per_s: u64,
 }

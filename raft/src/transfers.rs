@@ -34,6 +34,9 @@ pub struct SnapshotLimits {
     pub receives_max: usize,
     /// At what rates they leave it.
     pub rates: SnapshotRates,
+    /// The least rate of a move, in percent of the bytes a second that its shard's log grows by; above 100. At 200 the writes during
+    /// a copy are as many bytes as the state was at its beginning.
+    pub growth_percent: u64,
 }
 
 impl Default for SnapshotLimits {
@@ -42,6 +45,7 @@ impl Default for SnapshotLimits {
             sends_max: 2,
             receives_max: 2,
             rates: SnapshotRates::default(),
+            growth_percent: 200,
         }
     }
 }
@@ -93,6 +97,7 @@ struct Shared {
     sends: Arc<Semaphore>,
     receives: Arc<Semaphore>,
     receives_max: usize,
+    growth_percent: u64,
     pacing: Mutex<Pacing>,
     under_way: Mutex<BTreeMap<Target, SnapshotProgress>>,
     /// Of each group, when a snapshot was installed last by whom it was sent to, or the log behind it held back.
@@ -118,6 +123,7 @@ impl Transfers {
             sends: Arc::new(Semaphore::new(limits.sends_max)),
             receives: Arc::new(Semaphore::new(limits.receives_max)),
             receives_max: limits.receives_max,
+            growth_percent: limits.growth_percent,
             pacing: Mutex::new(Pacing::new(limits.rates)),
             under_way: Mutex::default(),
             arrived: Mutex::default(),
@@ -203,6 +209,11 @@ impl Transfers {
         let now = self.uptime();
         self.arrived().insert(group, now);
         self.held_back(self.pacing().take_log(now, bytes, to, least))
+    }
+
+    /// [`SnapshotLimits::growth_percent`].
+    pub(crate) fn growth_percent(&self) -> u64 {
+        self.shared.growth_percent
     }
 
     /// The time by which snapshots are paced.
@@ -334,6 +345,11 @@ impl Sending {
             .fetch_add(bytes, Ordering::Relaxed);
         let sent = self.sent.fetch_add(bytes, Ordering::Relaxed) + bytes;
         self.transfer.note(SnapshotProgress::Sending { bytes: sent });
+    }
+
+    /// Bytes of the frames so far.
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
     }
 
     /// The last frame was sent.

@@ -2,7 +2,7 @@
 //!
 //! While a state is copied the log behind it grows, and the new replica is fed that log as fast as it takes it: the receiver's
 //! processor and disk are then at it alone, and whoever shares them waits. So the log of a replica that is not a voter and far
-//! behind is held to the rate of moves as well ([`pacing`](crate::pacing)), but never below twice the rate at which the log
+//! behind is held to the rate of moves as well ([`pacing`](crate::pacing)), but always above the rate at which the log
 //! grows, or it would not end; and not at all once this host's log is nearly as long as it may be, since the log that such
 //! a replica still needs is what makes it long.
 //!
@@ -22,8 +22,6 @@ use crate::types::{LogId, TypeConfig};
 
 /// Bytes by which a replica may be behind without being far behind.
 const BEHIND_MIN: u64 = 2 << 20;
-/// How many times as fast as the log grows it is sent, at least: it then takes no longer than the copy before it did.
-const GROWTH_TIMES: u64 = 2;
 /// How much of its longest the log may have while a replica is held back.
 pub(super) const LOG_FILL_MAX: f64 = 0.875;
 
@@ -94,7 +92,7 @@ impl CatchUp {
         };
         let appended_bytes = host.appended_bytes();
         let growth = *self.growth.get_or_insert(Growth::begin(now, appended_bytes));
-        let least = growth.outpaced(GROWTH_TIMES, now, appended_bytes);
+        let least = growth.outpaced(self.transfers.growth_percent(), now, appended_bytes);
         self.transfers.catches_up(self.group, self.to, step.bytes, least)
     }
 

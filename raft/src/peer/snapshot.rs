@@ -40,8 +40,6 @@ use crate::types::{LogId, TypeConfig, Vote};
 
 /// How long to leave a receiver alone that has its hands full.
 const BUSY_PAUSE: Duration = Duration::from_secs(1);
-/// How many times as fast as the log grows a state is sent, at least: each round is then half of the one before.
-const GROWTH_TIMES: u64 = 2;
 /// HTTP/2 windows: enough for a few large frames in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
@@ -240,10 +238,7 @@ impl Outgoing {
                     return Ok(Round::Last(mark.applied));
                 }
             };
-            let least = feed
-                .growth
-                .outpaced(GROWTH_TIMES, self.transfers.uptime(), self.appended_bytes());
-            feed.sending.pace(frame.len(), least).await;
+            feed.sending.pace(frame.len(), self.least_rate(&feed)).await;
             let message = proto::SnapshotFrame {
                 head: None,
                 frame,
@@ -254,6 +249,14 @@ impl Outgoing {
                 return Ok(Round::Last(None));
             }
         }
+    }
+
+    /// Bytes a second below which a state does not gain enough on its writers.
+    fn least_rate(&self, feed: &Feed) -> u64 {
+        let (percent, now) = (self.transfers.growth_percent(), self.transfers.uptime());
+        let sent_bytes = feed.sending.sent_bytes();
+        feed.growth
+            .kept_up(percent, now, self.appended_bytes(), sent_bytes)
     }
 
     /// Asks the source for something in the background.

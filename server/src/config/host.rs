@@ -256,9 +256,11 @@ pub struct SnapshotConfig {
     /// Bytes a second of all snapshots that leave the host, together; 0: as many as go.
     pub bytes_per_s: u64,
     /// Bytes a second of those that are part of a move, together and within `bytes_per_s`; 0: no less. Voters that fell behind
-    /// and replicas that replace lost ones are not held to it. The log behind such a snapshot is sent at the same rate. The
-    /// snapshot and its log go no slower than twice what the log grows by.
+    /// and replicas that replace lost ones are not held to it. The log behind such a snapshot is sent at the same rate.
     pub move_bytes_per_s: u64,
+    /// The least rate of a move's snapshot and its log, in percent of what the shard's log grows by, 125 to 1,000; within
+    /// `bytes_per_s`. A move of a shard that is written to takes as long as the lead over 100 needs to get through its state.
+    pub growth_percent: u64,
     /// Snapshots that leave the host at once; further ones wait.
     pub sends_max: u32,
     /// Snapshots that the host receives at once; further ones come again until there is room.
@@ -270,6 +272,7 @@ impl Default for SnapshotConfig {
         SnapshotConfig {
             bytes_per_s: 64 * MIB,
             move_bytes_per_s: 8 * MIB,
+            growth_percent: 200,
             sends_max: 2,
             receives_max: 2,
         }

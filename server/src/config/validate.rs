@@ -223,7 +223,7 @@ impl HostConfig {
 
     fn check_snapshot(&self, checks: &mut Checks) {
         let snapshot = &self.snapshot;
-        // A frame is a mebibyte: one that takes longer than a minute would pass for a transfer that stands still.
+        // A frame may be a mebibyte: one that takes longer than a minute would pass for a transfer that stands still.
         let rates = [
             ("snapshot.bytes_per_s", snapshot.bytes_per_s),
             ("snapshot.move_bytes_per_s", snapshot.move_bytes_per_s),
@@ -231,6 +231,12 @@ impl HostConfig {
         for (name, rate) in rates.into_iter().filter(|(_, rate)| *rate > 0) {
             within(checks, name, rate, 64 * 1024..=u64::MAX >> 1);
         }
+        within(
+            checks,
+            "snapshot.growth_percent",
+            snapshot.growth_percent,
+            125..=1_000,
+        );
         within(
             checks,
             "snapshot.sends_max",
@@ -492,6 +498,10 @@ mod tests {
         assert_eq!(
             broken(|c| c.snapshot.move_bytes_per_s = 1),
             ["snapshot.move_bytes_per_s"]
+        );
+        assert_eq!(
+            broken(|c| c.snapshot.growth_percent = 100),
+            ["snapshot.growth_percent"]
         );
         assert_eq!(
             broken(|c| c.emulation.rtt_matrix = Some("r.csv".into())),

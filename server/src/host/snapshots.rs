@@ -17,6 +17,7 @@ impl Host {
                 bytes_per_s: limits.bytes_per_s,
                 move_bytes_per_s: limits.move_bytes_per_s,
             },
+            growth_percent: limits.growth_percent,
         }
     }
 
