@@ -20,6 +20,8 @@ use crate::engine::{Durability, Engine, WriteEngineError, WriteTx};
 const PAGE_BYTES: u64 = 4096;
 /// What a row takes of its page, at least, where nothing else is known.
 const ROW_BYTES: u64 = 256;
+/// Rows to remove that are no further apart are taken in one walk, which reads the rows between them too.
+const NEAR_ROWS_MAX: u64 = 4;
 
 /// A row to write, or to remove.
 #[derive(Debug, Clone)]
@@ -49,6 +51,12 @@ impl Change {
             page_bytes: apart.saturating_mul(ROW_BYTES).min(PAGE_BYTES),
         }
     }
+
+    /// Whether both remove a row, and `next` one shortly behind this one's.
+    fn is_followed_by(&self, next: &Change) -> bool {
+        let is_near = next.page_bytes <= NEAR_ROWS_MAX * ROW_BYTES && self.key < next.key;
+        self.value.is_none() && next.value.is_none() && is_near
+    }
 }
 
 /// Makes changes in their order. Most are rows behind all others.
@@ -61,10 +69,13 @@ fn make(tx: &mut WriteTx<'_>, table: &str, changes: &[Change]) -> Result<(), Wri
         Some(_) => tx.append(table, puts)?,
         None => 0,
     };
-    for Change { key, value, .. } in &changes[appended..] {
-        match value {
-            Some(value) => tx.put(table, key, value)?,
-            None => tx.delete(table, key)?,
+    for run in changes[appended..].chunk_by(Change::is_followed_by) {
+        match run {
+            [Change { key, value, .. }] => match value {
+                Some(value) => tx.put(table, key, value)?,
+                None => tx.delete(table, key)?,
+            },
+            neighbours => tx.delete_neighbours(table, neighbours.iter().map(|change| &change.key[..]))?,
         }
     }
     Ok(())
@@ -222,6 +233,22 @@ mod tests {
         let rows = engine.read().unwrap().range(TABLE, ..).unwrap();
         let keys: Vec<u8> = rows.map(|row| row.unwrap().0[3]).collect();
         assert_eq!(keys, [8, 9, 10, 12, 20, 21]);
+    }
+
+    #[test]
+    fn neighbours_go_together_and_what_lies_between_them_stays() {
+        let engine = open(&Arc::new(SimDisk::new(1)));
+        let there = (0..1_000).filter(|key| key % 7 != 0);
+        write(&engine, there.clone().flat_map(|key| puts(key..key + 1))).unwrap();
+        // Some of them are not there, and the last ones lie before the others.
+        let goes = |key: &u32| key % 3 != 0 && *key < 1_010;
+        let gone = (500..1_010).chain(0..500).filter(goes);
+        let removals = gone.map(|key| Change::remove(Bytes::copy_from_slice(&key.to_be_bytes()), 2));
+        let removed_bytes = there.clone().filter(goes).count() as i64 * 1_004;
+        assert_eq!(write(&engine, removals).unwrap(), -removed_bytes);
+        let rows = engine.read().unwrap().range(TABLE, ..).unwrap();
+        let left = rows.map(|row| u32::from_be_bytes(row.unwrap().0[..].try_into().unwrap()));
+        assert!(left.eq(there.filter(|key| !goes(key))));
     }
 
     /// Closing a file makes durable whatever was committed to it.

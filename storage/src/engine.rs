@@ -326,6 +326,29 @@ impl<'tx> WriteTx<'tx> {
         Ok(())
     }
 
+    /// Removes those of `keys`, which ascend, that are there. Reads all rows from the first to the last, and builds the pages that
+    /// are left, and the branch above them, once: [`WriteTx::delete`] builds both for each row.
+    pub(crate) fn delete_neighbours<'k>(
+        &mut self,
+        table: &str,
+        keys: impl DoubleEndedIterator<Item = &'k [u8]> + Clone,
+    ) -> Result<(), WriteEngineError> {
+        let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().next_back()) else {
+            return Ok(());
+        };
+        let (mut keys, mut bytes) = (keys.peekable(), 0);
+        self.with_table(table, |table| {
+            table.retain_in(first..=last, |key, value| {
+                while keys.next_if(|absent| *absent < key).is_some() {}
+                let goes = keys.next_if_eq(&key).is_some();
+                bytes += if goes { row_bytes(key, value.len()) } else { 0 };
+                !goes
+            })
+        })?;
+        self.added_bytes -= bytes;
+        Ok(())
+    }
+
     /// How many bytes of keys and values [`WriteTx::put`] added more than it and [`WriteTx::delete`]
     /// removed.
     pub fn added_bytes(&self) -> i64 {
