@@ -111,6 +111,7 @@ fn overwrite(path: &Path, keys: u64, value_bytes: u64, dead_percent_max: u64) {
     let any_key = |number| SplitMix64::new(number).below(keys);
     for minute in 0..MINUTES {
         let (written_before, mut checkpointing) = (own_figure("io", "write_bytes:"), Duration::ZERO);
+        let mut held_max = Duration::ZERO;
         for step in minute * CHECKPOINTS_A_MINUTE..(minute + 1) * CHECKPOINTS_A_MINUTE {
             let (index, stamped_ms) = (step + 1, step * 60_000 / CHECKPOINTS_A_MINUTE);
             let payload = batch(stamped_ms, step * puts..index * puts, any_key, value_bytes);
@@ -119,11 +120,13 @@ fn overwrite(path: &Path, keys: u64, value_bytes: u64, dead_percent_max: u64) {
                 .expect("apply");
             let started = Instant::now();
             let capture = store.capture(Bytes::new()).expect("capture");
+            held_max = held_max.max(started.elapsed());
             capture.write().expect("checkpoint");
             checkpointing += started.elapsed();
         }
         println!(
-            "minute {minute}: checkpoints take {:.1?} and write {} bytes a put; {} versions in {} MiB",
+            "minute {minute}: checkpoints take {:.1?} and write {} bytes a put, and hold requests up for {held_max:.1?} at most; \
+             {} versions in {} MiB",
             checkpointing / keys as u32,
             (own_figure("io", "write_bytes:") - written_before) / keys,
             store.stats().versions,

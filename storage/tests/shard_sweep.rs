@@ -8,6 +8,7 @@ mod shard_support;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use shard_support::*;
 use storage::seed::SplitMix64;
 use storage::shard::command::Mutation;
@@ -15,6 +16,8 @@ use storage::shard::{ShardOptions, ShardStore, SweepLimits};
 use storage::sim_disk::SimDisk;
 
 const AT_ONCE: u64 = 0;
+/// Mutations in an entry.
+const BATCH: u64 = 100;
 
 /// A replica on a disk of its own.
 struct Replica {
@@ -61,7 +64,7 @@ struct Writer {
 }
 
 impl Writer {
-    fn begin(seed: u64, keys: u64, replicas: [&Replica; 2]) -> Writer {
+    fn begin(seed: u64, keys: u64, replicas: &[&Replica]) -> Writer {
         println!("seed {seed}");
         for replica in replicas {
             apply(&replica.store, 0, &[open_session(1)]);
@@ -76,12 +79,22 @@ impl Writer {
 
     /// The same batch for each, and a checkpoint.
     fn write(&mut self, replicas: [&Replica; 2], value: &[u8]) {
-        let mutations: Vec<Mutation> = (0..100).map(|_| self.mutation(value)).collect();
+        self.apply(replicas, value);
+        for replica in replicas {
+            checkpoint(&replica.store);
+        }
+    }
+
+    fn apply(&mut self, replicas: [&Replica; 2], value: &[u8]) {
+        let mutations = self.batch(value);
         self.clock_ms += 50;
         for replica in replicas {
             apply(&replica.store, self.clock_ms, &mutations);
-            checkpoint(&replica.store);
         }
+    }
+
+    fn batch(&mut self, value: &[u8]) -> Vec<Mutation> {
+        (0..BATCH).map(|_| self.mutation(value)).collect()
     }
 
     fn mutation(&mut self, value: &[u8]) -> Mutation {
@@ -99,7 +112,7 @@ fn no_reader_sees_the_dead_and_they_go_once_nothing_is_written() {
     const KEYS: u64 = 300;
     for seed in 0..4 {
         let (eager, mut lazy) = (Replica::new(AT_ONCE), Replica::new(50));
-        let mut writer = Writer::begin(seed, KEYS, [&eager, &lazy]);
+        let mut writer = Writer::begin(seed, KEYS, &[&eager, &lazy]);
         for step in 0..100 {
             writer.write([&eager, &lazy], b"value");
             if writer.chance.one_in(8) {
@@ -120,7 +133,7 @@ fn no_reader_sees_the_dead_and_they_go_once_nothing_is_written() {
 fn a_copy_follows_a_shard_that_keeps_its_dead() {
     const KEYS: u64 = 300;
     let (eager, lazy, receiver) = (Replica::new(AT_ONCE), Replica::new(50), Replica::new(50));
-    let mut writer = Writer::begin(5, KEYS, [&eager, &lazy]);
+    let mut writer = Writer::begin(5, KEYS, &[&eager, &lazy]);
     (0..40).for_each(|_| writer.write([&eager, &lazy], b"value"));
     let (mut export, mut import) = (
         lazy.store.export().unwrap(),
@@ -143,11 +156,65 @@ fn a_copy_follows_a_shard_that_keeps_its_dead() {
 #[test]
 fn the_dead_that_go_together_cost_fewer_writes() {
     let (eager, lazy) = (Replica::new(AT_ONCE), Replica::new(25));
-    let mut writer = Writer::begin(6, 2_000, [&eager, &lazy]);
+    let mut writer = Writer::begin(6, 2_000, &[&eager, &lazy]);
     let written = || [&eager, &lazy].map(|replica| replica.disk.stats().bytes_written);
     (0..100).for_each(|_| writer.write([&eager, &lazy], &[7; 250]));
     let before = written();
     (0..100).for_each(|_| writer.write([&eager, &lazy], &[7; 250]));
     let [of_eager, of_lazy] = [0, 1].map(|at| written()[at] - before[at]);
     assert!(of_lazy * 3 < of_eager * 2, "{of_lazy} bytes against {of_eager}");
+}
+
+/// Requests wait while versions leave the index, and a step of the floor ends those of many checkpoints.
+#[test]
+fn the_dead_of_a_busy_shard_leave_a_few_with_each_entry() {
+    const ENTRIES: u64 = 25;
+    let replica = Replica::new(25);
+    let mut writer = Writer::begin(7, 2_000, &[&replica]);
+    let versions = || replica.store.stats().versions;
+    let mut removed = 0;
+    for interval in 0..24 {
+        writer.clock_ms += if interval % 4 == 3 { 1_000 } else { 0 };
+        for _ in 0..ENTRIES {
+            let before = versions();
+            apply(&replica.store, writer.clock_ms, &writer.batch(b"value"));
+            assert!(
+                before < versions() + 1_000,
+                "{before} before an entry, {} now",
+                versions()
+            );
+        }
+        let before = versions();
+        let capture = replica.store.capture(Bytes::new()).unwrap();
+        removed += capture.write().unwrap().rows_removed;
+        assert_eq!(versions(), before, "interval {interval}");
+    }
+    assert!(removed > 8 * ENTRIES * BATCH, "only {removed} have gone");
+}
+
+#[test]
+fn rows_that_are_swept_while_they_are_written_go_whatever_becomes_of_the_checkpoint() {
+    const KEYS: u64 = 20;
+    let (eager, mut lazy) = (Replica::new(AT_ONCE), Replica::new(10));
+    let mut writer = Writer::begin(8, KEYS, &[&eager, &lazy]);
+    for step in 0..20 {
+        let mut write = |batches| {
+            for _ in 0..batches {
+                writer.apply([&eager, &lazy], b"value");
+            }
+        };
+        // For longer than the retention: some are dead before any file has seen them.
+        write(30);
+        let capture = lazy.store.capture(Bytes::new()).unwrap();
+        write(10);
+        match step % 2 {
+            0 => drop(capture),
+            _ => drop(capture.write().unwrap()),
+        }
+        checkpoint(&lazy.store);
+        let versions = lazy.store.stats().versions;
+        lazy = lazy.reopened();
+        assert_eq!(lazy.store.stats().versions, versions, "step {step}");
+        assert_eq!(lazy.shown(KEYS), eager.shown(KEYS), "step {step}");
+    }
 }

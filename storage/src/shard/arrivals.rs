@@ -39,7 +39,7 @@ impl Arrivals {
     /// Forgets what nobody sees at `floor` or above. All rows up to that revision must have arrived. They stay in the file, until
     /// the replica's own checkpoints sweep them.
     pub(super) fn forget(&mut self, floor: u64) {
-        self.keys.condemn(floor);
+        self.keys.condemn(floor, u64::MAX);
     }
 
     /// How many rows arrived.

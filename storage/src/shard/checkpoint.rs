@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 
-use super::dead::SweepLimits;
 use super::estate::removals;
 use super::file::{ROWS, SESSIONS, checkpoint_body, position, write_meta};
 use super::fresh::FreshRows;
@@ -88,7 +87,7 @@ impl ShardStore {
     pub fn capture(&self, mark: Bytes) -> Result<Capture, CaptureError> {
         let mut inner = self.shared.write();
         inner.begin(Activity::Checkpoint)?;
-        let removed = inner.reclaim(&self.shared.sweep);
+        let removed = inner.sweep_for_checkpoint(&self.shared.sweep);
         let rows = Arc::new(std::mem::take(&mut inner.state.fresh));
         inner.frozen = Some(rows.clone());
         let sessions = inner.state.sessions.take_changed();
@@ -125,7 +124,7 @@ impl Capture {
         let points = &shared.failpoints;
         failpoint!(points, "shard.checkpoint.before_write").map_err(WriteEngineError::Io)?;
         // Rows lie in the order of their revisions, and neighbours share a page.
-        self.removed.sort_unstable_by_key(|(revision, _)| *revision);
+        self.removed.sort_unstable();
         let written = engine.write_many(
             Durability::Synced,
             ROWS,
@@ -235,7 +234,9 @@ impl Drop for Capture {
         inner.state.fresh.absorb(&self.rows);
         let ids = self.sessions.iter().map(|(id, _)| *id);
         inner.state.sessions.mark_changed(ids);
-        inner.unremoved = std::mem::take(&mut self.removed);
+        // Entries have swept on meanwhile, also among the rows that are fresh again.
+        self.removed.append(&mut inner.unremoved);
+        inner.remove_later(std::mem::take(&mut self.removed));
         inner.end_checkpoint();
     }
 }
@@ -262,18 +263,5 @@ impl Inner {
         if self.activity == Activity::Checkpoint {
             self.activity = Activity::Idle;
         }
-    }
-
-    /// Takes versions that nobody sees any more out of memory; those in the file are returned.
-    fn reclaim(&mut self, limits: &SweepLimits) -> Vec<(u64, Key)> {
-        let mut removed = std::mem::take(&mut self.unremoved);
-        self.reclaimed = self.state.retention.floor();
-        let keys = &mut self.state.keys;
-        let left_max = limits.left_max(keys.versions(), keys.condemned(), self.state.fresh.count());
-        keys.condemn(self.reclaimed);
-        let gone = keys.sweep(left_max);
-        let in_file = |(revision, key): &(u64, Key)| !self.state.fresh.remove(*revision, key);
-        removed.extend(gone.into_iter().filter(in_file));
-        removed
     }
 }

@@ -12,37 +12,6 @@ use super::dying::Dying;
 
 /// Revisions whose dead are taken together.
 const STRETCH_REVISIONS: u64 = 256;
-/// How many fewer may be left after each sweep, where there are too many: readers wait while they leave the index.
-const DRAIN_ROWS: u64 = 8_192;
-
-/// How many dead rows may stay in a shard's file while the shard is written to. One that is left alone gives them all up.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct SweepLimits {
-    /// A file with fewer rows keeps none: it has few pages to write.
-    pub rows_min: u64,
-    /// Their share of the file's rows, 0 to 100.
-    pub dead_percent_max: u64,
-}
-
-impl Default for SweepLimits {
-    fn default() -> SweepLimits {
-        SweepLimits {
-            rows_min: 32_768,
-            dead_percent_max: 25,
-        }
-    }
-}
-
-impl SweepLimits {
-    /// How many dead a sweep leaves in a file of so many `rows`, of which `dead` were left before, and to which `new` are added.
-    pub(super) fn left_max(&self, rows: u64, dead: u64, new: u64) -> u64 {
-        let share = match new > 0 && rows >= self.rows_min {
-            true => rows.saturating_mul(self.dead_percent_max) / 100,
-            false => 0,
-        };
-        share.max(dead.saturating_sub(DRAIN_ROWS))
-    }
-}
 
 /// The dead, by where they lie.
 #[derive(Debug, Clone, Default)]
@@ -108,14 +77,5 @@ mod tests {
         push(&mut dead, 1);
         let rest: Vec<_> = std::iter::from_fn(|| sweep(&mut dead, 0)).collect();
         assert_eq!(rest, [5, 9, 1]);
-    }
-
-    #[test]
-    fn a_share_is_left_of_what_is_large_and_written_to_and_the_rest_goes_step_by_step() {
-        let limits = SweepLimits::default();
-        assert_eq!(limits.left_max(1_000_000, 0, 1), 250_000);
-        assert_eq!(limits.left_max(1_000, 0, 1), 0);
-        assert_eq!(limits.left_max(1_000_000, 250_000, 0), 250_000 - DRAIN_ROWS);
-        assert_eq!(limits.left_max(1_000_000, 600_000, 1), 600_000 - DRAIN_ROWS);
     }
 }

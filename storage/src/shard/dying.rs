@@ -55,6 +55,13 @@ impl DyingQueue {
         first.is_some_and(|dying| dying.died_at <= floor)
     }
 
+    /// How many [`DyingQueue::pop_dead`] would give.
+    pub(super) fn count_dead(&self, floor: u64) -> u64 {
+        let pieces = self.pieces.iter();
+        let dead = pieces.map(|piece| piece.partition_point(|dying| dying.died_at <= floor) as u64);
+        dead.take_while(|count| *count > 0).sum()
+    }
+
     /// Those of the keys from `key` on, which are taken out.
     pub(super) fn split_off(&mut self, key: &[u8]) -> DyingQueue {
         let (mut upper, mut lower) = (DyingQueue::default(), DyingQueue::default());
@@ -115,6 +122,10 @@ mod tests {
         assert!(!queue.has_dead(0) && queue.has_dead(1));
         assert!(queue.pop_dead(0).is_none());
         let early = PIECE as u64 + 5;
+        assert_eq!(
+            [0, early, u64::MAX].map(|floor| queue.count_dead(floor)),
+            [0, early, count]
+        );
         for died_at in 1..=early {
             assert_eq!(queue.pop_dead(early).map(|dying| dying.died_at), Some(died_at));
         }

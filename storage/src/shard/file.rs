@@ -178,7 +178,7 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         leases: state.leases.bodies(),
         is_frozen: state.is_frozen,
         strains: state.retention.strains(),
-        dead_rows: state.keys.condemned(),
+        dead_rows: state.keys.dead_at(state.retention.floor()),
     }
 }
 

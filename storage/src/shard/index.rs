@@ -276,18 +276,20 @@ impl KeyIndex {
         self.keys.range::<[u8], _>(bounds)
     }
 
-    /// Notes which versions nobody sees at `floor` or above. They stay until they are swept.
-    pub(crate) fn condemn(&mut self, floor: u64) {
-        while let Some(dead) = self.dying.pop_dead(floor) {
+    /// Notes which versions nobody sees at `floor` or above, the first `rows_max` to have died. They stay until they are swept.
+    pub(crate) fn condemn(&mut self, floor: u64, rows_max: u64) {
+        for dead in (0..rows_max).map_while(|_| self.dying.pop_dead(floor)) {
             self.dead.push(dead);
             self.condemned += 1;
         }
     }
 
-    /// Drops condemned versions until at most `left_max` are left, and names them.
-    pub(crate) fn sweep(&mut self, left_max: u64) -> Vec<(u64, Key)> {
+    /// Drops condemned versions until at most `left_max` are left or at least `rows_max` have gone, and names them.
+    pub(crate) fn sweep(&mut self, left_max: u64, rows_max: u64) -> Vec<(u64, Key)> {
         let mut gone = Vec::new();
-        while let Some(swept) = self.dead.sweep(left_max) {
+        while (gone.len() as u64) < rows_max
+            && let Some(swept) = self.dead.sweep(left_max)
+        {
             swept.iter().for_each(|dead| self.remove(dead, &mut gone));
         }
         self.versions -= gone.len() as u64;
@@ -298,6 +300,11 @@ impl KeyIndex {
     /// Whether there is a version that nobody sees at `floor` or above.
     pub(crate) fn has_dead(&self, floor: u64) -> bool {
         self.condemned > 0 || self.dying.has_dead(floor)
+    }
+
+    /// How many versions nobody sees at `floor` or above, with all that are condemned.
+    pub(crate) fn dead_at(&self, floor: u64) -> u64 {
+        self.condemned + self.dying.count_dead(floor)
     }
 
     /// How many versions are condemned and not swept yet.
@@ -424,8 +431,8 @@ mod tests {
     }
 
     fn reclaim(index: &mut KeyIndex, floor: u64) -> Vec<(u64, Key)> {
-        index.condemn(floor);
-        index.sweep(0)
+        index.condemn(floor, u64::MAX);
+        index.sweep(0, u64::MAX)
     }
 
     fn names(gone: Vec<(u64, Key)>) -> Vec<u64> {
@@ -473,23 +480,23 @@ mod tests {
         assert_eq!(names(reclaim(&mut index, 3)), [2]);
         index.record(b"a", head(1_000, 0));
         index.record(b"a", head(2_000, 1));
-        index.condemn(1_500);
-        assert_eq!(names(index.sweep(1)), [1, 1_000]);
+        index.condemn(1_500, u64::MAX);
+        assert_eq!(names(index.sweep(1, u64::MAX)), [1, 1_000]);
         assert_eq!((index.revision_at(b"a", 1_500), index.condemned()), (None, 0));
         let upper = index.clone().split_off(b"a");
         assert_eq!((upper.versions(), upper.condemned()), (2, 0));
-        assert_eq!(names(index.sweep(0)), []);
+        assert_eq!(names(index.sweep(0, u64::MAX)), []);
     }
 
     #[test]
     fn the_condemned_go_with_their_keys() {
         let mut lower = index(&[("a", 1), ("b", 1), ("a", 2), ("b", 2), ("b", 3)]);
-        lower.condemn(5);
+        lower.condemn(5, u64::MAX);
         let upper = lower.split_off(b"b");
         assert_eq!((lower.condemned(), upper.condemned()), (1, 2));
-        assert_eq!(names(upper.clone().sweep(0)), [2, 4]);
+        assert_eq!(names(upper.clone().sweep(0, u64::MAX)), [2, 4]);
         lower.absorb(upper);
-        assert_eq!(names(lower.sweep(0)), [1, 2, 4]);
+        assert_eq!(names(lower.sweep(0, u64::MAX)), [1, 2, 4]);
         assert_eq!((lower.versions(), lower.condemned()), (2, 0));
     }
 

@@ -10,7 +10,7 @@
 //!   mutation apply once.
 //! - [`store`]: [`ShardStore`], the machine over a file: open, apply, read.
 //! - [`checkpoint`]: writing the state down while entries are still applied.
-//! - `dead`: which forgotten versions a checkpoint takes out of the file.
+//! - `dead`, `sweep`: which forgotten versions leave the index and the file, and when.
 //! - [`changes`]: changes by revision, as watchers are told of them.
 //! - [`export`], [`import`]: a checkpoint as a stream of checksummed frames, and back.
 //! - [`scrub`]: everything that a replica holds in one number, to be compared with that of its peers.
@@ -54,6 +54,7 @@ mod split;
 mod stage;
 pub mod store;
 pub mod survivor;
+mod sweep;
 mod transaction;
 mod values;
 
@@ -63,7 +64,6 @@ pub use command::{
     Batch, DecodeError, EndedLease, NewGroup, decode_batch, encode_batch, encode_ended_leases,
     encode_merge_step, encode_new_group, encode_scrub, encode_split, encoded_mutations,
 };
-pub use dead::SweepLimits;
 pub use export::{Export, ExportError};
 pub use file::OpenShardError;
 pub use frame::FrameError;
@@ -81,4 +81,5 @@ pub use split::{Heir, SPLIT_BASE, Split, Successor};
 pub use stage::StageError;
 pub use store::{ApplyError, CreateShardError, ShardIdentity, ShardOptions, ShardStore};
 pub use survivor::SurvivorError;
+pub use sweep::SweepLimits;
 pub use transaction::Acted;

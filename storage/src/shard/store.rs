@@ -22,7 +22,6 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use bytes::Bytes;
 
 use super::command::{Batch, DecodeError, decode_batch};
-use super::dead::SweepLimits;
 use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, write_meta};
 use super::folder::{
     beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover, remove_leftovers,
@@ -39,6 +38,7 @@ use super::row_cache::RowCache;
 use super::scrub::ScrubPoint;
 use super::split::Heir;
 use super::stage::Staged;
+use super::sweep::SweepLimits;
 use super::values::StoredValues;
 use crate::disk::Disk;
 use crate::engine::{Durability, Engine, ReadView, TableView, WriteEngineError};
@@ -172,7 +172,7 @@ pub(crate) struct Inner {
     pub(super) merged_floor: u64,
     /// Rows of an absorbed shard are in the file, and its newest checkpoint does not count them.
     pub(super) has_uncounted_rows: bool,
-    /// Rows that left the index and are still in the file.
+    /// Rows that left the index and are still in the file, or on their way there.
     pub(crate) unremoved: Vec<(u64, Key)>,
     /// The file's rows as of the newest checkpoint.
     pub(crate) rows: Arc<TableView>,
@@ -374,8 +374,11 @@ impl ShardStore {
         {
             return Err(ApplyError::Unprepared);
         }
+        let fresh_before = inner.state.fresh.count();
         let mut outcomes = apply_batch(&mut inner.state, at, batch, stored);
         let answers = inner.locate_answers(&mut outcomes);
+        let written = inner.state.fresh.count().saturating_sub(fresh_before);
+        inner.sweep_behind_entry(&self.shared.sweep, written);
         if let Some(split) = &batch.split
             && outcomes.iter().any(|outcome| outcome.kind == OutcomeKind::Split)
         {
