@@ -53,7 +53,7 @@ pub(crate) struct Pieces {
     gather: Gather,
     unsynced: AtomicU64,
     /// Bytes since its owner asked for a sync last.
-    gathered: AtomicU64,
+    since_commit: AtomicU64,
     /// A sync failed, or the owner gave the file up.
     failed: AtomicBool,
 }
@@ -63,7 +63,7 @@ impl Pieces {
         Self {
             gather: Gather::new(file),
             unsynced: AtomicU64::new(0),
-            gathered: AtomicU64::new(0),
+            since_commit: AtomicU64::new(0),
             failed: AtomicBool::new(false),
         }
     }
@@ -89,7 +89,7 @@ impl Pieces {
         self.check()?;
         self.gather.write(offset, bytes)?;
         let written = bytes.len() as u64;
-        self.gathered.fetch_add(written, Ordering::Relaxed);
+        self.since_commit.fetch_add(written, Ordering::Relaxed);
         let unsynced = self.unsynced.fetch_add(written, Ordering::Relaxed) + written;
         match IS_WRITER.get() && unsynced >= 2 * self.piece_bytes() + KEPT_BYTES {
             true => self.sync_piece(),
@@ -118,14 +118,14 @@ impl Pieces {
     }
 
     fn piece_bytes(&self) -> u64 {
-        let gathered = self.gathered.load(Ordering::Relaxed);
-        (gathered / PIECES_MIN).clamp(PIECE_BYTES, PIECE_BYTES_MAX)
+        let since_commit = self.since_commit.load(Ordering::Relaxed);
+        (since_commit / PIECES_MIN).clamp(PIECE_BYTES, PIECE_BYTES_MAX)
     }
 
     /// Makes everything written before the call durable.
     pub(crate) fn sync(&self) -> io::Result<()> {
         self.write_out()?;
-        self.gathered.store(0, Ordering::Relaxed);
+        self.since_commit.store(0, Ordering::Relaxed);
         self.unsynced.store(0, Ordering::Relaxed);
         self.synced(self.file().sync_data())
     }
@@ -192,7 +192,7 @@ mod tests {
         }
 
         fn sync_data(&self) -> io::Result<()> {
-            let gathered = std::mem::take(&mut *self.unsynced.lock().unwrap());
+            let since_commit = std::mem::take(&mut *self.unsynced.lock().unwrap());
             self.synced.lock().unwrap().push(gathered);
             match self.fails.swap(false, Ordering::Relaxed) {
                 true => Err(io::Error::other("the disk failed")),

@@ -218,3 +218,23 @@ fn rows_that_are_swept_while_they_are_written_go_whatever_becomes_of_the_checkpo
         assert_eq!(lazy.shown(KEYS), eager.shown(KEYS), "step {step}");
     }
 }
+
+#[test]
+fn the_dead_of_a_shard_that_is_left_alone_can_leave_in_slices() {
+    const KEYS: u64 = 300;
+    let (eager, lazy) = (Replica::new(AT_ONCE), Replica::new(100));
+    let mut writer = Writer::begin(9, KEYS, &[&eager, &lazy]);
+    (0..60).for_each(|_| writer.write([&eager, &lazy], b"value"));
+    let versions = |replica: &Replica| replica.store.stats().versions;
+    let mut before = versions(&lazy);
+    assert!(before > versions(&eager) + 4_000);
+    while lazy.store.sweep_ahead() {
+        assert!(before < versions(&lazy) + 1_000);
+        assert_eq!(lazy.shown(KEYS), eager.shown(KEYS));
+        before = versions(&lazy);
+    }
+    assert_eq!(versions(&lazy), versions(&eager));
+    assert!(lazy.store.has_forgotten_rows(), "they are still in the file");
+    checkpoint(&lazy.store);
+    assert_eq!(versions(&lazy.reopened()), versions(&eager));
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use placement::ShardId;
 use raft::{Group, Urgency};
-use storage::shard::{RewriteError, RewriteLimits};
+use storage::shard::{RewriteError, RewriteLimits, ShardStore};
 use tokio::time::Instant;
 
 use super::state::{Host, HostFailure};
@@ -23,6 +23,9 @@ const REWRITE_SHORT: RewriteLimits = RewriteLimits {
     live_percent_min: 75,
 };
 
+/// Slices of forgotten versions that leave a shard's index ahead of one checkpoint, at most: the checkpoints of others wait.
+const SWEEP_SLICES_MAX: usize = 512;
+
 /// How much more may be unsaved of a replica that does not vote. It is fed old log, and for as long as that takes it falls behind
 /// with what it saves: nobody waits for it, but for what is not left to the background all who wait for answers on the host pay.
 const NEWCOMER_TIMES: u64 = 4;
@@ -38,6 +41,13 @@ fn urgency(config: &CheckpointConfig, late: Duration, dirty_bytes: u64, is_voter
     match is_behind {
         true => Urgency::Awaited,
         false => Urgency::Background,
+    }
+}
+
+/// Requests are served between the slices: a capture would hold them up for all of it.
+async fn sweep_ahead(store: &ShardStore) {
+    for _ in (0..SWEEP_SLICES_MAX).take_while(|_| store.sweep_ahead()) {
+        tokio::task::yield_now().await;
     }
 }
 
@@ -66,6 +76,7 @@ impl Host {
                 due_at.insert(group.id(), now + interval);
                 if let Some(local) = self.shard(group.id()) {
                     local.store.keep_written_rows(group.is_leader());
+                    sweep_ahead(&local.store).await;
                 }
                 let late = now.saturating_duration_since(due);
                 let urgency = urgency(&config, late, dirty, group.is_voter());
