@@ -221,6 +221,9 @@ pub(crate) struct MigrateArgs {
     /// Clients of the SDK, each with a connection to a host, that the load goes through.
     #[arg(long, default_value_t = 16)]
     pub(crate) connections: usize,
+    /// Seconds of load before the change. Beyond the retention, 300, versions die as fast as they come.
+    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
+    pub(crate) before_s: u64,
     /// Of load at most: it ends a while after the change.
     #[arg(long, default_value_t = 600.0)]
     pub(crate) seconds: f64,

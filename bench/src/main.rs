@@ -185,6 +185,7 @@ async fn migrated(args: &MigrateArgs) -> anyhow::Result<()> {
         mebibytes: args.mib,
         load_share: args.load_share,
         connections: args.connections,
+        before: Duration::from_secs(args.before_s),
         seconds: args.seconds,
         folder: args.measurement.data.clone(),
         settings: args.measurement.settings.clone(),

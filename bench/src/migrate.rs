@@ -27,7 +27,7 @@ const WARM_UP_S: f64 = 2.0;
 /// How long the peak is looked for.
 const PEAK_S: f64 = 5.0;
 const SLICE_S: f64 = 0.25;
-/// The time before the change, and after it: long enough for what the machine does now and then by itself.
+/// The time after the change: long enough for what the machine does now and then by itself.
 const CALM: Duration = Duration::from_secs(30);
 /// How much earlier than the load's own clock the change's may have begun: they are of two processes.
 const CLOCKS_APART_S: f64 = 1.0;
@@ -45,6 +45,8 @@ pub struct MigrateOptions {
     pub load_share: f64,
     /// Clients of the SDK, each with a connection to a host, that the load goes through.
     pub connections: usize,
+    /// How long the load goes on before the change.
+    pub before: Duration,
     /// Seconds of load at most; the change must end well within.
     pub seconds: f64,
     /// Where the cluster's data lies meanwhile.
@@ -132,6 +134,12 @@ impl Phase {
 /// # Errors
 /// When the cluster does not start, the change is refused or does not end in time.
 pub async fn migrate(options: &MigrateOptions, told: impl Fn(&str)) -> anyhow::Result<MigrateReport> {
+    anyhow::ensure!(
+        options.before.saturating_add(CALM).as_secs_f64() < options.seconds,
+        "{:.0} s of load leave no time for a change between {:?} before it and {CALM:?} after it",
+        options.seconds,
+        options.before
+    );
     std::fs::create_dir_all(&options.folder)?;
     let folder = tempfile::tempdir_in(&options.folder).context("a folder for the cluster")?;
     let layout = options.change.layout();
@@ -183,7 +191,7 @@ pub async fn migrate(options: &MigrateOptions, told: impl Fn(&str)) -> anyhow::R
     let loaded = run_until(&load, usage, enough.notified());
     let changing = async {
         let began = Instant::now();
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(options.before).await;
         let from = began.elapsed();
         let states = options.change.make(&cluster, &prepared, began).await?;
         let to = began.elapsed();
@@ -358,6 +366,7 @@ mod tests {
             mebibytes: 1,
             load_share: 0.5,
             connections: 16,
+            before: CALM,
             seconds: 60.0,
             folder: PathBuf::new(),
             settings: Vec::new(),
