@@ -9,9 +9,10 @@
 //! A reply is therefore left out as long as the append behind it ends no later than what the reply matches: that one's
 //! own reply says as much, and is dated rightly.
 //!
-//! An append that only tells of a new commit waits a moment when nothing is in flight: the next entries tell it too, and
-//! under load they follow at once, so it need not be sent at all. It is dated by when openraft gave it, which is not later
-//! than when it is sent; one that is left out is answered by the reply to the entries behind it.
+//! An append that only tells of a new commit waits a moment: the next entries tell it too, and under load they follow at
+//! once, so it need not be sent at all. It is dated by when openraft gave it, which is not later than when it is sent; one
+//! that is left out is answered by the reply to the entries behind it. While it waits it holds up the reply before it as one
+//! that was sent does, so it does not wait where a commit may need that reply.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -29,6 +30,10 @@ use crate::types::{LogId, TypeConfig};
 /// an append may stay unanswered, also by a replica that is far behind and slow: all that are not are sent again.
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
+/// How many replies in a row may be left out for appends that wait. A replica whose replies all come between a commit and the
+/// next entries would never be heard.
+const UNHEARD_MAX: usize = 8;
+
 /// An append that was sent.
 struct Sent {
     /// The last entry that it sends or builds upon.
@@ -43,27 +48,43 @@ struct InFlight(Arc<Window>);
 
 #[derive(Default)]
 struct Window {
-    /// Oldest first.
-    sent: Mutex<VecDeque<Sent>>,
+    appends: Mutex<Appends>,
     /// Told when one is answered.
     answered: Notify,
 }
 
+#[derive(Default)]
+struct Appends {
+    /// Oldest first.
+    sent: VecDeque<Sent>,
+    /// The end of an empty one behind them, which openraft has dated and which waits.
+    waiting: Option<Option<LogId>>,
+    /// Replies that were left out since the last that was not.
+    unheard: usize,
+}
+
 impl InFlight {
-    fn lock(&self) -> MutexGuard<'_, VecDeque<Sent>> {
-        self.0.sent.lock().expect("no panic under this lock")
+    fn lock(&self) -> MutexGuard<'_, Appends> {
+        self.0.appends.lock().expect("no panic under this lock")
     }
 
-    fn is_empty(&self) -> bool {
-        self.lock().is_empty()
+    /// Notes that an append waits for the next, if it only tells of a commit and nobody needs what it holds up.
+    fn lets_wait(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
+        let mut appends = self.lock();
+        let is_needless = request.leader_commit >= request.prev_log_id && appends.unheard < UNHEARD_MAX;
+        let waits = request.entries.is_empty() && (appends.sent.is_empty() || is_needless);
+        appends.waiting = waits.then_some(request.prev_log_id);
+        waits
     }
 
     fn bytes(&self) -> usize {
-        self.lock().iter().map(|sent| sent.bytes).sum()
+        self.lock().sent.iter().map(|sent| sent.bytes).sum()
     }
 
     fn push(&self, request: &AppendEntriesRequest<TypeConfig>) {
-        self.lock().push_back(Sent {
+        let mut appends = self.lock();
+        appends.waiting = None;
+        appends.sent.push_back(Sent {
             end: last_of(request),
             bytes: command_bytes(request),
         });
@@ -71,13 +92,16 @@ impl InFlight {
 
     /// Takes the oldest append off. Whether its reply, which matches up to `matching`, says nothing about later ones.
     fn pop(&self, matching: Option<&Option<LogId>>) -> bool {
-        let mut sent = self.lock();
-        sent.pop_front();
+        let mut appends = self.lock();
+        appends.sent.pop_front();
         self.0.answered.notify_one();
-        match (matching, sent.front()) {
-            (Some(matching), Some(next)) => next.end > *matching,
+        let next_end = appends.sent.front().map(|next| next.end).or(appends.waiting);
+        let is_heard = match (matching, next_end) {
+            (Some(matching), Some(next_end)) => next_end > *matching,
             _ => true,
-        }
+        };
+        appends.unheard = if is_heard { 0 } else { appends.unheard + 1 };
+        is_heard
     }
 }
 
@@ -134,7 +158,7 @@ where
         async move {
             let mut request = input.next().await?;
             // A heartbeat asks whether this leader still leads: its answer is waited for.
-            while lane == Lane::Append && request.entries.is_empty() && in_flight.is_empty() {
+            while lane == Lane::Append && in_flight.lets_wait(&request) {
                 match tokio::time::timeout(COMMIT_PAUSE, input.next()).await {
                     Ok(Some(next)) => request = next,
                     Ok(None) | Err(_) => break,
@@ -315,6 +339,47 @@ mod tests {
         let alone = ends.started.try_recv().expect("nothing followed it");
         alone.send(Ok(Ok(Some(id(4))))).unwrap();
         assert_eq!(ends.hear(), Some(Ok(Ok(Some(id(4))))));
+    }
+
+    /// What tells that all up to `index` is committed.
+    fn commit(index: u64) -> AppendEntriesRequest<TypeConfig> {
+        AppendEntriesRequest {
+            leader_commit: Some(id(index)),
+            ..append(index + 1, index + 1)
+        }
+    }
+
+    /// Of two followers one is the slower at every commit.
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_also_waits_for_a_replica_that_it_did_not_need_whose_reply_it_holds_up() {
+        let mut ends = Ends::new(Lane::Append);
+        let entries = ends.send(append(1, 3)).await;
+        ends.requests.send(commit(2)).await.unwrap();
+        assert_eq!(ends.hear(), None);
+        assert!(ends.started.try_recv().is_err(), "it waits");
+        entries.send(Ok(Ok(Some(id(2))))).unwrap();
+        assert_eq!(ends.hear(), None, "dated by an append that was not even sent");
+        tokio::time::advance(COMMIT_PAUSE * 2).await;
+        assert_eq!(ends.hear(), None);
+        let alone = ends.started.try_recv().expect("nothing followed it");
+        alone.send(Ok(Ok(Some(id(2))))).unwrap();
+        assert_eq!(ends.hear(), Some(Ok(Ok(Some(id(2))))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_replica_that_always_answers_behind_the_commit_is_heard_now_and_then() {
+        let mut ends = Ends::new(Lane::Append);
+        let mut heard = Vec::new();
+        for index in 1..=2 * (UNHEARD_MAX as u64 + 1) {
+            let entry = ends.send(append(index, index + 1)).await;
+            ends.requests.send(commit(index)).await.unwrap();
+            assert_eq!(ends.hear(), None);
+            for answer in [Some(entry), ends.started.try_recv().ok()].into_iter().flatten() {
+                answer.send(Ok(Ok(Some(id(index))))).unwrap();
+            }
+            heard.extend(ends.hear().map(|_| index));
+        }
+        assert_eq!(heard, [9, 18]);
     }
 
     /// The last commit is told, and an input that has ended is left alone: openraft's breaks down otherwise.
