@@ -11,8 +11,8 @@
 //!
 //! An append that only tells of a new commit waits a moment: the next entries tell it too, and under load they follow at
 //! once, so it need not be sent at all. It is dated by when openraft gave it, which is not later than when it is sent; one
-//! that is left out is answered by the reply to the entries behind it. While it waits it holds up the reply before it as one
-//! that was sent does, so it does not wait where a commit may need that reply.
+//! that is left out is answered by the reply to the entries behind it. Sent or not, it costs the reply before it, so it
+//! does not wait where a commit may need that reply.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -30,9 +30,9 @@ use crate::types::{LogId, TypeConfig};
 /// an append may stay unanswered, also by a replica that is far behind and slow: all that are not are sent again.
 const IN_FLIGHT_BYTES_MAX: usize = 8 << 20;
 
-/// How many replies in a row may be left out for appends that wait. A replica whose replies all come between a commit and the
-/// next entries would never be heard.
-const UNHEARD_MAX: usize = 8;
+/// How many commits in a row may wait behind entries in flight, whose replies are left out for it. A replica that is always the
+/// slower one would never be heard.
+const WAITED_MAX: usize = 8;
 
 /// An append that was sent.
 struct Sent {
@@ -40,6 +40,8 @@ struct Sent {
     end: Option<LogId>,
     /// Bytes of its commands.
     bytes: usize,
+    /// openraft has dated an empty one with the same end, which may never be sent.
+    has_empty_behind: bool,
 }
 
 /// The appends in flight.
@@ -57,10 +59,8 @@ struct Window {
 struct Appends {
     /// Oldest first.
     sent: VecDeque<Sent>,
-    /// The end of an empty one behind them, which openraft has dated and which waits.
-    waiting: Option<Option<LogId>>,
-    /// Replies that were left out since the last that was not.
-    unheard: usize,
+    /// Empty ones that were let wait behind others, since the last that was sent or had nothing before it.
+    waited: usize,
 }
 
 impl InFlight {
@@ -68,12 +68,19 @@ impl InFlight {
         self.0.appends.lock().expect("no panic under this lock")
     }
 
-    /// Notes that an append waits for the next, if it only tells of a commit and nobody needs what it holds up.
+    /// Lets an append wait for the next, if it only tells of a commit and nobody needs the reply that it holds up.
     fn lets_wait(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let mut appends = self.lock();
-        let is_needless = request.leader_commit >= request.prev_log_id && appends.unheard < UNHEARD_MAX;
-        let waits = request.entries.is_empty() && (appends.sent.is_empty() || is_needless);
-        appends.waiting = waits.then_some(request.prev_log_id);
+        if !request.entries.is_empty() {
+            return false;
+        }
+        let appends = &mut *self.lock();
+        let Some(before) = appends.sent.back_mut() else {
+            appends.waited = 0;
+            return true;
+        };
+        let waits = request.leader_commit >= request.prev_log_id && appends.waited < WAITED_MAX;
+        before.has_empty_behind |= waits;
+        appends.waited += usize::from(waits);
         waits
     }
 
@@ -83,25 +90,26 @@ impl InFlight {
 
     fn push(&self, request: &AppendEntriesRequest<TypeConfig>) {
         let mut appends = self.lock();
-        appends.waiting = None;
+        if request.entries.is_empty() {
+            appends.waited = 0;
+        }
         appends.sent.push_back(Sent {
             end: last_of(request),
             bytes: command_bytes(request),
+            has_empty_behind: false,
         });
     }
 
     /// Takes the oldest append off. Whether its reply, which matches up to `matching`, says nothing about later ones.
     fn pop(&self, matching: Option<&Option<LogId>>) -> bool {
-        let mut appends = self.lock();
-        appends.sent.pop_front();
+        let sent = &mut self.lock().sent;
+        let answered = sent.pop_front();
         self.0.answered.notify_one();
-        let next_end = appends.sent.front().map(|next| next.end).or(appends.waiting);
-        let is_heard = match (matching, next_end) {
-            (Some(matching), Some(next_end)) => next_end > *matching,
+        let empty_behind = answered.as_ref().filter(|answered| answered.has_empty_behind);
+        match (matching, empty_behind.or(sent.front())) {
+            (Some(matching), Some(next)) => next.end > *matching,
             _ => true,
-        };
-        appends.unheard = if is_heard { 0 } else { appends.unheard + 1 };
-        is_heard
+        }
     }
 }
 
@@ -366,11 +374,25 @@ mod tests {
         assert_eq!(ends.hear(), Some(Ok(Ok(Some(id(2))))));
     }
 
+    /// openraft would date the first reply by the commit, of which the replica never heard.
+    #[tokio::test(start_paused = true)]
+    async fn a_commit_that_was_left_out_takes_the_reply_before_it_along() {
+        let mut ends = Ends::new(Lane::Append);
+        let first = ends.send(append(1, 3)).await;
+        ends.requests.send(commit(2)).await.unwrap();
+        let second = ends.send(append(3, 5)).await;
+        assert!(ends.started.try_recv().is_err(), "the commit was left out");
+        first.send(Ok(Ok(Some(id(2))))).unwrap();
+        assert_eq!(ends.hear(), None);
+        second.send(Ok(Ok(Some(id(4))))).unwrap();
+        assert_eq!(ends.hear(), Some(Ok(Ok(Some(id(4))))));
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_replica_that_always_answers_behind_the_commit_is_heard_now_and_then() {
         let mut ends = Ends::new(Lane::Append);
         let mut heard = Vec::new();
-        for index in 1..=2 * (UNHEARD_MAX as u64 + 1) {
+        for index in 1..=2 * (WAITED_MAX as u64 + 1) {
             let entry = ends.send(append(index, index + 1)).await;
             ends.requests.send(commit(index)).await.unwrap();
             assert_eq!(ends.hear(), None);
