@@ -192,7 +192,7 @@ mod tests {
         }
 
         fn sync_data(&self) -> io::Result<()> {
-            let since_commit = std::mem::take(&mut *self.unsynced.lock().unwrap());
+            let gathered = std::mem::take(&mut *self.unsynced.lock().unwrap());
             self.synced.lock().unwrap().push(gathered);
             match self.fails.swap(false, Ordering::Relaxed) {
                 true => Err(io::Error::other("the disk failed")),
