@@ -227,6 +227,9 @@ pub(crate) struct MigrateArgs {
     /// Of load at most: it ends a while after the change.
     #[arg(long, default_value_t = 600.0)]
     pub(crate) seconds: f64,
+    /// How often all of it is done, each time with a new cluster. One ratio alone says little on a machine that is shared.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+    pub(crate) rounds: u32,
     /// Of every random choice.
     #[arg(long, default_value_t = 1)]
     pub(crate) seed: u64,

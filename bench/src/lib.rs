@@ -8,6 +8,7 @@ pub mod compare;
 pub mod failover;
 pub mod layout_change;
 pub mod load;
+mod median;
 pub mod migrate;
 pub mod peer;
 pub mod placement;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bench::compare::{Options, Report, compare, render_page};
 use bench::failover::{Trials, failover};
-use bench::migrate::{MigrateOptions, migrate};
+use bench::migrate::{MigrateOptions, Rounds, migrate};
 use bench::peer::{Etcd, Godwit, Peer, Route};
 use bench::placement::{PlacementOptions, default_traces, placement};
 use bench::profile::{ProfileOptions, profile, render};
@@ -191,9 +191,18 @@ async fn migrated(args: &MigrateArgs) -> anyhow::Result<()> {
         settings: args.measurement.settings.clone(),
         seed: args.seed,
     };
-    let report = migrate(&options, |what| eprintln!("{what}")).await?;
-    print!("{report}");
-    write_json(args.measurement.json.as_deref(), &report)
+    let json = args.measurement.json.as_deref();
+    let mut rounds = Rounds::default();
+    for _ in 0..args.rounds {
+        let report = migrate(&options, |what| eprintln!("{what}")).await?;
+        print!("{report}");
+        rounds.push(report);
+        output::keep_json(json, &rounds)?;
+    }
+    if args.rounds > 1 {
+        print!("{rounds}");
+    }
+    write_json(json, &rounds)
 }
 
 async fn watched(args: &WatchArgs) -> anyhow::Result<()> {

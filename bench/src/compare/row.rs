@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Cell, Sample};
 use crate::load::Pace;
+use crate::median::median;
 use crate::peer::Route;
 use crate::workload::{Keys, Kind};
 
@@ -155,18 +156,6 @@ impl Row {
     }
 }
 
-/// The one in the middle; of an even number the mean of the two. NaN of none: a turn in which nothing was done has no latency.
-fn median(mut values: Vec<f64>) -> f64 {
-    values.retain(|value| !value.is_nan());
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    match values.len() {
-        0 => f64::NAN,
-        count if count % 2 == 1 => values[middle],
-        _ => f64::midpoint(values[middle - 1], values[middle]),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
@@ -217,11 +206,5 @@ mod tests {
         let row = Row::of(&CELL, &Outcome::of(&[sample(300), sample(300)]), &peer);
         assert_eq!((row.ratio_min, row.ratio, row.ratio_max), (3.0, 3.0, 3.0));
         assert_eq!(row.peer.first_failure.as_deref(), Some("no space"));
-    }
-
-    #[test]
-    fn the_median_of_an_even_number_lies_between() {
-        assert_eq!(median(vec![4.0, 1.0, f64::NAN, 3.0, 2.0]), 2.5);
-        assert!(median(Vec::new()).is_nan());
     }
 }

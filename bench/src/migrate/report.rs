@@ -1,61 +1,20 @@
-//! What clients notice of a change of the layout: throughput and latency before, during and after.
-//!
-//! A cluster gets a part of the load that it can bear, at a fixed rate, so that an answer that is late delays no clock. Then
-//! the layout changes: of four hosts with one shard, a replica moves to the host that has none, or the shard is split, or
-//! its halves are merged; of six hosts with 64 shards, one is drained. Or nothing changes, and a model is trained beside the
-//! hosts, or nothing happens at all.
+//! What clients saw before, during and after one change of the layout.
 
 use std::fmt;
-use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::Context;
 use comfy_table::Table;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
-use tokio::time::Instant;
 
+use super::{CALM, MigrateOptions, SLICE_S};
 use crate::layout_change::{LayoutChange, Reached};
-use crate::load::{Latencies, Load, Measured, Pace, Slice, run, run_until};
-use crate::peer::{Godwit, Peer, Route};
+use crate::load::{Latencies, Measured, Slice};
+use crate::median::median;
 use crate::steal::Steal;
-use crate::workload::{Keys, Kind, Workload};
 
-const CLIENTS: usize = 256;
-const VALUE_BYTES: usize = 1024;
-const WARM_UP_S: f64 = 2.0;
-/// How long the peak is looked for.
-const PEAK_S: f64 = 5.0;
-const SLICE_S: f64 = 0.25;
-/// The time after the change: long enough for what the machine does now and then by itself.
-const CALM: Duration = Duration::from_secs(30);
 /// How much earlier than the load's own clock the change's may have begun: they are of two processes.
 const CLOCKS_APART_S: f64 = 1.0;
 /// By what share of the processors' time the steal of two phases may differ before their ratio comes with a warning.
 const STEAL_APART_MAX: f64 = 0.03;
-
-/// What is measured.
-#[derive(Clone, Debug)]
-pub struct MigrateOptions {
-    /// What happens under load.
-    pub change: LayoutChange,
-    /// Bytes of all values, in MiB.
-    pub mebibytes: u64,
-    /// The rate under which the layout changes, by the most that the cluster bears.
-    pub load_share: f64,
-    /// Clients of the SDK, each with a connection to a host, that the load goes through.
-    pub connections: usize,
-    /// How long the load goes on before the change.
-    pub before: Duration,
-    /// Seconds of load at most; the change must end well within.
-    pub seconds: f64,
-    /// Where the cluster's data lies meanwhile.
-    pub folder: PathBuf,
-    /// More settings of the hosts, as `field=value`.
-    pub settings: Vec<String>,
-    /// Of every random choice.
-    pub seed: u64,
-}
 
 /// What came of it.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -76,6 +35,9 @@ pub struct MigrateReport {
     pub after: Phase,
     /// Latency at 99 %, during the change by before it.
     pub p99_ratio: f64,
+    /// The same of the median second of each: what the change costs all the while. A pause of the machine, which may make
+    /// `p99_ratio` anything, does not move it; nor does one that the change has caused. NaN if the change lasted no whole second.
+    pub median_second_p99_ratio: f64,
     /// What the change came through, in order, and when.
     pub states: Vec<Reached>,
     /// Each second of the load.
@@ -129,87 +91,8 @@ impl Phase {
     }
 }
 
-/// Fills a cluster, loads it, and changes the layout; `told` hears what it comes to.
-///
-/// # Errors
-/// When the cluster does not start, the change is refused or does not end in time.
-pub async fn migrate(options: &MigrateOptions, told: impl Fn(&str)) -> anyhow::Result<MigrateReport> {
-    anyhow::ensure!(
-        options.before.saturating_add(CALM).as_secs_f64() < options.seconds,
-        "{:.0} s of load leave no time for a change between {:?} before it and {CALM:?} after it",
-        options.seconds,
-        options.before
-    );
-    std::fs::create_dir_all(&options.folder)?;
-    let folder = tempfile::tempdir_in(&options.folder).context("a folder for the cluster")?;
-    let layout = options.change.layout();
-    let mut godwit = Godwit::own(layout.shards, Route::Stream)?;
-    godwit.settings.clone_from(&options.settings);
-    let cluster = godwit.start(folder.path(), layout.hosts).await?;
-    let mut accesses = godwit.accesses(&cluster, options.connections).await?;
-    let fill = Load {
-        access: accesses.pop().context("a peer without a way to reach it")?,
-        workload: Workload {
-            kind: Kind::Mix,
-            keys: Keys::Uniform,
-            key_count: (options.mebibytes << 20) / VALUE_BYTES as u64,
-            value_bytes: VALUE_BYTES,
-        },
-        pace: Pace::Fill { clients: CLIENTS },
-        warm_up_s: WARM_UP_S,
-        seconds: PEAK_S,
-        slice_s: 0.0,
-        seed: options.seed,
-        steps: None,
-    };
-    told(&format!("{} MiB are written", options.mebibytes));
-    let (filled, _) = run(&fill, || cluster.usage()).await?;
-    anyhow::ensure!(filled.failures == 0, "{:?}", filled.first_failure);
-    let prepared = options.change.prepare(&cluster, folder.path()).await?;
-    told("the most that the cluster bears is looked for");
-    let closed = Load {
-        pace: Pace::Closed { clients: CLIENTS },
-        ..fill.clone()
-    };
-    let (peak, _) = run(&closed, || cluster.usage()).await?;
-    let per_s = peak.operations as f64 / peak.seconds * options.load_share;
-    let load = Load {
-        pace: Pace::Open { per_s },
-        seconds: options.seconds,
-        slice_s: SLICE_S,
-        ..fill
-    };
-    told(&format!(
-        "{per_s:.0} operations a second, for at most {:.0} s",
-        options.seconds
-    ));
-    let (begun, enough) = (Notify::new(), Notify::new());
-    let usage = || {
-        begun.notify_one();
-        cluster.usage()
-    };
-    let loaded = run_until(&load, usage, enough.notified());
-    let changing = async {
-        let began = Instant::now();
-        tokio::time::sleep(options.before).await;
-        let from = began.elapsed();
-        let states = options.change.make(&cluster, &prepared, began).await?;
-        let to = began.elapsed();
-        tokio::time::sleep(CALM).await;
-        enough.notify_one();
-        anyhow::Ok((from.as_secs_f64(), to.as_secs_f64(), states))
-    };
-    let watched = async {
-        begun.notified().await;
-        let (changed, steal) = Steal::during(changing).await;
-        Ok((changed?, steal))
-    };
-    let ((measured, _), ((from, to, states), steal)) = tokio::try_join!(loaded, watched)?;
-    let report = report(options, per_s, &measured, &steal, from, to)?;
-    Ok(MigrateReport { states, ..report })
-}
-
-fn report(
+/// Of a load under which the change lasted `from..to`, in seconds since the load began.
+pub(super) fn report(
     options: &MigrateOptions,
     per_s: f64,
     measured: &Measured,
@@ -228,6 +111,7 @@ fn report(
         Phase::of(&measured.slices, steal, from, to + SLICE_S),
         Phase::of(&measured.slices, steal, to + SLICE_S, end),
     );
+    let timeline = timeline(&measured.slices, steal, end);
     Ok(MigrateReport {
         change: options.change,
         mebibytes: options.mebibytes,
@@ -237,8 +121,9 @@ fn report(
         during,
         after,
         p99_ratio: during.p99_us / before.p99_us,
+        median_second_p99_ratio: median_p99_us(&timeline, from, to) / median_p99_us(&timeline, 0.0, from),
         states: Vec::new(),
-        timeline: timeline(&measured.slices, steal, end),
+        timeline,
     })
 }
 
@@ -248,6 +133,12 @@ fn timeline(slices: &[Slice], steal: &Steal, end: f64) -> Vec<Phase> {
     seconds
         .map(|second| Phase::of(slices, steal, second, second + 1.0))
         .collect()
+}
+
+/// Of the whole seconds within `from..to`.
+fn median_p99_us(timeline: &[Phase], from: f64, to: f64) -> f64 {
+    let seconds = timeline.iter().take(to as usize).skip(from.ceil() as usize);
+    median(seconds.map(|second| second.p99_us).collect())
 }
 
 impl fmt::Display for MigrateReport {
@@ -286,8 +177,13 @@ impl fmt::Display for MigrateReport {
         }
         writeln!(
             f,
-            "{} of {} MiB in {:.1} s under {:.0} operations a second; p99 during / before: {:.2}\n{table}",
-            self.change, self.mebibytes, self.change_s, self.per_s, self.p99_ratio
+            "{} of {} MiB in {:.1} s under {:.0} operations a second; p99 during / before: {:.2}, of the median second {:.2}\n{table}",
+            self.change,
+            self.mebibytes,
+            self.change_s,
+            self.per_s,
+            self.p99_ratio,
+            self.median_second_p99_ratio
         )?;
         if let (Some(before), Some(during)) = (self.before.steal, self.during.steal)
             && (during - before).abs() > STEAL_APART_MAX
@@ -308,6 +204,9 @@ impl fmt::Display for MigrateReport {
 
 #[cfg(test)]
 mod tests {
+    use std::path::PathBuf;
+    use std::time::Duration;
+
     use super::*;
 
     fn slice(until_s: f64, micros: u64) -> Slice {
@@ -319,6 +218,30 @@ mod tests {
             failures: u64::from(micros > 1_000),
             dropped: 0,
             latencies,
+        }
+    }
+
+    /// A minute of load in halves of a second, whose latencies are what `micros` says of their ends.
+    fn minute(micros: impl Fn(f64) -> u64) -> Measured {
+        let ends = (1..=120).map(|number| f64::from(number) * 0.5);
+        Measured {
+            seconds: 60.0,
+            slices: ends.map(|until_s| slice(until_s, micros(until_s))).collect(),
+            ..Measured::default()
+        }
+    }
+
+    fn options() -> MigrateOptions {
+        MigrateOptions {
+            change: LayoutChange::Move,
+            mebibytes: 1,
+            load_share: 0.5,
+            connections: 16,
+            before: CALM,
+            seconds: 60.0,
+            folder: PathBuf::new(),
+            settings: Vec::new(),
+            seed: 1,
         }
     }
 
@@ -344,34 +267,30 @@ mod tests {
     }
 
     #[test]
-    fn phases_take_the_slices_that_ended_in_them() {
-        let slices = (1..=120).map(|number| {
-            let until_s = f64::from(number) * 0.5;
-            slice(
-                until_s,
-                if (20.0..30.0).contains(&until_s) {
-                    2_000
-                } else {
-                    1_000
-                },
-            )
+    fn a_pause_decides_the_ratio_and_leaves_that_of_the_median_second() {
+        let measured = minute(|until_s| match until_s {
+            5.0 => 400_000,
+            20.5..=30.0 => 1_500,
+            _ => 1_000,
         });
-        let measured = Measured {
-            seconds: 60.0,
-            slices: slices.collect(),
-            ..Measured::default()
-        };
-        let options = MigrateOptions {
-            change: LayoutChange::Move,
-            mebibytes: 1,
-            load_share: 0.5,
-            connections: 16,
-            before: CALM,
-            seconds: 60.0,
-            folder: PathBuf::new(),
-            settings: Vec::new(),
-            seed: 1,
-        };
+        let told =
+            |from, to| report(&options(), 200.0, &measured, &Steal::default(), from, to).expect("in time");
+        let paused = told(20.0, 30.0);
+        assert!(paused.p99_ratio < 0.01, "{paused}");
+        assert!((paused.median_second_p99_ratio - 1.5).abs() < 0.02, "{paused}");
+        assert!(
+            told(20.2, 21.5).median_second_p99_ratio.is_nan(),
+            "no whole second"
+        );
+    }
+
+    #[test]
+    fn phases_take_the_slices_that_ended_in_them() {
+        let measured = minute(|until_s| match until_s {
+            20.0..30.0 => 2_000,
+            _ => 1_000,
+        });
+        let options = options();
         let mut steal = Steal::default();
         steal.note(0.0, "cpu  0 0 0 0 0 0 0 0");
         steal.note(20.0, "cpu  200 0 0 0 0 0 0 0");

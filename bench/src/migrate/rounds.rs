@@ -1,0 +1,92 @@
+//! The same change several times. The phases of one round follow each other, so whatever else the machine does meets only one of
+//! them: the ratios of rounds in a row differ by a factor of ten and more.
+
+use std::fmt;
+
+use serde::Serialize;
+
+use super::MigrateReport;
+
+/// What came of several rounds. In JSON it is the report of the middle one, with all of them under `rounds`.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Rounds {
+    /// By its ratio of p99; of two the worse.
+    #[serde(flatten)]
+    middle: MigrateReport,
+    rounds: Vec<MigrateReport>,
+}
+
+impl Rounds {
+    /// Takes in the latest round.
+    pub fn push(&mut self, report: MigrateReport) {
+        self.rounds.push(report);
+        let sorted = self.sorted_by(|round| round.p99_ratio);
+        self.middle = sorted[sorted.len() / 2].clone();
+    }
+
+    fn sorted_by(&self, figure: fn(&MigrateReport) -> f64) -> Vec<&MigrateReport> {
+        let mut sorted: Vec<_> = self.rounds.iter().collect();
+        sorted.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
+        sorted
+    }
+
+    /// A figure's middle, and its smallest and largest.
+    fn spread(&self, figure: fn(&MigrateReport) -> f64) -> String {
+        let sorted = self.sorted_by(figure);
+        let at = |place: usize| sorted.get(place).map_or(f64::NAN, |round| figure(round));
+        let (middle, last) = (sorted.len() / 2, sorted.len().saturating_sub(1));
+        format!("{:.2} ({:.2} to {:.2})", at(middle), at(0), at(last))
+    }
+}
+
+impl fmt::Display for Rounds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let failures =
+            |round: &MigrateReport| round.before.failures + round.during.failures + round.after.failures;
+        writeln!(
+            f,
+            "the middle of {} rounds: p99 during / before {}, of the median second {}; {} operations failed in all",
+            self.rounds.len(),
+            self.spread(|round| round.p99_ratio),
+            self.spread(|round| round.median_second_p99_ratio),
+            self.rounds.iter().map(failures).sum::<u64>()
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn rounds(p99_ratios: &[f64]) -> Rounds {
+        let mut rounds = Rounds::default();
+        for (number, p99_ratio) in (1..).zip(p99_ratios) {
+            let mut report = MigrateReport {
+                p99_ratio: *p99_ratio,
+                median_second_p99_ratio: f64::from(number),
+                ..MigrateReport::default()
+            };
+            report.after.failures = 1;
+            rounds.push(report);
+        }
+        rounds
+    }
+
+    #[test]
+    fn each_figure_has_its_own_middle_and_no_failure_is_left_out() {
+        assert_eq!(
+            rounds(&[1.4, 5.3, 0.2]).to_string(),
+            "the middle of 3 rounds: p99 during / before 1.40 (0.20 to 5.30), of the median second 2.00 (1.00 to 3.00); \
+             3 operations failed in all\n"
+        );
+    }
+
+    #[test]
+    fn the_json_reads_as_the_worse_of_the_middle_rounds_and_has_all_in_their_order() {
+        let json = serde_json::to_value(rounds(&[5.3, 1.4, 0.2, 1.6])).expect("it is plain data");
+        assert_eq!(json["rounds"][0]["p99_ratio"], 5.3);
+        assert_eq!(json["rounds"].as_array().map(Vec::len), Some(4));
+        let middle: MigrateReport = serde_json::from_value(json).expect("a report");
+        assert_eq!((middle.p99_ratio, middle.median_second_p99_ratio), (1.6, 4.0));
+    }
+}
