@@ -326,29 +326,6 @@ impl<'tx> WriteTx<'tx> {
         Ok(())
     }
 
-    /// Removes those of `keys`, which ascend, that are there. Reads all rows from the first to the last, and builds the pages that
-    /// are left, and the branch above them, once: [`WriteTx::delete`] builds both for each row.
-    pub(crate) fn delete_neighbours<'k>(
-        &mut self,
-        table: &str,
-        keys: impl DoubleEndedIterator<Item = &'k [u8]> + Clone,
-    ) -> Result<(), WriteEngineError> {
-        let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().next_back()) else {
-            return Ok(());
-        };
-        let (mut keys, mut bytes) = (keys.peekable(), 0);
-        self.with_table(table, |table| {
-            table.retain_in(first..=last, |key, value| {
-                while keys.next_if(|absent| *absent < key).is_some() {}
-                let goes = keys.next_if_eq(&key).is_some();
-                bytes += if goes { row_bytes(key, value.len()) } else { 0 };
-                !goes
-            })
-        })?;
-        self.added_bytes -= bytes;
-        Ok(())
-    }
-
     /// How many bytes of keys and values [`WriteTx::put`] added more than it and [`WriteTx::delete`]
     /// removed.
     pub fn added_bytes(&self) -> i64 {
@@ -483,6 +460,20 @@ impl TableView {
         Ok(shielded(get).map_err(ReadEngineError::Corrupt)??)
     }
 
+    /// What `look` makes of the first key from `key` on and its value, where they lie.
+    pub(crate) fn look_at_first<T>(
+        &self,
+        key: &[u8],
+        look: impl FnOnce(&[u8], &[u8]) -> T,
+    ) -> Result<Option<T>, ReadEngineError> {
+        let Some(table) = &self.table else { return Ok(None) };
+        let find = || -> Result<Option<T>, StorageError> {
+            let first = table.lower_bound(Bound::Included(key))?.peek_next()?;
+            Ok(first.map(|(key, value)| look(key.value(), value.value())))
+        };
+        Ok(shielded(find).map_err(ReadEngineError::Corrupt)??)
+    }
+
     /// The rows of a key range, in key order; iterate from either end. The iterator keeps the
     /// snapshot alive by itself.
     pub fn range<'k>(&self, keys: impl RangeBounds<&'k [u8]>) -> Result<Rows, ReadEngineError> {
@@ -507,59 +498,18 @@ pub struct Rows {
     _database: Arc<OpenDatabase>,
 }
 
-/// A row where it lies in its page, which it keeps in memory.
-pub(crate) struct RowInPage(InPage, InPage);
-
 type InPage = redb::AccessGuard<'static, &'static [u8]>;
 type StoredRow = Result<(InPage, InPage), StorageError>;
 
-impl RowInPage {
-    pub(crate) fn key(&self) -> &[u8] {
-        self.0.value()
-    }
-
-    pub(crate) fn value(&self) -> &[u8] {
-        self.1.value()
-    }
-
-    fn copied(self) -> (Bytes, Bytes) {
-        (
-            Bytes::copy_from_slice(self.key()),
-            Bytes::copy_from_slice(self.value()),
-        )
-    }
-}
-
-/// The same as [`Rows`], for who passes many on and keeps none.
-pub(crate) struct RowsInPages(Rows);
-
-impl Iterator for RowsInPages {
-    type Item = Result<RowInPage, ReadEngineError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        self.0.step(|rows| rows.next())
-    }
-}
-
 impl Rows {
-    /// Does without a copy of each row.
-    pub(crate) fn in_pages(self) -> RowsInPages {
-        RowsInPages(self)
-    }
-
     fn step(
         &mut self,
         advance: impl FnOnce(&mut redb::Range<'static, &'static [u8], &'static [u8]>) -> Option<StoredRow>,
-    ) -> Option<Result<RowInPage, ReadEngineError>> {
+    ) -> Option<Result<(Bytes, Bytes), ReadEngineError>> {
         let rows = self.rows.as_mut()?;
-        let found = shielded(|| {
-            advance(rows).map(|row| {
-                let (key, value) = row?;
-                // A row that lies outside its page panics here, behind the shield, or never.
-                let _ = (key.value(), value.value());
-                Ok::<_, StorageError>(RowInPage(key, value))
-            })
-        });
+        let copied = |bytes: InPage| Bytes::copy_from_slice(bytes.value());
+        let found =
+            shielded(|| advance(rows).map(|row| row.map(|(key, value)| (copied(key), copied(value)))));
         match found {
             Ok(row) => row.map(|row| row.map_err(ReadEngineError::from)),
             Err(panic) => {
@@ -575,13 +525,13 @@ impl Iterator for Rows {
     type Item = Result<(Bytes, Bytes), ReadEngineError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        Some(self.step(|rows| rows.next())?.map(RowInPage::copied))
+        self.step(|rows| rows.next())
     }
 }
 
 impl DoubleEndedIterator for Rows {
     fn next_back(&mut self) -> Option<Self::Item> {
-        Some(self.step(|rows| rows.next_back())?.map(RowInPage::copied))
+        self.step(|rows| rows.next_back())
     }
 }
 
@@ -623,6 +573,15 @@ impl From<StorageError> for ReadEngineError {
             StorageError::Corrupted(why) => ReadEngineError::Corrupt(why),
             StorageError::Io(error) => ReadEngineError::Io(error),
             other => ReadEngineError::Io(io::Error::other(other)),
+        }
+    }
+}
+
+impl From<ReadEngineError> for WriteEngineError {
+    fn from(error: ReadEngineError) -> WriteEngineError {
+        match error {
+            ReadEngineError::Io(error) => WriteEngineError::Io(error),
+            ReadEngineError::Corrupt(why) => WriteEngineError::Corrupt(why),
         }
     }
 }

@@ -6,8 +6,6 @@
 //! that has not yet taken them out may still tell: a watcher that keeps up does not fail because somebody compacts up to
 //! the present.
 
-use std::ops::Bound;
-
 use bytes::Bytes;
 
 use super::bounds;
@@ -72,7 +70,7 @@ impl ShardStore {
         };
         let (in_file, newest) = newest.into_inner();
         let first = row_key(query.after + 1, b"");
-        for row in rows.range((Bound::Included(&first[..]), Bound::Unbounded))? {
+        for row in rows.starting_at(&first)? {
             let (key, record) = row?;
             let Some((revision, name)) = split_row_key(&key) else {
                 return Err(ReadError::Corrupt("a row's key is too short".into()));
@@ -81,6 +79,8 @@ impl ShardStore {
                 break;
             }
             if page.wants(name) {
+                // A copy: a slice would keep its whole block in memory while the change waits for its watcher.
+                let record = Bytes::copy_from_slice(&record);
                 page.push(revision, name, unseal(Kind::Row, &key, record)?);
             }
         }

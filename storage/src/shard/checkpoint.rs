@@ -11,17 +11,16 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 
-use super::estate::removals;
-use super::file::{ROWS, SESSIONS, checkpoint_body, position, write_meta};
+use super::file::{SESSIONS, checkpoint_body, position, write_meta};
 use super::fresh::FreshRows;
 use super::key::Key;
 use super::machine::Position;
-use super::record::{CheckpointBody, Kind, SessionBody, row_key, seal};
+use super::record::{CheckpointBody, Kind, SessionBody, row_key, seal, seal_into};
+use super::rows::{RowTable, RowWriter, write_rows};
 use super::store::{Activity, Durable, Inner, ShardStore, Shared};
-use crate::bulk::Change;
-use crate::engine::{Durability, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx};
+use crate::engine::{Durability, ReadEngineError, ReadView, WriteEngineError, WriteTx};
 use crate::failpoint;
 
 /// Why no checkpoint was captured.
@@ -123,18 +122,16 @@ impl Capture {
         };
         let points = &shared.failpoints;
         failpoint!(points, "shard.checkpoint.before_write").map_err(WriteEngineError::Io)?;
-        // Rows lie in the order of their revisions, and neighbours share a page.
-        self.removed.sort_unstable();
-        let written = engine.write_many(
+        let written = write_rows(
+            &engine,
             Durability::Synced,
-            ROWS,
-            self.row_changes(),
-            |tx, added_before| self.put_rest(tx, added_before),
+            |rows| self.change_rows(rows),
+            |tx| self.put_rest(tx),
         );
-        let written = written.and_then(|added_bytes| {
+        let written = written.and_then(|(row_bytes, session_bytes)| {
             let passed = failpoint!(points, "shard.checkpoint.after_commit");
             passed
-                .map(|()| added_bytes)
+                .map(|()| row_bytes + session_bytes)
                 .map_err(WriteEngineError::UnknownOutcome)
         });
         let added_bytes = match written {
@@ -154,7 +151,7 @@ impl Capture {
         if shared.keeps_written.load(Ordering::Relaxed) {
             cache.keep(replica, &self.rows);
         }
-        match engine.read().and_then(|view| Ok((view.table(ROWS)?, view))) {
+        match engine.read().and_then(|view| Ok((RowTable::of(&view)?, view))) {
             Ok((rows, view)) => Ok(self.settle(rows, view, added_bytes)),
             Err(error) => {
                 self.stop();
@@ -163,20 +160,29 @@ impl Capture {
         }
     }
 
-    fn row_changes(&self) -> impl Iterator<Item = Change> {
-        let written = self.rows.iter().map(|(revision, fresh)| {
-            let key = row_key(revision, &fresh.key);
-            let record = seal(Kind::Row, &key, &fresh.row);
-            Change::put(key.into(), record)
-        });
-        let removed = self.removed.iter();
-        written.chain(removals(
-            removed.map(|(revision, key)| row_key(*revision, key).into()),
-        ))
+    fn change_rows(&self, rows: &mut RowWriter<'_, '_>) -> Result<(), WriteEngineError> {
+        let removed = self
+            .removed
+            .iter()
+            .map(|(revision, key)| ((*revision, key), None));
+        let written = self.rows.iter();
+        let written = written.map(|(revision, fresh)| ((revision, &fresh.key), Some(&fresh.row)));
+        // In the order in which rows lie. One that is both written and removed is removed.
+        let mut changes: Vec<_> = removed.chain(written).collect();
+        changes.sort_by_key(|(version, _)| *version);
+        changes.dedup_by_key(|(version, _)| *version);
+        let mut record = BytesMut::new();
+        changes.into_iter().try_for_each(|((revision, key), row)| {
+            let key = row_key(revision, key);
+            let Some(row) = row else { return rows.remove(&key) };
+            seal_into(&mut record, Kind::Row, &key, row);
+            rows.put(&key, &record)
+        })
     }
 
-    /// Writes sessions and what the checkpoint says. Answers with the bytes that rows and sessions take more than before.
-    fn put_rest(&self, tx: &mut WriteTx<'_>, added_before: i64) -> Result<i64, WriteEngineError> {
+    /// Writes sessions and what the checkpoint says. Answers with the bytes that sessions take more than before.
+    fn put_rest(&self, tx: &mut WriteTx<'_>) -> Result<i64, WriteEngineError> {
+        let added_before = tx.added_bytes();
         for (id, session) in &self.sessions {
             let key = id.to_be_bytes();
             match session {
@@ -184,14 +190,14 @@ impl Capture {
                 None => tx.delete(SESSIONS, &key)?,
             }
         }
-        let added_bytes = added_before + tx.added_bytes();
+        let added_bytes = tx.added_bytes() - added_before;
         write_meta(tx, &self.shared.owner, &self.checkpoint)?;
         failpoint!(self.shared.failpoints, "shard.checkpoint.before_commit").map_err(WriteEngineError::Io)?;
         Ok(added_bytes)
     }
 
     /// The rows leave memory in the step that makes them readable in the file.
-    fn settle(&mut self, rows: TableView, view: ReadView, added_bytes: i64) -> CheckpointReport {
+    fn settle(&mut self, rows: RowTable, view: ReadView, added_bytes: i64) -> CheckpointReport {
         let mut inner = self.shared.write();
         inner.rows = Arc::new(rows);
         inner.newest = Arc::new(view);

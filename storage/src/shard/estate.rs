@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::file::{OpenShardError, ROWS};
+use super::copy;
+use super::file::OpenShardError;
 use super::fresh::{FreshRow, FreshRows};
 use super::machine::State;
 use super::record::{Kind, row_key, seal, split_row_key};
-use super::rewrite::{RewriteError, write_pieces};
+use super::rewrite::RewriteError;
+use super::rows::{RowTable, RowWriter, write_rows};
 use super::store::CreateShardError;
-use crate::bulk::Change;
-use crate::engine::{Durability, Engine, TableView, WriteEngineError};
+use crate::engine::{Durability, Engine};
 use crate::failpoint::HostFailpoints;
 
 /// Rows that are removed between two looks at the file.
@@ -23,7 +24,7 @@ pub(super) struct Estate {
     pub(super) state: State,
     /// Rows that a checkpoint was writing.
     pub(super) frozen: Option<Arc<FreshRows>>,
-    pub(super) rows: Arc<TableView>,
+    pub(super) rows: Arc<RowTable>,
     /// Keeps the file open.
     pub(super) _engine: Arc<Engine>,
 }
@@ -61,7 +62,7 @@ impl Estate {
 
 /// Copies the wanted rows of a file, from a revision on, and then some more into another file. Each is verified.
 pub(super) fn copy_rows(
-    rows: &TableView,
+    rows: &RowTable,
     from: u64,
     wanted: impl Fn(u64, &[u8]) -> bool,
     more: impl Iterator<Item = (Bytes, Bytes)>,
@@ -69,25 +70,16 @@ pub(super) fn copy_rows(
     failpoints: &HostFailpoints,
 ) -> Result<(), CreateShardError> {
     let first = row_key(from, &[]);
-    let in_file = rows.range(first.as_slice()..).map_err(OpenShardError::from)?;
+    let in_file = rows.starting_at(&first).map_err(OpenShardError::from)?;
     let in_file = in_file.filter(|stored| match stored {
         Ok((row_key, _)) => split_row_key(row_key).is_some_and(|(revision, key)| wanted(revision, key)),
         Err(_) => true,
     });
-    let written = write_pieces(in_file.chain(more.map(Ok)), engine, ROWS, Kind::Row, failpoints);
+    let written = copy::copy_rows(in_file.chain(more.map(Ok)), engine, failpoints);
     written.map_err(|error| match error {
         RewriteError::Write(error) => error.into(),
         RewriteError::Read(error) => error.into(),
         other => OpenShardError::Io(io::Error::other(other)).into(),
-    })
-}
-
-/// The removal of rows, in the order of their keys, which begin with their revisions.
-pub(super) fn removals(row_keys: impl Iterator<Item = Bytes>) -> impl Iterator<Item = Change> {
-    row_keys.scan(0, |last, row_key| {
-        let revision = split_row_key(&row_key).map_or(0, |(revision, _)| revision);
-        let apart = revision.abs_diff(std::mem::replace(last, revision));
-        Some(Change::remove(row_key, apart))
     })
 }
 
@@ -97,16 +89,16 @@ pub(super) fn remove_rows(
     doomed: impl Fn(u64, &[u8]) -> bool,
 ) -> Result<(), CreateShardError> {
     let view = engine.read().map_err(OpenShardError::from)?;
-    let rows = view.table(ROWS).map_err(OpenShardError::from)?;
-    let remove = |piece: &mut Vec<Bytes>| -> Result<(), WriteEngineError> {
-        let gone = removals(std::mem::take(piece).into_iter());
-        engine.write_many(Durability::Unsynced, ROWS, gone, |_, _| Ok(()))
+    let rows = RowTable::of(&view).map_err(OpenShardError::from)?;
+    let remove = |piece: &mut Vec<Vec<u8>>| {
+        let change = |rows: &mut RowWriter<'_, '_>| piece.drain(..).try_for_each(|key| rows.remove(&key));
+        write_rows(engine, Durability::Unsynced, change, |_| Ok(())).map(drop)
     };
     let mut piece = Vec::new();
-    for stored in rows.range(..).map_err(OpenShardError::from)? {
+    for stored in rows.all().map_err(OpenShardError::from)? {
         let (row_key, _) = stored.map_err(OpenShardError::from)?;
         if split_row_key(&row_key).is_some_and(|(revision, key)| doomed(revision, key)) {
-            piece.push(row_key);
+            piece.push(row_key.to_vec());
         }
         if piece.len() == REMOVED_AT_ONCE {
             remove(&mut piece)?;

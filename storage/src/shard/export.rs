@@ -12,12 +12,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::file::{OpenShardError, ROWS, SESSIONS, position, read_checkpoint};
+use super::file::{OpenShardError, SESSIONS, position, read_checkpoint};
 use super::frame::{BeginBody, EndBody, FrameCursor, FrameKind, RecordsFrame};
 use super::machine::Position;
 use super::record::{CheckpointBody, Kind, UnsealError, row_key, verify};
+use super::rows::{RowTable, StoredRow, StoredRows};
 use super::store::{ShardStore, Shared};
-use crate::engine::{ReadEngineError, ReadView, RowInPage, RowsInPages};
+use crate::engine::{ReadEngineError, ReadView, Rows};
 
 /// The most rounds of an export.
 const ROUNDS_MAX: usize = 16;
@@ -42,8 +43,8 @@ pub enum ExportError {
 pub struct Export {
     shared: Arc<Shared>,
     checkpoint: CheckpointBody,
-    rows: Peekable<RowsInPages>,
-    sessions: RowsInPages,
+    rows: Peekable<StoredRows>,
+    sessions: Rows,
     stage: Stage,
     cursor: FrameCursor,
     rows_sent: u64,
@@ -72,8 +73,8 @@ impl ShardStore {
         Ok(Export {
             shared: self.shared.clone(),
             checkpoint: read_checkpoint(&view)?,
-            rows: view.range(ROWS, ..)?.in_pages().peekable(),
-            sessions: view.range(SESSIONS, ..)?.in_pages(),
+            rows: RowTable::of(&view)?.all()?.peekable(),
+            sessions: view.range(SESSIONS, ..)?,
             stage: Stage::Begin,
             cursor: FrameCursor::default(),
             rows_sent: 0,
@@ -107,8 +108,8 @@ impl Export {
         self.check_rows()?;
         let first = row_key(self.checkpoint.revision + 1, &[]);
         (self.rows, self.sessions) = (
-            view.range(ROWS, &first[..]..)?.in_pages().peekable(),
-            view.range(SESSIONS, ..)?.in_pages(),
+            RowTable::of(&view)?.starting_at(&first)?.peekable(),
+            view.range(SESSIONS, ..)?,
         );
         self.rounds.push(self.row_bytes);
         (self.checkpoint, self.stage) = (later, Stage::Later);
@@ -242,8 +243,8 @@ impl std::fmt::Debug for Export {
 }
 
 /// Whether a row in the file is another shard's.
-fn is_foreign(checkpoint: &CheckpointBody, stored: &Result<RowInPage, ReadEngineError>) -> bool {
-    matches!(stored, Ok(row) if !checkpoint.owns_row(row.key()))
+fn is_foreign(checkpoint: &CheckpointBody, stored: &Result<StoredRow, ReadEngineError>) -> bool {
+    matches!(stored, Ok((key, _)) if !checkpoint.owns_row(key))
 }
 
 fn check_count(what: &str, expected: u64, found: u64) -> Result<(), ExportError> {
@@ -256,16 +257,16 @@ fn check_count(what: &str, expected: u64, found: u64) -> Result<(), ExportError>
 
 /// Records up to a frame's size.
 fn take_records(
-    source: &mut impl Iterator<Item = Result<RowInPage, ReadEngineError>>,
+    source: &mut impl Iterator<Item = Result<(Bytes, Bytes), ReadEngineError>>,
     kind: Kind,
 ) -> Result<RecordsFrame, ExportError> {
     let mut frame = RecordsFrame::new();
     while !frame.is_full()
         && let Some(stored) = source.next()
     {
-        let stored = stored?;
-        verify(kind, stored.key(), stored.value())?;
-        frame.push(stored.key(), stored.value());
+        let (key, record) = stored?;
+        verify(kind, &key, &record)?;
+        frame.push(&key, &record);
     }
     Ok(frame)
 }

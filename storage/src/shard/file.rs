@@ -4,7 +4,8 @@
 //! table     key                        value, sealed
 //! meta      "identity"                 whose file this is; written once
 //! meta      "checkpoint"               range, limits, positions, the caller's mark, counts
-//! rows      revision (8 bytes), key    one version of a key
+//! meta      "tally"                    how many rows there are
+//! rows      revision (8 bytes), key    one version of a key, or a block of them that ends with this one (see `rows`)
 //! sessions  session id (8 bytes)       one open session
 //! ```
 //!
@@ -27,14 +28,15 @@ use super::record::{
     unseal,
 };
 use super::retention::Retention;
+use super::rows::RowTable;
 use super::split::Born;
+use crate::bulk::Bulk;
 use crate::engine::{
-    Engine, OpenEngineError, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx,
+    Durability, Engine, OpenEngineError, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx,
 };
 use crate::seeded_bug;
 
 pub(crate) const META: &str = "meta";
-pub(crate) const ROWS: &str = "rows";
 pub(crate) const SESSIONS: &str = "sessions";
 const IDENTITY_KEY: &[u8] = b"identity";
 const CHECKPOINT_KEY: &[u8] = b"checkpoint";
@@ -83,7 +85,7 @@ pub enum OpenShardError {
 pub(crate) struct Loaded {
     pub(crate) state: State,
     pub(crate) mark: Option<Bytes>,
-    pub(crate) rows: TableView,
+    pub(crate) rows: RowTable,
     /// What both were read from.
     pub(crate) view: ReadView,
     /// Bytes of the rows and sessions and their keys.
@@ -102,6 +104,17 @@ pub(crate) fn write_meta(
     tx.put(META, CHECKPOINT_KEY, &checkpoint)
 }
 
+/// Writes sealed sessions under their keys, as [`Engine::write_many`] does.
+pub(super) fn write_sessions(
+    engine: &Engine,
+    durability: Durability,
+    sessions: impl IntoIterator<Item = (Bytes, Bytes)>,
+) -> Result<(), WriteEngineError> {
+    let mut sessions = sessions.into_iter();
+    let put = |bulk: &mut Bulk<'_>| sessions.try_for_each(|(key, record)| bulk.put(key, record));
+    engine.write_many(durability, SESSIONS, put, |_, ()| Ok(()))
+}
+
 /// The checkpoint in a view.
 pub(crate) fn read_checkpoint(view: &ReadView) -> Result<CheckpointBody, OpenShardError> {
     read_meta(view, Kind::Checkpoint, CHECKPOINT_KEY)
@@ -113,7 +126,7 @@ pub(crate) fn load(engine: &Engine, owner: &IdentityBody) -> Result<Loaded, Open
     check_owner(&read_identity(&view)?, owner)?;
     let checkpoint = read_checkpoint(&view)?;
     let mut state = restore(&checkpoint);
-    let rows = view.table(ROWS)?;
+    let rows = RowTable::of(&view)?;
     let row_bytes = load_rows(&rows, &mut state)?;
     let session_bytes = load_sessions(&view.table(SESSIONS)?, &mut state)?;
     let found = (state.keys.versions(), state.sessions.count());
@@ -140,8 +153,8 @@ pub(super) fn load_born(engine: &Engine, owner: &IdentityBody, born: Born) -> Re
     let view = engine.read()?;
     check_owner(&read_identity(&view)?, owner)?;
     let checkpoint = read_checkpoint(&view)?;
-    let rows = view.table(ROWS)?;
-    let found = (rows.count()?, view.table(SESSIONS)?.count()?);
+    let rows = RowTable::of(&view)?;
+    let found = (rows.count(), view.table(SESSIONS)?.count()?);
     let held = (born.state.keys.versions(), born.state.sessions.count());
     if found != held || found != (checkpoint.rows, checkpoint.sessions) {
         let why = format!("(rows, sessions) should be {held:?}, found {found:?}");
@@ -276,10 +289,11 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
 
 /// Answers with the bytes read. Rows outside the range went to another shard when this one was split, or came from one
 /// that was then not absorbed.
-fn load_rows(rows: &TableView, state: &mut State) -> Result<u64, OpenShardError> {
-    let mut bytes = 0;
-    for stored in rows.range(..)? {
+fn load_rows(rows: &RowTable, state: &mut State) -> Result<u64, OpenShardError> {
+    let (mut count, mut bytes) = (0, 0);
+    for stored in rows.all()? {
         let (row_key, record) = stored?;
+        count += 1;
         let of_another_shard = |key: &[u8]| !state.range.contains(key);
         let (revision, key) = match split_row_key(&row_key) {
             Some((_, key)) if of_another_shard(key) => continue,
@@ -290,6 +304,10 @@ fn load_rows(rows: &TableView, state: &mut State) -> Result<u64, OpenShardError>
         let row: Row = unseal(Kind::Row, &row_key, record)?;
         let key = state.keys.record(key, Head::new(revision, &row));
         state.leases.attach(&key, row.lease);
+    }
+    if count != rows.count() {
+        let why = format!("the tally is {} rows, found {count}", rows.count());
+        return Err(OpenShardError::Corrupt(why));
     }
     Ok(bytes)
 }

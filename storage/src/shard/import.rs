@@ -20,15 +20,15 @@ use prost::Message;
 use super::arrivals::Arrivals;
 use super::checkpoint::CaptureError;
 use super::file::{
-    Loaded, OpenShardError, ROWS, SESSIONS, load, load_born, position, session_id, write_meta,
+    Loaded, OpenShardError, load, load_born, position, session_id, write_meta, write_sessions,
 };
 use super::folder::{beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover};
 use super::frame::{BeginBody, EndBody, FrameCursor, FrameError, FrameKind, RecordBody, RecordsBody};
 use super::machine::Position;
 use super::record::{CheckpointBody, Kind, Row, SessionBody, UnsealError, split_row_key, unseal};
+use super::rows::{RowTable, RowWriter, write_rows};
 use super::split::Born;
 use super::store::{Activity, Inner, ShardStore, Shared};
-use crate::bulk::Change;
 use crate::engine::{Durability, Engine, WriteEngineError};
 use crate::failpoint;
 use crate::seeded_bug;
@@ -100,7 +100,7 @@ pub struct Import {
     checkpoint: CheckpointBody,
     arrivals: Arrivals,
     /// The last key seen in the table that is being received.
-    last_key: Bytes,
+    last_key: Vec<u8>,
     /// How many rows that are not forgotten must be here at the end of this checkpoint's.
     promised: u64,
     /// Bytes of the rows and sessions in the file, and their keys.
@@ -158,7 +158,7 @@ impl ShardStore {
             stage: Stage::Nothing,
             checkpoint: CheckpointBody::default(),
             arrivals: Arrivals::default(),
-            last_key: Bytes::new(),
+            last_key: Vec::new(),
             promised: 0,
             live_bytes: 0,
         })
@@ -229,7 +229,7 @@ impl ShardStore {
             let loaded = Loaded {
                 state,
                 mark,
-                rows: view.table(ROWS)?,
+                rows: RowTable::of(&view)?,
                 view,
                 live_bytes,
             };
@@ -343,20 +343,29 @@ impl Import {
                 self.arrivals.add_row(revision, key, &row);
             }
         }
-        self.store(ROWS, body)
+        let put = |rows: &mut RowWriter<'_, '_>| {
+            let mut records = body.records.iter();
+            records.try_for_each(|RecordBody { key, record }| rows.put(key, record))
+        };
+        let durability = self.begin_frame(body)?;
+        write_rows(&self.engine, durability, put, |_| Ok(()))?;
+        Ok(())
     }
 
     fn take_sessions(&mut self, body: &RecordsBody) -> Result<(), ImportError> {
         if self.stage == Stage::Rows {
             self.stage = Stage::Sessions;
-            self.last_key = Bytes::new();
+            self.last_key.clear();
         }
         for RecordBody { key, record } in &body.records {
             let session: SessionBody = unseal(Kind::Session, key, record.clone())?;
             let is_taken = session_id(key).is_some_and(|id| self.arrivals.add_session(id, &session));
             self.check_order(key, is_taken)?;
         }
-        self.store(SESSIONS, body)
+        let durability = self.begin_frame(body)?;
+        let sessions = body.records.iter();
+        let sessions = sessions.map(|stored| (stored.key.clone(), stored.record.clone()));
+        Ok(write_sessions(&self.engine, durability, sessions)?)
     }
 
     fn take_end(&mut self, end: &EndBody, checksum: u32) -> Result<(), ImportError> {
@@ -385,26 +394,22 @@ impl Import {
         if !well_formed || *key <= self.last_key {
             return Err(self.cursor.malformed(format!("key {key:?} out of place")).into());
         }
-        // A copy: a slice would keep the frame in memory.
-        self.last_key = Bytes::copy_from_slice(key);
+        key[..].clone_into(&mut self.last_key);
         Ok(())
     }
 
-    fn store(&mut self, table: &str, body: &RecordsBody) -> Result<(), ImportError> {
+    /// Counts the records of a frame that is about to be written, none of which is in the file, and says how to commit them.
+    fn begin_frame(&mut self, body: &RecordsBody) -> Result<Durability, ImportError> {
         failpoint!(self.target.shared.failpoints, "shard.import.frame").map_err(OpenShardError::Io)?;
-        let durability = match self.cursor.sequence % FRAMES_PER_COMMIT {
+        let bytes = body
+            .records
+            .iter()
+            .map(|stored| stored.key.len() + stored.record.len());
+        self.live_bytes += bytes.sum::<usize>() as u64;
+        Ok(match self.cursor.sequence % FRAMES_PER_COMMIT {
             0 => Durability::Synced,
             _ => Durability::Unsynced,
-        };
-        let records = body.records.iter();
-        let changes = records.map(|stored| Change::put(stored.key.clone(), stored.record.clone()));
-        let added_bytes = self
-            .engine
-            .write_many(durability, table, changes, |tx, added_before| {
-                Ok(added_before + tx.added_bytes())
-            })?;
-        self.live_bytes = self.live_bytes.saturating_add_signed(added_bytes);
-        Ok(())
+        })
     }
 }
 

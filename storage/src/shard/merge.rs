@@ -18,10 +18,11 @@ use prost::Message;
 use super::checkpoint::CaptureError;
 use super::command::{decode_batch, is_merge_step};
 use super::estate::{Estate, remove_rows};
-use super::file::{OpenShardError, ROWS};
+use super::file::OpenShardError;
 use super::machine::{Outcome, OutcomeKind, Refusal, State};
+use super::rows::RowTable;
 use super::store::{Activity, CreateShardError, Inner, ShardStore};
-use crate::engine::{Engine, TableView};
+use crate::engine::Engine;
 use crate::failpoint;
 
 /// One step of a merge, as an entry of a shard's log asks for it.
@@ -87,7 +88,7 @@ pub enum AbsorbError {
 /// A frozen shard's state whose rows are in this replica's file.
 pub(super) struct Dowry {
     state: State,
-    rows: TableView,
+    rows: RowTable,
     live_bytes: u64,
     shard: u64,
 }
@@ -187,14 +188,14 @@ impl ShardStore {
     }
 
     /// Puts the rows of another shard in the place of whatever the file holds outside the range.
-    fn take_rows(&self, estate: &Estate, own: &Engine) -> Result<TableView, CreateShardError> {
+    fn take_rows(&self, estate: &Estate, own: &Engine) -> Result<RowTable, CreateShardError> {
         let points = &self.shared.failpoints;
         self.purge(own)?;
         failpoint!(points, "shard.absorb.before_copy").map_err(OpenShardError::Io)?;
         estate.write_rows(own, points)?;
         failpoint!(points, "shard.absorb.after_copy").map_err(OpenShardError::Io)?;
         let view = own.read().map_err(OpenShardError::from)?;
-        Ok(view.table(ROWS).map_err(OpenShardError::from)?)
+        Ok(RowTable::of(&view).map_err(OpenShardError::from)?)
     }
 
     /// Removes the rows outside the range: what a split has left behind, or a merge that did not happen.
@@ -204,8 +205,8 @@ impl ShardStore {
             (inner.state.range.clone(), inner.state.keys.versions())
         };
         let view = engine.read().map_err(OpenShardError::from)?;
-        let rows = view.table(ROWS).map_err(OpenShardError::from)?;
-        if rows.count().map_err(OpenShardError::from)? == versions {
+        let rows = RowTable::of(&view).map_err(OpenShardError::from)?;
+        if rows.count() == versions {
             return Ok(());
         }
         remove_rows(engine, |_, key| !range.contains(key))

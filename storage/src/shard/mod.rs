@@ -10,6 +10,7 @@
 //!   mutation apply once.
 //! - [`store`]: [`ShardStore`], the machine over a file: open, apply, read.
 //! - [`checkpoint`]: writing the state down while entries are still applied.
+//! - `rows`: how rows lie in the file, in blocks.
 //! - `dead`, `sweep`: which forgotten versions leave the index and the file, and when.
 //! - [`changes`]: changes by revision, as watchers are told of them.
 //! - [`export`], [`import`]: a checkpoint as a stream of checksummed frames, and back.
@@ -26,6 +27,7 @@ mod bounds;
 pub mod changes;
 pub mod checkpoint;
 pub mod command;
+mod copy;
 mod dead;
 mod dying;
 mod estate;
@@ -48,6 +50,7 @@ mod record;
 mod retention;
 pub mod rewrite;
 mod row_cache;
+mod rows;
 pub mod scrub;
 mod session;
 mod split;

@@ -11,8 +11,9 @@ use bytes::Bytes;
 use super::lease::LeaseState;
 use super::machine::KeyValue;
 use super::record::{Kind, Row, UnsealError, row_key, unseal};
+use super::rows::RowTable;
 use super::store::{Inner, ShardStore, Shared};
-use crate::engine::{ReadEngineError, TableView};
+use crate::engine::ReadEngineError;
 
 /// Keys that a scan at a revision takes from the index under one lock.
 const SCAN_PIECE: usize = 256;
@@ -101,7 +102,7 @@ pub(crate) struct Located {
 
 enum Place {
     Memory(Row),
-    File(Arc<TableView>),
+    File(Arc<RowTable>),
 }
 
 impl ShardStore {
@@ -413,7 +414,7 @@ impl Located {
     }
 }
 
-fn read_row(view: &TableView, revision: u64, key: &[u8]) -> Result<Row, ReadError> {
+fn read_row(view: &RowTable, revision: u64, key: &[u8]) -> Result<Row, ReadError> {
     let row_key = row_key(revision, key);
     let record = view
         .get(&row_key)?

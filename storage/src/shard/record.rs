@@ -42,6 +42,10 @@ pub(crate) enum Kind {
     EndedLeases = 6,
     /// A log payload: [`SplitBody`].
     Split = 7,
+    /// Several rows, each sealed, and not sealed as a whole: see `rows`.
+    Block = 8,
+    /// How many rows a file holds: [`TallyBody`].
+    Tally = 9,
     /// A log payload: [`NewGroup`](super::command::NewGroup).
     NewGroup = 16,
     /// A log payload: [`ScrubBody`].
@@ -81,12 +85,17 @@ pub enum UnsealError {
 /// Wraps `body` for storage under `key`; log payloads have an empty key.
 pub(crate) fn seal(kind: Kind, key: &[u8], body: &impl Message) -> Bytes {
     let mut record = BytesMut::with_capacity(HEADER_BYTES + body.encoded_len());
+    seal_into(&mut record, kind, key, body);
+    record.freeze()
+}
+
+/// The same in the place of what a buffer holds.
+pub(crate) fn seal_into(record: &mut BytesMut, kind: Kind, key: &[u8], body: &impl Message) {
+    record.clear();
     record.extend_from_slice(&[FORMAT, kind as u8, 0, 0, 0, 0]);
-    body.encode(&mut record)
-        .expect("a growable buffer takes any message");
+    body.encode(record).expect("a growable buffer takes any message");
     let checksum = checksum(kind, key, &record[HEADER_BYTES..]);
     record[2..HEADER_BYTES].copy_from_slice(&checksum.to_le_bytes());
-    record.freeze()
 }
 
 /// The body of a record that was sealed as `kind` under `key`.
@@ -191,6 +200,13 @@ pub(crate) struct IdentityBody {
     pub(crate) shard_id: u64,
     #[prost(uint64, tag = "3")]
     pub(crate) replica_id: u64,
+}
+
+/// How many rows a file holds, whosever they are.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct TallyBody {
+    #[prost(uint64, tag = "1")]
+    pub(crate) rows: u64,
 }
 
 /// All of a checkpoint that is neither a row nor a session.

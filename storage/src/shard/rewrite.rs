@@ -21,19 +21,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::checkpoint::CaptureError;
-use super::file::{OpenShardError, ROWS, SESSIONS, read_checkpoint, read_identity, write_meta};
+use super::copy::copy_records;
+use super::file::{OpenShardError, SESSIONS, read_checkpoint, read_identity, write_meta};
 use super::folder::{beside, create_engine, remove_leftover};
 use super::record::{CheckpointBody, Kind, verify};
+use super::rows::RowTable;
 use super::store::{Activity, Inner, ShardStore, Shared};
-use crate::bulk::Change;
-use crate::engine::{Durability, Engine, ReadEngineError, ReadView, Rows, TableView, WriteEngineError};
+use crate::engine::{Durability, Engine, ReadEngineError, ReadView, WriteEngineError};
 use crate::failpoint;
-use crate::failpoint::HostFailpoints;
-
-/// Bytes of rows that are copied at once; one row may reach over it.
-const PIECE_BYTES: usize = 1 << 20;
-/// Pieces between two syncs: bounds what the engine keeps in memory.
-const PIECES_PER_SYNC: u64 = 16;
 
 /// When a shard's file is rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,7 +101,7 @@ pub enum RewriteError {
 struct Copied {
     // Closed before the target removes the file.
     engine: Engine,
-    rows: TableView,
+    rows: RowTable,
     view: ReadView,
     checkpoint: CheckpointBody,
     live_bytes: u64,
@@ -189,9 +184,7 @@ impl ShardStore {
         let Shared {
             owner, failpoints, ..
         } = &*self.shared;
-        let own = |key: &[u8]| checkpoint.owns_row(key);
-        copy_table(&source, &written, ROWS, Kind::Row, own, failpoints)?;
-        copy_table(&source, &written, SESSIONS, Kind::Session, |_| true, failpoints)?;
+        copy_records(&source, &checkpoint, &written, failpoints)?;
         failpoint!(failpoints, "shard.rewrite.before_finish").map_err(WriteEngineError::Io)?;
         written.write(Durability::Synced, |tx| write_meta(tx, owner, &checkpoint))?;
         let (rows, view, live_bytes) = self
@@ -212,16 +205,17 @@ impl ShardStore {
         &self,
         engine: &Engine,
         checkpoint: &CheckpointBody,
-    ) -> Result<(TableView, ReadView, u64), OpenShardError> {
+    ) -> Result<(RowTable, ReadView, u64), OpenShardError> {
         let view = engine.read()?;
-        let (rows, row_bytes) = read_back(view.range(ROWS, ..)?, Kind::Row)?;
+        let table = RowTable::of(&view)?;
+        let (rows, row_bytes) = read_back(table.all()?, Kind::Row)?;
         let (sessions, session_bytes) = read_back(view.range(SESSIONS, ..)?, Kind::Session)?;
         let same = read_identity(&view)? == self.shared.owner && read_checkpoint(&view)? == *checkpoint;
         if !same || (rows, sessions) != (checkpoint.rows, checkpoint.sessions) {
             let why = format!("the copy has {rows} rows and {sessions} sessions of {checkpoint:?}");
             return Err(OpenShardError::Corrupt(why));
         }
-        Ok((view.table(ROWS)?, view, row_bytes + session_bytes))
+        Ok((table, view, row_bytes + session_bytes))
     }
 
     /// Moves a copy into the file's place, on disk and in memory.
@@ -291,64 +285,11 @@ impl Drop for Target {
     }
 }
 
-/// Copies the wanted records of one table in pieces, each a transaction. Every record is verified before it is written.
-pub(super) fn copy_table(
-    source: &ReadView,
-    target: &Engine,
-    table: &str,
-    kind: Kind,
-    wanted: impl Fn(&[u8]) -> bool,
-    failpoints: &HostFailpoints,
-) -> Result<(), RewriteError> {
-    let records = source
-        .range(table, ..)
-        .map_err(|e| RewriteError::Read(e.into()))?;
-    let records = records.filter(|stored| !matches!(stored, Ok((key, _)) if !wanted(key)));
-    write_pieces(records, target, table, kind, failpoints)
-}
-
-/// Writes records, in whatever order, in pieces, each a transaction. Every record is verified before it is written.
-pub(super) fn write_pieces(
-    mut records: impl Iterator<Item = Result<(Bytes, Bytes), ReadEngineError>>,
-    target: &Engine,
-    table: &str,
-    kind: Kind,
-    failpoints: &HostFailpoints,
-) -> Result<(), RewriteError> {
-    for piece in 1.. {
-        let records = take_piece(&mut records, kind).map_err(RewriteError::Read)?;
-        if records.is_empty() {
-            break;
-        }
-        let durability = match piece % PIECES_PER_SYNC {
-            0 => Durability::Synced,
-            _ => Durability::Unsynced,
-        };
-        failpoint!(failpoints, "shard.rewrite.piece").map_err(WriteEngineError::Io)?;
-        let changes = records.into_iter().map(|(key, record)| Change::put(key, record));
-        target.write_many(durability, table, changes, |_, _| Ok(()))?;
-    }
-    Ok(())
-}
-
-fn take_piece(
-    source: &mut impl Iterator<Item = Result<(Bytes, Bytes), ReadEngineError>>,
-    kind: Kind,
-) -> Result<Vec<(Bytes, Bytes)>, OpenShardError> {
-    let (mut piece, mut bytes) = (Vec::new(), 0);
-    while bytes < PIECE_BYTES
-        && let Some(stored) = source.next()
-    {
-        let (key, record) = stored?;
-        verify(kind, &key, &record)?;
-        bytes += key.len() + record.len();
-        piece.push((key, record));
-    }
-    Ok(piece)
-}
-
 /// Counts a table's records and their bytes, and verifies each.
-fn read_back(records: Rows, kind: Kind) -> Result<(u64, u64), OpenShardError> {
+fn read_back(
+    records: impl Iterator<Item = Result<(Bytes, Bytes), ReadEngineError>>,
+    kind: Kind,
+) -> Result<(u64, u64), OpenShardError> {
     let (mut count, mut bytes) = (0, 0);
     for stored in records {
         let (key, record) = stored?;

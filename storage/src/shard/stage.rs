@@ -13,14 +13,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::estate::{Estate, copy_rows, remove_rows};
-use super::file::{OpenShardError, ROWS};
+use super::file::OpenShardError;
 use super::folder::{beside, create_engine, remove_leftover};
 use super::machine::Refusal;
 use super::record::split_row_key;
+use super::rows::RowTable;
 use super::split::Split;
 use super::store::{CreateShardError, ShardStore};
 use crate::disk::Disk;
-use crate::engine::{Durability, Engine, Rows};
+use crate::engine::{Durability, Engine};
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
 
@@ -82,8 +83,7 @@ impl ShardStore {
             disk: self.shared.disk.clone(),
             path: beside(&self.shared.path, "stage"),
         };
-        let all = rows.range(..).map_err(OpenShardError::from);
-        let until = all.and_then(newest_revision).map_err(CreateShardError::from)?;
+        let until = newest_revision(&rows).map_err(CreateShardError::from)?;
         let engine = file.create(self.shared.cache_bytes)?;
         let is_upper = |_: u64, of: &[u8]| of >= key.as_ref();
         let points = &self.shared.failpoints;
@@ -126,8 +126,8 @@ impl Staged {
         };
         estate.write_rows_after(after, &self.engine, failpoints)?;
         let is_complete = || -> Result<bool, OpenShardError> {
-            let staged = self.engine.read()?.table(ROWS)?;
-            Ok(staged.count()? == estate.state.keys.versions())
+            let staged = RowTable::of(&self.engine.read()?)?;
+            Ok(staged.count() == estate.state.keys.versions())
         };
         if !is_complete()? {
             remove_rows(&self.engine, |revision, key| {
@@ -159,10 +159,10 @@ impl Complete {
     }
 }
 
-fn newest_revision(mut rows: Rows) -> Result<u64, OpenShardError> {
-    let newest = rows.next_back().transpose().map_err(OpenShardError::from)?;
-    Ok(newest
-        .and_then(|(key, _)| split_row_key(&key).map(|(revision, _)| revision))
+fn newest_revision(rows: &RowTable) -> Result<u64, OpenShardError> {
+    Ok(rows
+        .last_key()?
+        .and_then(|key| split_row_key(&key).map(|(revision, _)| revision))
         .unwrap_or(0))
 }
 

@@ -35,13 +35,14 @@ use super::read::{Located, ReadError};
 use super::record::IdentityBody;
 use super::rewrite::{FileSize, RewriteLimits};
 use super::row_cache::RowCache;
+use super::rows::RowTable;
 use super::scrub::ScrubPoint;
 use super::split::Heir;
 use super::stage::Staged;
 use super::sweep::SweepLimits;
 use super::values::StoredValues;
 use crate::disk::Disk;
-use crate::engine::{Durability, Engine, ReadView, TableView, WriteEngineError};
+use crate::engine::{Durability, Engine, ReadView, WriteEngineError};
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
 
@@ -175,7 +176,7 @@ pub(crate) struct Inner {
     /// Rows that left the index and are still in the file, or on their way there.
     pub(crate) unremoved: Vec<(u64, Key)>,
     /// The file's rows as of the newest checkpoint.
-    pub(crate) rows: Arc<TableView>,
+    pub(crate) rows: Arc<RowTable>,
     /// The newest checkpoint as a whole. A view opened now may have a part of the next one.
     pub(crate) newest: Arc<ReadView>,
     pub(crate) engine: Arc<Engine>,

@@ -11,10 +11,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::file::{OpenShardError, ROWS, SESSIONS, check_owner, read_checkpoint, read_identity, write_meta};
+use super::copy::copy_records;
+use super::file::{OpenShardError, check_owner, read_checkpoint, read_identity, write_meta};
 use super::folder::{beside, create_engine, move_into_place, open_engine, remove_leftover};
-use super::record::Kind;
-use super::rewrite::{RewriteError, copy_table};
+use super::rewrite::RewriteError;
 use super::store::{ShardIdentity, ShardOptions, ShardStore, owner};
 use crate::disk::Disk;
 use crate::engine::{Durability, ReadEngineError, WriteEngineError};
@@ -105,16 +105,7 @@ fn copy(
     let checkpoint = read_checkpoint(&source)?;
     remove_leftover(disk, to).map_err(OpenShardError::Io)?;
     let target = create_engine(disk, to, options.cache_bytes)?;
-    let points = &options.failpoints;
-    copy_table(
-        &source,
-        &target,
-        ROWS,
-        Kind::Row,
-        |key| checkpoint.owns_row(key),
-        points,
-    )?;
-    copy_table(&source, &target, SESSIONS, Kind::Session, |_| true, points)?;
+    copy_records(&source, &checkpoint, &target, &options.failpoints)?;
     target.write(Durability::Synced, |tx| {
         write_meta(tx, &owner(survivor), &checkpoint)
     })?;
