@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! lock                 held while a process uses the folder
-//! identity             which cluster and host this is; written once, when it joins
+//! identity             which cluster and host this is, and the folder's format
 //! orders               the highest controller term obeyed, and the replicas destroyed or fenced here
 //! peers                the newest shard map seen: how to find the others after a restart
 //! log/                 the Raft log of all groups
@@ -27,8 +27,8 @@ use storage::disk::Disk;
 use storage::failpoint::HostFailpoints;
 use storage::shard::ShardStore;
 
-/// The folder format this build reads and writes.
-pub(super) const FORMAT: u32 = 1;
+/// The folder format this build writes; it reads the earlier ones too. Since 2, shards' files may have blocks of rows.
+pub(super) const FORMAT: u32 = 2;
 
 /// Why a data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -239,6 +239,16 @@ impl DataFolder {
         Ok(Some(identity))
     }
 
+    /// Makes the folder one of this build's format, durably. Must come before anything else is written: an older build would take
+    /// what it cannot read for damage, and give its replicas up.
+    pub fn upgrade(&self, mut identity: Identity) -> Result<Identity, FolderError> {
+        if identity.format < FORMAT {
+            identity.format = FORMAT;
+            self.write_identity(&identity)?;
+        }
+        Ok(identity)
+    }
+
     /// Replaces the identity.
     pub fn write_identity(&self, identity: &Identity) -> Result<(), FolderError> {
         self.write("identity", identity)
@@ -379,13 +389,23 @@ mod tests {
     }
 
     #[test]
+    fn an_older_folder_becomes_one_that_older_builds_refuse() {
+        let temp = tempfile::tempdir().unwrap();
+        let folder = folder(temp.path()).unwrap();
+        folder.write_identity(&identity(1)).unwrap();
+        let found = folder.identity().unwrap().unwrap();
+        assert_eq!(folder.upgrade(found).unwrap(), identity(FORMAT));
+        assert_eq!(folder.identity().unwrap(), Some(identity(FORMAT)));
+    }
+
+    #[test]
     fn a_newer_folder_is_refused_and_a_damaged_one_detected() {
         let temp = tempfile::tempdir().unwrap();
         let folder = folder(temp.path()).unwrap();
         folder.write_identity(&identity(FORMAT + 1)).unwrap();
         assert!(matches!(
             folder.identity(),
-            Err(FolderError::NewerFormat { found: 2, .. })
+            Err(FolderError::NewerFormat { found, .. }) if found == FORMAT + 1
         ));
         let path = temp.path().join("identity");
         let damaged = std::fs::read_to_string(&path)

@@ -129,6 +129,7 @@ fn open(
         None => new_identity(&folder, &address, &env)?,
     };
     folder.check_log(&identity)?;
+    let identity = folder.upgrade(identity)?;
     let map = folder
         .peers()?
         .and_then(|encoded| ShardMap::decode(&encoded))
