@@ -197,7 +197,9 @@ async fn migrated(args: &MigrateArgs) -> anyhow::Result<()> {
         let report = migrate(&options, |what| eprintln!("{what}")).await?;
         print!("{report}");
         rounds.push(report);
-        output::keep_json(json, &rounds)?;
+        if let Err(e) = output::keep_json(json, &rounds) {
+            eprintln!("bench: {e:#}");
+        }
     }
     if args.rounds > 1 {
         print!("{rounds}");

@@ -3,16 +3,14 @@
 
 use std::fmt;
 
-use serde::Serialize;
+use serde::{Serialize, Serializer};
 
 use super::MigrateReport;
+use crate::median::median;
 
 /// What came of several rounds. In JSON it is the report of the middle one, with all of them under `rounds`.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default)]
 pub struct Rounds {
-    /// By its ratio of p99; of two the worse.
-    #[serde(flatten)]
-    middle: MigrateReport,
     rounds: Vec<MigrateReport>,
 }
 
@@ -20,22 +18,36 @@ impl Rounds {
     /// Takes in the latest round.
     pub fn push(&mut self, report: MigrateReport) {
         self.rounds.push(report);
-        let sorted = self.sorted_by(|round| round.p99_ratio);
-        self.middle = sorted[sorted.len() / 2].clone();
     }
 
-    fn sorted_by(&self, figure: fn(&MigrateReport) -> f64) -> Vec<&MigrateReport> {
+    /// By its ratio of p99; of two the worse.
+    fn middle(&self) -> Option<&MigrateReport> {
         let mut sorted: Vec<_> = self.rounds.iter().collect();
-        sorted.sort_by(|a, b| figure(a).total_cmp(&figure(b)));
-        sorted
+        sorted.sort_by(|a, b| a.p99_ratio.total_cmp(&b.p99_ratio));
+        sorted.get(sorted.len() / 2).copied()
     }
 
-    /// A figure's middle, and its smallest and largest.
+    /// A figure's median, and its smallest and largest, of the rounds that have it.
     fn spread(&self, figure: fn(&MigrateReport) -> f64) -> String {
-        let sorted = self.sorted_by(figure);
-        let at = |place: usize| sorted.get(place).map_or(f64::NAN, |round| figure(round));
-        let (middle, last) = (sorted.len() / 2, sorted.len().saturating_sub(1));
-        format!("{:.2} ({:.2} to {:.2})", at(middle), at(0), at(last))
+        let figures = || self.rounds.iter().map(figure);
+        let (least, most) = (
+            figures().fold(f64::NAN, f64::min),
+            figures().fold(f64::NAN, f64::max),
+        );
+        format!("{:.2} ({least:.2} to {most:.2})", median(figures().collect()))
+    }
+}
+
+impl Serialize for Rounds {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        #[derive(Serialize)]
+        struct Document<'r> {
+            #[serde(flatten)]
+            middle: Option<&'r MigrateReport>,
+            rounds: &'r [MigrateReport],
+        }
+        let (middle, rounds) = (self.middle(), &self.rounds[..]);
+        Document { middle, rounds }.serialize(serializer)
     }
 }
 
@@ -79,6 +91,13 @@ mod tests {
             "the middle of 3 rounds: p99 during / before 1.40 (0.20 to 5.30), of the median second 2.00 (1.00 to 3.00); \
              3 operations failed in all\n"
         );
+    }
+
+    /// A change that takes less than a second has no median second.
+    #[test]
+    fn a_round_without_a_figure_is_left_out_of_its_spread() {
+        let spread = rounds(&[1.0, f64::NAN, 2.0]).spread(|round| round.p99_ratio);
+        assert_eq!(spread, "1.50 (1.00 to 2.00)");
     }
 
     #[test]
