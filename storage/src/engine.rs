@@ -13,6 +13,7 @@
 //! Left out: checksums of rows. redb does not verify its page checksums on ordinary reads, so each
 //! owner of a table seals its own rows and verifies them on read.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -22,13 +23,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use redb::{
-    CursorError, Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable,
-    ReadableTableMetadata, StorageBackend, StorageError, Table, TableDefinition, TableError, TableHandle,
-    WriteTransaction,
+    AccessGuard, CursorError, Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase,
+    ReadableTable, ReadableTableMetadata, StorageBackend, StorageError, Table, TableDefinition, TableError,
+    TableHandle, WriteTransaction,
 };
 
 use crate::disk::BlockFile;
 use crate::pieces::{Pieces, as_writer};
+
+/// The most that a branch holds of a key, where that tells two pages apart.
+const SEPARATOR_BYTES: usize = 12;
 
 /// How an engine's file is opened.
 #[derive(Debug, Clone, Copy)]
@@ -273,7 +277,7 @@ impl Engine {
 /// One write transaction. Tables come into being with their first put.
 pub struct WriteTx<'tx> {
     transaction: &'tx WriteTransaction,
-    tables: BTreeMap<String, Table<'tx, &'static [u8], &'static [u8]>>,
+    tables: BTreeMap<String, Table<'tx, ByteKey, &'static [u8]>>,
     added_bytes: i64,
     /// An operation failed half way, so the transaction must not commit.
     broken: bool,
@@ -362,7 +366,7 @@ impl<'tx> WriteTx<'tx> {
     fn with_table<T>(
         &mut self,
         name: &str,
-        operation: impl FnOnce(&mut Table<'tx, &'static [u8], &'static [u8]>) -> Result<T, StorageError>,
+        operation: impl FnOnce(&mut Table<'tx, ByteKey, &'static [u8]>) -> Result<T, StorageError>,
     ) -> Result<T, WriteEngineError> {
         if !self.tables.contains_key(name) {
             let transaction = self.transaction;
@@ -440,7 +444,7 @@ impl ReadView {
 
 /// One table of a [`ReadView`]; it keeps the snapshot alive by itself.
 pub struct TableView {
-    table: Option<ReadOnlyTable<&'static [u8], &'static [u8]>>,
+    table: Option<ReadOnlyTable<ByteKey, &'static [u8]>>,
     database: Arc<OpenDatabase>,
 }
 
@@ -494,22 +498,22 @@ impl TableView {
 
 /// The rows of a range as (key, value), from either end.
 pub struct Rows {
-    rows: Option<redb::Range<'static, &'static [u8], &'static [u8]>>,
+    rows: Option<redb::Range<'static, ByteKey, &'static [u8]>>,
     _database: Arc<OpenDatabase>,
 }
 
-type InPage = redb::AccessGuard<'static, &'static [u8]>;
-type StoredRow = Result<(InPage, InPage), StorageError>;
+type StoredRow = Result<(AccessGuard<'static, ByteKey>, AccessGuard<'static, &'static [u8]>), StorageError>;
 
 impl Rows {
     fn step(
         &mut self,
-        advance: impl FnOnce(&mut redb::Range<'static, &'static [u8], &'static [u8]>) -> Option<StoredRow>,
+        advance: impl FnOnce(&mut redb::Range<'static, ByteKey, &'static [u8]>) -> Option<StoredRow>,
     ) -> Option<Result<(Bytes, Bytes), ReadEngineError>> {
         let rows = self.rows.as_mut()?;
-        let copied = |bytes: InPage| Bytes::copy_from_slice(bytes.value());
-        let found =
-            shielded(|| advance(rows).map(|row| row.map(|(key, value)| (copied(key), copied(value)))));
+        let copied = Bytes::copy_from_slice;
+        let found = shielded(|| {
+            advance(rows).map(|row| row.map(|(key, value)| (copied(key.value()), copied(value.value()))))
+        });
         match found {
             Ok(row) => row.map(|row| row.map_err(ReadEngineError::from)),
             Err(panic) => {
@@ -532,6 +536,53 @@ impl Iterator for Rows {
 impl DoubleEndedIterator for Rows {
     fn next_back(&mut self) -> Option<Self::Item> {
         self.step(|rows| rows.next_back())
+    }
+}
+
+/// Keys as redb's own `&[u8]`, in the file too, but for what branches part two pages by: a key just above the left one's last.
+/// redb's own lies just below the right one's first, and [`TableView::look_at_first`] would read both for a key in between.
+#[derive(Debug)]
+struct ByteKey;
+
+impl redb::Value for ByteKey {
+    type SelfType<'a> = &'a [u8];
+    type AsBytes<'a> = &'a [u8];
+
+    fn fixed_width() -> Option<usize> {
+        None
+    }
+
+    fn from_bytes<'a>(bytes: &'a [u8]) -> &'a [u8]
+    where
+        Self: 'a,
+    {
+        bytes
+    }
+
+    fn as_bytes<'a, 'b: 'a>(key: &'a &'b [u8]) -> &'a [u8] {
+        key
+    }
+
+    fn type_name() -> redb::TypeName {
+        <&[u8]>::type_name()
+    }
+}
+
+impl redb::Key for ByteKey {
+    fn compare(one: &[u8], other: &[u8]) -> std::cmp::Ordering {
+        one.cmp(other)
+    }
+
+    fn separator<'a>(left: &'a [u8], right: &'a [u8]) -> Cow<'a, [u8]> {
+        if left.len() <= SEPARATOR_BYTES {
+            return Cow::Borrowed(left);
+        }
+        let raised = left[..SEPARATOR_BYTES].iter().rposition(|byte| *byte < u8::MAX);
+        let above = raised.map(|at| [&left[..at], &[left[at] + 1]].concat());
+        match above.filter(|above| **above < *right) {
+            Some(above) => Cow::Owned(above),
+            None => <&[u8]>::separator(left, right),
+        }
     }
 }
 
@@ -607,7 +658,7 @@ fn row_bytes(key: &[u8], value_bytes: usize) -> i64 {
     (key.len() + value_bytes) as i64
 }
 
-fn definition(name: &str) -> TableDefinition<'_, &'static [u8], &'static [u8]> {
+fn definition(name: &str) -> TableDefinition<'_, ByteKey, &'static [u8]> {
     TableDefinition::new(name)
 }
 
@@ -791,6 +842,24 @@ mod tests {
             let committed = put(Durability::Synced, "more", 1);
             assert!(committed.is_err(), "a draft: {is_draft}");
         }
+    }
+
+    #[test]
+    fn a_separator_lies_between_its_keys_and_close_to_the_left_one() {
+        let separator =
+            |left: &[u8], right: &[u8]| <ByteKey as redb::Key>::separator(left, right).into_owned();
+        assert_eq!(separator(b"short", b"z"), b"short");
+        assert_eq!(separator(b"00000001long key", b"00000009a"), b"00000001lonh");
+        assert_eq!(separator(b"00000001lo\xff\xff key", b"00000009a"), b"00000001lp");
+        assert_eq!(
+            separator(b"00000001long key", b"00000001lonh"),
+            b"00000001long key"
+        );
+        assert_eq!(
+            separator(b"00000001long key", b"00000001long pair"),
+            b"00000001long p"
+        );
+        assert_eq!(separator(&[0xff; 13], &[0xff; 14]), [0xff; 13]);
     }
 
     #[test]
