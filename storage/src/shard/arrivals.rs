@@ -1,6 +1,6 @@
-//! The state in memory that a snapshot makes, built while its records arrive.
+//! The state in memory, built while its records arrive from a snapshot or a file.
 //!
-//! Rows come in the order of their revisions, as they are read when a file is opened, so the same calls make the same index. What
+//! Rows come in the order of their revisions, and go into the index many at a time ([`KeyIndex::record_all`]). What
 //! only the last checkpoint of a stream knows, its leases above all, is put together with them at the end.
 
 use std::collections::BTreeMap;
@@ -12,10 +12,15 @@ use super::machine::State;
 use super::record::{CheckpointBody, Row, SessionBody};
 use super::session::Sessions;
 
+/// Rows that wait for the index, 56 bytes each. Of fewer, few would pass the same nodes of a large tree.
+const UNRECORDED_MAX: usize = 32_768;
+
 /// What is known of the records that have arrived.
 #[derive(Debug, Default)]
 pub(super) struct Arrivals {
     keys: KeyIndex,
+    /// Rows that are not in `keys` yet.
+    unrecorded: Vec<(Key, Head)>,
     /// The keys whose newest row names a lease.
     leased: BTreeMap<Key, u64>,
     sessions: Sessions,
@@ -24,11 +29,19 @@ pub(super) struct Arrivals {
 impl Arrivals {
     /// Takes note of a row. No row of a higher revision may have arrived.
     pub(super) fn add_row(&mut self, revision: u64, key: &[u8], row: &Row) {
-        let key = self.keys.record(key, Head::new(revision, row));
+        let key = Key::from(key);
         match row.lease {
             0 => self.leased.remove(&key),
-            lease => self.leased.insert(key, lease),
+            lease => self.leased.insert(key.clone(), lease),
         };
+        self.unrecorded.push((key, Head::new(revision, row)));
+        if self.unrecorded.len() == UNRECORDED_MAX {
+            self.record();
+        }
+    }
+
+    fn record(&mut self) {
+        self.keys.record_all(std::mem::take(&mut self.unrecorded));
     }
 
     /// Takes note of a session; false if it makes no sense.
@@ -39,12 +52,13 @@ impl Arrivals {
     /// Forgets what nobody sees at `floor` or above. All rows up to that revision must have arrived. They stay in the file, until
     /// the replica's own checkpoints sweep them.
     pub(super) fn forget(&mut self, floor: u64) {
+        self.record();
         self.keys.condemn(floor, u64::MAX);
     }
 
     /// How many rows arrived.
     pub(super) fn rows(&self) -> u64 {
-        self.keys.versions()
+        self.keys.versions() + self.unrecorded.len() as u64
     }
 
     /// How many of them are forgotten.
@@ -58,7 +72,8 @@ impl Arrivals {
     }
 
     /// The state at a checkpoint of which all has arrived.
-    pub(super) fn into_state(self, checkpoint: &CheckpointBody) -> State {
+    pub(super) fn into_state(mut self, checkpoint: &CheckpointBody) -> State {
+        self.record();
         let mut state = State {
             keys: self.keys,
             sessions: self.sessions,

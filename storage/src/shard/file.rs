@@ -18,8 +18,8 @@ use std::io;
 
 use bytes::Bytes;
 
+use super::arrivals::Arrivals;
 use super::bounds;
-use super::index::Head;
 use super::lease::Leases;
 use super::limits::Limits;
 use super::machine::{Position, ShardRange, State};
@@ -125,11 +125,11 @@ pub(crate) fn load(engine: &Engine, owner: &IdentityBody) -> Result<Loaded, Open
     let view = engine.read()?;
     check_owner(&read_identity(&view)?, owner)?;
     let checkpoint = read_checkpoint(&view)?;
-    let mut state = restore(&checkpoint);
+    let mut arrivals = Arrivals::default();
     let rows = RowTable::of(&view)?;
-    let row_bytes = load_rows(&rows, &mut state)?;
-    let session_bytes = load_sessions(&view.table(SESSIONS)?, &mut state)?;
-    let found = (state.keys.versions(), state.sessions.count());
+    let row_bytes = load_rows(&rows, &checkpoint, &mut arrivals)?;
+    let session_bytes = load_sessions(&view.table(SESSIONS)?, &mut arrivals)?;
+    let found = (arrivals.rows(), arrivals.sessions());
     // Seeded bug B15: the count that would show a mix of two states is not looked at.
     if found != (checkpoint.rows, checkpoint.sessions) && !seeded_bug::is_on("B15") {
         let (rows, sessions) = (checkpoint.rows, checkpoint.sessions);
@@ -140,7 +140,7 @@ pub(crate) fn load(engine: &Engine, owner: &IdentityBody) -> Result<Loaded, Open
         return Err(OpenShardError::Corrupt(why));
     }
     Ok(Loaded {
-        state,
+        state: arrivals.into_state(&checkpoint),
         mark: checkpoint.mark,
         rows,
         view,
@@ -289,21 +289,23 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
 
 /// Answers with the bytes read. Rows outside the range went to another shard when this one was split, or came from one
 /// that was then not absorbed.
-fn load_rows(rows: &RowTable, state: &mut State) -> Result<u64, OpenShardError> {
+fn load_rows(
+    rows: &RowTable,
+    checkpoint: &CheckpointBody,
+    arrivals: &mut Arrivals,
+) -> Result<u64, OpenShardError> {
     let (mut count, mut bytes) = (0, 0);
     for stored in rows.all()? {
         let (row_key, record) = stored?;
         count += 1;
-        let of_another_shard = |key: &[u8]| !state.range.contains(key);
         let (revision, key) = match split_row_key(&row_key) {
-            Some((_, key)) if of_another_shard(key) => continue,
-            Some((revision, key)) if revision <= state.revision => (revision, key),
+            Some(_) if !checkpoint.owns_row(&row_key) => continue,
+            Some((revision, key)) if revision <= checkpoint.revision => (revision, key),
             _ => return Err(OpenShardError::Corrupt(format!("a row has the key {row_key:?}"))),
         };
         bytes += (row_key.len() + record.len()) as u64;
         let row: Row = unseal(Kind::Row, &row_key, record)?;
-        let key = state.keys.record(key, Head::new(revision, &row));
-        state.leases.attach(&key, row.lease);
+        arrivals.add_row(revision, key, &row);
     }
     if count != rows.count() {
         let why = format!("the tally is {} rows, found {count}", rows.count());
@@ -313,14 +315,14 @@ fn load_rows(rows: &RowTable, state: &mut State) -> Result<u64, OpenShardError> 
 }
 
 /// Answers with the bytes read.
-fn load_sessions(sessions: &TableView, state: &mut State) -> Result<u64, OpenShardError> {
+fn load_sessions(sessions: &TableView, arrivals: &mut Arrivals) -> Result<u64, OpenShardError> {
     let mut bytes = 0;
     for stored in sessions.range(..)? {
         let (key, record) = stored?;
         bytes += (key.len() + record.len()) as u64;
         let body: SessionBody = unseal(Kind::Session, &key, record)?;
         let id = session_id(&key);
-        if !id.is_some_and(|id| state.sessions.restore(id, &body)) {
+        if !id.is_some_and(|id| arrivals.add_session(id, &body)) {
             return Err(OpenShardError::Corrupt(format!("a session has the key {key:?}")));
         }
     }

@@ -1,8 +1,8 @@
 //! The key index: which revisions each key has, in memory, and the newest version's particulars.
 //!
 //! Rows lie in the file by revision, so that a checkpoint appends; this index is what finds a key.
-//! It is rebuilt at open by recording every row in the order of revisions, the same call as `apply`
-//! makes. A key costs about 150 bytes and what it is longer than [`Key`] holds itself, and each older
+//! It is rebuilt at open by recording every row, as `apply` did but many at a time.
+//! A key costs about 150 bytes and what it is longer than [`Key`] holds itself, and each older
 //! version that is retained some 50: values stay out.
 //!
 //! A version is dead when nobody can see it: superseded at or before the retention's floor, or a
@@ -105,20 +105,35 @@ impl KeyIndex {
         self.head(key).filter(|head| head.is_live())
     }
 
-    /// Makes `head` the newest version of `key`, and gives the index's own copy of the key. Its revision must be above
-    /// every one recorded.
-    pub(crate) fn record(&mut self, key: &[u8], head: Head) -> Key {
-        self.succeed(key, |_| head).0
+    /// Makes each head the newest version of its key. They come in the order of their revisions, above every one recorded, and are
+    /// recorded in the order of their keys: then a search of the tree finds most of its way in the processor's cache.
+    pub(crate) fn record_all(&mut self, mut heads: Vec<(Key, Head)>) {
+        heads.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let mut dying = Vec::new();
+        for (key, head) in heads {
+            let (own, head, superseded) = self.place(key, |_| head);
+            dying.extend(ended_by(&own, &head, superseded));
+        }
+        dying.sort_by_key(|dying| dying.died_at);
+        dying.into_iter().for_each(|dying| self.dying.push(dying));
     }
 
-    /// Records what `next` makes of the newest version that there is, a deletion included: [`KeyIndex::record`] with one
-    /// search of the tree, which is what a write of one among many keys costs. Gives that version as well.
+    /// Records what `next` makes of the newest version that there is, a deletion included, with one search of the tree, which
+    /// is what a write of one among many keys costs. Its revision must be above every one recorded. Gives the index's own copy
+    /// of the key, and the version that was the newest.
     pub(crate) fn succeed(
         &mut self,
         key: &[u8],
         next: impl FnOnce(Option<&Head>) -> Head,
     ) -> (Key, Option<Head>) {
-        let (own, head, superseded) = match self.keys.entry(Key::from(key)) {
+        let (own, head, superseded) = self.place(Key::from(key), next);
+        ended_by(&own, &head, superseded).for_each(|dying| self.dying.push(dying));
+        (own, superseded)
+    }
+
+    /// Puts a version into the tree and counts it. Gives the index's own key, that version and the one before it.
+    fn place(&mut self, key: Key, next: impl FnOnce(Option<&Head>) -> Head) -> (Key, Head, Option<Head>) {
+        let (own, head, superseded) = match self.keys.entry(key) {
             Entry::Occupied(mut there) => {
                 let own = there.key().clone();
                 let versions = there.get_mut();
@@ -135,18 +150,11 @@ impl KeyIndex {
             }
         };
         self.versions += 1;
-        self.count(key, &head, 1);
+        self.count(&own, &head, 1);
         if let Some(superseded) = superseded {
-            self.count(key, &superseded, -1);
-            // A deletion has been dying since it was recorded.
-            if superseded.is_live() {
-                self.expect_death(superseded.mod_revision, head.mod_revision, &own);
-            }
+            self.count(&own, &superseded, -1);
         }
-        if !head.is_live() {
-            self.expect_death(head.mod_revision, head.mod_revision, &own);
-        }
-        (own, superseded)
+        (own, head, superseded)
     }
 
     /// Whether this version of a key is recorded.
@@ -341,15 +349,6 @@ impl KeyIndex {
         print.number(self.live_keys).number(self.print_sum)
     }
 
-    fn expect_death(&mut self, revision: u64, died_at: u64, key: &Key) {
-        let key = key.clone();
-        self.dying.push(Dying {
-            revision,
-            died_at,
-            key,
-        });
-    }
-
     /// Takes out a version, if it is still there, and with a deletion all before it.
     fn remove(&mut self, dead: &Dying, gone: &mut Vec<(u64, Key)>) {
         let Some(Versions { head, older }) = self.keys.get_mut(&dead.key) else {
@@ -383,6 +382,18 @@ impl KeyIndex {
         let print = print as i64;
         self.print_sum = self.print_sum.wrapping_add_signed(print.wrapping_mul(sign));
     }
+}
+
+/// The versions that nobody will see from a new one's revision on: the one before it, and itself if it is a deletion. An earlier
+/// deletion has been dying since it was recorded.
+fn ended_by(key: &Key, head: &Head, superseded: Option<Head>) -> impl Iterator<Item = Dying> {
+    let deletion = Some(*head).filter(|head| !head.is_live());
+    let ended = superseded.filter(Head::is_live).into_iter().chain(deletion);
+    ended.map(|version| Dying {
+        revision: version.mod_revision,
+        died_at: head.mod_revision,
+        key: key.clone(),
+    })
 }
 
 /// What a key counts for with its newest version: bytes of key and value, and its part of the fingerprint.
@@ -422,6 +433,12 @@ mod tests {
         Head::new(revision, &row)
     }
 
+    impl KeyIndex {
+        fn record(&mut self, key: &[u8], head: Head) {
+            self.succeed(key, |_| head);
+        }
+    }
+
     fn index(changes: &[(&str, u64)]) -> KeyIndex {
         let mut index = KeyIndex::default();
         for (at, (key, version)) in changes.iter().enumerate() {
@@ -437,6 +454,33 @@ mod tests {
 
     fn names(gone: Vec<(u64, Key)>) -> Vec<u64> {
         gone.into_iter().map(|(revision, _)| revision).collect()
+    }
+
+    #[test]
+    fn many_at_a_time_are_recorded_as_one_by_one() {
+        const SEED: u64 = 7;
+        println!("seed {SEED}");
+        let mut chance = crate::seed::SplitMix64::new(SEED);
+        let mut change = |revision| {
+            (
+                Key::from(&[chance.below(20) as u8][..]),
+                head(revision, chance.below(3)),
+            )
+        };
+        let heads: Vec<_> = (1..=500).map(&mut change).collect();
+        let (mut singly, mut together) = (KeyIndex::default(), KeyIndex::default());
+        heads.iter().for_each(|(key, head)| singly.record(key, *head));
+        heads
+            .chunks(150)
+            .for_each(|chunk| together.record_all(chunk.to_vec()));
+        for floor in 0..=500 {
+            assert_eq!(together.rows_sum(), singly.rows_sum());
+            assert_eq!(
+                reclaim(&mut together, floor),
+                reclaim(&mut singly, floor),
+                "floor {floor}"
+            );
+        }
     }
 
     #[test]

@@ -461,7 +461,7 @@ impl State {
         }
         self.revision = revision;
         let row = Row::default();
-        let key = self.keys.record(key, Head::new(revision, &row));
+        let (key, _) = self.keys.succeed(key, |_| Head::new(revision, &row));
         self.keep(key, row);
         true
     }
