@@ -181,12 +181,7 @@ impl Engine {
         change: impl FnOnce(&mut WriteTx<'_>) -> Result<T, E>,
     ) -> Result<T, E> {
         let transaction = self.begin_write(durability)?;
-        let mut tx = WriteTx {
-            transaction: &transaction,
-            tables: BTreeMap::new(),
-            added_bytes: 0,
-            broken: false,
-        };
+        let mut tx = WriteTx::of(&transaction);
         let changed = change(&mut tx)?;
         let broken = tx.broken;
         drop(tx);
@@ -219,6 +214,21 @@ impl Engine {
     /// Memory for cached pages, in bytes.
     pub(crate) fn cache_bytes(&self) -> usize {
         self.cache_bytes
+    }
+
+    /// How often the file was read or written: nothing comes into the cache otherwise.
+    pub(crate) fn file_uses(&self) -> u64 {
+        self.pieces.uses()
+    }
+
+    /// Empties the cache of pages. redb has no call for it, but makes room for a page that is to be written: here one as large
+    /// as the cache, in a transaction that is then discarded. The file may grow by a hole of twice that size.
+    pub(crate) fn empty_cache(&self) -> Result<(), WriteEngineError> {
+        let filler = vec![0; self.cache_bytes.next_power_of_two() / 2];
+        let transaction = self.begin_write(Durability::Unsynced)?;
+        let filled = WriteTx::of(&transaction).put("filler", b"", &filler);
+        shielded(|| drop(transaction)).map_err(WriteEngineError::Corrupt)?;
+        filled
     }
 
     /// Gives the disk what was written, if that is much, and then a rest.
@@ -284,6 +294,15 @@ pub struct WriteTx<'tx> {
 }
 
 impl<'tx> WriteTx<'tx> {
+    fn of(transaction: &'tx WriteTransaction) -> Self {
+        WriteTx {
+            transaction,
+            tables: BTreeMap::new(),
+            added_bytes: 0,
+            broken: false,
+        }
+    }
+
     /// The value of a key, as this transaction sees it.
     pub fn get(&mut self, table: &str, key: &[u8]) -> Result<Option<Bytes>, WriteEngineError> {
         self.with_table(table, |table| {

@@ -56,6 +56,8 @@ pub(crate) struct Pieces {
     since_commit: AtomicU64,
     /// A sync failed, or the owner gave the file up.
     failed: AtomicBool,
+    /// How often it was read or written.
+    uses: AtomicU64,
 }
 
 impl Pieces {
@@ -65,6 +67,7 @@ impl Pieces {
             unsynced: AtomicU64::new(0),
             since_commit: AtomicU64::new(0),
             failed: AtomicBool::new(false),
+            uses: AtomicU64::new(0),
         }
     }
 
@@ -73,8 +76,14 @@ impl Pieces {
         self.gather.file()
     }
 
+    /// How often it was read or written.
+    pub(crate) fn uses(&self) -> u64 {
+        self.uses.load(Ordering::Relaxed)
+    }
+
     /// Fills `out` from `offset`.
     pub(crate) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.uses.fetch_add(1, Ordering::Relaxed);
         self.gather.read(offset, out)
     }
 
@@ -87,6 +96,7 @@ impl Pieces {
     /// Takes all of `bytes` for `offset`. A writer syncs if two pieces are full.
     pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.check()?;
+        self.uses.fetch_add(1, Ordering::Relaxed);
         self.gather.write(offset, bytes)?;
         let written = bytes.len() as u64;
         self.since_commit.fetch_add(written, Ordering::Relaxed);

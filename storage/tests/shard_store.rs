@@ -309,3 +309,35 @@ fn rows_kept_in_memory_are_those_of_the_file() {
     );
     assert_eq!(store.get_in_range(b"z", None).unwrap(), None);
 }
+
+#[test]
+fn an_idle_file_gives_up_its_cached_pages_and_loses_nothing() {
+    let (disk, path) = (Arc::new(SimDisk::new(1)), Path::new("/shard"));
+    let store = create(disk.clone(), path);
+    apply(&store, 1, &[open_session(1)]);
+    for round in 1..=3 {
+        let key = format!("k{round}");
+        apply(&store, round, &[put(1, round, &key, b"kept")]);
+        checkpoint(&store);
+        let read = || assert_eq!(store.get(key.as_bytes()).unwrap().unwrap().value, "kept");
+        read();
+        assert!(!store.is_cache_idle(), "the file was written");
+        read();
+        assert!(store.is_cache_idle(), "the page was cached");
+        let written_bytes = disk.stats().bytes_written;
+        store.empty_cache().unwrap();
+        assert_eq!(disk.stats().bytes_written, written_bytes);
+        assert!(
+            !store.is_cache_idle() && !store.is_cache_idle(),
+            "there is nothing to give up"
+        );
+        read();
+        assert!(!store.is_cache_idle(), "the file was read");
+        assert!(store.is_cache_idle(), "the page is cached again");
+    }
+    store.empty_cache().unwrap();
+    let hash = store.state_hash();
+    disk.crash();
+    drop(store);
+    assert_eq!(reopen(disk, path).state_hash(), hash);
+}

@@ -1,4 +1,4 @@
-//! Upkeep of the data folder: checkpoints, spread over time, and log space given back.
+//! Upkeep of the data folder: checkpoints, spread over time, and log space and memory given back.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -113,6 +113,31 @@ impl Host {
                     Ok(Some(report)) => tracing::info!(%shard, ?report, "rewrote a sparse shard file"),
                     Ok(None) | Err(RewriteError::Busy(_)) => {}
                     Err(e) => tracing::error!(%shard, error = %e, "a sparse shard file was not rewritten"),
+                }
+            }
+        }
+    }
+
+    /// Lets shards whose files are not used give up their cached pages.
+    pub(crate) async fn keep_caches_in_use(self) {
+        let pause = Duration::from_millis(self.config().checkpoint.cache_idle_ms);
+        if pause.is_zero() {
+            return;
+        }
+        loop {
+            tokio::time::sleep(pause).await;
+            // It may lengthen a file, which a full disk may refuse.
+            if self.space().own().1.is_some() {
+                continue;
+            }
+            for local in self
+                .shards()
+                .into_iter()
+                .filter(|local| local.store.is_cache_idle())
+            {
+                let (shard, store) = (local.group.id(), local.store.clone());
+                if let Err(e) = self.background(move || store.empty_cache()).await {
+                    tracing::error!(%shard, error = %e, "the cache of an idle shard was not emptied");
                 }
             }
         }

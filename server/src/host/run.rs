@@ -271,6 +271,7 @@ async fn live(host: &Host, past: Past) -> Result<(), RunError> {
     host.spawn(host.clone().keep_frozen());
     host.spawn(host.clone().keep_checkpoints());
     host.spawn(host.clone().keep_files_dense());
+    host.spawn(host.clone().keep_caches_in_use());
     host.spawn(host.clone().keep_log_short());
     host.spawn(host.clone().watch_space());
     host.spawn(host.clone().run_scrubs());

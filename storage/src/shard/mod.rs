@@ -18,6 +18,7 @@
 //! - `merge`: a shard takes over the range of the next one.
 //! - `split`: the upper part of the range becomes another shard's.
 //! - [`rewrite`]: a file that is mostly empty gives its space back.
+//! - `idle`: a file that nobody uses gives up its cached pages.
 //! - [`survivor`]: what is left of a shard that lost its majority, as a fresh replica's state.
 //!
 //! It does not know who proposes, what a host is, or what the caller's mark means.
@@ -38,6 +39,7 @@ mod fingerprint;
 mod folder;
 mod frame;
 mod fresh;
+mod idle;
 pub mod import;
 mod index;
 mod key;

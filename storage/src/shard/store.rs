@@ -27,6 +27,7 @@ use super::folder::{
     beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover, remove_leftovers,
 };
 use super::fresh::FreshRows;
+use super::idle::CacheUse;
 use super::key::Key;
 use super::limits::Limits;
 use super::machine::{Outcome, OutcomeKind, Position, ShardRange, State, apply_batch};
@@ -184,6 +185,7 @@ pub(crate) struct Inner {
     pub(crate) live_bytes: u64,
     /// The size right after the last rewrite.
     pub(crate) rewritten: Option<FileSize>,
+    pub(super) cache_use: CacheUse,
     pub(crate) durable: Durable,
     pub(crate) activity: Activity,
     pub(crate) importing: bool,
@@ -496,6 +498,7 @@ impl Inner {
             engine: Arc::new(engine),
             live_bytes: loaded.live_bytes,
             rewritten: None,
+            cache_use: CacheUse::default(),
             activity: Activity::Idle,
             importing: false,
             heirs: Vec::new(),
