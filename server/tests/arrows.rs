@@ -66,16 +66,19 @@ fn a_turned_arrow_would_be_noticed() {
     );
 }
 
-/// The one file of a crate that may name a library.
-fn names_only_in(krate: &str, library: &str, file: &str) {
+/// The one module of a crate that may name a library.
+fn names_only_in(krate: &str, library: &str, module: &str) {
     let folder = format!("{}/../{krate}/src", env!("CARGO_MANIFEST_DIR"));
     let mut folders = vec![std::path::PathBuf::from(folder)];
     while let Some(next) = folders.pop() {
         for entry in std::fs::read_dir(next).unwrap() {
             let path = entry.unwrap().path();
+            if path.ends_with(module) {
+                continue;
+            }
             if path.is_dir() {
                 folders.push(path);
-            } else if !path.ends_with(file) {
+            } else {
                 let source = std::fs::read_to_string(&path).unwrap();
                 let used = source.lines().any(|line| {
                     let code = line.split("//").next().unwrap_or_default();
@@ -88,8 +91,8 @@ fn names_only_in(krate: &str, library: &str, file: &str) {
 }
 
 #[test]
-fn redb_is_named_in_one_file() {
-    names_only_in("storage", "redb", "engine.rs");
+fn redb_is_named_in_one_module() {
+    names_only_in("storage", "redb", "engine");
 }
 
 #[test]

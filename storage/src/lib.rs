@@ -6,7 +6,7 @@
 //! record's payload is opaque here.
 //!
 //! - [`disk`], [`sim_disk`]: the seam all files go through, and the disk that fails on purpose.
-//! - [`engine`]: byte-keyed tables with atomic commits; the one file that names redb.
+//! - [`engine`]: byte-keyed tables with atomic commits; the one module that names redb.
 //! - [`log`]: one log a host for all its replicas, with group commit.
 //! - [`shard`]: the key-value machine and its multi-version state, one file a shard replica.
 //! - [`mod@failpoint`]: places where a test can make a step fail.
