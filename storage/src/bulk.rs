@@ -207,7 +207,7 @@ mod tests {
     /// Closing a file makes durable whatever was committed to it.
     #[test]
     fn half_of_the_changes_never_become_durable() {
-        let failures: [fn(&Engine) -> Result<(), WriteEngineError>; 3] = [
+        let failures: [fn(&Engine) -> _; 3] = [
             |engine| {
                 engine.write_many(
                     Durability::Synced,

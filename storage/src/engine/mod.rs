@@ -1,7 +1,7 @@
 //! The storage engine: byte-keyed tables with atomic commits. The one module that names redb.
 //!
-//! An [`Engine`] is one redb database over one [`BlockFile`]. Writes go through [`Engine::write`],
-//! one transaction at a time; reads through a [`ReadView`], a snapshot that later writes do not
+//! An [`Engine`] is one redb database over one [`BlockFile`](crate::disk::BlockFile). Writes go through
+//! [`Engine::write`], one transaction at a time; reads through a [`ReadView`], a snapshot that later writes do not
 //! disturb (and whose pages they cannot reuse while it lives, so hold it briefly).
 //!
 //! What must hold:
