@@ -42,14 +42,15 @@ async fn a_folder_in_use_or_of_a_newer_format_is_left_alone() {
     let identity = folder.join("identity");
     let newer = std::fs::read_to_string(&identity)
         .unwrap()
-        .replace("\"format\":1", "\"format\":9");
+        // Whatever the number is, it gets two more digits in front.
+        .replace("\"format\":", "\"format\":99");
     let body = newer.split('\n').next().unwrap();
     let checksum = crc32c::crc32c(body.as_bytes());
     std::fs::write(&identity, format!("{body}\ncrc32c {checksum:08x}\n")).unwrap();
     let before = contents(&folder);
     let (code, _, error) = serve(&folder, &[&listen]);
     assert_eq!(code, Some(1));
-    assert!(error.contains("format 9"), "{error}");
+    assert!(error.contains("format 99"), "{error}");
     assert_eq!(contents(&folder), before);
 }
 
