@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::file::{OpenShardError, SESSIONS, write_sessions};
 use super::record::{CheckpointBody, Kind, verify};
 use super::rewrite::RewriteError;
-use super::rows::{RowTable, RowWriter, write_rows};
+use super::rows::{RowTable, RowWriter, StoredRow, write_rows};
 use crate::engine::{Durability, Engine, ReadEngineError, ReadView, WriteEngineError};
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
@@ -14,9 +14,6 @@ use crate::failpoint::HostFailpoints;
 const PIECE_BYTES: usize = 1 << 20;
 /// Pieces between two syncs: bounds what the engine keeps in memory.
 const PIECES_PER_SYNC: u64 = 16;
-
-/// A key and its sealed record.
-type Stored = (Bytes, Bytes);
 
 /// Copies the rows and sessions of the checkpoint in `source`.
 pub(super) fn copy_records(
@@ -39,7 +36,7 @@ pub(super) fn copy_records(
 
 /// Writes rows, which are cheapest in the order of their keys.
 pub(super) fn copy_rows(
-    rows: impl Iterator<Item = Result<Stored, ReadEngineError>>,
+    rows: impl Iterator<Item = Result<StoredRow, ReadEngineError>>,
     target: &Engine,
     failpoints: &HostFailpoints,
 ) -> Result<(), RewriteError> {
@@ -53,10 +50,10 @@ pub(super) fn copy_rows(
 }
 
 fn in_pieces(
-    mut records: impl Iterator<Item = Result<Stored, ReadEngineError>>,
+    mut records: impl Iterator<Item = Result<StoredRow, ReadEngineError>>,
     kind: Kind,
     failpoints: &HostFailpoints,
-    write: impl Fn(Vec<Stored>, Durability) -> Result<(), WriteEngineError>,
+    write: impl Fn(Vec<StoredRow>, Durability) -> Result<(), WriteEngineError>,
 ) -> Result<(), RewriteError> {
     for number in 1.. {
         let piece = take_piece(&mut records, kind).map_err(RewriteError::Read)?;
@@ -74,9 +71,9 @@ fn in_pieces(
 }
 
 fn take_piece(
-    source: &mut impl Iterator<Item = Result<Stored, ReadEngineError>>,
+    source: &mut impl Iterator<Item = Result<StoredRow, ReadEngineError>>,
     kind: Kind,
-) -> Result<Vec<Stored>, OpenShardError> {
+) -> Result<Vec<StoredRow>, OpenShardError> {
     let (mut piece, mut bytes) = (Vec::new(), 0);
     while bytes < PIECE_BYTES
         && let Some(stored) = source.next()

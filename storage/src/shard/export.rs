@@ -257,7 +257,7 @@ fn check_count(what: &str, expected: u64, found: u64) -> Result<(), ExportError>
 
 /// Records up to a frame's size.
 fn take_records(
-    source: &mut impl Iterator<Item = Result<(Bytes, Bytes), ReadEngineError>>,
+    source: &mut impl Iterator<Item = Result<StoredRow, ReadEngineError>>,
     kind: Kind,
 ) -> Result<RecordsFrame, ExportError> {
     let mut frame = RecordsFrame::new();

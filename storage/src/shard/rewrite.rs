@@ -18,14 +18,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
-
 use super::checkpoint::CaptureError;
 use super::copy::copy_records;
 use super::file::{OpenShardError, SESSIONS, read_checkpoint, read_identity, write_meta};
 use super::folder::{beside, create_engine, remove_leftover};
 use super::record::{CheckpointBody, Kind, verify};
-use super::rows::RowTable;
+use super::rows::{RowTable, StoredRow};
 use super::store::{Activity, Inner, ShardStore, Shared};
 use crate::engine::{Durability, Engine, ReadEngineError, ReadView, WriteEngineError};
 use crate::failpoint;
@@ -287,7 +285,7 @@ impl Drop for Target {
 
 /// Counts a table's records and their bytes, and verifies each.
 fn read_back(
-    records: impl Iterator<Item = Result<(Bytes, Bytes), ReadEngineError>>,
+    records: impl Iterator<Item = Result<StoredRow, ReadEngineError>>,
     kind: Kind,
 ) -> Result<(u64, u64), OpenShardError> {
     let (mut count, mut bytes) = (0, 0);

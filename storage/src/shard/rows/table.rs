@@ -11,7 +11,7 @@ use crate::shard::record::{Kind, TallyBody, seal, unseal};
 
 const TALLY_KEY: &[u8] = b"tally";
 
-/// A row's key and its sealed record.
+/// A key and its sealed record: of a row, or of a session.
 pub(crate) type StoredRow = (Bytes, Bytes);
 
 /// The rows of a view; it keeps the view alive by itself.
