@@ -126,7 +126,7 @@ pub(crate) async fn lead(host: RaftHost, group: Group, order: HibernationOrder) 
     });
     let have_stopped = join_all(stops).await.into_iter().all(|stopped| stopped);
     let is_as_before = |seen: &Metrics| End::of(&host, replica, seen) == Some(end) && has_short_log(seen);
-    if have_stopped && replica.core.stop_for_a_while(is_as_before).await {
+    if have_stopped && stop(&host, replica, is_as_before).await {
         tracing::debug!(group = %group.id(), "hibernates");
     } else {
         replica.core.note_use();
@@ -144,7 +144,16 @@ pub(crate) async fn follow(
         last: convert::log_id_from_proto(&order.last.unwrap_or_default()),
     };
     let has_it = |seen: &Metrics| End::of(host, replica, seen) == Some(end);
-    Ok(replica.core.stop_for_a_while(has_it).await)
+    Ok(stop(host, replica, has_it).await)
+}
+
+/// Stops a replica's core if it may; whether it has. Only leaders purge before, so a follower may have many entries in memory.
+async fn stop(host: &RaftHost, replica: &Registered, may: impl FnOnce(&Metrics) -> bool) -> bool {
+    let has_stopped = replica.core.stop_for_a_while(may).await;
+    if has_stopped {
+        host.log_of(LogGroup(replica.replica)).shrink();
+    }
+    has_stopped
 }
 
 /// Starts a replica's core if need be and has it speak if it leads; whether it does.
@@ -413,6 +422,23 @@ mod tests {
             cluster.write(leader).await;
         }
         assert_eq!(leader.raft_host().snapshot_counts().sent_bytes, 0);
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hibernating_replicas_keep_only_their_last_entry_in_memory() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        for _ in 0..100 {
+            cluster.write(leader).await;
+        }
+        cluster.hibernates().await;
+        for (group, store) in cluster.groups.iter().zip(&cluster.stores) {
+            let last = group.log().last().expect("it reads").expect("never empty");
+            let is_shrunk = || store.hub().stats().cached_bytes <= last.payload.len();
+            until("the log shrinks", || is_shrunk().then_some(())).await;
+        }
+        cluster.write(leader).await;
         cluster.end().await;
     }
 

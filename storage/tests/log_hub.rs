@@ -167,6 +167,29 @@ fn reads_stop_at_the_byte_limit_but_give_at_least_one_entry() {
 }
 
 #[test]
+fn a_log_that_shrinks_keeps_in_memory_its_last_entry_and_what_is_not_durable() {
+    let (hub, mut writer) = open_small(&SimDisk::new(1));
+    let (log, other) = (hub.group(LogGroup(1)), hub.group(LogGroup(2)));
+    let bytes = |range| {
+        entries(range, 0)
+            .iter()
+            .map(|entry| entry.payload.len())
+            .sum::<usize>()
+    };
+    other.append(entries(1..3, 0), ignore());
+    log.append(entries(1..4, 0), ignore());
+    drive(&mut writer);
+    log.append(entries(4..6, 0), ignore());
+    log.shrink();
+    assert_eq!(hub.stats().cached_bytes, bytes(1..3) + bytes(4..6));
+    assert_eq!(all(&log), entries(1..6, 0));
+    drive(&mut writer);
+    log.shrink();
+    assert_eq!(hub.stats().cached_bytes, bytes(1..3) + bytes(5..6));
+    assert_eq!(all(&log), entries(1..6, 0));
+}
+
+#[test]
 fn a_destroyed_group_is_gone_and_stays_gone() {
     let disk = SimDisk::new(1);
     let (hub, mut writer) = open_small(&disk);

@@ -82,6 +82,12 @@ impl GroupLog {
         self.submit(Some(done), LogState::destroy);
     }
 
+    /// Lets durable entries leave memory, but for the last: they are read from the disk from now on. For a group that is not
+    /// expected to go on soon, whose entries would stay until those of others need the room.
+    pub fn shrink(&self) {
+        self.hub.lock().shrink(self.group);
+    }
+
     /// The entries of an index range, as far as there are any: from the first on, and so many as
     /// fit into `bytes_max`, but at least one.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<LogRecord>, ReadLogError> {

@@ -126,6 +126,16 @@ impl GroupIndex {
         self.slots.drain(..).collect()
     }
 
+    /// Takes the payloads of all entries but the last whose records are durable, each with its sequence, and lets spare room go.
+    pub(super) fn shrink(&mut self, flushed_sequence: u64) -> Vec<(u64, Bytes)> {
+        self.slots.shrink_to_fit();
+        let earlier = self.slots.iter_mut().rev().skip(1);
+        earlier
+            .filter(|slot| slot.sequence <= flushed_sequence)
+            .filter_map(|slot| Some((slot.sequence, slot.cached.take()?)))
+            .collect()
+    }
+
     /// Notes that all entries up to and with `index` are durable.
     pub(super) fn flush(&mut self, index: u64) {
         self.flushed = self.flushed.max(Some(index));

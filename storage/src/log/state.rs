@@ -216,6 +216,16 @@ impl LogState {
         Ok(())
     }
 
+    /// Lets go of what a group holds in memory and does not need there.
+    pub(super) fn shrink(&mut self, group: LogGroup) {
+        let Some(index) = self.groups.get_mut(&group) else {
+            return;
+        };
+        for (sequence, payload) in index.shrink(self.flushed_sequence) {
+            self.tail.remove(sequence, payload.len());
+        }
+    }
+
     /// Queues the callback of the operation queued last.
     pub(super) fn enqueue_done(&mut self, done: Done) {
         self.queue.dones.push(done);
