@@ -5,15 +5,10 @@ use std::num::NonZero;
 use std::process::ExitCode;
 
 use clap::Parser;
-use mimalloc::MiMalloc;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::{Cli, Command};
 use crate::verbs::{self, Exit};
-
-/// Here and not in the binary, so that the programs that hold all of `godwit` test and measure what users run.
-#[global_allocator]
-static ALLOCATOR: MiMalloc = MiMalloc;
 
 /// What the shell hears when the arguments make no sense (`EX_USAGE` of sysexits.h): 2 means that a key is absent.
 const USAGE: u8 = 64;

@@ -21,6 +21,7 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
+use crate::allocator;
 use crate::background::HostExecutor;
 use crate::cli::ServeArgs;
 use crate::config::{self, ConfigError, HostConfig, TracingFormat};
@@ -122,6 +123,7 @@ pub async fn serve(args: ServeArgs) -> Result<(), ServeError> {
     stop_on_signals(shutdown.clone())?;
     let ran = host::run(config, address.clone(), listener, env, shutdown, |host| {
         println!("godwit serves at {address}");
+        host.spawn(allocator::keep_purging());
         if let Some(listener) = monitored {
             host.spawn(monitor::serve(host.clone(), listener));
         }
