@@ -333,9 +333,10 @@ pub struct CheckpointConfig {
     pub dirty_bytes_max: u64,
     /// Memory for cached pages of each shard's file, in bytes.
     pub cache_bytes: u64,
-    /// A shard's file that is not used for one to two times this long gives up its cached pages; 0: never. Nor does a cache of
-    /// more than 16 MiB.
+    /// A shard's file that is not used for one to two times this long gives up its cached pages; 0: never.
     pub cache_idle_ms: u64,
+    /// Pages are kept all the same where `cache_bytes` is more than this: giving them up takes as much memory once more.
+    pub cache_idle_bytes_max: u64,
     /// Memory for rows that were written to shards' files or read from them lately, of all shards of the host together, in
     /// bytes; 0: none. Where nothing is said, `godwit serve` takes a quarter of what it may count on (the machine's memory, or its
     /// container's), 256 MiB at least.
@@ -355,6 +356,7 @@ impl Default for CheckpointConfig {
             dirty_bytes_max: 64 * MIB,
             cache_bytes: MIB,
             cache_idle_ms: 5_000,
+            cache_idle_bytes_max: 16 * MIB,
             row_cache_bytes: memory::CACHE_BYTES_MIN,
             dead_percent_max: sweep.dead_percent_max,
             sweep_rows_min: sweep.rows_min,

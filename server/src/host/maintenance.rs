@@ -120,8 +120,9 @@ impl Host {
 
     /// Lets shards whose files are not used give up their cached pages.
     pub(crate) async fn keep_caches_in_use(self) {
-        let pause = Duration::from_millis(self.config().checkpoint.cache_idle_ms);
-        if pause.is_zero() {
+        let config = self.config().checkpoint.clone();
+        let pause = Duration::from_millis(config.cache_idle_ms);
+        if pause.is_zero() || config.cache_bytes > config.cache_idle_bytes_max {
             return;
         }
         loop {

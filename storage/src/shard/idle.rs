@@ -3,9 +3,6 @@
 use super::store::{Activity, ShardStore};
 use crate::engine::WriteEngineError;
 
-/// A larger cache is kept: emptying one takes its size of memory once more, and whoever configured it wants it.
-const EMPTIED_BYTES_MAX: usize = 16 << 20;
-
 /// How often a file had been used at two moments.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct CacheUse {
@@ -19,10 +16,11 @@ impl ShardStore {
         let mut inner = self.shared.write();
         let uses = inner.engine.file_uses();
         let is_unused = std::mem::replace(&mut inner.cache_use.at_last_look, uses) == uses;
-        is_unused && uses != inner.cache_use.when_emptied && self.shared.cache_bytes <= EMPTIED_BYTES_MAX
+        is_unused && uses != inner.cache_use.when_emptied
     }
 
-    /// Gives up the cached pages, unless the file is being written. Readers go on meanwhile. May wait for the disk.
+    /// Gives up the cached pages, unless the file is being written. Readers go on meanwhile. May wait for the disk, and
+    /// takes the cache's size of memory once more for a moment.
     ///
     /// # Errors
     /// When the disk fails. The file holds what it did; the next checkpoint may fail as well.
