@@ -57,19 +57,18 @@ impl<'tx> WriteTx<'tx> {
         table: &str,
         rows: impl Iterator<Item = (&'r [u8], &'r [u8])>,
     ) -> Result<usize, WriteEngineError> {
-        let (mut taken, mut bytes) = (0, 0);
+        let mut taken = 0;
         self.with_table(table, |table| {
             let mut end = table.upper_bound_mut(Bound::<&[u8]>::Unbounded)?;
             for (key, value) in rows {
                 match end.insert_before(key, value) {
-                    Ok(()) => (taken, bytes) = (taken + 1, bytes + row_bytes(key, value.len())),
+                    Ok(()) => taken += 1,
                     Err(CursorError::Storage(error)) => return Err(error),
                     Err(_) => break,
                 }
             }
             end.close()
         })?;
-        self.added_bytes += bytes;
         Ok(taken)
     }
 

@@ -347,8 +347,8 @@ impl Import {
             let mut records = body.records.iter();
             records.try_for_each(|RecordBody { key, record }| rows.put(key, record))
         };
-        let durability = self.begin_frame(body)?;
-        write_rows(&self.engine, durability, put, |_| Ok(()))?;
+        let (added_bytes, ()) = write_rows(&self.engine, self.begin_frame()?, put, |_| Ok(()))?;
+        self.live_bytes = self.live_bytes.saturating_add_signed(added_bytes);
         Ok(())
     }
 
@@ -361,8 +361,9 @@ impl Import {
             let session: SessionBody = unseal(Kind::Session, key, record.clone())?;
             let is_taken = session_id(key).is_some_and(|id| self.arrivals.add_session(id, &session));
             self.check_order(key, is_taken)?;
+            self.live_bytes += (key.len() + record.len()) as u64;
         }
-        let durability = self.begin_frame(body)?;
+        let durability = self.begin_frame()?;
         let sessions = body.records.iter();
         let sessions = sessions.map(|stored| (stored.key.clone(), stored.record.clone()));
         Ok(write_sessions(&self.engine, durability, sessions)?)
@@ -398,14 +399,9 @@ impl Import {
         Ok(())
     }
 
-    /// Counts the records of a frame that is about to be written, none of which is in the file, and says how to commit them.
-    fn begin_frame(&mut self, body: &RecordsBody) -> Result<Durability, ImportError> {
+    /// How to commit the frame that is about to be written.
+    fn begin_frame(&self) -> Result<Durability, ImportError> {
         failpoint!(self.target.shared.failpoints, "shard.import.frame").map_err(OpenShardError::Io)?;
-        let bytes = body
-            .records
-            .iter()
-            .map(|stored| stored.key.len() + stored.record.len());
-        self.live_bytes += bytes.sum::<usize>() as u64;
         Ok(match self.cursor.sequence % FRAMES_PER_COMMIT {
             0 => Durability::Synced,
             _ => Durability::Unsynced,
