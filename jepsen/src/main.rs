@@ -3,6 +3,7 @@
 mod cli;
 
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -64,12 +65,14 @@ fn enter(network: Network) -> anyhow::Result<Option<ExitCode>> {
 fn check(folder: &Path) -> anyhow::Result<bool> {
     // The error names its causes itself: as a chain they would be printed again.
     let judgement = judge_files(folder, Demands::default()).map_err(anyhow::Error::msg)?;
-    print!("{judgement}");
+    let mut out = std::io::stdout();
+    write!(out, "{judgement}")?;
     if judgement.facts.is_none() {
-        println!(
+        writeln!(
+            out,
             "not judged, without verdict.json: whether enough was acknowledged and every key read at the end; \
              sets and counters; faults, recovery, replicas and logs"
-        );
+        )?;
     }
     Ok(judgement.is_ok())
 }

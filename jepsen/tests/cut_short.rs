@@ -124,3 +124,16 @@ fn a_run_that_is_terminated_takes_its_hosts_with_it() {
     assert!(!is_good && said.contains("interrupted"), "{said}");
     assert_no_host_is_left(&folder);
 }
+
+/// As by `jepsen check FOLDER | head -1`.
+#[test]
+fn a_check_whose_reader_has_left_does_not_panic() {
+    let (_folder, path) = new_folder();
+    std::fs::write(path.join("history.jsonl"), "").unwrap();
+    let (reader, writer) = std::io::pipe().unwrap();
+    drop(reader);
+    let mut check = Command::new(env!("CARGO_BIN_EXE_jepsen"));
+    let checked = check.arg("check").arg(&path).stdout(writer).output().unwrap();
+    let said = String::from_utf8_lossy(&checked.stderr);
+    assert!(!said.contains("panicked"), "{said}");
+}
