@@ -305,6 +305,11 @@ impl Shard {
             .and_then(|id| self.replicas.get(&id))
             .map(|replica| replica.host)
     }
+
+    /// The same once its group has begun. A new shard has a route from the start, and serves nobody until then.
+    pub fn serving_host(&self) -> Option<HostId> {
+        self.home_host().filter(|_| self.ready || self.observed.is_some())
+    }
 }
 
 /// One change of a shard's descriptor.

@@ -95,7 +95,7 @@ fn members(state: &Placement, into: &mut Families) {
         .data_shards()
         .filter(|shard| voters_up(state, shard) < wanted)
         .count();
-    let homeless = state.data_shards().filter(|shard| shard.home_host().is_none());
+    let homeless = state.data_shards().filter(|shard| shard.serving_host().is_none());
     let gauges = [
         (
             "godwit_shards",

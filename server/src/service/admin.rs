@@ -758,7 +758,7 @@ fn shard_status(state: &Placement, shard: &placement::Shard) -> ShardStatus {
         end: shard.range.end.clone().unwrap_or_default().into(),
         r#gen: shard.epoch.generation,
         conf_ver: shard.epoch.conf_ver,
-        home: shard.home_host().map_or(0, |host| host.0),
+        home: shard.serving_host().map_or(0, |host| host.0),
         replicas: shard
             .replicas
             .iter()

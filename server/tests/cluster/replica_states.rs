@@ -83,3 +83,25 @@ async fn replicas_that_applied_the_same_entries_agree() {
         "the placement group comes first"
     );
 }
+
+/// Whoever waits for homes before it begins to write would run into deadlines while the last groups are made.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_shard_is_not_said_to_have_a_home_before_its_group_is_there() {
+    const MANY: u32 = 48;
+    let mut cluster = Cluster::processes(1);
+    cluster.hosts[0].start("");
+    cluster.init(MANY).await;
+    eventually("every shard has a home", || async {
+        let shards = cluster.shards().await;
+        let begun = look(&cluster).await?;
+        let at_home = shards.iter().filter(|shard| shard.home != 0);
+        for shard in at_home.clone() {
+            assert!(begun.contains_key(&shard.shard_id), "{shard:?}");
+        }
+        match at_home.count() {
+            count if count == MANY as usize => Ok(()),
+            count => Err(format!("{count} have one")),
+        }
+    })
+    .await;
+}
