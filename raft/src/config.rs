@@ -56,12 +56,21 @@ impl Default for RaftOptions {
 pub struct RaftOptionsError(String);
 
 impl RaftOptions {
+    /// How long the answer to a heartbeat is waited for: nearly as long as openraft allows.
+    ///
+    /// It is openraft's `heartbeat_interval`, which does not set the pace here (`pulse.rs` does). But a later answer counts for
+    /// nothing, and a leader whose voters are all that far away, or that busy, loses its lease while they all answer.
+    fn heartbeat_patience(&self) -> Duration {
+        let room = self.election_min.saturating_sub(self.heartbeat / 2);
+        self.heartbeat.max(room * 3 / 4)
+    }
+
     /// openraft's configuration for these options.
     pub(crate) fn to_openraft(&self, group: u64) -> Result<Arc<Config>, RaftOptionsError> {
         let millis = |duration: Duration| duration.as_millis() as u64;
         let config = Config {
             cluster_name: format!("group {group}"),
-            heartbeat_interval: millis(self.heartbeat),
+            heartbeat_interval: millis(self.heartbeat_patience()),
             // An append that was acknowledged a moment ago is as good as a heartbeat.
             heartbeat_min_interval: Some(millis(self.heartbeat) / 2),
             election_timeout_min: millis(self.election_min),

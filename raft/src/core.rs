@@ -229,11 +229,17 @@ impl Core {
     /// # Errors
     /// When it was closed, or cannot be started.
     pub(crate) async fn running(self: &Arc<Self>) -> Result<InUse<'_>, Fatal<TypeConfig>> {
+        let core = self.for_upkeep().await?;
+        self.note_use();
+        Ok(core)
+    }
+
+    /// The same for what nobody has asked of the group: it does not count as a use.
+    pub(crate) async fn for_upkeep(self: &Arc<Self>) -> Result<InUse<'_>, Fatal<TypeConfig>> {
         loop {
             let turn = self.users.read().await;
             match &*self.read() {
                 State::Running(running) => {
-                    self.note_use();
                     return Ok(InUse {
                         raft: running.raft.clone(),
                         _turn: turn,
@@ -520,6 +526,11 @@ impl Core {
     pub(crate) fn note_use(&self) {
         let now = self.env().context.uptime();
         self.times().used = now;
+    }
+
+    /// Whether somebody holds the core just now.
+    pub(crate) fn is_held(&self) -> bool {
+        self.users.try_write().is_err()
     }
 
     /// For how long nobody has used the core.

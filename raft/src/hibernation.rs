@@ -66,7 +66,7 @@ pub(crate) fn due(host: &RaftHost, group: &Group) -> Option<HibernationOrder> {
     if after.is_zero() || group.id() == ShardId::PLACEMENT || replica.core.unused_for() < after {
         return None;
     }
-    if host.transfers().is_bringing(group.id().0) {
+    if replica.core.is_held() || host.transfers().is_bringing(group.id().0) {
         return None;
     }
     replica.core.see(|seen| {
@@ -108,7 +108,10 @@ pub(crate) async fn lead(host: RaftHost, group: Group, order: HibernationOrder) 
     let replica = group.registered();
     let HibernationOrder { end, members } = order;
     if !replica.core.see(has_short_log) {
-        group.try_leave_log_behind().await;
+        if !group.try_leave_log_behind().await || !replica.core.see(has_short_log) {
+            // Or it would be tried again in place of every heartbeat.
+            replica.core.note_use();
+        }
         return;
     }
     let _quiet = replica.core.quiet();
@@ -204,189 +207,15 @@ async fn rouse(host: &RaftHost, group: u64, replica: &Registered) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-    use std::io;
-    use std::sync::{Arc, Mutex, OnceLock};
     use std::time::Duration;
 
     use bytes::Bytes;
-    use placement::ReplicaId;
-    use storage::shard::encode_batch;
-    use tokio::io::{AsyncReadExt, copy_bidirectional, duplex};
-    use tokio_util::sync::CancellationToken;
 
     use super::*;
     use crate::config::RaftOptions;
-    use crate::conformance::{Stores, test_env};
-    use crate::env::{Connecting, Connector, Env, IoStream};
     use crate::group::ProposeError;
     use crate::handover::TransferError;
-    use crate::host::{HostIdentity, StartGroup};
-    use crate::peer::serve_peer;
-
-    const GROUP: ShardId = ShardId(1);
-    const HOSTS: u64 = 3;
-    const PATIENCE: Duration = Duration::from_secs(20);
-
-    /// Hosts reach each other by their number; one that is missing is down.
-    #[derive(Clone, Default)]
-    struct Net(Arc<Mutex<BTreeMap<String, Peer>>>);
-
-    #[derive(Clone)]
-    struct Peer {
-        host: Arc<OnceLock<RaftHost>>,
-        /// Cancelled: its streams stay open, and nothing comes through.
-        silence: CancellationToken,
-    }
-
-    /// How one host reaches the others.
-    struct Way {
-        net: Net,
-        silence: CancellationToken,
-    }
-
-    impl Connector for Way {
-        fn connect(&self, address: String) -> Connecting {
-            let peer = self.net.0.lock().unwrap().get(&address).cloned();
-            let own_silence = self.silence.clone();
-            Box::pin(async move {
-                let Peer { host, silence } = peer.ok_or(io::ErrorKind::ConnectionRefused)?;
-                let (near, mut left) = duplex(1 << 20);
-                let (mut right, mut far) = duplex(1 << 20);
-                tokio::spawn(async move {
-                    let carrying = copy_bidirectional(&mut left, &mut right);
-                    let carrying = silence.run_until_cancelled(carrying);
-                    if own_silence
-                        .run_until_cancelled(carrying)
-                        .await
-                        .flatten()
-                        .is_none()
-                    {
-                        std::future::pending().await
-                    }
-                });
-                tokio::spawn(async move {
-                    if far.read_u8().await.is_ok() {
-                        serve_peer(&host, far).await;
-                    }
-                });
-                Ok(Box::new(near) as Box<dyn IoStream>)
-            })
-        }
-    }
-
-    /// One group on three hosts.
-    struct Cluster {
-        net: Net,
-        stores: Vec<Stores>,
-        groups: Vec<Group>,
-    }
-
-    fn options() -> RaftOptions {
-        RaftOptions {
-            heartbeat: Duration::from_millis(100),
-            election_min: Duration::from_millis(500),
-            election_max: Duration::from_millis(800),
-            hibernate_after: Duration::from_millis(300),
-            ..RaftOptions::default()
-        }
-    }
-
-    impl Cluster {
-        async fn start() -> Self {
-            Self::start_with(options()).await
-        }
-
-        async fn start_with(options: RaftOptions) -> Self {
-            let net = Net::default();
-            let (mut stores, mut groups) = (Vec::new(), Vec::new());
-            for number in 1..=HOSTS {
-                let store = Stores::new();
-                let silence = CancellationToken::new();
-                let way = Way {
-                    net: net.clone(),
-                    silence: silence.clone(),
-                };
-                let env = Env {
-                    connector: Arc::new(way),
-                    ..test_env()
-                };
-                let identity = HostIdentity {
-                    cluster_id: "c".into(),
-                    host: number,
-                };
-                let host = RaftHost::new(identity, options.clone(), env, store.hub());
-                for peer in 1..=HOSTS {
-                    host.set_address(HostId(peer), peer.to_string());
-                }
-                let start = StartGroup {
-                    group: GROUP,
-                    replica: ReplicaId(number),
-                    machine: store.shard(),
-                };
-                let group = host.open_group(start).await.expect("it opens");
-                let host = Arc::new(OnceLock::from(host));
-                let peer = Peer { host, silence };
-                net.0.lock().unwrap().insert(number.to_string(), peer);
-                stores.push(store);
-                groups.push(group);
-            }
-            let members = (1..=HOSTS).map(|id| (ReplicaId(id), HostId(id))).collect();
-            groups[0].initialize(&members).await.expect("a new group");
-            let cluster = Self { net, stores, groups };
-            // A new leader refuses what comes before a quorum has answered it.
-            while cluster.leader().await.propose(Bytes::new()).await.is_err() {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-            cluster
-        }
-
-        /// Waits until one leads, as far as it knows.
-        async fn leader(&self) -> &Group {
-            let leads = |group: &&Group| group.is_leader() && group.failure().is_none();
-            until("one leads", || self.groups.iter().find(leads)).await
-        }
-
-        async fn write(&self, group: &Group) -> u64 {
-            let nothing: [Bytes; 0] = [];
-            let writing = group.propose(encode_batch(1, nothing));
-            let written = tokio::time::timeout(PATIENCE, writing).await.expect("in time");
-            written.expect("it is committed").0.term
-        }
-
-        async fn hibernates(&self) {
-            let sleep = || self.groups.iter().all(Group::hibernates).then_some(());
-            until("all hibernate", sleep).await;
-        }
-
-        /// Ends a host's streams and takes no more.
-        async fn lose(&mut self, group: &Group) {
-            let host = group.raft_host().identity().host;
-            self.net.0.lock().unwrap().remove(&host.to_string());
-            self.groups.retain(|other| other.replica() != group.replica());
-            group.raft_host().shutdown().await;
-        }
-
-        async fn end(self) {
-            for group in &self.groups {
-                group.raft_host().shutdown().await;
-            }
-            drop(self.stores);
-        }
-    }
-
-    async fn until<T>(what: &str, mut seen: impl FnMut() -> Option<T>) -> T {
-        let waiting = async {
-            loop {
-                if let Some(seen) = seen() {
-                    return seen;
-                }
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        };
-        let seen = tokio::time::timeout(PATIENCE, waiting).await;
-        seen.unwrap_or_else(|_| panic!("not in time: {what}"))
-    }
+    use crate::test_cluster::{Cluster, PATIENCE, options, until};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_group_that_is_asked_for_nothing_hibernates_and_is_led_on() {
@@ -422,6 +251,22 @@ mod tests {
             cluster.write(leader).await;
         }
         assert_eq!(leader.raft_host().snapshot_counts().sent_bytes, 0);
+        cluster.end().await;
+    }
+
+    /// Or a group that was written to would take twice as long to hibernate.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn leaving_the_log_behind_is_no_use_of_a_group() {
+        let cluster = Cluster::start_with(RaftOptions {
+            hibernate_after: Duration::ZERO,
+            ..options()
+        })
+        .await;
+        let leader = cluster.leader().await;
+        cluster.write(leader).await;
+        let written = tokio::time::Instant::now();
+        leader.leave_log_behind().await.expect("it leads");
+        assert!(written.elapsed() <= leader.registered().core.unused_for());
         cluster.end().await;
     }
 
@@ -529,8 +374,7 @@ mod tests {
         let cluster = Cluster::start().await;
         cluster.hibernates().await;
         let silent = cluster.leader().await.clone();
-        let number = silent.raft_host().identity().host.to_string();
-        cluster.net.0.lock().unwrap()[&number].silence.cancel();
+        cluster.silence(&silent);
         let other = cluster.groups.iter().find(|group| !group.is_leader());
         let other = other.expect("two follow");
         let refused = other.propose(Bytes::new()).await;

@@ -37,6 +37,8 @@ mod read;
 mod runtime;
 mod state_machine;
 mod succession;
+#[cfg(test)]
+mod test_cluster;
 mod transfers;
 mod types;
 

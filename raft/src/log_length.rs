@@ -8,7 +8,7 @@ use openraft::errors::Fatal;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::ProgressResponder;
 
-use crate::core::GodwitRaft;
+use crate::core::{GodwitRaft, InUse};
 use crate::group::{Group, ProposeError};
 use crate::types::{Command, LogId, TypeConfig};
 
@@ -37,7 +37,7 @@ impl Group {
     pub async fn leave_log_behind(&self) -> Result<(), ProposeError> {
         let applied = self.registered().cell.position().0.map_or(0, |id| id.index());
         // It does not hibernate until it is done.
-        let core = self.core().await.map_err(ProposeError::stopped)?;
+        let core = self.core_for_upkeep().await?;
         let metrics = core.metrics();
         loop {
             let (snapshot, purged) = {
@@ -71,15 +71,21 @@ impl Group {
         matches!(left, Ok(Ok(())))
     }
 
+    /// Shortening its log does not keep a group from hibernating afterwards.
+    async fn core_for_upkeep(&self) -> Result<InUse<'_>, ProposeError> {
+        let core = self.registered().core.for_upkeep().await;
+        core.map_err(ProposeError::stopped)
+    }
+
     /// Asks for a snapshot that is not put off.
     async fn take_snapshot(&self) -> Result<(), ProposeError> {
         self.registered().put_off.ask();
-        let core = self.core().await.map_err(ProposeError::stopped)?;
+        let core = self.core_for_upkeep().await?;
         core.trigger().snapshot().await.map_err(ProposeError::stopped)
     }
 
     async fn purge_log(&self, index: u64) -> Result<(), ProposeError> {
-        let core = self.core().await.map_err(ProposeError::stopped)?;
+        let core = self.core_for_upkeep().await?;
         if self.registered().core.see(|metrics| metrics.last_log_index) <= Some(index) {
             append_blank(&core).await.map_err(ProposeError::stopped)?;
         }

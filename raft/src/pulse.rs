@@ -1,6 +1,6 @@
 //! One clock for all groups of a host.
 //!
-//! openraft gives each replica a timer that wakes it five times a heartbeat, mostly to see that nothing is to be done:
+//! openraft gives each replica a timer that wakes it many times a second, mostly to see that nothing is to be done:
 //! with hundreds of groups that is what an idle host spends its time on. Here one task goes round the groups. It has
 //! leaders speak, and lets the timer run only where it is of use: in a replica that has not heard from a leader for
 //! longer than a lease, since none may stand for election before.
@@ -85,6 +85,25 @@ impl Silence {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::test_cluster::Cluster;
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_leads_on_although_each_answer_takes_longer_than_a_heartbeat() {
+        let options = RaftOptions {
+            heartbeat: Duration::from_millis(50),
+            election_min: Duration::from_millis(1_500),
+            election_max: Duration::from_millis(2_000),
+            hibernate_after: Duration::ZERO,
+            ..RaftOptions::default()
+        };
+        let cluster = Cluster::start_with(options.clone()).await;
+        let leader = cluster.leader().await;
+        let term = cluster.write(leader).await;
+        cluster.delay(options.heartbeat);
+        tokio::time::sleep(options.election_max * 3 / 2).await;
+        assert_eq!(cluster.write(leader).await, term, "no election");
+        cluster.end().await;
+    }
 
     #[test]
     fn a_leader_is_silent_once_its_lease_is_over() {

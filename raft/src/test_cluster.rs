@@ -1,0 +1,220 @@
+//! For tests: one group on three hosts of this process, whose streams can be slowed, silenced and ended.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join;
+use placement::{HostId, ReplicaId, ShardId};
+use storage::shard::encode_batch;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, duplex, split};
+use tokio_util::sync::CancellationToken;
+
+use crate::config::RaftOptions;
+use crate::conformance::{Stores, test_env};
+use crate::env::{Connecting, Connector, Env, IoStream};
+use crate::group::Group;
+use crate::host::{HostIdentity, RaftHost, StartGroup};
+use crate::peer::serve_peer;
+
+const GROUP: ShardId = ShardId(1);
+const HOSTS: u64 = 3;
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+
+/// Hosts reach each other by their number; one that is missing is down.
+#[derive(Clone, Default)]
+struct Net {
+    peers: Arc<Mutex<BTreeMap<String, Peer>>>,
+    /// How long bytes are under way, at least.
+    delay: Arc<Mutex<Duration>>,
+}
+
+impl Net {
+    /// Carries one direction of a stream to its end.
+    async fn carry(
+        &self,
+        mut from: impl AsyncRead + Unpin,
+        mut to: impl AsyncWrite + Unpin,
+    ) -> io::Result<()> {
+        let mut bytes = Vec::with_capacity(1 << 16);
+        while from.read_buf(&mut bytes).await? > 0 {
+            let delay = *self.delay.lock().unwrap();
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            to.write_all(&bytes).await?;
+            bytes.clear();
+        }
+        to.shutdown().await
+    }
+}
+
+#[derive(Clone)]
+struct Peer {
+    host: Arc<OnceLock<RaftHost>>,
+    /// Cancelled: its streams stay open, and nothing comes through.
+    silence: CancellationToken,
+}
+
+/// How one host reaches the others.
+struct Way {
+    net: Net,
+    silence: CancellationToken,
+}
+
+impl Connector for Way {
+    fn connect(&self, address: String) -> Connecting {
+        let peer = self.net.peers.lock().unwrap().get(&address).cloned();
+        let (net, own_silence) = (self.net.clone(), self.silence.clone());
+        Box::pin(async move {
+            let Peer { host, silence } = peer.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let (near, left) = duplex(1 << 20);
+            let (right, mut far) = duplex(1 << 20);
+            tokio::spawn(async move {
+                let (left, right) = (split(left), split(right));
+                let carrying = try_join(net.carry(left.0, right.1), net.carry(right.0, left.1));
+                let carrying = silence.run_until_cancelled(carrying);
+                if own_silence
+                    .run_until_cancelled(carrying)
+                    .await
+                    .flatten()
+                    .is_none()
+                {
+                    std::future::pending().await
+                }
+            });
+            tokio::spawn(async move {
+                if far.read_u8().await.is_ok() {
+                    serve_peer(&host, far).await;
+                }
+            });
+            Ok(Box::new(near) as Box<dyn IoStream>)
+        })
+    }
+}
+
+/// One group on three hosts.
+pub(crate) struct Cluster {
+    net: Net,
+    pub(crate) stores: Vec<Stores>,
+    pub(crate) groups: Vec<Group>,
+}
+
+pub(crate) fn options() -> RaftOptions {
+    RaftOptions {
+        heartbeat: Duration::from_millis(100),
+        election_min: Duration::from_millis(500),
+        election_max: Duration::from_millis(800),
+        hibernate_after: Duration::from_millis(300),
+        ..RaftOptions::default()
+    }
+}
+
+impl Cluster {
+    pub(crate) async fn start() -> Self {
+        Self::start_with(options()).await
+    }
+
+    pub(crate) async fn start_with(options: RaftOptions) -> Self {
+        let net = Net::default();
+        let (mut stores, mut groups) = (Vec::new(), Vec::new());
+        for number in 1..=HOSTS {
+            let store = Stores::new();
+            let silence = CancellationToken::new();
+            let way = Way {
+                net: net.clone(),
+                silence: silence.clone(),
+            };
+            let env = Env {
+                connector: Arc::new(way),
+                ..test_env()
+            };
+            let identity = HostIdentity {
+                cluster_id: "c".into(),
+                host: number,
+            };
+            let host = RaftHost::new(identity, options.clone(), env, store.hub());
+            for peer in 1..=HOSTS {
+                host.set_address(HostId(peer), peer.to_string());
+            }
+            let start = StartGroup {
+                group: GROUP,
+                replica: ReplicaId(number),
+                machine: store.shard(),
+            };
+            let group = host.open_group(start).await.expect("it opens");
+            let host = Arc::new(OnceLock::from(host));
+            let peer = Peer { host, silence };
+            net.peers.lock().unwrap().insert(number.to_string(), peer);
+            stores.push(store);
+            groups.push(group);
+        }
+        let members = (1..=HOSTS).map(|id| (ReplicaId(id), HostId(id))).collect();
+        groups[0].initialize(&members).await.expect("a new group");
+        let cluster = Self { net, stores, groups };
+        // A new leader refuses what comes before a quorum has answered it.
+        while cluster.leader().await.propose(Bytes::new()).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        cluster
+    }
+
+    /// Waits until one leads, as far as it knows.
+    pub(crate) async fn leader(&self) -> &Group {
+        let leads = |group: &&Group| group.is_leader() && group.failure().is_none();
+        until("one leads", || self.groups.iter().find(leads)).await
+    }
+
+    pub(crate) async fn write(&self, group: &Group) -> u64 {
+        let nothing: [Bytes; 0] = [];
+        let writing = group.propose(encode_batch(1, nothing));
+        let written = tokio::time::timeout(PATIENCE, writing).await.expect("in time");
+        written.expect("it is committed").0.term
+    }
+
+    pub(crate) async fn hibernates(&self) {
+        let sleep = || self.groups.iter().all(Group::hibernates).then_some(());
+        until("all hibernate", sleep).await;
+    }
+
+    /// From now on bytes take so long from host to host, and up to twice as long behind others.
+    pub(crate) fn delay(&self, by: Duration) {
+        *self.net.delay.lock().unwrap() = by;
+    }
+
+    /// Lets nothing more come through the streams of a host, which stay open.
+    pub(crate) fn silence(&self, group: &Group) {
+        let host = group.raft_host().identity().host;
+        self.net.peers.lock().unwrap()[&host.to_string()].silence.cancel();
+    }
+
+    /// Ends a host's streams and takes no more.
+    pub(crate) async fn lose(&mut self, group: &Group) {
+        let host = group.raft_host().identity().host;
+        self.net.peers.lock().unwrap().remove(&host.to_string());
+        self.groups.retain(|other| other.replica() != group.replica());
+        group.raft_host().shutdown().await;
+    }
+
+    pub(crate) async fn end(self) {
+        for group in &self.groups {
+            group.raft_host().shutdown().await;
+        }
+        drop(self.stores);
+    }
+}
+
+pub(crate) async fn until<T>(what: &str, mut seen: impl FnMut() -> Option<T>) -> T {
+    let waiting = async {
+        loop {
+            if let Some(seen) = seen() {
+                return seen;
+            }
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    let seen = tokio::time::timeout(PATIENCE, waiting).await;
+    seen.unwrap_or_else(|_| panic!("not in time: {what}"))
+}
