@@ -18,6 +18,13 @@ use jepsen::workload::WorkloadName;
 
 use cli::{Cli, Command, MutantsArgs, Network, RunArgs, SimulateArgs};
 
+/// Prints a line, if anybody reads. A run whose reader has left still ends its hosts, writes its files, and exits with its verdict.
+macro_rules! say {
+    ($($line:tt)*) => {
+        drop(writeln!(std::io::stdout(), $($line)*))
+    };
+}
+
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1).peekable();
     if arguments.peek().is_some_and(|first| first == "godwit") {
@@ -55,7 +62,7 @@ fn enter(network: Network) -> anyhow::Result<Option<ExitCode>> {
         Entry::Inside => Ok(None),
         Entry::Refused(reason) if network == Network::Netns => anyhow::bail!("no namespaces: {reason}"),
         Entry::Refused(reason) => {
-            println!("no namespaces ({reason}): proxies stand in");
+            say!("no namespaces ({reason}): proxies stand in");
             Ok(None)
         }
     }
@@ -65,14 +72,12 @@ fn enter(network: Network) -> anyhow::Result<Option<ExitCode>> {
 fn check(folder: &Path) -> anyhow::Result<bool> {
     // The error names its causes itself: as a chain they would be printed again.
     let judgement = judge_files(folder, Demands::default()).map_err(anyhow::Error::msg)?;
-    let mut out = std::io::stdout();
-    write!(out, "{judgement}")?;
+    say!("{}", judgement.to_string().trim_end());
     if judgement.facts.is_none() {
-        writeln!(
-            out,
+        say!(
             "not judged, without verdict.json: whether enough was acknowledged and every key read at the end; \
              sets and counters; faults, recovery, replicas and logs"
-        )?;
+        );
     }
     Ok(judgement.is_ok())
 }
@@ -91,13 +96,13 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         let plan = Plan::of(seed).with_faults(&args.nemesis);
         let report = jepsen::simulate::simulate(&plan, args.out.as_deref())?;
         match args.json {
-            true => println!("{}", serde_json::to_string(&report)?),
-            false => println!("{}", serde_json::to_string_pretty(&report)?),
+            true => say!("{}", serde_json::to_string(&report)?),
+            false => say!("{}", serde_json::to_string_pretty(&report)?),
         }
         return Ok(report.verdict == "ok");
     }
     let from = args.from.unwrap_or_else(random_seed);
-    println!("from seed {from}");
+    say!("from seed {from}");
     let mut seeds = match &args.seeds_file {
         Some(file) => Campaign::seeds_of(file)?,
         None => Vec::new(),
@@ -124,14 +129,18 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
     };
     let mut written = Ok(());
     let summary = campaign.run(|report, so_far| {
-        println!(
+        say!(
             "seed {}: {}, {} operations, {} migrations, {} ms",
-            report.seed, report.verdict, report.operations, report.migrations_done, report.simulated_ms
+            report.seed,
+            report.verdict,
+            report.operations,
+            report.migrations_done,
+            report.simulated_ms
         );
-        report.broken.iter().for_each(|what| println!("    {what}"));
+        report.broken.iter().for_each(|what| say!("    {what}"));
         written = write(so_far);
     })?;
-    print!("{summary}");
+    say!("{}", summary.to_string().trim_end());
     written?;
     Ok(summary.is_ok())
 }
@@ -156,7 +165,7 @@ fn mutants(args: &MutantsArgs) -> anyhow::Result<bool> {
     let mut hunts = Vec::new();
     for bug in &bugs {
         let hunt = hunting.hunt(bug)?;
-        println!("{hunt}");
+        say!("{hunt}");
         hunts.push(hunt);
         if let Some(file) = &args.json {
             std::fs::write(file, serde_json::to_string_pretty(&hunts)? + "\n")?;
@@ -172,7 +181,7 @@ fn random_seed() -> u64 {
 /// Runs as asked; whether all rounds are ok.
 fn run(args: &RunArgs) -> anyhow::Result<bool> {
     let options = options(args)?;
-    println!("seed {}", options.seed);
+    say!("seed {}", options.seed);
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     if args.rounds() <= 1 {
         let judgement = runtime.block_on(jepsen::run::run(&options));
@@ -182,25 +191,25 @@ fn run(args: &RunArgs) -> anyhow::Result<bool> {
     let totals = runtime.block_on(soak(&options, args.rounds(), |seed, folder, judged| {
         report(args, seed, folder, judged);
     }))?;
-    println!(
+    say!(
         "{} rounds, {} operations ({} to explain), {} steps of migrations",
         totals.rounds.len(),
         totals.operations,
         totals.operations_checked,
         totals.migration_steps
     );
-    println!("faults: {:?}\nverdicts: {:?}", totals.faults, totals.verdicts);
+    say!("faults: {:?}\nverdicts: {:?}", totals.faults, totals.verdicts);
     Ok(totals.is_ok())
 }
 
 fn report(args: &RunArgs, seed: u64, folder: &Path, judged: &anyhow::Result<Judgement>) {
     match judged {
-        Ok(judgement) => print!("seed {seed}: {judgement}"),
-        Err(e) => println!("seed {seed}: not judged: {e:#}"),
+        Ok(judgement) => say!("seed {seed}: {}", judgement.to_string().trim_end()),
+        Err(e) => say!("seed {seed}: not judged: {e:#}"),
     }
-    println!("files: {}", folder.display());
+    say!("files: {}", folder.display());
     if !judged.as_ref().is_ok_and(Judgement::is_ok) {
-        println!("again: {}", command_line(args, seed));
+        say!("again: {}", command_line(args, seed));
     }
 }
 

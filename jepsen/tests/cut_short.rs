@@ -127,13 +127,14 @@ fn a_run_that_is_terminated_takes_its_hosts_with_it() {
 
 /// As by `jepsen check FOLDER | head -1`.
 #[test]
-fn a_check_whose_reader_has_left_does_not_panic() {
+fn a_check_whose_reader_has_left_ends_as_it_would_have() {
     let (_folder, path) = new_folder();
     std::fs::write(path.join("history.jsonl"), "").unwrap();
+    let mut check = Command::new(env!("CARGO_BIN_EXE_jepsen"));
+    let read = check.arg("check").arg(&path).output().unwrap();
+    assert!(!read.stdout.is_empty(), "{read:?}");
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
-    let mut check = Command::new(env!("CARGO_BIN_EXE_jepsen"));
-    let checked = check.arg("check").arg(&path).stdout(writer).output().unwrap();
-    let said = String::from_utf8_lossy(&checked.stderr);
-    assert!(!said.contains("panicked"), "{said}");
+    let unread = check.stdout(writer).output().unwrap();
+    assert_eq!((unread.status, unread.stderr), (read.status, read.stderr));
 }
