@@ -120,11 +120,9 @@ impl Host {
 
     /// Lets shards whose files are not used give up their cached pages.
     pub(crate) async fn keep_caches_in_use(self) {
-        let config = self.config().checkpoint.clone();
-        let pause = Duration::from_millis(config.cache_idle_ms);
-        if pause.is_zero() || config.cache_bytes > config.cache_idle_bytes_max {
+        let Some(pause) = idle_caches_pause(&self.config().checkpoint) else {
             return;
-        }
+        };
         loop {
             tokio::time::sleep(pause).await;
             // It may lengthen a file, which a full disk may refuse.
@@ -171,9 +169,31 @@ impl Host {
     }
 }
 
+/// How often idle caches are emptied; `None`: never.
+fn idle_caches_pause(config: &CheckpointConfig) -> Option<Duration> {
+    let are_emptied = config.cache_idle_ms > 0 && config.cache_bytes <= config.cache_idle_bytes_max;
+    are_emptied.then(|| Duration::from_millis(config.cache_idle_ms))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn idle_caches_are_emptied_up_to_a_size_unless_that_is_turned_off() {
+        let pause = |cache_idle_ms, cache_bytes| {
+            idle_caches_pause(&CheckpointConfig {
+                cache_idle_ms,
+                cache_bytes,
+                cache_idle_bytes_max: 1_000,
+                ..CheckpointConfig::default()
+            })
+        };
+        assert_eq!(pause(70, 1_000), Some(Duration::from_millis(70)));
+        assert_eq!(pause(70, 1_001), None);
+        assert_eq!(pause(0, 1_000), None);
+        assert!(idle_caches_pause(&CheckpointConfig::default()).is_some());
+    }
 
     #[test]
     fn checkpoints_are_left_to_the_background_until_they_fall_behind() {
