@@ -14,6 +14,7 @@
 use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -116,6 +117,10 @@ pub trait BlockFile: Send + Sync + Debug {
     fn sync_in_turn(&self) -> io::Result<()> {
         self.sync_data()
     }
+
+    /// Advises that nobody will read these bytes soon: those that are synced may leave the system's page cache, whose memory the
+    /// next writes then use again. No read's answer depends on it.
+    fn uncache(&self, _offsets: Range<u64>) {}
 }
 
 /// The operating system's file system.
@@ -261,6 +266,15 @@ impl BlockFile for RealFile {
         std::thread::sleep(begun.elapsed().min(REST_MAX));
         Ok(())
     }
+
+    #[cfg(target_os = "linux")]
+    fn uncache(&self, offsets: Range<u64>) {
+        // No length would mean all the rest.
+        if let Some(len) = std::num::NonZeroU64::new(offsets.end.saturating_sub(offsets.start)) {
+            // Advice that is not taken loses nothing.
+            let _ = rustix::fs::fadvise(&*self.0, offsets.start, Some(len), rustix::fs::Advice::DontNeed);
+        }
+    }
 }
 
 /// Syncs the folder that holds `path`: a created, renamed or removed name is lost without it.
@@ -291,6 +305,23 @@ mod tests {
         assert_eq!(RealDisk.list(dir.path()).unwrap(), vec![path.clone()]);
         RealDisk.remove(&path).unwrap();
         assert!(!RealDisk.exists(&path).unwrap());
+    }
+
+    #[test]
+    fn what_leaves_the_page_cache_is_read_as_it_was_written_synced_or_not() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk
+            .open(&dir.path().join("file"), OpenMode::CreateNew)
+            .unwrap();
+        let mut bytes = vec![1; 1 << 20];
+        file.write(0, &bytes).unwrap();
+        file.sync_data().unwrap();
+        bytes[..10_000].fill(2);
+        file.write(0, &bytes[..10_000]).unwrap();
+        file.uncache(0..2 << 20);
+        let mut read = vec![0; bytes.len()];
+        file.read(0, &mut read).unwrap();
+        assert!(read == bytes);
     }
 
     #[test]

@@ -8,6 +8,8 @@
 //! Only the thread that changes the database syncs, between its transactions if it can: a reader for whom redb makes room in
 //! its cache writes a page as well, and a request waits for the reader. Until a sync, pages wait in [`gather`](crate::gather).
 //!
+//! A draft is read by nobody, and may be as large as a shard: beyond its beginning, its pieces leave the system's page cache.
+//!
 //! What must hold: once a sync has failed, nothing is written or synced any more. The system may have dropped what it was
 //! given, and would tell the next sync that all is well; and the owner may not have heard of the failure, since redb passes
 //! over the errors of pages that it writes only to make room for a reader.
@@ -30,6 +32,8 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 const PIECES_MIN: u64 = 16;
 /// What stays behind a piece, for the next: the end of what redb has appended, between whose pages it has yet to write others.
 const KEPT_BYTES: u64 = 256 << 10;
+/// So much of a draft's beginning stays in the page cache: a small shard that has moved is read from memory.
+const DRAFT_CACHED_BYTES: u64 = 64 << 20;
 
 thread_local! {
     /// Whether this thread changes a database.
@@ -51,6 +55,8 @@ pub(crate) fn as_writer<T>(change: impl FnOnce() -> T) -> T {
 #[derive(Debug)]
 pub(crate) struct Pieces {
     gather: Gather,
+    /// The file counts for nothing until its owner has synced it by another handle.
+    is_draft: bool,
     unsynced: AtomicU64,
     /// Bytes since its owner asked for a sync last.
     since_commit: AtomicU64,
@@ -61,9 +67,10 @@ pub(crate) struct Pieces {
 }
 
 impl Pieces {
-    pub(crate) fn new(file: Arc<dyn BlockFile>) -> Self {
+    pub(crate) fn new(file: Arc<dyn BlockFile>, is_draft: bool) -> Self {
         Self {
             gather: Gather::new(file),
+            is_draft,
             unsynced: AtomicU64::new(0),
             since_commit: AtomicU64::new(0),
             failed: AtomicBool::new(false),
@@ -124,7 +131,11 @@ impl Pieces {
     fn sync_piece(&self) -> io::Result<()> {
         let kept = self.gather.write_out(KEPT_BYTES)?;
         self.unsynced.store(kept, Ordering::Relaxed);
-        self.synced(self.file().sync_in_turn())
+        self.synced(self.file().sync_in_turn())?;
+        if self.is_draft {
+            self.file().uncache(DRAFT_CACHED_BYTES..self.file().len()?);
+        }
+        Ok(())
     }
 
     fn piece_bytes(&self) -> u64 {
@@ -132,18 +143,16 @@ impl Pieces {
         (since_commit / PIECES_MIN).clamp(PIECE_BYTES, PIECE_BYTES_MAX)
     }
 
-    /// Makes everything written before the call durable.
+    /// Makes everything written before the call durable. Of a draft it gives it to the system, so that who opens the file anew finds it.
     pub(crate) fn sync(&self) -> io::Result<()> {
-        self.write_out()?;
+        self.check()?;
+        self.gather.write_out(0)?;
+        if self.is_draft {
+            return Ok(());
+        }
         self.since_commit.store(0, Ordering::Relaxed);
         self.unsynced.store(0, Ordering::Relaxed);
         self.synced(self.file().sync_data())
-    }
-
-    /// Gives the system everything written before the call, so that who opens the file anew finds it.
-    pub(crate) fn write_out(&self) -> io::Result<()> {
-        self.check()?;
-        self.gather.write_out(0).map(drop)
     }
 
     /// An error once a sync has failed, or the file was given up.
@@ -170,6 +179,7 @@ impl Pieces {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::Range;
     use std::sync::Mutex;
 
     use super::*;
@@ -181,11 +191,15 @@ mod tests {
         synced: Mutex<Vec<usize>>,
         /// The next sync fails.
         fails: AtomicBool,
+        /// What was to leave the page cache, and how many bytes were not synced then.
+        uncached: Mutex<Vec<(Range<u64>, usize)>>,
     }
+
+    const LENGTH: u64 = 1 << 30;
 
     impl BlockFile for Counted {
         fn len(&self) -> io::Result<u64> {
-            Ok(0)
+            Ok(LENGTH)
         }
 
         fn read(&self, _: u64, _: &mut [u8]) -> io::Result<()> {
@@ -209,6 +223,11 @@ mod tests {
                 false => Ok(()),
             }
         }
+
+        fn uncache(&self, offsets: Range<u64>) {
+            let unsynced = *self.unsynced.lock().unwrap();
+            self.uncached.lock().unwrap().push((offsets, unsynced));
+        }
     }
 
     /// Writes a page that was not written before.
@@ -221,7 +240,7 @@ mod tests {
     #[test]
     fn no_sync_waits_for_much_and_small_writes_cause_none() {
         let file = Arc::new(Counted::default());
-        let pieces = Pieces::new(file.clone());
+        let pieces = Pieces::new(file.clone(), false);
         for _ in 0..10 {
             append(&pieces);
         }
@@ -242,7 +261,7 @@ mod tests {
     #[test]
     fn a_long_transaction_is_synced_meanwhile_but_by_no_reader() {
         let file = Arc::new(Counted::default());
-        let pieces = Pieces::new(file.clone());
+        let pieces = Pieces::new(file.clone(), false);
         let write = || (0..1_024).for_each(|_| append(&pieces));
         write();
         assert!(file.synced.lock().unwrap().is_empty());
@@ -257,7 +276,7 @@ mod tests {
     fn nothing_is_done_after_a_sync_that_failed() {
         for in_a_write in [true, false] {
             let file = Arc::new(Counted::default());
-            let pieces = Pieces::new(file.clone());
+            let pieces = Pieces::new(file.clone(), false);
             append(&pieces);
             file.fails.store(true, Ordering::Relaxed);
             let failed = match in_a_write {
@@ -273,9 +292,22 @@ mod tests {
     }
 
     #[test]
+    fn synced_pieces_of_a_draft_alone_leave_the_page_cache() {
+        for is_draft in [false, true] {
+            let file = Arc::new(Counted::default());
+            let pieces = Pieces::new(file.clone(), is_draft);
+            as_writer(|| (0..1_024).for_each(|_| append(&pieces)));
+            let syncs = file.synced.lock().unwrap().len();
+            assert!(syncs > 0);
+            let expected = vec![(DRAFT_CACHED_BYTES..LENGTH, 0); syncs * usize::from(is_draft)];
+            assert_eq!(*file.uncached.lock().unwrap(), expected);
+        }
+    }
+
+    #[test]
     fn who_writes_much_syncs_seldom() {
         let file = Arc::new(Counted::default());
-        let pieces = Pieces::new(file.clone());
+        let pieces = Pieces::new(file.clone(), false);
         let write = |mebibytes| {
             for _ in 0..mebibytes * 256 {
                 append(&pieces);

@@ -4,6 +4,7 @@
 //! seam through which all of them go. Time is the host's own, and virtual in a simulation.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -189,6 +190,10 @@ impl BlockFile for MeasuredFile {
     fn sync_in_turn(&self) -> io::Result<()> {
         self.file.sync_in_turn()
     }
+
+    fn uncache(&self, offsets: Range<u64>) {
+        self.file.uncache(offsets);
+    }
 }
 
 #[cfg(test)]
@@ -233,7 +238,7 @@ mod tests {
         let metrics = Metrics::new();
         let context = HostContext::new(1, ClockSkew::default());
         let sim = Arc::new(SimDisk::new(1));
-        let disk = MeasuredDisk::new(sim, "/d/log".into(), context.clone(), &metrics);
+        let disk = MeasuredDisk::new(sim.clone(), "/d/log".into(), context.clone(), &metrics);
         disk.create_dir_all(Path::new("/d/log")).unwrap();
         let log = disk.open(Path::new("/d/log/1"), OpenMode::CreateNew).unwrap();
         log.write(0, b"12345").unwrap();
@@ -241,6 +246,8 @@ mod tests {
         let mut out = [0; 3];
         log.read(1, &mut out).unwrap();
         assert_eq!(&out, b"234");
+        log.uncache(1..5);
+        assert_eq!(sim.stats().bytes_uncached, 4, "advice is passed on");
         disk.open(Path::new("/d/shard"), OpenMode::CreateNew).unwrap();
         let of = |owner: &str| metrics.disk.of(owner);
         assert_eq!((of("log").written.get(), of("log").read.get()), (5, 3));

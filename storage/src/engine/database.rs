@@ -78,14 +78,13 @@ impl Engine {
     /// Opens the database in `file`, or creates one in an empty file. After a crash this repairs:
     /// the state is that of a commit, the newest synced one or a later one.
     pub fn open(file: Box<dyn BlockFile>, options: EngineOptions) -> Result<Engine, OpenEngineError> {
-        let pieces = Arc::new(Pieces::new(Arc::from(file)));
+        let pieces = Arc::new(Pieces::new(Arc::from(file), options.is_draft));
         let open = || {
             Database::builder()
                 .set_cache_size(options.cache_bytes)
                 .set_check_integrity_on_open(options.verify_on_open)
                 .create_with_backend(Backend {
                     pieces: pieces.clone(),
-                    is_draft: options.is_draft,
                 })
         };
         let database = shielded(open).map_err(OpenEngineError::Corrupt)??;
@@ -218,7 +217,6 @@ impl Engine {
 #[derive(Debug)]
 struct Backend {
     pieces: Arc<Pieces>,
-    is_draft: bool,
 }
 
 impl StorageBackend for Backend {
@@ -235,10 +233,7 @@ impl StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        match self.is_draft {
-            true => self.pieces.write_out(),
-            false => self.pieces.sync(),
-        }
+        self.pieces.sync()
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -20,6 +20,9 @@
 //! metadata, and its sync waits for its bytes alone: the first write to a block that is merely allocated is one to the file
 //! system's journal too, which all files share.
 //!
+//! Frames leave the system's page cache soon after their sync. The recent ones are in the log's own memory, and the others are read
+//! after a restart or for a replica that is far behind, and otherwise never.
+//!
 //! What must hold: a frame is written only once the one before it is synced, and so at most one frame of a log, the
 //! last, can be torn by a power cut. A frame that does not verify is that one only if nothing follows it and the guard
 //! does not know its records; every other one is damage. A torn frame is wiped out when the log is opened: nobody was
@@ -49,6 +52,8 @@ const CLEARED_BYTES: usize = 256 << 10;
 /// No zeros are written behind a frame that is longer. They save a sync the two blocks in which a file system notes what was written to,
 /// and cost as many bytes as the frame has.
 const CLEARED_FRAME_MAX: usize = 8 << 10;
+/// Frames leave the page cache so many bytes at a time, and as many of the latest stay: the next frame begins in their last page.
+const UNCACHED_BYTES: u64 = 1 << 20;
 static ZEROS: [u8; CLEARED_BYTES] = [0; CLEARED_BYTES];
 /// Added to the name of a segment while it is being made.
 const UNFINISHED: &str = "new";
@@ -190,6 +195,10 @@ impl SegmentFile {
             // Seeded bug B17: a sync that failed counts as done.
             Err(_) if seeded_bug::is_on("B17") => {}
             synced => synced?,
+        }
+        if begin / UNCACHED_BYTES < end / UNCACHED_BYTES {
+            // From the beginning: a page that reached over the last bound has stayed.
+            self.file.uncache(0..end - UNCACHED_BYTES);
         }
         let mut written = self.written();
         written.offsets.extend(offsets);
@@ -459,6 +468,24 @@ mod tests {
             segment.written().end - HEAD_BYTES as u64,
             "the frame alone"
         );
+    }
+
+    #[test]
+    fn frames_leave_the_page_cache_many_at_a_time_but_not_the_latest() {
+        let (disk, path) = (SimDisk::new(1), Path::new("log/segment"));
+        disk.create_dir_all(Path::new("log")).unwrap();
+        let segment = SegmentFile::create(&disk, path, 1, LENGTH).unwrap();
+        let mut uncached = Vec::new();
+        for sequence in 1..=9 * UNCACHED_BYTES / 2 / PAYLOAD_BYTES {
+            let before = disk.stats().bytes_uncached;
+            segment.append(1, &[record(sequence)], &mut Vec::new()).unwrap();
+            let bytes = disk.stats().bytes_uncached - before;
+            if bytes > 0 {
+                assert_eq!(segment.written().end - bytes, UNCACHED_BYTES);
+                uncached.push(bytes / UNCACHED_BYTES);
+            }
+        }
+        assert_eq!(uncached, [0, 1, 2, 3]);
     }
 
     /// Frames are written where zeros are, the file keeps its length, and what is read back is the frames.

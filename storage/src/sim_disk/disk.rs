@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -36,6 +37,8 @@ pub struct SimDiskStats {
     pub syncs: u64,
     /// Bytes written.
     pub bytes_written: u64,
+    /// Bytes named to [`BlockFile::uncache`], as often as they were.
+    pub bytes_uncached: u64,
 }
 
 impl SimDisk {
@@ -308,6 +311,12 @@ impl BlockFile for SimFile {
 
     fn sync_data(&self) -> io::Result<()> {
         self.alive()?.sync(self.file)
+    }
+
+    fn uncache(&self, offsets: Range<u64>) {
+        if let Ok(mut state) = self.alive() {
+            state.stats.bytes_uncached += offsets.end.saturating_sub(offsets.start);
+        }
     }
 }
 
