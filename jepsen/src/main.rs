@@ -1,9 +1,9 @@
 //! The `jepsen` program: runs, simulations, mutants; and, as `jepsen godwit ...`, the very `godwit` that it tests.
 
 mod cli;
+mod say;
 
 use std::hash::{BuildHasher, Hasher, RandomState};
-use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,13 +17,7 @@ use jepsen::simulate::{Campaign, Plan, Summary};
 use jepsen::workload::WorkloadName;
 
 use cli::{Cli, Command, MutantsArgs, Network, RunArgs, SimulateArgs};
-
-/// Prints a line, if anybody reads. A run whose reader has left still ends its hosts, writes its files, and exits with its verdict.
-macro_rules! say {
-    ($($line:tt)*) => {
-        drop(writeln!(std::io::stdout(), $($line)*))
-    };
-}
+use say::{all_was_said, say};
 
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1).peekable();
@@ -41,7 +35,7 @@ fn main() -> ExitCode {
         Command::Check { folder } => check(&folder),
         Command::Godwit { .. } => Err(anyhow::anyhow!("`godwit` must be the first argument")),
     };
-    match ended {
+    match ended.and_then(|is_ok| all_was_said().map(|()| is_ok)) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(e) => {

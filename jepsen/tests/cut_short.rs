@@ -138,3 +138,19 @@ fn a_check_whose_reader_has_left_ends_as_it_would_have() {
     let unread = check.stdout(writer).output().unwrap();
     assert_eq!((unread.status, unread.stderr), (read.status, read.stderr));
 }
+
+/// As by `jepsen check FOLDER > FILE` on a full disk.
+#[cfg(target_os = "linux")]
+#[test]
+fn a_check_whose_output_is_lost_fails_and_says_so() {
+    let (_folder, path) = new_folder();
+    std::fs::write(path.join("history.jsonl"), "").unwrap();
+    let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let mut check = Command::new(env!("CARGO_BIN_EXE_jepsen"));
+    let ended = check.arg("check").arg(&path).stdout(full).output().unwrap();
+    let said = String::from_utf8_lossy(&ended.stderr);
+    assert!(
+        !ended.status.success() && said.contains("the output is incomplete"),
+        "{ended:?}"
+    );
+}
