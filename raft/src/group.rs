@@ -344,6 +344,12 @@ impl Group {
         self.registered.core.running().await
     }
 
+    /// The same for work that does not keep the group from hibernating afterwards, such as shortening its log.
+    pub(crate) async fn core_for_upkeep(&self) -> Result<InUse<'_>, ProposeError> {
+        let core = self.registered.core.for_upkeep().await;
+        core.map_err(ProposeError::stopped)
+    }
+
     pub(crate) fn registered(&self) -> &Arc<Registered> {
         &self.registered
     }

@@ -8,7 +8,7 @@ use openraft::errors::Fatal;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::ProgressResponder;
 
-use crate::core::{GodwitRaft, InUse};
+use crate::core::GodwitRaft;
 use crate::group::{Group, ProposeError};
 use crate::types::{Command, LogId, TypeConfig};
 
@@ -69,12 +69,6 @@ impl Group {
     pub(crate) async fn try_leave_log_behind(&self) -> bool {
         let left = tokio::time::timeout(LEAVE_TIMEOUT, self.leave_log_behind()).await;
         matches!(left, Ok(Ok(())))
-    }
-
-    /// Shortening its log does not keep a group from hibernating afterwards.
-    async fn core_for_upkeep(&self) -> Result<InUse<'_>, ProposeError> {
-        let core = self.registered().core.for_upkeep().await;
-        core.map_err(ProposeError::stopped)
     }
 
     /// Asks for a snapshot that is not put off.
