@@ -38,6 +38,9 @@ use crate::host::Host;
 /// HTTP/2 windows of a connection: enough for large batches to flow without waiting.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The largest HTTP/2 frame that others may send: a frame of a snapshot in one. Each is a call of the system and a wake-up on both
+/// sides, and the protocol's default is 16 KiB.
+const FRAME_BYTES_MAX: u32 = 512 << 10;
 /// Streams of one connection: watches, snapshots and unary calls.
 const CONCURRENT_STREAMS_MAX: u32 = 1024;
 /// Request headers carry nothing of ours.
@@ -57,6 +60,7 @@ pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router {
     server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
         .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
