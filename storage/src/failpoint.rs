@@ -9,7 +9,7 @@
 //! else happens then is the test's affair ([`Failpoints::when_fired`]): cutting a simulated disk's
 //! power there leaves what a power cut at that step would.
 //!
-//! The points of this crate; others mark their own. `storage/tests/failpoints.rs` holds the table
+//! The points of this crate; others mark their own. `storage/tests/guarantees/failpoints.rs` holds the table
 //! against the code, arms each, and checks that nothing acknowledged is lost.
 //!
 //! | point | where |

@@ -1,18 +1,12 @@
 //! Splits against a model: whatever was written, however the replicas checkpoint and restart, the two shards together hold
 //! what the one held, and each goes on by itself.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use shard_support::*;
 use storage::disk::Disk;
 use storage::failpoint::{Action, Failpoints, Firing, HostFailpoints};
 use storage::shard::command::{GrantLease, Mutation, Operation, Put};
@@ -21,6 +15,8 @@ use storage::shard::{
     ShardStore, Split, StageError, Successor, encode_split,
 };
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const PARENT: &str = "/parent";
 const CHILD: &str = "/child";

@@ -1,21 +1,17 @@
 //! Snapshots: a checkpoint goes out in frames and comes back whole, or not at all.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use shard_support::*;
 use storage::disk::Disk;
 use storage::failpoint::{Action, Failpoints, Firing};
 use storage::shard::{
     CaptureError, FrameError, ImportError, InstallError, ShardIdentity, ShardOptions, ShardStore,
 };
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 struct Pair {
     disk: Arc<SimDisk>,

@@ -8,24 +8,20 @@
 //! `versions KEY` with `limit=`, `bytes=` and `before=`, `scan START END` with `limit=`, `bytes=` and `at=`,
 //! `time MS`, `checkpoint`, `reopen`, `stats`. Regenerate with UPDATE_GOLDENFILES=1 and read the diff.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::error::Error;
 use std::fmt::Write as _;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use goldenscript::{ArgumentConsumer, Command, Context};
-use shard_support::*;
 use storage::disk::RealDisk;
 use storage::shard::command::{
     Act, Action, Compare, Delete, DeleteRange, Expectation, Get, Mutation, Operand, Operation, Put, Relation,
     Scan, Transaction,
 };
 use storage::shard::{KeyValue, ShardStore};
+
+use super::support::*;
 
 struct Story {
     dir: tempfile::TempDir,

@@ -1,20 +1,16 @@
 //! An export that follows its shard from checkpoint to checkpoint brings its receiver to exactly the last of them.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shard_support::*;
 use storage::seed::SplitMix64;
 use storage::shard::command::{GrantLease, Operation, Put, RevokeLease};
 use storage::shard::import::Import;
 use storage::shard::{Export, ShardStore, Split, encode_split};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const RECEIVER: &str = "/receiver";
 const COPY: &str = "/copy";

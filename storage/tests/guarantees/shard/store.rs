@@ -1,21 +1,17 @@
 //! The store on a real file: what opening, applying and checkpointing refuse, and what they keep.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shard_support::*;
 use storage::disk::{Disk, RealDisk};
 use storage::shard::{
     ApplyError, CaptureError, CreateShardError, OpenShardError, ReadError, RowCache, ShardIdentity,
     ShardOptions, ShardStore,
 };
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 fn open(dir: &tempfile::TempDir, identity: &ShardIdentity) -> Result<ShardStore, OpenShardError> {
     ShardStore::open(Arc::new(RealDisk), &dir.path().join("shard"), identity, options())

@@ -6,18 +6,15 @@
 //! of the states from the last promised one on. That is at once: nothing promised is lost, votes do
 //! not go back, and what survives of the rest is a prefix.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
-
-mod log_support;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
-use log_support::*;
 use storage::clock::ManualClock;
 use storage::log::{LogGroup, LogHub, LogOptions, LogWriter, OpenLogError, Step};
 use storage::seed::SplitMix64;
 use storage::sim_disk::{SimDisk, SyncMode};
+
+use super::support::*;
 
 const GROUPS: u64 = 5;
 const RUNS: u64 = 400;

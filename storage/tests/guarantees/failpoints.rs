@@ -2,20 +2,12 @@
 //! step fails there, or the power goes there. Then everything is opened again, and what was
 //! acknowledged must be found.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod log_support;
-mod shard_support;
-
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use log_support::{GroupState, History, Told};
-use shard_support::{apply, create, delete, identity, mark, open_session, options, put};
 use storage::clock::ManualClock;
 use storage::disk::Disk;
 use storage::failpoint::{Action, Failpoints, Firing, HostFailpoints};
@@ -23,13 +15,17 @@ use storage::log::{LogGroup, LogHub, LogOptions, LogWriter, OpenLogError, Step};
 use storage::shard::{OpenShardError, RewriteLimits, ShardOptions, ShardStore};
 use storage::sim_disk::{SimDisk, SyncMode};
 
+use crate::log;
+use crate::log::support::{GroupState, History, Told};
+use crate::shard::support::{apply, create, delete, identity, mark, open_session, options, put};
+
 const HOST: u64 = 1;
 const SHARD: &str = "/shard";
 const DOOMED: &str = "/doomed";
 
 /// The points of the table, by name.
 fn table() -> BTreeSet<&'static str> {
-    let lines = include_str!("../src/failpoint.rs").lines();
+    let lines = include_str!("../../src/failpoint.rs").lines();
     let names = lines.filter_map(|line| line.strip_prefix("//! | `")?.split_once('`'));
     names.map(|(name, _)| name).collect()
 }
@@ -146,9 +142,9 @@ fn open_log(
         failpoints,
         segment_bytes: 1_024,
         live_bytes_max: 4_096,
-        ..log_support::small_options(clock)
+        ..log::support::small_options(clock)
     };
-    log_support::open(disk, options)
+    log::support::open(disk, options)
 }
 
 /// A log that rolls, drops, moves entries forward, votes and loses a group, until all is done or the
@@ -183,7 +179,7 @@ fn work_on_log(disk: &Arc<SimDisk>, failpoints: HostFailpoints, history: &mut Hi
 fn append(hub: &LogHub, history: &mut History, group: u64, count: u64) {
     let (mut state, told) = (history.newest(group), Told::default());
     let first = state.next_index();
-    let appended = log_support::entries(first..first + count, group);
+    let appended = log::support::entries(first..first + count, group);
     state.entries.extend(appended.clone());
     hub.group(LogGroup(group)).append(appended, told.done());
     history.push(group, state, told);
@@ -221,7 +217,7 @@ fn check_log(trial: &Trial, history: &History) {
     let told = Told::default();
     hub.group(LogGroup(BUSY))
         .save_vote(Bytes::from_static(b"after"), told.done());
-    log_support::drive(&mut writer);
+    log::support::drive(&mut writer);
     assert!(told.is_ok(), "{}: {:?}", trial.name, told.outcome());
 }
 

@@ -1,21 +1,18 @@
 //! Damage at rest: flipped bits, rolled-back and truncated files, lost guards, newer formats.
 //! Whatever is damaged is noticed; what does not verify is never served.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
-
-mod log_support;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use log_support::*;
 use storage::clock::ManualClock;
 use storage::disk::Disk;
 use storage::failpoint::{Action, Failpoints, Firing};
 use storage::log::{LogFault, LogGroup, LogOptions, OpenLogError, ReadLogError, Step};
 use storage::seed::SplitMix64;
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const GROUPS: u64 = 6;
 

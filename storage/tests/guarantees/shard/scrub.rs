@@ -1,16 +1,12 @@
 //! Scrubs: replicas that hold the same say the same, whatever their files look like, and one that does not is found.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use shard_support::*;
 use storage::shard::{ScrubError, ScrubPoint, Scrubbed, ShardOptions, ShardStore, encode_scrub};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const A: &str = "/a";
 const B: &str = "/b";

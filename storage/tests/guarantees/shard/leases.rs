@@ -1,22 +1,18 @@
 //! Leases against a model: whatever is renewed, ended, written down and read back, just the keys go that hang on them.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use shard_support::*;
 use storage::shard::command::{
     Act, Action, Delete, GrantLease, KeepLease, Operation, Put, RevokeLease, Transaction,
 };
 use storage::shard::{EndedLease, Outcome, OutcomeKind, Refusal, ShardStore, encode_ended_leases};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const PATH: &str = "/shard";
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];

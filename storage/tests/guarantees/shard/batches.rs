@@ -1,22 +1,18 @@
 //! An entry that carries many mutations does what as many entries do, and answers the same, wherever the values lie.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use shard_support::*;
 use storage::shard::command::{
     Act, Action, Compare, CompareAndSet, Delete, DeleteRange, Expectation, GrantLease, Mutation, Operand,
     Operation, Put, Relation, RevokeLease, Scan, Transaction,
 };
 use storage::shard::{Acted, Outcome, OutcomeKind, RowCache, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const PATH: &str = "/shard";
 const KEYS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];

@@ -1,8 +1,5 @@
 //! What the shard's tests share: mutations as a client encodes them, and a log to replay.
 
-// Each test binary compiles this file and uses its own part of it.
-#![allow(dead_code)]
-
 use std::path::Path;
 use std::sync::Arc;
 

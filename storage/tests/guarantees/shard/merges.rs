@@ -1,18 +1,12 @@
 //! Merges against a model: whatever the two shards were through, the one that stays holds what both held, and remembers
 //! what either remembered.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use shard_support::*;
 use storage::failpoint::{Action, Failpoints, Firing, HostFailpoints};
 use storage::shard::command::{GrantLease, KeepLease, KeyRun, Mutation, Operation, Put, RevokeLease};
 use storage::shard::{
@@ -21,6 +15,8 @@ use storage::shard::{
     Split, Successor, Thaw, encode_ended_leases, encode_merge_step, encode_split,
 };
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const LEFT: &str = "/left";
 const RIGHT: &str = "/right";

@@ -1,19 +1,15 @@
 //! A replica that leaves forgotten versions in its file for a while shows what one does that removes them at once.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shard_support::*;
 use storage::seed::SplitMix64;
 use storage::shard::command::Mutation;
 use storage::shard::{ShardOptions, ShardStore, SweepLimits};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const AT_ONCE: u64 = 0;
 /// Mutations in an entry.

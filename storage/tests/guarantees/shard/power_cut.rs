@@ -2,19 +2,15 @@
 //! on their own: what is found is one checkpoint, whole, and none older than the newest that was
 //! reported written. Importing and installing a snapshot is part of the work that is cut.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use shard_support::*;
 use storage::seed::SplitMix64;
 use storage::shard::{CaptureError, CheckpointError, OpenShardError, ShardOptions, ShardStore};
 use storage::sim_disk::{SimDisk, SyncMode};
+
+use super::support::*;
 
 const PATH: &str = "/shard";
 

@@ -1,16 +1,10 @@
 //! A file that lost most of its rows is rewritten: it gets small, says what it said before, and a
 //! power cut anywhere in between leaves the old file or the new one.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use shard_support::*;
 use storage::disk::{Disk, RealDisk};
 use storage::engine::WriteEngineError;
 use storage::failpoint::{Action, Failpoints, Firing};
@@ -18,6 +12,8 @@ use storage::shard::{
     CaptureError, CheckpointError, RewriteError, RewriteLimits, ShardIdentity, ShardOptions, ShardStore,
 };
 use storage::sim_disk::{SimDisk, SyncMode};
+
+use super::support::*;
 
 const PATH: &str = "/shard";
 

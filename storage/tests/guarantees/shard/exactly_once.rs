@@ -5,11 +5,6 @@
 //! model's, the data is the model's at every readable revision, and the fingerprint equals that of a
 //! store that applied the same log without any of it.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -17,13 +12,14 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use shard_support::*;
 use storage::shard::command::{
     Act, Action, Compare, Delete, DeleteRange, Expectation, Get, Mutation, Operand, Operation, Put, Relation,
     Scan, Transaction,
 };
 use storage::shard::{Acted, Capture, KeyValue, Outcome, OutcomeKind, Refusal, ShardStore};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const PATH: &str = "/shard";
 

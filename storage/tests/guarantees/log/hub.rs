@@ -1,16 +1,13 @@
 //! The log's promises on a sound disk: order, group commit, segments that leave, groups apart.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
-
-mod log_support;
-
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use log_support::*;
 use storage::clock::ManualClock;
 use storage::log::{LogFault, LogGroup, LogOptions, LogRecord, LogWriter, ReadLogError, Step};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 #[test]
 fn an_entry_is_readable_before_it_is_durable() {

@@ -1,7 +1,5 @@
 //! What the log's tests share: a log on a simulated disk, and callbacks that can be looked at.
 
-#![allow(dead_code, reason = "each test file uses its part")]
-
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};

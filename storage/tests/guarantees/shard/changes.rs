@@ -1,18 +1,14 @@
 //! Changes in the order of their revisions, wherever their rows lie: none is missing, none comes twice.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use shard_support::*;
 use storage::shard::command::{Act, Action, Delete, DeleteRange, Mutation, Operation, Put, Transaction};
 use storage::shard::{ChangePage, ChangeQuery, KeyValue, ReadError, ShardStore};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const PATH: &str = "/shard";
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];

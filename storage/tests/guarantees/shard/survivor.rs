@@ -1,15 +1,9 @@
 //! A shard that lost its majority goes on from one survivor's file: all that was in it is there, under another replica's
 //! name, and nothing of the old group's revisions or ranges comes again.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::Arc;
 
-use shard_support::*;
 use storage::disk::Disk;
 use storage::failpoint::{Action, Failpoints, Firing};
 use storage::shard::command::Mutation;
@@ -18,6 +12,8 @@ use storage::shard::{
     SurvivorError, encode_new_group, encode_split,
 };
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const OLD: &str = "/s7-r1";
 const NEW: &str = "/s7-r2";

@@ -1,19 +1,15 @@
 //! A bit that flipped at rest is found, or was in a byte that means nothing: data that differs from
 //! what was written is never served, neither by a read, nor at open, nor in a snapshot.
 
-// In a test's own functions, too, an unwrap is an assertion.
-#![allow(clippy::unwrap_used)]
-
-mod shard_support;
-
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use shard_support::*;
 use storage::seed::SplitMix64;
 use storage::shard::{ApplyError, CaptureError, ReadError, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const PATH: &str = "/shard";
 /// redb's pages, and the first byte of one that is a branch.

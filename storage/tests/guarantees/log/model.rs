@@ -3,17 +3,14 @@
 //! After each operation the handles must show what the model shows; after a graceful stop and a
 //! reopening so must the disk.
 
-#![allow(clippy::unwrap_used, reason = "a panic is how a test reports")]
-
-mod log_support;
-
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use log_support::*;
 use proptest::prelude::*;
 use storage::log::{GroupLog, LogGroup, LogHub, LogRecord, LogWriter};
 use storage::sim_disk::SimDisk;
+
+use super::support::*;
 
 const GROUPS: u64 = 4;
 

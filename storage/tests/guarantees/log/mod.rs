@@ -1,0 +1,7 @@
+//! The log that all groups of a host share.
+
+mod damage;
+mod hub;
+mod model;
+mod power_cut;
+pub(crate) mod support;

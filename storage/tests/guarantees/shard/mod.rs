@@ -1,0 +1,19 @@
+//! A replica's state and its file.
+
+mod batches;
+mod bit_flips;
+mod changes;
+mod exactly_once;
+mod follow;
+mod leases;
+mod merges;
+mod power_cut;
+mod rewrite;
+mod scripts;
+mod scrub;
+mod snapshot;
+mod splits;
+mod store;
+pub(crate) mod support;
+mod survivor;
+mod sweep;
