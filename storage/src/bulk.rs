@@ -143,7 +143,7 @@ mod tests {
             cache_bytes: CACHE_BYTES,
             quick_repair: true,
             verify_on_open: false,
-            is_draft: false,
+            draft: None,
         };
         Engine::open(file, options).unwrap()
     }

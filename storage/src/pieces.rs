@@ -32,8 +32,6 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 const PIECES_MIN: u64 = 16;
 /// What stays behind a piece, for the next: the end of what redb has appended, between whose pages it has yet to write others.
 const KEPT_BYTES: u64 = 256 << 10;
-/// So much of a draft's beginning stays in the page cache: a small shard that has moved is read from memory.
-const DRAFT_CACHED_BYTES: u64 = 64 << 20;
 
 thread_local! {
     /// Whether this thread changes a database.
@@ -52,13 +50,19 @@ pub(crate) fn as_writer<T>(change: impl FnOnce() -> T) -> T {
     change()
 }
 
+/// A file that counts for nothing until its owner has closed it, synced it and given it its name: no commit waits for the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Draft {
+    /// So many bytes of its beginning may stay in the system's page cache.
+    pub page_cache_bytes: u64,
+}
+
 #[derive(Debug)]
 pub(crate) struct Pieces {
     gather: Gather,
-    /// The file counts for nothing until its owner has synced it by another handle.
-    is_draft: bool,
+    draft: Option<Draft>,
     unsynced: AtomicU64,
-    /// Bytes since its owner asked for a sync last.
+    /// Bytes since the last commit that was synced.
     since_commit: AtomicU64,
     /// A sync failed, or the owner gave the file up.
     failed: AtomicBool,
@@ -67,10 +71,10 @@ pub(crate) struct Pieces {
 }
 
 impl Pieces {
-    pub(crate) fn new(file: Arc<dyn BlockFile>, is_draft: bool) -> Self {
+    pub(crate) fn new(file: Arc<dyn BlockFile>, draft: Option<Draft>) -> Self {
         Self {
             gather: Gather::new(file),
-            is_draft,
+            draft,
             unsynced: AtomicU64::new(0),
             since_commit: AtomicU64::new(0),
             failed: AtomicBool::new(false),
@@ -132,8 +136,8 @@ impl Pieces {
         let kept = self.gather.write_out(KEPT_BYTES)?;
         self.unsynced.store(kept, Ordering::Relaxed);
         self.synced(self.file().sync_in_turn())?;
-        if self.is_draft {
-            self.file().uncache(DRAFT_CACHED_BYTES..self.file().len()?);
+        if let Some(draft) = self.draft {
+            self.file().uncache(draft.page_cache_bytes..self.file().len()?);
         }
         Ok(())
     }
@@ -143,11 +147,12 @@ impl Pieces {
         (since_commit / PIECES_MIN).clamp(PIECE_BYTES, PIECE_BYTES_MAX)
     }
 
-    /// Makes everything written before the call durable. Of a draft it gives it to the system, so that who opens the file anew finds it.
-    pub(crate) fn sync(&self) -> io::Result<()> {
+    /// Gives the system everything written before the call, so that who opens the file anew finds it, and waits until it is
+    /// durable, unless this is a draft.
+    pub(crate) fn commit(&self) -> io::Result<()> {
         self.check()?;
         self.gather.write_out(0)?;
-        if self.is_draft {
+        if self.draft.is_some() {
             return Ok(());
         }
         self.since_commit.store(0, Ordering::Relaxed);
@@ -240,11 +245,11 @@ mod tests {
     #[test]
     fn no_sync_waits_for_much_and_small_writes_cause_none() {
         let file = Arc::new(Counted::default());
-        let pieces = Pieces::new(file.clone(), false);
+        let pieces = Pieces::new(file.clone(), None);
         for _ in 0..10 {
             append(&pieces);
         }
-        pieces.sync().unwrap();
+        pieces.commit().unwrap();
         assert_eq!(*file.synced.lock().unwrap(), [40_960]);
         for _ in 0..1_000 {
             append(&pieces);
@@ -261,7 +266,7 @@ mod tests {
     #[test]
     fn a_long_transaction_is_synced_meanwhile_but_by_no_reader() {
         let file = Arc::new(Counted::default());
-        let pieces = Pieces::new(file.clone(), false);
+        let pieces = Pieces::new(file.clone(), None);
         let write = || (0..1_024).for_each(|_| append(&pieces));
         write();
         assert!(file.synced.lock().unwrap().is_empty());
@@ -276,16 +281,16 @@ mod tests {
     fn nothing_is_done_after_a_sync_that_failed() {
         for in_a_write in [true, false] {
             let file = Arc::new(Counted::default());
-            let pieces = Pieces::new(file.clone(), false);
+            let pieces = Pieces::new(file.clone(), None);
             append(&pieces);
             file.fails.store(true, Ordering::Relaxed);
             let failed = match in_a_write {
                 true => as_writer(|| pieces.write(0, &[0; (2 * PIECE_BYTES + KEPT_BYTES) as usize])),
-                false => pieces.sync(),
+                false => pieces.commit(),
             };
             failed.unwrap_err();
             pieces.write(0, &[0; 4096]).unwrap_err();
-            pieces.sync().unwrap_err();
+            pieces.commit().unwrap_err();
             assert_eq!(*file.unsynced.lock().unwrap(), 0, "it was written to");
             assert_eq!(file.synced.lock().unwrap().len(), 1, "it was synced again");
         }
@@ -293,13 +298,14 @@ mod tests {
 
     #[test]
     fn synced_pieces_of_a_draft_alone_leave_the_page_cache() {
-        for is_draft in [false, true] {
+        let page_cache_bytes = 12_345;
+        for draft in [None, Some(Draft { page_cache_bytes })] {
             let file = Arc::new(Counted::default());
-            let pieces = Pieces::new(file.clone(), is_draft);
+            let pieces = Pieces::new(file.clone(), draft);
             as_writer(|| (0..1_024).for_each(|_| append(&pieces)));
             let syncs = file.synced.lock().unwrap().len();
             assert!(syncs > 0);
-            let expected = vec![(DRAFT_CACHED_BYTES..LENGTH, 0); syncs * usize::from(is_draft)];
+            let expected = vec![(page_cache_bytes..LENGTH, 0); syncs * usize::from(draft.is_some())];
             assert_eq!(*file.uncached.lock().unwrap(), expected);
         }
     }
@@ -307,13 +313,13 @@ mod tests {
     #[test]
     fn who_writes_much_syncs_seldom() {
         let file = Arc::new(Counted::default());
-        let pieces = Pieces::new(file.clone(), false);
+        let pieces = Pieces::new(file.clone(), None);
         let write = |mebibytes| {
             for _ in 0..mebibytes * 256 {
                 append(&pieces);
                 pieces.sync_if_due().unwrap();
             }
-            pieces.sync().unwrap();
+            pieces.commit().unwrap();
             std::mem::take(&mut *file.synced.lock().unwrap())
         };
         let synced = write(64);

@@ -265,6 +265,9 @@ pub struct SnapshotConfig {
     pub sends_max: u32,
     /// Snapshots that the host receives at once; further ones come again until there is room.
     pub receives_max: u32,
+    /// So many of a received snapshot's first bytes stay in the system's page cache: a shard of up to that size is read from memory
+    /// once it has moved, a larger one from the disk at first.
+    pub page_cache_bytes: u64,
 }
 
 impl Default for SnapshotConfig {
@@ -275,6 +278,7 @@ impl Default for SnapshotConfig {
             growth_percent: 200,
             sends_max: 2,
             receives_max: 2,
+            page_cache_bytes: 64 * MIB,
         }
     }
 }
@@ -289,6 +293,9 @@ pub struct LogConfig {
     pub live_bytes_max: u64,
     /// Recent entries held in memory, in bytes; what is not durable yet comes on top.
     pub tail_bytes: u64,
+    /// So many of a segment's latest bytes, 1 MiB at least, stay in the system's page cache. Those before are read from the disk,
+    /// at a start or for a replica that is far behind. With `segment_bytes` or more the system decides.
+    pub page_cache_bytes: u64,
 }
 
 impl Default for LogConfig {
@@ -297,6 +304,7 @@ impl Default for LogConfig {
             segment_bytes: 32 * MIB,
             live_bytes_max: 1024 * MIB,
             tail_bytes: 32 * MIB,
+            page_cache_bytes: MIB,
         }
     }
 }

@@ -277,6 +277,12 @@ impl HostConfig {
         within(checks, "log.live_bytes_max", self.log.live_bytes_max, live);
         within(
             checks,
+            "log.page_cache_bytes",
+            self.log.page_cache_bytes,
+            MIB..=u64::MAX >> 1,
+        );
+        within(
+            checks,
             "checkpoint.interval_ms",
             self.checkpoint.interval_ms,
             100..=600_000,
@@ -503,6 +509,7 @@ mod tests {
             broken(|c| c.snapshot.growth_percent = 100),
             ["snapshot.growth_percent"]
         );
+        assert_eq!(broken(|c| c.log.page_cache_bytes = 0), ["log.page_cache_bytes"]);
         assert_eq!(
             broken(|c| c.emulation.rtt_matrix = Some("r.csv".into())),
             ["emulation.rtt_matrix"]

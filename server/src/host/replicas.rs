@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use placement::{KeyRange, ReplicaId, ShardId};
 use raft::{Group, Machine, MachineFault, OpenGroupError, StartGroup, Urgency};
+use storage::engine::Draft;
 use storage::log::LogGroup;
 use storage::shard::{
     CreateShardError, Heir, Limits, OpenShardError, ShardIdentity, ShardOptions, ShardStore, SweepLimits,
@@ -443,6 +444,9 @@ impl Host {
             failpoints: self.failpoints().clone(),
             row_cache: self.shared.row_cache.clone(),
             cache_bytes: usize::try_from(self.config().checkpoint.cache_bytes).unwrap_or(usize::MAX),
+            draft: Draft {
+                page_cache_bytes: self.config().snapshot.page_cache_bytes,
+            },
             sweep: SweepLimits {
                 rows_min: self.config().checkpoint.sweep_rows_min,
                 dead_percent_max: self.config().checkpoint.dead_percent_max,

@@ -138,6 +138,7 @@ fn open(
         segment_bytes: config.log.segment_bytes,
         live_bytes_max: config.log.live_bytes_max,
         tail_bytes: memory(config.log.tail_bytes),
+        page_cache_bytes: config.log.page_cache_bytes,
         failpoints: env.failpoints.clone(),
         ..LogOptions::new(env.clock.clone())
     };

@@ -10,7 +10,7 @@ use super::error::{OpenEngineError, ReadEngineError, WriteEngineError, shielded}
 use super::read::ReadView;
 use super::write::WriteTx;
 use crate::disk::BlockFile;
-use crate::pieces::{Pieces, as_writer};
+use crate::pieces::{Draft, Pieces, as_writer};
 
 /// How an engine's file is opened.
 #[derive(Debug, Clone, Copy)]
@@ -22,9 +22,8 @@ pub struct EngineOptions {
     pub quick_repair: bool,
     /// Verifies the checksum of every page at open, which reads the whole file.
     pub verify_on_open: bool,
-    /// The file counts for nothing until its owner has closed it, synced it and given it its name: until then no commit
-    /// waits for the disk.
-    pub is_draft: bool,
+    /// `None`: the file counts as it is.
+    pub draft: Option<Draft>,
 }
 
 /// Whether a commit waits for the disk.
@@ -78,7 +77,7 @@ impl Engine {
     /// Opens the database in `file`, or creates one in an empty file. After a crash this repairs:
     /// the state is that of a commit, the newest synced one or a later one.
     pub fn open(file: Box<dyn BlockFile>, options: EngineOptions) -> Result<Engine, OpenEngineError> {
-        let pieces = Arc::new(Pieces::new(Arc::from(file), options.is_draft));
+        let pieces = Arc::new(Pieces::new(Arc::from(file), options.draft));
         let open = || {
             Database::builder()
                 .set_cache_size(options.cache_bytes)
@@ -233,7 +232,7 @@ impl StorageBackend for Backend {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.pieces.sync()
+        self.pieces.commit()
     }
 
     fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

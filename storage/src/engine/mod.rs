@@ -25,3 +25,5 @@ pub use database::{Durability, Engine, EngineOptions};
 pub use error::{OpenEngineError, ReadEngineError, WriteEngineError};
 pub use read::{ReadView, Rows, TableView};
 pub use write::WriteTx;
+
+pub use crate::pieces::Draft;

@@ -13,7 +13,7 @@ const OPTIONS: EngineOptions = EngineOptions {
     cache_bytes: 1 << 20,
     quick_repair: false,
     verify_on_open: false,
-    is_draft: false,
+    draft: None,
 };
 
 fn open(dir: &tempfile::TempDir) -> Engine {
@@ -130,10 +130,10 @@ fn a_transaction_counts_what_it_adds_and_removes() {
 /// redb writes the pages of an unsynced commit when a reader needs their room: the disk is left to the next writer.
 #[test]
 fn a_reader_that_makes_room_does_not_wait_for_the_disk() {
-    for is_draft in [false, true] {
+    for draft in [None, Some(Draft { page_cache_bytes: 0 })] {
         let options = EngineOptions {
             cache_bytes: 4 << 20,
-            is_draft,
+            draft,
             ..OPTIONS
         };
         let disk = SimDisk::new(1);
@@ -158,7 +158,7 @@ fn a_reader_that_makes_room_does_not_wait_for_the_disk() {
         assert_eq!(after.bytes_written, before.bytes_written);
         assert_eq!(after.syncs, before.syncs);
         let committed = put(Durability::Synced, "more", 1);
-        assert!(committed.is_err(), "a draft: {is_draft}");
+        assert!(committed.is_err(), "{draft:?}");
     }
 }
 

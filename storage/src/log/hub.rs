@@ -25,6 +25,9 @@ pub struct LogOptions {
     pub segment_bytes: u64,
     /// Payloads of recent entries held in memory, in bytes. What is not durable yet comes on top.
     pub tail_bytes: usize,
+    /// So many of a segment's latest bytes stay in the system's page cache, and up to a mebibyte more. With less than its
+    /// largest page, a commit may have to read the one that it begins in.
+    pub page_cache_bytes: u64,
     /// Above this many bytes of records the log moves the entries of idle groups forward, and
     /// [`LogHub::pinning_groups`] names the groups to purge.
     pub live_bytes_max: u64,
@@ -38,6 +41,7 @@ impl LogOptions {
             failpoints: HostFailpoints::disarmed(),
             segment_bytes: 16 << 20,
             tail_bytes: 32 << 20,
+            page_cache_bytes: 1 << 20,
             live_bytes_max: 1 << 30,
         }
     }

@@ -52,8 +52,8 @@ const CLEARED_BYTES: usize = 256 << 10;
 /// No zeros are written behind a frame that is longer. They save a sync the two blocks in which a file system notes what was written to,
 /// and cost as many bytes as the frame has.
 const CLEARED_FRAME_MAX: usize = 8 << 10;
-/// Frames leave the page cache so many bytes at a time, and as many of the latest stay: the next frame begins in their last page.
-const UNCACHED_BYTES: u64 = 1 << 20;
+/// Frames leave the page cache so many bytes at a time.
+const UNCACHE_STEP_BYTES: u64 = 1 << 20;
 static ZEROS: [u8; CLEARED_BYTES] = [0; CLEARED_BYTES];
 /// Added to the name of a segment while it is being made.
 const UNFINISHED: &str = "new";
@@ -79,6 +79,8 @@ struct Written {
     end: u64,
     /// Up to where blocks have been written to, as far as is known.
     cleared: u64,
+    /// Up to where frames have left the page cache.
+    uncached: u64,
 }
 
 /// A segment as it was found.
@@ -122,6 +124,7 @@ impl SegmentFile {
             records_end: HEAD_BYTES as u64,
             end: HEAD_BYTES as u64,
             cleared: HEAD_BYTES as u64,
+            uncached: 0,
         };
         Ok(Self {
             file,
@@ -152,6 +155,7 @@ impl SegmentFile {
             records_end: records_end as u64,
             end: at as u64,
             cleared: at as u64,
+            uncached: 0,
         };
         Ok(Found {
             segment: SegmentFile {
@@ -196,15 +200,24 @@ impl SegmentFile {
             Err(_) if seeded_bug::is_on("B17") => {}
             synced => synced?,
         }
-        if begin / UNCACHED_BYTES < end / UNCACHED_BYTES {
-            // From the beginning: a page that reached over the last bound has stayed.
-            self.file.uncache(0..end - UNCACHED_BYTES);
-        }
         let mut written = self.written();
         written.offsets.extend(offsets);
         written.records_end = records_end;
         written.end = end;
         Ok(())
+    }
+
+    /// Lets frames leave the system's page cache but for the latest `kept_bytes`, once that is worth a call.
+    pub(super) fn uncache(&self, kept_bytes: u64) {
+        let mut written = self.written();
+        let upto = written.end.saturating_sub(kept_bytes);
+        if upto < written.uncached + UNCACHE_STEP_BYTES {
+            return;
+        }
+        written.uncached = upto;
+        drop(written);
+        // From the beginning: a page that reached over the last bound has stayed.
+        self.file.uncache(0..upto);
     }
 
     /// Writes zeros behind the frame that ends at `end`, once frames have come to where that was done last.
@@ -475,17 +488,18 @@ mod tests {
         let (disk, path) = (SimDisk::new(1), Path::new("log/segment"));
         disk.create_dir_all(Path::new("log")).unwrap();
         let segment = SegmentFile::create(&disk, path, 1, LENGTH).unwrap();
-        let mut uncached = Vec::new();
-        for sequence in 1..=9 * UNCACHED_BYTES / 2 / PAYLOAD_BYTES {
+        let (kept_bytes, mut uncached) = (100_000, Vec::new());
+        for sequence in 1..=9 * UNCACHE_STEP_BYTES / 2 / PAYLOAD_BYTES {
             let before = disk.stats().bytes_uncached;
             segment.append(1, &[record(sequence)], &mut Vec::new()).unwrap();
+            segment.uncache(kept_bytes);
             let bytes = disk.stats().bytes_uncached - before;
             if bytes > 0 {
-                assert_eq!(segment.written().end - bytes, UNCACHED_BYTES);
-                uncached.push(bytes / UNCACHED_BYTES);
+                assert_eq!(segment.written().end - bytes, kept_bytes);
+                uncached.push(bytes / UNCACHE_STEP_BYTES);
             }
         }
-        assert_eq!(uncached, [0, 1, 2, 3]);
+        assert_eq!(uncached, [1, 2, 3, 4]);
     }
 
     /// Frames are written where zeros are, the file keeps its length, and what is read back is the frames.

@@ -199,6 +199,9 @@ impl LogWriter {
         for done in batch.dones {
             done(Ok(()));
         }
+        if let Some(segment) = self.files.segment(batch.segment) {
+            segment.uncache(self.options.page_cache_bytes);
+        }
         self.remove(&batch.dead).map_err(fault)?;
         if self.guard_due_ms() == Some(0) {
             self.write_guard()?;

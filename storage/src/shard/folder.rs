@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use super::file::OpenShardError;
 use crate::disk::{Disk, OpenMode};
-use crate::engine::{Engine, EngineOptions};
+use crate::engine::{Draft, Engine, EngineOptions};
 
 /// The path of a temporary file for `path`.
 pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
@@ -47,10 +47,11 @@ pub(crate) fn create_draft(
     disk: &dyn Disk,
     path: &Path,
     cache_bytes: usize,
+    draft: Draft,
 ) -> Result<Engine, OpenShardError> {
     let file = disk.open(path, OpenMode::CreateNew).map_err(OpenShardError::Io)?;
     let options = EngineOptions {
-        is_draft: true,
+        draft: Some(draft),
         ..engine_options(cache_bytes)
     };
     Ok(Engine::open(file, options)?)
@@ -105,6 +106,6 @@ fn engine_options(cache_bytes: usize) -> EngineOptions {
         cache_bytes,
         quick_repair: true,
         verify_on_open: false,
-        is_draft: false,
+        draft: None,
     }
 }

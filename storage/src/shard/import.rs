@@ -149,7 +149,12 @@ impl ShardStore {
             shared: self.shared.clone(),
         };
         remove_leftover(&*self.shared.disk, &target.path).map_err(OpenShardError::Io)?;
-        let engine = create_draft(&*self.shared.disk, &target.path, self.shared.cache_bytes)?;
+        let engine = create_draft(
+            &*self.shared.disk,
+            &target.path,
+            self.shared.cache_bytes,
+            self.shared.draft,
+        )?;
         failpoint!(self.shared.failpoints, "shard.import.begin").map_err(OpenShardError::Io)?;
         Ok(Import {
             engine,

@@ -43,7 +43,7 @@ use super::stage::Staged;
 use super::sweep::SweepLimits;
 use super::values::StoredValues;
 use crate::disk::Disk;
-use crate::engine::{Durability, Engine, ReadView, WriteEngineError};
+use crate::engine::{Draft, Durability, Engine, ReadView, WriteEngineError};
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
 
@@ -73,6 +73,8 @@ pub struct ShardOptions {
     pub failpoints: HostFailpoints,
     /// Memory for cached pages of the file, in bytes.
     pub cache_bytes: usize,
+    /// How a state that is received is written.
+    pub draft: Draft,
     /// Rows that were read from files, the host's other shards' too.
     pub row_cache: RowCache,
     /// When [`ShardStore::rewrite_if_sparse`] rewrites the file.
@@ -88,6 +90,9 @@ impl Default for ShardOptions {
         ShardOptions {
             failpoints: HostFailpoints::disarmed(),
             cache_bytes: 1 << 20,
+            draft: Draft {
+                page_cache_bytes: 64 << 20,
+            },
             row_cache: RowCache::default(),
             rewrite: RewriteLimits::default(),
             sweep: SweepLimits::default(),
@@ -147,6 +152,7 @@ pub(crate) struct Shared {
     pub(crate) path: PathBuf,
     pub(crate) owner: IdentityBody,
     pub(crate) cache_bytes: usize,
+    pub(crate) draft: Draft,
     pub(crate) row_cache: RowCache,
     /// Whether readers are to find what checkpoints write in the cache.
     pub(crate) keeps_written: AtomicBool,
@@ -232,7 +238,7 @@ impl ShardStore {
         }
         let temporary = beside(path, "new");
         remove_leftover(&*disk, &temporary).map_err(OpenShardError::Io)?;
-        let engine = create_draft(&*disk, &temporary, options.cache_bytes)?;
+        let engine = create_draft(&*disk, &temporary, options.cache_bytes, options.draft)?;
         failpoint!(options.failpoints, "shard.create.before_write").map_err(OpenShardError::Io)?;
         let range = ShardRange {
             start: identity.start.clone(),
@@ -297,6 +303,7 @@ impl ShardStore {
             path: path.to_owned(),
             owner: owner(identity),
             cache_bytes: options.cache_bytes,
+            draft: options.draft,
             row_cache: options.row_cache,
             keeps_written: AtomicBool::new(false),
             rewrite: options.rewrite,

@@ -62,6 +62,26 @@ fn what_was_appended_is_counted_by_group_whatever_became_of_it() {
 }
 
 #[test]
+fn frames_leave_the_page_cache_when_nobody_waits_for_them_unless_the_options_keep_them() {
+    for (page_cache_bytes, leave) in [(1 << 20, true), (u64::MAX, false)] {
+        let disk = SimDisk::new(1);
+        let options = LogOptions {
+            page_cache_bytes,
+            ..LogOptions::new(Arc::new(ManualClock::at(0)))
+        };
+        let (hub, mut writer) = open(&disk, options).unwrap();
+        let (tell, told) = std::sync::mpsc::channel();
+        let seen = disk.clone();
+        let done = Box::new(move |_| tell.send(seen.stats().bytes_uncached).unwrap());
+        hub.group(LogGroup(1))
+            .append(vec![entry(1, vec![7; 3 << 20])], done);
+        drive(&mut writer);
+        assert_eq!(told.try_recv(), Ok(0));
+        assert_eq!(disk.stats().bytes_uncached > 0, leave);
+    }
+}
+
+#[test]
 fn callbacks_fire_in_queue_order() {
     let (hub, mut writer) = open_small(&SimDisk::new(1));
     let log = hub.group(LogGroup(1));

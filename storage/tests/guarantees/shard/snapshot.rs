@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use storage::disk::Disk;
+use storage::engine::Draft;
 use storage::failpoint::{Action, Failpoints, Firing};
 use storage::shard::{
     CaptureError, FrameError, ImportError, InstallError, ShardIdentity, ShardOptions, ShardStore,
@@ -271,6 +272,25 @@ fn a_file_damaged_between_import_and_installation_is_not_installed() {
     ));
     assert_eq!(pair.receiver.state_hash(), before);
     checkpoint(&pair.receiver);
+}
+
+#[test]
+fn a_received_state_leaves_the_page_cache_beyond_what_the_options_keep() {
+    for (page_cache_bytes, leaves) in [(0, true), (u64::MAX, false)] {
+        let Pair { disk, sender, .. } = pair();
+        let options = ShardOptions {
+            draft: Draft { page_cache_bytes },
+            ..options()
+        };
+        let receiver = ShardStore::create(disk.clone(), Path::new("/other"), identity(3), options).unwrap();
+        let before = disk.stats().bytes_uncached;
+        let mut import = receiver.begin_import().unwrap();
+        for frame in frames(&sender) {
+            import.push(frame).unwrap();
+        }
+        import.finish().unwrap();
+        assert_eq!(disk.stats().bytes_uncached > before, leaves);
+    }
 }
 
 /// A large checkpoint is committed piece by piece, and all but the last piece are in the file when this one is sent.
