@@ -270,6 +270,25 @@ mod tests {
         cluster.end().await;
     }
 
+    /// The others would be stopped, and its own core not.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hibernation_is_not_due_while_somebody_holds_the_core() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        let host = leader.raft_host();
+        let held = leader.core().await.expect("it runs");
+        let unused = Duration::from_millis(300) + host.options().hibernate_after;
+        let is_long_unused = || {
+            assert!(due(host, leader).is_none());
+            (leader.registered().core.unused_for() > unused).then_some(())
+        };
+        until("it has not been used for long", is_long_unused).await;
+        assert!(cluster.groups.iter().all(|group| !group.hibernates()));
+        drop(held);
+        cluster.hibernates().await;
+        cluster.end().await;
+    }
+
     #[tokio::test(flavor = "multi_thread")]
     async fn hibernating_replicas_keep_only_their_last_entry_in_memory() {
         let cluster = Cluster::start().await;
