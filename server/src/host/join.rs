@@ -10,8 +10,7 @@ use std::time::Duration;
 use client::proto::{InitRequest, JoinRequest};
 use futures_util::future::join_all;
 use placement::{
-    Accepted, Bootstrap, Command, HostId, Limits, Partition, Refusal, ReplicaId, Response, Rules, ShardId,
-    TrustLimits,
+    Accepted, Bootstrap, Command, HostId, Limits, Partition, Refusal, ReplicaId, Response, Rules, TrustLimits,
 };
 use raft::{HostIdentity, RaftHost, RaftOptions};
 
@@ -318,10 +317,7 @@ impl Host {
             };
             match self.propose(&command).await {
                 Ok(Response::Accepted(Accepted::Joined { owed, .. })) => {
-                    for tombstone in owed {
-                        self.pay_tombstone(tombstone.shard, tombstone.replica).await;
-                    }
-                    return;
+                    return self.pay_tombstones(owed).await;
                 }
                 Ok(Response::Accepted(_)) => return,
                 // Its predecessor at this address is not known to be gone yet.
@@ -335,21 +331,6 @@ impl Host {
                 Err(e) => tracing::info!(error = %e, "cannot announce this host yet"),
             }
             tokio::time::sleep(RETRY_PAUSE).await;
-        }
-    }
-
-    async fn pay_tombstone(&self, shard: ShardId, replica: ReplicaId) {
-        if let Err(e) = self.destroy_replica(shard, replica).await {
-            tracing::error!(%shard, %replica, error = %e, "cannot destroy a replica that must not live");
-            return;
-        }
-        let ack = Command::AckTombstone {
-            host: self.id(),
-            replica,
-            now_ms: self.now_ms(),
-        };
-        if let Err(e) = self.propose(&ack).await {
-            tracing::warn!(%shard, %replica, error = %e, "a tombstone could not be acknowledged");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use placement::{ReplicaId, ShardId};
-use raft::{Env, MachineFault, Preparation, Urgency};
+use raft::{Env, Group, MachineFault, Preparation, Urgency};
 use storage::shard::{Absorb, ShardStore};
 use tokio::sync::Notify;
 
@@ -71,7 +71,8 @@ impl Neighbours {
             if tokio::time::timeout(COMPLAINT_PERIOD, changed).await.is_err() {
                 tracing::warn!(
                     shard = absorb.shard,
-                    "the replica to be absorbed is not here, or not frozen"
+                    "the replica to be absorbed is not here, or not frozen; if the merge has ended, move the shard that absorbs it away \
+                     from this host, or start this host with an empty data folder"
                 );
             }
         }
@@ -138,10 +139,30 @@ impl Host {
         if local.store.generation() < by.generation {
             return Err(ReplicaError::InUse(by.replica));
         }
-        local.group.checkpoint(Urgency::Awaited).await?;
-        let left_behind = local.group.leave_log_behind().await;
-        left_behind.map_err(|e| ReplicaError::Checkpoint(MachineFault::Storage(e.to_string())))
+        leave_merge_behind(&local.group).await
     }
+
+    /// Lets the replicas here do without a frozen one whose range began at `start`, after a merge that has ended. Which of them
+    /// absorbs it is not known any more: one whose range ends there, or reaches over it. Once that has applied all that is
+    /// committed, it is past the merge.
+    pub(super) async fn outlive_merged(&self, start: &[u8]) -> Result<(), ReplicaError> {
+        for local in self.shards() {
+            let range = local.store.range();
+            if range.start < start && range.end.is_none_or(|end| end >= start) {
+                let caught_up = local.group.read_index_here().await;
+                caught_up.map_err(|_| ReplicaError::InUse(local.group.replica()))?;
+                leave_merge_behind(&local.group).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What a replica has absorbed is asked for neither after a crash, nor by a member that would be sent the log.
+async fn leave_merge_behind(group: &Group) -> Result<(), ReplicaError> {
+    group.checkpoint(Urgency::Awaited).await?;
+    let left_behind = group.leave_log_behind().await;
+    left_behind.map_err(|e| ReplicaError::Checkpoint(MachineFault::Storage(e.to_string())))
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ mod state;
 mod successors;
 #[cfg(test)]
 pub(crate) mod testing;
+mod tombstones;
 mod windows;
 
 pub(crate) use accesses::AccessOf;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::proto::MoveReplicaRequest;
+use client::proto::{MoveHomeRequest, MoveReplicaRequest};
 use client::{KeyRange, WatchFrom, WatchOptions};
 
 use super::harness::{Cluster, check_all, eventually, godwit, keys, write_all};
@@ -170,6 +170,48 @@ async fn shards_on_different_hosts_are_not_merged() {
         "{error}"
     );
     assert_eq!(ranges(&cluster).await.len(), 2);
+}
+
+/// It has the entry that absorbs, so nobody sends it the state behind it, and the others have given up what it absorbs.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_was_given_up_in_the_middle_of_a_merge_ends_it_when_it_is_back() {
+    let mut cluster = Cluster::start_with(3, 1, &["balancer.dead_after_ms=1000"]).await;
+    let client = cluster.client().await;
+    let whole = cluster.shards().await.remove(0);
+    assert_eq!(split(&cluster, whole.shard_id, "?key30").await, "");
+    let mut hosts = whole.replicas.iter().map(|replica| replica.host_id);
+    let host_id = hosts.rfind(|host| *host != whole.home).unwrap();
+    let dying = cluster.index_of(host_id).await;
+    cluster.hosts[dying].kill();
+    cluster.hosts[dying].start("shard.absorb.before_copy");
+    cluster.wait_until_settled(2).await;
+    let acknowledged = write_all(&client, &keys(60), "apart").await;
+    assert_eq!(merge(&cluster, whole.shard_id).await, "");
+    assert!(!cluster.hosts[dying].runs());
+
+    cluster.hosts[dying].start("");
+    let folder = cluster.hosts[dying].folder.join("data/replicas");
+    eventually("the absorbed replica is gone", || async {
+        let files: Vec<_> = std::fs::read_dir(&folder).unwrap().collect();
+        // The placement group's, and the merged shard's.
+        (files.len() == 2).then_some(()).ok_or(format!("{files:?}"))
+    })
+    .await;
+    // From now on it has to do without, whatever happens.
+    cluster.hosts[dying].kill();
+    cluster.hosts[dying].start("");
+    eventually("it is the home", || async {
+        let request = MoveHomeRequest {
+            shard_id: whole.shard_id,
+            to_host: host_id,
+            reason: "test".into(),
+        };
+        let moved = cluster.admin().move_home(request).await;
+        let is_home = cluster.shards().await[0].home == host_id;
+        is_home.then_some(()).ok_or(format!("{moved:?}"))
+    })
+    .await;
+    check_all(&client, &acknowledged).await;
 }
 
 macro_rules! dies {
