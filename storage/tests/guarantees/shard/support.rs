@@ -31,6 +31,7 @@ pub(crate) fn options() -> ShardOptions {
     ShardOptions {
         failpoints: HostFailpoints::disarmed(),
         cache_bytes: 1 << 20,
+        draft: ShardOptions::default().draft,
         // Reads go to the file, so that damage to it is noticed.
         row_cache: RowCache::default(),
         rewrite: RewriteLimits {
