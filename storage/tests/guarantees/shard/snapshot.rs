@@ -288,7 +288,7 @@ fn a_received_state_leaves_the_page_cache_beyond_what_the_options_keep() {
         for frame in frames(&sender) {
             import.push(frame).unwrap();
         }
-        import.finish().unwrap();
+        drop(import.finish().unwrap());
         assert_eq!(disk.stats().bytes_uncached > before, leaves);
     }
 }
