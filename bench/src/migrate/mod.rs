@@ -29,6 +29,9 @@ const VALUE_BYTES: usize = 1024;
 const WARM_UP_S: f64 = 2.0;
 /// How long the peak is looked for.
 const PEAK_S: f64 = 5.0;
+/// How long the fixed rate goes on before it counts. Hosts still save what the peak has left them: counted, that would lengthen the
+/// tail before the change, and make any change look gentle.
+const SETTLE_S: f64 = 10.0;
 const SLICE_S: f64 = 0.25;
 /// The time after the change: long enough for what the machine does now and then by itself.
 const CALM: Duration = Duration::from_secs(30);
@@ -102,6 +105,7 @@ pub async fn migrate(options: &MigrateOptions, told: impl Fn(&str)) -> anyhow::R
     let per_s = peak.operations as f64 / peak.seconds * options.load_share;
     let load = Load {
         pace: Pace::Open { per_s },
+        warm_up_s: SETTLE_S,
         seconds: options.seconds,
         slice_s: SLICE_S,
         ..fill
