@@ -29,7 +29,7 @@ const VALUE_BYTES: usize = 1024;
 const WARM_UP_S: f64 = 2.0;
 /// How long the peak is looked for.
 const PEAK_S: f64 = 5.0;
-/// How long the fixed rate goes on before it counts. Hosts still save what the peak has left them: counted, that would lengthen the
+/// How long the fixed rate goes on before it counts. The first seconds behind the peak can be slow: counted, they would lengthen the
 /// tail before the change, and make any change look gentle.
 const SETTLE_S: f64 = 10.0;
 const SLICE_S: f64 = 0.25;
