@@ -289,6 +289,9 @@ impl Default for SnapshotConfig {
 pub struct LogConfig {
     /// A segment is closed once it holds this many bytes; it takes as many of the disk from its beginning.
     pub segment_bytes: u64,
+    /// So many files of purged segments are kept and written over, which makes commits cheaper; 0: none. They go when space
+    /// runs short, and at a start.
+    pub spare_segments_max: u64,
     /// Above this many live bytes the groups that pin the oldest segments are checkpointed and purged.
     pub live_bytes_max: u64,
     /// Recent entries held in memory, in bytes; what is not durable yet comes on top.
@@ -302,6 +305,7 @@ impl Default for LogConfig {
     fn default() -> Self {
         LogConfig {
             segment_bytes: 32 * MIB,
+            spare_segments_max: 16,
             live_bytes_max: 1024 * MIB,
             tail_bytes: 32 * MIB,
             page_cache_bytes: MIB,

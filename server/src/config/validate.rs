@@ -273,6 +273,12 @@ impl HostConfig {
             self.log.segment_bytes,
             64 * 1024..=4096 * MIB,
         );
+        within(
+            checks,
+            "log.spare_segments_max",
+            self.log.spare_segments_max,
+            0..=1_024,
+        );
         let live = self.log.segment_bytes.saturating_mul(2)..=u64::MAX >> 1;
         within(checks, "log.live_bytes_max", self.log.live_bytes_max, live);
         within(

@@ -136,6 +136,7 @@ fn open(
         .unwrap_or_default();
     let options = LogOptions {
         segment_bytes: config.log.segment_bytes,
+        spare_segments_max: config.log.spare_segments_max,
         live_bytes_max: config.log.live_bytes_max,
         tail_bytes: memory(config.log.tail_bytes),
         page_cache_bytes: config.log.page_cache_bytes,

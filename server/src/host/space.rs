@@ -68,6 +68,12 @@ pub(crate) struct Look {
 }
 
 impl Look {
+    /// Whether the alarm is near, or raised. Free space counts half, since that of a removed file comes back slowly.
+    fn is_scarce(self, config: &StorageConfig) -> bool {
+        let free_bytes = self.free_bytes / 2;
+        Look { free_bytes, ..self }.is_short(true, config)
+    }
+
     /// Whether there is too little space, given whether there was.
     fn is_short(self, was_short: bool, config: &StorageConfig) -> bool {
         let StorageConfig {
@@ -186,8 +192,19 @@ impl Host {
         space.first_short(self.id(), voters, self.uptime())
     }
 
-    /// What this host takes of its disk.
+    /// What this host takes of its disk, once the log has given up its spare files where space is scarce.
     fn look_at_disk(&self) -> io::Result<Look> {
+        let look = self.measure_disk()?;
+        if !look.is_scarce(&self.config().storage) {
+            return Ok(look);
+        }
+        if let Err(error) = self.shared.log.release_spares() {
+            tracing::warn!(%error, "a spare file of the log stays");
+        }
+        self.measure_disk()
+    }
+
+    fn measure_disk(&self) -> io::Result<Look> {
         let folder = &self.shared.folder;
         Ok(Look {
             used_bytes: folder.taken_bytes()?,

@@ -8,8 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use super::hub::LogOptions;
 use super::record::Record;
 use super::segment_file::SegmentFile;
+use super::spares::Spares;
 use crate::disk::Disk;
 
 const PREFIX: &str = "segment-";
@@ -23,14 +25,16 @@ pub(super) struct LogFiles {
     /// The length that a segment is given when it begins.
     segment_bytes: u64,
     segments: Mutex<BTreeMap<u64, Arc<SegmentFile>>>,
+    pub(super) spares: Spares,
 }
 
 impl LogFiles {
-    pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path, segment_bytes: u64) -> Self {
+    pub(super) fn new(disk: Arc<dyn Disk>, dir: &Path, options: &LogOptions) -> Self {
         Self {
+            spares: Spares::new(disk.clone(), options.spare_segments_max),
             disk,
             dir: dir.to_owned(),
-            segment_bytes,
+            segment_bytes: options.segment_bytes,
             segments: Mutex::default(),
         }
     }
@@ -48,7 +52,10 @@ impl LogFiles {
     /// Begins a segment, durably.
     pub(super) fn begin(&self, first: u64) -> io::Result<()> {
         let path = path_of(&self.dir, first);
-        let segment = SegmentFile::create(&*self.disk, &path, first, self.segment_bytes)?;
+        let segment = match self.spares.take() {
+            Some(spare) => SegmentFile::recycle(&*self.disk, &spare, &path, first)?,
+            None => SegmentFile::create(&*self.disk, &path, first, self.segment_bytes)?,
+        };
         self.insert(first, segment);
         Ok(())
     }
@@ -66,7 +73,18 @@ impl LogFiles {
         segment.append(oldest, records, buffer)
     }
 
-    /// Removes a segment, durably.
+    /// Takes a full segment out of the log, durably. Its file may serve a later one, unless a reader is still at it.
+    pub(super) fn retire(&self, first: u64) -> io::Result<()> {
+        let path = path_of(&self.dir, first);
+        let retired = self.lock().remove(&first);
+        let is_closed = retired.and_then(Arc::into_inner).is_some();
+        match is_closed {
+            true => self.spares.offer(&path),
+            false => self.disk.remove(&path),
+        }
+    }
+
+    /// Removes a segment and its file, durably.
     pub(super) fn remove(&self, first: u64) -> io::Result<()> {
         // Closed only once the lock is free.
         let removed = self.lock().remove(&first);

@@ -1,5 +1,6 @@
 //! The log's handle for the whole host: its groups, its figures, its end.
 
+use std::io;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::Duration;
@@ -23,6 +24,8 @@ pub struct LogOptions {
     pub failpoints: HostFailpoints,
     /// A segment closes when its records reach this many bytes. Each takes so much of the disk from its beginning.
     pub segment_bytes: u64,
+    /// So many files of segments that have left the log are kept, and later segments are written over them.
+    pub spare_segments_max: u64,
     /// Payloads of recent entries held in memory, in bytes. What is not durable yet comes on top.
     pub tail_bytes: usize,
     /// So many of a segment's latest bytes stay in the system's page cache, and up to a mebibyte more. With less than its
@@ -40,6 +43,7 @@ impl LogOptions {
             clock,
             failpoints: HostFailpoints::disarmed(),
             segment_bytes: 16 << 20,
+            spare_segments_max: 16,
             tail_bytes: 32 << 20,
             page_cache_bytes: 1 << 20,
             live_bytes_max: 1 << 30,
@@ -141,6 +145,15 @@ impl LogHub {
     /// [`pinning_groups`](Self::pinning_groups) names whose those are.
     pub fn fill(&self) -> f64 {
         self.hub.lock().segments.live_bytes() as f64 / self.live_bytes_max as f64
+    }
+
+    /// Removes the files that are kept for later segments, for a disk that runs short. Waits for the disk.
+    ///
+    /// # Errors
+    /// When one cannot be removed. It stays until the log is opened again; the log goes on.
+    pub fn release_spares(&self) -> io::Result<()> {
+        let files = self.hub.lock().files.clone();
+        files.map_or(Ok(()), |files| files.spares.release())
     }
 
     /// The log's figures.

@@ -9,7 +9,7 @@
 //! - [`LogWriter`] is the body of the one thread that writes: it takes all that is queued, commits it
 //!   and fires the callbacks in queue order.
 //! - Records live in segments, a file each. A segment is removed whole, oldest first, once nothing
-//!   in it is live. Votes, committed and purged marks are copied into each new segment; entries of
+//!   in it is live; its file may serve a later one. Votes, committed and purged marks are copied into each new segment; entries of
 //!   idle groups are rewritten forward when they alone hold space.
 //! - The guard, a small file of its own, remembers how far the log was flushed and each group's last
 //!   vote. A log behind its guard was rolled back and is refused.
@@ -26,12 +26,14 @@ mod group;
 mod guard;
 mod hub;
 mod index;
+mod layout;
 mod open;
 mod rebuild;
 mod record;
 mod rewrite;
 mod segment_file;
 mod segments;
+mod spares;
 mod state;
 mod writer;
 

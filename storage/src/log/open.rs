@@ -14,8 +14,10 @@ use super::files::{self, LogFiles};
 use super::guard::{Guard, Guarded};
 use super::hub::LogOptions;
 use super::index::{GroupIndex, LogGroup};
+use super::layout::Expected;
 use super::rebuild::Rebuild;
-use super::segment_file::{Expected, SegmentFile};
+use super::segment_file::SegmentFile;
+use super::spares;
 use super::state::LogState;
 use crate::disk::Disk;
 use crate::failpoint;
@@ -38,12 +40,13 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &LogOptions) -> Res
         return Err(OpenLogError::FormerFormat);
     }
     let (guard, guarded) = open_guard(&*disk, dir, options)?;
-    let files = LogFiles::new(disk.clone(), dir, options.segment_bytes);
+    let files = LogFiles::new(disk.clone(), dir, options);
     let (rebuilt, leftover) = read_segments(&*disk, dir, &files, &guarded)?;
     let flushed = rebuilt.last_sequence();
     refuse_behind(&guarded, flushed)?;
     let (groups, segments) = rebuilt.finish();
     refuse_older_votes(&guarded, &groups)?;
+    spares::remove_leftovers(&*disk, dir)?;
     match leftover {
         Leftover::None => {}
         Leftover::Tail(segment) => {

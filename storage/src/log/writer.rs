@@ -233,7 +233,7 @@ impl LogWriter {
     fn remove(&self, dead: &[u64]) -> io::Result<()> {
         for segment in dead {
             failpoint!(self.options.failpoints, "log.before_drop")?;
-            self.files.remove(*segment)?;
+            self.files.retire(*segment)?;
             failpoint!(self.options.failpoints, "log.after_drop")?;
         }
         Ok(())

@@ -387,13 +387,13 @@ fn another_file_is_not_taken_for_a_segment() {
     put_images(&disk, &whole);
     // The format, in the head.
     let mut newer = whole[path].clone();
-    newer[9] = 2;
+    newer[9] = 3;
     let crc = crc32c::crc32c(&newer[..20]);
     newer[20..24].copy_from_slice(&crc.to_be_bytes());
     disk.put_image(path, newer).unwrap();
     let refused = open_outcome(&disk).unwrap_err();
     assert!(
-        matches!(refused, OpenLogError::NewerFormat { found: 2, known: 1 }),
+        matches!(refused, OpenLogError::NewerFormat { found: 3, known: 2 }),
         "{refused}"
     );
 }
