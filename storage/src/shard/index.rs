@@ -97,7 +97,7 @@ pub(crate) struct KeyIndex {
 impl KeyIndex {
     /// The newest version of a key, a deletion included.
     pub(crate) fn head(&self, key: &[u8]) -> Option<&Head> {
-        self.keys.get(key).map(|versions| &versions.head)
+        self.versions_of(key).map(|versions| &versions.head)
     }
 
     /// The newest version of a key that exists.
@@ -159,7 +159,7 @@ impl KeyIndex {
 
     /// Whether this version of a key is recorded.
     pub(crate) fn has(&self, key: &[u8], revision: u64) -> bool {
-        let Some(versions) = self.keys.get(key) else {
+        let Some(versions) = self.versions_of(key) else {
             return false;
         };
         versions.head.mod_revision == revision || versions.older.binary_search(&revision).is_ok()
@@ -225,13 +225,13 @@ impl KeyIndex {
 
     /// The revision of the version that was the newest at `revision`.
     pub(crate) fn revision_at(&self, key: &[u8], revision: u64) -> Option<u64> {
-        self.keys.get(key)?.at(revision)
+        self.versions_of(key)?.at(revision)
     }
 
     /// The revisions of a key's versions, the newest first, without those superseded at or before `floor`. The last may
     /// be a deletion at or before the floor, which nobody sees: only its row tells.
     pub(crate) fn revisions_above(&self, key: &[u8], floor: u64) -> Vec<u64> {
-        let Some(Versions { head, older }) = self.keys.get(key) else {
+        let Some(Versions { head, older }) = self.versions_of(key) else {
             return Vec::new();
         };
         let mut seen = vec![head.mod_revision];
@@ -347,6 +347,14 @@ impl KeyIndex {
 
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
         print.number(self.live_keys).number(self.print_sum)
+    }
+
+    /// A short key is compared faster as a [`Key`] than as bytes.
+    fn versions_of(&self, key: &[u8]) -> Option<&Versions> {
+        match Key::inline(key) {
+            Some(short) => self.keys.get(&short),
+            None => self.keys.get(key),
+        }
     }
 
     /// Takes out a version, if it is still there, and with a deletion all before it.

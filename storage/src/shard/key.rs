@@ -24,6 +24,14 @@ pub(crate) enum Key {
 }
 
 impl Key {
+    /// A copy of a key that is short enough to lie in the tree.
+    pub(crate) fn inline(key: &[u8]) -> Option<Key> {
+        let mut bytes = [0; INLINE_BYTES];
+        bytes.get_mut(..key.len())?.copy_from_slice(key);
+        let len = u8::try_from(key.len()).ok()?;
+        Some(Key::Inline { len, bytes })
+    }
+
     /// Of a key that lies in the tree, numbers that are ordered as it is, and are compared without a call. The last two bytes of the
     /// first are the first two of the second; where only zeros tell two keys apart, the shorter comes first.
     #[inline]
@@ -39,14 +47,7 @@ impl Key {
 impl From<&[u8]> for Key {
     /// Copies the key. Never a slice of a log payload, which would keep the whole payload in memory.
     fn from(key: &[u8]) -> Key {
-        let mut bytes = [0; INLINE_BYTES];
-        match (u8::try_from(key.len()), bytes.get_mut(..key.len())) {
-            (Ok(len), Some(room)) => {
-                room.copy_from_slice(key);
-                Key::Inline { len, bytes }
-            }
-            _ => Key::Shared(key.into()),
-        }
+        Key::inline(key).unwrap_or_else(|| Key::Shared(key.into()))
     }
 }
 
