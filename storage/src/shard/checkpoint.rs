@@ -199,8 +199,10 @@ impl Capture {
     /// The rows leave memory in the step that makes them readable in the file.
     fn settle(&mut self, rows: RowTable, view: ReadView, added_bytes: i64) -> CheckpointReport {
         let mut inner = self.shared.write();
-        inner.rows = Arc::new(rows);
-        inner.newest = Arc::new(view);
+        let replaced = (
+            std::mem::replace(&mut inner.rows, Arc::new(rows)),
+            std::mem::replace(&mut inner.newest, Arc::new(view)),
+        );
         inner.live_bytes = inner.live_bytes.saturating_add_signed(added_bytes);
         inner.frozen = None;
         inner.durable = Durable {
@@ -211,6 +213,9 @@ impl Capture {
         inner.end_checkpoint();
         // None was captured before the shard was absorbed: the two exclude each other.
         inner.has_uncounted_rows = false;
+        // Closing a view takes locks of the engine, which requests are not to wait for.
+        drop(inner);
+        drop(replaced);
         self.settled = true;
         CheckpointReport {
             applied: self.applied(),
