@@ -20,6 +20,8 @@ use crate::disk::BlockFile;
 const BLOCK_BYTES: u64 = 4096;
 /// The most blocks in one call, which are copied for it: few enough for a processor's own cache.
 const RUN_BLOCKS_MAX: usize = 64;
+/// Fewer neighbours than these are strays.
+const RUN_BLOCKS_MIN: usize = 16;
 
 /// A block's offset in the file, and its bytes.
 type Block = (u64, Bytes);
@@ -67,7 +69,11 @@ impl Gather {
     pub(crate) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
         // Before the file is read: a block that leaves meanwhile would be in neither.
         let held = self.held_within(offset, out.len());
-        self.file.read(offset, out)?;
+        let blocks = (offset + out.len() as u64).div_ceil(BLOCK_BYTES) - offset / BLOCK_BYTES;
+        // Where all is held the file has a hole, as a rule, for which the system would fill pages with zeros, and more ahead.
+        if (held.len() as u64) < blocks {
+            self.file.read(offset, out)?;
+        }
         for (at, block) in held {
             let shared = at.max(offset)..(at + BLOCK_BYTES).min(offset + out.len() as u64);
             out[counted_from(offset, &shared)].copy_from_slice(&block[counted_from(at, &shared)]);
@@ -84,6 +90,12 @@ impl Gather {
     /// Writes what is held, but for the last `kept_bytes` of it, whose neighbours may be yet to come. Answers with the bytes
     /// that it left.
     pub(crate) fn write_out(&self, kept_bytes: u64) -> io::Result<u64> {
+        self.write_runs(kept_bytes, 0)
+    }
+
+    /// The same, but stray blocks stay as well while they are at most `stray_bytes_max`; the answer does not count them. Each
+    /// would be a request to the disk, and most are redb's own pages, which it soon reads and writes again.
+    pub(crate) fn write_runs(&self, kept_bytes: u64, stray_bytes_max: u64) -> io::Result<u64> {
         let _writing = self.writing.lock().expect("no panic under this lock");
         let (due, left) = {
             let held = self.held();
@@ -92,6 +104,9 @@ impl Gather {
         };
         let mut joined = Vec::new();
         let runs = due.chunk_by(|(before, _), (next, _)| before + BLOCK_BYTES == *next);
+        let is_stray = |run: &&[Block]| run.len() < RUN_BLOCKS_MIN;
+        let stray_bytes = runs.clone().filter(is_stray).flatten().count() as u64 * BLOCK_BYTES;
+        let runs = runs.filter(|run| stray_bytes > stray_bytes_max || !is_stray(run));
         for run in runs.flat_map(|run| run.chunks(RUN_BLOCKS_MAX)) {
             joined.clear();
             joined.reserve(run.len() * BLOCK_BYTES as usize);
@@ -250,7 +265,7 @@ mod tests {
             let end = start + 1 + chance.below((units - start).min(units / 4));
             let (start, end) = (start as usize * unit, end as usize * unit);
             match chance.below(16) {
-                0 => drop(gather.write_out(start as u64).unwrap()),
+                0 => drop(gather.write_runs(start as u64, end as u64 / 2).unwrap()),
                 1 => {
                     gather.set_len(end as u64).unwrap();
                     gather.set_len(plain.len() as u64).unwrap();
@@ -276,7 +291,9 @@ mod tests {
         let (file, gather) = gather();
         gather.write(0, &[1; BLOCK]).unwrap();
         file.during_next_call(|gather| gather.write_out(0).map(drop));
-        assert_eq!(first_byte(&gather), 1);
+        let mut out = [0; BLOCK + 1];
+        gather.read(0, &mut out).unwrap();
+        assert_eq!((out[0], file.writes.lock().unwrap().len()), (1, 1));
     }
 
     #[test]
@@ -302,5 +319,26 @@ mod tests {
         assert_eq!(first_byte(&gather), 1);
         gather.write_out(0).unwrap();
         assert_eq!(file.bytes.lock().unwrap()[0], 1);
+    }
+
+    #[test]
+    fn what_is_held_is_not_read_from_the_file() {
+        let (file, gather) = gather();
+        gather.write(0, &[1; BLOCK]).unwrap();
+        file.during_next_call(|_| Err(io::Error::other("the file was read")));
+        assert_eq!(first_byte(&gather), 1);
+    }
+
+    #[test]
+    fn strays_stay_until_they_are_too_many() {
+        let (file, gather) = gather();
+        gather.set_len(100 * BLOCK_BYTES).unwrap();
+        let write = |block: u64| gather.write(block * BLOCK_BYTES, &[1; BLOCK]).unwrap();
+        (10..).take(RUN_BLOCKS_MIN).chain([1, 3]).for_each(write);
+        gather.write_runs(0, 2 * BLOCK_BYTES).unwrap();
+        assert_eq!(*file.writes.lock().unwrap(), [(10, RUN_BLOCKS_MIN)]);
+        write(4);
+        gather.write_runs(0, 2 * BLOCK_BYTES).unwrap();
+        assert_eq!(file.writes.lock().unwrap()[1..], [(1, 1), (3, 2)]);
     }
 }

@@ -32,6 +32,8 @@ const PIECE_BYTES_MAX: u64 = 1 << 20;
 const PIECES_MIN: u64 = 16;
 /// What stays behind a piece, for the next: the end of what redb has appended, between whose pages it has yet to write others.
 const KEPT_BYTES: u64 = 256 << 10;
+/// So many bytes of a draft's pages that have few neighbours stay too. Elsewhere they would lengthen the sync of the commit.
+const STRAY_BYTES_MAX: u64 = 512 << 10;
 
 thread_local! {
     /// Whether this thread changes a database.
@@ -133,7 +135,8 @@ impl Pieces {
     }
 
     fn sync_piece(&self) -> io::Result<()> {
-        let kept = self.gather.write_out(KEPT_BYTES)?;
+        let stray_bytes_max = self.draft.map_or(0, |_| STRAY_BYTES_MAX);
+        let kept = self.gather.write_runs(KEPT_BYTES, stray_bytes_max)?;
         self.unsynced.store(kept, Ordering::Relaxed);
         self.synced(self.file().sync_in_turn())?;
         if let Some(draft) = self.draft {
