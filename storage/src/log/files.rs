@@ -121,6 +121,8 @@ fn first_of(path: &Path) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::clock::ManualClock;
+    use crate::sim_disk::SimDisk;
 
     #[test]
     fn names_sort_as_sequences() {
@@ -129,5 +131,23 @@ mod tests {
         assert_eq!(first_of(&path(4711)), Some(4711));
         assert_eq!(first_of(Path::new("/log/log.guard")), None);
         assert_eq!(first_of(&path(7).with_extension("new")), None);
+    }
+
+    #[test]
+    fn a_file_that_is_still_read_is_not_written_over() {
+        let (disk, dir) = (Arc::new(SimDisk::new(1)), Path::new("/log"));
+        disk.create_dir_all(dir).unwrap();
+        let options = LogOptions {
+            segment_bytes: 4096,
+            ..LogOptions::new(Arc::new(ManualClock::at(0)))
+        };
+        let files = LogFiles::new(disk.clone(), dir, &options);
+        files.begin(1).unwrap();
+        files.begin(2).unwrap();
+        let _reader = files.segment(1);
+        files.retire(1).unwrap();
+        assert_eq!(files.spares.take(), None);
+        files.retire(2).unwrap();
+        assert_eq!(disk.list(dir).unwrap(), [files.spares.take().unwrap()]);
     }
 }

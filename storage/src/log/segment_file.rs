@@ -330,4 +330,40 @@ mod tests {
         let found = SegmentFile::open(&disk, path, expected).unwrap();
         assert_eq!((found.rows.len() as u64, found.torn), (frames, false));
     }
+
+    /// The old bytes are the best that a client's value could forge: the very frames that are due, in their places.
+    #[test]
+    fn no_frame_counts_that_the_file_held_before() {
+        let (disk, path, spare) = (SimDisk::new(1), Path::new("log/segment"), Path::new("log/spare"));
+        disk.create_dir_all(Path::new("log")).unwrap();
+        let mut segment = SegmentFile::create(&disk, path, 1, LENGTH).unwrap();
+        let expected = Expected {
+            first: 1,
+            newest: true,
+            flushed: 0,
+        };
+        for frames in [9, 5, 2, 0] {
+            for sequence in 1..=frames {
+                segment.append(1, &[record(sequence)], &mut Vec::new()).unwrap();
+            }
+            let found = SegmentFile::open(&disk, path, expected).unwrap();
+            assert_eq!((found.rows.len() as u64, found.torn), (frames, false));
+            disk.rename(path, spare).unwrap();
+            segment = SegmentFile::recycle(&disk, spare, path, 1).unwrap();
+        }
+    }
+
+    #[test]
+    fn over_old_bytes_a_write_ends_with_its_block() {
+        let (disk, path, spare) = (SimDisk::new(1), Path::new("log/segment"), Path::new("log/spare"));
+        disk.create_dir_all(Path::new("log")).unwrap();
+        SegmentFile::create(&disk, spare, 1, LENGTH).unwrap();
+        let segment = SegmentFile::recycle(&disk, spare, path, 7).unwrap();
+        let before = disk.stats().bytes_written;
+        segment.append(7, &[record(7)], &mut Vec::new()).unwrap();
+        assert_eq!(
+            disk.stats().bytes_written - before,
+            2 * BLOCK_BYTES - HEAD_BYTES as u64
+        );
+    }
 }

@@ -4,4 +4,5 @@ mod damage;
 mod hub;
 mod model;
 mod power_cut;
+mod spares;
 pub(crate) mod support;
