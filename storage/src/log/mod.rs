@@ -9,8 +9,8 @@
 //! - [`LogWriter`] is the body of the one thread that writes: it takes all that is queued, commits it
 //!   and fires the callbacks in queue order.
 //! - Records live in segments, a file each. A segment is removed whole, oldest first, once nothing
-//!   in it is live; its file may serve a later one. Votes, committed and purged marks are copied into each new segment; entries of
-//!   idle groups are rewritten forward when they alone hold space.
+//!   in it is live; its file may serve a later one. Votes, committed and purged marks are copied into
+//!   each new segment; entries of idle groups are rewritten forward when they alone hold space.
 //! - The guard, a small file of its own, remembers how far the log was flushed and each group's last
 //!   vote. A log behind its guard was rolled back and is refused.
 //!
