@@ -330,6 +330,14 @@ mod tests {
     }
 
     #[test]
+    fn space_is_scarce_before_it_is_short() {
+        assert!(!look(950, 210).is_scarce(&LIMITS));
+        for near in [look(951, 210), look(950, 209)] {
+            assert!(near.is_scarce(&LIMITS) && !near.is_short(false, &LIMITS));
+        }
+    }
+
+    #[test]
     fn without_limits_there_is_always_space() {
         let none = StorageConfig {
             quota_bytes: 0,

@@ -97,6 +97,31 @@ fn alarms(cluster: &Cluster) -> String {
     out
 }
 
+/// How many files of purged segments a host's log keeps.
+fn spares(cluster: &Cluster, host: usize) -> usize {
+    let files = std::fs::read_dir(cluster.hosts[host].folder.join("data/log")).unwrap();
+    let paths = files.map(|file| file.unwrap().path());
+    paths
+        .filter(|path| path.extension().is_some_and(|end| end == "spare"))
+        .count()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_without_space_keeps_no_spare_files_of_its_log() {
+    let cluster = start().await;
+    let client = cluster.client().await;
+    fill(&client).await;
+    eventually("only the host without a quota has spares", || async {
+        // Entries that add nothing bring the next purge about.
+        client.delete("no such key").await.map_err(|e| e.to_string())?;
+        match (spares(&cluster, 0), spares(&cluster, 1)) {
+            (1.., 0) => Ok(()),
+            counts => Err(format!("{counts:?}")),
+        }
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_without_space_refuses_what_adds_and_nothing_else() {
     let cluster = start().await;
