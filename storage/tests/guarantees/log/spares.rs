@@ -13,7 +13,7 @@ use super::support::*;
 
 const GROUP: LogGroup = LogGroup(1);
 /// More than a small segment takes, so the next commit begins another.
-const FILLER: [u8; 20_000] = [b'f'; 20_000];
+static FILLER: [u8; 20_000] = [b'f'; 20_000];
 
 fn spares(disk: &SimDisk) -> usize {
     let is_spare = |path: &&PathBuf| path.extension().is_some_and(|end| end == "spare");
