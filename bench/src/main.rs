@@ -24,6 +24,9 @@ use cli::{
 };
 use output::write_json;
 
+#[global_allocator]
+static ALLOCATOR: server::Allocator = server::Allocator;
+
 /// Where one dimension of a scale varies, the other has this.
 const BASE_KEYS: u64 = 100_000;
 const BASE_SHARDS: u32 = 16;

@@ -19,6 +19,9 @@ use jepsen::workload::WorkloadName;
 use cli::{Cli, Command, MutantsArgs, Network, RunArgs, SimulateArgs};
 use say::{all_was_said, say};
 
+#[global_allocator]
+static ALLOCATOR: server::Allocator = server::Allocator;
+
 fn main() -> ExitCode {
     let mut arguments = std::env::args_os().skip(1).peekable();
     if arguments.peek().is_some_and(|first| first == "godwit") {

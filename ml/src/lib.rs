@@ -17,6 +17,7 @@ mod evaluate;
 mod forecaster;
 pub mod partition;
 mod profile;
+mod study;
 mod window;
 mod zone_map;
 
@@ -29,17 +30,19 @@ pub use affinity::{
 pub use baselines::{
     Ewma, HourOfDay, LastAccess, LastWindow, Rule, RuleForecaster, SeasonalNaive, StaticHash, StaticMajority,
 };
-pub use evaluate::field;
 pub use evaluate::{
-    BoundedOptimum, Bounds, CalibrationScore, Cell, Contender, Contestant, Forecasts, Gate, GateConfig,
-    GateError, GateReport, Ground, HeadRoom, HeadRoomScore, Ledger, MODEL_HESITATION, MOVE_DELAY_WINDOWS,
-    Mixture, Mover, ORIGINS_MAX, Objective, Prices, ReplayConfig, ReplayScore, Standing, Standings, Terms,
-    Tournament, VoterChoice, Voters, bounded_optimum, head_room, optimum, replay, replay_oracle,
-    run_tournament, run_tournament_observed,
+    Contestant, Gate, GateConfig, GateError, GateReport, MODEL_HESITATION, Objective, ReplayConfig,
+    ReplayScore, VoterChoice, Voters, replay, replay_oracle,
 };
 pub use forecaster::{Expectation, Forecaster, OriginNames, shares_ppm};
 pub use partition::{KeyLoad, KeyLoads, KeyRanges};
 pub use profile::{Counts, WindowLength};
+pub use study::field;
+pub use study::{
+    BoundedOptimum, Bounds, CalibrationScore, Cell, Contender, Forecasts, Ground, HeadRoom, HeadRoomScore,
+    Ledger, MOVE_DELAY_WINDOWS, Mixture, Mover, ORIGINS_MAX, Prices, Standing, Standings, Terms, Tournament,
+    bounded_optimum, head_room, optimum, run_tournament, run_tournament_observed,
+};
 pub use window::{
     OriginCount, TOUCHES_MAX, Touch, WindowAggregator, WindowCounts, WindowError, digest, each_window,
     key_digests, prefix_of, windows_of,

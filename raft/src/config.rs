@@ -6,7 +6,7 @@ use std::time::Duration;
 use openraft::{Config, SnapshotPolicy};
 use storage::seeded_bug;
 
-use crate::transfers::SnapshotLimits;
+use crate::snapshot::transfers::SnapshotLimits;
 
 /// Timing and limits of every group on a host.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -19,8 +19,8 @@ use crate::env::{Connecting, Connector, Env, TokioExecutor};
 use crate::log_store::LogStore;
 use crate::machine::{Captured, Imported, Machine, MachineFault, Response, SnapshotSink, SnapshotSource};
 use crate::runtime::{ClockSkew, HostContext};
+use crate::snapshot::transfers::{SnapshotLimits, Transfers};
 use crate::state_machine::{Cell, FlushGate, StateMachine};
-use crate::transfers::{SnapshotLimits, Transfers};
 use crate::types::{Position, TypeConfig};
 
 struct NoNetwork;

@@ -17,8 +17,8 @@ use crate::hibernation;
 use crate::host::{RaftHost, Registered};
 use crate::machine::{MachineFault, Response};
 use crate::peer::COMMAND_BYTES_MAX;
+use crate::snapshot::transfers::SnapshotProgress;
 use crate::state_machine::Urgency;
-use crate::transfers::SnapshotProgress;
 use crate::types::{Command, ConfStamp, LeaderId, LogId, Membership, Position, TypeConfig};
 
 /// How long the first members of a group may take to become durable.

@@ -20,14 +20,14 @@ use crate::failover;
 use crate::group::Group;
 use crate::log_store::{LogStore, Told};
 use crate::machine::Machine;
-use crate::pacing::SnapshotRates;
 use crate::peer::{CallError, Link, NetworkFactory, Peers};
 use crate::proto;
 use crate::proto::message::Body;
 use crate::pulse;
-use crate::put_off::PutOff;
+use crate::snapshot::pacing::SnapshotRates;
+use crate::snapshot::put_off::PutOff;
+use crate::snapshot::transfers::{SnapshotCounts, Transfers};
 use crate::state_machine::{Cell, FlushGate, StateMachine};
-use crate::transfers::{SnapshotCounts, Transfers};
 
 /// How long an append may stay unanswered before its stream is started afresh.
 const APPEND_REPLY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -26,20 +26,17 @@ mod handover;
 mod hibernation;
 mod host;
 mod inspect;
-mod log_length;
 mod log_store;
 mod machine;
-mod pacing;
 mod peer;
 mod pulse;
-mod put_off;
 mod read;
 mod runtime;
+mod snapshot;
 mod state_machine;
 mod succession;
 #[cfg(test)]
 mod test_cluster;
-mod transfers;
 mod types;
 
 #[allow(missing_docs, unreachable_pub, clippy::all)]
@@ -59,11 +56,11 @@ pub use inspect::{EntryPrint, Role, Vitals};
 pub use machine::{
     Captured, Imported, Machine, MachineFault, Preparation, Release, Response, SnapshotSink, SnapshotSource,
 };
-pub use pacing::SnapshotRates;
 pub use peer::{COMMAND_BYTES_MAX, PeerService, serve_peer};
 pub use read::ReadError;
 pub use runtime::{ClockSkew, HostContext};
+pub use snapshot::pacing::SnapshotRates;
+pub use snapshot::transfers::{SnapshotCounts, SnapshotLimits, SnapshotProgress};
 pub use state_machine::Urgency;
 pub use succession::{LogEnd, Succession, SuccessionError};
-pub use transfers::{SnapshotCounts, SnapshotLimits, SnapshotProgress};
 pub use types::{ConfStamp, Position};

@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 use crate::convert::Mark;
 use crate::env::Env;
 use crate::machine::{Captured, Imported, Machine, MachineFault, Preparation, Release, Response};
-use crate::put_off::PutOff;
+use crate::snapshot::put_off::PutOff;
 use crate::types::{ConfStamp, Entry, LeaderId, LogId, Member, Position, StoredMembership, TypeConfig};
 
 pub(crate) type RaftSnapshotMeta = SnapshotMeta<LeaderId, u64, Member>;

@@ -2,6 +2,9 @@
 
 use std::process::ExitCode;
 
+#[global_allocator]
+static ALLOCATOR: server::Allocator = server::Allocator;
+
 fn main() -> ExitCode {
     server::program::main(std::env::args_os())
 }

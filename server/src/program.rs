@@ -5,6 +5,7 @@ use std::num::NonZero;
 use std::process::ExitCode;
 
 use clap::Parser;
+pub use godwit_node::process::background_command;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::{Cli, Command};
@@ -12,36 +13,6 @@ use crate::verbs::{self, Exit};
 
 /// What the shell hears when the arguments make no sense (`EX_USAGE` of sysexits.h): 2 means that a key is absent.
 const USAGE: u8 = 64;
-
-/// How this very program is started again, up to the verb: programs that hold all of `godwit` have it as a verb of theirs.
-///
-/// # Errors
-/// When it cannot be told where the program lies.
-pub(crate) fn own_command() -> std::io::Result<Vec<OsString>> {
-    let program = std::env::current_exe()?.into_os_string();
-    let verb = std::env::args_os().nth(1).filter(|verb| verb == "godwit");
-    Ok(std::iter::once(program).chain(verb).collect())
-}
-
-/// This very program, up to the verb, as a process of one thread that gets the processor only when nothing else wants it:
-/// serving must not notice what can wait. Where the system has no such class (`chrt`), it is as nice as can be.
-///
-/// # Errors
-/// When it cannot be told where the program lies.
-pub fn background_command() -> std::io::Result<tokio::process::Command> {
-    let idle = ["chrt", "--idle", "0"];
-    let may_idle = std::process::Command::new(idle[0])
-        .args(&idle[1..])
-        .arg("true")
-        .output();
-    let mut command = tokio::process::Command::new("nice");
-    command.args(["-n", "19"]).env("RAYON_NUM_THREADS", "1");
-    if may_idle.is_ok_and(|said| said.status.success()) {
-        command.args(idle);
-    }
-    command.args(own_command()?);
-    Ok(command)
-}
 
 /// Parses the arguments (the first is the program's name), runs the verb and says how it ended.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {

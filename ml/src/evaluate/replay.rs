@@ -143,14 +143,14 @@ struct Home {
 }
 
 /// Where homes are, and what they have served.
-pub(super) struct Homes<'a> {
+pub(crate) struct Homes<'a> {
     config: ReplayConfig<'a>,
     homes: BTreeMap<ShardId, Home>,
     score: ReplayScore,
 }
 
 impl<'a> Homes<'a> {
-    pub(super) fn new(config: ReplayConfig<'a>) -> Self {
+    pub(crate) fn new(config: ReplayConfig<'a>) -> Self {
         Self {
             config,
             homes: BTreeMap::new(),
@@ -159,7 +159,7 @@ impl<'a> Homes<'a> {
     }
 
     /// What they got so far.
-    pub(super) fn score(&self) -> ReplayScore {
+    pub(crate) fn score(&self) -> ReplayScore {
         self.score
     }
 
@@ -172,7 +172,7 @@ impl<'a> Homes<'a> {
     }
 
     /// Moves a shard's home to the best of its voters, once staying has cost enough. Of equals the present one stays.
-    pub(super) fn choose(&mut self, shard: ShardId, forecast: &ShardForecast) {
+    pub(crate) fn choose(&mut self, shard: ShardId, forecast: &ShardForecast) {
         let mut home = self.home_of(shard);
         let voters = self.config.voters.of(shard);
         let share_of = |zone| u64::from(forecast.shares.of(zone));
@@ -243,7 +243,7 @@ impl<'a> Homes<'a> {
     }
 
     /// Counts what a window's accesses cost.
-    pub(super) fn serve(&mut self, window: &WindowCounts) {
+    pub(crate) fn serve(&mut self, window: &WindowCounts) {
         for (shard, by_zone) in &window.shards {
             let home = self.home_of(*shard).zone;
             let quorum = self.quorum_micros(home, self.config.voters.of(*shard));

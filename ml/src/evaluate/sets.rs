@@ -11,7 +11,7 @@ const TRIED_MAX: usize = 5_000;
 
 /// All sets of `size` numbers below `of`.
 #[derive(Clone, Debug)]
-pub(super) struct Sets {
+pub(crate) struct Sets {
     of: usize,
     size: usize,
     /// Each of them, in order; empty if there are too many.
@@ -20,7 +20,7 @@ pub(super) struct Sets {
 
 impl Sets {
     /// `size` is taken to be no more than `of`.
-    pub(super) fn new(of: usize, size: usize) -> Self {
+    pub(crate) fn new(of: usize, size: usize) -> Self {
         let size = size.min(of);
         let all = match number(of, size) <= TRIED_MAX {
             true => subsets(of, size),
@@ -30,7 +30,7 @@ impl Sets {
     }
 
     /// The cheapest, in ascending order; of equals the first. Costs must be ordered wholly.
-    pub(super) fn cheapest<T>(
+    pub(crate) fn cheapest<T>(
         &self,
         cost: impl Fn(&[usize]) -> T,
         order: impl Fn(&T, &T) -> Ordering,

@@ -23,7 +23,7 @@ use crate::proto::message::Body;
 const QUEUE_MAX: usize = 16 * 1024;
 /// Calls taken off the queue at a time.
 const BATCH_MAX: usize = 1024;
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// How often a peer is asked for a sign of life.

@@ -1,19 +1,14 @@
 //! How hosts reach each other: one long-lived stream to each peer for all groups, snapshots on their own.
 //!
 //! `link` is the outgoing side, `incoming` the other, `wire` what lies between them, `network` what openraft sees,
-//! `snapshot` and `receive` the transfer of a whole state, which goes by gRPC (`service`), `catch_up` how fast the log behind
-//! it follows.
+//! `service` the gRPC endpoint of [`crate::snapshot`].
 //! A message lost with its connection is reported to the caller at once, never waited for.
 
-mod catch_up;
-mod growth;
 mod incoming;
-mod link;
-mod network;
-mod pipeline;
-mod receive;
+pub(crate) mod link;
+pub(crate) mod network;
+pub(crate) mod pipeline;
 mod service;
-mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, RwLock};

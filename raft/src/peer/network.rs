@@ -23,15 +23,18 @@ use storage::log::{LogGroup, LogHub};
 use storage::seeded_bug;
 use tokio::sync::oneshot;
 
-use super::catch_up::{CatchUp, LOG_FILL_MAX, OwnHost};
+use super::CallError;
+use super::Link;
+use super::Peers;
 use super::pipeline::{last_of, pipeline};
-use super::{CallError, Link, Peers, snapshot};
 use crate::convert;
 use crate::log_store::Told;
 use crate::proto;
 use crate::proto::message::Body;
+use crate::snapshot::catch_up::{CatchUp, LOG_FILL_MAX, OwnHost};
+use crate::snapshot::send;
+use crate::snapshot::transfers::Transfers;
 use crate::state_machine::{Cell, RaftSnapshot, SnapshotContent};
-use crate::transfers::Transfers;
 use crate::types::{Member, TypeConfig, Vote};
 
 /// Appends to one replica that travel at once.
@@ -115,7 +118,7 @@ pub(crate) struct Sender {
     log: LogHub,
     keep_entries: u64,
     /// A snapshot between two of its rounds. Never locked: openraft wants a sender that is `Sync`.
-    under_way: Mutex<Option<snapshot::UnderWay>>,
+    under_way: Mutex<Option<send::UnderWay>>,
 }
 
 impl Sender {
@@ -305,7 +308,7 @@ impl NetSnapshot<TypeConfig> for Sender {
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         // The view is opened now, so it may cover more than the metadata said: its own mark is sent along.
-        let transfer = snapshot::Outgoing {
+        let transfer = send::Outgoing {
             peers: self.peers.clone(),
             host: self.host,
             group: self.group,

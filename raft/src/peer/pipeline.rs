@@ -114,13 +114,13 @@ impl InFlight {
 }
 
 /// The last entry of an append, or the one it builds upon.
-pub(super) fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
+pub(crate) fn last_of(request: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     let last = request.entries.last().map(|entry| entry.log_id);
     last.or(request.prev_log_id)
 }
 
 /// Bytes of an append's commands.
-pub(super) fn command_bytes(request: &AppendEntriesRequest<TypeConfig>) -> usize {
+pub(crate) fn command_bytes(request: &AppendEntriesRequest<TypeConfig>) -> usize {
     let commands = request
         .entries
         .iter()

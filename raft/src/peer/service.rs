@@ -8,12 +8,12 @@ use std::sync::{Arc, OnceLock};
 use storage::seeded_bug;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::receive::receive;
 use super::{MESSAGE_BYTES_MAX, PROTOCOL};
 use crate::host::{Lookup, RaftHost};
 use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::proto::refusal::Kind;
+use crate::snapshot::receive::receive;
 
 /// Serves the peer protocol's calls for one host.
 #[derive(Clone)]

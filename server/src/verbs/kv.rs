@@ -23,7 +23,7 @@ use crate::cli::{
     CasArgs, CasExpect, CompactArgs, ConnectArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs, KvVerb,
     LeaseArgs, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
 };
-use crate::trace;
+use godwit_node::trace;
 
 /// Stands for standard input.
 const STDIN: &str = "-";

@@ -17,11 +17,9 @@ use super::outcome::Exit;
 use super::text::{self, numbers, words};
 use crate::cli::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
 use crate::config::PolicyName;
-use crate::controller::{plan_costs, plan_options, slow_average};
 use crate::net::{DistanceError, read_rtt_matrix};
-use crate::simulator::{
-    HostsError, Played, Player, Score, Settings, Site, TraceError, play, read, read_hosts,
-};
+use godwit_node::controller::{plan_costs, plan_options, slow_average};
+use godwit_plansim::{HostsError, Played, Player, Score, Settings, Site, TraceError, play, read, read_hosts};
 
 const MINUTE_MS: u64 = 60_000;
 

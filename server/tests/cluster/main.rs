@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access_splits;
+mod arrows;
 mod backups;
 mod bad_input;
 mod control;
@@ -37,3 +38,4 @@ mod trust;
 mod versions;
 mod watches;
 mod windows;
+mod wire;

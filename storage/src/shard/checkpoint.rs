@@ -14,11 +14,11 @@ use std::sync::atomic::Ordering;
 use bytes::{Bytes, BytesMut};
 
 use super::file::{SESSIONS, checkpoint_body, position, write_meta};
-use super::fresh::FreshRows;
-use super::key::Key;
 use super::machine::Position;
+use super::mvcc::fresh::FreshRows;
+use super::mvcc::key::Key;
+use super::mvcc::rows::{RowTable, RowWriter, write_rows};
 use super::record::{CheckpointBody, Kind, SessionBody, row_key, seal, seal_into};
-use super::rows::{RowTable, RowWriter, write_rows};
 use super::store::{Activity, Durable, Inner, ShardStore, Shared};
 use crate::engine::{Durability, ReadEngineError, ReadView, WriteEngineError, WriteTx};
 use crate::failpoint;

@@ -14,11 +14,11 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::merge::MergeStep;
 use super::record::{
     BatchBody, EndedLeasesBody, Kind, MergeBody, ScrubBody, SplitBody, UnsealError, kind_of, seal, unseal,
 };
-use super::split::Split;
+use super::reshard::merge::MergeStep;
+use super::reshard::split::Split;
 
 /// A change to a shard's data. Applied at most once for each (session, sequence).
 #[derive(Clone, PartialEq, Message)]

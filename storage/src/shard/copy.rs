@@ -3,9 +3,9 @@
 use bytes::Bytes;
 
 use super::file::{OpenShardError, SESSIONS, write_sessions};
+use super::mvcc::rows::{RowTable, RowWriter, StoredRow, write_rows};
 use super::record::{CheckpointBody, Kind, verify};
 use super::rewrite::RewriteError;
-use super::rows::{RowTable, RowWriter, StoredRow, write_rows};
 use crate::engine::{Durability, Engine, ReadEngineError, ReadView, WriteEngineError};
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;

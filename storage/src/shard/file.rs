@@ -18,18 +18,18 @@ use std::io;
 
 use bytes::Bytes;
 
-use super::arrivals::Arrivals;
 use super::bounds;
 use super::lease::Leases;
 use super::limits::Limits;
 use super::machine::{Position, ShardRange, State};
+use super::mvcc::retention::Retention;
+use super::mvcc::rows::RowTable;
 use super::record::{
     CheckpointBody, IdentityBody, Kind, PositionBody, Row, SessionBody, UnsealError, seal, split_row_key,
     unseal,
 };
-use super::retention::Retention;
-use super::rows::RowTable;
-use super::split::Born;
+use super::reshard::split::Born;
+use super::snapshot::arrivals::Arrivals;
 use crate::bulk::Bulk;
 use crate::engine::{
     Durability, Engine, OpenEngineError, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx,

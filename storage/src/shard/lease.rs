@@ -16,9 +16,9 @@ use super::bounds;
 use super::command::{GrantLease, KeepLease};
 use super::extent::{Extent, Span};
 use super::fingerprint::Fingerprint;
-use super::key::Key;
 use super::limits::Limits;
 use super::machine::{Refusal, ShardRange};
+use super::mvcc::key::Key;
 use super::record::LeaseBody;
 
 /// The longest that a lease may last without being renewed: a year, in milliseconds.

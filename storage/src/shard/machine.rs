@@ -22,16 +22,16 @@ use super::command::{
     NewGroup, Operation, Put, RevokeLease, Transaction,
 };
 use super::fingerprint::Fingerprint;
-use super::fresh::{FreshRow, FreshRows};
-use super::index::{Head, KeyIndex};
-use super::key::Key;
 use super::lease::Leases;
 use super::limits::Limits;
+use super::mvcc::fresh::{FreshRow, FreshRows};
+use super::mvcc::index::{Head, KeyIndex};
+use super::mvcc::key::Key;
+use super::mvcc::retention::Retention;
+use super::mvcc::values::StoredValues;
 use super::record::{LimitsBody, Row};
-use super::retention::Retention;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::transaction::Acted;
-use super::values::StoredValues;
 use crate::seeded_bug;
 
 /// A position in the shard's log.

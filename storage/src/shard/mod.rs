@@ -23,68 +23,52 @@
 //!
 //! It does not know who proposes, what a host is, or what the caller's mark means.
 
-mod arrivals;
 mod bounds;
-pub mod changes;
 pub mod checkpoint;
 pub mod command;
 mod copy;
-mod dead;
-mod dying;
-mod estate;
-pub mod export;
 mod extent;
 mod file;
 mod fingerprint;
 mod folder;
-mod frame;
-mod fresh;
 mod idle;
-pub mod import;
-mod index;
-mod key;
 mod lease;
 mod limits;
 pub mod machine;
-mod merge;
-mod read;
+mod mvcc;
 mod record;
-mod retention;
+mod reshard;
 pub mod rewrite;
-mod row_cache;
-mod rows;
 pub mod scrub;
 mod session;
-mod split;
-mod stage;
+mod snapshot;
 pub mod store;
-pub mod survivor;
-mod sweep;
 mod transaction;
-mod values;
 
-pub use changes::{ChangePage, ChangeQuery};
 pub use checkpoint::{Capture, CaptureError, CheckpointError, CheckpointReport};
 pub use command::{
     Batch, DecodeError, EndedLease, NewGroup, decode_batch, encode_batch, encode_ended_leases,
     encode_merge_step, encode_new_group, encode_scrub, encode_split, encoded_mutations,
 };
-pub use export::{Export, ExportError};
 pub use file::OpenShardError;
-pub use frame::FrameError;
-pub use import::{Import, ImportError, ImportedFile, InstallError};
 pub use lease::LeaseState;
 pub use limits::{Limits, UnknownLimit};
 pub use machine::{KeyValue, Outcome, OutcomeKind, Position, Refusal, ShardRange};
-pub use merge::{Absorb, AbsorbError, Freeze, MergeStep, Thaw};
-pub use read::{Found, History, ReadError, ScanPage, ShardStats};
+pub use mvcc::changes;
+pub use mvcc::changes::{ChangePage, ChangeQuery};
+pub use mvcc::read::{Found, History, ReadError, ScanPage, ShardStats};
+pub use mvcc::row_cache::{RowCache, RowCacheStats};
+pub use mvcc::sweep::SweepLimits;
 pub use record::UnsealError;
+pub use reshard::merge::{Absorb, AbsorbError, Freeze, MergeStep, Thaw};
+pub use reshard::split::{Heir, SPLIT_BASE, Split, Successor};
+pub use reshard::stage::StageError;
 pub use rewrite::{FileSize, RewriteError, RewriteLimits, RewriteReport};
-pub use row_cache::{RowCache, RowCacheStats};
 pub use scrub::{ScrubError, ScrubPoint, Scrubbed};
-pub use split::{Heir, SPLIT_BASE, Split, Successor};
-pub use stage::StageError;
+pub use snapshot::export::{Export, ExportError};
+pub use snapshot::frame::FrameError;
+pub use snapshot::import::{Import, ImportError, ImportedFile, InstallError};
+pub use snapshot::survivor::SurvivorError;
+pub use snapshot::{export, import, survivor};
 pub use store::{ApplyError, CreateShardError, ShardIdentity, ShardOptions, ShardStore};
-pub use survivor::SurvivorError;
-pub use sweep::SweepLimits;
 pub use transaction::Acted;

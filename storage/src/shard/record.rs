@@ -14,8 +14,8 @@
 
 use super::command::EndedLease;
 use super::extent::Span;
-use super::merge::MergeStep;
-use super::split::Split;
+use super::reshard::merge::MergeStep;
+use super::reshard::split::Split;
 use crate::seeded_bug;
 use bytes::{Bytes, BytesMut};
 use prost::Message;

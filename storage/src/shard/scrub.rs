@@ -13,9 +13,9 @@
 //! visible past, a compaction or another range, says so and is no finding.
 
 use super::fingerprint::Fingerprint;
-use super::index::{Head, head_fingerprint};
 use super::machine::Position;
-use super::read::{Located, ReadError};
+use super::mvcc::index::{Head, head_fingerprint};
+use super::mvcc::read::{Located, ReadError};
 use super::store::{Inner, ShardStore};
 
 /// Keys that are taken from the index under one lock.
@@ -156,7 +156,7 @@ impl ShardStore {
             lease: pair.lease,
         };
         inner.state.fresh.remove(pair.mod_revision, key);
-        let spoilt = super::fresh::FreshRow { key: own, row };
+        let spoilt = super::mvcc::fresh::FreshRow { key: own, row };
         inner.state.fresh.insert(pair.mod_revision, spoilt);
         true
     }

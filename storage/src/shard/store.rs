@@ -26,22 +26,22 @@ use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, writ
 use super::folder::{
     beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover, remove_leftovers,
 };
-use super::fresh::FreshRows;
 use super::idle::CacheUse;
-use super::key::Key;
 use super::limits::Limits;
 use super::machine::{Outcome, OutcomeKind, Position, ShardRange, State, apply_batch};
-use super::merge::{Dowry, MergeStep};
-use super::read::{Located, ReadError};
+use super::mvcc::fresh::FreshRows;
+use super::mvcc::key::Key;
+use super::mvcc::read::{Located, ReadError};
+use super::mvcc::row_cache::RowCache;
+use super::mvcc::rows::RowTable;
+use super::mvcc::sweep::SweepLimits;
+use super::mvcc::values::StoredValues;
 use super::record::IdentityBody;
+use super::reshard::merge::{Dowry, MergeStep};
+use super::reshard::split::Heir;
+use super::reshard::stage::Staged;
 use super::rewrite::{FileSize, RewriteLimits};
-use super::row_cache::RowCache;
-use super::rows::RowTable;
 use super::scrub::ScrubPoint;
-use super::split::Heir;
-use super::stage::Staged;
-use super::sweep::SweepLimits;
-use super::values::StoredValues;
 use crate::disk::Disk;
 use crate::engine::{Draft, Durability, Engine, ReadView, WriteEngineError};
 use crate::failpoint;

@@ -17,10 +17,10 @@ use bytes::Bytes;
 
 use super::bounds;
 use super::command::{Act, Action, Compare, DeleteRange, Operand, Relation, Scan, Transaction};
-use super::index::Head;
-use super::key::Key;
 use super::machine::{KeyValue, OutcomeKind, Refusal, State};
-use super::values::StoredValues;
+use super::mvcc::index::Head;
+use super::mvcc::key::Key;
+use super::mvcc::values::StoredValues;
 use crate::seeded_bug;
 
 /// What one action of a transaction did.

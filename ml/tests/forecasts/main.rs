@@ -1,0 +1,5 @@
+//! Forecasts and policies, on real and synthetic traces.
+
+mod flights;
+mod policies;
+mod synthetic;

@@ -1,0 +1,10 @@
+//! Snapshot transfers: when one is needed, sending and receiving it, rate limits, and the log that follows.
+
+pub(crate) mod catch_up;
+pub(crate) mod growth;
+pub(crate) mod log_length;
+pub(crate) mod pacing;
+pub(crate) mod put_off;
+pub(crate) mod receive;
+pub(crate) mod send;
+pub(crate) mod transfers;

@@ -1,0 +1,109 @@
+//! What the simulator expects of each policy on the measured days, before a cluster shows it: the forecasters and the planner
+//! that serve, from where the cluster's shards lie when a policy begins, on the trace's own counts.
+//!
+//! Left out: all that a real cluster may do otherwise, which is what the comparison is for.
+
+use std::collections::BTreeMap;
+
+use ml::WindowLength;
+use placement::planner::Mode;
+use placement::{Limits, Rules, ShardId, Zone};
+
+use super::cluster::Cluster;
+use super::prepare::Prepared;
+use super::{DemoError, REPLICATION_FACTOR};
+use crate::report::{Catalogue, Prediction};
+use godwit_node::config::{BalancerConfig, PolicyName};
+use godwit_node::controller::{forecaster, plan_costs, plan_options};
+use godwit_plansim::{Placed, Player, Settings, Site, play};
+
+/// All reads of the demo rely on a lease.
+const LEASE_READS_PPM: u32 = 1_000_000;
+/// More than a host of the demo will hold.
+const CAPACITY_BYTES: u64 = 1 << 40;
+
+/// Puts homes where each policy begins, and plays all policies from there.
+pub(crate) async fn predict(
+    policies: &[PolicyName],
+    cluster: &Cluster,
+    prepared: &Prepared,
+) -> Result<Catalogue<Prediction>, DemoError> {
+    cluster.reset_homes(prepared.open_window()).await?;
+    let sites: Vec<Site> = prepared.sites.iter().map(site).collect();
+    let settings = Settings {
+        sites: &sites,
+        rtt: &prepared.rtt,
+        rules: Rules {
+            replication_factor: REPLICATION_FACTOR,
+            ..Rules::default()
+        },
+        limits: Limits {
+            home_dwell_windows: 0,
+            ..Limits::default()
+        },
+        costs: plan_costs(),
+        lease_reads_ppm: LEASE_READS_PPM,
+        placed: placed(cluster, prepared).await?,
+    };
+    let expected = policies.iter().map(|policy| {
+        let score =
+            play(player(*policy, prepared)?, &prepared.played, &settings).map_err(DemoError::Cluster)?;
+        let prediction = Prediction {
+            local_access_ratio: score.local_ratio(),
+            rtt_mean_us: score.mean_home_micros(),
+            latency_mean_us: score.mean_micros(),
+            home_moves: score.home_moves,
+        };
+        Ok((*policy, prediction))
+    });
+    expected.collect()
+}
+
+fn site(site: &super::prepare::Site) -> Site {
+    Site {
+        host: "host".to_owned(),
+        zone: site.zone.0.clone(),
+        region: site.region.clone(),
+        lat: 0.0,
+        lon: 0.0,
+        capacity_bytes: CAPACITY_BYTES,
+    }
+}
+
+/// The policy as the controller begins it, with the demo's model.
+fn player(policy: PolicyName, prepared: &Prepared) -> Result<Player, DemoError> {
+    let zones: Vec<Zone> = prepared.sites.iter().map(|site| site.zone.clone()).collect();
+    let forecaster = forecaster(
+        policy,
+        &BalancerConfig::default(),
+        &zones,
+        WindowLength::HOUR,
+        prepared.open_window(),
+        Some(prepared.model.clone()),
+    );
+    let forecaster = forecaster.map_err(|error| DemoError::Train(error.to_string()))?;
+    let options = plan_options(policy, Mode::Homes, LEASE_READS_PPM);
+    Ok(Player {
+        name: policy.to_string(),
+        plans: forecaster.map(|forecaster| (forecaster, options)),
+    })
+}
+
+/// Where the cluster's shards lie, by the numbers that the trace's windows have them under.
+async fn placed(cluster: &Cluster, prepared: &Prepared) -> Result<BTreeMap<ShardId, Placed>, DemoError> {
+    let zones = cluster.host_zones().await?;
+    let zone = |host: u64| {
+        let known = zones.get(&host).cloned();
+        known.ok_or_else(|| DemoError::Cluster(format!("host {host} stands in no zone")))
+    };
+    let shards = cluster.shards().await?;
+    let placed = shards.iter().map(|shard| {
+        let voters = shard.replicas.iter().map(|replica| zone(replica.host_id));
+        let placed = Placed {
+            home: zone(shard.home)?,
+            voters: voters.collect::<Result<_, _>>()?,
+        };
+        Ok((prepared.ranges.shard_of(&shard.start), placed))
+    });
+    placed.collect()
+}

@@ -1,0 +1,35 @@
+//! One Godwit host.
+//!
+//! A [`host`] replicates state machines ([`machine`]) with `raft`, serves clients, operators and peers
+//! (`service`, `watch`, `monitor`), and counts accesses ([`profiler`]). The leader of the placement group
+//! also runs the [`controller`]. [`serve`] gives a host its real disk, clock and network.
+
+#[cfg(all(feature = "seeded-bugs", not(debug_assertions)))]
+compile_error!("seeded bugs are built with debug assertions only, never for release");
+
+mod allocator;
+mod background;
+pub mod config;
+pub mod controller;
+pub mod host;
+mod log_filter;
+pub mod machine;
+mod memory;
+mod monitor;
+pub mod net;
+pub mod process;
+pub mod profiler;
+pub mod serve;
+mod service;
+pub mod steps;
+#[doc(hidden)]
+pub mod trace;
+mod watch;
+
+pub use allocator::Allocator;
+
+#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
+mod control {
+    //! Generated from `proto/control.proto`.
+    tonic::include_proto!("godwit.control");
+}

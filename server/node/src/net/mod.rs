@@ -1,0 +1,15 @@
+//! How connections are opened and accepted: the network seam of a host.
+//!
+//! Opening: [`client::TcpConnector`] for a real network, [`DelayedConnector`] around it to emulate
+//! the distance between zones on one machine. Accepting: [`incoming`], which caps connections and
+//! outlives accept errors, and [`without_marked`], which tells streams of peers and clients from HTTP/2. Everything above
+//! takes a connector and a stream of connections and cannot tell a real network from an emulated or a simulated one.
+
+mod emulation;
+mod inbound;
+
+pub use emulation::connect::DelayedConnector;
+pub use emulation::delayed::{BUFFERED_BYTES_MAX, DelayedIo};
+pub use emulation::distance::{AddressZones, DistanceError, read_rtt_matrix};
+pub use inbound::accept::{AcceptOptions, AcceptedIo, Listener, incoming};
+pub use inbound::sort::without_marked;

@@ -1,0 +1,10 @@
+//! The admin service, and the conversions between its messages and the placement state.
+
+pub(super) mod explain;
+pub(super) mod hosts;
+pub(super) mod limits;
+pub(super) mod models;
+pub(super) mod replica_states;
+pub(super) mod rpc;
+pub(super) mod trust;
+pub(super) mod windows;

@@ -1,0 +1,92 @@
+//! The key-value service: the unary call and the shard map. The SDK's stream is served by [`exchange`](super::exchange).
+
+use client::proto::kv_server::{Kv, KvServer};
+use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
+use tonic::{Request, Response, Status};
+
+use super::reply;
+use super::spread::{Caller, InFlight};
+use super::unary;
+use crate::host::Host;
+
+/// Serves keys and values.
+#[derive(Clone)]
+pub(crate) struct KvService {
+    pub(in crate::service) host: Host,
+    pub(in crate::service) in_flight: InFlight,
+}
+
+impl KvService {
+    pub(crate) fn new(host: Host) -> Self {
+        let in_flight = InFlight::new(host.config().limits.in_flight_bytes_max);
+        Self { host, in_flight }
+    }
+
+    pub(crate) fn server(self) -> KvServer<Self> {
+        let frame_bytes = self.frame_bytes_max();
+        KvServer::new(self)
+            .max_decoding_message_size(frame_bytes)
+            .max_encoding_message_size(usize::MAX)
+    }
+
+    /// A frame's limit, and room for what surrounds its requests; an answer holds at most a page of a scan.
+    pub(in crate::service) fn frame_bytes_max(&self) -> usize {
+        usize::try_from(self.host.config().limits.batch_bytes_max)
+            .unwrap_or(usize::MAX)
+            .saturating_add(64 << 10)
+    }
+
+    /// Who calls, if this is the cluster that is meant.
+    pub(in crate::service) fn admit(&self, hello: Hello) -> Result<Caller, Status> {
+        check_cluster(&self.host, &hello)?;
+        let origin = match hello.origin.is_empty() {
+            true => self.host.config().zone.clone(),
+            false => hello.origin,
+        };
+        Ok(Caller {
+            origin_id: self.host.profiler().map(|profiler| profiler.origin(&origin)),
+            origin,
+            user: hello.user_id,
+        })
+    }
+}
+
+/// Whether a client means this cluster.
+pub(in crate::service) fn check_cluster(host: &Host, hello: &Hello) -> Result<(), Status> {
+    match host.cluster_id() {
+        None => Err(Status::unavailable("this host belongs to no cluster yet")),
+        Some(known) if hello.cluster_id.is_empty() || hello.cluster_id == known => Ok(()),
+        Some(known) => Err(Status::permission_denied(format!(
+            "this is cluster {known}, not {}",
+            hello.cluster_id
+        ))),
+    }
+}
+
+#[tonic::async_trait]
+impl Kv for KvService {
+    async fn call(&self, request: Request<UnaryRequest>) -> Result<Response<Reply>, Status> {
+        let request = request.into_inner();
+        let hello = request.hello.unwrap_or_default();
+        let Some(request) = request.request else {
+            return Ok(Response::new(reply::error(0, Code::Invalid, "no request")));
+        };
+        let caller = match self.admit(hello) {
+            Err(refused) if refused.code() == tonic::Code::PermissionDenied => {
+                let reply = reply::error(request.id, Code::WrongCluster, refused.message());
+                return Ok(Response::new(reply));
+            }
+            admitted => admitted?,
+        };
+        Ok(Response::new(
+            unary::call(&self.host, &self.in_flight, &caller.into(), request).await,
+        ))
+    }
+
+    async fn shard_map(&self, request: Request<ShardMapRequest>) -> Result<Response<ShardMapReply>, Status> {
+        check_cluster(&self.host, &Hello::default())?;
+        Ok(Response::new(
+            self.host.map().reply(request.into_inner().known_version),
+        ))
+    }
+}

@@ -1,0 +1,13 @@
+//! The data path: client streams, unary calls and watches, batched and executed per shard.
+
+pub(super) mod exchange;
+pub(super) mod execute;
+pub(super) mod fresh;
+pub(super) mod kv;
+pub(super) mod lane;
+pub(super) mod record;
+pub(super) mod replies;
+pub(super) mod reply;
+pub(super) mod spread;
+pub(super) mod unary;
+pub(super) mod watch;

@@ -1,0 +1,55 @@
+//! What a host answers: clients ([`data`]), operators ([`admin`]), the controller ([`control`]), its peers (`raft`).
+
+mod admin;
+mod control;
+mod data;
+mod load;
+mod reshape;
+mod usage;
+
+pub(crate) use data::exchange::serve as serve_client;
+pub(crate) use data::execute::{Lanes, home_in_map};
+pub(crate) use data::kv::KvService;
+pub(crate) use data::reply::{key_value, led_elsewhere, problem, unreadable};
+use raft::PeerService;
+use tonic::Status;
+use tonic::transport::Server;
+use tonic::transport::server::Router;
+
+use crate::host::Host;
+
+/// HTTP/2 windows of a connection: enough for large batches to flow without waiting.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The largest HTTP/2 frame that others may send: a frame of a snapshot in one. Each is a call of the system and a wake-up on both
+/// sides, and the protocol's default is 16 KiB.
+const FRAME_BYTES_MAX: u32 = 512 << 10;
+/// Streams of one connection: watches, snapshots and unary calls.
+const CONCURRENT_STREAMS_MAX: u32 = 1024;
+/// Request headers carry nothing of ours.
+const HEADER_BYTES_MAX: u32 = 16 << 10;
+
+/// Does what was asked to its end, even if whoever asked goes away. `Err`: the host's runtime ended first, or the job panicked.
+async fn carry_out<T: Send + 'static>(
+    host: &Host,
+    job: impl Future<Output = T> + Send + 'static,
+) -> Result<T, Status> {
+    let done = host.shared.env.raft.spawn(job).await;
+    done.map_err(|e| Status::internal(e.to_string()))
+}
+
+/// All services of a host.
+pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router {
+    server
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .max_frame_size(FRAME_BYTES_MAX)
+        .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
+        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
+        .add_service(PeerService::server(host.shared.raft.clone()))
+        .add_service(control::ControlService::server(host.clone()))
+        .add_service(kv.server())
+        .add_service(data::watch::WatchService::server(host.clone()))
+        .add_service(admin::rpc::AdminService::server(host.clone()))
+}

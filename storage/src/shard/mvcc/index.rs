@@ -1,0 +1,603 @@
+//! The key index: which revisions each key has, in memory, and the newest version's particulars.
+//!
+//! Rows lie in the file by revision, so that a checkpoint appends; this index is what finds a key.
+//! It is rebuilt at open by recording every row, as `apply` did but many at a time.
+//! A key costs about 150 bytes and what it is longer than [`Key`] holds itself, and each older
+//! version that is retained some 50: values stay out.
+//!
+//! A version is dead when nobody can see it: superseded at or before the retention's floor, or a
+//! deletion itself that old. [`KeyIndex::condemn`] finds those in the order in which they died
+//! without visiting any other key, and [`KeyIndex::sweep`] takes them out in the order in which they lie.
+//!
+//! What must hold: a deletion leaves no sooner than the versions before it, or the last of those would be the key's again.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::dead::Dead;
+use super::dying::{Dying, DyingQueue};
+use super::key::Key;
+use crate::shard::fingerprint::Fingerprint;
+use crate::shard::record::Row;
+
+/// A key's newest version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Head {
+    pub(crate) mod_revision: u64,
+    pub(crate) create_revision: u64,
+    /// 0: the newest version is a deletion.
+    pub(crate) version: u64,
+    pub(crate) value_len: u32,
+    pub(crate) value_crc: u32,
+}
+
+impl Head {
+    pub(crate) fn new(mod_revision: u64, row: &Row) -> Head {
+        Head {
+            mod_revision,
+            create_revision: row.create_revision,
+            version: row.version,
+            value_len: u32::try_from(row.value.len()).unwrap_or(u32::MAX),
+            value_crc: crc32c::crc32c(&row.value),
+        }
+    }
+
+    pub(crate) fn is_live(&self) -> bool {
+        self.version > 0
+    }
+}
+
+/// The versions of one key.
+#[derive(Debug, Clone)]
+struct Versions {
+    head: Head,
+    /// Superseded revisions, ascending.
+    older: Vec<u64>,
+}
+
+impl Versions {
+    /// The revision of the version that was the newest at `revision`.
+    fn at(&self, revision: u64) -> Option<u64> {
+        if self.head.mod_revision <= revision {
+            return Some(self.head.mod_revision);
+        }
+        let after = self.older.partition_point(|candidate| *candidate <= revision);
+        after.checked_sub(1).map(|at| self.older[at])
+    }
+
+    /// Notes that a version is not the newest any more. Most keys have few older ones, so little room is kept for more.
+    fn supersede(&mut self, revision: u64) {
+        if self.older.len() == self.older.capacity() {
+            self.older.reserve_exact(2 + self.older.len() / 2);
+        }
+        self.older.push(revision);
+    }
+}
+
+/// All keys of a shard and their revisions.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct KeyIndex {
+    keys: BTreeMap<Key, Versions>,
+    /// Ascending in `died_at`.
+    dying: DyingQueue,
+    /// Also some that have left with a later deletion.
+    dead: Dead,
+    /// How many of `versions` are condemned.
+    condemned: u64,
+    versions: u64,
+    live_keys: u64,
+    live_bytes: u64,
+    /// The sum of the live heads' fingerprints: independent of the order of changes.
+    print_sum: u64,
+}
+
+impl KeyIndex {
+    /// The newest version of a key, a deletion included.
+    pub(crate) fn head(&self, key: &[u8]) -> Option<&Head> {
+        self.versions_of(key).map(|versions| &versions.head)
+    }
+
+    /// The newest version of a key that exists.
+    pub(crate) fn live(&self, key: &[u8]) -> Option<&Head> {
+        self.head(key).filter(|head| head.is_live())
+    }
+
+    /// Makes each head the newest version of its key. They come in the order of their revisions, above every one recorded, and are
+    /// recorded in the order of their keys: then a search of the tree finds most of its way in the processor's cache.
+    pub(crate) fn record_all(&mut self, mut heads: Vec<(Key, Head)>) {
+        heads.sort_by(|(one, _), (other, _)| one.cmp(other));
+        let mut dying = Vec::new();
+        for (key, head) in heads {
+            let (own, head, superseded) = self.place(key, |_| head);
+            dying.extend(ended_by(&own, &head, superseded));
+        }
+        dying.sort_by_key(|dying| dying.died_at);
+        dying.into_iter().for_each(|dying| self.dying.push(dying));
+    }
+
+    /// Records what `next` makes of the newest version that there is, a deletion included, with one search of the tree, which
+    /// is what a write of one among many keys costs. Its revision must be above every one recorded. Gives the index's own copy
+    /// of the key, and the version that was the newest.
+    pub(crate) fn succeed(
+        &mut self,
+        key: &[u8],
+        next: impl FnOnce(Option<&Head>) -> Head,
+    ) -> (Key, Option<Head>) {
+        let (own, head, superseded) = self.place(Key::from(key), next);
+        ended_by(&own, &head, superseded).for_each(|dying| self.dying.push(dying));
+        (own, superseded)
+    }
+
+    /// Puts a version into the tree and counts it. Gives the index's own key, that version and the one before it.
+    fn place(&mut self, key: Key, next: impl FnOnce(Option<&Head>) -> Head) -> (Key, Head, Option<Head>) {
+        let (own, head, superseded) = match self.keys.entry(key) {
+            Entry::Occupied(mut there) => {
+                let own = there.key().clone();
+                let versions = there.get_mut();
+                let head = next(Some(&versions.head));
+                let superseded = std::mem::replace(&mut versions.head, head);
+                versions.supersede(superseded.mod_revision);
+                (own, head, Some(superseded))
+            }
+            Entry::Vacant(free) => {
+                let (own, head) = (free.key().clone(), next(None));
+                let older = Vec::new();
+                free.insert(Versions { head, older });
+                (own, head, None)
+            }
+        };
+        self.versions += 1;
+        self.count(&own, &head, 1);
+        if let Some(superseded) = superseded {
+            self.count(&own, &superseded, -1);
+        }
+        (own, head, superseded)
+    }
+
+    /// Whether this version of a key is recorded.
+    pub(crate) fn has(&self, key: &[u8], revision: u64) -> bool {
+        let Some(versions) = self.versions_of(key) else {
+            return false;
+        };
+        versions.head.mod_revision == revision || versions.older.binary_search(&revision).is_ok()
+    }
+
+    /// Takes out the keys from `key` on. Visits each of them.
+    pub(crate) fn split_off(&mut self, key: &[u8]) -> KeyIndex {
+        let mut upper = KeyIndex {
+            keys: self.keys.split_off(key),
+            ..KeyIndex::default()
+        };
+        for (own, versions) in &upper.keys {
+            upper.versions += 1 + versions.older.len() as u64;
+            let (bytes, print) = weight_of(own, &versions.head);
+            upper.live_keys += u64::from(versions.head.is_live());
+            upper.live_bytes += bytes;
+            upper.print_sum = upper.print_sum.wrapping_add(print);
+        }
+        self.versions -= upper.versions;
+        self.live_keys -= upper.live_keys;
+        self.live_bytes -= upper.live_bytes;
+        self.print_sum = self.print_sum.wrapping_sub(upper.print_sum);
+        upper.dying = self.dying.split_off(key);
+        self.condemned = 0;
+        for dead in self.dead.take() {
+            let half = if *dead.key >= *key { &mut upper } else { &mut *self };
+            if half.has(&dead.key, dead.revision) {
+                half.condemned += 1;
+                half.dead.push(dead);
+            }
+        }
+        upper
+    }
+
+    /// Takes in the keys of another index, none of which is here. Visits each of them.
+    pub(crate) fn absorb(&mut self, mut other: KeyIndex) {
+        self.keys.extend(other.keys);
+        self.dying.absorb(other.dying);
+        other.dead.take().for_each(|dead| self.dead.push(dead));
+        self.condemned += other.condemned;
+        self.versions += other.versions;
+        self.live_keys += other.live_keys;
+        self.live_bytes += other.live_bytes;
+        self.print_sum = self.print_sum.wrapping_add(other.print_sum);
+    }
+
+    /// The first key of the second half, by bytes; `None` with fewer than two keys.
+    pub(crate) fn middle_key(&self) -> Option<Bytes> {
+        let mut seen_bytes = 0;
+        let mut live = self.live_range(&[], None);
+        let (first, head) = live.next()?;
+        seen_bytes += weight_of(first, head).0;
+        let mut last = None;
+        for (key, head) in live {
+            last = Some(key);
+            if seen_bytes * 2 >= self.live_bytes {
+                break;
+            }
+            seen_bytes += weight_of(key, head).0;
+        }
+        last.map(|key| Bytes::copy_from_slice(key))
+    }
+
+    /// The revision of the version that was the newest at `revision`.
+    pub(crate) fn revision_at(&self, key: &[u8], revision: u64) -> Option<u64> {
+        self.versions_of(key)?.at(revision)
+    }
+
+    /// The revisions of a key's versions, the newest first, without those superseded at or before `floor`. The last may
+    /// be a deletion at or before the floor, which nobody sees: only its row tells.
+    pub(crate) fn revisions_above(&self, key: &[u8], floor: u64) -> Vec<u64> {
+        let Some(Versions { head, older }) = self.versions_of(key) else {
+            return Vec::new();
+        };
+        let mut seen = vec![head.mod_revision];
+        let mut superseded_at = head.mod_revision;
+        for revision in older.iter().rev() {
+            if superseded_at <= floor {
+                break;
+            }
+            seen.push(*revision);
+            superseded_at = *revision;
+        }
+        seen
+    }
+
+    /// The keys that exist in `[start, end)` and their newest versions, in key order.
+    pub(crate) fn live_range<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
+        let keys = self.range(start, end);
+        keys.map(|(key, versions)| (key, &versions.head))
+            .filter(|(_, head)| head.is_live())
+    }
+
+    /// The keys of `[start, end)` that had a version at `revision`, a deletion perhaps, and that version's revision.
+    pub(crate) fn range_at<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+        revision: u64,
+    ) -> impl Iterator<Item = (&'a Key, u64)> {
+        let keys = self.range(start, end);
+        keys.filter_map(move |(key, versions)| Some((key, versions.at(revision)?)))
+    }
+
+    fn range<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Versions)> {
+        let empty = end.is_some_and(|end| end <= start);
+        let end = end.map_or(Bound::Unbounded, Bound::Excluded);
+        let bounds = if empty {
+            // BTreeMap refuses a range that runs backwards; this one holds nothing.
+            (Bound::Included(start), Bound::Excluded(start))
+        } else {
+            (Bound::Included(start), end)
+        };
+        self.keys.range::<[u8], _>(bounds)
+    }
+
+    /// Notes which versions nobody sees at `floor` or above, the first `rows_max` to have died. They stay until they are swept.
+    pub(crate) fn condemn(&mut self, floor: u64, rows_max: u64) {
+        for dead in (0..rows_max).map_while(|_| self.dying.pop_dead(floor)) {
+            self.dead.push(dead);
+            self.condemned += 1;
+        }
+    }
+
+    /// Drops condemned versions until at most `left_max` are left or at least `rows_max` have gone, and names them.
+    pub(crate) fn sweep(&mut self, left_max: u64, rows_max: u64) -> Vec<(u64, Key)> {
+        let mut gone = Vec::new();
+        while (gone.len() as u64) < rows_max
+            && let Some(swept) = self.dead.sweep(left_max)
+        {
+            swept.iter().for_each(|dead| self.remove(dead, &mut gone));
+        }
+        self.versions -= gone.len() as u64;
+        self.condemned -= gone.len() as u64;
+        gone
+    }
+
+    /// Whether there is a version that nobody sees at `floor` or above.
+    pub(crate) fn has_dead(&self, floor: u64) -> bool {
+        self.condemned > 0 || self.dying.has_dead(floor)
+    }
+
+    /// How many versions nobody sees at `floor` or above, with all that are condemned.
+    pub(crate) fn dead_at(&self, floor: u64) -> u64 {
+        self.condemned + self.dying.count_dead(floor)
+    }
+
+    /// How many versions are condemned and not swept yet.
+    pub(crate) fn condemned(&self) -> u64 {
+        self.condemned
+    }
+
+    /// How many versions are recorded: as many rows as a checkpoint's file holds.
+    pub(crate) fn versions(&self) -> u64 {
+        self.versions
+    }
+
+    pub(crate) fn live_keys(&self) -> u64 {
+        self.live_keys
+    }
+
+    /// Bytes of the keys that exist and their values.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        self.live_bytes
+    }
+
+    /// The sum over the live versions of [`head_fingerprint`].
+    pub(crate) fn rows_sum(&self) -> u64 {
+        self.print_sum
+    }
+
+    /// The index's own copy of a key.
+    #[cfg(debug_assertions)]
+    pub(crate) fn own_key(&self, key: &[u8]) -> Option<Key> {
+        Some(self.keys.get_key_value(key)?.0.clone())
+    }
+
+    pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
+        print.number(self.live_keys).number(self.print_sum)
+    }
+
+    /// A short key is compared faster as a [`Key`] than as bytes.
+    fn versions_of(&self, key: &[u8]) -> Option<&Versions> {
+        match Key::inline(key) {
+            Some(short) => self.keys.get(&short),
+            None => self.keys.get(key),
+        }
+    }
+
+    /// Takes out a version, if it is still there, and with a deletion all before it.
+    fn remove(&mut self, dead: &Dying, gone: &mut Vec<(u64, Key)>) {
+        let Some(Versions { head, older }) = self.keys.get_mut(&dead.key) else {
+            return;
+        };
+        let end = older.partition_point(|revision| *revision <= dead.revision);
+        let start = match dead.is_deletion() {
+            true => 0,
+            false => older.partition_point(|revision| *revision < dead.revision),
+        };
+        gone.extend(
+            older
+                .drain(start..end)
+                .map(|revision| (revision, dead.key.clone())),
+        );
+        if head.mod_revision == dead.revision {
+            gone.push((dead.revision, dead.key.clone()));
+            self.keys.remove(&dead.key);
+        } else if older.is_empty() {
+            *older = Vec::new();
+        }
+    }
+
+    fn count(&mut self, key: &[u8], head: &Head, sign: i64) {
+        if !head.is_live() {
+            return;
+        }
+        let (bytes, print) = weight_of(key, head);
+        self.live_keys = self.live_keys.wrapping_add_signed(sign);
+        self.live_bytes = self.live_bytes.wrapping_add_signed(sign * bytes as i64);
+        let print = print as i64;
+        self.print_sum = self.print_sum.wrapping_add_signed(print.wrapping_mul(sign));
+    }
+}
+
+/// The versions that nobody will see from a new one's revision on: the one before it, and itself if it is a deletion. An earlier
+/// deletion has been dying since it was recorded.
+fn ended_by(key: &Key, head: &Head, superseded: Option<Head>) -> impl Iterator<Item = Dying> {
+    let deletion = Some(*head).filter(|head| !head.is_live());
+    let ended = superseded.filter(Head::is_live).into_iter().chain(deletion);
+    ended.map(|version| Dying {
+        revision: version.mod_revision,
+        died_at: head.mod_revision,
+        key: key.clone(),
+    })
+}
+
+/// What a key counts for with its newest version: bytes of key and value, and its part of the fingerprint.
+fn weight_of(key: &[u8], head: &Head) -> (u64, u64) {
+    match head.is_live() {
+        true => (
+            key.len() as u64 + u64::from(head.value_len),
+            head_fingerprint(key, head),
+        ),
+        false => (0, 0),
+    }
+}
+
+/// A fingerprint of a key and its newest version.
+pub(crate) fn head_fingerprint(key: &[u8], head: &Head) -> u64 {
+    Fingerprint::new()
+        .bytes(key)
+        .number(head.mod_revision)
+        .number(head.create_revision)
+        .number(head.version)
+        .number(u64::from(head.value_len))
+        .number(u64::from(head.value_crc))
+        .finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn head(revision: u64, version: u64) -> Head {
+        let row = Row {
+            create_revision: 1,
+            version,
+            value: bytes::Bytes::from_static(b"val"),
+            lease: 0,
+        };
+        Head::new(revision, &row)
+    }
+
+    impl KeyIndex {
+        fn record(&mut self, key: &[u8], head: Head) {
+            self.succeed(key, |_| head);
+        }
+    }
+
+    fn index(changes: &[(&str, u64)]) -> KeyIndex {
+        let mut index = KeyIndex::default();
+        for (at, (key, version)) in changes.iter().enumerate() {
+            index.record(key.as_bytes(), head(at as u64 + 1, *version));
+        }
+        index
+    }
+
+    fn reclaim(index: &mut KeyIndex, floor: u64) -> Vec<(u64, Key)> {
+        index.condemn(floor, u64::MAX);
+        index.sweep(0, u64::MAX)
+    }
+
+    fn names(gone: Vec<(u64, Key)>) -> Vec<u64> {
+        gone.into_iter().map(|(revision, _)| revision).collect()
+    }
+
+    #[test]
+    fn many_at_a_time_are_recorded_as_one_by_one() {
+        const SEED: u64 = 7;
+        println!("seed {SEED}");
+        let mut chance = crate::seed::SplitMix64::new(SEED);
+        let mut change = |revision| {
+            (
+                Key::from(&[chance.below(20) as u8][..]),
+                head(revision, chance.below(3)),
+            )
+        };
+        let heads: Vec<_> = (1..=500).map(&mut change).collect();
+        let (mut singly, mut together) = (KeyIndex::default(), KeyIndex::default());
+        heads.iter().for_each(|(key, head)| singly.record(key, *head));
+        heads
+            .chunks(150)
+            .for_each(|chunk| together.record_all(chunk.to_vec()));
+        for floor in 0..=500 {
+            assert_eq!(together.rows_sum(), singly.rows_sum());
+            assert_eq!(
+                reclaim(&mut together, floor),
+                reclaim(&mut singly, floor),
+                "floor {floor}"
+            );
+        }
+    }
+
+    #[test]
+    fn each_revision_sees_its_version() {
+        let index = index(&[("a", 1), ("a", 2), ("b", 1), ("a", 0), ("a", 1)]);
+        let seen: Vec<_> = (0..=6)
+            .map(|revision| index.revision_at(b"a", revision))
+            .collect();
+        assert_eq!(seen, [None, Some(1), Some(2), Some(2), Some(4), Some(5), Some(5)]);
+        assert_eq!(index.revision_at(b"absent", 9), None);
+        assert_eq!(
+            (index.versions(), index.live_keys(), index.live_bytes()),
+            (5, 2, 8)
+        );
+    }
+
+    #[test]
+    fn the_dead_leave_in_order_and_the_visible_stay() {
+        let mut index = index(&[("a", 1), ("a", 2), ("b", 1), ("a", 0), ("a", 1), ("b", 0)]);
+        assert_eq!(names(reclaim(&mut index, 1)), []);
+        assert!(!index.has_dead(1) && index.has_dead(2));
+        assert_eq!(names(reclaim(&mut index, 2)), [1]);
+        assert!(!index.has_dead(2));
+        assert_eq!(names(reclaim(&mut index, 5)), [2, 4]);
+        assert_eq!(index.revision_at(b"a", 5), Some(5));
+        let mut gone = names(reclaim(&mut index, 6));
+        gone.sort();
+        assert_eq!(gone, [3, 6]);
+        assert_eq!(index.head(b"b"), None);
+        assert!(index.keys.values().all(|versions| versions.older.is_empty()) && index.dying.is_empty());
+        assert_eq!((index.versions(), index.live_keys()), (1, 1));
+    }
+
+    /// The sweep may come to a deletion before it comes round to what that deleted.
+    #[test]
+    fn a_deletion_takes_what_it_deleted_with_it() {
+        let mut index = KeyIndex::default();
+        index.record(b"a", head(1, 1));
+        index.record(b"b", head(2, 1));
+        index.record(b"b", head(3, 2));
+        assert_eq!(names(reclaim(&mut index, 3)), [2]);
+        index.record(b"a", head(1_000, 0));
+        index.record(b"a", head(2_000, 1));
+        index.condemn(1_500, u64::MAX);
+        assert_eq!(names(index.sweep(1, u64::MAX)), [1, 1_000]);
+        assert_eq!((index.revision_at(b"a", 1_500), index.condemned()), (None, 0));
+        let upper = index.clone().split_off(b"a");
+        assert_eq!((upper.versions(), upper.condemned()), (2, 0));
+        assert_eq!(names(index.sweep(0, u64::MAX)), []);
+    }
+
+    #[test]
+    fn the_condemned_go_with_their_keys() {
+        let mut lower = index(&[("a", 1), ("b", 1), ("a", 2), ("b", 2), ("b", 3)]);
+        lower.condemn(5, u64::MAX);
+        let upper = lower.split_off(b"b");
+        assert_eq!((lower.condemned(), upper.condemned()), (1, 2));
+        assert_eq!(names(upper.clone().sweep(0, u64::MAX)), [2, 4]);
+        lower.absorb(upper);
+        assert_eq!(names(lower.sweep(0, u64::MAX)), [1, 2, 4]);
+        assert_eq!((lower.versions(), lower.condemned()), (2, 0));
+    }
+
+    /// Replicas forget at different times; none of them may show more than another.
+    #[test]
+    fn a_history_ends_where_reads_end() {
+        let mut index = index(&[("a", 1), ("a", 2), ("b", 1), ("a", 0), ("a", 1), ("b", 0)]);
+        let shown = |index: &KeyIndex, key: &str, floor| index.revisions_above(key.as_bytes(), floor);
+        assert_eq!(shown(&index, "a", 0), [5, 4, 2, 1]);
+        assert_eq!(shown(&index, "b", 0), [6, 3]);
+        let seen = |index: &KeyIndex, key: &str, floor| {
+            let deletions = [4, 6];
+            let mut shown = shown(index, key, floor);
+            shown.retain(|revision| *revision > floor || !deletions.contains(revision));
+            shown
+        };
+        for floor in 0..=6 {
+            let before: Vec<_> = ["a", "b", "absent"].map(|key| seen(&index, key, floor)).into();
+            reclaim(&mut index, floor);
+            let after: Vec<_> = ["a", "b", "absent"].map(|key| seen(&index, key, floor)).into();
+            assert_eq!(before, after, "floor {floor}");
+        }
+        assert_eq!(seen(&index, "a", 6), [5]);
+        assert_eq!(seen(&index, "b", 6), [0; 0], "deleted, and that is forgotten");
+    }
+
+    #[test]
+    fn the_fingerprint_is_that_of_what_is_live() {
+        let print = |index: &KeyIndex| index.fingerprint(Fingerprint::new()).finish();
+        let mut deleted = index(&[("b", 1), ("a", 1), ("b", 0)]);
+        let mut never = KeyIndex::default();
+        never.record(b"a", head(2, 1));
+        assert_eq!(print(&deleted), print(&never));
+        reclaim(&mut deleted, 9);
+        assert_eq!(print(&deleted), print(&never));
+        never.record(b"a", head(3, 2));
+        assert_ne!(print(&deleted), print(&never));
+    }
+
+    #[test]
+    fn a_range_that_runs_backwards_is_empty() {
+        let index = index(&[("a", 1), ("b", 1), ("c", 0), ("d", 1)]);
+        let keys = |start: &str, end: Option<&str>| {
+            let range = index.live_range(start.as_bytes(), end.map(str::as_bytes));
+            range.map(|(key, _)| key[0] as char).collect::<String>()
+        };
+        assert_eq!(keys("", None), "abd");
+        assert_eq!(keys("b", Some("d")), "b");
+        assert_eq!(keys("d", Some("a")), "");
+        assert_eq!(keys("a", Some("a")), "");
+    }
+}

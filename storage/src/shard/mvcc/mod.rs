@@ -1,0 +1,14 @@
+//! MVCC: the key index, the versions in memory and on disk, reads at a revision, and garbage collection.
+
+pub mod changes;
+pub(super) mod dead;
+pub(super) mod dying;
+pub(super) mod fresh;
+pub(super) mod index;
+pub(super) mod key;
+pub(super) mod read;
+pub(super) mod retention;
+pub(super) mod row_cache;
+pub(super) mod rows;
+pub(super) mod sweep;
+pub(super) mod values;

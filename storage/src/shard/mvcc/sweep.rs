@@ -1,0 +1,128 @@
+//! When the dead leave the index: a few with each entry, so that no request waits for many.
+//!
+//! The floor rises in steps, each of which ends as many versions as were written in a sixty-fourth of the retention. Taking one
+//! out is a search of the index, under the lock that requests need, and all replicas come to a step at the same entry. So a
+//! checkpoint only notes the floor, and the entries behind it each do their part; the next checkpoint removes from the file what
+//! they took out. Where little or nothing is written, whoever is about to capture does it in slices
+//! ([`ShardStore::sweep_ahead`]), or else the capture, in one.
+//!
+//! What must hold: a row that has left the index is in none of the fresh ones, and is among the unremoved for as long as it is in
+//! the file or on its way there.
+
+use super::key::Key;
+use crate::shard::store::{Inner, ShardStore};
+
+/// How many dead an entry sees to for each row that it writes. A row ends two versions at most, so they do not pile up.
+const DEAD_PER_ROW: u64 = 4;
+/// How many of those that have piled up all the same are seen to from one checkpoint to the next, at least.
+const DRAIN_ROWS: u64 = 8_192;
+/// How many are seen to ahead of a checkpoint at a time: half a millisecond.
+const SLICE_ROWS: u64 = 256;
+
+/// How many dead rows may stay in a shard's file while the shard is written to. One that is left alone gives them all up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SweepLimits {
+    /// A file with fewer rows keeps none: it has few pages to write.
+    pub rows_min: u64,
+    /// Their share of the file's rows, 0 to 100.
+    pub dead_percent_max: u64,
+}
+
+impl Default for SweepLimits {
+    fn default() -> SweepLimits {
+        SweepLimits {
+            rows_min: 32_768,
+            dead_percent_max: 25,
+        }
+    }
+}
+
+impl SweepLimits {
+    /// How many dead stay in a file of so many `rows`, to which `written` are added.
+    fn left_max(&self, rows: u64, written: u64) -> u64 {
+        match written > 0 && rows >= self.rows_min {
+            true => rows.saturating_mul(self.dead_percent_max) / 100,
+            false => 0,
+        }
+    }
+}
+
+impl ShardStore {
+    /// Does a slice of what the next capture would do while requests wait; false if there was nothing to do. Waits for no disk.
+    pub fn sweep_ahead(&self) -> bool {
+        let mut inner = self.shared.write();
+        let left_max = inner.dead_left_max(&self.shared.sweep);
+        if left_max == 0 {
+            inner.reclaimed = inner.state.retention.floor();
+        }
+        inner.sweep(left_max, SLICE_ROWS)
+    }
+}
+
+impl Inner {
+    /// Does the part of an entry that has written so many rows.
+    pub(in crate::shard) fn sweep_behind_entry(&mut self, limits: &SweepLimits, written: u64) {
+        let left_max = limits.left_max(self.state.keys.versions(), written);
+        if left_max > 0 {
+            self.sweep(left_max, written * DEAD_PER_ROW);
+        }
+    }
+
+    /// Does what entries have left to a checkpoint, and names the rows that it must remove from the file.
+    pub(in crate::shard) fn sweep_for_checkpoint(&mut self, limits: &SweepLimits) -> Vec<(u64, Key)> {
+        let (keys, floor) = (&self.state.keys, self.state.retention.floor());
+        let seen_to = (self.state.fresh.count() * DEAD_PER_ROW).max(self.unremoved.len() as u64);
+        let drain_rows = DRAIN_ROWS.saturating_sub(seen_to);
+        match self.dead_left_max(limits) {
+            0 => {
+                let died = keys.dead_at(floor) - keys.dead_at(self.reclaimed.min(floor));
+                self.reclaimed = floor;
+                self.sweep(0, died + drain_rows);
+            }
+            left_max => {
+                self.sweep(left_max, drain_rows);
+                self.reclaimed = floor;
+            }
+        }
+        std::mem::take(&mut self.unremoved)
+    }
+
+    /// Takes note of rows that have left the index. Those that no file has seen are just dropped.
+    pub(in crate::shard) fn remove_later(&mut self, gone: Vec<(u64, Key)>) {
+        let fresh = &mut self.state.fresh;
+        let in_file = gone
+            .into_iter()
+            .filter(|(revision, key)| !fresh.remove(*revision, key));
+        self.unremoved.extend(in_file);
+    }
+
+    /// How many dead the next checkpoint leaves.
+    fn dead_left_max(&self, limits: &SweepLimits) -> u64 {
+        limits.left_max(self.state.keys.versions(), self.state.fresh.count())
+    }
+
+    /// Takes about `rows_max` dead out of the index at most, and leaves `left_max`; false if there was nothing to do.
+    fn sweep(&mut self, left_max: u64, rows_max: u64) -> bool {
+        let keys = &mut self.state.keys;
+        let condemned_before = keys.condemned();
+        keys.condemn(self.reclaimed, rows_max);
+        let has_found = keys.condemned() > condemned_before;
+        let gone = keys.sweep(left_max, rows_max);
+        let has_swept = !gone.is_empty();
+        self.remove_later(gone);
+        has_found || has_swept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_share_is_left_of_what_is_large_and_written_to() {
+        let limits = SweepLimits::default();
+        assert_eq!(limits.left_max(1_000_000, 1), 250_000);
+        assert_eq!(limits.left_max(1_000, 1), 0);
+        assert_eq!(limits.left_max(1_000_000, 0), 0);
+    }
+}

@@ -1,0 +1,117 @@
+//! What a replica holds at one moment, to be written into another replica's file.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::engine::{Durability, Engine};
+use crate::failpoint::HostFailpoints;
+use crate::shard::copy;
+use crate::shard::file::OpenShardError;
+use crate::shard::machine::State;
+use crate::shard::mvcc::fresh::{FreshRow, FreshRows};
+use crate::shard::mvcc::rows::{RowTable, RowWriter, write_rows};
+use crate::shard::record::{Kind, row_key, seal, split_row_key};
+use crate::shard::rewrite::RewriteError;
+use crate::shard::store::CreateShardError;
+
+/// Rows that are removed between two looks at the file.
+const REMOVED_AT_ONCE: usize = 1_024;
+
+/// A state, and where its rows lie.
+pub(in crate::shard) struct Estate {
+    pub(in crate::shard) state: State,
+    /// Rows that a checkpoint was writing.
+    pub(in crate::shard) frozen: Option<Arc<FreshRows>>,
+    pub(in crate::shard) rows: Arc<RowTable>,
+    /// Keeps the file open.
+    pub(in crate::shard) _engine: Arc<Engine>,
+}
+
+impl Estate {
+    /// Copies the rows of every version in the index into another file.
+    pub(in crate::shard) fn write_rows(
+        &self,
+        engine: &Engine,
+        failpoints: &HostFailpoints,
+    ) -> Result<(), CreateShardError> {
+        self.write_rows_after(0, engine, failpoints)
+    }
+
+    /// The same, of the revisions from `from` on.
+    pub(in crate::shard) fn write_rows_after(
+        &self,
+        from: u64,
+        engine: &Engine,
+        failpoints: &HostFailpoints,
+    ) -> Result<(), CreateShardError> {
+        let is_held = |revision: u64, key: &[u8]| self.state.keys.has(key, revision);
+        let frozen = self.frozen.iter().flat_map(|rows| rows.iter());
+        let in_memory = frozen.chain(self.state.fresh.iter());
+        let in_memory =
+            in_memory.filter(|(revision, FreshRow { key, .. })| *revision >= from && is_held(*revision, key));
+        let in_memory = in_memory.map(|(revision, FreshRow { key, row })| {
+            let row_key = row_key(revision, key);
+            let record = seal(Kind::Row, &row_key, row);
+            (row_key.into(), record)
+        });
+        copy_rows(&self.rows, from, is_held, in_memory, engine, failpoints)
+    }
+}
+
+/// Copies the wanted rows of a file, from a revision on, and then some more into another file. Each is verified.
+pub(in crate::shard) fn copy_rows(
+    rows: &RowTable,
+    from: u64,
+    wanted: impl Fn(u64, &[u8]) -> bool,
+    more: impl Iterator<Item = (Bytes, Bytes)>,
+    engine: &Engine,
+    failpoints: &HostFailpoints,
+) -> Result<(), CreateShardError> {
+    let first = row_key(from, &[]);
+    let in_file = rows.starting_at(&first).map_err(OpenShardError::from)?;
+    let in_file = in_file.filter(|stored| match stored {
+        Ok((row_key, _)) => split_row_key(row_key).is_some_and(|(revision, key)| wanted(revision, key)),
+        Err(_) => true,
+    });
+    let written = copy::copy_rows(in_file.chain(more.map(Ok)), engine, failpoints);
+    written.map_err(|error| match error {
+        RewriteError::Write(error) => error.into(),
+        RewriteError::Read(error) => error.into(),
+        other => OpenShardError::Io(io::Error::other(other)).into(),
+    })
+}
+
+/// Removes rows from a file, in pieces.
+pub(in crate::shard) fn remove_rows(
+    engine: &Engine,
+    doomed: impl Fn(u64, &[u8]) -> bool,
+) -> Result<(), CreateShardError> {
+    let view = engine.read().map_err(OpenShardError::from)?;
+    let rows = RowTable::of(&view).map_err(OpenShardError::from)?;
+    let remove = |piece: &mut Vec<Vec<u8>>| {
+        let change = |rows: &mut RowWriter<'_, '_>| piece.drain(..).try_for_each(|key| rows.remove(&key));
+        write_rows(engine, Durability::Unsynced, change, |_| Ok(())).map(drop)
+    };
+    let mut piece = Vec::new();
+    for stored in rows.all().map_err(OpenShardError::from)? {
+        let (row_key, _) = stored.map_err(OpenShardError::from)?;
+        if split_row_key(&row_key).is_some_and(|(revision, key)| doomed(revision, key)) {
+            piece.push(row_key.to_vec());
+        }
+        if piece.len() == REMOVED_AT_ONCE {
+            remove(&mut piece)?;
+        }
+    }
+    Ok(remove(&mut piece)?)
+}
+
+impl std::fmt::Debug for Estate {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Estate")
+            .field("range", &self.state.range)
+            .field("revision", &self.state.revision)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,6 @@
+//! Resharding: splits and merges of key ranges.
+
+pub(super) mod estate;
+pub(super) mod merge;
+pub(super) mod split;
+pub(super) mod stage;

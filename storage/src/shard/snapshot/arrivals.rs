@@ -1,0 +1,87 @@
+//! The state in memory, built while its records arrive from a snapshot or a file.
+//!
+//! Rows come in the order of their revisions, and go into the index many at a time ([`KeyIndex::record_all`]). What
+//! only the last checkpoint of a stream knows, its leases above all, is put together with them at the end.
+
+use std::collections::BTreeMap;
+
+use crate::shard::file::restore;
+use crate::shard::machine::State;
+use crate::shard::mvcc::index::{Head, KeyIndex};
+use crate::shard::mvcc::key::Key;
+use crate::shard::record::{CheckpointBody, Row, SessionBody};
+use crate::shard::session::Sessions;
+
+/// Rows that wait for the index, 56 bytes each. Of fewer, few would pass the same nodes of a large tree.
+const UNRECORDED_MAX: usize = 32_768;
+
+/// What is known of the records that have arrived.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Arrivals {
+    keys: KeyIndex,
+    /// Rows that are not in `keys` yet.
+    unrecorded: Vec<(Key, Head)>,
+    /// The keys whose newest row names a lease.
+    leased: BTreeMap<Key, u64>,
+    sessions: Sessions,
+}
+
+impl Arrivals {
+    /// Takes note of a row. No row of a higher revision may have arrived.
+    pub(in crate::shard) fn add_row(&mut self, revision: u64, key: &[u8], row: &Row) {
+        let key = Key::from(key);
+        match row.lease {
+            0 => self.leased.remove(&key),
+            lease => self.leased.insert(key.clone(), lease),
+        };
+        self.unrecorded.push((key, Head::new(revision, row)));
+        if self.unrecorded.len() == UNRECORDED_MAX {
+            self.record();
+        }
+    }
+
+    fn record(&mut self) {
+        self.keys.record_all(std::mem::take(&mut self.unrecorded));
+    }
+
+    /// Takes note of a session; false if it makes no sense.
+    pub(in crate::shard) fn add_session(&mut self, id: u64, body: &SessionBody) -> bool {
+        self.sessions.restore(id, body)
+    }
+
+    /// Forgets what nobody sees at `floor` or above. All rows up to that revision must have arrived. They stay in the file, until
+    /// the replica's own checkpoints sweep them.
+    pub(in crate::shard) fn forget(&mut self, floor: u64) {
+        self.record();
+        self.keys.condemn(floor, u64::MAX);
+    }
+
+    /// How many rows arrived.
+    pub(in crate::shard) fn rows(&self) -> u64 {
+        self.keys.versions() + self.unrecorded.len() as u64
+    }
+
+    /// How many of them are forgotten.
+    pub(in crate::shard) fn dead_rows(&self) -> u64 {
+        self.keys.condemned()
+    }
+
+    /// How many sessions arrived.
+    pub(in crate::shard) fn sessions(&self) -> u64 {
+        self.sessions.count()
+    }
+
+    /// The state at a checkpoint of which all has arrived.
+    pub(in crate::shard) fn into_state(mut self, checkpoint: &CheckpointBody) -> State {
+        self.record();
+        let mut state = State {
+            keys: self.keys,
+            sessions: self.sessions,
+            ..restore(checkpoint)
+        };
+        for (key, lease) in &self.leased {
+            state.leases.attach(key, *lease);
+        }
+        state
+    }
+}
