@@ -29,7 +29,7 @@ pub(crate) enum Command {
     Mutants(MutantsArgs),
     /// Judge what a run left in its folder once more, or a history of your own; exit code 0 only if it is ok
     Check {
-        /// The folder: history.jsonl is enough, and the README says what its lines hold
+        /// The folder: history.jsonl is enough, and jepsen/HISTORY.md says what its lines hold
         folder: PathBuf,
     },
     /// The store itself, as `jepsen godwit serve ...`: taken apart before this program's own arguments

@@ -1,7 +1,7 @@
 //! Length-prefixed messages on a connection: what hosts say to each other all the time, and the SDK's data path.
 //!
 //! Each message is its length, four bytes with the highest first, and itself. Everything else goes by gRPC; these take part in
-//! every operation, and HTTP/2 took a quarter of the processor time of a lone write (DESIGN section 72). A connection begins
+//! every operation, and HTTP/2 took a quarter of the processor time of a lone write (docs/internals/raft.md). A connection begins
 //! with a byte that tells which of them it carries, and that it is not HTTP/2, which is spoken at the same address.
 //!
 //! Nothing says that the other side has gone when the network stops carrying: each counts on hearing something now and then

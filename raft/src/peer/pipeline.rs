@@ -4,7 +4,7 @@
 //! `m`, and dates it by the latest of them; reads and leases rest on that date. An append without entries, which only
 //! tells of a new commit, ends where the one before it ended. So the reply to an append from before a pause, read after
 //! it, would be dated by an empty append sent after it, and a leader deposed during the pause would serve a stale read
-//! (openraft 0.10.0-alpha.37, `InflightAppendQueue::drain_acked`; DESIGN section 23).
+//! (openraft 0.10.0-alpha.37, `InflightAppendQueue::drain_acked`; docs/internals/raft.md).
 //!
 //! A reply is therefore left out as long as the append behind it ends no later than what the reply matches: that one's
 //! own reply says as much, and is dated rightly.
