@@ -144,7 +144,9 @@ impl Draw {
         );
         let zipf = match workload.keys {
             Keys::Uniform => None,
-            Keys::Zipfian => Some(Zipf::new(workload.key_count as f64, ZIPF_EXPONENT)?),
+            Keys::Zipfian => {
+                Some(Zipf::new(workload.key_count as f64, ZIPF_EXPONENT).map_err(anyhow::Error::msg)?)
+            }
         };
         Ok(Self {
             workload: workload.clone(),

@@ -124,7 +124,7 @@ impl Peers {
             .clear();
     }
 
-    fn hello(&self, to_host: u64) -> proto::Hello {
+    pub(crate) fn hello(&self, to_host: u64) -> proto::Hello {
         proto::Hello {
             cluster_id: self.shared.identity.cluster_id.clone(),
             from_host: self.shared.identity.host,

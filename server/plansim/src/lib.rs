@@ -8,6 +8,8 @@
 //! Must hold: before a window no policy has seen it; the same files give the same figures. Left out: the time that moves
 //! take, queues at hosts, and accesses of origins that lie in no zone (they are counted, and told).
 
+#![allow(missing_docs, reason = "error variants are described by their messages")]
+
 mod hosts;
 mod play;
 mod score;

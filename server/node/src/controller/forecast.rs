@@ -23,7 +23,8 @@ const FOLLOW_PPM: u32 = 500_000;
 
 /// Why a policy cannot start.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum PolicyError {
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum PolicyError {
     #[error(
         "the policy burn-model needs balancer.model_file, an active model, or balancer.retrain_interval_ms"
     )]

@@ -38,7 +38,7 @@ use crate::host::{Host, LocalPlacement};
 pub(crate) use balance::{BalanceError, Balancer};
 use clock::LogClock;
 pub(crate) use explain::Outlook;
-pub use forecast::{forecaster, plan_costs, plan_options, slow_average};
+pub use forecast::{PolicyError, forecaster, plan_costs, plan_options, slow_average};
 use loads::ShardLoads;
 use models::ModelKeeper;
 pub(crate) use models::record_of;

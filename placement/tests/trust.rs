@@ -2,9 +2,11 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod log;
+
 use std::collections::BTreeMap;
 
-use crate::log::{Log, bootstrap, join};
+use log::{Log, bootstrap, join};
 use placement::{
     Accepted, Advance, Command, EventKind, Evidence, HostId, Hours, HoursChange, Limits, LimitsChange,
     MeasuredGain, MigrationId, MigrationState, Origin, Proposal, ProposalKind, Reasons, Refusal, ShardId,

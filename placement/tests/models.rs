@@ -1,6 +1,8 @@
 //! Models in the placement log: kept, made active, rolled back, and bounded in number.
 
-use crate::log::{Log, bootstrap};
+mod log;
+
+use log::{Log, bootstrap};
 use placement::{
     Accepted, Command, EventKind, Limits, MODEL_BYTES_MAX, MODELS_MAX, ModelChange, ModelRecord, Origin,
     Refusal, decode_state, encode_state,

@@ -1,8 +1,10 @@
 //! The state machine beside migrations: hosts, routes, homes, affinities, settings, replay.
 
+mod log;
+
 use std::collections::BTreeMap;
 
-use crate::log::{Log, bootstrap, host, join};
+use log::{Log, bootstrap, host, join};
 use placement::{
     Accepted, Admission, Command, HostAffinityScores, HostId, HostState, Limits, NewHost, Origin, Proposal,
     ProposalKind, Reasons, Refusal, ReplicaId, Response, Rules, ShardId, WindowId, decode_state,
