@@ -1,17 +1,12 @@
 //! A host of a peer as a process: started, looked at, killed.
 
-use std::fs::{self, File};
-use std::net::TcpListener;
-use std::ops::{Add, Range, Sub};
+use std::fs;
+use std::ops::{Add, Sub};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::Command;
 
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
-
-/// Below those that Linux gives to connections that go out (`net.ipv4.ip_local_port_range`).
-const PORTS: Range<u32> = 20_000..30_000;
 
 /// How a process is started.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -25,8 +20,7 @@ pub struct Launch {
 /// A process that ends, by SIGKILL, when this is dropped.
 #[derive(Debug)]
 pub struct Process {
-    launch: Launch,
-    child: Child,
+    child: godwit_localcluster::Process,
 }
 
 /// What processes have used since they started; the memory is what they hold now.
@@ -69,23 +63,9 @@ impl Sub for Usage {
     }
 }
 
-impl Launch {
-    fn spawn(&self) -> anyhow::Result<Child> {
-        let output = File::options()
-            .create(true)
-            .append(true)
-            .open(&self.log)
-            .with_context(|| self.log.display().to_string())?;
-        let (program, arguments) = self.line.split_first().context("an empty command line")?;
-        Command::new(program)
-            .args(arguments)
-            // It would change what hosts write, and how long that takes.
-            .env_remove("RUST_LOG")
-            .stdin(Stdio::null())
-            .stdout(output.try_clone()?)
-            .stderr(output)
-            .spawn()
-            .with_context(|| format!("cannot start {program}"))
+impl From<godwit_localcluster::Process> for Process {
+    fn from(child: godwit_localcluster::Process) -> Self {
+        Self { child }
     }
 }
 
@@ -95,8 +75,10 @@ impl Process {
     /// # Errors
     /// When the log cannot be made or the program cannot be started.
     pub fn start(launch: Launch) -> anyhow::Result<Self> {
-        let child = launch.spawn()?;
-        Ok(Self { launch, child })
+        let (program, arguments) = launch.line.split_first().context("an empty command line")?;
+        let mut command = Command::new(program);
+        command.args(arguments);
+        Ok(godwit_localcluster::Process::start(command, &launch.log)?.into())
     }
 
     /// Starts it again as it was started; if it still runs it is killed before.
@@ -104,10 +86,7 @@ impl Process {
     /// # Errors
     /// As for [`Process::start`].
     pub fn restart(&mut self) -> anyhow::Result<()> {
-        // One that has ended already cannot be killed.
-        let _ = self.kill();
-        self.child = self.launch.spawn()?;
-        Ok(())
+        Ok(self.child.restart()?)
     }
 
     /// What it has used.
@@ -123,30 +102,15 @@ impl Process {
     /// # Errors
     /// When it cannot be killed or waited for.
     pub fn kill(&mut self) -> anyhow::Result<()> {
-        self.child.kill()?;
-        self.child.wait()?;
-        Ok(())
+        Ok(self.child.kill()?)
     }
 
     /// Sends a signal, as `STOP`.
     ///
     /// # Errors
-    /// When there is no program `kill`, or it fails.
+    /// When it cannot be sent.
     pub fn signal(&self, name: &str) -> anyhow::Result<()> {
-        let sent = Command::new("kill")
-            .arg(format!("-{name}"))
-            .arg(self.child.id().to_string())
-            .status()
-            .context("kill")?;
-        anyhow::ensure!(sent.success(), "kill -{name}: {sent}");
-        Ok(())
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // One that has ended already cannot be killed.
-        let _ = self.kill();
+        Ok(self.child.signal(name)?)
     }
 }
 
@@ -206,14 +170,7 @@ fn field(text: &str, name: &str) -> Option<u64> {
 /// # Errors
 /// When there is none.
 pub fn free_address() -> anyhow::Result<String> {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    let ports = PORTS.end - PORTS.start;
-    let begin = std::process::id().wrapping_mul(64);
-    (0..ports)
-        .map(|_| begin.wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed)) % ports)
-        .map(|at| format!("127.0.0.1:{}", PORTS.start + at))
-        .find(|address| TcpListener::bind(address).is_ok())
-        .context("no port of loopback is free")
+    Ok(godwit_localcluster::free_address()?)
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Godwit: three `serve` processes, and the SDK.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
@@ -12,12 +12,13 @@ use client::{
     Action, AdminClient, Client, ClientConfig, Compare, KeyRange, ReadMode, Transaction, Watch, WatchOptions,
 };
 use futures_util::stream;
+use godwit_localcluster::{HostSpec, LocalCluster};
 use rand::Rng;
 use tokio::sync::OnceCell;
 
 use super::watched::{Changes, Watched};
 use super::{Access, Cluster, Peer, Route, Store};
-use crate::process::{Launch, Process, free_address};
+use crate::process::{Process, free_address};
 use crate::workload::{LEASE_S, Operation};
 
 /// How long a cluster may take to be made.
@@ -63,41 +64,6 @@ impl Godwit {
         command.args(&self.program[1..]);
         command
     }
-
-    async fn make(&self, endpoints: &[String]) -> anyhow::Result<()> {
-        let hosts = u32::try_from(endpoints.len())?;
-        let request = InitRequest {
-            shards: self.shards,
-            split_at: Vec::new(),
-            replication_factor: hosts.min(3),
-            hosts,
-        };
-        let first = AdminClient::new(ClientConfig::new(endpoints[..1].iter().cloned()))?;
-        until("the cluster is made", || async {
-            if first.status().await?.cluster_id.is_empty() {
-                first.init(request.clone()).await?;
-            }
-            Ok(())
-        })
-        .await?;
-        let admin = AdminClient::new(ClientConfig::new(endpoints.iter().cloned()))?;
-        until("every shard has a home", || async {
-            let request = ShardsRequest {
-                shard_id: 0,
-                placement_group: false,
-            };
-            let known = admin.shards(request).await?.shards;
-            let homeless = known.iter().filter(|shard| shard.home == 0).count();
-            anyhow::ensure!(
-                known.len() == self.shards as usize && homeless == 0,
-                "{} of {} shards, {homeless} without a home",
-                known.len(),
-                self.shards
-            );
-            Ok(())
-        })
-        .await
-    }
 }
 
 /// Tries until it works.
@@ -128,36 +94,32 @@ impl Peer for Godwit {
     }
 
     async fn start(&self, folder: &Path, hosts: usize) -> anyhow::Result<Cluster> {
-        let endpoints = (0..hosts)
-            .map(|_| free_address())
-            .collect::<anyhow::Result<Vec<_>>>()?;
-        let mut processes = Vec::new();
-        for (number, address) in endpoints.iter().enumerate() {
-            let home: PathBuf = folder.join(format!("h{}", number + 1));
-            std::fs::create_dir_all(&home)?;
-            let mut line = self.program.clone();
-            line.extend([
-                "serve".to_owned(),
-                "--log-filter=warn,openraft=error".to_owned(),
-                "--region=bench".to_owned(),
-                format!("--data-dir={}", home.join("data").display()),
-                format!("--listen={address}"),
-                format!("--zone=z{}", number + 1),
-            ]);
-            let settings = FIXED_LAYOUT
-                .into_iter()
-                .chain(self.settings.iter().map(String::as_str));
-            line.extend(settings.map(|setting| format!("--set={setting}")));
-            if number > 0 {
-                line.push(format!("--join={}", endpoints[0]));
-            }
-            let log = home.join("log");
-            processes.push(Process::start(Launch { line, log })?);
+        let settings = [&FIXED_LAYOUT.map(str::to_owned), self.settings.as_slice()].concat();
+        let mut specs = Vec::new();
+        for number in 1..=hosts {
+            specs.push(HostSpec {
+                address: free_address()?,
+                directory: folder.join(format!("h{number}")),
+                zone: format!("z{number}"),
+                region: "bench".to_owned(),
+                settings: settings.clone(),
+                flags: vec!["--log-filter=warn,openraft=error".to_owned()],
+                ..HostSpec::default()
+            });
         }
-        self.make(&endpoints).await?;
+        let cluster = LocalCluster::start(&self.program, &specs)?;
+        let hosts = u32::try_from(hosts)?;
+        let request = InitRequest {
+            shards: self.shards,
+            split_at: Vec::new(),
+            replication_factor: hosts.min(3),
+            hosts,
+        };
+        cluster.init(&request).await?;
+        cluster.wait_until_served(self.shards as usize).await?;
         Ok(Cluster {
-            endpoints,
-            hosts: processes,
+            endpoints: cluster.addresses().to_vec(),
+            hosts: cluster.into_processes().into_iter().map(Process::from).collect(),
         })
     }
 

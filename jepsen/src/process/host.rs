@@ -1,12 +1,12 @@
 //! One host: its folder, its process, and what was done to it.
 
-use std::fs::File;
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 
 use anyhow::{Context, bail};
+use godwit_localcluster::Process;
 
 use super::{interruption, shell};
 use crate::native::FaultControl;
@@ -60,7 +60,7 @@ pub(super) struct Host {
     pub(super) control: Option<Arc<FaultControl>>,
     /// How many processes had mapped the control file when the present one was started.
     pub(super) attached_before: u64,
-    pub(super) child: Option<Child>,
+    pub(super) child: Option<Process>,
 }
 
 /// How hosts are started: the same for all.
@@ -96,22 +96,17 @@ impl Host {
         if let Some(control) = &self.control {
             self.attached_before = control.counters()?.attached;
         }
-        let log = File::options().create(true).append(true).open(self.log())?;
         let line = self.command_line(launch, prefix);
         let (program, arguments) = line.split_first().context("no program for hosts")?;
         let mut command = Command::new(program);
         if let Some(group) = interruption::process_group() {
             command.process_group(group);
         }
-        let child = command
+        command
             .args(arguments)
-            .env_remove("RUST_LOG")
             .envs(launch.environment.iter().cloned())
-            .envs(environment.iter().cloned())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log)
-            .spawn()
+            .envs(environment.iter().cloned());
+        let child = Process::start(command, &self.log())
             .with_context(|| format!("cannot start host {} as {line:?}", self.number))?;
         let pid = child.id();
         self.child = Some(child);
@@ -146,15 +141,13 @@ impl Host {
     /// The process id, while there is a process.
     pub(super) fn pid(&mut self) -> Option<u32> {
         self.running()
-            .then(|| self.child.as_ref().map(Child::id))
+            .then(|| self.child.as_ref().map(Process::id))
             .flatten()
     }
 
     /// Whether there is a process, paused or not.
     pub(super) fn running(&mut self) -> bool {
-        self.child
-            .as_mut()
-            .is_some_and(|child| matches!(child.try_wait(), Ok(None)))
+        self.child.as_mut().is_some_and(Process::is_running)
     }
 
     /// How the process ended, if it ended without being killed here. Asked again, it says nothing.
@@ -168,12 +161,9 @@ impl Host {
     pub(super) fn kill(&mut self) -> anyhow::Result<bool> {
         let ran = self.running();
         if let Some(mut child) = self.child.take() {
-            if ran {
-                child
-                    .kill()
-                    .with_context(|| format!("killing host {}", self.number))?;
-            }
-            child.wait()?;
+            child
+                .kill()
+                .with_context(|| format!("killing host {}", self.number))?;
         }
         self.paused = false;
         Ok(ran)
@@ -189,14 +179,5 @@ impl Host {
             Signal::Terminate => self.must_restart = true,
         }
         Ok(true)
-    }
-}
-
-impl Drop for Host {
-    fn drop(&mut self) {
-        if let Some(child) = &mut self.child {
-            child.kill().ok();
-            child.wait().ok();
-        }
     }
 }

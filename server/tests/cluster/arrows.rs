@@ -18,10 +18,11 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
             BTreeSet::from(["storage", "placement", "raft", "ml", "client", "wire"]),
         ),
         ("server/backup", BTreeSet::from(["client"])),
+        ("server/localcluster", BTreeSet::from(["client"])),
         ("server/plansim", BTreeSet::from(["ml", "placement"])),
         (
             "server/demo",
-            BTreeSet::from(["placement", "ml", "client", "node", "plansim"]),
+            BTreeSet::from(["placement", "ml", "client", "node", "plansim", "localcluster"]),
         ),
         (
             "server",
@@ -34,13 +35,17 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "backup",
                 "plansim",
                 "demo",
+                "localcluster",
             ]),
         ),
         (
             "jepsen",
-            BTreeSet::from(["storage", "placement", "raft", "client", "server"]),
+            BTreeSet::from(["storage", "placement", "raft", "client", "server", "localcluster"]),
         ),
-        ("bench", BTreeSet::from(["client", "server", "ml", "placement"])),
+        (
+            "bench",
+            BTreeSet::from(["client", "server", "ml", "placement", "localcluster"]),
+        ),
     ])
 }
 

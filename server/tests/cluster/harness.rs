@@ -1,24 +1,19 @@
 //! Clusters of `godwit serve` processes.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::net::TcpListener;
-use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use client::proto::{InitRequest, MigrationStatus, MigrationsRequest, ShardStatus, ShardsRequest};
 use client::{AdminClient, Client, ClientConfig};
+use godwit_localcluster::{HostSpec, Process};
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// Nothing here takes longer on a loaded machine with two cores.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Below the ports of which the system takes one for each connection that is made.
-const PORTS: Range<u32> = 20_000..30_000;
 
 /// A host process and its folder.
 pub(crate) struct Host {
@@ -30,7 +25,7 @@ pub(crate) struct Host {
     pub(crate) settings: Vec<String>,
     /// Variables of its environment.
     pub(crate) environment: Vec<(String, String)>,
-    child: Option<Child>,
+    child: Option<Process>,
 }
 
 /// Some hosts; the first one makes the cluster.
@@ -54,50 +49,32 @@ impl Drop for Host {
 impl Host {
     /// Starts the process; `points` are fail points at which it ends itself.
     pub(crate) fn start(&mut self, points: &str) {
-        std::fs::create_dir_all(&self.folder).unwrap();
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.folder.join("host.log"))
-            .unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_godwit"));
-        command
-            .args(["serve", "--log-filter=info,openraft=error"])
-            .arg(format!("--data-dir={}", self.folder.join("data").display()))
-            .arg(format!("--listen={}", self.address))
-            .arg(format!("--zone={}", self.zone))
-            .arg("--region=test")
-            .args(self.settings.iter().map(|setting| format!("--set={setting}")))
-            .env_remove("RUST_LOG")
-            .envs(self.environment.clone())
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log);
-        if let Some(join) = &self.join {
-            command.arg(format!("--join={join}"));
-        }
+        let mut spec = HostSpec {
+            address: self.address.clone(),
+            directory: self.folder.clone(),
+            zone: self.zone.clone(),
+            region: "test".to_owned(),
+            join: self.join.clone(),
+            settings: self.settings.clone(),
+            flags: vec!["--log-filter=info,openraft=error".to_owned()],
+            environment: self.environment.clone(),
+        };
         if !points.is_empty() {
-            command.env("GODWIT_ABORT_AT", points);
+            spec.environment
+                .push(("GODWIT_ABORT_AT".to_owned(), points.to_owned()));
         }
-        self.child = Some(command.spawn().unwrap());
+        self.child = Some(spec.start(&[env!("CARGO_BIN_EXE_godwit")]).unwrap());
     }
 
     /// SIGKILL.
     pub(crate) fn kill(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            child.kill().ok();
-            child.wait().ok();
-        }
+        self.child = None;
     }
 
     /// Any signal, by its name.
     pub(crate) fn signal(&self, name: &str) {
         let child = self.child.as_ref().expect("the host runs");
-        let sent = Command::new("kill")
-            .arg(format!("-{name}"))
-            .arg(child.id().to_string())
-            .status();
-        assert!(sent.unwrap().success());
+        child.signal(name).unwrap();
     }
 
     /// Waits for the process to end by itself.
@@ -116,23 +93,14 @@ impl Host {
 
     /// Whether the process is still there.
     pub(crate) fn runs(&mut self) -> bool {
-        self.child
-            .as_mut()
-            .is_some_and(|child| child.try_wait().unwrap().is_none())
+        self.child.as_mut().is_some_and(Process::is_running)
     }
 }
 
 /// A free loopback address, given once. Another process may take it before it is used; then the host says so and the test
 /// fails.
 pub(crate) fn free_address() -> String {
-    static GIVEN: AtomicU32 = AtomicU32::new(0);
-    let span = PORTS.end - PORTS.start;
-    let begin = std::process::id().wrapping_mul(64);
-    let tried = (0..span).map(|_| begin.wrapping_add(GIVEN.fetch_add(1, Ordering::Relaxed)) % span);
-    let mut addresses = tried.map(|at| format!("127.0.0.1:{}", PORTS.start + at));
-    addresses
-        .find(|address| TcpListener::bind(address).is_ok())
-        .unwrap()
+    godwit_localcluster::free_address().unwrap()
 }
 
 impl Cluster {

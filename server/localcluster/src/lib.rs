@@ -1,0 +1,15 @@
+//! Host processes on one machine, for `godwit dev`, the demo, benchmarks and tests.
+//!
+//! A [`Process`] is any child with a log file, and is killed when dropped. A [`HostSpec`] is the command line
+//! of one `godwit serve`. A [`LocalCluster`] starts several hosts, initializes them and waits until they
+//! serve. This crate knows a host only by its command line and its admin service.
+
+mod address;
+mod cluster;
+mod host;
+mod process;
+
+pub use address::{NoFreePort, free_address};
+pub use cluster::{ClusterError, LocalCluster};
+pub use host::HostSpec;
+pub use process::{Process, ProcessError};
