@@ -8,7 +8,7 @@ use super::windows::WindowArgs;
 /// Flags shared by the admin verbs, and the verb.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct AdminArgs {
-    /// Answer as JSON, for scripts
+    /// Print JSON, for scripts
     #[arg(long, global = true)]
     pub json: bool,
     /// The verb.
@@ -19,60 +19,60 @@ pub struct AdminArgs {
 /// The admin verbs.
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum AdminVerb {
-    /// The cluster as the host reached sees it
+    /// Show the cluster's status, as seen by the host that answers
     Status,
-    /// Hosts: locality, state, load, space, alarms and the shards with the highest host affinity
+    /// List hosts with their location, state, load, disk space, alarms and highest-affinity shards
     Hosts(HostsArgs),
-    /// Shards: range, epoch, home, replicas and host affinity scores
+    /// List shards with their key range, epoch, home, replicas and host affinity scores
     Shards(ShardsArgs),
-    /// Replicas: what each has applied, and a fingerprint of its state, asked of every host
+    /// List every replica's applied index and state hash
     Replicas(ReplicasArgs),
-    /// What needs an operator: hosts without space (NOSPACE) and replicas that differ (CORRUPT), asked of every host
+    /// List conditions that need an operator, such as full disks (NOSPACE) and diverged replicas (CORRUPT)
     Alarms,
-    /// Compare what all replicas of a shard hold, at one entry of its log; reads everything, raises CORRUPT, and exits with
-    /// 0 only if all were found to hold the same
+    /// Compare the full contents of each shard's replicas at one log index; raises CORRUPT on a mismatch, and
+    /// exits with 0 only if all match
     Scrub(ScrubArgs),
-    /// Migrations under way, with the reasons given for each
+    /// List migrations in progress and their reasons
     Migrations(MigrationsArgs),
-    /// Move one replica of a shard to another host; answers once the migration is in the log
+    /// Move one replica of a shard to another host; returns once the migration is accepted
     Move(MoveArgs),
     /// Move a shard's home to a host that has a voting replica of it
     Home(MoveHomeArgs),
-    /// Give the upper part of a shard's range to a new shard; answers once the split is in the log
+    /// Split off the upper part of a shard's key range; returns once the split is accepted
     Split(SplitArgs),
-    /// Have a shard take over the keys of the next one, whose replicas are on the same hosts
+    /// Merge a shard with the next one, whose replicas must be on the same hosts
     Merge(MergeArgs),
-    /// What the placement log decided, newest last
+    /// List placement events, newest last
     History(HistoryArgs),
-    /// Keep new replicas and homes off a host; it keeps what it has
+    /// Stop placing new replicas and homes on a host; existing ones stay
     Cordon(HostArgs),
-    /// Open a host again that was cordoned or drained, or whose decommissioning has not ended
+    /// Undo a cordon, a drain or an unfinished decommission
     Uncordon(HostArgs),
     /// Move a host's homes and replicas elsewhere; it stays a member
     Drain(LeaveArgs),
-    /// Take a host out of the cluster for good, once what it holds is elsewhere; one that is down counts as dead
+    /// Drain a host and remove it permanently; a host that is down is treated as dead
     Decommission(LeaveArgs),
-    /// What each place is worth for a shard as things stand, and what forbids it; changes nothing
+    /// Show how each candidate placement of a shard scores, and which constraints rule it out
     Explain(ExplainArgs),
-    /// What the planner would propose now, and what stands in the way of the rest; changes nothing
+    /// Show the moves that the planner would propose now, and what blocks others; changes nothing
     Plan(PlanArgs),
-    /// Stop what an origin proposes: nothing of it starts until `resume`; what has started goes on
+    /// Stop starting migrations of the given origins until `resume`; running ones continue
     Pause(PauseArgs),
-    /// Have a paused origin go on
+    /// Resume migrations of paused origins
     Resume(PauseArgs),
-    /// Write down and measure what a forecast proposes, and do not carry it out, until `unshadow`
+    /// Record and evaluate proposed moves without executing them, until `unshadow`
     Shadow(ShadowArgs),
-    /// Carry out again what was in shadow
+    /// Leave shadow mode and execute proposed moves again
     Unshadow(ShadowArgs),
-    /// Maintenance windows: the hours in which balancing and forecasts may start moves
+    /// Manage maintenance windows: the hours in which balancing and forecasts may start moves
     Window(WindowArgs),
-    /// What moves were predicted to save and what they saved, and who has lost the right to propose by it
+    /// Show each move's predicted and measured latency gain, and which policies are suspended
     Trust(TrustArgs),
-    /// Give a migration up before its point of no return
+    /// Abort a migration that has not passed its point of no return
     Cancel(CancelArgs),
-    /// How much may be under way at once, and at what rate; with flags, change it
+    /// Show the concurrency and rate limits of migrations, or change them with flags
     Limits(LimitsArgs),
-    /// What is left of a shard whose majority is on dead hosts; with --unsafe, have it go on from that
+    /// Show the surviving replicas of a shard that lost its quorum; with --unsafe, restart it from them
     Recover(RecoverArgs),
 }
 
@@ -87,7 +87,7 @@ pub struct ExplainArgs {
 /// Flags of `admin plan`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PlanArgs {
-    /// Only say what would be proposed; there is no other way yet, so it may be left out
+    /// Only print the plan; this is also the default
     #[arg(long)]
     pub dry_run: bool,
     /// Plan replica sets as well as homes
@@ -102,9 +102,9 @@ pub enum OriginArg {
     Model,
     /// Uneven load
     Balance,
-    /// Rules that do not hold, and shards that are too large
+    /// Violated rules and oversized shards
     Rule,
-    /// Hosts that are being emptied
+    /// Hosts that are being drained
     Drain,
     /// Replicas that are lost or missing
     Repair,
@@ -132,10 +132,10 @@ impl OriginArg {
 /// Flags of `admin pause` and `admin resume`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PauseArgs {
-    /// Whose proposals
+    /// Origins of migrations
     #[arg(value_enum, required = true)]
     pub origins: Vec<OriginArg>,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -145,7 +145,7 @@ pub struct PauseArgs {
 pub enum BetArg {
     /// Forecasts
     Model,
-    /// Uneven load, and what stands in for a forecast that may not propose
+    /// Uneven load, and the fallback for a suspended policy
     Balance,
 }
 
@@ -162,10 +162,10 @@ impl BetArg {
 /// Flags of `admin shadow` and `admin unshadow`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ShadowArgs {
-    /// Whose proposals
+    /// Origins of migrations
     #[arg(value_enum, required = true)]
     pub origins: Vec<BetArg>,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -173,13 +173,13 @@ pub struct ShadowArgs {
 /// Flags of `admin trust`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct TrustArgs {
-    /// Give the policies of this origin their right to propose back
+    /// Re-enable the suspended policies of this origin
     #[arg(long, value_enum, value_name = "ORIGIN")]
     pub restore: Option<BetArg>,
-    /// Verdicts at most, the newest
+    /// Show at most this many evaluated moves, the most recent ones
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "", requires = "restore")]
     pub reason: String,
 }
@@ -194,48 +194,47 @@ pub struct CancelArgs {
 /// Flags of `admin limits`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct LimitsArgs {
-    /// Replicas on their way to one host
+    /// Maximum concurrent replica moves to one host
     #[arg(long, value_name = "N")]
     pub moves_in: Option<u32>,
-    /// Replicas on their way from one host
+    /// Maximum concurrent replica moves from one host
     #[arg(long, value_name = "N")]
     pub moves_out: Option<u32>,
-    /// Home moves in the cluster
+    /// Maximum concurrent home moves in the cluster
     #[arg(long, value_name = "N")]
     pub homes: Option<u32>,
-    /// Windows between two replica moves of a shard on a forecast
+    /// Minimum windows between two forecast-driven replica moves of a shard
     #[arg(long, value_name = "WINDOWS")]
     pub move_dwell: Option<u64>,
-    /// Windows between two home moves of a shard on a forecast
+    /// Minimum windows between two forecast-driven home moves of a shard
     #[arg(long, value_name = "WINDOWS")]
     pub home_dwell: Option<u64>,
     /// A host that is down this long is declared dead
     #[arg(long, value_name = "MS")]
     pub dead_after: Option<u64>,
-    /// Moves on a forecast that are judged together, by what they saved; 0: nobody loses the right to propose
+    /// Number of moves over which a policy is evaluated; 0 never suspends a policy
     #[arg(long, value_name = "N")]
     pub trust_moves: Option<u32>,
-    /// What they must have saved together, in parts per million of what was predicted
+    /// Minimum measured gain of those moves, in parts per million of the predicted gain
     #[arg(long, value_name = "PPM")]
     pub trust_share: Option<u32>,
-    /// Windows over which a move is measured
+    /// Windows over which a move's gain is measured
     #[arg(long, value_name = "WINDOWS")]
     pub trust_windows: Option<u32>,
-    /// How old an event of the history may get; 0: any age
+    /// Maximum age of events in the history; 0 is unlimited
     #[arg(long, value_name = "MS")]
     pub history_age: Option<u64>,
-    /// Events of the history at most; older ones are only counted
+    /// Maximum number of events in the history; older ones remain in the totals
     #[arg(long, value_name = "N")]
     pub history_events: Option<u32>,
-    /// Bytes a second of the snapshots that leave a host, on every host: a number, 0 for as many as go, or `configured`
-    /// for what each host is configured with
+    /// Limit on each host's outgoing snapshots: bytes per second, 0 for unlimited, or `configured` for the
+    /// host's own setting
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub snapshot_rate: Option<RateArg>,
-    /// The same of those that are part of a move, within that; voters that fell behind and replicas that replace lost ones
-    /// are not held to it
+    /// Like --snapshot-rate, and within it, for moves only; catch-up and repair are exempt
     #[arg(long, value_name = "BYTES", value_parser = parse_rate)]
     pub move_rate: Option<RateArg>,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -264,10 +263,10 @@ fn parse_rate(text: &str) -> Result<RateArg, String> {
 pub struct RecoverArgs {
     /// Shard id
     pub shard: u64,
-    /// Do it: what only the dead hosts had is lost, though it was acknowledged
+    /// Force the recovery, losing acknowledged writes that only the dead hosts had
     #[arg(long = "unsafe")]
     pub accept_loss: bool,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "", requires = "accept_loss")]
     pub reason: String,
 }
@@ -275,7 +274,7 @@ pub struct RecoverArgs {
 /// Flags of `admin hosts`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct HostsArgs {
-    /// Also those that were decommissioned and have left for good
+    /// Include decommissioned hosts
     #[arg(long)]
     pub all: bool,
 }
@@ -285,7 +284,7 @@ pub struct HostsArgs {
 pub struct HostArgs {
     /// Host id
     pub host: u64,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -296,10 +295,10 @@ pub struct LeaveArgs {
     /// Which host, and why.
     #[command(flatten)]
     pub host: HostArgs,
-    /// Follow it until it is done; fails with what is stuck when the time is over
+    /// Wait for completion; on timeout, fail and report what is stuck
     #[arg(long)]
     pub wait: bool,
-    /// How long to follow it; the cluster goes on afterwards
+    /// How long to wait; the operation continues after a timeout
     #[arg(long, value_name = "SECONDS", default_value_t = 600, requires = "wait",
           value_parser = clap::value_parser!(u64).range(1..=604_800))]
     pub timeout: u64,
@@ -308,24 +307,24 @@ pub struct LeaveArgs {
 /// Flags of `admin shards`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ShardsArgs {
-    /// This shard alone
+    /// Only this shard
     pub shard: Option<u64>,
 }
 
 /// Flags of `admin replicas`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ReplicasArgs {
-    /// This shard alone; 0 is the placement group
+    /// Only this shard; 0 is the placement group
     pub shard: Option<u64>,
 }
 
 /// Flags of `admin scrub`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ScrubArgs {
-    /// This shard alone
+    /// Only this shard
     #[arg(long, value_name = "ID")]
     pub shard: Option<u64>,
-    /// How long to wait for each shard; it is scrubbed to the end all the same
+    /// How long to wait for each shard; the scrub continues after a timeout
     #[arg(long, value_name = "SECONDS", default_value_t = 600,
           value_parser = clap::value_parser!(u64).range(1..=86_400))]
     pub timeout: u64,
@@ -334,7 +333,7 @@ pub struct ScrubArgs {
 /// Flags of `admin migrations`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct MigrationsArgs {
-    /// Also those that have ended
+    /// Include finished migrations
     #[arg(long)]
     pub all: bool,
     /// At most this many, newest first
@@ -347,13 +346,13 @@ pub struct MigrationsArgs {
 pub struct MoveArgs {
     /// Shard id
     pub shard: u64,
-    /// Host id that gives its replica up
+    /// Host id that loses the replica
     #[arg(long, value_name = "HOST")]
     pub from: u64,
     /// Host id that receives the replica
     #[arg(long, value_name = "HOST")]
     pub to: u64,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -366,7 +365,7 @@ pub struct MoveHomeArgs {
     /// Host id of the new home
     #[arg(long, value_name = "HOST")]
     pub to: u64,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -376,10 +375,10 @@ pub struct MoveHomeArgs {
 pub struct SplitArgs {
     /// Shard id
     pub shard: u64,
-    /// The new shard's first key; without it, where the data parts in two halves
+    /// The new shard's first key [default: the key that halves the data]
     #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub at: Option<String>,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -387,9 +386,9 @@ pub struct SplitArgs {
 /// Flags of `admin merge`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct MergeArgs {
-    /// Shard id; the shard after it ends
+    /// Id of the shard that absorbs the next one
     pub shard: u64,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -406,16 +405,16 @@ pub struct HistoryArgs {
     /// Events of this migration
     #[arg(long, value_name = "ID")]
     pub migration: Option<u64>,
-    /// From then on: so long ago (30m, 2h, 7d), or a time in UTC (2026-03-01T12:00:00Z)
+    /// Start time: an age (30m, 2h, 7d) or a UTC time (2026-03-01T12:00:00Z)
     #[arg(long, value_name = "WHEN", value_parser = parse_moment)]
     pub since: Option<Moment>,
-    /// Until then, as --since
+    /// End time, in the same format as --since
     #[arg(long, value_name = "WHEN", value_parser = parse_moment)]
     pub until: Option<Moment>,
-    /// How often everything happened, over all that ever did, instead of the events
+    /// Show all-time counts by kind of event instead
     #[arg(long)]
     pub totals: bool,
-    /// At most this many, the newest
+    /// Show at most this many events, the most recent ones
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..))]
     pub limit: u32,
 }

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 /// Flags shared by the backup verbs, and the verb.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct BackupArgs {
-    /// Answer as JSON, for scripts
+    /// Print JSON, for scripts
     #[arg(long, global = true)]
     pub json: bool,
     /// The verb.
@@ -18,27 +18,25 @@ pub struct BackupArgs {
 /// The backup verbs.
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum BackupVerb {
-    /// Write what every shard holds, each as of one of its revisions, to a folder
+    /// Back up every shard to a directory
     Create(BackupCreateArgs),
-    /// Read a backup and say whether it is whole; needs no cluster
+    /// Check a backup's integrity; needs no cluster
     Verify(BackupVerifyArgs),
-    /// Write a backup's pairs into a cluster, of whatever size, and make sure that they are there
+    /// Restore a backup into a cluster of any size, and verify the result
     Restore(BackupRestoreArgs),
 }
 
 /// Flags of `backup create`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
-#[command(
-    after_help = "A backup is consistent within each shard, not across shards: revisions are a shard's own."
-)]
+#[command(after_help = "A backup is consistent within each shard, but not across shards.")]
 pub struct BackupCreateArgs {
-    /// A folder that does not exist, or is empty
+    /// A new or empty directory
     pub folder: PathBuf,
-    /// Write only what has changed since this backup, which may be an incremental itself
+    /// Write only the changes since this backup, which may itself be incremental
     #[arg(long, value_name = "DIR")]
     pub incremental_from: Option<PathBuf>,
-    /// How long a shard is read at one revision before it goes on at a newer one; shards keep old versions for
-    /// limits.retention_ms, 5 minutes unless set
+    /// How long to read a shard at one revision before continuing at a newer one; keep it below
+    /// limits.retention_ms (5 minutes by default)
     #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
     pub piece_ms: u64,
 }
@@ -46,7 +44,7 @@ pub struct BackupCreateArgs {
 /// Flags of `backup verify`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct BackupVerifyArgs {
-    /// A full backup, then the incrementals upon it in their order
+    /// A full backup, followed by its incremental backups in order
     #[arg(required = true, value_name = "DIR")]
     pub folders: Vec<PathBuf>,
 }
@@ -54,17 +52,17 @@ pub struct BackupVerifyArgs {
 /// Flags of `backup restore`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "Revisions, versions and leases are not restored: the cluster counts its own. Keys that hung on a \
-                        lease stay for good, unless --skip-leased leaves them out."
+    after_help = "Revisions, versions and leases are not restored. Keys that were attached to a lease \
+                  become permanent, unless --skip-leased omits them."
 )]
 pub struct BackupRestoreArgs {
-    /// A full backup, then the incrementals upon it in their order
+    /// A full backup, followed by its incremental backups in order
     #[arg(required = true, value_name = "DIR")]
     pub folders: Vec<PathBuf>,
-    /// Also into a cluster that has keys: the backup's pairs replace those of the same keys, other keys stay
+    /// Allow a cluster that already has keys; those in the backup are overwritten and the others stay
     #[arg(long)]
     pub into_non_empty: bool,
-    /// Leave out keys that hung on a lease
+    /// Skip keys that were attached to a lease
     #[arg(long)]
     pub skip_leased: bool,
 }

@@ -41,27 +41,27 @@ pub struct ConnectArgs {
 pub enum Command {
     /// Run one host of a cluster until SIGTERM or Ctrl-C
     Serve(Box<ServeArgs>),
-    /// Make a fresh host the first of a new cluster and cut the key space into shards
+    /// Create a cluster on a fresh host and divide the key space into shards
     Init(InitArgs),
     /// Read and write keys
     Kv(KvArgs),
-    /// Look at a cluster and move shards
+    /// Inspect a cluster and move shards
     Admin(AdminArgs),
-    /// A live view: hosts, heat by zone, homes, migrations in flight, latency
+    /// Show a live view of hosts, load by zone, homes, migrations and latency
     Top(TopArgs),
-    /// Back a cluster up to a folder, check a backup and restore it
+    /// Create, verify and restore backups
     Backup(BackupArgs),
-    /// Propose where to cut the key space, from access logs or traces
+    /// Propose shard boundaries from access logs or traces
     Partition(PartitionArgs),
-    /// What placement would do, from files alone
+    /// Simulate placement offline
     Plan(OfflinePlanArgs),
-    /// Train placement models on logs, judge them and look at them
+    /// Train, evaluate and manage placement models
     Model(ModelArgs),
     /// Replay a real access trace on a cluster of six local hosts under every placement policy
     Demo(DemoArgs),
-    /// Print what a shell needs to complete godwit's verbs and flags
+    /// Print a shell completion script
     Completions(CompletionsArgs),
-    /// Write a manual page for each verb into a folder
+    /// Write a man page for each subcommand into a directory
     Man(ManArgs),
 }
 
@@ -75,7 +75,7 @@ pub struct CompletionsArgs {
 /// Flags of `godwit man`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ManArgs {
-    /// The folder, e.g. ~/.local/share/man/man1; made where it is missing
+    /// Output directory, e.g. ~/.local/share/man/man1; created if missing
     pub dir: PathBuf,
 }
 
@@ -102,11 +102,10 @@ pub struct InitArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[group(multiple = false)]
 pub struct InitRanges {
-    /// Cut the key space into N equal slices; without it, and without --split-at, there is one shard to begin with, which is
-    /// split by itself as it grows
+    /// Divide the key space into N equal ranges [default: one shard, which splits as it grows]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub shards: Option<u32>,
-    /// Cut at the keys in FILE: one a line, in order, each the first key of a shard
+    /// Split at the keys in FILE: one per line, sorted, each the first key of a shard
     #[arg(long, value_name = "FILE")]
     pub split_at: Option<PathBuf>,
 }

@@ -16,17 +16,17 @@ pub struct KvArgs {
     /// Zone the access comes from [default: the zone of the host reached first]
     #[arg(long, global = true, value_name = "ZONE", default_value = "")]
     pub origin: String,
-    /// Give up after this long
+    /// Timeout of the operation
     #[arg(long, global = true, value_name = "MS", default_value_t = 10_000,
           value_parser = clap::value_parser!(u64).range(1..=600_000))]
     pub deadline_ms: u64,
-    /// How reads make sure that they miss nothing
+    /// Read mode
     #[arg(long, global = true, value_enum, default_value_t = ReadChoice::Index)]
     pub read: ReadChoice,
-    /// How old what is read may be, with --read stale
+    /// Maximum staleness, with --read stale
     #[arg(long, global = true, value_name = "MS", default_value_t = 5_000)]
     pub staleness_ms: u32,
-    /// Answer as JSON
+    /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,
     /// The operation.
@@ -37,13 +37,13 @@ pub struct KvArgs {
 /// Who serves a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum ReadChoice {
-    /// The home, once a quorum has confirmed that it leads
+    /// Read at the home after a quorum confirms its leadership
     Index,
-    /// The home, on the strength of its lease: clocks may differ by 10 % in rate
+    /// Read at the home under its leader lease; clock rates may differ by at most 10%
     Lease,
-    /// A replica in the caller's zone, which asks the home
+    /// Read at a replica in the caller's zone, which gets the read index from the home
     Follower,
-    /// A replica in the caller's zone, from what it knew --staleness-ms ago at most: not linearizable
+    /// Read at a replica in the caller's zone, at most --staleness-ms behind; not linearizable
     Stale,
 }
 
@@ -62,13 +62,13 @@ pub enum KvVerb {
     Cas(CasArgs),
     /// List a key's versions, the newest first; exits with 2 when none can be read
     History(KeyHistoryArgs),
-    /// Make a transaction of a JSON document; exits with 2 when its comparisons do not hold
+    /// Run a transaction from a JSON document; exits with 2 when a comparison fails
     Txn(TxnArgs),
-    /// Make, keep, end or look at a lease of a shard; exits with 2 when there is none
+    /// Grant, renew, revoke or inspect a lease; exits with 2 when it does not exist
     Lease(LeaseArgs),
     /// Print changes as they are made, until interrupted or --count is reached
     Watch(WatchArgs),
-    /// Forget what was superseded at or before a revision, in the whole shard that holds the key
+    /// Discard versions superseded at or before a revision, in the whole shard that holds the key
     Compact(CompactArgs),
 }
 
@@ -86,7 +86,7 @@ pub struct PutArgs {
     /// Also print the value that was replaced
     #[arg(long)]
     pub previous: bool,
-    /// The key is to hang on this lease of its shard
+    /// Attach the key to this lease of its shard
     #[arg(long, value_name = "ID", conflicts_with = "previous", value_parser = clap::value_parser!(u64).range(1..))]
     pub lease: Option<u64>,
 }
@@ -96,7 +96,7 @@ pub struct PutArgs {
 pub struct GetArgs {
     /// The key
     pub key: String,
-    /// The key as it was at this revision of its shard
+    /// Read the key at this revision of its shard
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub revision: Option<u64>,
 }
@@ -133,22 +133,22 @@ pub struct LeaseArgs {
 /// What can be done with leases. Each is of the shard that holds KEY, and only keys of that shard can hang on it.
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum LeaseVerb {
-    /// Make a lease, and print its id
+    /// Create a lease and print its id
     Grant {
         /// Any key of the shard
         key: String,
-        /// How long it lasts without being kept, in milliseconds
+        /// Time to live without renewal, in milliseconds
         #[arg(long, value_name = "MS", value_parser = clap::value_parser!(u64).range(1..))]
         ttl_ms: u64,
-        /// Its id [default: drawn at random]
+        /// Lease id [default: random]
         #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(1..))]
         id: Option<u64>,
     },
-    /// Begin its length anew
+    /// Renew a lease once
     Keep(LeaseOf),
-    /// End it, and delete the keys that hang on it
+    /// Revoke a lease and delete its keys
     Revoke(LeaseOf),
-    /// Print its length, what is left of it, and its keys
+    /// Print a lease's time to live, remaining time and keys
     Status(LeaseOf),
 }
 
@@ -174,16 +174,16 @@ pub struct WatchArgs {
     /// All keys that begin with KEY
     #[arg(long)]
     pub prefix: bool,
-    /// Begin with the changes after this revision; the keys must lie in one shard [default: with what comes]
+    /// Start after this revision; the keys must be in one shard [default: now]
     #[arg(long, value_name = "REVISION")]
     pub after: Option<u64>,
     /// Also print what each key held before
     #[arg(long)]
     pub previous: bool,
-    /// Also print how far the watch has come when there is nothing to tell
+    /// Also print progress notifications while nothing changes
     #[arg(long)]
     pub progress: bool,
-    /// End after this many changes
+    /// Exit after this many changes
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub count: Option<u64>,
 }
@@ -210,7 +210,7 @@ pub struct DeleteArgs {
 /// Flags of `kv scan`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ScanArgs {
-    /// First key [default: the first of all]
+    /// First key [default: the start of the key space]
     #[arg(default_value = "", hide_default_value = true)]
     pub start: String,
     /// Key to stop before [default: to the end]
@@ -225,7 +225,7 @@ pub struct ScanArgs {
     /// Print keys without values
     #[arg(long)]
     pub keys_only: bool,
-    /// The range as it was at this revision; it must lie in one shard
+    /// Read at this revision; the range must be in one shard
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub revision: Option<u64>,
 }

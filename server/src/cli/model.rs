@@ -15,19 +15,19 @@ pub struct ModelArgs {
 /// What can be done with models.
 #[derive(Debug, Clone, PartialEq, Subcommand)]
 pub enum ModelVerb {
-    /// Train a model on a log, judge it by the log's latest windows, and keep it if it passes
+    /// Train a model on an access log, validate it on the latest windows, and save it if it passes
     Train(Box<ModelTrainArgs>),
-    /// Judge a trained model by the latest windows of a log
+    /// Evaluate a trained model on the latest windows of an access log
     Eval(Box<ModelEvalArgs>),
-    /// Show what models were trained on, and how they did
+    /// Show the training data and scores of model files
     Status(ModelStatusArgs),
-    /// List the models that a cluster keeps
+    /// List the models registered in a cluster
     List(ModelListArgs),
-    /// Hand a trained model to a cluster
+    /// Register a trained model in a cluster
     Keep(ModelKeepArgs),
-    /// Let a model forecast that the cluster keeps
+    /// Use a registered model for forecasts
     Activate(ModelActivateArgs),
-    /// Let the model forecast that did before the active one
+    /// Reactivate the previously active model
     Rollback(ModelRollbackArgs),
 }
 
@@ -71,10 +71,10 @@ pub struct ModelKeepArgs {
     /// The model
     #[arg(value_name = "FILE")]
     pub model: PathBuf,
-    /// Let it forecast at once
+    /// Also activate the model
     #[arg(long)]
     pub activate: bool,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
     /// Print a JSON list
@@ -85,10 +85,10 @@ pub struct ModelKeepArgs {
 /// Flags of `godwit model activate`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ModelActivateArgs {
-    /// Its version, as listed
+    /// Model version, from `model list`
     #[arg(value_name = "VERSION")]
     pub model: String,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
     /// Print a JSON list
@@ -99,7 +99,7 @@ pub struct ModelActivateArgs {
 /// Flags of `godwit model rollback`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ModelRollbackArgs {
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
     /// Print a JSON list
@@ -110,37 +110,38 @@ pub struct ModelRollbackArgs {
 /// What is played on.
 #[derive(Debug, Clone, PartialEq, Args)]
 pub struct ModelLogArgs {
-    /// Logs, each in order of time (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size), also of several hosts
+    /// Access logs of one or more hosts, each sorted by time (CSV or CSV.zst:
+    /// timestamp_ms,user_id,data_id,origin,op,size)
     #[arg(long, value_name = "FILE", num_args = 1.., required_unless_present = "windows", requires_all = ["zones", "split_at"])]
     pub trace: Vec<PathBuf>,
-    /// Zone and place of each origin (CSV: origin,zone,region,lat,lon)
+    /// Zone and location of each origin (CSV: origin,zone,region,lat,lon)
     #[arg(long, value_name = "FILE")]
     pub zones: Option<PathBuf>,
     /// The shards' first keys, as `init --split-at` takes them
     #[arg(long, value_name = "FILE")]
     pub split_at: Option<PathBuf>,
-    /// Instead of logs, the windows that a controller has collected (`windows` in its data folder)
+    /// Use a host's archived access counts (`windows` in its data directory) instead of logs
     #[arg(long, value_name = "DIR", conflicts_with = "trace", requires = "rtt")]
     pub windows: Option<PathBuf>,
     /// Round trips between the zones of those windows (CSV: zone,zone,micros)
     #[arg(long, value_name = "FILE")]
     pub rtt: Option<PathBuf>,
-    /// Minutes of a window [default: those of the model that is judged; for a new one 5, as of a host]
+    /// Window length in minutes [default: that of the evaluated model, or 5 for a new one]
     #[arg(long, value_name = "MIN", value_parser = clap::value_parser!(u64).range(1..=1_440))]
     pub window_min: Option<u64>,
-    /// The same in milliseconds, as the hosts' profiler.window_ms says it
+    /// Window length in milliseconds, as in profiler.window_ms
     #[arg(long, value_name = "MS", conflicts_with = "window_min", value_parser = clap::value_parser!(u64).range(100..=86_400_000))]
     pub window_ms: Option<u64>,
-    /// One in this many windows, the latest, is held to judge by
+    /// Hold out the latest windows for validation: one in this many
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(2..=100))]
     pub held_part: u64,
-    /// Voters of a shard
+    /// Voters per shard
     #[arg(long, value_name = "R", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     pub voters: u64,
-    /// What a move of a home costs, in microseconds of accesses' waiting
+    /// Cost of a home move, in microseconds of total request latency
     #[arg(long, value_name = "US", default_value_t = 2_000)]
     pub move_cost_us: u64,
-    /// The model that serves; the one judged must be no worse
+    /// The active model; the candidate must be no worse
     #[arg(long, value_name = "FILE")]
     pub active: Option<PathBuf>,
     /// Print one JSON document
@@ -151,24 +152,25 @@ pub struct ModelLogArgs {
 /// Flags of `godwit model train`.
 #[derive(Debug, Clone, PartialEq, Args)]
 #[command(
-    after_help = "The model is trained on all windows but the held ones. It passes if, over those, no simple rule and not \
-                        the model that serves would have had a lower mean round trip with moves paid, each rule with \
-                        the hesitation that suited it best in hindsight. Only then is --out written."
+    after_help = "The model is trained on all but the held-out windows. It passes if, on those, neither a \
+                  baseline policy nor the active model has a lower mean round trip, including the cost of \
+                  moves. Each baseline gets its best hysteresis in hindsight. --out is written only if the \
+                  model passes."
 )]
 pub struct ModelTrainArgs {
     /// What to train on and to judge by.
     #[command(flatten)]
     pub log: ModelLogArgs,
-    /// Where the model goes if it passes
+    /// Where to write the model if it passes
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
-    /// Seed of the first weights and of the order of samples
+    /// Seed for the initial weights and the sample order
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Passes over the samples
     #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub epochs: u64,
-    /// Most samples to train on; of a log that has more, an even part is drawn
+    /// Maximum training samples; larger logs are sampled evenly
     #[arg(long, value_name = "N", default_value_t = 400_000, value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     pub samples_max: u64,
 }
@@ -176,7 +178,7 @@ pub struct ModelTrainArgs {
 /// Flags of `godwit model eval`.
 #[derive(Debug, Clone, PartialEq, Args)]
 pub struct ModelEvalArgs {
-    /// The model to judge
+    /// The model to evaluate
     #[arg(value_name = "FILE")]
     pub model: PathBuf,
     /// What to judge by.

@@ -7,12 +7,11 @@ use clap::Args;
 /// Flags of `godwit partition`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "Reads every log as a stream, cuts keys into ranges that are balanced in load and alike in where \
-                        their accesses come from, and says what each range is for. No cluster is asked. \
-                        The keys in --out are what `godwit init --split-at` takes. With --birth-prefix, \
-                        an application that names a new key PREFIX, its origin, a slash and the rest creates \
-                        it in a range of that origin's own. An origin whose new keys had much of the load gets \
-                        several, which share it if the rest begins with hex digits, as a UUID does."
+    after_help = "Divides the keys into ranges with balanced load and similar origins of access. Needs no \
+                  cluster. Pass the --out file to `godwit init --split-at`. With --birth-prefix, a new key \
+                  that starts with PREFIX, its origin and a slash falls into a range of that origin. A \
+                  busy origin gets several ranges, which share the load if the rest of the key starts with \
+                  hex digits, as a UUID does."
 )]
 pub struct PartitionArgs {
     /// What was accessed.
@@ -21,20 +20,20 @@ pub struct PartitionArgs {
     /// Zone of each origin (CSV: origin,zone,region,lat,lon) [default: each origin is a zone]
     #[arg(long, value_name = "FILE")]
     pub zones: Option<PathBuf>,
-    /// Ranges to cut into, at most, but for one an origin where new keys get ranges too
+    /// Maximum number of ranges; --birth-prefix may add one per origin
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub shards: u32,
-    /// Also make ranges for the new keys of each origin, named PREFIX, the origin and a slash, as many as they need
+    /// Also create ranges for each origin's new keys, which start with PREFIX, the origin and a slash
     #[arg(long, value_name = "PREFIX")]
     pub birth_prefix: Option<String>,
-    /// Cut by other names for the keys, which begin with the two origins that ask most for each, and write them to FILE
-    /// (CSV: key,name): for an application that can rename its keys
+    /// For applications that can rename keys: prefix each key with its two busiest origins, partition by
+    /// those names, and write them to FILE (CSV: key,name)
     #[arg(long, value_name = "FILE")]
     pub names: Option<PathBuf>,
-    /// Keys held in memory; of more, neighbours are counted together
+    /// Maximum keys held in memory; beyond it, adjacent keys are counted together
     #[arg(long, value_name = "N", default_value_t = 250_000, value_parser = clap::value_parser!(u32).range(1_000..=10_000_000))]
     pub keys_max: u32,
-    /// Write the split keys to FILE, one a line
+    /// Write the split keys to FILE, one per line
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
     /// Print one JSON document
@@ -46,7 +45,7 @@ pub struct PartitionArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[group(required = true, multiple = true)]
 pub struct PartitionSources {
-    /// A host's folder of access logs; may be given for several hosts
+    /// A host's access log directory; may be repeated
     #[arg(long, value_name = "DIR")]
     pub log: Vec<PathBuf>,
     /// Traces (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size)

@@ -14,25 +14,25 @@ use crate::config::{Setting, TracingFormat};
 #[command(
     after_help = "Order of precedence: flags, GODWIT_* environment variables, the file, defaults.\n\
                         GODWIT_LIMITS__KEY_BYTES_MAX is the field limits.key_bytes_max.\n\
-                        --print-config shows every field that has a value, with the one in force."
+                        --print-config shows the effective value of every field that has one."
 )]
 pub struct ServeArgs {
     /// Configuration file (TOML); unknown keys are refused
     #[arg(long, value_name = "FILE", env = "GODWIT_CONFIG")]
     pub config: Option<PathBuf>,
-    /// Folder of this host's data
+    /// This host's data directory
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<String>,
     /// Address to listen on; port 0 takes a free one
     #[arg(long, value_name = "ADDR")]
     pub listen: Option<String>,
-    /// Address others are told to use [default: the bound listen address]; needed where that is 0.0.0.0 or [::]
+    /// Address that peers and clients use [default: the listen address]; required with 0.0.0.0 or [::]
     #[arg(long, value_name = "ADDR")]
     pub advertise: Option<String>,
-    /// Zone (fault domain) this host stands in
+    /// This host's zone (failure domain)
     #[arg(long)]
     pub zone: Option<String>,
-    /// Region the zone lies in
+    /// The zone's region
     #[arg(long)]
     pub region: Option<String>,
     /// Hosts of the cluster to join, tried in order
@@ -50,16 +50,16 @@ pub struct ServeArgs {
     /// Address of the HTTP endpoint with /metrics, /healthz and /readyz [default: none]
     #[arg(long, value_name = "ADDR")]
     pub listen_metrics: Option<String>,
-    /// Form of log lines
+    /// Log format
     #[arg(long, value_name = "FORMAT", value_enum)]
     pub log_format: Option<TracingFormat>,
-    /// Which log events: info, or directives such as info,raft=debug
+    /// Log filter: a level such as info, or directives such as info,raft=debug
     #[arg(long, value_name = "FILTER")]
     pub log_filter: Option<String>,
     /// Set any other field, e.g. --set limits.value_bytes_max=65536; may be repeated
     #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = parse_assignment)]
     pub assignments: Vec<(String, String)>,
-    /// Print the configuration in force as TOML and exit
+    /// Print the effective configuration as TOML and exit
     #[arg(long)]
     pub print_config: bool,
 }

@@ -5,18 +5,18 @@ use clap::Args;
 /// Flags of `godwit top`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "Ctrl-C ends it. Rates and latencies are those of the time between two looks, of the hosts that answered \
-                        both. A latency is from when a request was read to when its answer was ready; the p99 is an \
-                        upper bound, from the same buckets as godwit_request_duration_seconds."
+    after_help = "Press Ctrl-C to exit. Rates and latencies cover the interval between two samples, on the \
+                  hosts that answered both. Latency runs from reading a request to having its response \
+                  ready. The p99 is an upper bound, from the buckets of godwit_request_duration_seconds."
 )]
 pub struct TopArgs {
-    /// Milliseconds between two looks
+    /// Milliseconds between samples
     #[arg(long, value_name = "MS", default_value_t = 2_000, value_parser = clap::value_parser!(u64).range(100..=600_000))]
     pub interval: u64,
-    /// Migrations shown at most
+    /// Maximum number of migrations shown
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub migrations: u32,
-    /// Print one frame as text, after two looks, and end
+    /// Take two samples, print one frame as text and exit
     #[arg(long)]
     pub once: bool,
 }

@@ -13,11 +13,11 @@ pub struct WindowArgs {
 /// The verbs of `admin window`.
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum WindowVerb {
-    /// The windows, and whether one is open
+    /// List maintenance windows and show whether one is open
     List,
-    /// One more window; with any, balancing and forecasts start moves inside windows alone
+    /// Add a window; once there is one, balancing and forecasts start moves only inside windows
     Add(WindowAddArgs),
-    /// One window less; without any, they start at all hours
+    /// Remove a window; with none left, moves may start at any time
     Remove(WindowRemoveArgs),
 }
 
@@ -58,16 +58,16 @@ impl DayArg {
 /// Flags of `admin window add`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct WindowAddArgs {
-    /// The days on which it begins
+    /// Days on which the window opens
     #[arg(long, value_enum, value_delimiter = ',', required = true)]
     pub days: Vec<DayArg>,
-    /// When it begins, in UTC
+    /// Opening time, in UTC
     #[arg(long, value_name = "HH:MM", value_parser = parse_minute)]
     pub start: u32,
-    /// How long it lasts; past midnight it goes on into the next day
+    /// Duration, which may extend past midnight
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_440))]
     pub minutes: u32,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -78,7 +78,7 @@ pub struct WindowRemoveArgs {
     /// Window id, as listed
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub window: u64,
-    /// Why, kept in the history
+    /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
 }

@@ -56,6 +56,6 @@ mod tests {
             assert!(text.contains(".SH NAME"), "{page}");
         }
         let page = std::fs::read_to_string(dir.join("godwit-admin-pause.1")).unwrap();
-        assert!(page.contains("Stop what an origin proposes"), "{page}");
+        assert!(page.contains("Stop starting migrations"), "{page}");
     }
 }

@@ -21,25 +21,25 @@ const GIB: u64 = 1024 * MIB;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HostConfig {
-    /// The folder that holds this host's log, shards and identity. Created when absent.
+    /// Directory for this host's WAL, shards and identity. Created if missing.
     pub data_dir: PathBuf,
     /// The address to listen on. Port 0 takes a free one.
     pub listen: String,
-    /// The address other hosts and clients are told to use. Unset: the bound listen address.
+    /// The address that peers and clients use. Unset: the listen address.
     pub advertise: Option<String>,
-    /// The locality label of the zone (a fault domain) this host stands in.
+    /// This host's zone (failure domain).
     pub zone: String,
-    /// The locality label of the region the zone lies in.
+    /// The zone's region.
     pub region: String,
     /// Hosts of the cluster to join, tried in order. Empty: wait for `godwit init`.
     pub join: Vec<String>,
     /// Bytes of shard data the planner may place here.
     pub capacity_bytes: u64,
-    /// How much nicer than the process the threads are that copy, scrub and rewrite shards, 0 to 19 (Linux): the higher, the
-    /// less of a busy processor they take from requests.
+    /// Nice increment, 0 to 19, of the threads that copy, scrub and rewrite shards (Linux). Higher values
+    /// leave more CPU to requests.
     pub background_nice: u32,
-    /// Whether memory may come in huge pages (Linux). Reads of many clients are up to a tenth faster with them, and an idle
-    /// replica takes two mebibytes instead of a quarter of one.
+    /// Allow transparent huge pages (Linux). Concurrent reads get up to 10% faster, but an idle replica takes
+    /// 2 MiB instead of 0.25 MiB.
     pub huge_pages: bool,
     /// Ceilings on what one client, request or connection may use.
     pub limits: Limits,
@@ -106,32 +106,33 @@ impl Default for HostConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Longest key, in bytes. What shards accept is taken over by `init`, for the whole cluster: this, and all that says so.
+    /// Maximum key size.
     pub key_bytes_max: u64,
-    /// Longest value, in bytes; 47 MiB at most. Taken over by `init`.
+    /// Maximum value size, up to 47 MiB.
     pub value_bytes_max: u64,
-    /// Most bytes of requests in one frame of a client's stream; 48 MiB at most, since a shard may replicate them in one piece.
+    /// Maximum size of the requests in one frame of a client's stream. Up to 48 MiB, since a shard may
+    /// replicate them as one entry.
     pub batch_bytes_max: u64,
-    /// Most pairs one page of a scan returns.
+    /// Maximum pairs in one page of a scan.
     pub scan_pairs_max: u64,
-    /// Most bytes of keys and values one page of a scan returns.
+    /// Maximum size of the keys and values in one page of a scan.
     pub scan_bytes_max: u64,
-    /// Most comparisons and actions of a transaction. Taken over by `init`, as the next five.
+    /// Maximum comparisons and actions in a transaction.
     pub transaction_actions_max: u64,
-    /// Most pairs one scan within a transaction returns.
+    /// Maximum pairs returned by one scan in a transaction.
     pub transaction_pairs_max: u64,
-    /// Most bytes of keys and values a transaction returns.
+    /// Maximum size of the keys and values that a transaction returns.
     pub transaction_bytes_max: u64,
-    /// Most leases of a shard.
+    /// Maximum leases per shard.
     pub leases_max: u64,
-    /// Most keys that hang on one lease.
+    /// Maximum keys attached to one lease.
     pub lease_keys_max: u64,
-    /// How long superseded versions and deletions stay readable, in the leaders' time: how far back a read at a revision, a
-    /// watch or an incremental backup can begin, and what a full backup may take for one piece of a minute.
+    /// How long superseded versions and deletions stay readable, by the leader's clock. Bounds how far back a
+    /// read, a watch or an incremental backup can start, and how long a full backup can read one revision.
     pub retention_ms: u64,
-    /// Most bytes of requests accepted and not yet answered, over all connections of the host.
+    /// Maximum size of all requests that the host has accepted and not yet answered.
     pub in_flight_bytes_max: u64,
-    /// Most connections (clients and peers together); further ones wait in the kernel's backlog.
+    /// Maximum connections of clients and peers together. Further ones wait in the kernel's backlog.
     pub connections_max: u64,
 }
 
@@ -159,18 +160,18 @@ impl Default for Limits {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ShardsConfig {
-    /// A shard whose keys and newest values take more bytes is split where its data has two halves; 0: never.
+    /// Split a shard in half when its keys and current values exceed this size. 0: never.
     pub bytes_max: u64,
-    /// No more shards than this are made by splits that nobody asked for.
+    /// Automatic splits stop at this number of shards.
     pub count_max: u64,
-    /// A shard that is accessed more often than this in a second, over a window of the profiler, is split where its load
-    /// has two parts, if no single key has most of it; 0: never.
+    /// Split a shard by load when it exceeds this rate over a profiler window, unless one key has most of the
+    /// load. 0: never.
     pub accesses_max_per_s: u64,
-    /// A shard is split where its sides are accessed from different places, if homes of their own bring at least this
-    /// part of its accesses home, in parts per million; 0: never.
+    /// Split a shard whose halves are used from different places, if separate homes make at least this share
+    /// of its accesses local. 0: never.
     pub affinity_gain_min_ppm: u32,
-    /// Neighbours on the same hosts that hold less than this together are merged; 0: never. Shards that were made empty,
-    /// to be filled, are merged as well.
+    /// Merge adjacent shards on the same hosts when together they are smaller than this, even pre-split
+    /// shards that are still empty. 0: never.
     pub bytes_min: u64,
 }
 
@@ -190,16 +191,16 @@ impl Default for ShardsConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WatchConfig {
-    /// Most watches of one stream.
+    /// Maximum watches per stream.
     pub watches_max: u64,
-    /// Bytes of events that wait for one client, over all its watches; what is above stays in the shards.
+    /// Maximum size of the events queued for one client. Further events are read from the shards later.
     pub queue_bytes_max: u64,
-    /// Most changes that are looked at in one step.
+    /// Maximum changes examined in one batch.
     pub page_rows_max: u64,
-    /// Most bytes of keys and values that are told in one step; a single revision may have more.
+    /// Maximum size of the keys and values sent in one batch. A single revision may exceed it.
     pub page_bytes_max: u64,
-    /// Pause between two notes of progress to a watch without events. Shorter than shards remember what is past, or a
-    /// quiet watch could not be resumed.
+    /// Interval between progress notifications to an idle watch. Keep it below `limits.retention_ms`, or an
+    /// idle watch cannot be resumed.
     pub progress_interval_ms: u64,
 }
 
@@ -219,15 +220,15 @@ impl Default for WatchConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftTimings {
-    /// Pause between a leader's heartbeats.
+    /// Interval between a leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// Shortest pause between two campaigns of a voter.
+    /// Lower bound of the randomized interval between a voter's election attempts.
     pub election_min_ms: u64,
-    /// Longest pause between two campaigns of a voter, which draws between the two; also the leader's lease, and so the
-    /// silence after which voters campaign.
+    /// Upper bound of that interval. Also the leader's lease, and so how long voters wait for a silent
+    /// leader.
     pub election_max_ms: u64,
-    /// How long after its last write a shard hibernates: its replicas say nothing to each other and take little memory until
-    /// they are needed, and the first write after that takes a few milliseconds longer. 0: never.
+    /// A shard hibernates this long after its last write: its replicas stop exchanging messages and use
+    /// little memory. The next write takes a few milliseconds longer. 0: never.
     pub hibernate_after_ms: u64,
     /// Entries after which a group takes a snapshot and purges its log.
     pub snapshot_entries: u64,
@@ -253,20 +254,19 @@ impl Default for RaftTimings {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SnapshotConfig {
-    /// Bytes a second of all snapshots that leave the host, together; 0: as many as go.
+    /// Rate limit for all snapshots that the host sends. 0: unlimited.
     pub bytes_per_s: u64,
-    /// Bytes a second of those that are part of a move, together and within `bytes_per_s`; 0: no less. Voters that fell behind
-    /// and replicas that replace lost ones are not held to it. The log behind such a snapshot is sent at the same rate.
+    /// Rate limit for the snapshots and log catch-up of moves, within `bytes_per_s`. Lagging voters and
+    /// repairs are exempt. 0: no separate limit.
     pub move_bytes_per_s: u64,
-    /// The least rate of a move's snapshot and its log, in percent of what the shard's log grows by, 125 to 1,000; within
-    /// `bytes_per_s`. A move of a shard that is written to takes as long as the lead over 100 needs to get through its state.
+    /// Minimum rate of a move as a percentage, 125 to 1,000, of the growth rate of the shard's log, so that
+    /// moves of busy shards finish. Capped by `bytes_per_s`.
     pub growth_percent: u64,
-    /// Snapshots that leave the host at once; further ones wait.
+    /// Maximum concurrent outgoing snapshots. Further ones wait.
     pub sends_max: u32,
-    /// Snapshots that the host receives at once; further ones come again until there is room.
+    /// Maximum concurrent incoming snapshots. Further ones are rejected and retried.
     pub receives_max: u32,
-    /// So many of a received snapshot's first bytes stay in the system's page cache: a shard of up to that size is read from memory
-    /// once it has moved, a larger one from the disk at first.
+    /// How much of a received snapshot stays in the OS page cache. The rest is read from disk on first use.
     pub page_cache_bytes: u64,
 }
 
@@ -287,17 +287,17 @@ impl Default for SnapshotConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct LogConfig {
-    /// A segment is closed once it holds this many bytes; it takes as many of the disk from its beginning.
+    /// Size of a WAL segment. Segments are preallocated.
     pub segment_bytes: u64,
-    /// So many files of purged segments are kept and written over, which makes commits cheaper; 0: none. They go when space
-    /// runs short, and at a start.
+    /// Purged WAL segments kept for recycling, which makes commits cheaper. They are deleted at startup and
+    /// when disk space is low.
     pub spare_segments_max: u64,
     /// Above this many live bytes the groups that pin the oldest segments are checkpointed and purged.
     pub live_bytes_max: u64,
-    /// Recent entries held in memory, in bytes; what is not durable yet comes on top.
+    /// Memory for recent log entries, not counting those that are not yet durable.
     pub tail_bytes: u64,
-    /// So many of a segment's latest bytes, 1 MiB at least, stay in the system's page cache. Those before are read from the disk,
-    /// at a start or for a replica that is far behind. With `segment_bytes` or more the system decides.
+    /// How much of a WAL segment's tail stays in the OS page cache; at least 1 MiB. With `segment_bytes` or
+    /// more, the OS decides.
     pub page_cache_bytes: u64,
 }
 
@@ -319,10 +319,10 @@ impl Default for LogConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageConfig {
-    /// Bytes that the shards' files and the log may take; 0: no limit.
+    /// Disk quota for shard files and the WAL. Above it the host raises NOSPACE. 0: unlimited.
     pub quota_bytes: u64,
-    /// Bytes that are to stay free on the disk; 0: no limit. Enough for what may still be written before the alarm is
-    /// heard, and for the file of a shard that is rewritten: a log that meets a full disk stops the host.
+    /// The host raises NOSPACE when less disk space is free. Leave room for writes in flight and for
+    /// rewriting one shard, since a full disk stops the host. 0: no minimum.
     pub free_bytes_min: u64,
 }
 
@@ -345,18 +345,17 @@ pub struct CheckpointConfig {
     pub dirty_bytes_max: u64,
     /// Memory for cached pages of each shard's file, in bytes.
     pub cache_bytes: u64,
-    /// A shard's file that is not used for one to two times this long gives up its cached pages; 0: never.
+    /// Drop the cached pages of a shard file that is unused for one to two times this long. 0: never.
     pub cache_idle_ms: u64,
-    /// Pages are kept all the same where `cache_bytes` is more than this: giving them up takes as much memory once more.
+    /// Do not drop idle caches if `cache_bytes` exceeds this, since dropping briefly doubles their memory.
     pub cache_idle_bytes_max: u64,
-    /// Memory for rows that were written to shards' files or read from them lately, of all shards of the host together, in
-    /// bytes; 0: none. Where nothing is said, `godwit serve` takes a quarter of what it may count on (the machine's memory, or its
-    /// container's), 256 MiB at least.
+    /// Size of the row cache that all of the host's shards share. `godwit serve` defaults to a quarter of the
+    /// machine's or container's memory, and at least 256 MiB. 0: no cache.
     pub row_cache_bytes: u64,
-    /// The share of a shard file's rows, 0 to 100, that may be forgotten versions while the shard is written to. The more may wait, the
-    /// more of them go together, and the less is written for each.
+    /// Percentage of obsolete versions in a busy shard's file that starts MVCC garbage collection. Higher
+    /// values trade disk space for fewer writes.
     pub dead_percent_max: u64,
-    /// A file with fewer rows keeps no forgotten versions.
+    /// In files with fewer rows, obsolete versions are collected without delay.
     pub sweep_rows_min: u64,
 }
 
@@ -380,7 +379,8 @@ impl Default for CheckpointConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScrubConfig {
-    /// Pause between two scrubs of the shards that the host leads; 0: only when an operator asks.
+    /// Interval between scrubs, which compare all replicas of the shards that the host leads. 0: only on
+    /// request.
     pub interval_s: u64,
 }
 
@@ -388,9 +388,9 @@ pub struct ScrubConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProfilerConfig {
-    /// Length of a counting window, in workload time. The balancer acts once a window.
+    /// Length of a window, the interval over which accesses are counted. The balancer acts once per window.
     pub window_ms: u64,
-    /// Most bytes of sampled accesses kept on disk; the oldest file goes first.
+    /// Disk space for the sampled access log. The oldest file is deleted first.
     pub access_log_bytes_max: u64,
     /// Accesses sampled into the access log, per million. 0: none.
     pub access_log_sample_ppm: u32,
@@ -416,22 +416,22 @@ pub struct BalancerConfig {
     pub policy: PolicyName,
     /// The trained model, for [`PolicyName::BurnModel`] alone.
     pub model_file: Option<PathBuf>,
-    /// Windows a shard's home stays before the balancer may move it again. Taken over by `init`.
+    /// Minimum windows between two moves of a shard's home by the balancer.
     pub dwell_windows: u32,
-    /// Replicas on their way to a host, and from it, at most; half of them on a forecast. Taken over by `init`.
+    /// Maximum concurrent replica moves to a host, and from it. Forecasts may use half of them.
     pub host_moves_max: u32,
-    /// Windows a shard's replicas stay before the balancer may move one again. Taken over by `init`.
+    /// Minimum windows between two moves of a shard's replicas by the balancer.
     pub replica_dwell_windows: u32,
-    /// A host that has not answered for this long is dead: its replicas are replaced. Taken over by `init`.
+    /// A host that is unreachable for this long is declared dead, and its replicas are replaced.
     pub dead_after_ms: u64,
-    /// Moves on a forecast that are judged together, by what they were predicted to save and what they saved; 0: nobody
-    /// loses the right to propose. Taken over by `init`, as the next two; `admin limits` changes them.
+    /// Number of moves over which a policy's measured gain is compared with its prediction. 0: never suspend
+    /// a policy.
     pub trust_moves: u32,
-    /// What they must have saved together, in parts per million of what was predicted.
+    /// A policy is suspended if its measured gain is below this share of the predicted gain.
     pub trust_share_ppm: u32,
-    /// Windows over which a move is measured.
+    /// Windows over which a move's gain is measured.
     pub trust_windows: u32,
-    /// The share of reads expected to rely on a leader's lease, in parts per million, until a window has shown it.
+    /// Assumed share of lease reads, until it has been measured for a window.
     pub lease_reads_ppm: u32,
     /// Round-trip times between zones: CSV `zone,zone,micros` or JSON. Unset: those that are emulated, or else assumed
     /// by whether zone or region are shared (0.5, 2 and 40 ms).
@@ -442,16 +442,16 @@ pub struct BalancerConfig {
     pub history_zones: Option<PathBuf>,
     /// Only accesses before this time of `history` count, in milliseconds since the Unix epoch; 0: all do.
     pub history_until_ms: u64,
-    /// Windows are ended from outside, through the admin service, instead of by the clock: for replays.
+    /// Close windows through the admin service instead of by the clock. For replays.
     pub external_windows: bool,
-    /// Each host that may come to control the cluster keeps the windows that were collected in this many bytes; 0: none.
+    /// Disk space for past windows' access counts, on each host that can become the controller. 0: none.
     pub archive_bytes_max: u64,
     /// The model is trained anew on those windows this long after it was made active, at the lowest priority and in a
     /// process of its own; it serves if it passes the gate. 0: never. For [`PolicyName::BurnModel`] alone.
     pub retrain_interval_ms: u64,
     /// Windows that there must be before a model is trained.
     pub retrain_windows_min: u64,
-    /// Training that takes longer is given up.
+    /// Training that takes longer is aborted.
     pub retrain_timeout_ms: u64,
 }
 
@@ -486,9 +486,9 @@ impl Default for BalancerConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct EmulationConfig {
-    /// Round-trip times between zones: CSV `zone,zone,micros` or JSON.
+    /// Round-trip times to emulate between zones: CSV `zone,zone,micros` or JSON. Requires `addresses`.
     pub rtt_matrix: Option<PathBuf>,
-    /// The zone each address stands in: CSV `address,zone`.
+    /// The zone of each address: CSV `address,zone`.
     pub addresses: Option<PathBuf>,
 }
 
@@ -496,12 +496,12 @@ pub struct EmulationConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct TracingConfig {
-    /// Lines for people or JSON for machines.
+    /// Log format: `text` or `json`.
     pub format: TracingFormat,
-    /// Which events: `info`, or directives such as `info,raft=debug`.
+    /// Log filter: a level such as `info`, or directives such as `info,raft=debug`.
     pub filter: String,
-    /// Also writes when each request passes each layer, a line a step, into the file `steps.csv` of the data folder. For
-    /// profiles: it costs time, and the file grows without bound.
+    /// Record when each request passes each layer in `steps.csv` in the data directory. For profiling only:
+    /// it slows requests, and the file grows without bound.
     pub steps: bool,
 }
 
@@ -519,11 +519,11 @@ impl Default for TracingConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct MonitoringConfig {
-    /// The address to listen on. Port 0 takes a free one; unset: none is listened on.
+    /// HTTP address for `/metrics`, `/healthz` and `/readyz`. Port 0 takes a free one. Unset: disabled.
     pub listen: Option<String>,
-    /// Most shards with series of their own; what is told of all of them together does not depend on it. 0: none.
+    /// Maximum shards with per-shard series. Totals always cover all shards.
     pub shards_max: u64,
-    /// Most connections at once; further ones wait.
+    /// Maximum concurrent HTTP connections. Further ones wait.
     pub connections_max: u64,
 }
 

@@ -28,7 +28,7 @@ impl DiskMetrics {
             syncs: durations(
                 registry,
                 "godwit_disk_sync_duration_seconds",
-                "How long the disk took to make written bytes durable, for the log and for the shards' files.",
+                "Latency of fsync, for the WAL and for shard files.",
                 &["file"],
             ),
             written: counters(
@@ -40,7 +40,7 @@ impl DiskMetrics {
             read: counters(
                 registry,
                 "godwit_disk_read_bytes_total",
-                "Bytes read from the disk, also those that the operating system had in memory.",
+                "Bytes read from files, including page cache hits.",
                 &["file"],
             ),
         }

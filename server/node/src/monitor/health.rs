@@ -54,13 +54,13 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     let ready = checks(host).iter().all(|check| check.problem.is_none());
     into.gauge(
         "godwit_ready",
-        "1 when the host can do its part, as /readyz says.",
+        "1 if the host is ready, as reported by /readyz.",
         &[],
         f64::from(u8::from(ready)),
     );
     into.gauge(
         "godwit_uptime_seconds",
-        "How long the host has run.",
+        "Time since the host started.",
         &[],
         host.uptime().as_secs_f64(),
     );
@@ -74,7 +74,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     ];
     into.gauge(
         "godwit_host_info",
-        "Who this is: always 1. Host 0 belongs to no cluster yet.",
+        "Always 1; the labels identify the host. Host 0 has not joined a cluster.",
         &labels,
         1.0,
     );

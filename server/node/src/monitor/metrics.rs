@@ -45,7 +45,7 @@ impl Metrics {
             ),
             leaderships: counter(
                 "godwit_raft_leaderships_total",
-                "Times that this host began to lead a shard: over all hosts, the elections won.",
+                "Shard elections won by this host.",
             ),
             requests: std::sync::Arc::new(RequestMetrics::new(&registry)),
             disk: DiskMetrics::new(&registry),

@@ -42,7 +42,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
         super::trust::collect(state, into);
         into.gauge(
             "godwit_maintenance_open",
-            "1 where balancing and forecasts may start moves at this hour.",
+            "1 if maintenance windows allow balancing and forecasts to start moves now.",
             &[],
             f64::from(u8::from(state.in_hours(host.now_ms()))),
         );
@@ -59,13 +59,13 @@ fn log(state: &Placement, into: &mut Families) {
     let totals = state.history().totals();
     into.counter(
         "godwit_placement_refused_total",
-        "Commands that the placement log refused.",
+        "Commands rejected by the placement group.",
         &[],
         totals.refused as f64,
     );
     into.counter(
         "godwit_placement_invariant_refusals_total",
-        "Commands among them that would have broken an invariant: each is a fault in the program.",
+        "Placement commands rejected for breaking an invariant. Each indicates a bug.",
         &[],
         totals.alarms.values().sum::<u64>() as f64,
     );
@@ -104,12 +104,12 @@ fn members(state: &Placement, into: &mut Families) {
         ),
         (
             "godwit_shards_under_replicated",
-            "Shards with fewer voters on hosts that are up than the rules ask for.",
+            "Shards with fewer live voters than the rules require.",
             lacking,
         ),
         (
             "godwit_shards_without_home",
-            "Shards that nobody is known to lead.",
+            "Shards with no known leader.",
             homeless.count(),
         ),
     ];
@@ -129,14 +129,14 @@ fn migrations(state: &Placement, into: &mut Families) {
         let active = state.active_migrations().filter(|known| known.kind == kind);
         into.gauge(
             "godwit_migrations_active",
-            "Migrations that have not ended, by kind.",
+            "Migrations in progress, by kind.",
             &[("kind", &word(&kind))],
             active.count() as f64,
         );
         for outcome in OUTCOMES {
             into.counter(
                 "godwit_migrations_ended_total",
-                "Migrations that ended, by kind and outcome; homes moved are those of kind home that are done.",
+                "Finished migrations, by kind and outcome.",
                 &[("kind", &word(&kind)), ("outcome", &word(&outcome))],
                 totals.ended(kind, outcome) as f64,
             );
@@ -147,7 +147,7 @@ fn migrations(state: &Placement, into: &mut Families) {
 fn forecast(state: &Placement, into: &mut Families) {
     into.gauge(
         "godwit_placement_window",
-        "The window of workload time that is open.",
+        "Number of the current profiler window.",
         &[],
         state.window().0 as f64,
     );
@@ -163,7 +163,7 @@ fn forecast(state: &Placement, into: &mut Families) {
     );
     into.gauge(
         "godwit_forecast_info",
-        "The version of the model that the newest affinity scores are of: always 1.",
+        "Always 1; the label names the model behind the latest affinity scores.",
         &[("model", &newest.model)],
         1.0,
     );

@@ -12,7 +12,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     log(&host.shared.log.stats(), into);
     into.gauge(
         "godwit_raft_log_live_max_bytes",
-        "log.live_bytes_max: above it the log is shortened.",
+        "The setting log.live_bytes_max, above which the WAL is purged.",
         &[],
         host.config().log.live_bytes_max as f64,
     );
@@ -42,26 +42,26 @@ fn groups(host: &Host, into: &mut Families) {
     for (role, count) in [("leader", leaders), ("voter", voters), ("learner", learners)] {
         into.gauge(
             "godwit_raft_groups",
-            "Shards with a replica on this host, by the replica's role; of those with the role leader it is the home.",
+            "Shard replicas on this host, by Raft role.",
             &[("role", role)],
             f64::from(count),
         );
     }
     into.gauge(
         "godwit_raft_groups_without_leader",
-        "Shards with a replica on this host of which the replica knows no leader.",
+        "Shard replicas on this host that know of no leader.",
         &[],
         f64::from(leaderless),
     );
     into.gauge(
         "godwit_raft_groups_hibernating",
-        "Shards with a replica on this host that hibernates, since nothing was written for a while.",
+        "Shard replicas on this host that are hibernating.",
         &[],
         f64::from(hibernating),
     );
     into.gauge(
         "godwit_raft_replication_lag_entries",
-        "Entries that the replica furthest behind still lacks, over the shards that this host leads.",
+        "Largest follower lag among the shards that this host leads.",
         &[],
         lag as f64,
     );
@@ -71,12 +71,12 @@ fn log(stats: &LogStats, into: &mut Families) {
     let counters = [
         (
             "godwit_raft_log_records_total",
-            "Records written to the log since it began.",
+            "Records written to the WAL since it was created.",
             stats.records,
         ),
         (
             "godwit_raft_log_commits_total",
-            "Synced commits of the log since the host was started.",
+            "WAL commits (fsyncs) since the host started.",
             stats.commits,
         ),
     ];
@@ -86,22 +86,22 @@ fn log(stats: &LogStats, into: &mut Families) {
     let gauges = [
         (
             "godwit_raft_log_bytes",
-            "Bytes of the records in all segments of the log.",
+            "Size of the records in all WAL segments.",
             stats.bytes,
         ),
         (
             "godwit_raft_log_live_bytes",
-            "Bytes of the entries in the log that are still needed.",
+            "Size of the WAL entries that are still needed.",
             stats.live_bytes,
         ),
         (
             "godwit_raft_log_segments",
-            "Files of the log.",
+            "WAL segment files.",
             stats.segments as u64,
         ),
         (
             "godwit_raft_log_queued_records",
-            "Records that wait for the log's writer.",
+            "Records queued for the WAL writer.",
             stats.queued as u64,
         ),
         (
@@ -124,7 +124,7 @@ fn snapshots(counts: &SnapshotCounts, into: &mut Families) {
     for (state, count) in states {
         into.gauge(
             "godwit_snapshots",
-            "Snapshots under way to and from this host.",
+            "Snapshot transfers in progress to and from this host.",
             &[("state", state)],
             count as f64,
         );
@@ -142,12 +142,12 @@ fn snapshots(counts: &SnapshotCounts, into: &mut Families) {
         ),
         (
             "godwit_snapshots_turned_away_total",
-            "Snapshots that were told to come again.",
+            "Snapshots rejected for a later retry.",
             counts.turned_away as f64,
         ),
         (
             "godwit_snapshot_held_back_seconds_total",
-            "For how long snapshots, and the log behind them, were held back by their rate.",
+            "Time for which snapshots and log catch-up were throttled.",
             seconds(counts.held_back_ms),
         ),
     ];

@@ -69,7 +69,7 @@ impl RequestMetrics {
         let duration = durations(
             registry,
             "godwit_request_duration_seconds",
-            "From when a request was read to when its answer was ready, by kind.",
+            "Time from reading a request to having its response ready, by kind.",
             &["kind"],
         );
         let outcomes: Vec<String> = outcomes().collect();

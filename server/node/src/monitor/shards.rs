@@ -12,7 +12,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     }
     into.gauge(
         "godwit_shards_without_series",
-        "Shards with a replica here that have no series of their own, because of monitoring.shards_max.",
+        "Local shards without per-shard series because of monitoring.shards_max.",
         &[],
         left_out as f64,
     );
@@ -37,13 +37,13 @@ fn one(local: &LocalShard, into: &mut Families) {
         ),
         (
             "godwit_shard_revision",
-            "Changes of the shard so far.",
+            "The shard's current revision.",
             local.store.revision(),
         ),
         ("godwit_shard_keys", "Keys of the shard.", stats.keys),
         (
             "godwit_shard_bytes",
-            "Bytes of its keys and newest values.",
+            "Size of the shard's keys and current values.",
             stats.bytes,
         ),
     ];

@@ -11,7 +11,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     let cache = host.shared.row_cache.stats();
     into.gauge(
         "godwit_row_cache_bytes",
-        "Memory taken by rows that were read from shards' files.",
+        "Memory used by the row cache.",
         &[],
         cache.bytes as f64,
     );
@@ -35,27 +35,23 @@ fn disk(host: &Host, into: &mut Families) {
     let gauges = [
         (
             "godwit_storage_used_bytes",
-            "Bytes that the shards' files and the log take of the disk.",
+            "Disk space used by shard files and the WAL.",
             look.used_bytes,
         ),
-        (
-            "godwit_storage_free_bytes",
-            "Bytes that the disk still takes.",
-            look.free_bytes,
-        ),
+        ("godwit_storage_free_bytes", "Free disk space.", look.free_bytes),
         (
             "godwit_storage_quota_bytes",
-            "storage.quota_bytes; 0: no limit.",
+            "The setting storage.quota_bytes; 0 is unlimited.",
             config.quota_bytes,
         ),
         (
             "godwit_storage_free_min_bytes",
-            "storage.free_bytes_min; 0: no limit.",
+            "The setting storage.free_bytes_min; 0 is no minimum.",
             config.free_bytes_min,
         ),
         (
             "godwit_capacity_bytes",
-            "capacity_bytes: what the planner may place here.",
+            "The setting capacity_bytes: how much data the planner may place here.",
             host.config().capacity_bytes,
         ),
     ];
@@ -87,17 +83,17 @@ fn data(host: &Host, into: &mut Families) {
         ),
         (
             "godwit_storage_data_bytes",
-            "Bytes of their keys and newest values.",
+            "Size of the keys and current values on this host.",
             sum.bytes,
         ),
         (
             "godwit_storage_versions",
-            "Versions of keys that can be read, deletions among them.",
+            "Readable MVCC versions, including deletions.",
             sum.versions,
         ),
         (
             "godwit_storage_dirty_bytes",
-            "Bytes applied since the checkpoints of their shards.",
+            "Bytes applied but not yet checkpointed.",
             sum.dirty_bytes,
         ),
         (

@@ -10,7 +10,7 @@ pub(super) fn collect(state: &Placement, into: &mut Families) {
         let shadow = state.limits().shadow.contains(&origin);
         into.gauge(
             "godwit_origin_in_shadow",
-            "1 where an operator has an origin's proposals written down and not carried out.",
+            "1 if the origin is in shadow mode: its moves are recorded but not executed.",
             &[("origin", origin.as_str())],
             f64::from(u8::from(shadow)),
         );
@@ -19,7 +19,7 @@ pub(super) fn collect(state: &Placement, into: &mut Families) {
             records.filter(|(of, policy, _)| *of == origin && state.is_distrusted(origin, policy));
         into.gauge(
             "godwit_policies_distrusted",
-            "Policies of an origin that have lost their right to propose: what they predicted did not come true.",
+            "Policies suspended because their moves gained less than predicted.",
             &[("origin", origin.as_str())],
             distrusted.count() as f64,
         );
@@ -41,7 +41,7 @@ pub(super) fn collect(state: &Placement, into: &mut Families) {
         for (kind, count) in [("made", record.totals.moves), ("shadow", record.totals.shadows)] {
             into.counter(
                 "godwit_moves_judged_total",
-                "Moves whose gain was measured and held against what was predicted.",
+                "Moves whose measured gain was compared with the prediction.",
                 &[("origin", origin.as_str()), ("policy", policy), ("kind", kind)],
                 count as f64,
             );
@@ -50,12 +50,12 @@ pub(super) fn collect(state: &Placement, into: &mut Families) {
         let gains = [
             (
                 "godwit_gain_predicted_seconds",
-                "Latency that judged moves were predicted to save, summed over accesses.",
+                "Predicted latency gain of evaluated moves, summed over accesses.",
                 record.totals.predicted_micros,
             ),
             (
                 "godwit_gain_measured_seconds",
-                "Latency that they saved, by the accesses that were counted.",
+                "Measured latency gain of evaluated moves, summed over accesses.",
                 record.totals.measured_micros,
             ),
         ];
