@@ -6,5 +6,5 @@ use std::process::ExitCode;
 static ALLOCATOR: server::Allocator = server::Allocator;
 
 fn main() -> ExitCode {
-    server::program::main(std::env::args_os())
+    server::program::main_with_version(godwit_commit::version!(), std::env::args_os())
 }

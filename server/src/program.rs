@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::num::NonZero;
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 pub use godwit_node::process::background_command;
 use tokio::runtime::{Builder, Runtime};
 
@@ -16,7 +16,13 @@ const USAGE: u8 = 64;
 
 /// Parses the arguments (the first is the program's name), runs the verb and says how it ended.
 pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let cli = match Cli::try_parse_from(arguments) {
+    main_with_version(env!("CARGO_PKG_VERSION"), arguments)
+}
+
+/// Like [`main`], with the text that `--version` prints after the program's name.
+pub fn main_with_version(version: &'static str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
+    let matches = Cli::command().version(version).try_get_matches_from(arguments);
+    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
         Ok(cli) => cli,
         // Help that was asked for is one of them.
         Err(told) => {

@@ -9,6 +9,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
     BTreeMap::from([
         ("storage", BTreeSet::new()),
         ("placement", BTreeSet::new()),
+        ("server/commit", BTreeSet::new()),
         ("client/wire", BTreeSet::new()),
         ("client", BTreeSet::from(["wire"])),
         ("raft", BTreeSet::from(["storage", "placement", "wire"])),
@@ -33,6 +34,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "client",
                 "node",
                 "backup",
+                "commit",
                 "plansim",
                 "demo",
                 "localcluster",
