@@ -5,7 +5,8 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Below Linux's ephemeral ports, so no outgoing connection takes one while its host is down.
-const PORTS: Range<u32> = 20_000..30_000;
+/// Above the fixed ports of the compatibility fixtures.
+const PORTS: Range<u32> = 21_000..30_000;
 
 /// Every port of the range is in use.
 #[derive(Debug, thiserror::Error)]

@@ -210,7 +210,7 @@ impl Cluster {
         .await
     }
 
-    fn addresses(&self) -> Vec<String> {
+    pub(crate) fn addresses(&self) -> Vec<String> {
         self.hosts.iter().map(|host| host.address.clone()).collect()
     }
 

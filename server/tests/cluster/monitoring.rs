@@ -26,7 +26,7 @@ fn ask(address: &str, method: &str, path: &str) -> std::io::Result<(u16, String,
     Ok((status.unwrap_or(0), head.to_lowercase(), body.to_owned()))
 }
 
-fn get(address: &str, path: &str) -> (u16, String) {
+pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
     let (status, _, body) = ask(address, "GET", path).unwrap();
     (status, body)
 }

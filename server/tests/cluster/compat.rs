@@ -1,0 +1,180 @@
+//! Backward compatibility: the flags, settings, SDK programs and stored data of each release keep working.
+//!
+//! `tests/compat/README.md` describes the fixtures.
+
+use std::path::Path;
+use std::process::Command;
+
+use clap::Parser;
+use clap::error::ErrorKind;
+use serde_json::{Value, json};
+use server::cli::Cli;
+use tempfile::TempDir;
+
+use super::harness::{Cluster, eventually, godwit};
+use super::programs;
+
+const RELEASES: [&str; 1] = ["tests/compat/0.1.0"];
+/// The stored hosts' directories and ports.
+const STORED_HOSTS: [(&str, u16); 3] = [("a", 20901), ("b", 20902), ("c", 20903)];
+
+// Defines `main`.
+include!("../compat/0.1.0/sdk_program.rs");
+
+#[test]
+fn the_sdk_program_of_0_1_0_runs() {
+    programs::check("compat::the_sdk_program_of_0_1_0_runs", main, "");
+}
+
+#[test]
+fn released_flags_are_accepted() {
+    let is_unknown = |line: &str| {
+        let parsed = Cli::try_parse_from(["godwit"].into_iter().chain(line.split(' ')));
+        parsed.is_err_and(|e| {
+            matches!(
+                e.kind(),
+                ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand
+            )
+        })
+    };
+    assert!(is_unknown("kv put --no-such-flag") && is_unknown("admin no-such-command --help"));
+    for release in RELEASES {
+        let flags = std::fs::read_to_string(format!("{release}/flags.txt")).unwrap();
+        let removed: Vec<&str> = flags.lines().filter(|line| is_unknown(line)).collect();
+        assert!(removed.is_empty(), "{release}: {removed:?}");
+    }
+}
+
+#[test]
+fn released_settings_are_accepted_and_keep_their_values() {
+    for release in RELEASES {
+        let file = format!("{release}/settings.toml");
+        let (code, effective, errors) = godwit(&["serve", "--config", &file, "--print-config"]);
+        assert_eq!(code, Some(0), "{errors}");
+        for line in std::fs::read_to_string(&file).unwrap().lines() {
+            assert!(effective.lines().any(|printed| printed == line), "{file}: {line}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_data_directories_open() {
+    for release in RELEASES {
+        let stored = unpack(release);
+        let mut cluster = stored_cluster(stored.path());
+        let expected = read_json(&stored.path().join("expected.json"));
+        // The second start reads what this build has added to the old files.
+        for _ in 0..2 {
+            cluster.hosts.iter_mut().for_each(|host| host.kill());
+            cluster.hosts.iter_mut().for_each(|host| host.start(""));
+            cluster
+                .wait_until_settled(expected["shards"].as_array().unwrap().len())
+                .await;
+            let found = state(&cluster).await;
+            for (part, expected) in expected.as_object().unwrap() {
+                assert!(
+                    found[part] == *expected,
+                    "{release}: {part}: {:.2000}",
+                    found[part].to_string()
+                );
+            }
+            let client = cluster.client().await;
+            client.put("new", "1").await.unwrap();
+            assert!(client.delete("new").await.unwrap().existed);
+            query(&cluster, "admin scrub").await;
+            assert_eq!(query(&cluster, "admin alarms").await["alarms"], json!([]));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_backups_and_models_open() {
+    for release in RELEASES {
+        let stored = unpack(release);
+        let [full, later, model] =
+            ["full", "later", "model"].map(|name| stored.path().join(name).display().to_string());
+        let (code, _, errors) = godwit(&["model", "status", &model]);
+        assert_eq!(code, Some(0), "{errors}");
+
+        let cluster = Cluster::start(1, 1).await;
+        let address = &cluster.hosts[0].address;
+        let (code, _, errors) = godwit(&["--connect", address, "backup", "restore", &full, &later]);
+        assert_eq!(code, Some(0), "{errors}");
+        let expected = read_json(&stored.path().join("backed-up.json"));
+        assert!(
+            pairs(&cluster, &["key", "value"]).await == expected,
+            "{release}: the pairs differ"
+        );
+    }
+}
+
+fn unpack(release: &str) -> TempDir {
+    let directory = tempfile::tempdir().unwrap();
+    let mut tar = Command::new("tar");
+    tar.arg("-xJf").arg(format!("{release}/stored.tar.xz"));
+    let status = tar.arg("-C").arg(directory.path()).status().unwrap();
+    assert!(status.success(), "cannot unpack {release}; is xz installed?");
+    directory
+}
+
+/// Describes hosts that use the unpacked directories, without starting them.
+fn stored_cluster(stored: &Path) -> Cluster {
+    let mut cluster = Cluster::processes(STORED_HOSTS.len());
+    for (host, (name, port)) in cluster.hosts.iter_mut().zip(STORED_HOSTS) {
+        host.address = format!("127.0.0.1:{port}");
+        assert!(
+            std::net::TcpListener::bind(&host.address).is_ok(),
+            "port {port} must be free"
+        );
+        host.zone = format!("z{name}");
+        host.join = None;
+        host.settings = vec![
+            "region=local".into(),
+            format!("data_dir={}", stored.join(name).display()),
+        ];
+    }
+    cluster
+}
+
+/// What must survive an upgrade. Homes, replicas and the cluster version are left out: hosts change them.
+async fn state(cluster: &Cluster) -> Value {
+    let pairs = pairs(
+        cluster,
+        &["key", "value", "version", "create_revision", "mod_revision"],
+    )
+    .await;
+    let shards = query(cluster, "admin shards").await;
+    let windows = query(cluster, "admin window list").await;
+    json!({
+        "pairs": pairs,
+        "shards": columns(&shards["shards"], &["shard_id", "start", "end"]),
+        "windows": columns(&windows["windows"], &["days", "start_minute"]),
+        "paused": query(cluster, "admin limits").await["paused"],
+        "models": query(cluster, "model list").await.as_array().unwrap().len(),
+    })
+}
+
+async fn pairs(cluster: &Cluster, fields: &[&str]) -> Value {
+    columns(&query(cluster, "kv scan --limit 100000").await["pairs"], fields)
+}
+
+fn columns(rows: &Value, fields: &[&str]) -> Value {
+    let select = |row: &Value| fields.iter().map(|field| row[field].clone()).collect::<Value>();
+    rows.as_array().unwrap().iter().map(select).collect()
+}
+
+/// A command's JSON output. Retries, since leaders may still be changing.
+async fn query(cluster: &Cluster, command: &str) -> Value {
+    let line = format!("{command} --json --connect {}", cluster.addresses().join(","));
+    eventually(command, || async {
+        match godwit(&line.split(' ').collect::<Vec<_>>()) {
+            (Some(0), output, _) => Ok(serde_json::from_str(&output).unwrap()),
+            (_, output, errors) => Err(output + &errors),
+        }
+    })
+    .await
+}
+
+fn read_json(file: &Path) -> Value {
+    serde_json::from_slice(&std::fs::read(file).unwrap()).unwrap()
+}
