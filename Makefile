@@ -1,6 +1,8 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify fix
+.PHONY: verify fix reference dist
+
+CARGO_TARGET_DIR ?= target
 
 verify:
 	cargo fmt --all --check
@@ -12,3 +14,14 @@ verify:
 fix:
 	cargo fmt --all
 	cargo clippy --workspace --all-targets --fix --allow-dirty
+
+# Regenerates docs/reference/{cli,config,metrics}.md. --workspace reuses the build of `cargo test --workspace`.
+reference:
+	UPDATE_REFERENCE=1 cargo test --workspace --test cluster reference::
+
+# Writes a tarball and a .deb to target/dist. BINARY=path packs an existing binary instead of building one.
+dist:
+ifndef BINARY
+	cargo build --locked --profile dist -p server
+endif
+	deploy/package "$(or $(BINARY),$(CARGO_TARGET_DIR)/dist/godwit)" "$(CARGO_TARGET_DIR)/dist"
