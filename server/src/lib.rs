@@ -3,6 +3,7 @@
 //! The host, backups and the demo are crates of their own, re-exported here.
 
 pub mod cli;
+mod dev;
 pub mod program;
 pub mod serve;
 pub mod verbs;

@@ -64,6 +64,7 @@ fn runtime() -> std::io::Result<Runtime> {
 async fn run(cli: Cli) -> Result<Exit, Box<dyn std::error::Error>> {
     let mut out = std::io::stdout();
     match cli.command {
+        Command::Dev(args) => Ok(crate::dev::run(&args, &mut out).await.map(|()| Exit::Ok)?),
         Command::Serve(args) => crate::serve::serve(*args)
             .await
             .map(|()| Exit::Ok)

@@ -104,6 +104,11 @@ impl LocalCluster {
         self.processes().iter_mut().try_for_each(Process::check_running)
     }
 
+    /// Like [`Self::check_running`], for one host.
+    pub fn check_host(&self, host: usize) -> Result<(), ProcessError> {
+        self.processes()[host].check_running()
+    }
+
     /// Kills one host with SIGKILL. Waits fail until it is restarted.
     pub fn kill(&self, host: usize) -> Result<(), ProcessError> {
         self.processes()[host].kill()

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Parser, Subcommand};
 
 use super::{
-    AdminArgs, BackupArgs, DemoArgs, KvArgs, ModelArgs, OfflinePlanArgs, PartitionArgs, ServeArgs, TopArgs,
+    AdminArgs, BackupArgs, DemoArgs, DevArgs, KvArgs, ModelArgs, OfflinePlanArgs, PartitionArgs, ServeArgs,
+    TopArgs,
 };
 
 /// A strongly consistent, sharded key-value store that moves its data to where it will be read.
@@ -39,6 +40,8 @@ pub struct ConnectArgs {
 /// The verbs.
 #[derive(Debug, Clone, PartialEq, Subcommand)]
 pub enum Command {
+    /// Run a ready-to-use local cluster for development
+    Dev(DevArgs),
     /// Run one host of a cluster until SIGTERM or Ctrl-C
     Serve(Box<ServeArgs>),
     /// Create a cluster on a fresh host and divide the key space into shards

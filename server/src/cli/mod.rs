@@ -7,6 +7,7 @@ mod admin;
 mod backup;
 mod cluster;
 mod demo;
+mod dev;
 mod kv;
 mod model;
 mod moment;
@@ -24,6 +25,7 @@ pub use admin::{
 pub use backup::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, BackupVerifyArgs};
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
 pub use demo::DemoArgs;
+pub use dev::DevArgs;
 pub use kv::{
     CasArgs, CasExpect, CompactArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs, LeaseOf,
     LeaseVerb, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,

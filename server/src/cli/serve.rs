@@ -105,7 +105,7 @@ fn setting(field: &str, source: String, text: String) -> Setting {
     }
 }
 
-fn parse_assignment(text: &str) -> Result<(String, String), String> {
+pub(super) fn parse_assignment(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((field, value)) if !field.is_empty() => Ok((field.to_owned(), value.to_owned())),
         _ => Err("must be FIELD=VALUE".to_owned()),

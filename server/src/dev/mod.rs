@@ -1,0 +1,7 @@
+//! `godwit dev`: a local cluster for development, which keeps its data between runs.
+
+mod error;
+mod layout;
+mod run;
+
+pub(crate) use run::run;
