@@ -10,11 +10,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::hours::HoursChange;
 use crate::ids::{ControllerTerm, HostId, MigrationId, Region, ReplicaId, ShardId, WindowId, Zone};
+use crate::intent::RulesChange;
 use crate::migration::{Evidence, MigrationState, Proposal};
 use crate::model::{Admission, HostAffinityScores, HostState};
 use crate::models::ModelChange;
 use crate::rules::{Limits, LimitsChange, Origin, Rules};
 use crate::trust::MeasuredGain;
+use crate::version::Versions;
 
 /// The most shards a bootstrap may ask for.
 pub const SHARDS_MAX: usize = 16_384;
@@ -294,6 +296,26 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Announces or activates a cluster version.
+    RaiseVersion {
+        /// The versions from now on.
+        to: Versions,
+        /// The applied index when the hosts were polled. Refused if one has joined or changed since.
+        polled_index: u64,
+        /// Mechanism time.
+        now_ms: u64,
+    },
+    /// An operator changes placement rules.
+    ChangeRules {
+        /// What changes.
+        change: RulesChange,
+        /// Why, in words.
+        reason: String,
+        /// Mechanism time.
+        now_ms: u64,
+    },
+    /// Several commands in one entry, applied in order. Each is accepted or refused by itself.
+    Batch(Vec<Command>),
     /// Pauses or resumes origins, or changes single limits. What is under way goes on.
     ChangeLimits {
         /// What changes.
@@ -315,7 +337,10 @@ impl Command {
             Bootstrap(bootstrap) => bootstrap.now_ms,
             Propose(proposal) => proposal.now_ms,
             Advance(advance) => advance.now_ms,
-            JoinHost { now_ms, .. }
+            Batch(commands) => commands.iter().map(Command::now_ms).max().unwrap_or(0),
+            RaiseVersion { now_ms, .. }
+            | ChangeRules { now_ms, .. }
+            | JoinHost { now_ms, .. }
             | SetHostState { now_ms, .. }
             | SetAdmission { now_ms, .. }
             | DeclareDead { now_ms, .. }

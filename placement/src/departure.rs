@@ -123,7 +123,8 @@ impl Placement {
         let voters = u32::try_from(shard.voter_count()).unwrap_or(u32::MAX);
         let needed = self.voters_wanted_without(shard, Some(leaving)).min(voters);
         let has_room = |host: &&Host| {
-            let takes = host.admission == Admission::Open || votes_on(shard, host.id);
+            let takes = host.admission == Admission::Open && self.may_hold(shard, host.id)
+                || votes_on(shard, host.id);
             host.id != leaving && host.stays() && takes
         };
         let others = u32::try_from(self.hosts.values().filter(has_room).count()).unwrap_or(u32::MAX);
@@ -140,7 +141,10 @@ impl Placement {
 
     /// Whether a shard has one voter, on a host that gives it away: a lone voter has nobody to hand over to.
     pub(crate) fn lone_voter_leaves(&self, shard: &Shard) -> bool {
-        shard.voter_count() == 1 && shard.voters().all(|(_, host)| self.gives_away(host))
+        shard.voter_count() == 1
+            && shard
+                .voters()
+                .all(|(_, host)| self.gives_away(host) || !self.may_hold(shard, host))
     }
 
     /// Whether a host gives away what it has.
@@ -166,9 +170,11 @@ impl Placement {
     fn holdup(&self, shard: &Shard, host: HostId, active: Option<&Migration>, now_ms: u64) -> Holdup {
         let voters = shard.voter_count();
         let up = shard.voters().filter(|(_, host)| self.is_up(*host)).count();
-        let taken: Vec<HostId> = shard.replicas.values().map(|replica| replica.host).collect();
+        let taken: Vec<HostId> = shard.voter_hosts();
         let has_target = || {
-            let free = |other: &Host| other.accepts() && !taken.contains(&other.id);
+            let free = |other: &Host| {
+                other.accepts() && !taken.contains(&other.id) && self.may_hold(shard, other.id)
+            };
             self.hosts.values().any(free)
         };
         // A group that is larger than it needs to be gives the replica up without a successor.
@@ -183,7 +189,7 @@ impl Placement {
                 Holdup::NotDestroyed(migration.id)
             }
             Some(migration) => Holdup::Moving(migration.id, migration.state),
-            None if !surplus && !has_target() => Holdup::NoTarget,
+            None if !surplus && votes_on(shard, host) && !has_target() => Holdup::NoTarget,
             None => Holdup::None,
         }
     }

@@ -95,6 +95,8 @@ pub enum EventKind {
     HoursChanged,
     /// A model was kept, or another one forecasts.
     ModelChanged,
+    /// A cluster version was announced or activated.
+    VersionRaised,
 }
 
 /// One event.

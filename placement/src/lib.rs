@@ -20,7 +20,7 @@
 //! threads, chance and floats. Mechanism time arrives stamped in commands and as an argument; workload time arrives as
 //! windows. It cannot tell whether evidence is true: whoever observes must report only what is committed.
 //!
-//! Left out for now: a cluster version that holds back new entry kinds, and byte-rate limits on snapshots.
+//! New kinds of entries wait for the [`ClusterVersion`]. Operators constrain placement by an [`Intent`].
 //!
 //! Start reading at `migration`, then `apply/advance`, then a script in `testscripts/migration`.
 
@@ -29,9 +29,11 @@ mod check;
 mod codec;
 mod command;
 mod departure;
+mod fit;
 mod history;
 mod hours;
 mod ids;
+mod intent;
 mod migration;
 mod model;
 mod models;
@@ -44,14 +46,17 @@ mod rules;
 mod spread;
 mod state;
 mod trust;
+mod version;
 
 pub use check::{Invariant, Violation};
 pub use codec::{DecodeError, FORMAT_VERSION, decode, decode_state, encode, encode_state};
 pub use command::{Advance, Bootstrap, Command, NewHost, Partition, SHARDS_MAX};
 pub use departure::{Holdup, Remnant, emptied_hosts, remnants};
+pub use fit::ShardRule;
 pub use history::{Dropped, EVENTS_MAX, EventKind, History, HistoryEvent, HistoryLimits, Totals};
 pub use hours::{DAY_MINUTES, HOURS_MAX, Hours, HoursChange, Weekday};
 pub use ids::{ControllerTerm, HostId, MigrationId, Region, ReplicaId, ShardId, WindowId, Zone};
+pub use intent::{Intent, PrefixRule, RulesChange, RulesError, Survival};
 pub use migration::{
     AbortReason, Evidence, LagSample, MergePlan, Migration, MigrationKind, MigrationState, Placed, Proposal,
     ProposalKind, Reasons, STEPS_MAX, SplitPlan, Step,
@@ -66,7 +71,7 @@ pub use procedure::{
     next_actions, strays,
 };
 pub use recovery::{LogEnd, Recovery, Succession, recovery_refusal};
-pub use repair::{overdue_hosts, placement_group_target, repairs};
+pub use repair::{Unmet, overdue_hosts, placement_group_target, repairs, unmet_rules};
 pub use response::{Accepted, Refusal, Response, Slot, Tombstone};
 pub use rules::{
     Limits, LimitsChange, Origin, REPLICATION_FACTOR_MAX, Rules, SETTING_MAX, SnapshotRate, Spread, Timeouts,
@@ -76,3 +81,4 @@ pub use trust::{
     GainTotals, Layout, MeasuredGain, POLICIES_MAX, TRIALS_MAX, TRUST_MOVES_MAX, TrackRecord, Trial, Trust,
     TrustLimits, VERDICTS_MAX, Verdict,
 };
+pub use version::{ClusterVersion, Versions};

@@ -7,6 +7,9 @@
 //! Add     Proposed -> Adding -> CatchingUp -> Switching -> Done
 //! Remove  Proposed -> Transferring -> Switching -> Removing -> Cleaning -> Done
 //! Home    Proposed -> Transferring -> Done | Aborted
+//! Shift   Proposed -> Switching -> Transferring -> Done           Switching -> Aborting -> Aborted | Transferring
+//! AddStandby     Proposed -> Adding -> CatchingUp -> Done
+//! RemoveStandby  Proposed -> Removing -> Cleaning -> Done
 //! Split   Proposed -> Splitting -> Settling -> Done
 //! Merge   Proposed -> Freezing -> Absorbing -> Dissolving -> Done                Freezing -> Thawing -> Aborted
 //! abort   Adding | CatchingUp | Transferring | Switching -> Aborting -> CleaningDst -> Aborted
@@ -23,14 +26,14 @@
 //! A recovery begins a group anew from what is left of it. It is for a shard that lost its majority, so no evidence can
 //! come from that shard's own log any more: whatever else was under way is superseded (see [`crate::Recovery`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::ids::{ControllerTerm, HostId, MigrationId, ReplicaId, ShardId, WindowId};
 use crate::model::{Epoch, HostAffinityScores, Predecessor};
 use crate::recovery::{LogEnd, Recovery};
-use crate::rules::Origin;
+use crate::rules::{Limits, Origin};
 use crate::trust::Layout;
 
 /// Steps kept per migration; a transfer that goes back and forth drops the oldest.
@@ -75,14 +78,38 @@ pub enum ProposalKind {
         /// The shard whose range begins where this one's ends.
         next: ShardId,
     },
+    /// Copy the shard to a new standby.
+    AddStandby {
+        /// The host that gets it.
+        to: HostId,
+    },
+    /// Remove a standby.
+    RemoveStandby {
+        /// The standby.
+        from: ReplicaId,
+    },
+    /// Give standbys the vote, and then move the home. Voters that lose theirs become standbys.
+    Shift {
+        /// The voters afterwards.
+        voters: BTreeSet<ReplicaId>,
+        /// The host that is to lead; it has one of those voters.
+        to: HostId,
+    },
 }
 
 impl ProposalKind {
     /// The host that a replica or a home goes to.
     pub fn destination(&self) -> Option<HostId> {
         match self {
-            ProposalKind::Move { to, .. } | ProposalKind::Add { to } | ProposalKind::Home { to } => Some(*to),
-            ProposalKind::Remove { .. } | ProposalKind::Split { .. } | ProposalKind::Merge { .. } => None,
+            ProposalKind::Move { to, .. }
+            | ProposalKind::Add { to }
+            | ProposalKind::Home { to }
+            | ProposalKind::AddStandby { to }
+            | ProposalKind::Shift { to, .. } => Some(*to),
+            ProposalKind::Remove { .. }
+            | ProposalKind::RemoveStandby { .. }
+            | ProposalKind::Split { .. }
+            | ProposalKind::Merge { .. } => None,
         }
     }
 }
@@ -146,6 +173,12 @@ pub enum MigrationKind {
     Merge,
     /// A shard that lost its majority goes on from one of its survivors, whatever the others had.
     Recover,
+    /// A standby more.
+    AddStandby,
+    /// A standby less.
+    RemoveStandby,
+    /// Standbys become voters, and the home moves.
+    Shift,
 }
 
 /// Where a migration stands.
@@ -204,17 +237,37 @@ impl MigrationState {
 }
 
 impl MigrationKind {
+    /// Whether it copies the shard's data to another host.
+    pub fn copies(self) -> bool {
+        matches!(self, Self::Move | Self::Add | Self::AddStandby)
+    }
+
+    /// Whether it moves the home without a copy, under the limit and the dwell of home moves.
+    pub fn moves_home(self) -> bool {
+        matches!(self, Self::Home | Self::Shift)
+    }
+
     /// Whether a migration of this kind may go from `from` to `next` (I6). Anything else is refused.
     pub fn allows(self, from: MigrationState, next: MigrationState) -> bool {
-        use MigrationKind::{Add, Home, Merge, Move, Recover, Remove, Split};
+        use MigrationKind::{
+            Add, AddStandby, Home, Merge, Move, Recover, Remove, RemoveStandby, Shift, Split,
+        };
         use MigrationState::*;
         match (from, next) {
+            (Proposed, Switching) | (Switching | Aborting, Transferring) | (Transferring, Done)
+                if self == Shift =>
+            {
+                true
+            }
+            (Switching, Aborting) | (Aborting, Aborted) if self == Shift => true,
+            (Proposed, Removing) | (Removing, Cleaning) | (Cleaning, Done) if self == RemoveStandby => true,
+            (CatchingUp, Done) | (Adding | CatchingUp, Aborting) if self == AddStandby => true,
             (Proposed | Collecting | Reopening, Collecting) => self == Recover,
             (Collecting, Reopening) | (Reopening | Cleaning, Cleaning) => self == Recover,
             (Cleaning, Done) => matches!(self, Move | Remove | Recover),
-            (from, Superseded) => matches!(self, Move | Add | Remove | Home) && !from.is_terminal(),
+            (from, Superseded) => !matches!(self, Split | Merge | Recover) && !from.is_terminal(),
             (Proposed, Rejected) => true,
-            (Proposed, Adding) | (Adding, CatchingUp) => matches!(self, Move | Add),
+            (Proposed, Adding) | (Adding, CatchingUp) => self.copies(),
             (Proposed, Transferring) => matches!(self, Remove | Home),
             (CatchingUp, Transferring) => self == Move,
             (CatchingUp, Switching) => matches!(self, Move | Add),
@@ -226,7 +279,7 @@ impl MigrationKind {
             (Transferring, Aborting) => self == Move,
             (Transferring, Aborted) => matches!(self, Home | Remove),
             (Aborting, Removing) => self == Move,
-            (Aborting, CleaningDst) | (CleaningDst, Aborted) => matches!(self, Move | Add),
+            (Aborting, CleaningDst) | (CleaningDst, Aborted) => self.copies(),
             (Proposed, Splitting) | (Splitting, Settling) | (Settling, Done) => self == Split,
             (Proposed, Freezing) | (Freezing, Absorbing) => self == Merge,
             (Absorbing, Dissolving) | (Dissolving, Done) => self == Merge,
@@ -489,6 +542,9 @@ pub struct Migration {
     /// What a recovery has found and does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<Recovery>,
+    /// The voters afterwards (Shift).
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub voters: BTreeSet<ReplicaId>,
 }
 
 impl Migration {
@@ -506,7 +562,7 @@ impl Migration {
     /// Whether it holds a slot for incoming bytes at its destination.
     pub fn occupies_in(&self) -> bool {
         use MigrationState::*;
-        let moves_bytes = matches!(self.kind, MigrationKind::Move | MigrationKind::Add);
+        let moves_bytes = self.kind.copies();
         moves_bytes
             && matches!(
                 self.state,
@@ -560,6 +616,14 @@ impl Migration {
 
     /// Whether it is a home move under way.
     pub fn occupies_home(&self) -> bool {
-        self.kind == MigrationKind::Home && self.state == MigrationState::Transferring
+        self.kind.moves_home() && self.state != MigrationState::Proposed && !self.state.is_terminal()
+    }
+
+    /// How long the new replica must keep up. One sample does for a standby, on which no quorum depends.
+    pub(crate) fn catch_up_gap_ms(&self, limits: &Limits) -> u64 {
+        match self.kind {
+            MigrationKind::AddStandby => 0,
+            _ => limits.catch_up_gap_ms,
+        }
     }
 }

@@ -4,7 +4,7 @@
 //! changes them; everyone else reads. All maps are ordered, all numbers are integers: two replicas that applied the
 //! same log hold byte-identical state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -150,6 +150,8 @@ pub enum Role {
     Voter,
     /// Receives the log without a vote.
     Learner,
+    /// A learner that stays, so that a vote can shift to it without a copy.
+    Standby,
 }
 
 /// A shard's copy on a host.
@@ -262,6 +264,25 @@ impl Shard {
             .iter()
             .filter(|(_, r)| r.role == Role::Voter)
             .map(|(id, r)| (*id, r.host))
+    }
+
+    /// The hosts of the voters.
+    pub fn voter_hosts(&self) -> Vec<HostId> {
+        self.voters().map(|(_, host)| host).collect()
+    }
+
+    /// The standbys, in order of id.
+    pub fn standbys(&self) -> impl Iterator<Item = (ReplicaId, HostId)> + '_ {
+        let standbys = self.replicas.iter().filter(|(_, r)| r.role == Role::Standby);
+        standbys.map(|(id, r)| (*id, r.host))
+    }
+
+    /// The hosts of those `replicas` that the shard has.
+    pub(crate) fn hosts_of(&self, replicas: &BTreeSet<ReplicaId>) -> Vec<HostId> {
+        replicas
+            .iter()
+            .filter_map(|id| Some(self.replicas.get(id)?.host))
+            .collect()
     }
 
     /// The first voters that can begin the group, the intended home first: all but those on lost hosts. None

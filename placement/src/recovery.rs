@@ -144,6 +144,9 @@ impl Placement {
         let Some(switching) = active.filter(|migration| migration.switch_ordered) else {
             return vec![known];
         };
+        if switching.kind == MigrationKind::Shift {
+            return vec![known, shard.hosts_of(&switching.voters)];
+        }
         let src = switching.src.map(|src| src.replica);
         let dst = switching.dst.filter(|dst| !shard.is_voter(dst.replica));
         let stay = shard.voters().filter(|(replica, _)| Some(*replica) != src);
@@ -185,6 +188,6 @@ pub(crate) fn old_group(shard: &Shard, active: Option<&Migration>) -> BTreeMap<R
 /// Whether a migration of this kind may be superseded. It needs the shard's majority, so it would never end. Nothing else
 /// is: what a change of the range has come to has to be found out first.
 fn gives_way(kind: MigrationKind) -> bool {
-    use MigrationKind::{Add, Home, Move, Remove};
-    matches!(kind, Move | Add | Remove | Home)
+    use MigrationKind::{Merge, Recover, Split};
+    !matches!(kind, Split | Merge | Recover)
 }

@@ -8,9 +8,11 @@ use thiserror::Error;
 
 use crate::check::Invariant;
 use crate::ids::{ControllerTerm, HostId, MigrationId, ReplicaId, ShardId, WindowId};
+use crate::intent::RulesError;
 use crate::migration::MigrationState;
 use crate::model::{Epoch, HostState};
 use crate::rules::Origin;
+use crate::version::ClusterVersion;
 
 /// A replica that its host must destroy and never create again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -58,6 +60,8 @@ pub enum Accepted {
         /// How many.
         rejected: u32,
     },
+    /// The response to each command of a batch.
+    Batch(Vec<Response>),
 }
 
 /// A limit that was reached.
@@ -289,6 +293,49 @@ pub enum Refusal {
     /// Its own log would have to say so.
     #[error("the placement group cannot be recovered through its own log")]
     NotThePlacementGroup,
+    /// The command needs a later cluster version.
+    #[error(
+        "this needs cluster version {required}, and the cluster is at {active}: see `godwit admin status`"
+    )]
+    VersionTooLow {
+        /// The version that it needs.
+        required: ClusterVersion,
+        /// The version in force.
+        active: ClusterVersion,
+    },
+    /// The host's build is not known.
+    #[error("host {0} joined or changed after the hosts were polled for their versions")]
+    NotPolled(HostId),
+    /// The change of rules is invalid.
+    #[error("{0}")]
+    InvalidRules(RulesError),
+    /// A prefix rule excludes the host.
+    #[error("a prefix rule does not allow the shard in the region of host {0}")]
+    RegionForbidden(HostId),
+    /// A prefix rule wants the home elsewhere.
+    #[error("a prefix rule keeps the shard's home out of the region of host {0}")]
+    HomeRegionForbidden(HostId),
+    /// The shards of a merge have different rules.
+    #[error("a prefix rule begins or ends between the two shards")]
+    RuleBound,
+    /// Speculative moves wait for all voters.
+    #[error("the voter on host {0} is not up")]
+    VoterDown(HostId),
+    /// The replica is no standby.
+    #[error("replica {0} is not a standby")]
+    NotStandby(ReplicaId),
+    /// The shard has all the standbys that it may have.
+    #[error("the shard may have at most {max} standbys")]
+    EnoughStandbys {
+        /// The limit.
+        max: u32,
+    },
+    /// The voters of a shift cannot be reached in one joint change.
+    #[error("a shift names {voters} voters, among them the new home, a present voter and a standby")]
+    InvalidShift {
+        /// How many voters the shard has.
+        voters: usize,
+    },
 }
 
 fn group(shard: ShardId) -> String {

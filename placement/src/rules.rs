@@ -173,7 +173,7 @@ pub struct Limits {
     pub history: HistoryLimits,
 }
 
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+pub(crate) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 

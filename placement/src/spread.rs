@@ -72,24 +72,14 @@ impl Placement {
 
     /// The best host for one more voter beside `taken`: an emptier domain first, then an emptier host.
     pub(crate) fn choose_host(&self, taken: &[HostId], loads: &BTreeMap<HostId, u32>) -> Option<HostId> {
-        self.choose_host_except(taken, None, loads)
-    }
-
-    /// As [`Placement::choose_host`], but not `except`, whose domain counts as free.
-    pub(crate) fn choose_host_except(
-        &self,
-        taken: &[HostId],
-        except: Option<HostId>,
-        loads: &BTreeMap<HostId, u32>,
-    ) -> Option<HostId> {
-        let free = |host: &&Host| host.accepts() && !taken.contains(&host.id) && Some(host.id) != except;
+        let free = |host: &&Host| host.accepts() && !taken.contains(&host.id);
         let candidates = self.hosts.values().filter(free);
         candidates
             .min_by_key(|host| self.crowding(host, taken, loads))
             .map(|host| host.id)
     }
 
-    fn crowding(
+    pub(crate) fn crowding(
         &self,
         host: &Host,
         taken: &[HostId],

@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 use crate::history::{EventKind, History, HistoryEvent};
 use crate::hours::Hours;
 use crate::ids::{ControllerTerm, HostId, MigrationId, ReplicaId, ShardId, WindowId};
+use crate::intent::Intent;
 use crate::migration::{Migration, Placed};
 use crate::model::{Affinity, Epoch, Host, KeyRange, SHARD_CHANGES_MAX, Shard, ShardChange};
 use crate::models::Models;
-use crate::rules::{Limits, Rules};
+use crate::rules::{Limits, Rules, is_default};
 use crate::trust::Trust;
+use crate::version::Versions;
 
 /// Ended migrations kept for `admin migrations`; older ones live on in the totals.
 pub const ENDED_MAX: usize = 1_024;
@@ -99,6 +101,10 @@ pub struct Placement {
     pub(crate) models: Models,
     #[serde(default, skip_serializing_if = "Trust::is_empty")]
     pub(crate) trust: Trust,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) versions: Versions,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) intent: Intent,
 }
 
 impl Placement {

@@ -304,7 +304,9 @@ impl Trust {
         if self.trials.len() == TRIALS_MAX {
             self.trials.pop_first();
         }
-        self.trials.insert(index, trial);
+        // A batch begins several trials at one index.
+        let free = self.trials.last_key_value().map_or(0, |(last, _)| last + 1);
+        self.trials.insert(index.max(free), trial);
     }
 
     /// Whether a move to the same place is on trial in shadow.

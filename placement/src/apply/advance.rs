@@ -69,6 +69,9 @@ impl Placement {
         if migration.kind == MigrationKind::Merge && migration.state != Proposed {
             return self.judge_merge(migration, shard, next, evidence);
         }
+        if migration.kind == MigrationKind::Shift && migration.state != Proposed {
+            return self.judge_shift(migration, shard, next, evidence);
+        }
         match (migration.state, next, evidence) {
             (Proposed, Rejected, Evidence::GiveUp { .. }) => Ok(Effect::None),
             (Proposed, _, Evidence::Start) => self
@@ -88,6 +91,9 @@ impl Placement {
                 },
             ) => {
                 self.check_caught_up(migration, shard, &[first, second])?;
+                if next == Done {
+                    return Ok(Effect::StandbyAdded);
+                }
                 let seen = ObservedHome {
                     replica: leader,
                     raft_term: second.raft_term,
@@ -161,7 +167,7 @@ impl Placement {
         if first.lag_entries.max(second.lag_entries) > lag_max {
             return Err(weak(format!("the lag is above {lag_max} entries")));
         }
-        if second.at_ms < first.at_ms.saturating_add(self.limits.catch_up_gap_ms) {
+        if second.at_ms < first.at_ms.saturating_add(m.catch_up_gap_ms(&self.limits)) {
             return Err(weak(format!(
                 "the samples are closer than {} ms",
                 self.limits.catch_up_gap_ms
@@ -239,11 +245,7 @@ fn check_leader(
     seen: ObservedHome,
 ) -> Result<(), Refusal> {
     let ObservedHome { replica, .. } = seen;
-    if let Some(known) = shard.observed.filter(|known| known.rank() > seen.rank()) {
-        return Err(Refusal::StaleTerm {
-            known: known.raft_term,
-        });
-    }
+    check_not_stale(shard, seen)?;
     if !shard.replicas.contains_key(&replica) {
         return Err(Refusal::UnknownReplica(replica));
     }
@@ -270,7 +272,16 @@ fn check_split(shard: &Shard, generation: u64) -> Result<Effect, Refusal> {
     }
 }
 
-fn check_newer(shard: &Shard, membership_index: u64) -> Result<(), Refusal> {
+pub(super) fn check_not_stale(shard: &Shard, seen: ObservedHome) -> Result<(), Refusal> {
+    match shard.observed.filter(|known| known.rank() > seen.rank()) {
+        Some(known) => Err(Refusal::StaleTerm {
+            known: known.raft_term,
+        }),
+        None => Ok(()),
+    }
+}
+
+pub(super) fn check_newer(shard: &Shard, membership_index: u64) -> Result<(), Refusal> {
     if membership_index > shard.membership_index {
         return Ok(());
     }

@@ -27,6 +27,10 @@ pub(super) enum Effect {
     HomeSeen(ObservedHome),
     /// The voters changed: the point of no return.
     Switched { membership_index: u64, conf_ver: u64 },
+    /// The shard committed the voters of a shift, or its fence.
+    Shifted { membership_index: u64, conf_ver: u64 },
+    /// The learner has caught up, and stays.
+    StandbyAdded,
     /// A replica left the membership.
     Dropped {
         replica: ReplicaId,
@@ -70,6 +74,11 @@ impl Placement {
             } => {
                 self.drop_replica(stamp, migration.shard, replica, membership_index);
             }
+            Effect::Shifted {
+                membership_index,
+                conf_ver,
+            } => self.shift(stamp, &migration, membership_index, conf_ver),
+            Effect::StandbyAdded => self.keep_as_standby(stamp, &migration),
             Effect::Split => self.split(stamp, &migration),
             Effect::Thawed => self.thaw(stamp, &migration),
             Effect::Absorbed => self.merge(stamp, &migration),
@@ -253,6 +262,11 @@ impl Placement {
         };
         match (migration.kind, migration.dst) {
             (MigrationKind::Split | MigrationKind::Merge, _) => {}
+            (MigrationKind::Shift, _) => {
+                shard.home = shard.route_home();
+                shard.home_window = Some(window);
+                self.try_move(stamp, migration);
+            }
             (MigrationKind::Home, Some(dst)) => {
                 shard.home = Some(dst.replica);
                 shard.home_window = Some(window);

@@ -31,8 +31,14 @@ impl Placement {
         if !other.ready {
             return Err(Refusal::ShardNotReady(next));
         }
+        if self.intent.is_bound(&other.range.start) {
+            return Err(Refusal::RuleBound);
+        }
         let beside = |(replica, host): (ReplicaId, HostId)| {
-            let there = other.replica_on(host).filter(|there| other.is_voter(*there));
+            let there = other
+                .voters()
+                .chain(other.standbys())
+                .find_map(|(id, on)| (on == host).then_some(id));
             Some((
                 replica,
                 Placed {
@@ -41,10 +47,9 @@ impl Placement {
                 },
             ))
         };
-        let replicas: Option<BTreeMap<_, _>> = shard.voters().map(beside).collect();
+        let replicas: Option<BTreeMap<_, _>> = shard.voters().chain(shard.standbys()).map(beside).collect();
         let replicas = replicas.filter(|replicas| {
-            let all_vote = shard.voter_count() == shard.replicas.len();
-            all_vote && replicas.len() == other.replicas.len()
+            replicas.len() == shard.replicas.len() && replicas.len() == other.replicas.len()
         });
         let replicas = replicas.ok_or_else(|| {
             let text = format!(

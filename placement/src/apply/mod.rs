@@ -7,6 +7,7 @@
 mod advance;
 mod effects;
 mod hosts;
+mod intent;
 mod merges;
 mod models;
 mod propose;
@@ -14,7 +15,9 @@ mod recover;
 mod settings;
 mod shards;
 mod splits;
+mod standbys;
 mod trials;
+mod upgrade;
 
 use std::fmt;
 
@@ -51,6 +54,14 @@ impl Placement {
             });
         }
         self.applied_index = index;
+        let Command::Batch(commands) = command else {
+            return self.apply_one(index, command);
+        };
+        let responses = commands.into_iter().map(|command| self.apply_one(index, command));
+        Response::Accepted(Accepted::Batch(responses.collect()))
+    }
+
+    fn apply_one(&mut self, index: u64, command: Command) -> Response {
         let bootstraps = matches!(command, Command::Bootstrap(_));
         if !bootstraps && self.cluster_id.is_none() {
             return self.refuse(Stamp { index, now_ms: 0 }, Refusal::NotBootstrapped);
@@ -68,7 +79,14 @@ impl Placement {
     }
 
     fn dispatch(&mut self, stamp: Stamp, command: Command) -> Outcome {
+        self.require(command.version_required())?;
         match command {
+            Command::Batch(_) => Err(Refusal::Invalid("batches cannot be nested".to_owned())),
+            Command::RaiseVersion { to, polled_index, .. } => self.raise_version(stamp, to, polled_index),
+            Command::ChangeRules { change, reason, .. } => {
+                let origin = Origin::Manual;
+                self.change_rules(stamp, &change, &Cause { origin, reason })
+            }
             Command::Bootstrap(bootstrap) => self.bootstrap(stamp, bootstrap),
             Command::JoinHost { host_id, host, .. } => self.join_host(stamp, host_id, host),
             Command::SetHostState { host, state, .. } => self.set_host_state(stamp, host, state),

@@ -5,6 +5,8 @@
 //! only: proposals may queue for slots. One shard has one place in the queue; a more urgent proposal takes it from a
 //! less urgent one that has not started.
 
+use std::collections::BTreeSet;
+
 use super::{Outcome, check_texts};
 use crate::history::EventKind;
 use crate::ids::{HostId, MigrationId, ReplicaId, WindowId};
@@ -29,6 +31,8 @@ struct Target {
     split_at: Option<Vec<u8>>,
     /// What the shard is to take in.
     merge: Option<MergePlan>,
+    /// The voters after a shift.
+    voters: BTreeSet<ReplicaId>,
 }
 
 impl Placement {
@@ -46,7 +50,7 @@ impl Placement {
         for shard in std::iter::once(shard).chain(next) {
             self.check_shard_open(shard, proposal.origin)?;
         }
-        self.check_target(shard, &target, proposal.basis)?;
+        self.check_target(shard, &target, proposal.basis, proposal.origin)?;
         self.check_dwell(shard, target.kind, proposal.origin)?;
         if proposal.origin.is_speculative() && self.is_shadowed(proposal.origin, &proposal.reasons.policy) {
             return self.shadow(stamp, &proposal);
@@ -118,6 +122,7 @@ impl Placement {
             take_home: false,
             split_at: None,
             merge: None,
+            voters: BTreeSet::new(),
         };
         Ok(match kind.clone() {
             ProposalKind::Split { at } => Target {
@@ -134,6 +139,20 @@ impl Placement {
             },
             ProposalKind::Add { to } => target(MigrationKind::Add, None, Some((None, to))),
             ProposalKind::Remove { from } => target(MigrationKind::Remove, Some(source(from)?), None),
+            ProposalKind::AddStandby { to } => target(MigrationKind::AddStandby, None, Some((None, to))),
+            ProposalKind::RemoveStandby { from } => {
+                target(MigrationKind::RemoveStandby, Some(source(from)?), None)
+            }
+            ProposalKind::Shift { voters, to } => {
+                let home = shard.replica_on(to).filter(|home| voters.contains(home));
+                let home = home.ok_or(Refusal::InvalidShift {
+                    voters: shard.voter_count(),
+                })?;
+                Target {
+                    voters,
+                    ..target(MigrationKind::Shift, None, Some((Some(home), to)))
+                }
+            }
             ProposalKind::Home { to } => {
                 let voter = shard.replica_on(to).ok_or(Refusal::HostRefuses(to))?;
                 target(MigrationKind::Home, None, Some((Some(voter), to)))
@@ -142,9 +161,33 @@ impl Placement {
     }
 
     /// The guards on what a change leads to: epoch, roles, hosts, spread, number of voters.
-    fn check_target(&self, shard: &Shard, target: &Target, basis: crate::Epoch) -> Result<(), Refusal> {
+    fn check_target(
+        &self,
+        shard: &Shard,
+        target: &Target,
+        basis: crate::Epoch,
+        origin: Origin,
+    ) -> Result<(), Refusal> {
         if basis != shard.epoch {
             return Err(Refusal::StaleEpoch { current: shard.epoch });
+        }
+        if target.src.is_some() || target.dst.is_some() {
+            self.check_voters_up(shard, origin)?;
+        }
+        if let Some((_, home)) = target
+            .dst
+            .filter(|_| target.kind.moves_home() || target.take_home)
+        {
+            self.check_home_region(shard, home, origin)?;
+        }
+        match (target.kind, target.src, target.dst) {
+            (MigrationKind::Shift, ..) => return self.check_shift(shard, &target.voters, origin),
+            (MigrationKind::AddStandby, _, Some((_, host))) => return self.check_new_standby(shard, host),
+            (MigrationKind::RemoveStandby, Some(src), _) if shard.is_voter(src.replica) => {
+                return Err(Refusal::NotStandby(src.replica));
+            }
+            (MigrationKind::RemoveStandby, ..) => return self.check_quorum(shard),
+            _ => {}
         }
         if let Some(src) = target.src.filter(|src| !shard.is_voter(src.replica)) {
             return Err(Refusal::NotVoter(src.replica));
@@ -161,13 +204,17 @@ impl Placement {
             } => self.check_split_at(shard, at).and(self.check_quorum(shard)),
             Target {
                 merge: Some(plan), ..
-            } => self.check_merge(shard, plan).and(self.check_quorum(shard)),
-            Target { src, dst, .. } => self.check_replicas(shard, *src, dst.map(|(_, host)| host)),
+            } => {
+                self.check_merge(shard, plan)?;
+                let mut both = std::iter::once(shard).chain(self.shard(plan.shard));
+                both.try_for_each(|shard| self.check_quorum(shard))
+            }
+            Target { src, dst, .. } => self.check_replicas(shard, *src, dst.map(|(_, host)| host), origin),
         }
     }
 
-    /// Whether most voters are on hosts that are up. Those of a shard that is to be merged are beside them.
-    fn check_quorum(&self, shard: &Shard) -> Result<(), Refusal> {
+    /// Whether most voters are on hosts that are up.
+    pub(super) fn check_quorum(&self, shard: &Shard) -> Result<(), Refusal> {
         let hosts: Vec<HostId> = shard.voters().map(|(_, host)| host).collect();
         match self.are_mostly_up(&hosts) {
             true => Ok(()),
@@ -185,7 +232,7 @@ impl Placement {
         self.check_accepts(host)
     }
 
-    fn check_accepts(&self, host: HostId) -> Result<(), Refusal> {
+    pub(super) fn check_accepts(&self, host: HostId) -> Result<(), Refusal> {
         let known = self.hosts.get(&host).ok_or(Refusal::UnknownHost(host))?;
         if known.accepts() {
             Ok(())
@@ -194,12 +241,24 @@ impl Placement {
         }
     }
 
-    fn check_replicas(&self, shard: &Shard, src: Option<Placed>, dst: Option<HostId>) -> Result<(), Refusal> {
+    /// Whether `host` can take a new replica of the shard.
+    pub(super) fn check_free(&self, shard: &Shard, host: HostId) -> Result<(), Refusal> {
+        self.check_accepts(host)?;
+        match shard.replica_on(host) {
+            Some(replica) => Err(Refusal::AlreadyThere { host, replica }),
+            None => self.check_region(shard, host),
+        }
+    }
+
+    fn check_replicas(
+        &self,
+        shard: &Shard,
+        src: Option<Placed>,
+        dst: Option<HostId>,
+        origin: Origin,
+    ) -> Result<(), Refusal> {
         if let Some(host) = dst {
-            self.check_accepts(host)?;
-            if let Some(replica) = shard.replica_on(host) {
-                return Err(Refusal::AlreadyThere { host, replica });
-            }
+            self.check_free(shard, host)?;
         }
         let before: Vec<HostId> = shard.voters().map(|(_, host)| host).collect();
         let stays = before
@@ -208,6 +267,9 @@ impl Placement {
             .filter(|host| src.is_none_or(|src| src.host != *host));
         let after: Vec<HostId> = stays.chain(dst).collect();
         self.check_count(shard, &before, &after)?;
+        if self.is_judged_by_fit(shard, origin) {
+            return self.check_fit(shard, &after, origin);
+        }
         // What is added beside a lone voter that leaves is its successor: the two need not be spread.
         let remain = match src.is_none() && self.lone_voter_leaves(shard) {
             true => dst.into_iter().collect(),
@@ -234,7 +296,12 @@ impl Placement {
 
     /// I3, and no more voters than the rules ask for. A lone voter cannot hand over to itself: where it is to leave, a
     /// second one is added first.
-    fn check_count(&self, shard: &Shard, before: &[HostId], after: &[HostId]) -> Result<(), Refusal> {
+    pub(super) fn check_count(
+        &self,
+        shard: &Shard,
+        before: &[HostId],
+        after: &[HostId],
+    ) -> Result<(), Refusal> {
         let number = |hosts: &[HostId]| u32::try_from(hosts.len()).unwrap_or(u32::MAX);
         let (wanted, needed) = (self.voters_wanted(shard), self.voters_floor(shard));
         if after.len() < before.len() && number(after) < needed {
@@ -256,7 +323,7 @@ impl Placement {
     fn check_dwell(&self, shard: &Shard, kind: MigrationKind, origin: Origin) -> Result<(), Refusal> {
         let (last, dwell) = match kind {
             MigrationKind::Split | MigrationKind::Merge => return Ok(()),
-            MigrationKind::Home => (shard.home_window, self.limits.home_dwell_windows),
+            MigrationKind::Home | MigrationKind::Shift => (shard.home_window, self.limits.home_dwell_windows),
             _ => (shard.moved_window, self.limits.move_dwell_windows),
         };
         let until = last.map_or(0, |last| last.0.saturating_add(dwell));
@@ -312,6 +379,7 @@ impl Placement {
             before,
             follows: None,
             recovery: None,
+            voters: target.voters,
         };
         let detail = format!("{:?} by {origin:?}: {}", migration.kind, migration.reasons.text);
         let about = About::migration(&migration);
@@ -369,6 +437,7 @@ impl Placement {
             take_home: false,
             split_at: None,
             merge: None,
+            voters: BTreeSet::new(),
         };
         let id = self.create_migration(stamp, proposal, target);
         // What was predicted is what both together save.
@@ -425,8 +494,10 @@ impl Placement {
                 take_home: false,
                 split_at: split.as_ref().map(|split| split.at.clone()),
                 merge: merge.clone(),
+                voters: migration.voters.clone(),
             },
             *basis,
+            *origin,
         )?;
         self.check_slots(migration)
     }
@@ -439,7 +510,7 @@ impl Placement {
             homes_max,
             ..
         } = self.limits;
-        if wanted.kind == MigrationKind::Home {
+        if wanted.kind.moves_home() {
             return self.check_slot(wanted.origin, homes_max, Slot::Homes, Migration::occupies_home);
         }
         if let Some(dst) = wanted.dst {

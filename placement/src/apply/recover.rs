@@ -120,6 +120,7 @@ impl Placement {
             merge: None,
             before: None,
             follows: None,
+            voters: Default::default(),
             recovery: Some(recovery),
         };
         self.open_migration(stamp, migration);

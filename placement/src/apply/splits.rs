@@ -5,7 +5,7 @@
 //! begins, so the ranges part the key space at every index. Until the new replicas exist, both shards are the split's.
 
 use crate::command::SHARDS_MAX;
-use crate::ids::ShardId;
+use crate::ids::{ReplicaId, ShardId};
 use crate::migration::{Migration, Placed, SplitPlan};
 use crate::model::{Epoch, KeyRange, Replica, Role, Shard};
 use crate::response::Refusal;
@@ -27,12 +27,13 @@ impl Placement {
         }
     }
 
-    /// Gives out the ids of a new shard and of a replica beside each voter.
+    /// Gives out the ids of a new shard and of a replica beside each voter and standby.
     pub(super) fn plan_split(&mut self, of: ShardId, at: Vec<u8>) -> Option<SplitPlan> {
-        let voters: Vec<_> = self.shards.get(&of)?.voters().collect();
+        let parent = self.shards.get(&of)?;
+        let members: Vec<_> = parent.voters().chain(parent.standbys()).collect();
         self.last.shard += 1;
         let shard = ShardId(self.last.shard);
-        let successors = voters.into_iter().map(|(replica, host)| {
+        let successors = members.into_iter().map(|(replica, host)| {
             let successor = Placed {
                 replica: self.next_replica(),
                 host,
@@ -77,16 +78,20 @@ impl Placement {
 
 /// The new shard, with a replica beside each of its parent's, led where the parent is led.
 fn successor_of(parent: &Shard, plan: &SplitPlan, range: KeyRange, migration: &Migration) -> Option<Shard> {
-    let replica = |placed: &Placed| {
+    let replica = |(of, placed): (&ReplicaId, &Placed)| {
         let replica = Replica {
             host: placed.host,
-            role: Role::Voter,
+            role: if parent.is_voter(*of) {
+                Role::Voter
+            } else {
+                Role::Standby
+            },
         };
         (placed.replica, replica)
     };
     let led_by = parent.route_home().and_then(|home| plan.successors.get(&home));
     let home = led_by.or_else(|| plan.successors.values().next())?;
-    let replicas = plan.successors.values().map(replica).collect();
+    let replicas = plan.successors.iter().map(replica).collect();
     let made = Shard::new(plan.shard, range, replicas, home.replica);
     Some(Shard {
         epoch: Epoch {

@@ -68,7 +68,10 @@ impl Placement {
 
     /// Where a shard is served from before a move that is to be measured.
     pub(super) fn footing_of(&self, proposal: &Proposal, kind: MigrationKind) -> Option<Layout> {
-        let moves = matches!(kind, MigrationKind::Move | MigrationKind::Home);
+        let moves = matches!(
+            kind,
+            MigrationKind::Move | MigrationKind::Home | MigrationKind::Shift
+        );
         let is_bet = proposal.origin.is_speculative() && proposal.reasons.gain_micros > 0;
         let shard = self.shards.get(&proposal.shard).filter(|_| moves && is_bet)?;
         Layout::of(shard)
@@ -181,6 +184,10 @@ fn after(before: &Layout, shard: &Shard, kind: &ProposalKind) -> Option<Layout> 
     let mut after = before.clone();
     match kind {
         ProposalKind::Home { to } => after.home = *to,
+        ProposalKind::Shift { voters, to } => {
+            after.home = *to;
+            after.voters = shard.hosts_of(voters).into_iter().collect();
+        }
         ProposalKind::Move { from, to, take_home } => {
             let from = shard.replicas.get(from)?.host;
             after.voters.remove(&from);

@@ -156,7 +156,12 @@ fn replica(problem: &Problem, shard: &DenseShard, memory: &ShardMemory, found: &
 }
 
 /// What keeps a host from being looked at for a replica.
-fn exclusion(problem: &Problem, loads: &Loads, shard: &DenseShard, host: HostIx) -> Option<Constraint> {
+pub(super) fn exclusion(
+    problem: &Problem,
+    loads: &Loads,
+    shard: &DenseShard,
+    host: HostIx,
+) -> Option<Constraint> {
     let topology = &problem.topology;
     if !topology.hosts[host].1.accepts() {
         return Some(Constraint::NotAccepting);
@@ -166,7 +171,7 @@ fn exclusion(problem: &Problem, loads: &Loads, shard: &DenseShard, host: HostIx)
     })
 }
 
-fn forbidden(problem: &Problem, host: HostIx, constraint: Constraint) -> Place {
+pub(super) fn forbidden(problem: &Problem, host: HostIx, constraint: Constraint) -> Place {
     Place {
         host: problem.topology.hosts[host].0,
         replaces: None,

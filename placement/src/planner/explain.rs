@@ -56,10 +56,18 @@ impl Line<'_> {
         let what = match self.kind {
             MoveKind::Home { .. } => "home",
             MoveKind::Replica { .. } => "replica",
+            MoveKind::Shift { .. } => "home and quorum",
+            MoveKind::AddStandby => "copy for a standby",
+            MoveKind::RemoveStandby { .. } => {
+                return format!("the standby on {} saves less than it costs", self.from);
+            }
         };
         let why = match self.cause {
             MoveCause::Drain => "to empty the host",
             MoveCause::Rule => "to spread over fault domains",
+            MoveCause::Capacity if !matches!(self.kind, MoveKind::Home { .. }) => {
+                "to balance replicas and bytes"
+            }
             MoveCause::Capacity => "to keep within a host's part of the accesses",
             MoveCause::Latency => "to be nearer",
         };

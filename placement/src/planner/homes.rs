@@ -175,7 +175,12 @@ fn option(
 }
 
 /// What forbids a home on `host` whatever it would gain.
-fn standing(problem: &Problem, shard: &DenseShard, host: &HostView, drains: bool) -> Option<Constraint> {
+pub(super) fn standing(
+    problem: &Problem,
+    shard: &DenseShard,
+    host: &HostView,
+    drains: bool,
+) -> Option<Constraint> {
     if shard.view.busy {
         return Some(Constraint::Busy);
     }

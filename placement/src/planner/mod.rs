@@ -10,6 +10,8 @@
 //! seldom, and are chosen together with the home that they make possible (`replicas`). Both are greedy by gain, then
 //! improve by swaps, and start from the present placement, so that what does not move is free.
 //!
+//! Hosts call [`quorum::plan`], which adds standbys, vote shifts, placement rules and balancing to the home level.
+//!
 //! Against flapping: a move waits until the latency lost by staying has paid for it (ski rental, `memory`).
 //!
 //! Must hold: the same input and memory give the same plan; no float, clock, chance or unordered map is used; a plan
@@ -29,6 +31,7 @@ mod loads;
 mod measured;
 mod memory;
 mod output;
+pub mod quorum;
 mod replicas;
 mod rtt;
 mod search;
@@ -44,7 +47,7 @@ pub use input::{
 };
 pub use measured::Counted;
 pub use memory::PlanMemory;
-pub use output::{Blocked, Constraint, MoveCause, MoveKind, Plan, PlannedMove, RunnerUp};
+pub use output::{Blocked, Constraint, MoveCause, MoveKind, Plan, PlannedMove, RunnerUp, VoterSet};
 pub use rtt::RttMatrix;
 pub use shares::OriginShares;
 pub use solve::plan;

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{HostId, ReplicaId, ShardId, WindowId, Zone};
 use crate::migration::{Proposal, ProposalKind, Reasons};
 use crate::model::{Epoch, HostAffinityScores};
-use crate::rules::Origin;
+use crate::rules::{Origin, REPLICATION_FACTOR_MAX};
 
 use super::memory::PlanMemory;
 
@@ -74,6 +74,33 @@ pub enum MoveKind {
         /// Whether the gain counts on the new voter leading.
         take_home: bool,
     },
+    /// Standbys get the vote, and the home moves; no bytes move.
+    Shift {
+        /// The voters afterwards.
+        voters: VoterSet,
+    },
+    /// The shard is copied to a new standby.
+    AddStandby,
+    /// A standby is removed.
+    RemoveStandby {
+        /// The standby.
+        from: ReplicaId,
+    },
+}
+
+/// The voters of a shard, without an allocation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct VoterSet([Option<ReplicaId>; REPLICATION_FACTOR_MAX as usize]);
+
+impl VoterSet {
+    pub(super) fn of(mut voters: impl Iterator<Item = ReplicaId>) -> Self {
+        Self(std::array::from_fn(|_| voters.next()))
+    }
+
+    /// The voters.
+    pub fn iter(self) -> impl Iterator<Item = ReplicaId> {
+        self.0.into_iter().flatten()
+    }
 }
 
 /// What a move is for, most urgent first.
@@ -148,6 +175,10 @@ pub enum Constraint {
     Crowded,
     /// What it saves until the horizon is less than what it costs.
     Unpaid,
+    /// A placement rule forbids it.
+    Rule,
+    /// A voter is down or missing.
+    Degraded,
 }
 
 /// For people.
@@ -176,6 +207,8 @@ impl fmt::Display for Constraint {
                 "staying has cost {regret_micros} us so far, and a move must have cost {bar_micros} us"
             ),
             Constraint::Crowded => write!(f, "more voters would share a fault domain"),
+            Constraint::Rule => write!(f, "a placement rule forbids it"),
+            Constraint::Degraded => write!(f, "a voter of the shard is down or missing"),
             Constraint::Unpaid => write!(f, "it would save less than it costs"),
         }
     }
@@ -219,6 +252,12 @@ impl PlannedMove {
     fn proposal_kind(&self) -> ProposalKind {
         match self.kind {
             MoveKind::Home { .. } => ProposalKind::Home { to: self.to },
+            MoveKind::Shift { voters } => ProposalKind::Shift {
+                voters: voters.iter().collect(),
+                to: self.to,
+            },
+            MoveKind::AddStandby => ProposalKind::AddStandby { to: self.to },
+            MoveKind::RemoveStandby { from } => ProposalKind::RemoveStandby { from },
             MoveKind::Replica { from, take_home } => ProposalKind::Move {
                 from,
                 to: self.to,

@@ -144,7 +144,7 @@ pub(super) fn gate(
 }
 
 /// What forbids any replica move of the shard.
-fn standing(problem: &Problem, shard: &DenseShard, cause: MoveCause) -> Option<Constraint> {
+pub(super) fn standing(problem: &Problem, shard: &DenseShard, cause: MoveCause) -> Option<Constraint> {
     if shard.view.busy {
         return Some(Constraint::Busy);
     }

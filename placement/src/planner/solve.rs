@@ -176,20 +176,20 @@ fn replica_move(problem: &Problem, replacement: &Replacement) -> PlannedMove {
 }
 
 /// A move in numbers of the problem.
-struct Move {
-    shard: usize,
-    kind: MoveKind,
-    cause: MoveCause,
-    from: HostIx,
-    to: HostIx,
-    gain_micros: i64,
-    cost_micros: u64,
-    runner_up: Option<RunnerUp>,
-    slow: bool,
+pub(super) struct Move {
+    pub(super) shard: usize,
+    pub(super) kind: MoveKind,
+    pub(super) cause: MoveCause,
+    pub(super) from: HostIx,
+    pub(super) to: HostIx,
+    pub(super) gain_micros: i64,
+    pub(super) cost_micros: u64,
+    pub(super) runner_up: Option<RunnerUp>,
+    pub(super) slow: bool,
 }
 
 impl Move {
-    fn planned(self, problem: &Problem) -> PlannedMove {
+    pub(super) fn planned(self, problem: &Problem) -> PlannedMove {
         let shard = &problem.shards[self.shard];
         let input = &problem.input;
         let source = input
@@ -239,7 +239,7 @@ impl Move {
 }
 
 /// Keeps one obstacle a shard, the most wanted one, of the shards that do not move.
-fn keep_one_each(plan: &mut Plan, slow: Vec<Blocked>) {
+pub(super) fn keep_one_each(plan: &mut Plan, slow: Vec<Blocked>) {
     plan.blocked.extend(slow);
     plan.blocked
         .sort_by_key(|blocked| (blocked.shard, std::cmp::Reverse(blocked.gain_micros)));

@@ -3,6 +3,8 @@
 //! Reading order inside a state: is the evidence to leave it there; may it be given up; else order (again) what brings
 //! the evidence about. What may be given up is decided by what is committed, never by what was ordered.
 
+use std::collections::BTreeSet;
+
 use super::evidence::{caught_up, heirs, lag_now};
 use super::observation::{LeaderView, Observation};
 use super::recovery;
@@ -55,6 +57,16 @@ pub enum Action {
         /// The voter that becomes a learner.
         demote: Option<ReplicaId>,
         /// The version of the new configuration, written into the same entry.
+        conf_ver: u64,
+        /// The migration, written into the same entry.
+        migration: MigrationId,
+    },
+    /// The shard's leader commits these voters, even if they are the present ones, or finishes the joint change
+    /// in progress. Refused there if a new voter lags, or the leader would lose its vote.
+    SetVoters {
+        /// The voters; all other members become learners.
+        voters: BTreeSet<ReplicaId>,
+        /// The version of the configuration, written into the same entry.
         conf_ver: u64,
         /// The migration, written into the same entry.
         migration: MigrationId,
@@ -216,6 +228,7 @@ impl Look<'_> {
     fn actions(&self) -> Vec<Action> {
         let action = match self.migration.state {
             MigrationState::Proposed => self.start(),
+            _ if self.migration.kind == MigrationKind::Shift => self.shift(),
             MigrationState::Adding => self.add(),
             MigrationState::CatchingUp => self.catch_up(),
             MigrationState::Transferring if self.migration.kind == MigrationKind::Home => self.move_home(),
@@ -243,14 +256,16 @@ impl Look<'_> {
 
     fn start(&self) -> Action {
         let next = match self.migration.kind {
-            MigrationKind::Move | MigrationKind::Add => MigrationState::Adding,
+            MigrationKind::Move | MigrationKind::Add | MigrationKind::AddStandby => MigrationState::Adding,
+            MigrationKind::RemoveStandby => MigrationState::Removing,
+            MigrationKind::Shift => MigrationState::Switching,
             MigrationKind::Remove | MigrationKind::Home => MigrationState::Transferring,
             MigrationKind::Split => MigrationState::Splitting,
             MigrationKind::Merge => MigrationState::Freezing,
             MigrationKind::Recover => MigrationState::Collecting,
         };
         match self.placement.start_refusal(self.migration, self.now_ms) {
-            None if self.must_yield() || self.may_lack_replicas() => self.wait(),
+            None if self.must_yield() || self.may_lack_replicas() || self.waits_for_lag() => self.wait(),
             None => self.advance(next, Evidence::Start),
             Some(Refusal::LimitReached(_) | Refusal::Paused(_)) => self.wait(),
             Some(Refusal::Expired { .. }) => self.give_up(MigrationState::Rejected, AbortReason::Deadline),
@@ -305,7 +320,9 @@ impl Look<'_> {
             && let Some(evidence) = caught_up(self.migration, leader, limits)
         {
             let source_leads = leader.is_source_of(self.migration);
-            let next = if source_leads {
+            let next = if self.migration.kind == MigrationKind::AddStandby {
+                MigrationState::Done
+            } else if source_leads {
                 MigrationState::Transferring
             } else {
                 MigrationState::Switching
@@ -359,7 +376,7 @@ impl Look<'_> {
     }
 
     /// Hands the lead to a voter that stays; the next one after each spell of patience.
-    fn hand_over(&self, leader: &LeaderView) -> Action {
+    pub(super) fn hand_over(&self, leader: &LeaderView) -> Action {
         let limits = self.placement.limits();
         let heirs = heirs(Some(self.migration), self.shard, leader, self.observation, limits);
         let spell = self.now_ms.saturating_sub(self.migration.since_ms) / TRANSFER_PATIENCE_MS;
@@ -387,7 +404,7 @@ impl Look<'_> {
         }
     }
 
-    fn hand_over_to(&self, leader: &LeaderView, to: ReplicaId) -> Action {
+    pub(super) fn hand_over_to(&self, leader: &LeaderView, to: ReplicaId) -> Action {
         let limit = self.placement.limits().transfer_lag_max;
         let close = lag_now(leader, to, self.observation).is_some_and(|lag| lag <= limit);
         if close {
@@ -616,7 +633,7 @@ impl Look<'_> {
     }
 }
 
-fn leads(leader: &LeaderView) -> Evidence {
+pub(super) fn leads(leader: &LeaderView) -> Evidence {
     Evidence::Leads {
         replica: leader.replica,
         raft_term: leader.raft_term,
@@ -624,7 +641,7 @@ fn leads(leader: &LeaderView) -> Evidence {
 }
 
 fn shares_host(a: &Migration, b: &Migration) -> bool {
-    let moves = |m: &Migration| m.kind != MigrationKind::Home;
+    let moves = |m: &Migration| !m.kind.moves_home();
     let meets = |x: Option<Placed>, y: Option<Placed>| x.zip(y).is_some_and(|(x, y)| x.host == y.host);
     moves(a) && moves(b) && (meets(a.dst, b.dst) || meets(a.src, b.src))
 }

@@ -21,7 +21,8 @@ pub(super) fn caught_up(migration: &Migration, leader: &LeaderView, limits: &Lim
     let second = progress.samples.last().filter(valid)?;
     // Every sample in between must be good as well: a learner that fell behind again has not caught up.
     let streak = progress.samples.iter().rev().take_while(|sample| valid(sample));
-    let mut older = streak.filter(|first| first.at_ms.saturating_add(limits.catch_up_gap_ms) <= second.at_ms);
+    let mut older =
+        streak.filter(|first| first.at_ms.saturating_add(migration.catch_up_gap_ms(limits)) <= second.at_ms);
     let first = older.next()?;
     Some(Evidence::CaughtUp {
         leader: leader.replica,

@@ -11,6 +11,7 @@ mod merge;
 mod observation;
 mod pacer;
 mod recovery;
+mod shift;
 mod strays;
 
 pub use actions::{Action, MergeStep, next_actions};

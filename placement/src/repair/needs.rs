@@ -8,20 +8,22 @@
 
 use std::collections::BTreeMap;
 
+use super::enforce::{add_voter, best_host, drop_standby, enforce, replace_voter};
 use crate::ids::{HostId, ReplicaId, ShardId};
 use crate::migration::{MigrationKind, MigrationState, Proposal, ProposalKind, Reasons};
 use crate::model::{HostState, Shard};
 use crate::rules::Origin;
 use crate::state::Placement;
+use crate::version::ClusterVersion;
 
 /// How long a proposal made here may wait for slots, in milliseconds of mechanism time.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
 
 /// A change that a shard needs.
-struct Need {
-    origin: Origin,
-    kind: ProposalKind,
-    text: String,
+pub(super) struct Need {
+    pub(super) origin: Origin,
+    pub(super) kind: ProposalKind,
+    pub(super) text: String,
 }
 
 /// Proposals that bring the shards that hold keys back to the rules, at most one a shard.
@@ -65,6 +67,13 @@ fn proposal_for(
     if placement.limits().paused.contains(&origin) {
         return None;
     }
+    let needs_quorum = matches!(
+        kind,
+        ProposalKind::Shift { .. } | ProposalKind::RemoveStandby { .. } | ProposalKind::Split { .. }
+    );
+    if needs_quorum && !placement.are_mostly_up(&shard.voter_hosts()) {
+        return None;
+    }
     if shard
         .active
         .is_some_and(|active| !gives_way(placement, active, origin))
@@ -95,14 +104,18 @@ fn gives_way(placement: &Placement, active: crate::MigrationId, origin: Origin) 
     migration.is_some_and(|m| m.state == MigrationState::Proposed && origin < m.origin)
 }
 
-fn need(placement: &Placement, shard: &Shard, loads: &BTreeMap<HostId, u32>) -> Option<Need> {
+pub(super) fn need(placement: &Placement, shard: &Shard, loads: &BTreeMap<HostId, u32>) -> Option<Need> {
     let voters: Vec<(ReplicaId, HostId)> = shard.voters().collect();
     let wanted = usize::try_from(placement.voters_wanted(shard)).unwrap_or(usize::MAX);
     replace_dead(placement, shard, &voters, loads)
         .or_else(|| add_missing(placement, shard, &voters, wanted, loads))
         .or_else(|| remove_surplus(placement, shard, &voters, wanted))
         .or_else(|| drain(placement, shard, &voters, loads))
-        .or_else(|| spread(placement, shard, &voters, loads))
+        .or_else(|| drop_standby(placement, shard))
+        .or_else(|| match placement.supports(ClusterVersion::STANDBYS) {
+            true => enforce(placement, shard, loads),
+            false => spread(placement, shard, &voters, loads),
+        })
 }
 
 fn replace_dead(
@@ -114,12 +127,8 @@ fn replace_dead(
     let (from, host) = *voters.iter().find(|(_, host)| placement.host_is_lost(*host))?;
     let text = format!("{from} is on {host}, which is dead");
     // Without a host to take its place it stays a member: dropping it would let the group lose no more hosts than now.
-    let to = replacement(placement, shard, from, loads)?;
-    let kind = ProposalKind::Move {
-        from,
-        to,
-        take_home: false,
-    };
+    let to = best_host(placement, shard, Some(from), loads)?;
+    let kind = replace_voter(placement, shard, from, to);
     Some(Need {
         origin: Origin::Repair,
         kind,
@@ -137,12 +146,11 @@ fn add_missing(
     if voters.len() >= wanted {
         return None;
     }
-    let taken: Vec<HostId> = shard.replicas.values().map(|replica| replica.host).collect();
-    let to = placement.choose_host(&taken, loads)?;
+    let to = best_host(placement, shard, None, loads)?;
     let text = format!("{} of {wanted} voters", voters.len());
     Some(Need {
         origin: Origin::Repair,
-        kind: ProposalKind::Add { to },
+        kind: add_voter(placement, shard, to),
         text,
     })
 }
@@ -164,7 +172,10 @@ fn remove_surplus(
     let is_up = |host: HostId| placement.are_mostly_up(&[host]);
     let worst = voters.iter().min_by_key(|(id, host)| {
         let is_home = Some(*id) == home;
-        (is_up(*host), accepts(*host), excess(*id), is_home, *id)
+        let misfit = placement
+            .supports(ClusterVersion::STANDBYS)
+            .then(|| placement.misfit(shard, &left(*id)));
+        (is_up(*host), accepts(*host), misfit, excess(*id), is_home, *id)
     });
     let worst = worst.filter(|(id, _)| placement.are_mostly_up(&left(*id)));
     let text = format!("{} voters, {wanted} wanted", voters.len());
@@ -184,15 +195,11 @@ fn drain(
     let (from, host) = *voters.iter().find(|(_, host)| placement.gives_away(*host))?;
     let home = drain_home(placement, shard, voters);
     let replica = || {
-        let to = replacement(placement, shard, from, loads)?;
+        let to = best_host(placement, shard, Some(from), loads)?;
         Some(match placement.lone_voter_leaves(shard) {
             // It has nobody to hand over to; once it has, it is one too many.
-            true => ProposalKind::Add { to },
-            false => ProposalKind::Move {
-                from,
-                to,
-                take_home: false,
-            },
+            true => add_voter(placement, shard, to),
+            false => replace_voter(placement, shard, from, to),
         })
     };
     // A home that could not be handed over must not keep the replica: a move tries every voter in turn.
@@ -251,7 +258,7 @@ fn spread(
     let home = shard.route_home();
     let mut moves: Vec<(ReplicaId, HostId)> = voters
         .iter()
-        .filter_map(|(from, _)| Some((*from, replacement(placement, shard, *from, loads)?)))
+        .filter_map(|(from, _)| Some((*from, best_host(placement, shard, Some(*from), loads)?)))
         .collect();
     moves.retain(|(from, to)| after(*from, *to) < before);
     let (from, to) = moves
@@ -267,23 +274,6 @@ fn spread(
         },
         text,
     })
-}
-
-/// The best host for a voter in place of `from`. The host of `from` itself holds a replica, so it is no candidate.
-fn replacement(
-    placement: &Placement,
-    shard: &Shard,
-    from: ReplicaId,
-    loads: &BTreeMap<HostId, u32>,
-) -> Option<HostId> {
-    let stays: Vec<HostId> = shard
-        .replicas
-        .iter()
-        .filter(|(id, _)| **id != from)
-        .map(|(_, r)| r.host)
-        .collect();
-    let leaves = shard.replicas.get(&from).map(|replica| replica.host);
-    placement.choose_host_except(&stays, leaves, loads)
 }
 
 fn may_shrink(placement: &Placement, shard: &Shard, voters: usize) -> bool {

@@ -1,0 +1,259 @@
+//! What operators ask of placement: a survival goal, and regions for key prefixes.
+//!
+//! Rules name keys, not shards, so they hold through splits and merges. Repair splits shards at the bounds of
+//! each prefix, and no merge crosses one; a shard's rule is therefore that of its first key.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use crate::fit::ShardRule;
+use crate::ids::Region;
+use crate::model::KeyRange;
+use crate::rules::REPLICATION_FACTOR_MAX;
+
+/// With three voters, enough for two replicas in each of three regions.
+const STANDBYS_DEFAULT: u32 = 3;
+const STANDBYS_MAX: u32 = 8;
+const PREFIXES_MAX: usize = 256;
+const PREFIX_BYTES_MAX: usize = 1_024;
+const REGIONS_MAX: usize = 64;
+const REGION_BYTES_MAX: usize = 256;
+
+/// The failure that every shard must stay available through.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Survival {
+    /// The loss of any one zone. A majority of the voters may be in one region.
+    Zone,
+    /// The loss of any one region. Every write waits for a second region.
+    Region,
+}
+
+/// Where the keys with a prefix may be. What it leaves open is inherited from shorter prefixes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PrefixRule {
+    /// The prefix; empty for all keys.
+    #[serde(with = "crate::model::hex")]
+    pub prefix: Vec<u8>,
+    /// The regions that may hold replicas, standbys included; empty if that is left open.
+    pub regions: BTreeSet<Region>,
+    /// The region that holds the home whenever it can.
+    pub home: Option<Region>,
+}
+
+/// The rules that operators have set, beside the replication factor.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Intent {
+    survive: Option<Survival>,
+    standbys_max: Option<u32>,
+    /// Sorted by prefix, so the last match of a key is the longest.
+    prefixes: Vec<PrefixRule>,
+    changed_ms: Option<u64>,
+}
+
+/// A change of some rules; the others stay.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RulesChange {
+    /// The survival goal.
+    pub survive: Option<Survival>,
+    /// Voters per shard.
+    pub replication_factor: Option<u32>,
+    /// The most standbys per shard.
+    pub standbys_max: Option<u32>,
+    /// Adds this rule, or replaces the one with the same prefix.
+    pub set_prefix: Option<PrefixRule>,
+    /// Removes the rule with this prefix.
+    pub remove_prefix: Option<Vec<u8>>,
+}
+
+/// Why a [`RulesChange`] is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum RulesError {
+    #[error("the replication factor must be 1 to {REPLICATION_FACTOR_MAX}, not {0}")]
+    ReplicationFactor(u32),
+    #[error("a shard can have at most {STANDBYS_MAX} standbys, not {0}")]
+    Standbys(u32),
+    #[error("there can be at most {PREFIXES_MAX} prefix rules")]
+    TooManyPrefixes,
+    #[error("a prefix can have at most {PREFIX_BYTES_MAX} bytes, not {0}")]
+    PrefixLength(usize),
+    #[error("a rule can name at most {REGIONS_MAX} regions, each of 1 to {REGION_BYTES_MAX} bytes")]
+    RegionNames,
+    #[error("a prefix rule needs regions, a home region, or both")]
+    EmptyRule,
+    #[error("the home region {:?} is not among the regions that may hold the prefix", .0.0)]
+    HomeOutside(Region),
+    #[error("there is no rule for that prefix")]
+    UnknownPrefix,
+}
+
+impl Intent {
+    /// The survival goal, once one is chosen.
+    pub fn survive(&self) -> Option<Survival> {
+        self.survive
+    }
+
+    /// The most standbys per shard.
+    pub fn standbys_max(&self) -> u32 {
+        self.standbys_max.unwrap_or(STANDBYS_DEFAULT)
+    }
+
+    /// The prefix rules, in key order.
+    pub fn prefixes(&self) -> &[PrefixRule] {
+        &self.prefixes
+    }
+
+    /// When an operator last changed a rule, in Unix milliseconds.
+    pub fn changed_ms(&self) -> Option<u64> {
+        self.changed_ms
+    }
+
+    /// The rule for a key.
+    pub fn rule_at(&self, key: &[u8]) -> ShardRule<'_> {
+        let matching = || {
+            self.prefixes
+                .iter()
+                .rev()
+                .filter(|rule| key.starts_with(&rule.prefix))
+        };
+        let regions = matching()
+            .map(|rule| &rule.regions)
+            .find(|regions| !regions.is_empty());
+        let home = matching().find_map(|rule| rule.home.as_ref());
+        let home = home.filter(|home| regions.is_none_or(|regions| regions.contains(home)));
+        ShardRule {
+            survive: self.survive,
+            regions,
+            home,
+        }
+    }
+
+    /// Whether a prefix begins or ends at `key`.
+    pub fn is_bound(&self, key: &[u8]) -> bool {
+        self.bounds().any(|bound| bound == key)
+    }
+
+    /// A key at which `range` must be split before one rule holds for all of it.
+    pub(crate) fn bound_within(&self, range: &KeyRange) -> Option<Vec<u8>> {
+        self.bounds()
+            .find(|bound| *bound != range.start && range.contains(bound))
+    }
+
+    fn bounds(&self) -> impl Iterator<Item = Vec<u8>> {
+        self.prefixes
+            .iter()
+            .flat_map(|rule| std::iter::once(rule.prefix.clone()).chain(prefix_end(&rule.prefix)))
+    }
+
+    /// The rules after `change`.
+    pub fn changed(&self, change: &RulesChange, now_ms: u64) -> Result<Self, RulesError> {
+        change.validate()?;
+        let mut next = Self {
+            survive: change.survive.or(self.survive),
+            standbys_max: change.standbys_max.or(self.standbys_max),
+            prefixes: self.prefixes.clone(),
+            changed_ms: Some(now_ms),
+        };
+        if let Some(prefix) = &change.remove_prefix {
+            let at = next.position(prefix).map_err(|_| RulesError::UnknownPrefix)?;
+            next.prefixes.remove(at);
+        }
+        if let Some(rule) = &change.set_prefix {
+            match next.position(&rule.prefix) {
+                Ok(at) => next.prefixes[at] = rule.clone(),
+                Err(_) if next.prefixes.len() >= PREFIXES_MAX => return Err(RulesError::TooManyPrefixes),
+                Err(at) => next.prefixes.insert(at, rule.clone()),
+            }
+        }
+        let excluded = |rule: &PrefixRule| {
+            rule.home
+                .clone()
+                .filter(|home| !next.rule_at(&rule.prefix).allows(home))
+        };
+        match next.prefixes.iter().find_map(excluded) {
+            Some(home) => Err(RulesError::HomeOutside(home)),
+            None => Ok(next),
+        }
+    }
+
+    fn position(&self, prefix: &[u8]) -> Result<usize, usize> {
+        self.prefixes
+            .binary_search_by(|rule| rule.prefix.as_slice().cmp(prefix))
+    }
+}
+
+impl RulesChange {
+    fn validate(&self) -> Result<(), RulesError> {
+        match (self.replication_factor, self.standbys_max) {
+            (Some(factor), _) if !(1..=REPLICATION_FACTOR_MAX).contains(&factor) => {
+                Err(RulesError::ReplicationFactor(factor))
+            }
+            (_, Some(standbys)) if standbys > STANDBYS_MAX => Err(RulesError::Standbys(standbys)),
+            _ => self.set_prefix.as_ref().map_or(Ok(()), PrefixRule::validate),
+        }
+    }
+}
+
+impl PrefixRule {
+    fn validate(&self) -> Result<(), RulesError> {
+        let mut names = self.regions.iter().chain(&self.home);
+        if self.prefix.len() > PREFIX_BYTES_MAX {
+            Err(RulesError::PrefixLength(self.prefix.len()))
+        } else if self.regions.is_empty() && self.home.is_none() {
+            Err(RulesError::EmptyRule)
+        } else if self.regions.len() > REGIONS_MAX
+            || names.any(|name| !(1..=REGION_BYTES_MAX).contains(&name.0.len()))
+        {
+            Err(RulesError::RegionNames)
+        } else {
+            Ok(())
+        }
+    }
+}
+
+impl fmt::Display for Survival {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Survival::Zone => "zone",
+            Survival::Region => "region",
+        })
+    }
+}
+
+impl fmt::Display for RulesChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let rule = self.set_prefix.as_ref();
+        let regions =
+            rule.map(|rule| Vec::from_iter(rule.regions.iter().map(|region| region.0.as_str())).join(" "));
+        let parts = [
+            self.survive.map(|goal| format!("survive a {goal}")),
+            self.replication_factor
+                .map(|factor| format!("replication factor {factor}")),
+            self.standbys_max.map(|count| format!("at most {count} standbys")),
+            self.remove_prefix
+                .as_ref()
+                .map(|prefix| format!("no rule for \"{}\"", prefix.escape_ascii())),
+            rule.map(|rule| format!("prefix \"{}\"", rule.prefix.escape_ascii())),
+            regions
+                .filter(|names| !names.is_empty())
+                .map(|names| format!("regions {names}")),
+            rule.and_then(|rule| rule.home.as_ref())
+                .map(|home| format!("home in {home}")),
+        ];
+        f.write_str(&Vec::from_iter(parts.into_iter().flatten()).join(", "))
+    }
+}
+
+/// The first key after all keys with `prefix`, if there is one.
+fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+    let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end)
+}

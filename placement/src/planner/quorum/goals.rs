@@ -1,0 +1,55 @@
+//! The rules that a plan must keep, and the copies that it must reckon with.
+
+use std::collections::BTreeMap;
+
+use crate::fit::ShardRule;
+use crate::ids::{HostId, ShardId};
+use crate::intent::{Intent, Survival};
+use crate::state::Placement;
+
+/// What the planner needs of the placement state beside the hosts and shards.
+#[derive(Clone, Debug)]
+pub struct Goals<'a> {
+    survive: Option<Survival>,
+    rules: BTreeMap<ShardId, ShardRule<'a>>,
+    pub(super) standbys_max: usize,
+    /// Copies that are queued or in progress, with their destinations.
+    pub(super) copies: Vec<(ShardId, HostId)>,
+}
+
+impl<'a> Goals<'a> {
+    /// The goals of a cluster.
+    pub fn of(placement: &'a Placement) -> Self {
+        let copying = placement
+            .active_migrations()
+            .filter(|migration| migration.kind.copies());
+        Self {
+            survive: placement.intent().survive(),
+            rules: placement
+                .data_shards()
+                .map(|shard| (shard.id, placement.rule_of(shard)))
+                .collect(),
+            standbys_max: placement.intent().standbys_max() as usize,
+            copies: copying
+                .filter_map(|migration| Some((migration.shard, migration.dst?.host)))
+                .collect(),
+        }
+    }
+
+    /// The goals of a cluster that has no rule but this survival goal.
+    pub fn surviving(survive: Option<Survival>) -> Self {
+        Self {
+            survive,
+            rules: BTreeMap::new(),
+            standbys_max: Intent::default().standbys_max() as usize,
+            copies: Vec::new(),
+        }
+    }
+
+    pub(super) fn rule(&self, shard: ShardId) -> ShardRule<'a> {
+        ShardRule {
+            survive: self.survive,
+            ..self.rules.get(&shard).copied().unwrap_or_default()
+        }
+    }
+}

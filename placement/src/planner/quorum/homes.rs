@@ -1,0 +1,140 @@
+//! The fast level: which replica leads in the coming window, and which vote with it.
+
+use super::layout::Layouts;
+use crate::planner::cost::{Nanos, gain_micros};
+use crate::planner::homes::standing;
+use crate::planner::memory::{Regret, ShardMemory};
+use crate::planner::solve::Move;
+use crate::planner::topology::HostIx;
+use crate::planner::{Blocked, Constraint, MoveKind, Place, RunnerUp, VoterSet};
+
+/// A shift delays clients about as much as this many leader transfers.
+const TRANSFERS_PER_SHIFT: u64 = 2;
+
+/// A home that the shard can have without a copy.
+pub(super) struct Choice {
+    host: HostIx,
+    kind: MoveKind,
+    pub(super) cost: Nanos,
+    pub(super) place: Place,
+}
+
+impl Layouts<'_> {
+    /// Every replica as the home, best first. The present home is among them if other voters would be nearer.
+    pub(super) fn choices(&self, memory: &mut ShardMemory, regret: Regret) -> Vec<Choice> {
+        let can_vote =
+            |host: &HostIx| self.host(*host).accepts() && self.rule.allows(&self.host(*host).region);
+        let eligible = Vec::from_iter(
+            self.voters
+                .iter()
+                .copied()
+                .chain(self.standbys().filter(can_vote)),
+        );
+        let mut choices = Vec::new();
+        for &host in &eligible {
+            let (kind, cost) = match self.shift_to(host, &eligible) {
+                Some(hosts) => {
+                    let voters = VoterSet::of(hosts.iter().map(|host| self.replica_on(*host)));
+                    (MoveKind::Shift { voters }, self.cost(host, &hosts))
+                }
+                None if host == self.shard.home || !self.voters.contains(&host) => continue,
+                None => (
+                    MoveKind::Home {
+                        to: self.replica_on(host),
+                    },
+                    self.cost(host, &self.voters),
+                ),
+            };
+            choices.push(Choice {
+                host,
+                kind,
+                cost,
+                place: self.appraise(host, kind, cost, memory, regret),
+            });
+        }
+        choices.sort_by_key(|choice| (choice.cost, choice.place.cost_micros, choice.host));
+        choices
+    }
+
+    /// The best choice that gains and may be taken, as a move with the latency that it leads to.
+    pub(super) fn home_move(&self, choices: &[Choice]) -> Option<(Move, Nanos)> {
+        let best = choices.iter().find(|choice| choice.place.constraint.is_none())?;
+        let second = choices.iter().find(|choice| choice.host != best.host);
+        let planned = Move {
+            gain_micros: best.place.gain_micros,
+            cost_micros: best.place.cost_micros,
+            runner_up: second.map(|choice| RunnerUp {
+                host: choice.place.host,
+                gain_micros: choice.place.gain_micros,
+            }),
+            ..self.moving(best.kind, self.shard.home, best.host)
+        };
+        Some((planned, best.cost))
+    }
+
+    /// A place that would gain, and what prevents it.
+    pub(super) fn blocked(&self, place: &Place) -> Option<Blocked> {
+        let constraint = place.constraint.clone().filter(|_| place.gain_micros > 0)?;
+        Some(Blocked {
+            shard: self.shard.id,
+            to: Some(place.host),
+            gain_micros: place.gain_micros,
+            constraint,
+        })
+    }
+
+    /// The voters for a home on `host`, if the present ones will not do.
+    fn shift_to(&self, host: HostIx, eligible: &[HostIx]) -> Option<Vec<HostIx>> {
+        let voters = self.voters_around(host, eligible)?;
+        let present = self.cost(host, &self.voters);
+        let is_needed =
+            !self.voters.contains(&host) || self.cost(host, &voters) < present - self.margin(present);
+        (is_needed && voters.iter().any(|voter| self.voters.contains(voter))).then_some(voters)
+    }
+
+    fn appraise(
+        &self,
+        host: HostIx,
+        kind: MoveKind,
+        cost: Nanos,
+        memory: &mut ShardMemory,
+        regret: Regret,
+    ) -> Place {
+        let (input, (id, view)) = (&self.problem.input, self.problem.topology.hosts[host]);
+        let transfers = if matches!(kind, MoveKind::Shift { .. }) {
+            TRANSFERS_PER_SHIFT
+        } else {
+            1
+        };
+        let cost_micros = input.costs.home_move_micros.saturating_mul(transfers);
+        let bar_micros = memory
+            .homes
+            .bar(input.options.hysteresis, &id, cost_micros, input.forecast.window);
+        let now = self.cost_now();
+        let net = self.shard.demand.trusted(now - cost - self.margin(now));
+        if regret == Regret::Grows {
+            memory
+                .homes
+                .add(id, gain_micros(net), bar_micros.saturating_mul(2).max(1));
+        }
+        let regret_micros = memory.homes.regret(&id);
+        let constraint = standing(self.problem, self.shard, view, false)
+            .or(self.degraded())
+            .or((!self.rule.allows_home(&view.region)).then_some(Constraint::Rule))
+            .or((net <= 0).then_some(Constraint::Unpaid))
+            .or((regret_micros < bar_micros).then_some(Constraint::Regret {
+                regret_micros,
+                bar_micros,
+            }));
+        let gain_micros = gain_micros(self.shard.demand.trusted(now - cost));
+        Place {
+            host: id,
+            replaces: None,
+            gain_micros,
+            cost_micros,
+            regret_micros,
+            bar_micros,
+            constraint,
+        }
+    }
+}

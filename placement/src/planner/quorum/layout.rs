@@ -1,0 +1,219 @@
+//! The layouts that one shard can have under its rule, and what they cost.
+
+use super::solve::QuorumInput;
+use crate::fit::{Misfit, ShardRule};
+use crate::ids::ReplicaId;
+use crate::model::HostState;
+use crate::planner::cost::{Demand, Nanos, quorum_micros};
+use crate::planner::solve::Move;
+use crate::planner::topology::{DenseShard, HostIx, Problem};
+use crate::planner::{Constraint, HostView, Hysteresis, MoveCause, MoveKind};
+
+/// A move must save one part in this many of the shard's latency. Less is noise in the forecast, which on a
+/// busy shard would pay any fixed price.
+const MARGIN_DIVISOR: Nanos = 10;
+/// What sending one write to a standby is taken to cost, in microseconds of client latency.
+const STANDBY_WRITE_MICROS: Nanos = 100;
+/// Keeping a replica on disk for this many horizons costs as much as copying it.
+const HORIZONS_PER_COPY: Nanos = 4;
+
+/// One shard of a planning problem, with its rule and its demand over the horizon.
+pub(super) struct Layouts<'a> {
+    pub(super) problem: &'a Problem<'a>,
+    pub(super) shard: &'a DenseShard<'a>,
+    pub(super) rule: ShardRule<'a>,
+    pub(super) voters: Vec<HostIx>,
+    pub(super) phases: Vec<Demand>,
+    number: usize,
+    writes_milli: Nanos,
+    /// Of the present voters; no layout may be worse.
+    misfit: Misfit,
+}
+
+impl<'a> Layouts<'a> {
+    pub(super) fn of(problem: &'a Problem<'a>, input: &QuorumInput<'a>, number: usize) -> Self {
+        let shard = &problem.shards[number];
+        let phases = Vec::from_iter(input.phases.of(shard.id));
+        let layouts = Self {
+            problem,
+            shard,
+            rule: ShardRule::default(),
+            voters: shard.voter_hosts(),
+            phases: phases
+                .iter()
+                .map(|phase| Demand::of(&problem.topology, input.plan.options, Some(phase)))
+                .collect(),
+            number,
+            writes_milli: phases.iter().map(|phase| Nanos::from(phase.writes_milli)).sum(),
+            misfit: Misfit::default(),
+        };
+        layouts.under(input.goals.rule(shard.id))
+    }
+
+    /// The same shard under another rule.
+    pub(super) fn under(mut self, rule: ShardRule<'a>) -> Self {
+        self.rule = rule;
+        self.misfit = self.measure(&self.voters);
+        self
+    }
+
+    pub(super) fn host(&self, host: HostIx) -> &'a HostView {
+        self.problem.topology.hosts[host].1
+    }
+
+    pub(super) fn replica_on(&self, host: HostIx) -> ReplicaId {
+        let mut replicas = self.shard.view.replicas.keys().zip(&self.shard.occupied);
+        *replicas
+            .find(|(_, on)| **on == host)
+            .expect("the host has a replica")
+            .0
+    }
+
+    pub(super) fn standbys(&self) -> impl Iterator<Item = HostIx> {
+        self.shard
+            .occupied
+            .iter()
+            .copied()
+            .filter(|host| !self.voters.contains(host))
+    }
+
+    /// The placement log refuses speculative moves while a voter is down.
+    pub(super) fn degraded(&self) -> Option<Constraint> {
+        self.voters
+            .iter()
+            .any(|host| self.host(*host).state != HostState::Up)
+            .then_some(Constraint::Degraded)
+    }
+
+    pub(super) fn fits(&self, voters: &[HostIx]) -> bool {
+        self.measure(voters).is_within(self.misfit)
+    }
+
+    fn measure(&self, voters: &[HostIx]) -> Misfit {
+        let labels = voters
+            .iter()
+            .map(|host| (&self.host(*host).zone, &self.host(*host).region));
+        self.rule
+            .misfit(labels, self.problem.input.rules.replication_factor as usize)
+    }
+
+    pub(super) fn rtt(&self, from: HostIx, to: HostIx) -> u32 {
+        let topology = &self.problem.topology;
+        topology.rtt(topology.zone_of(from), topology.zone_of(to))
+    }
+
+    pub(super) fn quorum_micros(&self, home: HostIx, voters: &[HostIx]) -> u32 {
+        quorum_micros(&self.problem.topology, home, voters)
+    }
+
+    /// The latency of the coming window.
+    pub(super) fn cost(&self, home: HostIx, voters: &[HostIx]) -> Nanos {
+        self.shard.demand.cost(&self.problem.topology, home, voters)
+    }
+
+    pub(super) fn cost_now(&self) -> Nanos {
+        self.cost(self.shard.home, &self.voters)
+    }
+
+    /// The part of a saving on `cost` that does not count.
+    pub(super) fn margin(&self, cost: Nanos) -> Nanos {
+        match self.problem.input.options.hysteresis {
+            Hysteresis::None => 0,
+            Hysteresis::SkiRental(_) => cost / MARGIN_DIVISOR,
+        }
+    }
+
+    /// The latency of the horizon with replicas on `hosts`, if each phase finds its best layout among them.
+    pub(super) fn horizon_cost(&self, hosts: &[HostIx]) -> Nanos {
+        if self.phases.is_empty() {
+            return 0;
+        }
+        let may_lead =
+            |host: &&HostIx| **host == self.shard.home || self.rule.allows_home(&self.host(**host).region);
+        let layouts = Vec::from_iter(
+            hosts
+                .iter()
+                .filter(may_lead)
+                .filter_map(|home| self.voters_around(*home, hosts)),
+        );
+        let best = |phase: &Demand| {
+            let costs = layouts
+                .iter()
+                .map(|voters| phase.cost(&self.problem.topology, voters[0], voters));
+            costs.min().unwrap_or(Nanos::from(u64::MAX))
+        };
+        self.phases.iter().map(best).sum()
+    }
+
+    pub(super) fn copy_micros(&self) -> u64 {
+        self.problem.input.costs.replica_micros(self.shard.view.bytes)
+    }
+
+    /// What the traffic and the disk space of a standby cost over the horizon.
+    pub(super) fn rent(&self) -> Nanos {
+        self.writes_milli * STANDBY_WRITE_MICROS + Nanos::from(self.copy_micros()) * 1_000 / HORIZONS_PER_COPY
+    }
+
+    /// The voters among `hosts` that give `home` its nearest quorum, beginning with `home`.
+    pub(super) fn voters_around(&self, home: HostIx, hosts: &[HostIx]) -> Option<Vec<HostIx>> {
+        let mut others = without(hosts, home);
+        others.sort_by_key(|host| (self.rtt(home, *host), self.novelty(*host)));
+        let mut voters = vec![home];
+        self.complete(&mut voters, &others).then_some(voters)
+    }
+
+    /// Depth-first search for a set that fits. Beyond the majority distance does not matter, so the rest changes
+    /// as little as possible, and the present leader keeps its vote.
+    fn complete(&self, voters: &mut Vec<HostIx>, others: &[HostIx]) -> bool {
+        let fits = self.fits(voters);
+        if !fits || voters.len() >= self.voters.len() {
+            return fits;
+        }
+        let mut others = others.to_vec();
+        if voters.len() > self.voters.len() / 2 {
+            others.sort_by_key(|host| self.novelty(*host));
+        }
+        for (at, host) in others.iter().enumerate() {
+            voters.push(*host);
+            if self.complete(voters, &others[at + 1..]) {
+                return true;
+            }
+            voters.pop();
+        }
+        false
+    }
+
+    fn novelty(&self, host: HostIx) -> (bool, bool, bool) {
+        (
+            host != self.shard.home,
+            !self.voters.contains(&host),
+            !self.shard.occupied.contains(&host),
+        )
+    }
+
+    /// A move of this shard for latency, with no gain or cost yet.
+    pub(super) fn moving(&self, kind: MoveKind, from: HostIx, to: HostIx) -> Move {
+        Move {
+            shard: self.number,
+            kind,
+            cause: MoveCause::Latency,
+            from,
+            to,
+            gain_micros: 0,
+            cost_micros: 0,
+            runner_up: None,
+            slow: false,
+        }
+    }
+}
+
+pub(super) fn without(hosts: &[HostIx], gone: HostIx) -> Vec<HostIx> {
+    hosts.iter().copied().filter(|host| *host != gone).collect()
+}
+
+pub(super) fn replaced(hosts: &[HostIx], from: HostIx, to: HostIx) -> Vec<HostIx> {
+    hosts
+        .iter()
+        .map(|host| if *host == from { to } else { *host })
+        .collect()
+}

@@ -1,0 +1,24 @@
+//! The planner that hosts run: the quorum follows the home, within the operator's rules.
+//!
+//! A plan has at most one move per shard, from the first of three levels that has one:
+//!
+//! 1. `homes`: which replica leads in the coming window, and which vote with it. No data is copied.
+//! 2. `copies`: which hosts hold the shard, judged by the forecasts of a whole horizon ([`Phases`]).
+//! 3. `balance`: moves that even out replicas, bytes and accesses, and cost clients no latency.
+//!
+//! Each level needs a larger gain to make a move than another may give up to undo it, so a steady workload
+//! comes to rest. Repair, drain and enforcing rules are left to [`crate::repairs`].
+
+mod balance;
+mod copies;
+mod explain;
+mod goals;
+mod homes;
+mod layout;
+mod phases;
+mod solve;
+
+pub use explain::{QuorumRounds, account, quorum_rounds};
+pub use goals::Goals;
+pub use phases::Phases;
+pub use solve::{QuorumInput, plan, settle};

@@ -1,0 +1,104 @@
+//! The steps of a vote shift: one joint change of the voters, then a leader transfer. No data is copied.
+
+use std::collections::BTreeSet;
+
+use super::actions::{Action, Look, leads};
+use super::evidence::{heirs, lag_now};
+use super::observation::LeaderView;
+use crate::ids::ReplicaId;
+use crate::migration::{AbortReason, Evidence, MigrationState};
+
+impl Look<'_> {
+    /// Whether the start must wait for a lagging replica: one that is to get a vote, or any voter if the move
+    /// is speculative. The shard's leader checks again when it promotes.
+    pub(super) fn waits_for_lag(&self) -> bool {
+        let Some(leader) = self.leader else { return false };
+        let lag_max = self.placement.limits().catch_up_lag_max;
+        let counts = |replica: &&ReplicaId| match self.shard.is_voter(**replica) {
+            true => self.migration.origin.is_speculative(),
+            false => self.migration.voters.contains(replica),
+        };
+        let mut replicas = self.shard.replicas.keys().filter(counts);
+        replicas.any(|replica| lag_now(leader, *replica, self.observation) > Some(lag_max))
+    }
+
+    pub(super) fn shift(&self) -> Action {
+        let Some(leader) = self.leader else {
+            return self.wait();
+        };
+        let (membership, conf_ver) = (&leader.membership, self.shard.epoch.conf_ver);
+        let committed = |conf_ver: u64| membership.is_switched(self.migration.id, conf_ver);
+        let evidence = Evidence::Switched {
+            membership_index: membership.log_index,
+            conf_ver: membership.conf_ver,
+            migration: self.migration.id,
+        };
+        match self.migration.state {
+            MigrationState::Transferring => self.move_home_after_shift(leader),
+            _ if committed(conf_ver + 1) => self.advance(MigrationState::Transferring, evidence),
+            _ if !membership.is_uniform() => self.set_voters(self.migration.voters.clone(), conf_ver + 1),
+            MigrationState::Aborting if committed(conf_ver) => {
+                self.advance(MigrationState::Aborted, evidence)
+            }
+            MigrationState::Aborting => {
+                self.set_voters(self.shard.voters().map(|(id, _)| id).collect(), conf_ver)
+            }
+            // A later controller has fenced the shift.
+            _ if committed(conf_ver) => self.wait(),
+            _ => self.begin_shift(leader),
+        }
+    }
+
+    fn begin_shift(&self, leader: &LeaderView) -> Action {
+        let voters = &self.migration.voters;
+        if self
+            .shard
+            .standbys()
+            .any(|(id, host)| voters.contains(&id) && !self.placement.is_up(host))
+        {
+            return self.give_up(MigrationState::Aborting, AbortReason::DestinationLost);
+        }
+        if self.is_overdue() {
+            return self.give_up(MigrationState::Aborting, AbortReason::Deadline);
+        }
+        if voters.contains(&leader.replica) {
+            return self.set_voters(voters.clone(), self.shard.epoch.conf_ver + 1);
+        }
+        let heirs = heirs(
+            None,
+            self.shard,
+            leader,
+            self.observation,
+            self.placement.limits(),
+        );
+        let is_up = |id: &ReplicaId| {
+            self.shard
+                .replicas
+                .get(id)
+                .is_some_and(|at| self.placement.is_up(at.host))
+        };
+        let staying = heirs.into_iter().find(|id| voters.contains(id) && is_up(id));
+        staying.map_or_else(|| self.wait(), |to| Action::TransferLeader { to })
+    }
+
+    fn move_home_after_shift(&self, leader: &LeaderView) -> Action {
+        let home = self
+            .migration
+            .dst
+            .filter(|home| self.placement.is_up(home.host) && !self.is_overdue());
+        match home {
+            Some(home) if home.replica != leader.replica => self.hand_over_to(leader, home.replica),
+            _ if self.shard.is_voter(leader.replica) => self.advance(MigrationState::Done, leads(leader)),
+            // Elected under the joint configuration, it leads on without a vote.
+            _ => self.hand_over(leader),
+        }
+    }
+
+    fn set_voters(&self, voters: BTreeSet<ReplicaId>, conf_ver: u64) -> Action {
+        Action::SetVoters {
+            voters,
+            conf_ver,
+            migration: self.migration.id,
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! The next step that brings a shard closer to its rule, and where a new voter goes.
+//!
+//! Each step removes a bound from the shard's range, lowers the misfit of its voters, or brings the home
+//! nearer to its region at no higher misfit. So enforcement ends.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::needs::Need;
+use crate::command::SHARDS_MAX;
+use crate::ids::{HostId, ReplicaId};
+use crate::migration::ProposalKind;
+use crate::model::{Host, HostState, Shard};
+use crate::rules::Origin;
+use crate::state::Placement;
+use crate::version::ClusterVersion;
+
+type ReplicaCounts = BTreeMap<HostId, u32>;
+
+pub(super) fn enforce(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> Option<Need> {
+    let (kind, text) = (split_at_bound(placement, shard)
+        .zip(Some("a prefix rule begins or ends within the shard")))
+    .or_else(|| improve_fit(placement, shard, loads).zip(Some("the voters are not where the rules ask")))
+    .or_else(|| bring_home(placement, shard, loads).zip(Some("the home is not in its preferred region")))?;
+    Some(Need {
+        origin: Origin::Rule,
+        kind,
+        text: text.to_owned(),
+    })
+}
+
+/// Removes a standby that may not stay. The planner adds another if that pays.
+pub(super) fn drop_standby(placement: &Placement, shard: &Shard) -> Option<Need> {
+    let max = placement.intent().standbys_max() as usize;
+    shard.standbys().enumerate().find_map(|(number, (from, host))| {
+        let (origin, why) = match placement.host(host)? {
+            host if host.is_lost() => (Origin::Repair, "its host is dead"),
+            // The shard would be busy until the host confirms the deletion.
+            host if host.state == HostState::Down => return None,
+            host if host.admission.leaves() => (Origin::Drain, "its host is draining"),
+            _ if !placement.may_hold(shard, host) => (Origin::Rule, "its region may not hold the shard"),
+            _ if number >= max => (Origin::Rule, "the shard has too many"),
+            _ => return None,
+        };
+        Some(Need {
+            origin,
+            kind: ProposalKind::RemoveStandby { from },
+            text: format!("standby on {host}: {why}"),
+        })
+    })
+}
+
+/// The best host for a voter in place of `from`, or for one more: by fit, then a standby, which needs no copy.
+pub(super) fn best_host(
+    placement: &Placement,
+    shard: &Shard,
+    from: Option<ReplicaId>,
+    loads: &ReplicaCounts,
+) -> Option<HostId> {
+    best_host_among(placement, shard, from, loads, |host| {
+        placement.may_hold(shard, host.id)
+    })
+}
+
+/// A shift if `to` has a standby, else a move.
+pub(super) fn replace_voter(
+    placement: &Placement,
+    shard: &Shard,
+    from: ReplicaId,
+    to: HostId,
+) -> ProposalKind {
+    promote(placement, shard, Some(from), to).unwrap_or(ProposalKind::Move {
+        from,
+        to,
+        take_home: false,
+    })
+}
+
+/// A shift if `to` has a standby, else a new replica.
+pub(super) fn add_voter(placement: &Placement, shard: &Shard, to: HostId) -> ProposalKind {
+    promote(placement, shard, None, to).unwrap_or(ProposalKind::Add { to })
+}
+
+fn promote(
+    placement: &Placement,
+    shard: &Shard,
+    from: Option<ReplicaId>,
+    to: HostId,
+) -> Option<ProposalKind> {
+    let standby = shard.replica_on(to)?;
+    let staying = shard.voters().map(|(id, _)| id).filter(|id| Some(*id) != from);
+    let voters: BTreeSet<ReplicaId> = staying.chain([standby]).collect();
+    let home = shard
+        .home_host()
+        .filter(|home| shard.hosts_of(&voters).contains(home) && placement.is_up(*home));
+    Some(ProposalKind::Shift {
+        voters,
+        to: home.unwrap_or(to),
+    })
+}
+
+fn best_host_among(
+    placement: &Placement,
+    shard: &Shard,
+    from: Option<ReplicaId>,
+    loads: &ReplicaCounts,
+    is_eligible: impl Fn(&Host) -> bool,
+) -> Option<HostId> {
+    let staying = hosts_after(shard, from, None);
+    let has_standby = |host: &Host| shard.standbys().any(|(_, on)| on == host.id);
+    let is_free = |host: &&Host| {
+        host.accepts() && (shard.replica_on(host.id).is_none() || has_standby(host)) && is_eligible(host)
+    };
+    let best = placement.hosts().values().filter(is_free).min_by_key(|host| {
+        let misfit = || placement.misfit(shard, &hosts_after(shard, from, Some(host.id)));
+        (
+            placement.supports(ClusterVersion::STANDBYS).then(misfit),
+            !has_standby(host),
+            placement.crowding(host, &staying, loads),
+        )
+    });
+    best.map(|host| host.id)
+}
+
+fn hosts_after(shard: &Shard, from: Option<ReplicaId>, to: Option<HostId>) -> Vec<HostId> {
+    shard
+        .voters()
+        .filter(|(id, _)| Some(*id) != from)
+        .map(|(_, host)| host)
+        .chain(to)
+        .collect()
+}
+
+fn split_at_bound(placement: &Placement, shard: &Shard) -> Option<ProposalKind> {
+    let at = placement.intent().bound_within(&shard.range)?;
+    (placement.shards().len() <= SHARDS_MAX).then_some(ProposalKind::Split { at })
+}
+
+fn improve_fit(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> Option<ProposalKind> {
+    let (rule, before) = (
+        placement.rule_of(shard),
+        placement.misfit(shard, &shard.voter_hosts()),
+    );
+    if !rule.demands(before, Default::default()) {
+        return None;
+    }
+    let steps = shard.voters().filter_map(|(from, _)| {
+        let to = best_host(placement, shard, Some(from), loads)?;
+        let after = placement.misfit(shard, &hosts_after(shard, Some(from), Some(to)));
+        rule.demands(before, after)
+            .then_some((after, shard.route_home() == Some(from), from, to))
+    });
+    let (.., from, to) = steps.min()?;
+    Some(match shard.voter_count() {
+        1 => add_voter(placement, shard, to),
+        _ => replace_voter(placement, shard, from, to),
+    })
+}
+
+fn bring_home(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> Option<ProposalKind> {
+    let region = placement.rule_of(shard).home?;
+    if placement.may_lead(shard, shard.home_host()?) || shard.voter_count() < 2 {
+        return None;
+    }
+    let voters = shard.voters().filter_map(|(_, host)| placement.host(host));
+    let there = Vec::from_iter(voters.filter(|host| host.region == *region));
+    if !there.is_empty() {
+        return there
+            .iter()
+            .find(|host| host.accepts())
+            .map(|host| ProposalKind::Home { to: host.id });
+    }
+    let before = placement.misfit(shard, &shard.voter_hosts());
+    let steps = shard.voters().filter_map(|(from, _)| {
+        let to = best_host_among(placement, shard, Some(from), loads, |host| host.region == *region)?;
+        let after = placement.misfit(shard, &hosts_after(shard, Some(from), Some(to)));
+        after
+            .is_within(before)
+            .then_some((after, shard.route_home() == Some(from), from, to))
+    });
+    let (.., from, to) = steps.min()?;
+    Some(replace_voter(placement, shard, from, to))
+}

@@ -1,0 +1,8 @@
+//! Proposals that need no forecast: repair, drain, and enforcing the placement rules.
+
+mod enforce;
+mod needs;
+mod unmet;
+
+pub use needs::{overdue_hosts, placement_group_target, repairs};
+pub use unmet::{Unmet, unmet_rules};

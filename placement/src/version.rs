@@ -1,0 +1,67 @@
+//! The cluster version: which kinds of entries the logs may hold.
+//!
+//! It rises in two entries. The first announces it, once every member has reported support; each host then
+//! raises the format of its data directory, which locks older builds out. The second activates it. Entries
+//! before that replay with the outcome that they had under the older version.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::Command;
+use crate::migration::ProposalKind;
+
+/// A set of entry kinds and outcomes that all hosts of a cluster agree on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// Release 0.1, whose hosts report no version.
+    pub const FIRST: Self = Self(1);
+    /// Standbys, vote shifts, placement rules and batched commands.
+    pub const STANDBYS: Self = Self(2);
+    /// The highest version that this build supports.
+    pub const LATEST: Self = Self::STANDBYS;
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::FIRST
+    }
+}
+
+impl fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The progress of an upgrade. Neither version ever falls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Versions {
+    /// The version that hosts prepare their data directories for.
+    pub announced: ClusterVersion,
+    /// The version in force.
+    pub active: ClusterVersion,
+}
+
+impl Command {
+    /// The version that must be active before this is proposed: an older host stops at an unknown entry.
+    pub fn version_required(&self) -> ClusterVersion {
+        use ProposalKind::{AddStandby, RemoveStandby, Shift};
+        match self {
+            Command::Batch(_) | Command::ChangeRules { .. } => ClusterVersion::STANDBYS,
+            Command::Propose(proposal)
+                if matches!(
+                    proposal.kind,
+                    AddStandby { .. } | RemoveStandby { .. } | Shift { .. }
+                ) =>
+            {
+                ClusterVersion::STANDBYS
+            }
+            _ => ClusterVersion::FIRST,
+        }
+    }
+}
