@@ -35,12 +35,12 @@ type Admin = admin_client::AdminClient<Channel>;
 /// A client of the operators' service. Connects anew for each call: operators call rarely, and from scripts.
 #[derive(Clone)]
 pub struct AdminClient {
-    shared: Arc<Shared>,
+    pub(crate) shared: Arc<Shared>,
 }
 
 /// Whether a call may be repeated when its outcome is not known.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+pub(crate) enum Effect {
     Looks,
     Changes,
 }
@@ -384,10 +384,32 @@ impl AdminClient {
         Q: Clone,
         F: Future<Output = Result<Response<R>, Status>>,
     {
+        self.call_service(limit, effect, request, |channel, request| {
+            ask(self.stub(channel), request)
+        })
+        .await
+    }
+
+    fn stub(&self, channel: Channel) -> Admin {
+        Admin::new(channel).max_decoding_message_size(self.shared.config.limits.reply_bytes_max)
+    }
+
+    /// As [`AdminClient::call_within`], for any service.
+    pub(crate) async fn call_service<Q, R, F>(
+        &self,
+        limit: Duration,
+        effect: Effect,
+        request: Q,
+        ask: impl Fn(Channel, Q) -> F,
+    ) -> Result<R, AdminError>
+    where
+        Q: Clone,
+        F: Future<Output = Result<Response<R>, Status>>,
+    {
         let mut cause = String::new();
         for endpoint in &self.shared.config.endpoints {
-            let asking = |admin| ask(admin, request.clone());
-            match self.ask_one(endpoint, limit, effect, asking).await {
+            let asking = |channel| ask(channel, request.clone());
+            match self.ask_service(endpoint, limit, effect, asking).await {
                 Ok(reply) => return Ok(reply),
                 Err(AdminError::Unreachable { cause: next }) => cause = next,
                 Err(error) => return Err(error),
@@ -407,6 +429,20 @@ impl AdminClient {
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
+        self.ask_service(endpoint, limit, effect, |channel| ask(self.stub(channel)))
+            .await
+    }
+
+    async fn ask_service<R, F>(
+        &self,
+        endpoint: &str,
+        limit: Duration,
+        effect: Effect,
+        ask: impl FnOnce(Channel) -> F,
+    ) -> Result<R, AdminError>
+    where
+        F: Future<Output = Result<Response<R>, Status>>,
+    {
         let config = &self.shared.config;
         let channel = connected(endpoint, &self.shared)
             .await
@@ -416,8 +452,7 @@ impl AdminClient {
                 },
                 _ => AdminError::Unreachable { cause: setback.cause },
             })?;
-        let admin = Admin::new(channel).max_decoding_message_size(config.limits.reply_bytes_max);
-        match within(&config.clock, limit, ask(admin)).await {
+        match within(&config.clock, limit, ask(channel)).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(failure_of(endpoint, effect, &status)),
             Err(_) => Err(lost(effect, format!("{endpoint}: no answer before the deadline"))),

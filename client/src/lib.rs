@@ -28,6 +28,7 @@ mod granted;
 mod lease;
 mod link;
 mod operation;
+mod placement_admin;
 mod pool;
 mod request;
 mod retry;

@@ -33,6 +33,9 @@ pub enum MemberChange {
         /// The voter that becomes a learner.
         demote: Option<ReplicaId>,
     },
+    /// Makes these members the voters, and all others learners, in one joint step. Refused if a new voter lags.
+    /// It commits an entry even if they are the voters already, which fences changes that were decided earlier.
+    SetVoters(BTreeSet<ReplicaId>),
     /// Removes a learner.
     Remove {
         /// The learner.
@@ -91,6 +94,18 @@ impl Group {
         }
         let core = self.core().await;
         let core = core.map_err(|e| ChangeError::Conflict(e.to_string()))?;
+        if let MemberChange::SetVoters(voters) = &change {
+            for promoted in self
+                .status()
+                .learners
+                .iter()
+                .filter(|learner| voters.contains(learner))
+            {
+                self.hear_from(&core, *promoted).await;
+                let ready = self.check_progress(&self.status(), *promoted);
+                ready.map_err(|e| ChangeError::Unfit(e.to_string()))?;
+            }
+        }
         let metrics = self.registered().core.see(Metrics::clone);
         if metrics.current_leader != Some(self.replica().0) {
             return Err(ChangeError::NotLeader {
@@ -155,6 +170,12 @@ fn plan(
             Err(ChangeError::Unfit(format!("replica {replica} has a vote")))
         }
         MemberChange::Remove { replica } => Ok(Some(ChangeMembers::RemoveNodes(BTreeSet::from([replica.0])))),
+        MemberChange::SetVoters(voters) if !voters.contains(&ReplicaId(leader)) => {
+            Err(ChangeError::WouldDemoteLeader)
+        }
+        MemberChange::SetVoters(voters) => Ok(Some(ChangeMembers::ReplaceAllVoters(
+            voters.iter().map(|voter| voter.0).collect(),
+        ))),
         MemberChange::Switch { promote, demote } => plan_switch(leader, membership, &last, promote, demote),
     }
 }

@@ -17,8 +17,17 @@ use crate::types::{ConfStamp, LeaderId, LogId, Membership, StoredMembership};
 /// The mark that the first checkpoint of each first replica carries; its state's position is term 0, index 0. The same
 /// for all of them.
 pub fn founding_mark(members: &BTreeMap<ReplicaId, HostId>) -> Bytes {
+    founding_mark_with_learners(members, &[])
+}
+
+/// As [`founding_mark`], where some of the members have no vote.
+pub fn founding_mark_with_learners(members: &BTreeMap<ReplicaId, HostId>, learners: &[ReplicaId]) -> Bytes {
     let base = LogId::new(LeaderId::new(0, 0), 0);
-    let voters = members.keys().map(|replica| replica.0).collect();
+    let voters = members
+        .keys()
+        .filter(|replica| !learners.contains(replica))
+        .map(|replica| replica.0)
+        .collect();
     let membership = Membership::new(vec![voters], nodes(members)).expect("every voter is a member");
     let mark = Mark {
         applied: Some(base),

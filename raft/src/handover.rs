@@ -70,7 +70,7 @@ impl Group {
 
     /// Waits a moment until this leader, whose group may have been hibernating, has heard from a member and found out what it
     /// has.
-    async fn hear_from(&self, core: &GodwitRaft, member: ReplicaId) {
+    pub(crate) async fn hear_from(&self, core: &GodwitRaft, member: ReplicaId) {
         let has_answered = |metrics: &Metrics| {
             let answers = metrics.heartbeat.as_ref();
             let answer = answers.and_then(|answers| answers.get(&member.0));
@@ -95,6 +95,15 @@ impl Group {
         if !status.voters.iter().all(|voters| voters.contains(&target)) {
             return Err(TransferError::NotVoter(target));
         }
+        self.check_progress(status, target)
+    }
+
+    /// Whether a member has answered lately, and has nearly all of the log.
+    pub(crate) fn check_progress(
+        &self,
+        status: &GroupStatus,
+        target: ReplicaId,
+    ) -> Result<(), TransferError> {
         let not_ready = |reason: String| Err(not_ready(target, reason));
         if self.registered().core.is_quiet() {
             return not_ready("the group is being asked to hibernate".into());

@@ -48,7 +48,7 @@ pub mod proto {
 pub use change::{ChangeError, MemberChange};
 pub use config::{RaftOptions, RaftOptionsError};
 pub use env::{Connecting, Connector, Env, Executor, IoStream, LogEnded, TokioExecutor};
-pub use found::founding_mark;
+pub use found::{founding_mark, founding_mark_with_learners};
 pub use group::{Group, GroupStatus, ProposeError, ReplicaProgress};
 pub use handover::TransferError;
 pub use host::{DestroyError, HostIdentity, OpenGroupError, RaftHost, StartGroup};

@@ -478,6 +478,7 @@ pub(crate) fn name(action: &Action) -> String {
                 .chain(demote.map(|id| format!(" -{id}")));
             format!("switch{} as conf_ver {conf_ver}", words.collect::<String>())
         }
+        Action::SetVoters { voters, conf_ver, .. } => format!("set voters {voters:?} as conf_ver {conf_ver}"),
         Action::Split { plan, .. } => format!("split off {}", plan.shard),
         Action::CreateSuccessor { made, .. } => format!("create successor {} on {}", made.replica, made.host),
         Action::StepMerge { shard, step } => match step {

@@ -344,6 +344,11 @@ impl Group {
                 conf_ver,
                 migration,
             } => self.switch(add, demote, conf_ver, migration, up),
+            Action::SetVoters {
+                ref voters,
+                conf_ver,
+                migration,
+            } => self.set_voters(voters, conf_ver, migration, up),
             Action::RemoveReplica { replica } => self.remove(replica, up),
             _ => Err("not for a shard"),
         }
@@ -433,6 +438,35 @@ impl Group {
         self.change(next, up)?;
         self.finishing = self.leader;
         Ok("joint")
+    }
+
+    fn set_voters(
+        &mut self,
+        voters: &BTreeSet<ReplicaId>,
+        conf_ver: u64,
+        migration: MigrationId,
+        up: &BTreeSet<HostId>,
+    ) -> Result<&'static str, &'static str> {
+        if !self.membership.is_uniform() {
+            return self.finish_joint(up);
+        }
+        if !self.leader.is_some_and(|leader| voters.contains(&leader)) {
+            return Err("the leader would not vote");
+        }
+        let mut next = self.membership.clone();
+        if !voters
+            .difference(&next.voters[0])
+            .all(|promoted| self.is_live(*promoted, up))
+        {
+            return Err("a standby lags");
+        }
+        next.learners.retain(|learner| !voters.contains(learner));
+        next.voters.push(voters.clone());
+        next.voters.dedup();
+        (next.conf_ver, next.migration) = (conf_ver, Some(migration));
+        self.change(next, up)?;
+        self.finishing = self.leader.filter(|_| !self.membership.is_uniform());
+        Ok("committed")
     }
 
     fn finish_joint(&mut self, up: &BTreeSet<HostId>) -> Result<&'static str, &'static str> {

@@ -23,7 +23,7 @@ const DEAD_TICKS: u32 = 70;
 const REST_TICKS: u32 = 2_000;
 
 #[derive(Clone, Debug)]
-enum Event {
+pub(crate) enum Event {
     Run {
         ticks: u8,
     },
@@ -74,7 +74,7 @@ enum Event {
     },
 }
 
-fn event() -> impl Strategy<Value = Event> {
+pub(crate) fn event() -> impl Strategy<Value = Event> {
     let host = || 1..=HOSTS;
     let shard = || 0..=SHARDS + 2;
     prop_oneof![
@@ -114,7 +114,7 @@ pub(crate) fn limits() -> Limits {
 }
 
 impl Cluster {
-    fn meet(&mut self, event: &Event) {
+    pub(crate) fn meet(&mut self, event: &Event) {
         let now_ms = self.now_ms;
         match *event {
             Event::Run { ticks } => (0..ticks).for_each(|_| self.tick()),
@@ -398,7 +398,8 @@ impl Cluster {
             let shard = self.placement.shard(*id).expect("a shard");
             let voters = shard.voters().map(|(replica, _)| replica).collect();
             assert_eq!(group.membership.voters, [voters], "voters of {id}");
-            assert!(group.membership.learners.is_empty(), "stray learners of {id}");
+            let standbys = shard.standbys().map(|(replica, _)| replica).collect();
+            assert_eq!(group.membership.learners, standbys, "learners of {id}");
             assert_eq!(
                 shard.epoch.conf_ver, group.membership.conf_ver,
                 "conf_ver of {id}"
@@ -440,7 +441,7 @@ fn run(seed: u64, events: &[Event], lost: Option<u64>) -> Cluster {
     )
 }
 
-fn run_on(mut cluster: Cluster, events: &[Event], lost: Option<u64>) -> Cluster {
+pub(crate) fn run_on(mut cluster: Cluster, events: &[Event], lost: Option<u64>) -> Cluster {
     for event in events {
         cluster.meet(event);
         cluster.tick();

@@ -25,6 +25,11 @@ impl Cluster {
     pub(crate) fn split(&mut self, order: &Order, plan: &SplitPlan) -> Result<&'static str, &'static str> {
         let group = self.groups.get_mut(&order.shard).ok_or("no group")?;
         let done = group.obey(order, &self.up)?;
+        let has_no_vote = plan
+            .successors
+            .iter()
+            .filter(|(of, _)| !group.membership.votes(**of));
+        let standbys: BTreeSet<ReplicaId> = has_no_vote.map(|(_, made)| made.replica).collect();
         let (at, generation) = (group.last, group.generation);
         let absent = plan
             .successors
@@ -37,8 +42,10 @@ impl Cluster {
             .values()
             .map(|made| (made.replica, made.host))
             .collect();
-        self.groups
-            .insert(plan.shard, Group::split_off(voters, generation));
+        let mut made = Group::split_off(voters, generation);
+        made.membership.voters[0].retain(|voter| !standbys.contains(voter));
+        made.membership.learners = standbys;
+        self.groups.insert(plan.shard, made);
         self.births.push(Birth {
             parent: order.shard,
             at,

@@ -150,6 +150,9 @@ impl World {
         assert_eq!(shard.epoch, planned.basis);
         assert!(!shard.busy);
         match planned.kind {
+            MoveKind::Shift { .. } | MoveKind::AddStandby | MoveKind::RemoveStandby { .. } => {
+                unreachable!("`plan` has no standbys")
+            }
             MoveKind::Home { to } => {
                 assert_eq!(shard.replicas[&to], voter(planned.to));
                 (shard.home, shard.home_window) = (Some(to), Some(window));

@@ -151,6 +151,7 @@ impl<'a> World<'a> {
             match planned.kind {
                 MoveKind::Home { to } => self.move_home(planned.shard, to, window),
                 MoveKind::Replica { from, take_home } => self.move_replica(planned, from, take_home, window),
+                kind => unreachable!("`planner::plan` has no {kind:?}"),
             }
         }
     }

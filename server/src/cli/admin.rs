@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::moment::{Moment, parse_moment};
+use super::rules::{RulesArgs, ShiftArgs, StandbyArgs};
 use super::windows::WindowArgs;
 
 /// Flags shared by the admin verbs, and the verb.
@@ -38,6 +39,12 @@ pub enum AdminVerb {
     Move(MoveArgs),
     /// Move a shard's home to a host that has a voting replica of it
     Home(MoveHomeArgs),
+    /// Show or change the placement rules: survival goal, replication factor, regions for key prefixes
+    Rules(RulesArgs),
+    /// Add or remove a standby, a replica without a vote
+    Standby(StandbyArgs),
+    /// Shift a shard's votes and home to its standbys, without a copy
+    Shift(ShiftArgs),
     /// Split off the upper part of a shard's key range; returns once the split is accepted
     Split(SplitArgs),
     /// Merge a shard with the next one, whose replicas must be on the same hosts

@@ -99,6 +99,9 @@ pub struct InitArgs {
     /// Create the shards once this many hosts have joined; 0: at once
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub hosts: u32,
+    /// The failure that every shard must stay available through [default: shards stay spread over regions]
+    #[arg(long, value_name = "GOAL")]
+    pub survive: Option<super::SurviveArg>,
 }
 
 /// At most one of the two. With neither there is one shard, which is split by itself once it is large, or much is asked of it.

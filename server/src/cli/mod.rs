@@ -13,6 +13,7 @@ mod model;
 mod moment;
 mod partition;
 mod plan;
+mod rules;
 mod serve;
 mod top;
 mod windows;
@@ -37,6 +38,7 @@ pub use model::{
 pub use moment::Moment;
 pub use partition::{PartitionArgs, PartitionSources};
 pub use plan::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
+pub use rules::{RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
 pub use serve::ServeArgs;
 pub use top::TopArgs;
 pub use windows::{DayArg, WindowAddArgs, WindowArgs, WindowRemoveArgs, WindowVerb};

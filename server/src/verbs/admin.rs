@@ -84,6 +84,9 @@ impl Operator<'_> {
             AdminVerb::Migrations(args) => self.migrations(args).await,
             AdminVerb::Move(args) => self.move_replica(args).await,
             AdminVerb::Home(args) => self.move_home(args).await,
+            AdminVerb::Rules(args) => self.rules(args).await,
+            AdminVerb::Standby(args) => self.standby(args).await,
+            AdminVerb::Shift(args) => self.shift(args).await,
             AdminVerb::Split(args) => self.split_shard(args).await,
             AdminVerb::Merge(args) => self.merge_shard(args).await,
             AdminVerb::History(args) => self.history(args).await,
@@ -93,8 +96,12 @@ impl Operator<'_> {
     async fn status(&self) -> Result<Listing, VerbError> {
         let status = self.calls.status().await.map_err(self.failed())?;
         // A host without a cluster has a status, too.
-        let limits = self.calls.limits().await.ok().and_then(|reply| reply.limits);
-        Ok(Listing::Status(status, limits))
+        let (limits, rules) = tokio::join!(self.calls.limits(), self.calls.rules());
+        let status = Listing::Status(status, limits.ok().and_then(|reply| reply.limits));
+        Ok(match rules {
+            Ok(rules) => Listing::WithRules(Box::new(status), rules),
+            Err(_) => status,
+        })
     }
 
     async fn hosts(&self, args: HostsArgs) -> Result<Listing, VerbError> {
@@ -284,7 +291,7 @@ fn id_or_all(what: &'static str, id: Option<u64>) -> Result<u64, VerbError> {
     }
 }
 
-fn accepted(reply: MigrationReply) -> Result<Listing, VerbError> {
+pub(super) fn accepted(reply: MigrationReply) -> Result<Listing, VerbError> {
     match reply.refused.is_empty() {
         true => Ok(Listing::Accepted(reply.migration_id)),
         false => Err(VerbError::Refused {

@@ -67,6 +67,13 @@ pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) ->
     let host = connect::operator_of_first(connect)?;
     let reply = host.init(request).await.map_err(|error| failed(connect, error))?;
     writeln!(out, "{}", confirmation(&reply.cluster_id, shards, args.hosts))?;
+    if let Some(goal) = args.survive {
+        writeln!(
+            out,
+            "{}",
+            super::rules::set_first_goal(connect, host, goal).await?
+        )?;
+    }
     Ok(Exit::Ok)
 }
 
@@ -168,6 +175,7 @@ mod tests {
 
     fn args(ranges: InitRanges) -> InitArgs {
         InitArgs {
+            survive: None,
             ranges,
             replication_factor: 3,
             hosts: 0,

@@ -7,8 +7,8 @@ use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use client::proto::{
     Affinity, Alarm, DepartureReply, DryRunReply, ExplainReply, HistoryReply, HostAffinity, HostStatus,
-    MigrationStatus, PlacementLimits, Replica, ReplicaState, ScrubReply, ShardStatus, StatusReply,
-    TrustReply, UsageReply, WindowsReply,
+    MigrationStatus, PlacementLimits, Replica, ReplicaState, RulesReply, ScrubReply, ShardStatus,
+    StatusReply, TrustReply, UsageReply, WindowsReply,
 };
 use serde_json::{Value, json};
 
@@ -20,6 +20,7 @@ use super::{
     history::{history_document, history_text, totals_document, totals_text},
     limits::{limits_document, limits_text, paused_text},
     recover::Survey,
+    rules::{rules_document, rules_text, summary_text},
     text::{self, escaped, id, numbers, percent, utc, words},
     trust::{trust_document, trust_text},
     windows::{windows_document, windows_text},
@@ -35,6 +36,9 @@ pub(super) enum Listing {
     Status(StatusReply, Option<PlacementLimits>),
     Limits(PlacementLimits),
     Explained(ExplainReply),
+    Rules(RulesReply),
+    /// A status, with the cluster version and the rules.
+    WithRules(Box<Listing>, RulesReply),
     Planned(DryRunReply),
     Trust(TrustReply),
     Windows(WindowsReply),
@@ -87,6 +91,8 @@ impl Listing {
             Self::Status(status, limits) => status_text(status, limits.as_ref()),
             Self::Limits(limits) => limits_text(limits),
             Self::Explained(told) => explained_text(told),
+            Self::Rules(rules) => rules_text(rules),
+            Self::WithRules(status, rules) => format!("{}\n\n{}", status.text(), summary_text(rules)),
             Self::Planned(plan) => planned_text(plan),
             Self::Trust(told) => trust_text(told),
             Self::Windows(told) => windows_text(told),
@@ -125,6 +131,14 @@ impl Listing {
             }
             Self::Limits(limits) => limits_document(limits),
             Self::Explained(told) => explained_document(told),
+            Self::Rules(rules) => rules_document(rules),
+            Self::WithRules(status, rules) => {
+                let mut document = status.document();
+                document["cluster_version"] = json!(rules.cluster_version);
+                document["upgrade_waits_for"] = json!(rules.upgrade_waits_for);
+                document["rules"] = rules_document(rules);
+                document
+            }
             Self::Planned(plan) => planned_document(plan),
             Self::Trust(told) => trust_document(told),
             Self::Windows(told) => windows_document(told),

@@ -28,6 +28,7 @@ mod outcome;
 mod pairs;
 mod partition;
 mod recover;
+mod rules;
 mod simulate;
 mod text;
 mod top;

@@ -6,6 +6,7 @@ use crate::fit::ShardRule;
 use crate::ids::{HostId, ShardId};
 use crate::intent::{Intent, Survival};
 use crate::state::Placement;
+use crate::version::ClusterVersion;
 
 /// What the planner needs of the placement state beside the hosts and shards.
 #[derive(Clone, Debug)]
@@ -29,7 +30,10 @@ impl<'a> Goals<'a> {
                 .data_shards()
                 .map(|shard| (shard.id, placement.rule_of(shard)))
                 .collect(),
-            standbys_max: placement.intent().standbys_max() as usize,
+            standbys_max: match placement.supports(ClusterVersion::STANDBYS) {
+                true => placement.intent().standbys_max() as usize,
+                false => 0,
+            },
             copies: copying
                 .filter_map(|migration| Some((migration.shard, migration.dst?.host)))
                 .collect(),

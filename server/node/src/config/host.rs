@@ -41,6 +41,9 @@ pub struct HostConfig {
     /// Allow transparent huge pages (Linux). Concurrent reads get up to 10% faster, but an idle replica takes
     /// 2 MiB instead of 0.25 MiB.
     pub huge_pages: bool,
+    /// The highest cluster version that this host agrees to; 0 for the highest that it supports. Set it to the present
+    /// version during an upgrade to keep a rollback possible.
+    pub cluster_version_max: u32,
     /// Ceilings on what one client, request or connection may use.
     pub limits: Limits,
     /// How large shards may become.
@@ -83,6 +86,7 @@ impl Default for HostConfig {
             capacity_bytes: 100 * GIB,
             background_nice: 10,
             huge_pages: false,
+            cluster_version_max: 0,
             limits: Limits::default(),
             shards: ShardsConfig::default(),
             watch: WatchConfig::default(),

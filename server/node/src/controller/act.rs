@@ -8,11 +8,11 @@ use placement::{
 };
 use storage::seeded_bug;
 
-use super::{Controller, write};
+use super::Controller;
 use crate::control::change_members_order::Change;
 use crate::control::{
     Absorber, ChangeMembersOrder, CreateReplicaOrder, DestroyReplicaOrder, Order, OrderReply,
-    PlacementMember, SuccessorOf, Switch, TransferHomeOrder,
+    PlacementMember, SuccessorOf, Switch, TransferHomeOrder, Voters,
 };
 
 /// An order without visible effect is given again after this long.
@@ -23,6 +23,10 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 const TRANSFER_TIMEOUT_MS: u64 = 3_000;
 /// The longest rest between two looks at a migration under way.
 const REST_MAX: Duration = Duration::from_millis(100);
+
+/// The shortest rest, and that of a migration in the queue: every entry and every observation wakes all workers.
+const REST_MIN: Duration = Duration::from_millis(5);
+const REST_QUEUED: Duration = Duration::from_millis(50);
 
 impl Controller {
     /// Does what is due for a migration and says how long to rest; `None` when it has ended.
@@ -38,6 +42,10 @@ impl Controller {
             } else {
                 rest = REST_MAX;
             }
+        }
+        if known.state == MigrationState::Proposed && !rest.is_zero() {
+            tokio::time::sleep(REST_QUEUED).await;
+            return Some(Duration::ZERO);
         }
         Some(rest)
     }
@@ -65,6 +73,7 @@ impl Controller {
         }
         let mut looks = self.observer.looks();
         let mut changes = self.local.machine.changes();
+        tokio::time::sleep(REST_MIN).await;
         tokio::select! {
             () = tokio::time::sleep(wait) => {}
             _ = looks.changed() => {}
@@ -87,6 +96,15 @@ impl Controller {
                     .await,
             );
         }
+        if seeded_bug::is_on("B32")
+            && let (placement::MigrationKind::RemoveStandby, Some(standby)) = (migration.kind, migration.src)
+        {
+            // Seeded bug B32: a standby is destroyed while it is still a member.
+            drop(
+                self.destroy(migration.shard, standby.host, standby.replica, None)
+                    .await,
+            );
+        }
         let order = self.carry_out(migration.shard, Some(migration), &action, decided_on);
         if let Err(reason) = order.await {
             tracing::debug!(migration = %migration.id, ?action, reason, "an order was not obeyed");
@@ -95,7 +113,7 @@ impl Controller {
 
     async fn advance(&self, migration: &Migration, command: &Command) {
         self.pass_failpoint(points_of(migration.state).0);
-        let response = write(&self.local, self.raft_term, command).await;
+        let response = self.write_batched(command.clone()).await;
         self.pass_failpoint(points_of(migration.state).1);
         tracing::debug!(migration = %migration.id, state = ?migration.state, ?response, "advanced");
     }
@@ -175,6 +193,13 @@ impl Controller {
                     demote: demote.map(|id| id.0),
                 };
                 self.change(wish(Some(conf_ver)), Change::Switch(switch)).await
+            }
+            Action::SetVoters {
+                ref voters, conf_ver, ..
+            } => {
+                let replicas = voters.iter().map(|voter| voter.0).collect();
+                self.change(wish(Some(conf_ver)), Change::SetVoters(Voters { replicas }))
+                    .await
             }
             Action::FenceReplica {
                 host,
@@ -301,7 +326,7 @@ impl Controller {
         if let Some(host) = target
             && let Ok(address) = self.address(host)
         {
-            self.observer.look(host, address).await;
+            self.observer.look(host, address, Some(shard)).await;
         }
     }
 

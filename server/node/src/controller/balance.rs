@@ -12,10 +12,13 @@ use std::time::Duration;
 use client::proto::{CloseWindowReply, PlanOutcome};
 use futures_util::future::join_all;
 use ml::{Forecaster, WindowLength};
-use placement::planner::{Forecast, Mode, PlacementView, PlanInput, PlanMemory, plan};
+use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
+use placement::planner::{
+    Forecast, Mode, MoveKind, PlacementView, Plan, PlanInput, PlanMemory, PlanOptions, PlannedMove,
+};
 use placement::{
-    Accepted, Command, Host, HostAffinityScores, HostId, HostState, MigrationId, MigrationState, Proposal,
-    ProposalKind, Reasons, Response, ShardId, WindowId, Zone,
+    Admission, ClusterVersion, Command, Host, HostAffinityScores, HostId, HostState, MigrationState,
+    Proposal, ProposalKind, Reasons, ShardId, WindowId, Zone,
 };
 
 use super::forecast::{self, PolicyError};
@@ -31,7 +34,7 @@ use crate::profiler::{ClusterWindow, WindowReport};
 pub(super) const PROPOSAL_LIFE_MS: u64 = 20_000;
 /// How long a host may take to hand in its counts. It is asked once more for what has not come by then.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long replica moves of an explicit plan may take.
+/// How long a copy may wait for a slot, and how long an explicit plan of replicas may take.
 const REPLICAS_SETTLE: Duration = Duration::from_secs(120);
 const HOMES_SETTLE: Duration = Duration::from_secs(20);
 
@@ -60,14 +63,6 @@ pub(crate) struct Balancer {
     pub(super) reserve: Option<StandIn>,
     /// The share of reads by lease in the last window that had reads.
     lease_reads_ppm: Option<u32>,
-}
-
-/// What became of one plan's proposals.
-#[derive(Default)]
-struct Proposed {
-    migrations: Vec<MigrationId>,
-    refused: u32,
-    shadowed: u32,
 }
 
 impl Controller {
@@ -130,26 +125,29 @@ impl Controller {
             reserve: StandIn::of(policy, &self.zones()),
             lease_reads_ppm,
         };
-        let mode = if replicas {
-            Mode::HomesAndReplicas
-        } else {
-            Mode::Homes
-        };
-        let settle = if replicas { REPLICAS_SETTLE } else { HOMES_SETTLE };
         let forecast = balancer
             .forecaster
             .as_ref()
             .map(|forecaster| forecaster.forecast(open));
-        let proposals = match forecast {
-            Some(forecast) => self.plan(&mut balancer, policy, &forecast, open, mode)?,
-            None => self.spread_by_number(self.logged_window(open)),
-        };
         let model = balancer
             .forecaster
             .as_ref()
             .map_or("", |forecaster| forecaster.name())
             .to_owned();
-        Ok(self.carry_through(model, proposals, settle).await)
+        let mut outcome = PlanOutcome {
+            model,
+            ..PlanOutcome::default()
+        };
+        let proposals = match forecast {
+            Some(forecast) if replicas => {
+                self.settle(&balancer, policy, &forecast, &mut outcome).await?;
+                return Ok(outcome);
+            }
+            Some(forecast) => self.plan(&mut balancer, policy, &forecast, open, Mode::Homes)?,
+            None => self.spread_by_number(self.logged_window(open)),
+        };
+        self.carry_through(&mut outcome, proposals, HOMES_SETTLE).await;
+        Ok(outcome)
     }
 
     /// Ends a window and places the next one.
@@ -193,12 +191,13 @@ impl Controller {
             let (model, forecast) = (forecaster.name().to_owned(), forecaster.forecast(next));
             self.retrain_if_due(policy, &model, windows);
             let mut proposals = match forecast::follows_windows(policy) {
-                true => self.plan(&mut balancer, policy, &forecast, next, Mode::Homes)?,
+                true => self.plan(&mut balancer, policy, &forecast, next, self.mode())?,
                 false => Vec::new(),
             };
             proposals.extend(self.stand_in(&mut balancer, policy, &counts, next)?);
             let recording = self.record_affinities(&forecast, next, &counted);
-            ((), outcome) = tokio::join!(recording, self.carry_through(model, proposals, settle));
+            outcome.model = model;
+            tokio::join!(recording, self.carry_through(&mut outcome, proposals, settle));
         }
         Ok(CloseWindowReply {
             accesses,
@@ -297,6 +296,48 @@ impl Controller {
         })
     }
 
+    /// The proposals of a plan for `window`.
+    pub(super) fn proposals(&self, plan: &Plan, policy: PolicyName, window: WindowId) -> Vec<Proposal> {
+        let (now_ms, logged) = (self.clock.now_ms(), self.logged_window(window));
+        let proposal = |planned: &PlannedMove| {
+            let life_ms = match planned.kind {
+                MoveKind::Home { .. } | MoveKind::Shift { .. } => PROPOSAL_LIFE_MS,
+                _ => REPLICAS_SETTLE.as_millis() as u64,
+            };
+            planned.proposal(policy.as_str(), logged, now_ms, now_ms + life_ms)
+        };
+        plan.proposals.iter().map(proposal).collect()
+    }
+
+    /// What each window's plan may move. Replicas stay where they are during an upgrade from version 1.
+    pub(super) fn mode(&self) -> Mode {
+        match self.supports(ClusterVersion::STANDBYS) {
+            true => Mode::HomesAndReplicas,
+            false => Mode::Homes,
+        }
+    }
+
+    /// Plans and moves, round after round, until replicas and homes are where the forecast wants them.
+    async fn settle(
+        &self,
+        balancer: &Balancer,
+        policy: PolicyName,
+        forecast: &Forecast,
+        outcome: &mut PlanOutcome,
+    ) -> Result<(), BalanceError> {
+        let started = tokio::time::Instant::now();
+        while let Some(left) = REPLICAS_SETTLE.checked_sub(started.elapsed()) {
+            let planned = self.judge(balancer, policy, forecast, Mode::HomesAndReplicas, quorum::settle)?;
+            let done = outcome.done;
+            self.carry_through(outcome, self.proposals(&planned, policy, forecast.window), left)
+                .await;
+            if outcome.done == done {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Plans for a window that was forecast.
     fn plan(
         &self,
@@ -306,19 +347,10 @@ impl Controller {
         window: WindowId,
         mode: Mode,
     ) -> Result<Vec<Proposal>, BalanceError> {
-        let planned = self.judge(balancer, policy, forecast, mode, plan)?;
+        let planned = self.judge(balancer, policy, forecast, mode, quorum::plan)?;
+        let proposals = self.proposals(&planned, policy, window);
         balancer.memory = planned.memory;
-        let now_ms = self.clock.now_ms();
-        // Explicit replica plans may have to wait for slots for as long as they are given to settle.
-        let life_ms = match mode {
-            Mode::Homes => PROPOSAL_LIFE_MS,
-            Mode::HomesAndReplicas => REPLICAS_SETTLE.as_millis() as u64,
-        };
-        let proposals = planned.proposals.iter();
-        let logged = self.logged_window(window);
-        Ok(proposals
-            .map(|planned| planned.proposal(policy.as_str(), logged, now_ms, now_ms + life_ms))
-            .collect())
+        Ok(proposals)
     }
 
     /// Judges the placement as it stands, under a forecast and with the policy's options and memory.
@@ -328,36 +360,38 @@ impl Controller {
         policy: PolicyName,
         forecast: &Forecast,
         mode: Mode,
-        judge: impl FnOnce(&PlanInput<'_>, &PlanMemory) -> T,
+        judge: impl FnOnce(&QuorumInput<'_>, &PlanMemory) -> T,
     ) -> Result<T, BalanceError> {
-        let lease_reads_ppm = self.lease_reads_ppm(balancer);
-        self.judge_with(lease_reads_ppm, &balancer.memory, policy, forecast, mode, judge)
+        let phases = match &balancer.forecaster {
+            Some(forecaster) if forecast::follows_windows(policy) => forecaster.phases(),
+            _ => &Phases::steady(forecast, forecast::HORIZON_WINDOWS),
+        };
+        let options = forecast::plan_options(policy, mode, self.lease_reads_ppm(balancer));
+        self.judge_with(&options, forecast, phases, |input| judge(input, &balancer.memory))
     }
 
-    pub(super) fn lease_reads_ppm(&self, balancer: &Balancer) -> u32 {
-        let expected = self.host.config().balancer.lease_reads_ppm;
-        balancer.lease_reads_ppm.unwrap_or(expected)
-    }
-
-    /// As [`Controller::judge`], with a memory of one's own.
+    /// Calls the planner on the placement as it stands.
     pub(super) fn judge_with<T>(
         &self,
-        lease_reads_ppm: u32,
-        memory: &PlanMemory,
-        policy: PolicyName,
+        options: &PlanOptions,
         forecast: &Forecast,
-        mode: Mode,
-        judge: impl FnOnce(&PlanInput<'_>, &PlanMemory) -> T,
+        phases: &Phases,
+        judge: impl FnOnce(&QuorumInput<'_>) -> T,
     ) -> Result<T, BalanceError> {
         let rtt = self.rtt()?;
         let state = self.local.machine.state();
-        let view = PlacementView::of(
+        let mut view = PlacementView::of(
             state.hosts(),
             state.shards(),
             state.active_migrations(),
             &self.observer.shard_bytes(),
         );
-        let input = PlanInput {
+        for host in self.observer.short_of_space() {
+            view.hosts
+                .entry(host)
+                .and_modify(|host| host.admission = host.admission.max(Admission::Cordoned));
+        }
+        let plan = PlanInput {
             placement: &view,
             forecast,
             replica_forecast: None,
@@ -365,9 +399,18 @@ impl Controller {
             rules: state.rules(),
             limits: state.limits(),
             costs: &forecast::plan_costs(),
-            options: &forecast::plan_options(policy, mode, lease_reads_ppm),
+            options,
         };
-        Ok(judge(&input, memory))
+        Ok(judge(&QuorumInput {
+            plan,
+            goals: &Goals::of(&state),
+            phases,
+        }))
+    }
+
+    pub(super) fn lease_reads_ppm(&self, balancer: &Balancer) -> u32 {
+        let expected = self.host.config().balancer.lease_reads_ppm;
+        balancer.lease_reads_ppm.unwrap_or(expected)
     }
 
     /// The policy without a forecast: each shard's home is the voter that its number picks.
@@ -398,85 +441,6 @@ impl Controller {
             })
         });
         picked.collect()
-    }
-
-    /// Writes proposals and waits until their migrations have ended or the time is over.
-    async fn carry_through(&self, model: String, proposals: Vec<Proposal>, settle: Duration) -> PlanOutcome {
-        let bytes = self.observer.shard_bytes();
-        let moved: BTreeMap<ShardId, u64> = proposals
-            .iter()
-            .filter(|proposal| {
-                matches!(
-                    proposal.kind,
-                    ProposalKind::Move { .. } | ProposalKind::Add { .. }
-                )
-            })
-            .map(|proposal| (proposal.shard, bytes.get(&proposal.shard).copied().unwrap_or(0)))
-            .collect();
-        let proposed = self.propose_all(proposals).await;
-        let started = tokio::time::Instant::now();
-        let mut changes = self.local.machine.changes();
-        while self.unfinished(&proposed.migrations) > 0 && started.elapsed() < settle {
-            let left = settle.saturating_sub(started.elapsed());
-            drop(tokio::time::timeout(left, changes.changed()).await);
-        }
-        self.outcome(model, &proposed, &moved)
-    }
-
-    async fn propose_all(&self, proposals: Vec<Proposal>) -> Proposed {
-        let writing = proposals.into_iter().map(|proposal| async move {
-            write(&self.local, self.raft_term, &Command::Propose(proposal)).await
-        });
-        let mut proposed = Proposed::default();
-        for response in join_all(writing).await {
-            match response {
-                Some(Response::Accepted(Accepted::Proposed(migration))) => {
-                    proposed.migrations.push(migration)
-                }
-                // Unchanged: it was written down before.
-                Some(Response::Accepted(Accepted::Shadowed | Accepted::Unchanged)) => proposed.shadowed += 1,
-                Some(Response::Refused(refusal)) => {
-                    tracing::debug!(%refusal, "a proposal was refused");
-                    proposed.refused += 1;
-                }
-                _ => proposed.refused += 1,
-            }
-        }
-        proposed
-    }
-
-    fn unfinished(&self, migrations: &[MigrationId]) -> usize {
-        let state = self.local.machine.state();
-        let known = migrations
-            .iter()
-            .filter_map(|migration| state.migration(*migration));
-        known.filter(|migration| !migration.state.is_terminal()).count()
-    }
-
-    fn outcome(&self, model: String, proposed: &Proposed, moved: &BTreeMap<ShardId, u64>) -> PlanOutcome {
-        let state = self.local.machine.state();
-        let mut outcome = PlanOutcome {
-            model,
-            proposed: proposed.migrations.len() as u32,
-            refused: proposed.refused,
-            shadowed: proposed.shadowed,
-            ..PlanOutcome::default()
-        };
-        for migration in proposed
-            .migrations
-            .iter()
-            .filter_map(|migration| state.migration(*migration))
-        {
-            match migration.state {
-                MigrationState::Done => {
-                    outcome.done += 1;
-                    outcome.bytes_moved += moved.get(&migration.shard).copied().unwrap_or(0);
-                }
-                MigrationState::Aborted | MigrationState::Rejected => outcome.aborted += 1,
-                _ => outcome.unfinished += 1,
-            }
-        }
-        outcome
     }
 
     /// Keeps the host affinity scores of the shards that were accessed, for operators to see.

@@ -3,7 +3,9 @@
 //! The planner is asked with the forecast, the memory and the limits that the next plan would have; what it answers is told
 //! and thrown away.
 
-use placement::planner::{Account, Forecast, Mode, Plan, account, plan};
+use ml::Forecaster;
+use placement::planner::quorum::{Phases, QuorumRounds, account, plan, quorum_rounds};
+use placement::planner::{Account, Forecast, Mode, Plan, PlanOptions};
 use placement::{ShardId, WindowId};
 
 use super::Controller;
@@ -23,7 +25,7 @@ impl Controller {
         let balancer = self.balancer.lock().await;
         let mode = match replicas {
             true => Mode::HomesAndReplicas,
-            false => Mode::Homes,
+            false => self.mode(),
         };
         self.look_ahead(&balancer, |policy, forecast| {
             self.judge(&balancer, policy, forecast, mode, plan)
@@ -39,10 +41,20 @@ impl Controller {
         let balancer = self.balancer.lock().await;
         self.look_ahead(&balancer, |policy, forecast| {
             // As the balancer plans; what replicas are worth elsewhere is told with the places.
-            self.judge(&balancer, policy, forecast, Mode::Homes, |input, memory| {
+            self.judge(&balancer, policy, forecast, self.mode(), |input, memory| {
                 Some((account(input, memory, shard)?, plan(input, memory)))
             })
         })
+    }
+
+    /// What writes wait for their quorums, and what they would wait under the survival goal `zone`.
+    pub(crate) fn quorum_rounds(&self) -> Result<QuorumRounds, BalanceError> {
+        self.judge_with(
+            &PlanOptions::default(),
+            &Forecast::default(),
+            &Phases::default(),
+            quorum_rounds,
+        )
     }
 
     fn look_ahead<T>(

@@ -20,6 +20,8 @@ const EWMA_ALPHA: f32 = 0.02;
 /// How much replica sets are chosen for homes that follow their accesses, against homes that stay. Half: the planner
 /// cannot know how well the forecasts to come will follow.
 const FOLLOW_PPM: u32 = 500_000;
+/// The windows within which a copy must pay for itself.
+pub(super) const HORIZON_WINDOWS: u32 = 24 * 7;
 
 /// Why a policy cannot start.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +109,7 @@ pub fn plan_options(policy: PolicyName, mode: Mode, lease_reads_ppm: u32) -> Pla
             return_windows: 24,
         }),
         // As hesitantly as the gate has judged it. The way back has no higher bar: the model foresees it.
-        PolicyName::BurnModel if mode == Mode::Homes => Hysteresis::SkiRental(SkiRental {
+        PolicyName::BurnModel => Hysteresis::SkiRental(SkiRental {
             bar_ppm: MODEL_HESITATION * PPM,
             return_bar_ppm: MODEL_HESITATION * PPM,
             return_windows: 0,
@@ -120,7 +122,7 @@ pub fn plan_options(policy: PolicyName, mode: Mode, lease_reads_ppm: u32) -> Pla
         hysteresis,
         lease_reads_ppm,
         follow_ppm: FOLLOW_PPM,
-        horizon_windows: 24 * 7,
+        horizon_windows: HORIZON_WINDOWS,
         fair_share_max_ppm: None,
         home_moves_max: u32::MAX,
         replica_moves_max: u32::MAX,
@@ -132,9 +134,9 @@ pub fn plan_options(policy: PolicyName, mode: Mode, lease_reads_ppm: u32) -> Pla
 pub fn plan_costs() -> PlanCosts {
     PlanCosts {
         home_move_micros: 2_000,
-        replica_move_micros: 200_000,
+        replica_move_micros: 20_000,
         copy_bytes_per_s: 8 << 20,
-        copy_weight_ppm: 10_000,
+        copy_weight_ppm: 100_000,
     }
 }
 

@@ -6,19 +6,18 @@
 
 use std::time::Duration;
 
-use ml::Forecaster;
 use placement::WindowId;
 
-use super::Controller;
 use super::balance::{BalanceError, Balancer};
 use super::forecast::{self, PolicyError};
+use super::{Controller, PhasedForecaster};
 use crate::config::PolicyName;
 
 /// How long the first forecast waits for other hosts' windows. What comes later is learnt at the end of a window.
 const FIRST_COPIES_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A policy's forecaster; `None` for a policy without.
-pub(super) type PolicyForecaster = Option<Box<dyn Forecaster + Send + Sync>>;
+pub(super) type PolicyForecaster = Option<Box<PhasedForecaster>>;
 
 /// What a forecaster was made of.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -60,7 +59,8 @@ impl Controller {
         let active = self.active_model(length);
         let loading = move || {
             let config = &host.config().balancer;
-            let mut forecaster = forecast::forecaster(policy, config, &zones, length, open, active)?;
+            let forecaster = forecast::forecaster(policy, config, &zones, length, open, active)?;
+            let mut forecaster = forecaster.map(|inner| Box::new(PhasedForecaster::new(inner, open)));
             if let Some(forecaster) = forecaster.as_mut() {
                 let last = forecast::learn(forecaster.as_mut(), config, ranges, length, open)?;
                 if host.keeps_windows() {

@@ -70,19 +70,28 @@ fn smallest(
 ) -> Option<Small<'_>> {
     let idle = |shard: &&Shard| shard.ready && shard.active.is_none();
     // No merge begins as long as a host of its is dead.
-    let is_whole = |shard: &Shard| shard.voters().all(|(_, host)| !state.host_is_lost(host));
+    let is_whole = |shard: &Shard| {
+        shard
+            .replicas
+            .values()
+            .all(|replica| !state.host_is_lost(replica.host))
+    };
     let mut ordered: Vec<&Shard> = state.data_shards().collect();
     ordered.sort_by(|a, b| a.range.start.cmp(&b.range.start));
     let pairs = ordered.windows(2).filter_map(|pair| {
         let [shard, next] = [pair[0], pair[1]];
         let hosts = |shard: &Shard| {
-            let mut hosts: Vec<_> = shard.voters().map(|(_, host)| host).collect();
+            let mut hosts: Vec<_> = shard.replicas.values().map(|replica| replica.host).collect();
             hosts.sort();
             hosts
         };
         let fits = idle(&shard) && idle(&next) && is_whole(shard) && hosts(shard) == hosts(next);
         let bytes = bytes(shard)? + bytes(next)?;
-        (fits && bytes < bytes_min && !stay_apart(shard.id, next.id)).then_some(Small {
+        (fits
+            && bytes < bytes_min
+            && !state.intent().is_bound(&next.range.start)
+            && !stay_apart(shard.id, next.id))
+        .then_some(Small {
             shard,
             next: next.id,
             bytes,

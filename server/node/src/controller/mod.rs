@@ -11,6 +11,7 @@
 
 mod act;
 mod balance;
+mod batch;
 mod clock;
 mod explain;
 mod forecast;
@@ -21,11 +22,15 @@ mod loads;
 mod merges;
 mod models;
 mod observe;
+mod outcome;
+mod phased;
 mod recover;
 mod reshape;
+mod space;
 mod splits;
 mod stand_in;
 mod tend;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -43,6 +48,7 @@ use loads::ShardLoads;
 use models::ModelKeeper;
 pub(crate) use models::record_of;
 use observe::Observer;
+pub use phased::PhasedForecaster;
 pub(crate) use splits::middle_key;
 
 /// How often the controller looks when nothing changes.
@@ -103,6 +109,8 @@ pub(crate) struct Controller {
     raft_term: u64,
     term: ControllerTerm,
     clock: LogClock,
+    batch: Arc<batch::BatchQueue>,
+    upgrade_blockers: tokio::sync::watch::Sender<Vec<placement::HostId>>,
     observer: Observer,
     balancer: Arc<tokio::sync::Mutex<Balancer>>,
     loads: Arc<Mutex<ShardLoads>>,
@@ -119,6 +127,8 @@ impl Controller {
             raft_term,
             term,
             clock,
+            batch: Arc::default(),
+            upgrade_blockers: Default::default(),
             observer,
             balancer: Arc::default(),
             loads: Arc::default(),
@@ -136,6 +146,7 @@ impl Controller {
         let _guard = deposed.clone().drop_guard();
         self.spawn_until(&deposed, self.clone().observe_hosts());
         self.spawn_until(&deposed, self.clone().tend());
+        self.spawn_until(&deposed, self.clone().upgrade());
         self.spawn_until(&deposed, self.clone().balance());
         let mut changes = self.local.machine.changes();
         let mut working = Workers::default();

@@ -25,6 +25,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(200);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Samples of a replica's lag that are kept: a few seconds' worth.
 const SAMPLES_MAX: usize = 16;
+/// A leader's report counts as current for this long: one round of polling, with a host that times out.
+const CURRENT_MS: u64 = 1_500;
 
 /// The latest looks at all hosts. A cheap handle.
 #[derive(Clone)]
@@ -52,6 +54,7 @@ struct HostSeen {
     answered: Option<Instant>,
     asked_since: Option<Instant>,
     looked: bool,
+    short_of_space: bool,
 }
 
 #[derive(Default)]
@@ -91,6 +94,16 @@ impl Observer {
     /// How long ago a host last answered; `None` if it never did in this term of control.
     pub(crate) fn answered_ago(&self, host: HostId) -> Option<Duration> {
         Some(self.lock().hosts.get(&host)?.answered?.elapsed())
+    }
+
+    /// The hosts that last reported a NOSPACE alarm.
+    pub(super) fn short_of_space(&self) -> BTreeSet<HostId> {
+        self.lock()
+            .hosts
+            .iter()
+            .filter(|(_, seen)| seen.short_of_space)
+            .map(|(host, _)| *host)
+            .collect()
     }
 
     /// Bytes of live data in each shard, as its leader says.
@@ -140,6 +153,10 @@ impl Observer {
         let mut seen = self.lock();
         let led_ms = *seen.led_ms.entry(shard).or_insert(sampled_ms);
         let leader = seen.leader(shard);
+        let reported_ms = leader.and_then(|(host, _)| Some(seen.hosts.get(&host)?.groups.get(&shard)?.0));
+        let sampled_ms = reported_ms
+            .filter(|at_ms| sampled_ms <= at_ms + CURRENT_MS)
+            .unwrap_or(sampled_ms);
         let hosts = seen.hosts.iter().filter(|(_, host)| host.looked);
         let view_of = |host: &HostSeen| {
             let fenced = host.fenced_of(shard);
@@ -179,7 +196,8 @@ impl Observer {
         self.lock().hosts.retain(|host, _| is_present(host));
     }
 
-    pub(super) async fn look(&self, host: HostId, address: String) {
+    /// Polls a host for all of its groups, or for one.
+    pub(super) async fn look(&self, host: HostId, address: String, only: Option<ShardId>) {
         self.lock()
             .hosts
             .entry(host)
@@ -211,9 +229,15 @@ impl Observer {
         let request = ObserveRequest {
             cluster_id,
             to_host: host.0,
+            only_shard: only.map(|shard| shard.0),
             ..pace.unwrap_or_default()
         };
         match tokio::time::timeout(LOOK_TIMEOUT, control.observe(request)).await {
+            Ok(Ok(reply)) if only.is_some() => reply
+                .into_inner()
+                .groups
+                .into_iter()
+                .for_each(|view| self.absorb(host, view)),
             Ok(Ok(reply)) => self.take(host, reply.into_inner()),
             Ok(Err(status)) => tracing::debug!(%host, error = status.message(), "a host did not answer"),
             Err(_) => tracing::debug!(%host, "a host did not answer in time"),
@@ -223,18 +247,26 @@ impl Observer {
     fn take(&self, host: HostId, reply: ObserveReply) {
         let now_ms = self.clock.now_ms();
         let mut seen = self.lock();
-        reply
-            .groups
-            .iter()
-            .for_each(|view| seen.note_progress(view, now_ms));
+        let mut before = std::mem::take(&mut seen.hosts.entry(host).or_default().groups);
+        let mut groups = BTreeMap::new();
+        for view in reply.groups {
+            let shard = ShardId(view.shard_id);
+            // The reply to an order may have overtaken this one.
+            let newer = before.remove(&shard).filter(|(at_ms, known)| {
+                now_ms <= at_ms + CURRENT_MS
+                    && known.replica_id == view.replica_id
+                    && (known.raft_term, known.membership_index) > (view.raft_term, view.membership_index)
+            });
+            if newer.is_none() {
+                seen.note_progress(&view, now_ms);
+            }
+            groups.insert(shard, newer.unwrap_or((now_ms, view)));
+        }
         let known = seen.hosts.entry(host).or_default();
-        known.groups = reply
-            .groups
-            .into_iter()
-            .map(|view| (ShardId(view.shard_id), (now_ms, view)))
-            .collect();
+        known.groups = groups;
         known.tombstones = reply.tombstones.into_iter().map(ReplicaId).collect();
         known.fenced = reply.fenced;
+        known.short_of_space = reply.short_of_space;
         (known.answered, known.looked) = (Some(Instant::now()), true);
         drop(seen);
         self.looks.send_modify(|look| *look += 1);
@@ -369,7 +401,7 @@ impl Controller {
             join_all(
                 hosts
                     .into_iter()
-                    .map(|(host, address)| self.observer.look(host, address)),
+                    .map(|(host, address)| self.observer.look(host, address, None)),
             )
             .await;
             tokio::time::sleep(LOOK_PAUSE).await;

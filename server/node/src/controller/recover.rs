@@ -55,7 +55,7 @@ impl Controller {
     /// What an order left behind shows at the next look, which need not wait for its turn.
     async fn look_at(&self, host: HostId) {
         if let Ok(address) = self.address(host) {
-            self.observer.look(host, address).await;
+            self.observer.look(host, address, None).await;
         }
     }
 }

@@ -26,10 +26,13 @@ impl Controller {
             return Err("what the split parts with is still being copied ahead".to_owned());
         }
         let host = self.leader_host(shard)?;
+        let parent = self.local.machine.state().shard(shard).cloned();
+        let parent = parent.ok_or_else(|| format!("no shard {shard}"))?;
         let successors = plan.successors.iter().map(|(of, made)| Successor {
             of: of.0,
             replica_id: made.replica.0,
             host_id: made.host.0,
+            standby: !parent.is_voter(*of),
         });
         let order = SplitShardOrder {
             order: self.order(host),

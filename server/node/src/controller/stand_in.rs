@@ -5,11 +5,12 @@
 //! name, and is judged by its own gains.
 
 use ml::{Ewma, Forecaster, RuleForecaster, WindowCounts};
-use placement::planner::{Mode, PlanMemory, plan};
+use placement::planner::quorum::{Phases, plan};
+use placement::planner::{Mode, PlanMemory};
 use placement::{Origin, Proposal, WindowId, Zone};
 
 use super::Controller;
-use super::balance::{BalanceError, Balancer, PROPOSAL_LIFE_MS};
+use super::balance::{BalanceError, Balancer};
 use super::forecast;
 use crate::config::PolicyName;
 
@@ -55,26 +56,18 @@ impl Controller {
             return Ok(Vec::new());
         }
         let forecast = reserve.forecaster.forecast(next);
-        let planned = self.judge_with(
-            lease_reads_ppm,
-            &reserve.memory,
-            STAND_IN,
-            &forecast,
-            Mode::Homes,
-            plan,
-        )?;
+        let options = forecast::plan_options(STAND_IN, Mode::Homes, lease_reads_ppm);
+        let planned = self.judge_with(&options, &forecast, &Phases::default(), |input| {
+            plan(input, &reserve.memory)
+        })?;
+        let proposals = self.proposals(&planned, STAND_IN, next);
         reserve.memory = planned.memory;
-        let now_ms = self.clock.now_ms();
-        let window = self.logged_window(next);
-        let moves = planned.proposals.iter().map(|planned| {
-            let proposal = planned.proposal(STAND_IN.as_str(), window, now_ms, now_ms + PROPOSAL_LIFE_MS);
-            match proposal.origin {
-                Origin::Model => Proposal {
-                    origin: Origin::Balance,
-                    ..proposal
-                },
-                _ => proposal,
-            }
+        let moves = proposals.into_iter().map(|proposal| match proposal.origin {
+            Origin::Model => Proposal {
+                origin: Origin::Balance,
+                ..proposal
+            },
+            _ => proposal,
         });
         Ok(moves.collect())
     }

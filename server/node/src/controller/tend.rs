@@ -41,6 +41,7 @@ impl Controller {
         loop {
             tokio::time::sleep(SHARDS_PAUSE).await;
             self.clear_strays().await;
+            self.shed_standbys().await;
             self.split_large().await;
             self.split_by_access().await;
             self.merge_small().await;
@@ -179,9 +180,7 @@ impl Controller {
                 .chain(placement::repairs(&state, now_ms))
                 .collect::<Vec<_>>()
         };
-        for proposal in proposals {
-            self.write(&Command::Propose(proposal)).await;
-        }
+        self.propose_all(proposals).await;
         let expired = {
             let state = self.local.machine.state();
             let mut waiting = state.active_migrations();

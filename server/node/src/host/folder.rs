@@ -27,8 +27,10 @@ use storage::disk::Disk;
 use storage::failpoint::HostFailpoints;
 use storage::shard::ShardStore;
 
-/// The folder format this build writes; it reads the earlier ones too. Since 2, shards' files may have blocks of rows.
+/// The lowest folder format this build writes; it reads the earlier ones too. Since 2, shards' files may have blocks of rows.
 pub(super) const FORMAT: u32 = 2;
+/// The highest format that it reads. The cluster version raises a folder to it.
+const FORMAT_MAX: u32 = super::version::format_for(placement::ClusterVersion::LATEST);
 
 /// Why a data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +61,7 @@ pub enum FolderError {
         reason: String,
     },
     /// It was written by a newer godwit.
-    #[error("{path} has format {found}; this godwit reads format {FORMAT}. Nothing was changed")]
+    #[error("{path} has format {found}; this godwit reads format {FORMAT_MAX}. Nothing was changed")]
     NewerFormat {
         /// The file.
         path: PathBuf,
@@ -230,7 +232,7 @@ impl DataFolder {
         let Some(identity) = self.read::<Identity>("identity")? else {
             return Ok(None);
         };
-        if identity.format > FORMAT {
+        if identity.format > FORMAT_MAX {
             return Err(FolderError::NewerFormat {
                 path: self.path.join("identity"),
                 found: identity.format,
@@ -402,10 +404,10 @@ mod tests {
     fn a_newer_folder_is_refused_and_a_damaged_one_detected() {
         let temp = tempfile::tempdir().unwrap();
         let folder = folder(temp.path()).unwrap();
-        folder.write_identity(&identity(FORMAT + 1)).unwrap();
+        folder.write_identity(&identity(FORMAT_MAX + 1)).unwrap();
         assert!(matches!(
             folder.identity(),
-            Err(FolderError::NewerFormat { found, .. }) if found == FORMAT + 1
+            Err(FolderError::NewerFormat { found, .. }) if found == FORMAT_MAX + 1
         ));
         let path = temp.path().join("identity");
         let damaged = std::fs::read_to_string(&path)

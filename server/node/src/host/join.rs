@@ -10,7 +10,8 @@ use std::time::Duration;
 use client::proto::{InitRequest, JoinRequest};
 use futures_util::future::join_all;
 use placement::{
-    Accepted, Bootstrap, Command, HostId, Limits, Partition, Refusal, ReplicaId, Response, Rules, TrustLimits,
+    Accepted, Bootstrap, ClusterVersion, Command, HostId, Limits, Partition, Refusal, ReplicaId, Response,
+    Rules, TrustLimits,
 };
 use raft::{HostIdentity, RaftHost, RaftOptions};
 
@@ -18,6 +19,7 @@ use super::folder::{FORMAT, FolderError, Identity};
 use super::map::ShardMap;
 use super::replicas::ReplicaError;
 use super::state::{Host, HostFailure};
+use super::version::format_for;
 use crate::control::MapUpdate;
 use crate::profiler::Profiler;
 
@@ -94,9 +96,10 @@ impl Host {
         }
         let random = &self.shared.env.raft.context;
         let cluster_id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
-        let command = Command::Bootstrap(self.bootstrap_command(&cluster_id, request)?);
+        let command = self.first_entry(self.bootstrap_command(&cluster_id, request)?);
         let encoded = placement::encode(&command).map_err(|e| InitError::Invalid(e.to_string()))?;
         let identity = Identity {
+            format: format_for(self.supported_version()),
             cluster_id: Some(cluster_id.clone()),
             host_id: HostId::FIRST.0,
             bootstrap: Some(encoded),
@@ -225,13 +228,13 @@ impl Host {
         };
         let mut admin = client::proto::admin_client::AdminClient::new(channel);
         let reply = admin
-            .join(request)
+            .join(self.with_version(request))
             .await
             .map_err(|status| NotJoined::of(&status))?
             .into_inner();
         self.learn_peers(&reply.peers);
         Ok(Identity {
-            format: FORMAT,
+            format: format_for(ClusterVersion(reply.cluster_version)).max(FORMAT),
             cluster_id: Some(reply.cluster_id),
             host_id: reply.host_id,
             ..self.shared.identity.borrow().clone()

@@ -28,6 +28,7 @@ mod successors;
 #[cfg(test)]
 pub(crate) mod testing;
 mod tombstones;
+mod version;
 mod windows;
 
 pub(crate) use accesses::AccessOf;
@@ -44,3 +45,4 @@ pub(crate) use space::adds_data;
 pub(crate) use state::LocalPlacement;
 pub use state::{Host, HostEnv, HostFailure};
 pub(crate) use successors::Successions;
+pub(crate) use version::version_of_joiner;

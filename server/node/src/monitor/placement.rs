@@ -10,7 +10,7 @@ use super::families::Families;
 use crate::host::Host;
 
 /// Told from the beginning, so that a rate has a zero to begin with.
-const KINDS: [MigrationKind; 7] = [
+const KINDS: [MigrationKind; 10] = [
     MigrationKind::Move,
     MigrationKind::Add,
     MigrationKind::Remove,
@@ -18,6 +18,9 @@ const KINDS: [MigrationKind; 7] = [
     MigrationKind::Split,
     MigrationKind::Merge,
     MigrationKind::Recover,
+    MigrationKind::AddStandby,
+    MigrationKind::RemoveStandby,
+    MigrationKind::Shift,
 ];
 const OUTCOMES: [MigrationState; 4] = [
     MigrationState::Done,

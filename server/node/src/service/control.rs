@@ -5,8 +5,9 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
-use placement::{HostId, KeyRange, Predecessor, ReplicaId, ShardId, WindowId};
+use placement::{ClusterVersion, HostId, KeyRange, Predecessor, ReplicaId, ShardId, WindowId};
 use raft::{ChangeError, ConfStamp, Group, MemberChange, SnapshotProgress};
+use storage::seeded_bug;
 use tonic::{Request, Response, Status};
 
 use crate::control::change_members_order::Change;
@@ -17,7 +18,8 @@ use crate::control::{
     MiddleKeyReply, MiddleKeyRequest, ObserveReply, ObserveRequest, Order, OrderReply, Progress,
     ProposeReply, ProposeRequest, ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay,
     SpaceNotice, SpaceNoticeReply, SplitShardOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
-    TakeWindowReply, TakeWindowRequest, TransferHomeOrder, Voters, WatchMapRequest,
+    TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters,
+    WatchMapRequest,
 };
 use crate::host::{Absorber, Beginning, Host};
 
@@ -147,7 +149,14 @@ impl ControlService {
                 replica: ReplicaId(member.replica_id),
                 host: HostId(member.host_id),
             },
-            Change::Switch(_) if joint => MemberChange::FinishJoint,
+            Change::Switch(_) | Change::SetVoters(_) if joint => MemberChange::FinishJoint,
+            // Seeded bug B30: a shift is recorded, and the old voters keep their votes.
+            Change::SetVoters(_) if seeded_bug::is_on("B30") => {
+                MemberChange::SetVoters(group.status().voters.into_iter().flatten().collect())
+            }
+            Change::SetVoters(voters) => {
+                MemberChange::SetVoters(voters.replicas.into_iter().map(ReplicaId).collect())
+            }
             Change::Switch(switch) => MemberChange::Switch {
                 promote: switch.promote.map(ReplicaId),
                 demote: switch.demote.map(ReplicaId),
@@ -264,14 +273,29 @@ impl Control for ControlService {
         if request.declared_dead {
             self.host.shared.called_back.notify_one();
         }
-        let groups = self.host.groups();
+        let groups = match request.only_shard {
+            Some(shard) => Vec::from_iter(self.group(shard)),
+            None => self.host.groups(),
+        };
         // All of them would be more with every replica that has ever been here.
         let asked = request.doomed.into_iter();
         let tombstones = asked.filter(|replica| self.host.has_tombstone(ReplicaId(*replica)));
         Ok(Response::new(ObserveReply {
+            short_of_space: self.host.space().own().1.is_some(),
             groups: groups.iter().map(|group| view(&self.host, group)).collect(),
             tombstones: tombstones.collect(),
             fenced: self.host.fenced_replicas(),
+        }))
+    }
+
+    async fn version(&self, request: Request<VersionRequest>) -> Result<Response<VersionReply>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        self.check_host(request.to_host)?;
+        let prepared = self.host.prepare_for(ClusterVersion(request.announced)).await;
+        prepared.map_err(|e| Status::internal(e.to_string()))?;
+        Ok(Response::new(VersionReply {
+            supported: self.host.supported_version().0,
         }))
     }
 

@@ -49,6 +49,7 @@ pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router {
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
         .add_service(PeerService::server(host.shared.raft.clone()))
         .add_service(control::ControlService::server(host.clone()))
+        .add_service(admin::rules::server(host.clone()))
         .add_service(kv.server())
         .add_service(data::watch::WatchService::server(host.clone()))
         .add_service(admin::rpc::AdminService::server(host.clone()))

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use placement::{HostId, ReplicaId};
-use raft::founding_mark;
+use raft::founding_mark_with_learners;
+use storage::seeded_bug;
 use storage::shard::{
     Absorb, Freeze, MergeStep, Outcome, OutcomeKind, Split, Thaw, encode_merge_step, encode_split,
 };
@@ -25,11 +26,17 @@ impl ControlService {
         }
         let members = order.successors.iter();
         let members = members.map(|made| (ReplicaId(made.replica_id), HostId(made.host_id)));
+        // Seeded bug B31: a split gives standbys a vote in the new shard.
+        let standbys = order
+            .successors
+            .iter()
+            .filter(|made| made.standby && !seeded_bug::is_on("B31"));
+        let standbys = Vec::from_iter(standbys.map(|made| ReplicaId(made.replica_id)));
         let split = Split {
             r#gen: order.r#gen,
             key: order.at,
             shard: order.new_shard_id,
-            mark: founding_mark(&members.collect()),
+            mark: founding_mark_with_learners(&members.collect(), &standbys),
             successors: order
                 .successors
                 .iter()

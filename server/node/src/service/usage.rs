@@ -50,7 +50,14 @@ fn alarms(host: &Host) -> Vec<Alarm> {
         since_ms: corrupt.since_ms,
         detail: corrupt.detail,
     });
-    no_space(host).into_iter().chain(corrupt).collect()
+    let unmet = host
+        .controller()
+        .and_then(|_| host.look_at_placement(super::admin::rules::alarms));
+    no_space(host)
+        .into_iter()
+        .chain(corrupt)
+        .chain(unmet.unwrap_or_default())
+        .collect()
 }
 
 fn no_space(host: &Host) -> Option<Alarm> {

@@ -92,6 +92,9 @@ fn told(planned: &PlannedMove) -> ToldMove {
     let kind = match planned.kind {
         MoveKind::Home { .. } => "home",
         MoveKind::Replica { .. } => "move",
+        MoveKind::Shift { .. } => "shift",
+        MoveKind::AddStandby => "addstandby",
+        MoveKind::RemoveStandby { .. } => "removestandby",
     };
     ToldMove {
         shard_id: planned.shard.0,

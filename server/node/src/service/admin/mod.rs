@@ -6,5 +6,6 @@ pub(super) mod limits;
 pub(super) mod models;
 pub(super) mod replica_states;
 pub(super) mod rpc;
+pub(super) mod rules;
 pub(super) mod trust;
 pub(super) mod windows;

@@ -39,12 +39,12 @@ use super::trust;
 use super::windows;
 use crate::config::UnknownPolicy;
 use crate::controller::{BalanceError, middle_key};
-use crate::host::{Host, ProposeFailure, ShardMap};
+use crate::host::{Host, ProposeFailure, ShardMap, version_of_joiner};
 use crate::service::carry_out;
 
 /// A manual proposal that could not start after this long is rejected.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call waits for a majority's word that this host's placement replica misses nothing. With the
 /// default settings an election is shorter.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,14 +59,17 @@ const FORWARDS_MAX: u32 = 2;
 /// Serves the admin protocol.
 #[derive(Clone)]
 pub(crate) struct AdminService {
-    host: Host,
+    pub(super) host: Host,
 }
 
 /// Passes a call on unless this host can answer it.
 macro_rules! answer_or_forward {
     ($self:ident, $request:ident, $method:ident) => {
+        answer_or_forward!($self, $request, AdminClient::$method);
+    };
+    ($self:ident, $request:ident, $client:ident::$method:ident) => {
         if $self.host.placement().is_none() {
-            let mut admin = $self.next_host(&$request)?;
+            let mut admin = $client::new($self.next_host(&$request)?);
             let mut passed = passed_on($request);
             passed.set_timeout(FORWARD_TIMEOUT);
             return admin.$method(passed).await;
@@ -74,6 +77,7 @@ macro_rules! answer_or_forward {
         $self.catch_up().await;
     };
 }
+pub(super) use answer_or_forward;
 
 impl AdminService {
     pub(crate) fn server(host: Host) -> AdminServer<Self> {
@@ -81,7 +85,7 @@ impl AdminService {
     }
 
     /// The admin service of another host with a placement replica: the one whose map is followed is known to be there.
-    fn next_host<T>(&self, request: &Request<T>) -> Result<AdminClient<Channel>, Status> {
+    pub(super) fn next_host<T>(&self, request: &Request<T>) -> Result<Channel, Status> {
         let first_other = || {
             let (here, map) = (self.host.id(), self.host.map());
             let mut others = map.placement.values().filter(|host| **host != here);
@@ -95,7 +99,7 @@ impl AdminService {
     }
 
     /// The admin service of the placement leader's host.
-    fn leader<T>(&self, request: &Request<T>) -> Result<AdminClient<Channel>, Status> {
+    pub(super) fn leader<T>(&self, request: &Request<T>) -> Result<Channel, Status> {
         let leader = self.host.placement().and_then(|local| local.group.leader_host());
         let Some(leader) = leader.filter(|leader| *leader != self.host.id()) else {
             return self.next_host(request);
@@ -112,19 +116,17 @@ impl AdminService {
     }
 
     /// The admin service at an address, for a call that may still be passed on.
-    fn admin_at<T>(&self, address: &str, request: &Request<T>) -> Result<AdminClient<Channel>, Status> {
+    fn admin_at<T>(&self, address: &str, request: &Request<T>) -> Result<Channel, Status> {
         if times_forwarded(request) >= FORWARDS_MAX {
             return Err(Status::unavailable("the placement leader is changing; ask again"));
         }
         let channel = self.host.channels().channel(address);
-        Ok(AdminClient::new(
-            channel.map_err(|e| Status::unavailable(e.to_string()))?,
-        ))
+        channel.map_err(|e| Status::unavailable(e.to_string()))
     }
 
     /// Waits until this host's placement state misses nothing that was committed before the call, as that of one that has
     /// just started may. Without a majority it is read as it is: operators need it most when hosts are gone.
-    async fn catch_up(&self) {
+    pub(super) async fn catch_up(&self) {
         let Some(local) = self.host.placement() else {
             return;
         };
@@ -141,7 +143,7 @@ impl AdminService {
     }
 
     /// Reads the placement state of this host.
-    fn look<T>(&self, read: impl FnOnce(&Placement) -> T) -> Result<T, Status> {
+    pub(super) fn look<T>(&self, read: impl FnOnce(&Placement) -> T) -> Result<T, Status> {
         let local = self
             .host
             .placement()
@@ -154,6 +156,13 @@ impl AdminService {
     }
 
     async fn write(&self, command: Command) -> Result<Applied, Status> {
+        // An older host would stop at an entry that it cannot read, even at one that is refused.
+        if let Some(Err(refusal)) = self
+            .host
+            .look_at_placement(|state| state.require(command.version_required()))
+        {
+            return Ok(Applied::Refused(refusal));
+        }
         let proposed = self.host.propose(&command).await;
         proposed.map_err(|failure| match failure {
             // The caller may ask another host.
@@ -163,7 +172,7 @@ impl AdminService {
     }
 
     /// Writes a change that is accepted, then empty, or refused, and why.
-    async fn change(&self, command: Command) -> Result<String, Status> {
+    pub(super) async fn change(&self, command: Command) -> Result<String, Status> {
         Ok(match self.write(command).await? {
             Applied::Accepted(_) => String::new(),
             Applied::Refused(refusal) => refusal.to_string(),
@@ -182,7 +191,7 @@ impl AdminService {
         }
     }
 
-    async fn propose(
+    pub(super) async fn propose(
         &self,
         shard: ShardId,
         kind: impl FnOnce(&Placement) -> Result<ProposalKind, String>,
@@ -241,6 +250,7 @@ impl Admin for AdminService {
     }
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
+        let supported = version_of_joiner(&request);
         let request = request.into_inner();
         let cluster_id = self
             .host
@@ -249,6 +259,7 @@ impl Admin for AdminService {
         if !request.cluster_id.is_empty() && request.cluster_id != cluster_id {
             return Err(Status::permission_denied("this host belongs to another cluster"));
         }
+        self.host.admit_version(supported)?;
         let host = NewHost {
             address: request.address,
             zone: Zone(request.zone),
@@ -265,6 +276,8 @@ impl Admin for AdminService {
             Applied::Accepted(Accepted::Joined { host, .. }) => Ok(Response::new(JoinReply {
                 cluster_id,
                 host_id: host.0,
+                // Again, since the version may have risen before the entry.
+                cluster_version: self.host.admit_version(supported)?.0,
                 peers: self.newest_map().encode().into(),
             })),
             Applied::Accepted(other) => Err(Status::internal(format!("an unexpected answer: {other:?}"))),
@@ -534,7 +547,9 @@ impl Admin for AdminService {
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainReply>, Status> {
         let Some(controller) = self.host.controller() else {
-            return self.leader(&request)?.explain(passed_on(request)).await;
+            return AdminClient::new(self.leader(&request)?)
+                .explain(passed_on(request))
+                .await;
         };
         let shard = ShardId(request.into_inner().shard_id);
         let outlook = controller.explain(shard).await.map_err(balance_status)?;
@@ -545,7 +560,9 @@ impl Admin for AdminService {
 
     async fn dry_run(&self, request: Request<DryRunRequest>) -> Result<Response<DryRunReply>, Status> {
         let Some(controller) = self.host.controller() else {
-            return self.leader(&request)?.dry_run(passed_on(request)).await;
+            return AdminClient::new(self.leader(&request)?)
+                .dry_run(passed_on(request))
+                .await;
         };
         let replicas = request.into_inner().replicas;
         let outlook = controller.dry_run(replicas).await.map_err(balance_status)?;
@@ -676,7 +693,9 @@ impl Admin for AdminService {
         request: Request<SetBalancerRequest>,
     ) -> Result<Response<SetBalancerReply>, Status> {
         let Some(controller) = self.host.controller() else {
-            return self.leader(&request)?.set_balancer(passed_on(request)).await;
+            return AdminClient::new(self.leader(&request)?)
+                .set_balancer(passed_on(request))
+                .await;
         };
         let request = request.into_inner();
         let policy = match request.policy.as_str() {
@@ -701,7 +720,9 @@ impl Admin for AdminService {
         request: Request<CloseWindowRequest>,
     ) -> Result<Response<CloseWindowReply>, Status> {
         let Some(controller) = self.host.controller() else {
-            return self.leader(&request)?.close_window(passed_on(request)).await;
+            return AdminClient::new(self.leader(&request)?)
+                .close_window(passed_on(request))
+                .await;
         };
         let request = request.into_inner();
         let settle = Duration::from_millis(u64::from(request.settle_ms));
@@ -713,7 +734,7 @@ impl Admin for AdminService {
     }
 }
 
-fn passed_on<T>(request: Request<T>) -> Request<T> {
+pub(super) fn passed_on<T>(request: Request<T>) -> Request<T> {
     let times = times_forwarded(&request) + 1;
     let mut passed = Request::new(request.into_inner());
     passed
@@ -753,6 +774,7 @@ fn limit(asked: u32) -> usize {
 fn shard_status(state: &Placement, shard: &placement::Shard) -> ShardStatus {
     let role = |role: Role| match role {
         Role::Voter => "voter".to_owned(),
+        Role::Standby => "standby".to_owned(),
         Role::Learner => "learner".to_owned(),
     };
     let scores = state

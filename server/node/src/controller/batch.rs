@@ -1,0 +1,64 @@
+//! Group commit for the placement log: the proposals and steps of many migrations share an entry.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use placement::{Accepted, ClusterVersion, Command, Response};
+use tokio::sync::oneshot;
+
+use super::{Controller, write};
+
+/// How long the first command of a batch waits for others.
+const LINGER: Duration = Duration::from_millis(5);
+/// Bounds how long applying one entry holds the placement state's lock.
+const COMMANDS_MAX: usize = 256;
+
+type Queued = (Command, oneshot::Sender<Response>);
+
+/// Commands that wait for their entry. Each writer waits for its response, which bounds the queue.
+#[derive(Default)]
+pub(super) struct BatchQueue(Mutex<Vec<Queued>>);
+
+impl BatchQueue {
+    /// Whether the command is the first of its batch.
+    fn push(&self, queued: Queued) -> bool {
+        let mut queue = self.lock();
+        queue.push(queued);
+        queue.len() == 1
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Queued>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Controller {
+    /// Writes a command together with those of the next few milliseconds. `None` if its outcome is unknown.
+    pub(super) async fn write_batched(&self, command: Command) -> Option<Response> {
+        if !self.supports(ClusterVersion::STANDBYS) {
+            return write(&self.local, self.raft_term, &command).await;
+        }
+        let (respond, response) = oneshot::channel();
+        if self.batch.push((command, respond)) {
+            // In a task of its own, so that the others are written even if this caller is cancelled.
+            self.host.spawn(self.clone().flush());
+        }
+        response.await.ok()
+    }
+
+    async fn flush(self) {
+        tokio::time::sleep(LINGER).await;
+        let mut queued = std::mem::take(&mut *self.batch.lock());
+        while !queued.is_empty() {
+            let (commands, writers): (Vec<_>, Vec<_>) =
+                queued.drain(..queued.len().min(COMMANDS_MAX)).unzip();
+            let written = write(&self.local, self.raft_term, &Command::Batch(commands)).await;
+            let Some(Response::Accepted(Accepted::Batch(responses))) = written else {
+                return;
+            };
+            for (writer, response) in writers.into_iter().zip(responses) {
+                drop(writer.send(response));
+            }
+        }
+    }
+}

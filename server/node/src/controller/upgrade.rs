@@ -1,0 +1,84 @@
+//! Raises the cluster version once every member supports a higher one.
+//!
+//! Hosts are polled outside the log, since an older host would stop at a new kind of entry. One that does not
+//! answer counts as old, until it is back or decommissioned.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use placement::{ClusterVersion, Command, HostId, HostState, Versions};
+
+use super::Controller;
+use crate::control::VersionRequest;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Controller {
+    /// Ends when the latest version is active.
+    pub(super) async fn upgrade(self) {
+        while !self.supports(ClusterVersion::LATEST) {
+            if let Some(command) = self.poll_versions().await {
+                self.write(&command).await;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    pub(super) fn supports(&self, version: ClusterVersion) -> bool {
+        self.local.machine.state().supports(version)
+    }
+
+    /// The hosts that kept the version from rising at the last poll.
+    pub(crate) fn upgrade_blockers(&self) -> Vec<HostId> {
+        self.upgrade_blockers.borrow().clone()
+    }
+
+    async fn poll_versions(&self) -> Option<Command> {
+        let (now, polled_index, members) = {
+            let state = self.local.machine.state();
+            let members = state
+                .hosts()
+                .values()
+                .filter(|host| host.state != HostState::Removed);
+            (
+                state.versions(),
+                state.applied_index(),
+                Vec::from_iter(members.map(|host| host.id)),
+            )
+        };
+        let next = ClusterVersion(now.active.0 + 1);
+        let replies = join_all(members.iter().map(|host| self.version_of(*host, now.announced))).await;
+        let blockers = members
+            .into_iter()
+            .zip(replies)
+            .filter(|(_, supported)| *supported < Some(next));
+        self.upgrade_blockers
+            .send_replace(blockers.map(|(host, _)| host).collect());
+        if !self.upgrade_blockers().is_empty() {
+            return None;
+        }
+        // Every host has prepared its data directory for the version that this poll announced.
+        let to = Versions {
+            announced: next,
+            active: now.announced,
+        };
+        tracing::info!(announced = %to.announced, active = %to.active, "raising the cluster version");
+        Some(Command::RaiseVersion {
+            to,
+            polled_index,
+            now_ms: self.clock.now_ms(),
+        })
+    }
+
+    async fn version_of(&self, host: HostId, announced: ClusterVersion) -> Option<ClusterVersion> {
+        let request = VersionRequest {
+            cluster_id: self.host.cluster_id()?,
+            to_host: host.0,
+            announced: announced.0,
+        };
+        let mut control = self.control(host).ok()?;
+        let reply = tokio::time::timeout(POLL_TIMEOUT, control.version(request)).await;
+        Some(ClusterVersion(reply.ok()?.ok()?.into_inner().supported))
+    }
+}

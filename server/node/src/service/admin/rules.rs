@@ -1,0 +1,169 @@
+//! The placement admin service: rules, standbys and vote shifts.
+
+use std::time::Duration;
+
+use client::proto::change_replicas_request::Change;
+use client::proto::placement_admin_client::PlacementAdminClient;
+use client::proto::placement_admin_server::{PlacementAdmin, PlacementAdminServer};
+use client::proto::{
+    self, Alarm, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, MigrationReply, RulesReply,
+    RulesRequest, Survive,
+};
+use placement::{
+    Command, HostId, Placement, PrefixRule, ProposalKind, Region, RulesChange, ShardId, Survival, unmet_rules,
+};
+use tonic::{Request, Response, Status};
+
+use super::rpc::{AdminService, FORWARD_TIMEOUT, answer_or_forward, passed_on};
+use crate::host::Host;
+
+/// How long a host waits for the controller before it reports the rules from its own replica.
+const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug, thiserror::Error)]
+#[error("host {0} has no replica of the shard")]
+struct NoReplica(u64);
+
+pub(in crate::service) fn server(host: Host) -> PlacementAdminServer<AdminService> {
+    PlacementAdminServer::new(AdminService { host })
+}
+
+/// One alarm for each rule that cannot be met, naming the first of its shards.
+pub(in crate::service) fn alarms(state: &Placement) -> Vec<Alarm> {
+    let unmet = unmet_rules(state).into_iter().map(|(rule, shards)| Alarm {
+        kind: "RULE".to_owned(),
+        host_id: state.controller().map_or(0, |controller| controller.host.0),
+        shard_id: shards.first().map_or(0, |shard| shard.0),
+        replica_id: 0,
+        since_ms: state.intent().changed_ms().unwrap_or(0),
+        detail: format!(
+            "{rule} ({} of {} shards)",
+            shards.len(),
+            state.data_shards().count()
+        ),
+    });
+    unmet.collect()
+}
+
+#[tonic::async_trait]
+impl PlacementAdmin for AdminService {
+    async fn rules(&self, request: Request<RulesRequest>) -> Result<Response<RulesReply>, Status> {
+        let Some(controller) = self.host.controller() else {
+            let forwarded = async {
+                PlacementAdminClient::new(self.leader(&request)?)
+                    .rules(passed_on(request))
+                    .await
+            };
+            return match tokio::time::timeout(CONTROLLER_TIMEOUT, forwarded).await {
+                Ok(Ok(reply)) => Ok(reply),
+                _ => self.look(rules).map(Response::new),
+            };
+        };
+        let rounds = controller.quorum_rounds().ok();
+        Ok(Response::new(RulesReply {
+            upgrade_waits_for: controller.upgrade_blockers().iter().map(|host| host.0).collect(),
+            quorum_micros: rounds.map(|rounds| rounds.now_micros),
+            zone_quorum_micros: rounds.map(|rounds| rounds.zone_micros),
+            ..self.look(rules)?
+        }))
+    }
+
+    async fn change_rules(
+        &self,
+        request: Request<ChangeRulesRequest>,
+    ) -> Result<Response<ChangeRulesReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::change_rules);
+        let request = request.into_inner();
+        let command = Command::ChangeRules {
+            change: change_of(&request)?,
+            reason: request.reason,
+            now_ms: self.host.now_ms(),
+        };
+        Ok(Response::new(ChangeRulesReply {
+            refused: self.change(command).await?,
+        }))
+    }
+
+    async fn change_replicas(
+        &self,
+        request: Request<ChangeReplicasRequest>,
+    ) -> Result<Response<MigrationReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::change_replicas);
+        let request = request.into_inner();
+        let shard = ShardId(request.shard_id);
+        let change = request
+            .change
+            .ok_or_else(|| Status::invalid_argument("the request names no change"))?;
+        let kind = |state: &Placement| proposal_kind(state, shard, change).map_err(|e| e.to_string());
+        self.propose(shard, kind, request.reason).await
+    }
+}
+
+fn rules(state: &Placement) -> RulesReply {
+    let survive = match state.intent().survive() {
+        None => Survive::Unspecified,
+        Some(Survival::Zone) => Survive::Zone,
+        Some(Survival::Region) => Survive::Region,
+    };
+    let prefixes = state.intent().prefixes().iter().map(|rule| proto::PrefixRule {
+        prefix: rule.prefix.clone().into(),
+        regions: rule.regions.iter().map(ToString::to_string).collect(),
+        home_region: rule.home.clone().unwrap_or_default().0,
+    });
+    RulesReply {
+        survive: survive.into(),
+        replication_factor: state.rules().replication_factor,
+        standbys_max: state.intent().standbys_max(),
+        prefixes: prefixes.collect(),
+        unmet: alarms(state),
+        cluster_version: state.versions().active.0,
+        ..RulesReply::default()
+    }
+}
+
+fn change_of(request: &ChangeRulesRequest) -> Result<RulesChange, Status> {
+    let survive = match Survive::try_from(request.survive) {
+        Ok(Survive::Unspecified) => None,
+        Ok(Survive::Zone) => Some(Survival::Zone),
+        Ok(Survive::Region) => Some(Survival::Region),
+        Err(_) => {
+            return Err(Status::invalid_argument(
+                "the survival goal must be zone or region",
+            ));
+        }
+    };
+    Ok(RulesChange {
+        survive,
+        replication_factor: request.replication_factor,
+        standbys_max: request.standbys_max,
+        set_prefix: request.set_prefix.clone().map(|rule| PrefixRule {
+            prefix: rule.prefix.into(),
+            regions: rule.regions.into_iter().map(Region).collect(),
+            home: (!rule.home_region.is_empty()).then_some(Region(rule.home_region)),
+        }),
+        remove_prefix: request.remove_prefix.clone().map(Into::into),
+    })
+}
+
+fn proposal_kind(state: &Placement, shard: ShardId, change: Change) -> Result<ProposalKind, NoReplica> {
+    let replica_on = |host: u64| {
+        state
+            .shard(shard)
+            .and_then(|shard| shard.replica_on(HostId(host)))
+            .ok_or(NoReplica(host))
+    };
+    Ok(match change {
+        Change::AddStandby(host) => ProposalKind::AddStandby { to: HostId(host) },
+        Change::RemoveStandby(host) => ProposalKind::RemoveStandby {
+            from: replica_on(host)?,
+        },
+        Change::Shift(shift) => ProposalKind::Shift {
+            voters: shift
+                .voters
+                .into_iter()
+                .map(replica_on)
+                .collect::<Result<_, _>>()?,
+            to: HostId(shift.home),
+        },
+    })
+}

@@ -1,0 +1,88 @@
+//! `godwit admin rules`, `standby` and `shift`.
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+
+/// The failure that every shard must stay available through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum SurviveArg {
+    /// The loss of one zone; writes can stay within a region
+    Zone,
+    /// The loss of one region; every write waits for a second region
+    Region,
+}
+
+/// Flags of `godwit admin rules`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct RulesArgs {
+    /// The change; without one, the rules are shown.
+    #[command(subcommand)]
+    pub verb: Option<RulesVerb>,
+    /// Reason for the change, kept in the history
+    #[arg(long, global = true, default_value = "", hide_default_value = true)]
+    pub reason: String,
+}
+
+/// Changes of the placement rules.
+#[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
+pub enum RulesVerb {
+    /// Change the rules for all shards
+    #[command(group = ArgGroup::new("rule").required(true).multiple(true))]
+    Set {
+        /// The failure that every shard must stay available through
+        #[arg(long, group = "rule", value_name = "GOAL")]
+        survive: Option<SurviveArg>,
+        /// Voters per shard, 1 to 7
+        #[arg(long, group = "rule", value_name = "R")]
+        replication_factor: Option<u32>,
+        /// The most standbys per shard, 0 to 8
+        #[arg(long, group = "rule", value_name = "N")]
+        standbys_max: Option<u32>,
+    },
+    /// Set the regions of the keys with a prefix, replacing that prefix's rule
+    #[command(group = ArgGroup::new("rule").required(true).multiple(true))]
+    Prefix {
+        /// The prefix; "" for all keys
+        prefix: String,
+        /// The only regions that may hold replicas
+        #[arg(long, group = "rule", value_name = "REGION,REGION", value_delimiter = ',')]
+        regions: Vec<String>,
+        /// The region that holds the home whenever it can
+        #[arg(long, group = "rule", value_name = "REGION")]
+        home: Option<String>,
+    },
+    /// Remove the rule of a prefix
+    Remove {
+        /// The prefix
+        prefix: String,
+    },
+}
+
+/// Flags of `godwit admin standby`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(group = ArgGroup::new("change").required(true))]
+pub struct StandbyArgs {
+    /// The shard's id
+    pub shard: u64,
+    /// Add a standby on this host
+    #[arg(long, group = "change", value_name = "HOST")]
+    pub add: Option<u64>,
+    /// Remove the standby from this host
+    #[arg(long, group = "change", value_name = "HOST")]
+    pub remove: Option<u64>,
+    /// Reason for the change, kept in the history
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub reason: String,
+}
+
+/// Flags of `godwit admin shift`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct ShiftArgs {
+    /// The shard's id
+    pub shard: u64,
+    /// The hosts that are to vote, the new home first; each has a voter or a standby
+    #[arg(long, required = true, value_name = "HOST,HOST", value_delimiter = ',')]
+    pub voters: Vec<u64>,
+    /// Reason for the change, kept in the history
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub reason: String,
+}

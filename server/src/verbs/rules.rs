@@ -1,0 +1,220 @@
+//! Placement rules, standbys and vote shifts: the calls, and their output.
+
+use client::AdminClient;
+use client::proto::change_replicas_request::Change;
+use client::proto::{ChangeReplicasRequest, ChangeRulesRequest, PrefixRule, RulesReply, Survive, VoteShift};
+use serde_json::{Value, json};
+
+use super::admin::{Operator, accepted};
+use super::listing::Listing;
+use super::text::{self, escaped, words};
+use super::{VerbError, connect, documents};
+use crate::cli::{ConnectArgs, RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
+
+const ZONE_CONSEQUENCE: &str = "Shards survive the loss of a zone. If a whole region is lost, those with their quorum there are\n\
+    unavailable until it returns. If it never does, `godwit admin recover` loses their latest writes, and a\n\
+    shard without a replica elsewhere must be restored from a backup.";
+const REGION_CONSEQUENCE: &str =
+    "Shards survive the loss of a region, given hosts in three. Every write waits for a second region.";
+
+impl Operator<'_> {
+    pub(super) async fn rules(&self, args: RulesArgs) -> Result<Listing, VerbError> {
+        if let Some(verb) = args.verb {
+            self.change_rules(ChangeRulesRequest {
+                reason: args.reason,
+                ..request_of(verb)
+            })
+            .await?;
+        }
+        Ok(Listing::Rules(self.calls.rules().await.map_err(self.failed())?))
+    }
+
+    pub(super) async fn standby(&self, args: StandbyArgs) -> Result<Listing, VerbError> {
+        let change = args
+            .add
+            .map(Change::AddStandby)
+            .or(args.remove.map(Change::RemoveStandby));
+        self.change_replicas(args.shard, change, args.reason).await
+    }
+
+    pub(super) async fn shift(&self, args: ShiftArgs) -> Result<Listing, VerbError> {
+        let change = args.voters.first().copied().map(|home| {
+            Change::Shift(VoteShift {
+                home,
+                voters: args.voters,
+            })
+        });
+        self.change_replicas(args.shard, change, args.reason).await
+    }
+
+    async fn change_replicas(
+        &self,
+        shard_id: u64,
+        change: Option<Change>,
+        reason: String,
+    ) -> Result<Listing, VerbError> {
+        let request = ChangeReplicasRequest {
+            shard_id,
+            change,
+            reason,
+        };
+        accepted(self.calls.change_replicas(request).await.map_err(self.failed())?)
+    }
+
+    async fn change_rules(&self, request: ChangeRulesRequest) -> Result<(), VerbError> {
+        let reply = self.calls.change_rules(request).await;
+        match reply
+            .map_err(connect::failed(self.connect, "godwit admin rules"))?
+            .refused
+        {
+            message if message.is_empty() => Ok(()),
+            message => Err(VerbError::Refused { message }),
+        }
+    }
+}
+
+/// Sets the goal of a new cluster, and returns what it means.
+pub(super) async fn set_first_goal(
+    connect: &ConnectArgs,
+    calls: AdminClient,
+    goal: SurviveArg,
+) -> Result<&'static str, VerbError> {
+    let goal = goal_of(Some(goal));
+    let request = ChangeRulesRequest {
+        survive: goal.into(),
+        reason: "godwit init".to_owned(),
+        ..ChangeRulesRequest::default()
+    };
+    Operator { connect, calls }.change_rules(request).await?;
+    Ok(consequence(goal).unwrap_or_default())
+}
+
+pub(super) fn rules_text(rules: &RulesReply) -> String {
+    let general = text::facts([
+        ("survival goal", goal_text(rules)),
+        ("replication factor", rules.replication_factor.to_string()),
+        ("standbys", format!("at most {} per shard", rules.standbys_max)),
+    ]);
+    let row = |rule: &PrefixRule| {
+        [
+            text::quoted(&rule.prefix),
+            escaped(rule.regions.join(", ").as_bytes()),
+            escaped(rule.home_region.as_bytes()),
+        ]
+    };
+    let columns = [words("prefix"), words("regions"), words("home region")];
+    let mut parts = vec![general];
+    parts.extend((!rules.prefixes.is_empty()).then(|| text::table(columns, rules.prefixes.iter().map(row))));
+    parts.extend(consequence(rules.survive()).map(str::to_owned));
+    parts.extend(
+        rules
+            .unmet
+            .iter()
+            .map(|alarm| format!("Not met: {}", escaped(alarm.detail.as_bytes()))),
+    );
+    parts.join("\n\n")
+}
+
+/// The part of `admin status` that is about the cluster version and the goal.
+pub(super) fn summary_text(rules: &RulesReply) -> String {
+    let version = match Vec::from_iter(rules.upgrade_waits_for.iter().map(u64::to_string)).join(", ") {
+        hosts if hosts.is_empty() => rules.cluster_version.to_string(),
+        hosts => format!(
+            "{}; held by host {hosts} (down, an older build, or cluster_version_max)",
+            rules.cluster_version
+        ),
+    };
+    text::facts([("cluster version", version), ("survival goal", goal_text(rules))])
+}
+
+pub(super) fn rules_document(rules: &RulesReply) -> Value {
+    let prefix = |rule: &PrefixRule| {
+        json!({
+            "prefix": text::octets(&rule.prefix),
+            "regions": rule.regions,
+            "home_region": (!rule.home_region.is_empty()).then_some(&rule.home_region),
+        })
+    };
+    json!({
+        "survive": goal_name(rules.survive()),
+        "replication_factor": rules.replication_factor,
+        "standbys_max": rules.standbys_max,
+        "prefixes": documents::each(&rules.prefixes, prefix),
+        "unmet": documents::each(&rules.unmet, documents::alarm),
+        "quorum_micros": rules.quorum_micros,
+        "zone_quorum_micros": rules.zone_quorum_micros,
+    })
+}
+
+fn goal_text(rules: &RulesReply) -> String {
+    let ms = |micros: u64| micros as f64 / 1_000.0;
+    match (
+        goal_name(rules.survive()),
+        rules.quorum_micros.zip(rules.zone_quorum_micros),
+    ) {
+        (Some(name), _) => name.to_owned(),
+        (None, Some((now, zone))) if zone < now => format!(
+            "not chosen; `zone` would cut a write's quorum round trip from {:.1} to {:.1} ms",
+            ms(now),
+            ms(zone)
+        ),
+        (None, Some(_)) => "not chosen; `zone` would gain nothing with the present homes".to_owned(),
+        (None, None) => "not chosen".to_owned(),
+    }
+}
+
+fn goal_name(goal: Survive) -> Option<&'static str> {
+    match goal {
+        Survive::Unspecified => None,
+        Survive::Zone => Some("zone"),
+        Survive::Region => Some("region"),
+    }
+}
+
+fn consequence(goal: Survive) -> Option<&'static str> {
+    match goal {
+        Survive::Unspecified => None,
+        Survive::Zone => Some(ZONE_CONSEQUENCE),
+        Survive::Region => Some(REGION_CONSEQUENCE),
+    }
+}
+
+fn goal_of(goal: Option<SurviveArg>) -> Survive {
+    match goal {
+        None => Survive::Unspecified,
+        Some(SurviveArg::Zone) => Survive::Zone,
+        Some(SurviveArg::Region) => Survive::Region,
+    }
+}
+
+fn request_of(verb: RulesVerb) -> ChangeRulesRequest {
+    let unchanged = ChangeRulesRequest::default();
+    match verb {
+        RulesVerb::Set {
+            survive,
+            replication_factor,
+            standbys_max,
+        } => ChangeRulesRequest {
+            survive: goal_of(survive).into(),
+            replication_factor,
+            standbys_max,
+            ..unchanged
+        },
+        RulesVerb::Prefix {
+            prefix,
+            regions,
+            home,
+        } => ChangeRulesRequest {
+            set_prefix: Some(PrefixRule {
+                prefix: prefix.into(),
+                regions,
+                home_region: home.unwrap_or_default(),
+            }),
+            ..unchanged
+        },
+        RulesVerb::Remove { prefix } => ChangeRulesRequest {
+            remove_prefix: Some(prefix.into()),
+            ..unchanged
+        },
+    }
+}
