@@ -26,6 +26,7 @@ pub mod mutants;
 pub mod native;
 pub mod nemesis;
 pub mod placement;
+mod placement_change;
 pub mod process;
 mod ranges;
 pub mod record;

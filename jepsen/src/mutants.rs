@@ -66,7 +66,7 @@ const fn run(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 28] = [
+const MUTANTS: [Mutant; 31] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -134,6 +134,9 @@ const MUTANTS: [Mutant; 28] = [
     ),
     of("B28", &[SIMULATED]),
     of("B29", &[SIMULATED]),
+    of("B30", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
+    of("B31", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
+    of("B32", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

@@ -2,12 +2,14 @@
 
 use super::fault::{Cure, Struck};
 use super::field::{Field, host_names};
+use crate::placement_change::region_of;
 use crate::process::Signal;
 
-pub(super) const NAMES: [&str; 7] = [
+pub(super) const NAMES: [&str; 8] = [
     "kill-random",
     "kill-leader",
     "kill-minority",
+    "kill-region",
     "kill-all",
     "pause-random",
     "pause-leader",
@@ -19,6 +21,15 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     let taken = match name {
         "kill-leader" | "pause-leader" => field.take(&leader(field).await, 1),
         "kill-minority" => field.take(&all, field.minority()),
+        "kill-region" => {
+            let region = field.pick(&all).map(region_of);
+            let hosts = Vec::from_iter(
+                all.iter()
+                    .copied()
+                    .filter(|host| Some(region_of(*host)) == region),
+            );
+            field.take(&hosts, hosts.len())
+        }
         "kill-all" => field.take(&all, all.len()),
         _ => field.take(&all, 1),
     };

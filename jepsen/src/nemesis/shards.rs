@@ -5,16 +5,22 @@ use futures_util::future::join_all;
 
 use super::fault::{Cure, Struck};
 use super::field::{Field, host_name};
+use crate::generate::Chance;
+use crate::placement_change::PlacementChange;
 use crate::process::{Cluster, Layout};
 use crate::ranges::{first_bytes_within, mergeable};
 
-pub(super) const NAMES: [&str; 6] = [
+pub(super) const NAMES: [&str; 10] = [
     "move-replica",
     "move-home",
     "transfer-storm",
     "split",
     "merge",
     "join",
+    PlacementChange::Standby.name(),
+    PlacementChange::Shift.name(),
+    PlacementChange::Rules.name(),
+    PlacementChange::AutoMove.name(),
 ];
 
 /// Hosts that may join beyond those that the cluster was started with.
@@ -30,7 +36,7 @@ const BURST: usize = 6;
 pub(super) fn unavailable(cluster: &Cluster, name: &str) -> Option<String> {
     let hosts = cluster.numbers().len();
     match name {
-        "move-replica" if hosts <= REPLICAS => {
+        "move-replica" | "standby" | "shift" if hosts <= REPLICAS => {
             Some(format!("every one of {REPLICAS} hosts holds every shard"))
         }
         "join" if !cluster.network().has_place_for(hosts + 1) => {
@@ -50,7 +56,8 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
         "transfer-storm" => storm(name, field, layout).await,
         "split" => split(name, field, &layout).await,
         "merge" => merge(name, field, &layout).await,
-        _ => join(name, field).await?,
+        "join" => join(name, field).await?,
+        _ => change_placement(name, field, &layout).await?,
     };
     Ok(happened.then(|| Struck {
         name: name.to_owned(),
@@ -167,6 +174,26 @@ async fn merge(name: &str, field: &Field<'_>, layout: &Layout) -> bool {
         field.count(name);
     }
     is_accepted
+}
+
+/// Whether the change of this name was accepted.
+async fn change_placement(name: &str, field: &Field<'_>, layout: &Layout) -> anyhow::Result<bool> {
+    let Some(change) = PlacementChange::ALL
+        .into_iter()
+        .find(|change| change.name() == name)
+    else {
+        anyhow::bail!("there is no fault {name}");
+    };
+    field.begin(name, Vec::new());
+    let (hosts, mut chance) = (
+        Vec::from_iter(layout.up()),
+        Chance::new(field.chance(Chance::draw)),
+    );
+    let made = change
+        .request(&field.cluster.admin()?, &layout.shards, &hosts, &mut chance)
+        .await;
+    made.iter().for_each(|made| field.count(made.name()));
+    Ok(made == Some(change))
 }
 
 /// Many home moves, some at a time. It happened if any was accepted.

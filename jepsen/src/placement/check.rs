@@ -296,10 +296,12 @@ impl Picture {
                 }
             }
         }
-        if let Some(dst) = entered
-            .dst
-            .filter(|_| matches!(entered.kind, MigrationKind::Move | MigrationKind::Add))
-        {
+        if let Some(dst) = entered.dst.filter(|_| {
+            matches!(
+                entered.kind,
+                MigrationKind::Move | MigrationKind::Add | MigrationKind::AddStandby
+            )
+        }) {
             self.known_or_new(shard, dst);
         }
         let starts = entered.is_active() && self.migrations.get(&id).is_none_or(|before| !before.is_active());
@@ -345,7 +347,9 @@ impl Picture {
         };
         let mut counts: BTreeMap<(u64, &str), usize> = BTreeMap::new();
         let moving = self.migrations.values().filter(|migration| migration.is_active());
-        for migration in moving.filter(|migration| migration.kind != MigrationKind::Home) {
+        for migration in
+            moving.filter(|migration| !matches!(migration.kind, MigrationKind::Home | MigrationKind::Shift))
+        {
             let src = migration.src.filter(|_| migration.sends());
             let dst = migration.dst.filter(|_| migration.receives());
             for (placed, way) in [(src, "out of"), (dst, "into")] {

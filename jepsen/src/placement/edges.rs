@@ -51,6 +51,27 @@ fn followers(kind: MigrationKind, from: MigrationState) -> &'static [MigrationSt
             Transferring => &[Done, Aborted],
             _ => &[],
         },
+        MigrationKind::AddStandby => match from {
+            Proposed => &[Adding, Rejected],
+            Adding => &[CatchingUp, Aborting],
+            CatchingUp => &[Done, Aborting],
+            Aborting => &[CleaningDst],
+            CleaningDst => &[Aborted],
+            _ => &[],
+        },
+        MigrationKind::RemoveStandby => match from {
+            Proposed => &[Removing, Rejected],
+            Removing => &[Cleaning],
+            Cleaning => &[Done],
+            _ => &[],
+        },
+        MigrationKind::Shift => match from {
+            Proposed => &[Switching, Rejected],
+            Switching => &[Transferring, Aborting],
+            Aborting => &[Transferring, Aborted],
+            Transferring => &[Done],
+            _ => &[],
+        },
         MigrationKind::Split => match from {
             Proposed => &[Splitting, Rejected],
             Splitting => &[Settling],

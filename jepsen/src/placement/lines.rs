@@ -120,4 +120,10 @@ pub enum MigrationKind {
     Merge,
     /// A shard that lost its majority goes on from one survivor.
     Recover,
+    /// A standby more.
+    AddStandby,
+    /// A standby less.
+    RemoveStandby,
+    /// Standbys become voters, and the home moves.
+    Shift,
 }

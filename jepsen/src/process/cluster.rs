@@ -40,9 +40,7 @@ const COMPLAINTS: [&str; 2] = ["panicked at", "assertion"];
 const REDB_SOURCES: &str = "/redb-";
 
 /// Small timings, and a log so small that snapshots and purges are part of every run.
-const HOST_CONFIG: &str = r#"region = "jepsen"
-
-[raft]
+const HOST_CONFIG: &str = r#"[raft]
 heartbeat_ms = 100
 election_min_ms = 500
 election_max_ms = 900
@@ -61,6 +59,9 @@ sweep_rows_min = 0
 
 [balancer]
 enabled = false
+external_windows = true
+dwell_windows = 0
+replica_dwell_windows = 0
 host_moves_max = 64
 dead_after_ms = 8000
 
@@ -167,6 +168,7 @@ impl Cluster {
             address: place.address,
             listen: place.listen,
             zone: format!("z{number}"),
+            region: crate::placement_change::region_of(number),
             folder,
             may_end: false,
             paused: false,

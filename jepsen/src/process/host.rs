@@ -41,6 +41,7 @@ pub(super) struct Host {
     /// What it binds.
     pub(super) listen: String,
     pub(super) zone: String,
+    pub(super) region: String,
     /// Holds `data`, `host.log` and `faults`.
     pub(super) folder: PathBuf,
     /// The hosts it is told to join; only the first host of a cluster has none, and only while it has its disk.
@@ -131,6 +132,7 @@ impl Host {
             format!("--listen={}", self.listen),
             format!("--advertise={}", self.address),
             format!("--zone={}", self.zone),
+            format!("--region={}", self.region),
         ]);
         if !self.join.is_empty() {
             line.push(format!("--join={}", self.join.join(",")));

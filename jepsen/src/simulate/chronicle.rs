@@ -30,6 +30,8 @@ pub(super) struct Chronicle {
     shards: BTreeMap<u64, (u64, Vec<Placed>, Vec<Placed>)>,
     steps: BTreeMap<MigrationId, u64>,
     memberships: BTreeMap<ShardId, u64>,
+    /// The voters that each shard's own log committed, by `conf_ver`.
+    voters: BTreeMap<(ShardId, u64), BTreeSet<ReplicaId>>,
     /// The replica of each shard on each host that runs.
     present: BTreeMap<(usize, ShardId), ReplicaId>,
     /// Which start of each host that was.
@@ -94,6 +96,9 @@ impl Chronicle {
             let status = local.group.status();
             if let Some(index) = status.membership_index {
                 self.memberships.insert(shard, index);
+                if let [voters] = &status.voters[..] {
+                    self.voters.insert((shard, status.stamp.conf_ver), voters.clone());
+                }
                 self.show(Showing::Committed {
                     shard: shard.0,
                     conf_ver: status.stamp.conf_ver,
@@ -174,6 +179,14 @@ impl Chronicle {
 
     fn take_shards(&mut self, placement: &Placement) {
         for shard in placement.data_shards() {
+            if let Some(committed) = self.voters.remove(&(shard.id, shard.epoch.conf_ver))
+                && !shard.voters().map(|(id, _)| id).eq(committed.iter().copied())
+            {
+                self.broken.push(format!(
+                    "{} committed the voters {committed:?}, but placement has {:?}",
+                    shard.id, shard.replicas
+                ));
+            }
             let of_role = |role| {
                 let replicas = shard
                     .replicas
@@ -186,7 +199,11 @@ impl Chronicle {
             let shape = (
                 shard.epoch.conf_ver,
                 of_role(placement::Role::Voter),
-                of_role(placement::Role::Learner),
+                [
+                    of_role(placement::Role::Learner),
+                    of_role(placement::Role::Standby),
+                ]
+                .concat(),
             );
             if self.shards.get(&shard.id.0) != Some(&shape) {
                 self.shards.insert(shard.id.0, shape.clone());

@@ -18,6 +18,7 @@ mod plan;
 mod schedule;
 mod seams;
 mod spoil;
+mod survival;
 mod weather;
 mod world;
 

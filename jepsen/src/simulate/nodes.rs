@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use super::plan::{FaultClass, Plan, pick};
 use super::world::{CLIENTS, STRANGER, World, addresses, client_config, endpoint};
 use crate::generate::Chance;
+use crate::placement_change::{PlacementChange, lift_prefix_rules};
 use crate::ranges::{first_bytes_within, first_gap, mergeable};
 use crate::record::Recorder;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
@@ -175,6 +176,9 @@ async fn operate(plan: Plan, line: &Line) {
         let pause = plan.move_pause.as_millis() as u64;
         tokio::time::sleep(Duration::from_millis(pause / 2 + operator.chance.below(pause))).await;
         operator.ask(&plan, line).await;
+        if plan.faults.contains(&FaultClass::Placement) {
+            operator.change_placement(line).await;
+        }
     }
     operator.watch_recovery(line).await;
 }
@@ -261,6 +265,26 @@ impl Operator {
             };
             if let Some(kind) = kind {
                 *line.told().asked.entry(kind.to_owned()).or_default() += 1;
+            }
+        }
+    }
+
+    async fn change_placement(&mut self, line: &Line) {
+        for change in PlacementChange::ALL {
+            if line.now() == Stage::Faults
+                && self.chance.permille(if change == PlacementChange::Shift {
+                    900
+                } else {
+                    400
+                })
+                && let Some(shards) = self.shards().await
+                && let Some(made) = change
+                    .request(&self.admin, &shards, &self.hosts, &mut self.chance)
+                    .await
+            {
+                for name in [made.name(), FaultClass::Placement.name()] {
+                    *line.told().asked.entry(name.to_owned()).or_default() += 1;
+                }
             }
         }
     }
@@ -352,6 +376,9 @@ impl Operator {
             tokio::time::sleep(PAUSE).await;
         }
         line.told().homes_at = Some(now());
+        while lift_prefix_rules(&self.admin).await.is_err() {
+            tokio::time::sleep(PAUSE).await;
+        }
         let active = MigrationsRequest {
             include_ended: false,
             limit: 100,

@@ -8,6 +8,7 @@ use std::time::Duration;
 use client::ReadMode;
 
 use crate::generate::Chance;
+use crate::placement_change::region_of;
 
 /// A class of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -47,6 +48,10 @@ pub enum FaultClass {
     StepCrash,
     /// A dead host's address is taken by a host of another cluster, which has shards and replicas of the same ids.
     Stranger,
+    /// All hosts of a region die at one moment, and come back.
+    RegionLoss,
+    /// Standbys come and go, votes shift, rules change, and the planner moves shards.
+    Placement,
 }
 
 impl FaultClass {
@@ -70,12 +75,20 @@ impl FaultClass {
         Self::Stranger,
     ];
 
+    /// Drawn apart from [`FaultClass::ALL`]. With either, the hosts are in three regions.
+    pub const REGIONAL: [Self; 2] = [Self::RegionLoss, Self::Placement];
+
     /// The class of this name.
     ///
     /// # Errors
     /// When there is none; says which there are.
     pub fn named(name: &str) -> Result<Self, String> {
-        let all = || Self::ALL.into_iter().chain([Self::WildClockRates]);
+        let all = || {
+            Self::ALL
+                .into_iter()
+                .chain([Self::WildClockRates])
+                .chain(Self::REGIONAL)
+        };
         all().find(|class| class.name() == name).ok_or_else(|| {
             let known: Vec<&str> = all().map(Self::name).collect();
             format!("no such class of fault; there are {}", known.join(", "))
@@ -102,6 +115,8 @@ impl FaultClass {
             Self::TransferStorm => "transfer-storm",
             Self::StepCrash => "step-crash",
             Self::Stranger => "stranger",
+            Self::RegionLoss => "region-loss",
+            Self::Placement => "placement",
         }
     }
 }
@@ -175,6 +190,12 @@ impl Plan {
                 faults.push(class);
             }
         }
+        let mut regional = Chance::new(seed ^ 0x0067_656f);
+        faults.extend(
+            FaultClass::REGIONAL
+                .into_iter()
+                .filter(|_| regional.permille(500)),
+        );
         let millis =
             |chance: &mut Chance, from: u64, to: u64| Duration::from_millis(from + chance.below(to - from));
         Self {
@@ -203,6 +224,17 @@ impl Plan {
             faults_for: Duration::from_secs(20 + chance.below(6)),
             // Often between two writes, or only while nothing comes through.
             hibernate_after_ms: 10 << chance.below(8),
+        }
+    }
+
+    /// The region of a host, by its number.
+    pub(super) fn region_of(&self, host: usize) -> String {
+        match FaultClass::REGIONAL
+            .iter()
+            .any(|class| self.faults.contains(class))
+        {
+            true => region_of(host),
+            false => "simulated".to_owned(),
         }
     }
 

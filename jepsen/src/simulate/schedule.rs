@@ -10,6 +10,7 @@ use super::chronicle::{Chronicle, Telling};
 use super::invariants::Invariants;
 use super::nodes::{Line, Stage, join};
 use super::plan::{FaultClass, Plan};
+use super::survival;
 use super::weather::Weather;
 use super::world::World;
 use crate::events::Happening;
@@ -17,6 +18,7 @@ use crate::judge::{Demands, Evidence, Facts, Finding, Judgement, Recovery, judge
 use crate::placement::PlacementLine;
 use crate::record::{Recorded, Recorder};
 use crate::workload::{ReadAll, Used, WorkloadName};
+use placement::Survival;
 
 /// How long hosts may take to make a cluster.
 const FORMING_MAX: Duration = Duration::from_secs(60);
@@ -209,6 +211,35 @@ impl Course<'_> {
         });
     }
 
+    /// Kills a whole zone or region, as the survival goal allows. Every group must stay available.
+    fn lose_domain(&mut self, plan: &Plan) {
+        let is_due = plan.faults.contains(&FaultClass::Placement) && self.broken.is_empty();
+        if !is_due
+            || !self.until("placement comes to rest", MIGRATIONS_MAX, |course| {
+                survival::is_at_rest(&course.world)
+            })
+        {
+            return;
+        }
+        let Some((goal, groups)) = survival::promise(&self.world) else {
+            return;
+        };
+        let victim = (plan.seed % plan.hosts as u64) as usize;
+        let is_lost = |host: &usize| {
+            *host == victim || goal == Survival::Region && plan.region_of(*host) == plan.region_of(victim)
+        };
+        for host in (0..plan.hosts).filter(is_lost) {
+            self.world.crash(host);
+            self.checks.host_died(host);
+        }
+        self.line.told().asked.insert(format!("survive-{goal}"), 1);
+        self.until(
+            &format!("every group survives the loss of a {goal}"),
+            HOMES_MAX,
+            |course| survival::available(&course.world).is_superset(&groups),
+        );
+    }
+
     /// Replicas that have not applied the same, or are not the same.
     fn differences(&self) -> Vec<String> {
         let mut states: BTreeMap<u64, Vec<String>> = BTreeMap::new();
@@ -233,6 +264,7 @@ impl Course<'_> {
         });
         let since = |at: Option<Duration>| Some(at?.saturating_sub(healed_at?).as_millis() as u64);
         let differences = self.differences();
+        self.lose_domain(plan);
         let simulated_ms = self.now().as_millis() as u64;
         let mut told = self.line.told();
         self.broken.extend(told.failure.take());
@@ -332,6 +364,7 @@ fn shortfalls(report: &Report, planned: &[FaultClass]) -> Vec<String> {
     let struck = FaultClass::ALL
         .iter()
         .chain(&[FaultClass::WildClockRates])
+        .chain(&FaultClass::REGIONAL)
         .filter(|class| report.faults.contains_key(class.name()))
         .count();
     if struck < CLASSES_MIN.min(planned.len()) {

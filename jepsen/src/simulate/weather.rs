@@ -13,6 +13,7 @@ use super::spoil;
 use super::world::World;
 use crate::events::Happening;
 use crate::generate::Chance;
+use crate::placement_change::region_of;
 use crate::record::Recorder;
 
 /// Faults in force at one time.
@@ -83,7 +84,10 @@ impl Weather {
         let driven = |class: &FaultClass| {
             !matches!(
                 class,
-                FaultClass::ClockRates | FaultClass::WildClockRates | FaultClass::TransferStorm
+                FaultClass::ClockRates
+                    | FaultClass::WildClockRates
+                    | FaultClass::TransferStorm
+                    | FaultClass::Placement
             )
         };
         Self {
@@ -184,6 +188,10 @@ impl Weather {
             FaultClass::PowerCut | FaultClass::SyncError | FaultClass::DiskFull if down => return,
             FaultClass::Crash => self.kill(vec![victim], &mut fault, world, checks),
             FaultClass::CrashAll => self.kill((0..count).collect(), &mut fault, world, checks),
+            FaultClass::RegionLoss => {
+                let region = (0..count).filter(|host| region_of(*host) == region_of(victim));
+                self.kill(region.collect(), &mut fault, world, checks);
+            }
             FaultClass::PowerCut => {
                 world.hosts[victim].disk.cut_power_after(self.chance.below(60));
                 fault.hosts.push(victim);
@@ -221,7 +229,10 @@ impl Weather {
                 checks.host_died(victim);
                 fault.hosts.push(victim);
             }
-            FaultClass::ClockRates | FaultClass::WildClockRates | FaultClass::TransferStorm => return,
+            FaultClass::ClockRates
+            | FaultClass::WildClockRates
+            | FaultClass::TransferStorm
+            | FaultClass::Placement => return,
         }
         links::impose(class, &fault.links, world);
         let targets = fault.targets();

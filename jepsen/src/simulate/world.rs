@@ -234,7 +234,7 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
         data_dir: "/data".into(),
         listen: endpoint(name),
         zone: format!("zone of {name}"),
-        region: "simulated".into(),
+        region: plan.region_of(name.trim_start_matches('h').parse().unwrap_or(0)),
         join,
         ..HostConfig::default()
     };
@@ -254,6 +254,9 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
     // A watcher waits for it at the end.
     config.watch.progress_interval_ms = 500;
     config.balancer.enabled = false;
+    config.balancer.external_windows = true;
+    config.balancer.dwell_windows = 0;
+    config.balancer.replica_dwell_windows = 0;
     config.balancer.dead_after_ms = 6_000;
     config
 }

@@ -5,7 +5,7 @@
 use jepsen::mutants::Hunting;
 
 /// Bugs of reads, of sessions, of homes, of migrations and of quorums: each found by one of the first schedules.
-const SOME: [&str; 5] = ["B1", "B9", "B10", "B13", "B14"];
+const SOME: [&str; 6] = ["B1", "B9", "B10", "B13", "B14", "B30"];
 
 #[test]
 fn some_seeded_bugs_are_found() {

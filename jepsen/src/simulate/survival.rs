@@ -1,0 +1,63 @@
+//! The promise of a survival goal: with no rule reported as unmet, a whole zone or region can be lost.
+
+use std::collections::BTreeSet;
+
+use placement::{Placement, ShardId, Survival, placement_group_target, repairs, unmet_rules};
+
+use super::world::{SimHost, World};
+
+/// The placement state of the host that has applied most.
+fn newest<T>(world: &World<'_>, read: impl FnOnce(&Placement) -> T) -> Option<T> {
+    let running = world.hosts.iter().filter_map(SimHost::host);
+    running
+        .max_by_key(|host| host.look_at_placement(Placement::applied_index))?
+        .look_at_placement(read)
+}
+
+/// Whether repair and the rules ask for nothing more.
+pub(super) fn is_at_rest(world: &World<'_>) -> bool {
+    let rests = |state: &Placement| {
+        let now_ms = state.now_ms();
+        state.active_migrations().next().is_none()
+            && repairs(state, now_ms).is_empty()
+            && placement_group_target(state, now_ms).is_none()
+    };
+    newest(world, rests) == Some(true)
+}
+
+/// The goal that the cluster claims to meet, and the groups that it holds for.
+pub(super) fn promise(world: &World<'_>) -> Option<(Survival, BTreeSet<ShardId>)> {
+    newest(world, |state| {
+        // A host that is down has taken one failure already.
+        let is_whole = state
+            .hosts()
+            .values()
+            .all(|host| host.accepts() || host.is_lost());
+        let goal = state
+            .intent()
+            .survive()
+            .filter(|_| is_whole && unmet_rules(state).is_empty())?;
+        Some((goal, state.shards().keys().copied().collect()))
+    })?
+}
+
+/// The groups that have a leader, and a majority of their voters on running hosts.
+pub(super) fn available(world: &World<'_>) -> BTreeSet<ShardId> {
+    let hosts = Vec::from_iter(world.hosts.iter().filter_map(SimHost::host));
+    let groups = Vec::from_iter(
+        hosts
+            .iter()
+            .filter_map(|host| host.raft())
+            .flat_map(|raft| raft.groups()),
+    );
+    let running = BTreeSet::from_iter(groups.iter().map(|group| group.replica()));
+    let led = groups.iter().filter(|group| {
+        group.is_leader()
+            && group
+                .status()
+                .voters
+                .iter()
+                .all(|voters| voters.intersection(&running).count() * 2 > voters.len())
+    });
+    led.map(|group| group.id()).collect()
+}
