@@ -87,17 +87,18 @@ async fn only_what_the_balancer_proposes_is_told_as_proposed() {
     let free = hosts.iter().find(|host| !holds(host.host_id)).unwrap();
     let client = cluster.client_from(&free.zone).await;
     let id = shard.shard_id.to_string();
-    let told = eventually("a replica nearby would pay", || async {
+    admin(&cluster, 0, &["pause", "all"]);
+    let (plan, told) = eventually("a replica nearby would pay", || async {
         write_all(&client, &keys(8), "v").await;
-        let plan = admin(&cluster, 0, &["plan", "--dry-run", "--replicas"]);
+        let plan = admin(&cluster, 0, &["plan", "--dry-run"]);
         let told = admin(&cluster, 0, &["explain", &id]);
-        (plan["moves"][0]["kind"] == "move")
-            .then_some(told)
+        (plan["moves"][0]["kind"] == "move" && told["move"]["kind"] == "move")
+            .then_some((plan.clone(), told))
             .ok_or(plan.to_string())
     })
     .await;
-    // The balancer moves homes, and the voters are all as far away.
-    assert!(told["move"].is_null(), "{told}");
+    assert_eq!(plan["moves"][0]["to_host"], free.host_id, "{plan}");
+    assert_eq!(told["move"]["to_host"], free.host_id, "{told}");
 }
 
 /// One of four hosts has no replica of the placement group. It follows the map of the first that has one, which need not

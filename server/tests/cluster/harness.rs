@@ -25,6 +25,8 @@ pub(crate) struct Host {
     pub(crate) settings: Vec<String>,
     /// Variables of its environment.
     pub(crate) environment: Vec<(String, String)>,
+    /// Another build than the one under test.
+    pub(crate) program: Option<String>,
     child: Option<Process>,
 }
 
@@ -63,7 +65,10 @@ impl Host {
             spec.environment
                 .push(("GODWIT_ABORT_AT".to_owned(), points.to_owned()));
         }
-        self.child = Some(spec.start(&[env!("CARGO_BIN_EXE_godwit")]).unwrap());
+        self.child = Some(
+            spec.start(&[self.program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_godwit"))])
+                .unwrap(),
+        );
     }
 
     /// SIGKILL.
@@ -134,6 +139,7 @@ impl Cluster {
                 join: hosts.first().map(|first| first.address.clone()),
                 settings: Vec::new(),
                 environment: Vec::new(),
+                program: None,
                 child: None,
             });
         }
@@ -150,6 +156,7 @@ impl Cluster {
             join: Some(self.hosts[0].address.clone()),
             settings: Vec::new(),
             environment: Vec::new(),
+            program: None,
             child: None,
         });
         self.hosts.len() - 1

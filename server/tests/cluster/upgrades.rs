@@ -1,0 +1,129 @@
+//! A rolling upgrade under load, a rollback, and the rise of the cluster version.
+//!
+//! `PREVIOUS_GODWIT` names a binary of release 0.1. Without it, this build held at version 1 plays that part.
+
+use std::collections::BTreeMap;
+
+use client::Client;
+use tokio_util::sync::CancellationToken;
+
+use super::harness::{Cluster, Host, admin, check_all, eventually, godwit, keys, write_all};
+
+#[derive(Clone, Copy, PartialEq)]
+enum Build {
+    Previous,
+    Held,
+    Current,
+}
+
+fn start(host: &mut Host, build: Build) {
+    host.program = std::env::var("PREVIOUS_GODWIT")
+        .ok()
+        .filter(|_| build == Build::Previous);
+    host.settings = vec!["profiler.window_ms=1000".to_owned()];
+    if build != Build::Current && host.program.is_none() {
+        host.settings.push("cluster_version_max=1".to_owned());
+    }
+    host.start("");
+}
+
+async fn restart(cluster: &mut Cluster, index: usize, build: Build) {
+    cluster.hosts[index].signal("TERM");
+    assert!(cluster.hosts[index].wait_for_end().success());
+    start(&mut cluster.hosts[index], build);
+    eventually("all replicas are equal", || async {
+        let (code, out, err) = godwit(&["--connect", &cluster.hosts[index].address, "admin", "scrub"]);
+        assert!(!out.contains("corrupt"), "{out}");
+        (code == Some(0)).then_some(()).ok_or(out + &err)
+    })
+    .await;
+}
+
+/// Panics if an operation fails.
+async fn load(client: Client, stop: CancellationToken) -> BTreeMap<String, String> {
+    let mut written = BTreeMap::new();
+    for round in (0..).take_while(|_| !stop.is_cancelled()) {
+        written = write_all(&client, &keys(40), &round.to_string()).await;
+        check_all(&client, &written).await;
+    }
+    written
+}
+
+fn assert_formats(cluster: &Cluster, format: u32) {
+    for host in &cluster.hosts {
+        let identity = std::fs::read_to_string(host.folder.join("data/identity")).unwrap();
+        assert!(identity.contains(&format!("\"format\":{format}")), "{identity}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_roll_forward_and_back_until_the_version_rises() {
+    let mut cluster = Cluster::processes(3);
+    cluster
+        .hosts
+        .iter_mut()
+        .for_each(|host| start(host, Build::Previous));
+    cluster.init(4).await;
+    cluster.wait_until_settled(4).await;
+    let stop = CancellationToken::new();
+    let loading = tokio::spawn(load(cluster.client().await, stop.clone()));
+
+    for (index, build) in [Build::Current, Build::Current, Build::Held]
+        .into_iter()
+        .enumerate()
+    {
+        restart(&mut cluster, index, build).await;
+    }
+    let (code, _, err) = godwit(&[
+        "--connect",
+        &cluster.hosts[0].address,
+        "admin",
+        "rules",
+        "set",
+        "--survive",
+        "zone",
+    ]);
+    assert!(
+        code == Some(1) && err.contains("needs cluster version 2"),
+        "{err}"
+    );
+    eventually("the status names the host that holds the version", || async {
+        let status = admin(&cluster, &["status"]);
+        (status["upgrade_waits_for"].as_array().map(Vec::len) == Some(1))
+            .then_some(())
+            .ok_or(status.to_string())
+    })
+    .await;
+
+    for build in [Build::Previous, Build::Current] {
+        for index in 0..3 {
+            assert_formats(&cluster, 2);
+            restart(&mut cluster, index, build).await;
+        }
+    }
+    eventually("the version rises", || async {
+        let status = admin(&cluster, &["status"]);
+        (status["cluster_version"] == 2)
+            .then_some(())
+            .ok_or(status.to_string())
+    })
+    .await;
+    assert_formats(&cluster, 3);
+    assert_eq!(
+        admin(&cluster, &["rules", "set", "--survive", "zone"])["survive"],
+        "zone"
+    );
+    stop.cancel();
+    check_all(&cluster.client().await, &loading.await.unwrap()).await;
+
+    let late = cluster.add_host();
+    start(&mut cluster.hosts[late], Build::Previous);
+    eventually("an older host is refused", || async {
+        let log = std::fs::read_to_string(cluster.hosts[late].folder.join("host.log")).unwrap();
+        log.contains("the cluster is at version 2")
+            .then_some(())
+            .ok_or(log)
+    })
+    .await;
+    assert_eq!(cluster.admin().hosts().await.unwrap().hosts.len(), 3);
+}
