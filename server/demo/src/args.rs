@@ -6,35 +6,42 @@ use clap::Args;
 
 use godwit_node::config::PolicyName;
 
+const QUICK_POLICIES: [PolicyName; 3] = [
+    PolicyName::StaticMajority,
+    PolicyName::EwmaHysteresis,
+    PolicyName::BurnModel,
+];
+
 /// Flags of `godwit demo`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "Six hosts in six zones and three regions run as processes of this binary, with real \
-                        files and an emulated network between zones. The part of the trace before the \
-                        measured slice trains the model; the slice is then replayed under each policy, each \
-                        from the same placement. One host is killed on the way. At the end every \
-                        acknowledged write is read back."
+    after_help = "Six hosts in three regions of two zones run as processes of this binary, with real files \
+                  and an emulated network. The trace before the measured days trains the model. Those days \
+                  are then replayed under each policy, each from the best fixed placement, and clients \
+                  measure their latency. At the end a host is killed, and every acknowledged write is read \
+                  back."
 )]
 pub struct DemoArgs {
-    /// Measure 2 days of the trace instead of 7; ends within 3 minutes on two cores
+    /// Measure 2 days instead of 7, and three policies; ends within 5 minutes on two cores
     #[arg(long)]
     pub quick: bool,
-    /// Measure so many days of the trace; each takes up to a quarter of a minute for each policy
+    /// Measure so many days of the trace; each takes up to a minute for each policy
     #[arg(long, value_name = "N", conflicts_with = "quick", value_parser = clap::value_parser!(u32).range(1..=366))]
     pub days: Option<u32>,
-    /// Trace to replay (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size)
+    /// Trace to replay (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size) [default: built in]
     #[arg(long, value_name = "FILE", requires = "zones")]
     pub trace: Option<PathBuf>,
-    /// Zone and region of each origin of the trace (CSV: origin,zone,region,lat,lon)
+    /// Where each origin of the trace is (CSV: origin,lat,lon or origin,zone,region,lat,lon)
     #[arg(long, value_name = "FILE")]
     pub zones: Option<PathBuf>,
-    /// Policies to measure, in this order [default: all six]
+    /// Policies to measure, in this order [default: all six; with --quick static-majority, ewma-hysteresis
+    /// and burn-model]
     #[arg(long, value_name = "POLICY,POLICY", value_delimiter = ',', value_enum)]
     pub policies: Vec<PolicyName>,
     /// Key ranges to cut the trace's keys into
-    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=1_024))]
+    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_024))]
     pub shards: u32,
-    /// Seed of everything drawn by chance
+    /// Seed of the model's training
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Folder for the hosts' data [default: a temporary one, removed at the end]
@@ -46,15 +53,18 @@ pub struct DemoArgs {
     /// Write the results to FILE as one HTML page with plots
     #[arg(long, value_name = "FILE")]
     pub html: Option<PathBuf>,
+    /// Write each policy's mean latency and price to FILE as an SVG picture
+    #[arg(long, value_name = "FILE")]
+    pub svg: Option<PathBuf>,
 }
 
 impl DemoArgs {
     /// The policies to measure, each once, in order.
     pub fn policies(&self) -> Vec<PolicyName> {
-        let asked = if self.policies.is_empty() {
-            &PolicyName::ALL[..]
-        } else {
-            &self.policies
+        let asked: &[PolicyName] = match self.policies.as_slice() {
+            [] if self.quick => &QUICK_POLICIES,
+            [] => &PolicyName::ALL,
+            named => named,
         };
         let mut policies = Vec::new();
         for policy in asked {

@@ -3,18 +3,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ml::{Forecaster, WindowCounts};
+use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
 use placement::planner::{
-    Counted, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions, PlannedMove,
-    ReplicaView, RttMatrix, plan,
+    Counted, Forecast, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions,
+    PlannedMove, ReplicaView, RttMatrix,
 };
 use placement::{
     Bootstrap, Command, HostId, Limits, NewHost, Partition, Placement, Region, ReplicaId, Role, Rules,
-    ShardId, WindowId, Zone,
+    ShardId, Survival, WindowId, Zone,
 };
 
 use super::hosts::Site;
 use super::score::Score;
 use super::trace::Played;
+
+/// Older forecasts no longer weigh in the phases, so they are not made.
+const HORIZONS_FORECAST: usize = 2;
 
 /// What all policies are played under.
 pub struct Settings<'a> {
@@ -24,6 +28,10 @@ pub struct Settings<'a> {
     pub rtt: &'a RttMatrix,
     /// What replica sets must look like.
     pub rules: Rules,
+    /// The survival goal, if one is chosen.
+    pub survive: Option<Survival>,
+    /// Rounds of moves that bring a policy to its steady state before the first scored window, at most.
+    pub settle_rounds: u32,
     /// How much may move, and how often.
     pub limits: Limits,
     /// What moves are taken to cost.
@@ -54,18 +62,24 @@ pub struct Player {
 /// Plays a policy. `Err`: no cluster can be made of these hosts.
 pub fn play(mut player: Player, played: &Played, settings: &Settings<'_>) -> Result<Score, String> {
     let mut world = World::new(played, settings)?;
-    let mut memory = PlanMemory::default();
     for (at, window) in played.windows.iter().enumerate() {
-        if at >= played.from {
-            if let Some((forecaster, options)) = &player.plans {
-                let planned = world.plan(forecaster.as_ref(), options, &memory, window.window);
-                world.make(&planned, window.window);
-                memory = planned.memory;
+        if let Some((forecaster, options)) = &mut player.plans {
+            if at + HORIZONS_FORECAST * options.horizon_windows as usize >= played.from {
+                let forecast = forecaster.forecast(window.window);
+                world.phases.observe(&forecast, options.horizon_windows);
+                if at == played.from {
+                    world.settle(&forecast, options);
+                }
+                if at >= played.from {
+                    let planned = world.plan(quorum::plan, &forecast, options);
+                    world.make(&planned, window.window);
+                    world.memory = planned.memory;
+                }
             }
-            world.serve(window);
-        }
-        if let Some((forecaster, _)) = &mut player.plans {
             forecaster.observe(window);
+        }
+        if at >= played.from {
+            world.serve(window);
         }
     }
     Ok(world.score)
@@ -75,6 +89,8 @@ struct World<'a> {
     settings: &'a Settings<'a>,
     view: PlacementView,
     zones: BTreeMap<HostId, Zone>,
+    phases: Phases,
+    memory: PlanMemory,
     replicas_made: u64,
     score: Score,
 }
@@ -98,6 +114,8 @@ impl<'a> World<'a> {
                 .map(|(id, host)| (*id, host.zone.clone()))
                 .collect(),
             view,
+            phases: Phases::default(),
+            memory: PlanMemory::default(),
             replicas_made,
             score: Score::default(),
         };
@@ -125,17 +143,25 @@ impl<'a> World<'a> {
         }
     }
 
+    fn settle(&mut self, forecast: &Forecast, options: &PlanOptions) {
+        for _ in 0..self.settings.settle_rounds {
+            let planned = self.plan(quorum::settle, forecast, options);
+            if planned.proposals.is_empty() {
+                break;
+            }
+            self.make(&planned, forecast.window);
+        }
+    }
+
     fn plan(
         &self,
-        forecaster: &(dyn Forecaster + Send + Sync),
+        planner: fn(&QuorumInput<'_>, &PlanMemory) -> Plan,
+        forecast: &Forecast,
         options: &PlanOptions,
-        memory: &PlanMemory,
-        window: WindowId,
     ) -> Plan {
-        let forecast = forecaster.forecast(window);
-        let input = PlanInput {
+        let plan = PlanInput {
             placement: &self.view,
-            forecast: &forecast,
+            forecast,
             replica_forecast: None,
             rtt: self.settings.rtt,
             rules: &self.settings.rules,
@@ -143,48 +169,53 @@ impl<'a> World<'a> {
             costs: &self.settings.costs,
             options,
         };
-        plan(&input, memory)
+        let (goals, phases) = (&Goals::surviving(self.settings.survive), &self.phases);
+        planner(&QuorumInput { plan, goals, phases }, &self.memory)
     }
 
     fn make(&mut self, plan: &Plan, window: WindowId) {
         for planned in &plan.proposals {
-            match planned.kind {
-                MoveKind::Home { to } => self.move_home(planned.shard, to, window),
-                MoveKind::Replica { from, take_home } => self.move_replica(planned, from, take_home, window),
-                kind => unreachable!("`planner::plan` has no {kind:?}"),
-            }
+            self.apply(planned, window);
         }
     }
 
-    fn move_home(&mut self, shard: ShardId, to: ReplicaId, window: WindowId) {
-        if let Some(shard) = self.view.shards.get_mut(&shard) {
-            shard.home = Some(to);
-            shard.home_window = Some(window);
-            self.score.home_moves += 1;
-        }
-    }
-
-    fn move_replica(&mut self, planned: &PlannedMove, from: ReplicaId, take_home: bool, window: WindowId) {
-        self.replicas_made += 1;
-        let made = ReplicaId(self.replicas_made);
+    fn apply(&mut self, planned: &PlannedMove, window: WindowId) {
         let Some(shard) = self.view.shards.get_mut(&planned.shard) else {
             return;
         };
-        shard.replicas.remove(&from);
-        let voter = ReplicaView {
-            host: planned.to,
-            role: Role::Voter,
+        let (removed, added, takes_home) = match planned.kind {
+            MoveKind::Home { .. } => (None, None, true),
+            MoveKind::Replica { from, take_home } => (Some(from), Some(Role::Voter), take_home),
+            MoveKind::AddStandby => (None, Some(Role::Standby), false),
+            MoveKind::RemoveStandby { from } => (Some(from), None, false),
+            MoveKind::Shift { voters } => {
+                for (id, replica) in &mut shard.replicas {
+                    let votes = voters.iter().any(|voter| voter == *id);
+                    replica.role = if votes { Role::Voter } else { Role::Standby };
+                }
+                (None, None, true)
+            }
         };
-        shard.replicas.insert(made, voter);
-        shard.epoch.conf_ver += 1;
-        shard.moved_window = Some(window);
-        self.score.replica_moves += 1;
-        self.score.bytes_moved += shard.bytes;
-        if take_home {
-            self.move_home(planned.shard, made, window);
-        } else if shard.home == Some(from) {
-            let first = shard.replicas.keys().next().copied();
-            shard.home = first;
+        shard.replicas.retain(|id, _| Some(*id) != removed);
+        if let Some(role) = added {
+            self.replicas_made += 1;
+            shard.replicas.insert(
+                ReplicaId(self.replicas_made),
+                ReplicaView {
+                    host: planned.to,
+                    role,
+                },
+            );
+            shard.moved_window = Some(window);
+            self.score.replica_moves += 1;
+            self.score.bytes_moved += shard.bytes;
+        }
+        if takes_home || shard.home_host().is_none() {
+            let home = shard
+                .voters()
+                .find(|(_, host)| !takes_home || *host == planned.to);
+            shard.home = home.map(|(replica, _)| replica);
+            shard.home_window = Some(window);
             self.score.home_moves += 1;
         }
     }
@@ -339,6 +370,8 @@ mod tests {
             sites,
             rtt,
             rules: Rules::default(),
+            survive: None,
+            settle_rounds: 0,
             limits: Limits::default(),
             costs: PlanCosts::default(),
             lease_reads_ppm: 1_000_000,
@@ -405,6 +438,43 @@ mod tests {
             assert_eq!(still.local, if local { 1_000 } else { 0 });
             assert_eq!(still.mean_home_micros(), if local { 500.0 } else { far });
             assert_eq!((moving.local, moving.home_moves), (1_000, u64::from(!local)));
+        }
+    }
+
+    #[test]
+    fn the_quorum_follows_the_home_only_if_a_zone_is_to_be_survived() {
+        let names = ["a1", "a2", "b1", "b2", "c1", "c2"];
+        let sites = names.map(|zone| Site {
+            zone: zone.to_owned(),
+            region: zone[..1].to_owned(),
+            ..sites().remove(0)
+        });
+        let mut rtt = RttMatrix::default();
+        for from in names {
+            for to in names {
+                rtt.insert(
+                    from.into(),
+                    to.into(),
+                    if from[..1] == to[..1] { 1_000 } else { 30_000 },
+                );
+            }
+        }
+        for (goal, micros) in [(Survival::Zone, 2_000), (Survival::Region, 31_000)] {
+            let settings = Settings {
+                survive: Some(goal),
+                lease_reads_ppm: 0,
+                settle_rounds: 8,
+                limits: Limits {
+                    move_dwell_windows: 0,
+                    ..Limits::default()
+                },
+                ..settings(&sites, &rtt)
+            };
+            let mut player = player(&names.map(Zone::from));
+            let (_, options) = player.plans.as_mut().unwrap();
+            (options.mode, options.lease_reads_ppm) = (Mode::HomesAndReplicas, 0);
+            let score = play(player, &played("c2", 10), &settings).unwrap();
+            assert_eq!((score.p99_micros(), score.violations()), (micros, 0), "{goal}");
         }
     }
 

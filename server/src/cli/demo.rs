@@ -25,8 +25,16 @@ mod tests {
     #[test]
     fn the_plain_demo_measures_every_policy() {
         let args = demo(&[]).unwrap();
-        assert_eq!((args.quick, args.shards, args.seed), (false, 64, 1));
+        assert_eq!((args.quick, args.shards, args.seed), (false, 256, 1));
         assert_eq!(args.policies(), PolicyName::ALL);
+        assert_eq!(
+            demo(&["--quick"]).unwrap().policies(),
+            [
+                PolicyName::StaticMajority,
+                PolicyName::EwmaHysteresis,
+                PolicyName::BurnModel
+            ]
+        );
     }
 
     #[test]
@@ -41,6 +49,8 @@ mod tests {
             "r.json",
             "--html",
             "r.html",
+            "--svg",
+            "r.svg",
             "--data-dir",
             "d",
             "--seed",
@@ -67,6 +77,7 @@ mod tests {
             data_dir: Some("d".into()),
             report: Some("r.json".into()),
             html: Some("r.html".into()),
+            svg: Some("r.svg".into()),
         };
         assert_eq!(args, expected);
     }

@@ -115,6 +115,8 @@ impl Stage {
                 replication_factor: args.voters,
                 ..Rules::default()
             },
+            survive: None,
+            settle_rounds: 0,
             limits: Limits::default(),
             costs: plan_costs(),
             lease_reads_ppm: args.lease_reads,

@@ -11,6 +11,7 @@ mod backups;
 mod bad_input;
 mod compat;
 mod control;
+mod demo;
 mod dev;
 mod examples;
 mod explains;

@@ -4,16 +4,13 @@
 use std::time::Duration;
 
 use client::Client;
-use client::proto::ShardStatus;
+use client::proto::{MigrationReply, MoveHomeRequest, MoveReplicaRequest, ShardStatus};
 use hdrhistogram::Histogram;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::DemoError;
-use super::cluster::Cluster;
-use super::ledger::Ledger;
-use super::prepare::Prepared;
-use super::replayer::Replayer;
+use super::cluster::voters;
+use super::{Cluster, DemoError, Trial};
 use crate::DemoArgs;
 use crate::report::{DemoReport, ReplicaMoves, WritePauses};
 
@@ -28,15 +25,13 @@ const BEFORE: Duration = Duration::from_secs(2);
 /// Windows replayed with a host missing, and after its return.
 const WINDOWS_WITHOUT: usize = 3;
 const WINDOWS_AFTER: usize = 2;
+const REASON: &str = "closing segment";
 const LATENCY_MAX_US: u64 = 60_000_000;
 
 /// Runs the segment and adds its figures to the report.
 pub(crate) async fn measure(
     args: &DemoArgs,
-    cluster: &Cluster,
-    replayer: &Replayer<'_>,
-    prepared: &Prepared,
-    ledger: &mut Ledger,
+    trial: &Trial<'_>,
     report: &mut DemoReport,
 ) -> Result<(), DemoError> {
     println!("\nClosing segment");
@@ -45,45 +40,43 @@ pub(crate) async fn measure(
         false => (HOME_MOVES, REPLICA_MOVES),
     };
     // What was planned last may still be under way.
-    cluster
-        .wait_until_served(prepared.ranges.splits().len() + 1)
-        .await?;
-    report.details.home_move_pauses = Some(home_moves(cluster, replayer, prepared, homes).await?);
-    report.details.replica_moves = Some(replica_moves(cluster, replayer, prepared, replicas).await?);
-    kill_and_return(cluster, replayer, prepared, ledger).await
+    trial.cluster.wait_until_idle().await?;
+    report.details.home_move_pauses = Some(home_moves(trial, homes).await?);
+    report.details.replica_moves = Some(replica_moves(trial, replicas).await?);
+    kill_and_return(trial).await
 }
 
 /// Replays on while a host is gone, and after it came back with its data.
-async fn kill_and_return(
-    cluster: &Cluster,
-    replayer: &Replayer<'_>,
-    prepared: &Prepared,
-    ledger: &mut Ledger,
-) -> Result<(), DemoError> {
+async fn kill_and_return(trial: &Trial<'_>) -> Result<(), DemoError> {
+    let Trial {
+        cluster, prepared, ..
+    } = trial;
     let victim = cluster.busiest_home().await?;
     println!("  killing host {} with SIGKILL", victim + 1);
-    cluster.kill(victim).await?;
-    let mut windows = prepared.plan.windows.iter();
+    cluster.hosts.kill(victim)?;
+    let mut windows = prepared
+        .plan
+        .windows
+        .iter()
+        .filter(|window| !window.rows.is_empty());
     for window in windows.by_ref().take(WINDOWS_WITHOUT) {
-        let measured = replayer.replay(window, ledger).await?;
+        let measured = trial.replayer().replay(window).await;
         println!(
             "  without it: {} operations, reads p99 {:.0} ms",
             measured.operations(),
             measured.reads.value_at_quantile(0.99) as f64 / 1000.0
         );
     }
-    cluster.spawn(victim)?;
+    cluster.hosts.restart(victim)?;
     for window in windows.take(WINDOWS_AFTER) {
-        let measured = replayer.replay(window, ledger).await?;
+        let measured = trial.replayer().replay(window).await;
         println!(
             "  with it again: {} operations, reads p99 {:.0} ms",
             measured.operations(),
             measured.reads.value_at_quantile(0.99) as f64 / 1000.0
         );
     }
-    cluster
-        .wait_until_served(prepared.ranges.splits().len() + 1)
-        .await
+    trial.cluster.wait_until_idle().await
 }
 
 /// Writes one key of a shard as fast as answers come, and remembers when each was answered.
@@ -122,41 +115,48 @@ fn probe_key(shard: &ShardStatus) -> String {
 }
 
 /// The client in the zone of a shard's home.
-async fn client_at_home(cluster: &Cluster, replayer: &Replayer<'_>, key: &str) -> Result<Client, DemoError> {
-    let site = cluster
-        .sites()
-        .next()
-        .ok_or_else(|| DemoError::Cluster("no zones".into()))?;
-    let any = replayer.client(&site.zone).await?;
-    match cluster.zone_of(any.locate(key.as_bytes()).home) {
-        Some(zone) => replayer.client(&zone).await,
-        None => Ok(any),
-    }
+async fn client_at_home(cluster: &Cluster, shard: &ShardStatus) -> Result<Client, DemoError> {
+    let zones = cluster.host_zones().await?;
+    let client = zones
+        .get(&shard.home)
+        .map(|zone| cluster.clients.by_zone[zone].clone());
+    client.ok_or_else(|| DemoError::Cluster(format!("shard {} has no home", shard.shard_id)))
 }
 
-async fn home_moves(
-    cluster: &Cluster,
-    replayer: &Replayer<'_>,
-    prepared: &Prepared,
-    moves: usize,
-) -> Result<WritePauses, DemoError> {
+/// The hosts of the voters that do not lead.
+fn followers(shard: &ShardStatus) -> impl Iterator<Item = u64> {
+    voters(shard).filter(|host| *host != shard.home)
+}
+
+fn migration_of(reply: &MigrationReply) -> Option<u64> {
+    if !reply.refused.is_empty() {
+        println!("  a move is left out: {}", reply.refused);
+        return None;
+    }
+    Some(reply.migration_id)
+}
+
+async fn home_moves(trial: &Trial<'_>, moves: usize) -> Result<WritePauses, DemoError> {
+    let Trial {
+        cluster, prepared, ..
+    } = trial;
     let shards = cluster.shards().await?;
     let mut pauses: Vec<u64> = Vec::new();
-    for listed in shards.iter().take(moves) {
-        let shard = cluster.shard(listed.shard_id).await?;
-        let Some(to) = shard
-            .replicas
-            .iter()
-            .find(|replica| replica.host_id != shard.home)
-        else {
+    for shard in shards.iter().take(moves) {
+        let Some(to_host) = followers(shard).next() else {
             continue;
         };
-        let key = probe_key(&shard);
-        let client = client_at_home(cluster, replayer, &key).await?;
+        let key = probe_key(shard);
+        let client = client_at_home(cluster, shard).await?;
         let probe = Probe::start(client, key);
         tokio::time::sleep(BEFORE / 4).await;
         let begun = Instant::now();
-        let Some(migration) = cluster.move_home(shard.shard_id, to.host_id).await? else {
+        let request = MoveHomeRequest {
+            shard_id: shard.shard_id,
+            to_host,
+            reason: REASON.to_owned(),
+        };
+        let Some(migration) = migration_of(&cluster.admin.move_home(request).await?) else {
             probe.end().await?;
             continue;
         };
@@ -207,33 +207,37 @@ fn pause_after(writes: &[(Instant, Instant)], moved: Instant, farthest: Duration
     u64::try_from(longest.saturating_sub(anyway).as_micros()).unwrap_or(u64::MAX)
 }
 
-async fn replica_moves(
-    cluster: &Cluster,
-    replayer: &Replayer<'_>,
-    prepared: &Prepared,
-    moves: usize,
-) -> Result<ReplicaMoves, DemoError> {
+async fn replica_moves(trial: &Trial<'_>, moves: usize) -> Result<ReplicaMoves, DemoError> {
+    let Trial {
+        cluster, prepared, ..
+    } = trial;
     let shards = cluster.shards().await?;
     let zones = cluster.host_zones().await?;
     let distance = |from: u64, to: u64| Some(prepared.rtt.micros(zones.get(&from)?, zones.get(&to)?));
     let mut ratios: Vec<f64> = Vec::new();
-    for listed in shards.iter().rev().take(moves) {
-        let shard = cluster.shard(listed.shard_id).await?;
+    let movable = shards.iter().filter(|shard| shard.replicas.len() < zones.len());
+    for shard in movable.rev().take(moves) {
         let held: Vec<u64> = shard.replicas.iter().map(|replica| replica.host_id).collect();
         // To the nearest host: with a voter farther off every write is slower, however the replica came there.
-        let ways = held.iter().filter(|host| **host != shard.home).flat_map(|from| {
+        let ways = followers(shard).flat_map(|from| {
             let targets = zones.keys().filter(|host| !held.contains(host));
-            targets.map(move |to| (*from, *to))
+            targets.map(move |to| (from, *to))
         });
         let Some((from, to)) = ways.min_by_key(|(from, to)| distance(*from, *to)) else {
             continue;
         };
-        let key = probe_key(&shard);
-        let client = client_at_home(cluster, replayer, &key).await?;
+        let key = probe_key(shard);
+        let client = client_at_home(cluster, shard).await?;
         let probe = Probe::start(client, key);
         tokio::time::sleep(BEFORE).await;
         let begun = Instant::now();
-        let Some(migration) = cluster.move_replica(shard.shard_id, from, to).await? else {
+        let request = MoveReplicaRequest {
+            shard_id: shard.shard_id,
+            from_host: from,
+            to_host: to,
+            reason: REASON.to_owned(),
+        };
+        let Some(migration) = migration_of(&cluster.admin.move_replica(request).await?) else {
             probe.end().await?;
             continue;
         };

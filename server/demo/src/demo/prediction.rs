@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 
 use ml::WindowLength;
 use placement::planner::Mode;
-use placement::{Limits, Rules, ShardId, Zone};
+use placement::{Limits, Rules, ShardId, Survival, Zone};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, voters};
+use super::host_settings::HOST_MOVES_MAX;
 use super::prepare::Prepared;
 use super::{DemoError, REPLICATION_FACTOR};
 use crate::report::{Catalogue, Prediction};
@@ -17,35 +18,43 @@ use godwit_node::config::{BalancerConfig, PolicyName};
 use godwit_node::controller::{forecaster, plan_costs, plan_options};
 use godwit_plansim::{Placed, Player, Settings, Site, play};
 
-/// All reads of the demo rely on a lease.
-const LEASE_READS_PPM: u32 = 1_000_000;
+/// The default read mode uses no lease.
+const LEASE_READS_PPM: u32 = 0;
+/// More than a shard needs to get all its replicas, one in each round.
+const SETTLE_ROUNDS: u32 = 16;
 /// More than a host of the demo will hold.
 const CAPACITY_BYTES: u64 = 1 << 40;
 
-/// Puts homes where each policy begins, and plays all policies from there.
+/// Plays all policies from the best fixed placement, which the cluster must be in.
 pub(crate) async fn predict(
     policies: &[PolicyName],
     cluster: &Cluster,
     prepared: &Prepared,
 ) -> Result<Catalogue<Prediction>, DemoError> {
-    cluster.reset_homes(prepared.open_window()).await?;
     let sites: Vec<Site> = prepared.sites.iter().map(site).collect();
-    let settings = Settings {
+    let mut settings = Settings {
         sites: &sites,
         rtt: &prepared.rtt,
         rules: Rules {
             replication_factor: REPLICATION_FACTOR,
             ..Rules::default()
         },
+        survive: Some(Survival::Zone),
+        settle_rounds: SETTLE_ROUNDS,
         limits: Limits {
+            moves_in_max: HOST_MOVES_MAX,
+            moves_out_max: HOST_MOVES_MAX,
+            move_dwell_windows: 0,
             home_dwell_windows: 0,
             ..Limits::default()
         },
         costs: plan_costs(),
         lease_reads_ppm: LEASE_READS_PPM,
-        placed: placed(cluster, prepared).await?,
+        placed: BTreeMap::new(),
     };
-    let expected = policies.iter().map(|policy| {
+    let mut expected = Catalogue::default();
+    for policy in policies {
+        settings.placed = placed(*policy, cluster, prepared).await?;
         let score =
             play(player(*policy, prepared)?, &prepared.played, &settings).map_err(DemoError::Cluster)?;
         let prediction = Prediction {
@@ -54,12 +63,12 @@ pub(crate) async fn predict(
             latency_mean_us: score.mean_micros(),
             home_moves: score.home_moves,
         };
-        Ok((*policy, prediction))
-    });
-    expected.collect()
+        expected.insert(*policy, prediction);
+    }
+    Ok(expected)
 }
 
-fn site(site: &super::prepare::Site) -> Site {
+fn site(site: &super::Site) -> Site {
     Site {
         host: "host".to_owned(),
         zone: site.zone.0.clone(),
@@ -82,15 +91,21 @@ fn player(policy: PolicyName, prepared: &Prepared) -> Result<Player, DemoError> 
         Some(prepared.model.clone()),
     );
     let forecaster = forecaster.map_err(|error| DemoError::Train(error.to_string()))?;
-    let options = plan_options(policy, Mode::Homes, LEASE_READS_PPM);
+    let options = plan_options(policy, Mode::HomesAndReplicas, LEASE_READS_PPM);
     Ok(Player {
         name: policy.to_string(),
-        plans: forecaster.map(|forecaster| (forecaster, options)),
+        plans: forecaster
+            .filter(|_| policy != PolicyName::StaticMajority)
+            .map(|forecaster| (forecaster, options)),
     })
 }
 
 /// Where the cluster's shards lie, by the numbers that the trace's windows have them under.
-async fn placed(cluster: &Cluster, prepared: &Prepared) -> Result<BTreeMap<ShardId, Placed>, DemoError> {
+async fn placed(
+    policy: PolicyName,
+    cluster: &Cluster,
+    prepared: &Prepared,
+) -> Result<BTreeMap<ShardId, Placed>, DemoError> {
     let zones = cluster.host_zones().await?;
     let zone = |host: u64| {
         let known = zones.get(&host).cloned();
@@ -98,12 +113,17 @@ async fn placed(cluster: &Cluster, prepared: &Prepared) -> Result<BTreeMap<Shard
     };
     let shards = cluster.shards().await?;
     let placed = shards.iter().map(|shard| {
-        let voters = shard.replicas.iter().map(|replica| zone(replica.host_id));
-        let placed = Placed {
-            home: zone(shard.home)?,
-            voters: voters.collect::<Result<_, _>>()?,
+        let mut voters: Vec<u64> = voters(shard).collect();
+        voters.sort_unstable();
+        let home = match policy {
+            PolicyName::StaticHash => voters[shard.shard_id as usize % voters.len()],
+            _ => shard.home,
         };
-        Ok((prepared.ranges.shard_of(&shard.start), placed))
+        let placed = Placed {
+            home: zone(home)?,
+            voters: voters.into_iter().map(zone).collect::<Result<_, _>>()?,
+        };
+        Ok((prepared.played.ranges.shard_of(&shard.start), placed))
     });
     placed.collect()
 }

@@ -1,7 +1,7 @@
 //! Before the cluster: reading the trace, cutting the key space, training the model, and what there is to gain.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use ml::{
     Ewma, Forecaster, HostAffinityModel, HourOfDay, KeyLoad, KeyRanges, LastWindow, Objective, ReplayConfig,
@@ -9,158 +9,170 @@ use ml::{
     WindowCounts, WindowLength, ZoneMap, partition, replay, replay_oracle, train, windows_of,
 };
 use placement::planner::RttMatrix;
-use placement::{WindowId, Zone};
+use placement::{ShardId, WindowId, Zone};
 
-use super::{DemoError, HOUR_MS, REPLICATION_FACTOR};
-use crate::DemoArgs;
-use crate::replay::{ReplayPlan, Trace, TraceLimits};
+use super::topology::{Load, Topology};
+use super::{DemoError, HOUR_MS, REPLICATION_FACTOR, Site, Source};
+use crate::replay::{ReplayPlan, Trace};
 use crate::report::HeadRoom;
 use godwit_node::config::PolicyName;
 use godwit_plansim::Played;
 
-const TRACE: &str = "traces/flights-nyc13/trace.csv.zst";
-const ZONES: &str = "traces/flights-nyc13/zones.csv";
-/// A quick demo trains for fewer passes.
-const QUICK_EPOCHS: usize = 3;
+/// Older history is not read: it would make training and each policy's start slow.
+const HISTORY_MS_MAX: u64 = 180 * 24 * HOUR_MS;
 
-/// A zone with its host.
-#[derive(Debug, Clone)]
-pub(crate) struct Site {
-    pub(crate) zone: Zone,
-    pub(crate) region: String,
+/// What to replay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Workload {
+    /// The trace.
+    pub source: Source,
+    /// Days to measure.
+    pub days: u32,
+    /// Key ranges at most.
+    pub shards: u32,
+    /// The seed of training.
+    pub seed: u64,
 }
 
-/// Everything that is known before a host runs.
-pub(crate) struct Prepared {
-    pub(crate) name: String,
-    pub(crate) trace_file: PathBuf,
-    pub(crate) zones_file: PathBuf,
-    pub(crate) trace: Trace,
-    pub(crate) plan: ReplayPlan,
-    pub(crate) sites: Vec<Site>,
-    pub(crate) rtt: RttMatrix,
-    pub(crate) ranges: KeyRanges,
+/// Everything that is known before a host runs. Regions, key ranges and model depend on the training part
+/// alone.
+pub struct Prepared {
+    /// The trace's name.
+    pub name: String,
+    /// The accesses, each from the zone of one of the sites.
+    pub trace: Trace,
+    /// Which of them train, and which are replayed.
+    pub plan: ReplayPlan,
+    /// Where hosts stand.
+    pub sites: Vec<Site>,
+    /// Round trips between the sites.
+    pub rtt: RttMatrix,
+    pub(super) zones: ZoneMap,
     /// The training part and the measured days, as the simulator plays them.
-    pub(crate) played: Played,
-    pub(crate) model: TrainedModel,
-    pub(crate) head_room: Vec<HeadRoom>,
+    pub(super) played: Played,
+    pub(super) model: TrainedModel,
 }
 
 impl Prepared {
+    /// Reads the trace, chooses regions and key ranges, and trains the model. Prints its progress.
+    pub fn new(workload: &Workload) -> Result<Self, DemoError> {
+        let (mut trace, given) = workload.source.read()?;
+        let mut plan = ReplayPlan::typical(&trace, workload.days, HOUR_MS)?;
+        let oldest_ms = plan.slice.from_ms.saturating_sub(HISTORY_MS_MAX);
+        plan.training.start = trace.rows().partition_point(|row| row.at_ms < oldest_ms);
+        let mut load = Load::new();
+        for row in &trace.rows()[plan.training.clone()] {
+            *load.entry(trace.zone(row).clone()).or_default() += 1;
+        }
+        let Topology {
+            sites,
+            zones,
+            rtt,
+            clients,
+        } = Topology::new(&given, &load)?;
+        trace.rename_zones(&clients);
+        let name = workload.source.name();
+        println!(
+            "{name}: {} accesses train, and the {} of the next {} days are replayed",
+            plan.training.len(),
+            plan.rows(),
+            workload.days
+        );
+        let played = count(&trace, &plan, &zones, workload.shards)?;
+        let model = fit(&played.windows[..played.from], &zones, workload.seed)?;
+        let prepared = Self {
+            name,
+            trace,
+            plan,
+            sites,
+            rtt,
+            zones,
+            played,
+            model,
+        };
+        println!("{}", prepared.describe_network());
+        Ok(prepared)
+    }
+
+    /// Key ranges. A trace with few keys has fewer than were asked for.
+    pub fn shards(&self) -> u32 {
+        self.played.ranges.splits().len() as u32 + 1
+    }
+
+    /// The shortest round trip between each two regions and within each, for people.
+    pub fn describe_network(&self) -> String {
+        let mut least: BTreeMap<String, u32> = BTreeMap::new();
+        for from in &self.sites {
+            for to in self
+                .sites
+                .iter()
+                .filter(|to| *to != from && from.region <= to.region)
+            {
+                let way = match from.region == to.region {
+                    true => "zones of a region".to_owned(),
+                    false => format!("{} to {}", from.region, to.region),
+                };
+                let micros = least.entry(way).or_insert(u32::MAX);
+                *micros = self.rtt.micros(&from.zone, &to.zone).min(*micros);
+            }
+        }
+        let ways = least
+            .iter()
+            .map(|(way, micros)| format!("{way} {:.0} ms", f64::from(*micros) / 1e3));
+        format!("Emulated round trips: {}", ways.collect::<Vec<_>>().join(", "))
+    }
+
     /// The first window of the slice.
-    pub(crate) fn open_window(&self) -> WindowId {
+    pub(super) fn open_window(&self) -> WindowId {
         WindowId(self.plan.slice.from_ms / HOUR_MS)
     }
-}
 
-/// Finds a file of the repository from where the user is: there, or in the sources this was built from.
-fn repository_file(relative: &str) -> PathBuf {
-    let here = PathBuf::from(relative);
-    match here.exists() {
-        true => here,
-        false => Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(relative),
+    /// What each forecast could gain if moves were free.
+    pub(super) fn head_room(&self) -> Vec<HeadRoom> {
+        head_room(
+            &self.played.windows,
+            self.played.from,
+            &self.zones,
+            &self.model,
+            self.open_window(),
+        )
     }
 }
 
-pub(crate) fn prepare(args: &DemoArgs, days: u32) -> Result<Prepared, DemoError> {
-    let trace_file = args.trace.clone().unwrap_or_else(|| repository_file(TRACE));
-    let zones_file = args.zones.clone().unwrap_or_else(|| repository_file(ZONES));
-    let zones = ZoneMap::open(&zones_file)?;
-    let limits = TraceLimits {
-        key_bytes_max: 4 << 10,
-        value_bytes_max: 1 << 20,
-    };
-    let trace = Trace::read(&trace_file, &zones, limits)?;
-    let plan = ReplayPlan::from_the_middle(&trace, days, HOUR_MS)?;
-    println!(
-        "{}: {} accesses, {} keys; the {} before the measured {days} days train, {} are replayed under each policy",
-        trace_file.display(),
-        trace.rows().len(),
-        trace.keys().len(),
-        plan.training.len(),
-        plan.rows()
-    );
-    let loads = training_loads(&trace, &plan, &zones.zones());
-    let sites = sites(&zones, &loads);
-    let ranges = partition::affinity_aware(&loads, args.shards as usize);
-    let windows = windows(&trace, &plan, &ranges, &zones)?;
-    let open = WindowId(plan.slice.from_ms / HOUR_MS);
-    let training = windows.partition_point(|window| window.window < open);
-    let config = TrainConfig {
-        seed: args.seed,
-        epochs: if args.quick {
-            QUICK_EPOCHS
-        } else {
-            TrainConfig::default().epochs
-        },
-        ..TrainConfig::default()
-    };
-    println!("Training the model on {training} windows of one hour ...");
-    let model = train(&windows[..training], &zones.zones(), WindowLength::HOUR, &config)
-        .map_err(|e| DemoError::Train(e.to_string()))?;
-    println!("  {}: {:?}", model.version(), model.metrics());
-    let head_room = head_room(&windows, training, &zones, &model, open);
-    let name = trace_file.parent().and_then(Path::file_name).map_or_else(
-        || trace_file.display().to_string(),
-        |folder| folder.to_string_lossy().into_owned(),
-    );
-    Ok(Prepared {
-        name,
-        sites,
-        rtt: rtt(&zones),
-        trace_file,
-        zones_file,
-        trace,
-        plan,
-        played: Played {
-            ranges: ranges.clone(),
-            windows,
-            from: training,
-            length: WindowLength::HOUR,
-            bytes: BTreeMap::new(),
-            unplaced: 0,
-        },
+fn count(trace: &Trace, plan: &ReplayPlan, zones: &ZoneMap, shards: u32) -> Result<Played, DemoError> {
+    let loads = training_loads(trace, plan, &zones.zones());
+    let ranges = partition::affinity_aware(&loads, shards as usize);
+    let windows = windows(trace, plan, &ranges, zones)?;
+    Ok(Played {
+        from: windows.partition_point(|window| window.window.0 < plan.slice.from_ms / HOUR_MS),
+        bytes: shard_bytes(trace, plan, &ranges),
         ranges,
-        model,
-        head_room,
+        windows,
+        length: WindowLength::HOUR,
+        unplaced: 0,
     })
 }
 
-/// The zones, the one nearest to all accesses first: there the cluster begins, and from there it is controlled.
-fn sites(zones: &ZoneMap, loads: &KeyLoad) -> Vec<Site> {
-    let names = zones.zones();
-    let load = |at: usize| loads.values().filter_map(|load| load.get(at)).sum::<u64>();
-    let load: Vec<u64> = (0..names.len()).map(load).collect();
-    let distance = |from: &Zone| -> u64 {
-        let ways = names.iter().zip(&load);
-        ways.map(|(to, load)| load.saturating_mul(zones.rtt_micros(from, to).unwrap_or(0)))
-            .sum()
+fn fit(windows: &[WindowCounts], zones: &ZoneMap, seed: u64) -> Result<TrainedModel, DemoError> {
+    let default = TrainConfig::default();
+    let config = TrainConfig {
+        seed,
+        // A short trace must not spend all its history on warming up.
+        warm_up_windows: default.warm_up_windows.min(windows.len() / 4),
+        ..default
     };
-    let region = |zone: &Zone| {
-        zones
-            .site(zone)
-            .map_or_else(String::new, |site| site.region.clone())
-    };
-    let mut sites: Vec<Site> = names
-        .iter()
-        .map(|zone| Site {
-            region: region(zone),
-            zone: zone.clone(),
-        })
-        .collect();
-    sites.sort_by_key(|site| distance(&site.zone));
-    sites
-}
-
-fn rtt(zones: &ZoneMap) -> RttMatrix {
-    let mut rtt = RttMatrix::default();
-    for from in zones.zones() {
-        for to in zones.zones() {
-            let micros = zones.rtt_micros(&from, &to).unwrap_or(0);
-            rtt.insert(from.clone(), to, u32::try_from(micros).unwrap_or(u32::MAX));
-        }
-    }
-    rtt
+    println!("Training the model on {} windows of one hour ...", windows.len());
+    let started = Instant::now();
+    let model = train(windows, &zones.zones(), WindowLength::HOUR, &config)
+        .map_err(|e| DemoError::Train(e.to_string()))?;
+    println!(
+        "  {} in {:.1?}; log loss on held-out windows {:.3}, of a moving average {:.3}",
+        model.version(),
+        started.elapsed(),
+        model.metrics().nll,
+        model.metrics().ewma_nll
+    );
+    Ok(model)
 }
 
 fn training_loads(trace: &Trace, plan: &ReplayPlan, zones: &[Zone]) -> KeyLoad {
@@ -185,22 +197,21 @@ fn windows(
     ranges: &KeyRanges,
     zones: &ZoneMap,
 ) -> Result<Vec<WindowCounts>, DemoError> {
-    let rows = &trace.rows()[..plan.windows.last().map_or(0, |window| window.rows.end)];
+    let rows = &trace.rows()[plan.training.start..plan.windows.last().map_or(0, |window| window.rows.end)];
     let entries: Vec<_> = rows.iter().map(|row| trace.entry(row)).collect();
-    let aggregator = WindowAggregator::new(HOUR_MS, ranges.clone(), named_by_zone(zones)?);
+    let aggregator = WindowAggregator::new(HOUR_MS, ranges.clone(), zones.clone());
     windows_of(&entries, aggregator).map_err(|e| DemoError::Train(e.to_string()))
 }
 
-/// A trace's rows name their zone already, so each zone is an origin of its own name.
-fn named_by_zone(zones: &ZoneMap) -> Result<ZoneMap, DemoError> {
-    let mut lines = "origin,zone,region,lat,lon\n".to_owned();
-    for zone in zones.zones() {
-        if let Some(site) = zones.site(&zone) {
-            let line = format!("{zone},{zone},{},{},{}\n", site.region, site.lat, site.lon);
-            lines.push_str(&line);
-        }
+/// The size of each shard's replayed records.
+fn shard_bytes(trace: &Trace, plan: &ReplayPlan, ranges: &KeyRanges) -> BTreeMap<ShardId, u64> {
+    let rows = &trace.rows()[plan.training.end..][..plan.rows()];
+    let records: BTreeMap<&str, u32> = rows.iter().map(|row| (trace.key(row), row.bytes)).collect();
+    let mut bytes = BTreeMap::new();
+    for (key, size) in records {
+        *bytes.entry(ranges.shard_of(key.as_bytes())).or_default() += u64::from(size);
     }
-    Ok(ZoneMap::read(lines.as_bytes())?)
+    bytes
 }
 
 fn head_room(

@@ -1,311 +1,276 @@
-//! Driving a window: each row as its client would, from its zone.
+//! Replays a trace's rows against a [`Store`], each from its zone, and checks what the store keeps.
 //!
-//! Rows of one key run one after another, in the trace's order, so that what a key must hold is known; different keys
-//! run at once.
+//! The load is an open loop at a constant rate, in the trace's order. Scaling the trace's own times instead
+//! would turn a busy hour into a burst, and measure the queue for this machine's CPUs. Rows that write the
+//! same key run one after another, so that what the key must hold is known.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::{Client, ReadMode, RequestOptions};
-use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
-use hdrhistogram::Histogram;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use placement::Zone;
-use tokio::time::Instant;
+use placement::planner::RttMatrix;
+use tokio::time::{Instant, sleep_until};
 
-use super::DemoError;
-use super::cluster::Cluster;
 use super::ledger::Ledger;
-use super::prepare::Prepared;
-use crate::replay::{PlannedWindow, Row, RowKind, Stamp};
+use super::{Access, DemoError, Measured, Store};
+use crate::replay::{PlannedWindow, ReplayPlan, Row, RowKind, Stamp, Trace};
 
+/// The replay's rate. Six hosts and their clients serve it with two cores mostly idle.
+pub const OPERATIONS_PER_S: u32 = 300;
 /// How long an operation may take, retries included.
-const DEADLINE: Duration = Duration::from_secs(20);
-/// Keys served at once.
-const LANES: usize = 128;
-/// A window's rows begin spread over this time, as the trace spreads them over the hour.
-const WINDOW_TAKES: Duration = Duration::from_millis(40);
-/// Bytes of a record before its first write in the slice.
-const RECORD_BYTES: usize = 256;
-const LATENCY_MAX_US: u64 = 60_000_000;
+pub const DEADLINE: Duration = Duration::from_secs(20);
+/// Operations in flight while loading and verifying.
+const CONCURRENCY: usize = 128;
+/// Records of the training part are loaded beside the replayed ones, newest first, up to this many in all.
+const RECORDS: usize = 4_096;
 
-/// What clients saw.
-pub(crate) struct Measured {
-    pub(crate) accesses: u64,
-    pub(crate) local: u64,
-    pub(crate) reads: Histogram<u64>,
-    pub(crate) writes: Histogram<u64>,
-    rtt_sum_us: u64,
+/// Rows that run one after another, each not before its offset into the window.
+type Sequence<'a> = Vec<(Duration, &'a Row)>;
+
+/// A trace's clients on one store.
+pub struct Replayer<'a, S> {
+    store: &'a S,
+    trace: &'a Trace,
+    rtt: &'a RttMatrix,
+    ledger: Mutex<Ledger>,
 }
 
-impl Measured {
-    pub(crate) fn new() -> Self {
-        let histogram = || Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).expect("bounds are constant");
+impl<'a, S: Store> Replayer<'a, S> {
+    /// Starts with no writes on record.
+    pub fn new(store: &'a S, trace: &'a Trace, rtt: &'a RttMatrix) -> Self {
+        let ledger = Mutex::new(Ledger::new(trace.keys().len()));
         Self {
-            accesses: 0,
-            local: 0,
-            reads: histogram(),
-            writes: histogram(),
-            rtt_sum_us: 0,
+            store,
+            trace,
+            rtt,
+            ledger,
         }
     }
 
-    pub(crate) fn add(&mut self, other: &Self) {
-        self.accesses += other.accesses;
-        self.local += other.local;
-        self.rtt_sum_us += other.rtt_sum_us;
-        // Both have the same bounds.
-        self.reads.add(&other.reads).expect("equal bounds");
-        self.writes.add(&other.writes).expect("equal bounds");
-    }
-
-    pub(crate) fn operations(&self) -> u64 {
-        self.reads.len() + self.writes.len()
-    }
-
-    pub(crate) fn local_access_ratio(&self) -> f64 {
-        self.local as f64 / self.accesses.max(1) as f64
-    }
-
-    pub(crate) fn latency_mean_us(&self) -> f64 {
-        let sum = self.reads.mean() * self.reads.len() as f64 + self.writes.mean() * self.writes.len() as f64;
-        sum / self.operations().max(1) as f64
-    }
-
-    pub(crate) fn rtt_mean_us(&self) -> f64 {
-        self.rtt_sum_us as f64 / self.accesses.max(1) as f64
-    }
-}
-
-/// One key's rows in a window, with the writes they will make.
-struct Lane<'a> {
-    /// When it begins, after the window's begin.
-    after: Duration,
-    key: &'a str,
-    rows: Vec<(&'a Row, Option<Stamp>)>,
-}
-
-/// What one lane did.
-struct LaneResult {
-    measured: Measured,
-    acknowledged: Vec<Stamp>,
-    failed: Vec<String>,
-}
-
-/// Clients in every zone.
-pub(crate) struct Replayer<'a> {
-    cluster: &'a Cluster,
-    prepared: &'a Prepared,
-    clients: tokio::sync::OnceCell<BTreeMap<Zone, Client>>,
-    keys: BTreeMap<&'a str, usize>,
-}
-
-impl<'a> Replayer<'a> {
-    pub(crate) fn new(cluster: &'a Cluster, prepared: &'a Prepared) -> Self {
-        let keys = prepared
-            .trace
-            .keys()
-            .iter()
-            .enumerate()
-            .map(|(at, key)| (key.as_str(), at))
-            .collect();
-        Self {
-            cluster,
-            prepared,
-            clients: tokio::sync::OnceCell::new(),
-            keys,
-        }
-    }
-
-    /// The client that stands in a zone.
-    pub(crate) async fn client(&self, zone: &Zone) -> Result<Client, DemoError> {
-        let connect = || async {
-            let mut clients = BTreeMap::new();
-            for site in self.cluster.sites() {
-                clients.insert(site.zone.clone(), self.cluster.client(site, DEADLINE).await?);
+    /// Writes each record once, and returns how many there are. Clients take neighboring keys in turn, so
+    /// that the first policy does not pay for connections and sessions that the others find open.
+    pub async fn load(&self, plan: &ReplayPlan) -> Result<usize, DemoError> {
+        let replayed = plan.windows.iter().flat_map(|window| self.rows(window));
+        let zones: BTreeSet<&Zone> = replayed.clone().map(|row| self.trace.zone(row)).collect();
+        let mut records: BTreeMap<&str, &Row> = replayed.map(|row| (self.trace.key(row), row)).collect();
+        for row in self.trace.rows()[plan.training.clone()].iter().rev() {
+            if records.len() >= RECORDS {
+                break;
             }
-            Ok::<_, DemoError>(clients)
+            records.entry(self.trace.key(row)).or_insert(row);
+        }
+        let at_ms = plan.slice.from_ms.saturating_sub(1);
+        let writes: Vec<_> = records.into_values().zip(zones.iter().copied().cycle()).collect();
+        let write = |&(row, zone): &(&'a Row, &'a Zone)| async move {
+            let written = self
+                .write(
+                    row,
+                    Access {
+                        zone,
+                        at_ms,
+                        ..self.access(row)
+                    },
+                )
+                .await;
+            written.map_err(|e| DemoError::Cluster(format!("a record could not be loaded: {e}")))
         };
-        let clients = self.clients.get_or_try_init(connect).await?;
-        clients
-            .get(zone)
-            .cloned()
-            .ok_or_else(|| DemoError::Cluster(format!("no client stands in {zone}")))
+        stream::iter(&writes)
+            .map(Ok)
+            .try_for_each_concurrent(CONCURRENCY, write)
+            .await?;
+        Ok(writes.len())
     }
 
-    /// Has every client ask for the shard map. One that cannot is sent on by the hosts.
-    pub(crate) async fn refresh_maps(&self) {
-        let clients = self.clients.get().into_iter().flat_map(BTreeMap::values);
-        join_all(clients.map(Client::refresh_map)).await;
+    /// Replays a window. Failed operations are printed, and counted in [`Replayer::errors`].
+    pub async fn replay(&self, window: &PlannedWindow) -> Measured {
+        let (measured, started) = (Mutex::default(), Instant::now());
+        stream::iter(self.schedule(window))
+            .for_each_concurrent(None, |sequence| self.run(sequence, started, &measured))
+            .await;
+        measured.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Writes each record of the slice once.
-    pub(crate) async fn load(&self, ledger: &mut Ledger) -> Result<(), DemoError> {
-        let rows = self
-            .prepared
-            .plan
-            .windows
-            .iter()
-            .flat_map(|window| window.rows.clone());
-        let mut keys: Vec<usize> = rows
-            .map(|row| self.keys[self.prepared.trace.key(&self.prepared.trace.rows()[row])])
-            .collect();
-        keys.sort_unstable();
-        keys.dedup();
-        println!("Loading {} records ...", keys.len());
-        let zone = self.cluster.sites().next().map(|site| site.zone.clone());
-        let zone = zone.ok_or_else(|| DemoError::Cluster("no zones".into()))?;
-        let client = self.client(&zone).await?;
-        let stamps: Vec<Stamp> = keys.into_iter().map(|key| ledger.attempt(key)).collect();
-        let writes = stream::iter(stamps).map(|stamp| {
-            let client = client.clone();
-            let key = self.prepared.trace.keys()[stamp.key as usize].clone();
-            async move { (stamp, client.put(key, stamp.value(RECORD_BYTES)).await) }
-        });
-        let mut writes = writes.buffer_unordered(LANES);
-        while let Some((stamp, written)) = writes.next().await {
-            match written {
-                Ok(_) => ledger.acknowledge(stamp),
-                Err(e) => return Err(DemoError::Cluster(format!("a record could not be loaded: {e}"))),
+    /// Reads back every key with an acknowledged write, and counts those that do not hold it.
+    pub async fn verify(&self) -> u64 {
+        let keys: Vec<usize> = lock(&self.ledger).acknowledged().collect();
+        let reads = stream::iter(keys)
+            .map(|key| self.is_intact(key))
+            .buffer_unordered(CONCURRENCY);
+        reads
+            .fold(0, |lost, intact| async move { lost + u64::from(!intact) })
+            .await
+    }
+
+    /// Operations that have failed so far.
+    pub fn errors(&self) -> u64 {
+        lock(&self.ledger).errors()
+    }
+
+    fn schedule(&self, window: &PlannedWindow) -> Vec<Sequence<'a>> {
+        let mut reads = Vec::new();
+        let mut writes: BTreeMap<usize, Sequence<'a>> = BTreeMap::new();
+        let mut operations = 0;
+        for row in self.rows(window) {
+            let due = (Duration::from_secs(operations) / OPERATIONS_PER_S, row);
+            operations += 1 + u64::from(row.kind == RowKind::Session);
+            match row.kind {
+                RowKind::Read => reads.push(vec![due]),
+                _ => writes.entry(row.key_number()).or_default().push(due),
             }
         }
-        Ok(())
+        writes.into_values().chain(reads).collect()
     }
 
-    /// Replays a window's rows.
-    pub(crate) async fn replay(
+    async fn run(&self, sequence: Sequence<'a>, window_start: Instant, measured: &Mutex<Measured>) {
+        for (offset, row) in sequence {
+            sleep_until(window_start + offset).await;
+            let access = self.access(row);
+            if row.kind != RowKind::Write
+                && let Some(micros) = self.time(access, self.store.get(access), measured).await
+            {
+                lock(measured).reads.saturating_record(micros);
+            }
+            if row.kind != RowKind::Read
+                && let Some(micros) = self.time(access, self.write(row, access), measured).await
+            {
+                lock(measured).writes.saturating_record(micros);
+            }
+        }
+    }
+
+    /// Runs an operation, counts where it was served, and returns its latency in microseconds.
+    async fn time<T>(
         &self,
-        window: &PlannedWindow,
-        ledger: &mut Ledger,
-    ) -> Result<Measured, DemoError> {
-        let lanes = self.lanes(window, ledger);
-        let begun = Instant::now();
-        let running = stream::iter(lanes)
-            .map(|lane| self.run(lane, begun))
-            .buffer_unordered(LANES);
-        let results: Vec<Result<LaneResult, DemoError>> = running.collect().await;
-        let mut total = Measured::new();
-        for result in results {
-            let result = result?;
-            total.add(&result.measured);
-            result
-                .acknowledged
-                .into_iter()
-                .for_each(|stamp| ledger.acknowledge(stamp));
-            for reason in result.failed {
-                eprintln!("  an operation failed: {reason}");
-                ledger.fail();
-            }
+        access: Access<'a>,
+        operation: impl Future<Output = Result<T, impl Display>>,
+        measured: &Mutex<Measured>,
+    ) -> Option<u64> {
+        let started = Instant::now();
+        self.count_failure(access, operation.await)?;
+        let micros = started.elapsed().as_micros() as u64;
+        if let Some(leader) = self.store.leader_zone(access) {
+            let mut measured = lock(measured);
+            measured.accesses += 1;
+            measured.local += u64::from(leader == *access.zone);
+            measured.rtt_sum_us += u64::from(self.rtt.micros(access.zone, &leader));
         }
-        Ok(total)
+        Some(micros)
     }
 
-    fn lanes(&self, window: &PlannedWindow, ledger: &mut Ledger) -> Vec<Lane<'a>> {
-        let mut lanes: BTreeMap<usize, Lane<'a>> = BTreeMap::new();
-        for row in &self.prepared.trace.rows()[window.rows.clone()] {
-            let key = self.prepared.trace.key(row);
-            let number = self.keys[key];
-            let stamp = (row.kind != RowKind::Read).then(|| ledger.attempt(number));
-            let passed = row.at_ms.saturating_sub(window.starts_at_ms) as f64 / super::HOUR_MS as f64;
-            let after = WINDOW_TAKES.mul_f64(passed.min(1.0));
-            let lane = lanes.entry(number).or_insert_with(|| Lane {
-                after,
-                key,
-                rows: Vec::new(),
-            });
-            lane.rows.push((row, stamp));
-        }
-        let mut lanes: Vec<Lane<'a>> = lanes.into_values().collect();
-        lanes.sort_by_key(|lane| lane.after);
-        lanes
+    async fn write(&self, row: &Row, access: Access<'a>) -> Result<(), impl Display> {
+        let stamp = lock(&self.ledger).attempt(row.key_number());
+        let written = self.store.put(access, stamp.value(row.bytes as usize)).await;
+        written.map(|()| lock(&self.ledger).acknowledge(stamp))
     }
 
-    async fn run(&self, lane: Lane<'a>, window_begun: Instant) -> Result<LaneResult, DemoError> {
-        tokio::time::sleep_until(window_begun + lane.after).await;
-        let mut result = LaneResult {
-            measured: Measured::new(),
-            acknowledged: Vec::new(),
-            failed: Vec::new(),
+    async fn is_intact(&self, key: usize) -> bool {
+        // Any row supplies a client; there are at least as many rows as keys.
+        let access = Access {
+            key: &self.trace.keys()[key],
+            ..self.access(&self.trace.rows()[key])
         };
-        for (row, stamp) in lane.rows {
-            let zone = self.prepared.trace.zone(row);
-            let client = self.client(zone).await?.with_options(RequestOptions {
-                deadline: DEADLINE,
-                user_id: Some(self.prepared.trace.user(row).into()),
-                workload_ms: Some(row.at_ms),
-                read_mode: ReadMode::Lease,
-            });
-            if row.kind != RowKind::Write {
-                let begun = Instant::now();
-                match client.get(lane.key.to_owned()).await {
-                    Ok(_) => {
-                        record(&mut result.measured.reads, begun);
-                        self.locate(&client, lane.key, zone, &mut result.measured);
-                    }
-                    Err(e) => result.failed.push(format!("get {}: {e}", lane.key)),
-                }
-            }
-            if let Some(stamp) = stamp {
-                let begun = Instant::now();
-                match client
-                    .put(lane.key.to_owned(), stamp.value(row.bytes as usize))
-                    .await
-                {
-                    Ok(_) => {
-                        record(&mut result.measured.writes, begun);
-                        result.acknowledged.push(stamp);
-                        self.locate(&client, lane.key, zone, &mut result.measured);
-                    }
-                    Err(e) => result.failed.push(format!("put {}: {e}", lane.key)),
-                }
-            }
-        }
-        Ok(result)
+        let read = self.count_failure(access, self.store.get(access).await);
+        read.is_some_and(|value| lock(&self.ledger).admits(key, value.as_deref().and_then(Stamp::of)))
     }
 
-    /// Counts where the operation that has just succeeded was served: the client's map names the home that answered.
-    fn locate(&self, client: &Client, key: &str, zone: &Zone, measured: &mut Measured) {
-        let Some(home) = self.cluster.zone_of(client.locate(key.as_bytes()).home) else {
-            return;
-        };
-        measured.accesses += 1;
-        measured.local += u64::from(home == *zone);
-        measured.rtt_sum_us += u64::from(self.prepared.rtt.micros(zone, &home));
+    fn count_failure<T>(&self, access: Access<'_>, outcome: Result<T, impl Display>) -> Option<T> {
+        if let Err(error) = &outcome {
+            eprintln!("  an operation on {} failed: {error}", access.key);
+            lock(&self.ledger).fail();
+        }
+        outcome.ok()
     }
 
-    /// Reads every key that has an acknowledged write, and counts those that do not hold what they must.
-    pub(crate) async fn verify(&self, ledger: &mut Ledger) -> Result<u64, DemoError> {
-        let mut clients = Vec::new();
-        for site in self.cluster.sites() {
-            clients.push(self.client(&site.zone).await?);
+    fn rows(&self, window: &PlannedWindow) -> &'a [Row] {
+        &self.trace.rows()[window.rows.clone()]
+    }
+
+    fn access(&self, row: &Row) -> Access<'a> {
+        Access {
+            zone: self.trace.zone(row),
+            user: self.trace.user(row),
+            key: self.trace.key(row),
+            at_ms: row.at_ms,
         }
-        let keys: Vec<usize> = ledger.acknowledged().collect();
-        let mut lost = 0;
-        for part in keys.chunks(LANES) {
-            let reads = part.iter().map(|key| {
-                let client = clients[key % clients.len()].clone();
-                let name = self.prepared.trace.keys()[*key].clone();
-                async move { (*key, client.get(name).await) }
-            });
-            for (key, read) in join_all(reads).await {
-                match read {
-                    Ok(read) => {
-                        let stamp = read.pair.and_then(|pair| Stamp::of(&pair.value));
-                        lost += u64::from(!ledger.admits(key, stamp));
-                    }
-                    Err(e) => {
-                        eprintln!("  a record could not be read back: {e}");
-                        ledger.fail();
-                        lost += 1;
-                    }
-                }
-            }
-        }
-        Ok(lost)
     }
 }
 
-fn record(histogram: &mut Histogram<u64>, begun: Instant) {
-    let micros = u64::try_from(begun.elapsed().as_micros()).unwrap_or(LATENCY_MAX_US);
-    histogram.saturating_record(micros.clamp(1, LATENCY_MAX_US));
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use placement::WindowId;
+
+    use super::*;
+    use crate::demo::Source;
+
+    /// Takes 100 ms for a write. Refuses the key `refused`, and acknowledges but drops `dropped`.
+    #[derive(Default)]
+    struct Faulty(Mutex<BTreeMap<String, Bytes>>);
+
+    impl Store for Faulty {
+        async fn get(&self, access: Access<'_>) -> Result<Option<Bytes>, impl Display> {
+            Ok::<_, &str>(lock(&self.0).get(access.key).cloned())
+        }
+
+        async fn put(&self, access: Access<'_>, value: Bytes) -> Result<(), impl Display> {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            match access.key {
+                "refused" => return Err("refused"),
+                "dropped" => {}
+                key => drop(lock(&self.0).insert(key.to_owned(), value)),
+            }
+            Ok(())
+        }
+
+        fn leader_zone(&self, access: Access<'_>) -> Option<Zone> {
+            Some(access.zone.clone())
+        }
+    }
+
+    /// Replays writes that share one timestamp. Returns the paused clock's milliseconds, losses and errors.
+    async fn replay(keys: impl IntoIterator<Item = impl Display>) -> (u128, u64, u64) {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let rows = keys
+            .into_iter()
+            .map(|key| (0, "u", key.to_string(), "jfk", "put", 64));
+        std::fs::write(&file, crate::demo::to_csv(&ml::COLUMNS.join(","), rows)).unwrap();
+        let source = Source {
+            trace: Some(file.path().to_owned()),
+            zones: None,
+        };
+        let (store, trace, rtt) = (Faulty::default(), source.read().unwrap().0, RttMatrix::default());
+        let replayer = Replayer::new(&store, &trace, &rtt);
+        let window = PlannedWindow {
+            window: WindowId(0),
+            starts_at_ms: 0,
+            rows: 0..trace.rows().len(),
+        };
+        let started = Instant::now();
+        let measured = replayer.replay(&window).await;
+        assert_eq!((measured.latency_mean_us() / 1e3).round(), 100.0);
+        (
+            started.elapsed().as_millis(),
+            replayer.verify().await,
+            replayer.errors(),
+        )
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_burst_is_paced_and_writes_of_one_key_do_not_overlap() {
+        assert_eq!(replay(0..=OPERATIONS_PER_S).await, (1_100, 0, 0));
+        assert_eq!(replay(["a"; 3]).await, (300, 0, 0));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn lost_writes_and_failures_are_counted_apart() {
+        let (_, lost, errors) = replay(["a", "dropped", "refused", "refused"]).await;
+        assert_eq!((lost, errors), (1, 2));
+    }
 }

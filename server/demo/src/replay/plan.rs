@@ -100,6 +100,24 @@ impl ReplayPlan {
         Ok(ReplayPlan::of_slice(rows, Slice { from_ms, until_ms }, window_ms))
     }
 
+    /// As [`ReplayPlan::from_the_middle`], but skips holidays and gaps: the slice moves on by whole days until
+    /// it has three quarters of the trace's mean rate. If none has, it stays in the middle.
+    pub fn typical(trace: &Trace, days: u32, window_ms: u64) -> Result<Self, PlanError> {
+        let middle = Self::from_the_middle(trace, days, window_ms)?;
+        let (rows, length_ms) = (trace.rows(), u64::from(days) * DAY_MS);
+        let (first_ms, end_ms) = (rows[0].at_ms, rows[rows.len() - 1].at_ms + window_ms);
+        let mean_rows = rows.len() as f64 * length_ms as f64 / (end_ms - first_ms) as f64;
+        let found = (middle.slice.from_ms..=end_ms - length_ms)
+            .step_by(DAY_MS as usize)
+            .map(|from_ms| Slice {
+                from_ms,
+                until_ms: from_ms + length_ms,
+            })
+            .map(|slice| Self::of_slice(rows, slice, window_ms))
+            .find(|plan| plan.rows() as f64 >= 0.75 * mean_rows);
+        Ok(found.unwrap_or(middle))
+    }
+
     /// The caller has checked that the slice's ends are multiples of the window's length.
     fn of_slice(rows: &[Row], slice: Slice, window_ms: u64) -> Self {
         let before = |at_ms: u64| rows.partition_point(|row| row.at_ms < at_ms);
@@ -187,6 +205,17 @@ mod tests {
         let lengths: Vec<usize> = plan.windows[..6].iter().map(|window| window.rows.len()).collect();
         assert_eq!(lengths, [2, 2, 0, 0, 2, 2]);
         assert_eq!(plan.rows(), 96 - 4);
+    }
+
+    #[test]
+    fn a_typical_slice_skips_quiet_days() {
+        let day = |trace| ReplayPlan::typical(&trace, 1, HOUR_MS).unwrap().slice.from_ms / DAY_MS;
+        let hours = (0..240).filter(|hour| !(125..168).contains(hour));
+        assert_eq!(
+            day(trace(&hours.map(|hour| hour * HOUR_MS).collect::<Vec<_>>())),
+            7
+        );
+        assert_eq!(day(ten_days()), 12);
     }
 
     #[test]

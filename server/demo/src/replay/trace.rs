@@ -72,6 +72,13 @@ pub struct Row {
     zone: u32,
 }
 
+impl Row {
+    /// Its key's index in [`Trace::keys`].
+    pub(crate) fn key_number(&self) -> usize {
+        self.key as usize
+    }
+}
+
 /// A trace whose rows are sorted by time and all have a zone.
 #[derive(Debug)]
 pub struct Trace {
@@ -131,6 +138,13 @@ impl Trace {
             zone: zone as u32,
         });
         Ok(())
+    }
+
+    /// Has the rows of each zone come from the one that `names` gives for it.
+    pub(crate) fn rename_zones(&mut self, names: &BTreeMap<Zone, Zone>) {
+        for zone in &mut self.zones {
+            *zone = names[zone].clone();
+        }
     }
 
     /// All rows, in order of time.

@@ -46,6 +46,32 @@ pub struct PolicyResult {
     pub bytes_moved: u64,
 }
 
+/// What a policy's placement cost, from the best fixed placement to the end of the replay.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+pub struct Price {
+    /// Completed migrations of all kinds.
+    pub migrations: u64,
+    /// Homes that moved to another voter.
+    pub leader_transfers: u64,
+    /// Homes that moved together with their quorum, onto replicas that had the data.
+    pub vote_shifts: u64,
+    /// New replicas that were sent a shard's data.
+    pub replicas_copied: u64,
+    /// Bytes of keys and values in those copies.
+    pub bytes_copied: u64,
+    /// Voters and standbys of a shard, averaged over shards and windows. Each receives every write.
+    pub replicas_per_shard: f64,
+    /// Planned migrations that were refused, aborted or late.
+    pub not_done: u64,
+}
+
+impl Price {
+    /// Homes that moved, with or without their quorum.
+    pub fn home_moves(&self) -> u64 {
+        self.leader_transfers + self.vote_shifts
+    }
+}
+
 /// How it was measured, and figures window by window.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Details {
@@ -56,6 +82,9 @@ pub struct Details {
     /// What the simulator expected of each policy, from where the cluster's shards lay.
     #[serde(default)]
     pub predictions: Catalogue<Prediction>,
+    /// What each policy's placement cost.
+    #[serde(default)]
+    pub prices: Catalogue<Price>,
     /// Each policy's windows, in order of time.
     pub windows: Catalogue<Vec<WindowPoint>>,
     /// How long home moves held up the writes of their shard.
@@ -122,6 +151,9 @@ pub struct WindowPoint {
     pub accesses: u64,
     /// Those whose shard's home stood in the client's zone.
     pub local_accesses: u64,
+    /// Mean latency of all operations.
+    #[serde(default)]
+    pub latency_mean_us: u64,
     /// Median latency of reads.
     pub read_p50_us: u64,
     /// 99th percentile of the latency of reads.
@@ -267,6 +299,7 @@ pub(super) mod tests {
                 local_accesses: accesses * (50 + 3 * rank + 7 * ((hour * (rank + 2)) % 5)) / 100,
                 read_p50_us: 9_000 - 500 * rank + 300 * (hour % 7),
                 read_p99_us: 55_000 + 1_000 * ((hour + rank) % 9),
+                latency_mean_us: 30_000 - 900 * rank,
                 write_p50_us: 20_000,
                 write_p99_us: 80_000,
                 home_moves: if rank < 2 { 0 } else { (hour * rank) % 6 },
@@ -281,6 +314,13 @@ pub(super) mod tests {
             rtt_mean_us: 14_000.0 - 950.0 * rank as f64,
             latency_mean_us: 28_000.0 - 900.0 * rank as f64,
             home_moves: 41 * rank,
+        };
+        let price = |rank: u64| Price {
+            vote_shifts: 40 * rank,
+            replicas_copied: rank,
+            bytes_copied: 1_500_000 * rank,
+            replicas_per_shard: 3.0 + 0.5 * rank as f64,
+            ..Price::default()
         };
         DemoReport {
             ops: 123_456,
@@ -315,6 +355,7 @@ pub(super) mod tests {
                 predictions: ranked()
                     .map(|(policy, rank)| (policy, prediction(rank)))
                     .collect(),
+                prices: ranked().map(|(policy, rank)| (policy, price(rank))).collect(),
                 windows: ranked()
                     .map(|(policy, rank)| (policy, (0..48).map(|hour| point(rank, hour)).collect()))
                     .collect(),

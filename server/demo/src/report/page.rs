@@ -7,7 +7,10 @@ use godwit_node::config::PolicyName;
 
 use super::html::{document, escape, list, section, table};
 use super::plot::{Bar, Mark, Series, bars, lines};
-use super::table::{POLICY_COLUMNS, PREDICTION_COLUMNS, millis, percent, policy_texts, prediction_texts};
+use super::table::{
+    POLICY_COLUMNS, PREDICTION_COLUMNS, PRICE_COLUMNS, millis, percent, policy_texts, prediction_texts,
+    price_texts,
+};
 use super::{DemoReport, PolicyResult, WindowPoint};
 
 /// Lines with more points than this are smoothed.
@@ -24,7 +27,11 @@ pub fn render_page(report: &DemoReport) -> String {
             escape(&title),
             escape(&settings(report))
         ),
-        section("What came out", &(list(&report.findings()) + &policies(report))),
+        section(
+            "What came out",
+            &(list(&[report.headline(), report.findings()].concat()) + &policies(report)),
+        ),
+        section("The price", &prices(report)),
         section("Policies", &summary_bars(report)),
         section("What the simulator had expected", &predictions(report)),
         section("Window by window", &windows(report)),
@@ -55,9 +62,15 @@ fn policies(report: &DemoReport) -> String {
     let row = |(policy, result)| policy_texts(policy, result).to_vec();
     let rows: Vec<Vec<String>> = report.policies.iter().map(row).collect();
     let legend = "<p class=\"small\">Local: accesses served in the client's zone. RTT: mean emulated round trip of an \
-                  access. Latencies in ms. Moves: replicas moved. Homes: home moves. Moved: data sent to new \
+                  access. Latencies in ms. Moves: migrations of all kinds. Copied: data sent to new \
                   replicas.</p>\n";
     table(&POLICY_COLUMNS, &rows) + legend
+}
+
+fn prices(report: &DemoReport) -> String {
+    let row = |(policy, price)| price_texts(policy, price).to_vec();
+    let rows: Vec<Vec<String>> = report.details.prices.iter().map(row).collect();
+    table(&PRICE_COLUMNS, &rows)
 }
 
 fn predictions(report: &DemoReport) -> String {
@@ -98,7 +111,16 @@ fn summary_bars(report: &DemoReport) -> String {
     );
     let local_mark = mark(|optimum| 100.0 * optimum.local_access_ratio);
     let rtt_mark = mark(|optimum| optimum.rtt_mean_us / 1_000.0);
+    let latency = bar_of(
+        |result| result.latency_mean_us / 1_000.0,
+        |value| format!("{value:.2}"),
+    );
     bars(
+        "Mean latency that clients measured",
+        "ms, lower is better",
+        &latency,
+        None,
+    ) + &bars(
         "Accesses served in the client's zone",
         "%, higher is better",
         &local,
@@ -133,6 +155,9 @@ fn windows(report: &DemoReport) -> String {
         lines(title, &format!("{unit}{smoothed}"), &labels, &series)
     };
     [
+        plot("Mean latency", "ms", |point| {
+            latency(point, point.latency_mean_us)
+        }),
         plot("Accesses served in the client's zone", "%", |point| {
             (point.accesses > 0).then(|| 100.0 * point.local_accesses as f64 / point.accesses as f64)
         }),
@@ -247,11 +272,11 @@ mod tests {
             assert!(!page.contains(outside), "{outside}");
         }
         for policy in PolicyName::ALL {
-            // A table row, two bars with a tooltip each, five lines with a legend entry and a tooltip each.
-            assert!(page.matches(policy.as_str()).count() >= 15, "{policy}");
+            // A table row, three bars with a tooltip each, six lines with a legend entry and a tooltip each.
+            assert!(page.matches(policy.as_str()).count() >= 19, "{policy}");
         }
-        assert_eq!(page.matches("<svg").count(), 7);
-        assert_eq!(page.matches("<path").count(), 30);
+        assert_eq!(page.matches("<svg").count(), 9);
+        assert_eq!(page.matches("<path").count(), 36);
         assert!(page.contains("none lost") && page.contains("31.00 ms at the median"));
     }
 

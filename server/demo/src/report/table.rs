@@ -3,7 +3,7 @@
 use comfy_table::presets::UTF8_BORDERS_ONLY;
 use comfy_table::{Cell, CellAlignment, Table};
 
-use super::{DemoReport, HeadRoom, PolicyResult, Prediction};
+use super::{DemoReport, HeadRoom, PolicyResult, Prediction, Price};
 use godwit_node::config::PolicyName;
 
 /// Short, so that the table fits a terminal of 100 columns. Latencies are milliseconds; `mean` is
@@ -17,7 +17,7 @@ pub(super) const POLICY_COLUMNS: [&str; 9] = [
     "read p99",
     "write p99",
     "moves",
-    "moved",
+    "copied",
 ];
 
 /// Each figure as the simulator expected it, and then as it was measured.
@@ -32,6 +32,36 @@ pub(super) const PREDICTION_COLUMNS: [&str; 9] = [
     "home moves",
     "",
 ];
+
+pub(super) const PRICE_COLUMNS: [&str; 6] = [
+    "price",
+    "leader transfers",
+    "vote shifts",
+    "replicas copied",
+    "copies/shard",
+    "not done",
+];
+
+/// What each policy's placement cost.
+pub fn price_table(report: &DemoReport) -> Table {
+    let mut table = empty(&PRICE_COLUMNS);
+    for (policy, price) in report.details.prices.iter() {
+        table.add_row(row(price_texts(policy, price)));
+    }
+    table
+}
+
+/// A policy's line, in the order of [`PRICE_COLUMNS`].
+pub(super) fn price_texts(policy: PolicyName, price: &Price) -> [String; 6] {
+    [
+        policy.to_string(),
+        price.leader_transfers.to_string(),
+        price.vote_shifts.to_string(),
+        price.replicas_copied.to_string(),
+        format!("{:.2}", price.replicas_per_shard),
+        price.not_done.to_string(),
+    ]
+}
 
 /// One line a policy and one for the offline optimum.
 pub fn policy_table(report: &DemoReport) -> Table {
@@ -143,7 +173,7 @@ pub(super) fn millis(micros: f64) -> String {
     format!("{:.2}", micros / 1_000.0)
 }
 
-fn bytes(count: u64) -> String {
+pub(super) fn bytes(count: u64) -> String {
     match count {
         0..10_000 => format!("{count} B"),
         10_000..1_000_000 => format!("{:.0} kB", count as f64 / 1e3),

@@ -2,6 +2,7 @@
 
 use godwit_node::config::PolicyName;
 
+use super::table::{bytes, millis};
 use super::{DemoReport, HeadRoom, PolicyResult};
 
 /// The burn model against the other policies of the same run.
@@ -13,6 +14,8 @@ pub struct Verdict {
     pub most_local: (PolicyName, PolicyResult),
     /// The other policy with the lowest mean round trip.
     pub nearest: (PolicyName, PolicyResult),
+    /// The other policy with the lowest mean latency at the clients.
+    pub fastest: (PolicyName, PolicyResult),
 }
 
 impl Verdict {
@@ -26,10 +29,12 @@ impl Verdict {
         let most_local =
             others().max_by(|(_, a), (_, b)| a.local_access_ratio.total_cmp(&b.local_access_ratio))?;
         let nearest = others().min_by(|(_, a), (_, b)| a.rtt_mean_us.total_cmp(&b.rtt_mean_us))?;
+        let fastest = others().min_by(|(_, a), (_, b)| a.latency_mean_us.total_cmp(&b.latency_mean_us))?;
         Some(Verdict {
             model,
             most_local,
             nearest,
+            fastest,
         })
     }
 
@@ -48,6 +53,34 @@ impl DemoReport {
     /// The offline optimum, which knows the future.
     pub fn optimum(&self) -> Option<&HeadRoom> {
         self.details.head_room.iter().find(|rule| rule.is_optimum)
+    }
+
+    /// The model's mean latency against the fastest other policy's, and then its price. Empty unless both
+    /// were measured.
+    pub fn headline(&self) -> Vec<String> {
+        let Some(Verdict { model, fastest, .. }) = Verdict::of(self) else {
+            return Vec::new();
+        };
+        let (ours, theirs) = (model.latency_mean_us, fastest.1.latency_mean_us);
+        let latency = format!(
+            "Mean latency: {} ms under the model, {} ms under {}, the best other policy: ratio {:.2}{}.",
+            millis(ours),
+            millis(theirs),
+            fastest.0,
+            ours / theirs,
+            if ours < theirs { "" } else { ", NOT faster" }
+        );
+        let price = self.details.prices.get(PolicyName::BurnModel).map(|price| {
+            format!(
+                "The price: {} home moves, {} replicas copied ({}), {:.1} copies per shard instead of {}.",
+                price.home_moves(),
+                price.replicas_copied,
+                bytes(price.bytes_copied),
+                price.replicas_per_shard,
+                self.details.settings.replication_factor
+            )
+        });
+        std::iter::once(latency).chain(price).collect()
     }
 
     /// What the figures say, a sentence each: losses first, then the model, then the optimum.
@@ -122,11 +155,11 @@ fn nearness(verdict: &Verdict) -> String {
 }
 
 fn latency(verdict: &Verdict) -> String {
-    let (rival, result) = verdict.nearest;
+    let (rival, result) = verdict.fastest;
     let millis = (result.latency_mean_us - verdict.model.latency_mean_us) / 1_000.0;
     let than = if millis > 0.0 { "shorter" } else { "LONGER" };
     format!(
-        "Its operations took {:.2} ms {than} than those of {rival} as clients saw them, what its moves disturbed included.",
+        "Its operations took {:.2} ms {than} than those of {rival} as clients saw them.",
         millis.abs()
     )
 }
@@ -167,6 +200,27 @@ mod tests {
             findings[6].contains("within 1.0 points") && findings[6].contains("within 0.25 ms"),
             "{findings:?}"
         );
+    }
+
+    #[test]
+    fn latency_is_compared_with_the_fastest_policy_not_the_nearest() {
+        let mut report = sample();
+        assert!(report.headline()[0].ends_with("ratio 0.97."));
+        let far_but_fast = PolicyResult {
+            rtt_mean_us: 16_000.0,
+            latency_mean_us: 17_000.0,
+            ..PolicyResult::default()
+        };
+        report.policies.insert(PolicyName::StaticMajority, far_but_fast);
+        let text = [report.headline(), report.findings()].concat().join(" ");
+        for part in [
+            "17.00 ms under static-majority",
+            "ratio 1.50, NOT faster",
+            "200 home moves, 5 replicas copied (7.5 MB), 5.5 copies per shard",
+            "8.50 ms LONGER than those of static-majority",
+        ] {
+            assert!(text.contains(part), "{part}: {text}");
+        }
     }
 
     #[test]

@@ -1,0 +1,72 @@
+//! `godwit demo` through the binary, on a small trace whose load follows the sun.
+
+use serde_json::Value;
+
+use crate::harness::godwit;
+
+/// Forty days in which four keys are used from each of three origins for eight hours.
+fn trace() -> String {
+    let mut csv = "timestamp_ms,user_id,data_id,origin,op,size\n".to_owned();
+    for hour in 0..40 * 24 {
+        let origin = ["east", "middle", "west"][hour % 24 / 8];
+        for row in 0..12 {
+            let (at_ms, key) = (hour * 3_600_000 + row * 60_000, row % 4);
+            csv += &format!("{at_ms},{origin}{row},key{key},{origin},session,512\n");
+        }
+    }
+    csv
+}
+
+#[test]
+fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    std::fs::write(path("trace"), trace()).unwrap();
+    std::fs::write(
+        path("zones"),
+        "origin,lat,lon\neast,0,10\nmiddle,0,0\nwest,0,-10\n",
+    )
+    .unwrap();
+    let files = ["trace", "zones", "report", "svg"].map(|name| format!("--{name}={}", path(name).display()));
+    let mut arguments = vec![
+        "demo",
+        "--days=1",
+        "--shards=4",
+        "--policies=burn-model,static-majority",
+    ];
+    arguments.extend(files.iter().map(String::as_str));
+    let (code, out, error) = godwit(&arguments);
+    assert_eq!(code, Some(0), "{out}{error}");
+
+    let report: Value = serde_json::from_slice(&std::fs::read(path("report")).unwrap()).unwrap();
+    let figure = |pointer: &str| report.pointer(pointer).unwrap().as_f64().unwrap();
+    assert_eq!(
+        ["/ops", "/lost_writes", "/errors"].map(figure),
+        [1_152.0, 0.0, 0.0]
+    );
+    for table in ["policies", "details/predictions"] {
+        let rtt = |policy| figure(&format!("/{table}/{policy}/rtt_mean_us"));
+        assert!(rtt("burn-model") < 0.7 * rtt("static-majority"), "{out}");
+    }
+    assert!(figure("/details/prices/burn-model/vote_shifts") > 0.0, "{out}");
+    assert!(figure("/details/prices/burn-model/bytes_copied") > 0.0, "{out}");
+    assert_eq!(
+        figure("/details/prices/static-majority/replicas_per_shard"),
+        3.0,
+        "{out}"
+    );
+    assert!(
+        out.contains("homes_max=") && out.contains("under static-majority"),
+        "{out}"
+    );
+    assert!(std::fs::read_to_string(path("svg")).unwrap().starts_with("<svg"));
+}
+
+#[test]
+fn a_result_that_cannot_be_written_is_refused_before_training() {
+    let directory = tempfile::tempdir().unwrap();
+    let svg = format!("--svg={}/absent/demo.svg", directory.path().display());
+    let (code, out, error) = godwit(&["demo", "--quick", &svg]);
+    assert_eq!((code, out.as_str()), (Some(1), ""));
+    assert!(error.contains("absent/demo.svg"), "{error}");
+}
