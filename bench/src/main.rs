@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bench::compare::{Options, Report, compare, render_page};
 use bench::failover::{Trials, failover};
+use bench::geo::{GeoOptions, geo};
 use bench::migrate::{MigrateOptions, Rounds, migrate};
 use bench::peer::{Etcd, Godwit, Peer, Route};
 use bench::placement::{PlacementOptions, default_traces, placement};
@@ -17,9 +18,10 @@ use bench::scale::{ScaleOptions, scale};
 use bench::training::{TrainingOptions, training};
 use bench::watch::{WatchLoad, watch};
 use clap::Parser;
+use server::demo::{Source, Workload};
 
 use cli::{
-    Cli, Command, CompareArgs, FailoverArgs, Measurement, MigrateArgs, PlacementArgs, ProfileArgs,
+    Cli, Command, CompareArgs, FailoverArgs, GeoArgs, Measurement, MigrateArgs, PlacementArgs, ProfileArgs,
     RestartArgs, ScaleArgs, TrainingArgs, WatchArgs,
 };
 use output::write_json;
@@ -76,6 +78,7 @@ async fn unless_told_to_end(measured: impl Future<Output = anyhow::Result<()>>) 
 async fn measure(measurement: Measurement) -> anyhow::Result<()> {
     match measurement {
         Measurement::Compare(args) => compared(&args).await,
+        Measurement::Geo(args) => compare_across_regions(args).await,
         Measurement::Failover(args) => failed_over(&args).await,
         Measurement::Scale(args) => scaled(&args).await,
         Measurement::Restart(args) => restarted(&args).await,
@@ -208,6 +211,28 @@ async fn migrated(args: &MigrateArgs) -> anyhow::Result<()> {
         print!("{rounds}");
     }
     write_json(json, &rounds)
+}
+
+async fn compare_across_regions(args: GeoArgs) -> anyhow::Result<()> {
+    let json = args.measurement.json.as_deref();
+    json.map_or(Ok(()), output::check)?;
+    let source = args.trace.as_deref().map(Source::in_directory).transpose()?;
+    let options = GeoOptions {
+        workload: Workload {
+            source: source.unwrap_or_default(),
+            days: args.days,
+            shards: args.shards,
+            seed: args.seed,
+        },
+        goals: args.survive,
+        etcd: args.etcd,
+        directory: args.measurement.data,
+        settings: args.measurement.settings,
+    };
+    let report = geo(&options).await?;
+    print!("\n{report}");
+    write_json(json, &report)?;
+    report.check()
 }
 
 async fn watched(args: &WatchArgs) -> anyhow::Result<()> {

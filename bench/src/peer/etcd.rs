@@ -19,9 +19,10 @@ use crate::process::{Launch, Process, free_address};
 use crate::workload::{LEASE_S, Operation};
 use proto::kv_client::KvClient;
 use proto::lease_client::LeaseClient;
+use proto::maintenance_client::MaintenanceClient;
 use proto::watch_client::WatchClient;
 
-mod proto {
+pub(crate) mod proto {
     #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 
     tonic::include_proto!("etcdserverpb");
@@ -39,6 +40,16 @@ const ASK_LIMIT: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug)]
 pub struct Etcd {
     program: PathBuf,
+}
+
+/// The addresses of one member.
+pub(crate) struct Member {
+    /// Where it listens for clients.
+    pub(crate) client: String,
+    /// Where it listens for other members.
+    pub(crate) peer: String,
+    /// What other members dial to reach `peer`.
+    pub(crate) advertised: String,
 }
 
 impl Etcd {
@@ -63,6 +74,46 @@ impl Etcd {
         )?;
         Ok(Self { program })
     }
+
+    /// Starts members with empty disks below `folder`, and waits until one leads.
+    pub(crate) async fn start_members(&self, folder: &Path, members: &[Member]) -> anyhow::Result<Cluster> {
+        let named = |(number, member): (usize, &Member)| format!("m{number}=http://{}", member.advertised);
+        let cluster: Vec<String> = members.iter().enumerate().map(named).collect();
+        let mut processes = Vec::new();
+        for (number, member) in members.iter().enumerate() {
+            let Member {
+                client,
+                peer,
+                advertised,
+            } = member;
+            let home = folder.join(format!("m{number}"));
+            std::fs::create_dir_all(&home)?;
+            let line = vec![
+                self.program.display().to_string(),
+                format!("--name=m{number}"),
+                "--logger=zap".to_owned(),
+                "--log-level=error".to_owned(),
+                format!("--data-dir={}", home.join("data").display()),
+                format!("--listen-client-urls=http://{client}"),
+                format!("--advertise-client-urls=http://{client}"),
+                format!("--listen-peer-urls=http://{peer}"),
+                format!("--initial-advertise-peer-urls=http://{advertised}"),
+                format!("--initial-cluster={}", cluster.join(",")),
+                format!("--quota-backend-bytes={QUOTA_BYTES}"),
+                // Old versions are dropped after five minutes, as godwit's are.
+                "--auto-compaction-mode=periodic".to_owned(),
+                "--auto-compaction-retention=5m".to_owned(),
+            ];
+            let log = home.join("log");
+            processes.push(Process::start(Launch { line, log })?);
+        }
+        let cluster = Cluster {
+            endpoints: members.iter().map(|member| member.client.clone()).collect(),
+            hosts: processes,
+        };
+        until("etcd has a leader", || leader(&cluster.endpoints)).await?;
+        Ok(cluster)
+    }
 }
 
 fn in_python_package() -> Option<PathBuf> {
@@ -81,39 +132,16 @@ impl Peer for Etcd {
     }
 
     async fn start(&self, folder: &Path, hosts: usize) -> anyhow::Result<Cluster> {
-        let address = |_| Ok((free_address()?, free_address()?));
-        let addresses = (0..hosts).map(address).collect::<anyhow::Result<Vec<_>>>()?;
-        let named = |(number, (_, peer)): (usize, &(String, String))| format!("m{number}=http://{peer}");
-        let cluster: Vec<String> = addresses.iter().enumerate().map(named).collect();
-        let mut processes = Vec::new();
-        for (number, (client, peer)) in addresses.iter().enumerate() {
-            let home = folder.join(format!("m{number}"));
-            std::fs::create_dir_all(&home)?;
-            let line = vec![
-                self.program.display().to_string(),
-                format!("--name=m{number}"),
-                "--logger=zap".to_owned(),
-                "--log-level=error".to_owned(),
-                format!("--data-dir={}", home.join("data").display()),
-                format!("--listen-client-urls=http://{client}"),
-                format!("--advertise-client-urls=http://{client}"),
-                format!("--listen-peer-urls=http://{peer}"),
-                format!("--initial-advertise-peer-urls=http://{peer}"),
-                format!("--initial-cluster={}", cluster.join(",")),
-                format!("--quota-backend-bytes={QUOTA_BYTES}"),
-                // Old versions are dropped after five minutes, as godwit's are.
-                "--auto-compaction-mode=periodic".to_owned(),
-                "--auto-compaction-retention=5m".to_owned(),
-            ];
-            let log = home.join("log");
-            processes.push(Process::start(Launch { line, log })?);
+        let mut members = Vec::new();
+        for _ in 0..hosts {
+            let peer = free_address()?;
+            members.push(Member {
+                client: free_address()?,
+                advertised: peer.clone(),
+                peer,
+            });
         }
-        let cluster = Cluster {
-            endpoints: addresses.into_iter().map(|(client, _)| client).collect(),
-            hosts: processes,
-        };
-        until("etcd has a leader", || leader(&cluster.endpoints)).await?;
-        Ok(cluster)
+        self.start_members(folder, &members).await
     }
 
     async fn leader(&self, cluster: &Cluster) -> anyhow::Result<usize> {
@@ -154,8 +182,23 @@ async fn leader(endpoints: &[String]) -> anyhow::Result<String> {
     Err(reason.context("no endpoint leads"))
 }
 
+/// Makes the member at the endpoint `to` the leader.
+pub(crate) async fn move_leader(endpoints: &[String], to: &str) -> anyhow::Result<()> {
+    until("etcd's leader has moved", || async {
+        let status = MaintenanceClient::new(channel(to)?)
+            .status(proto::StatusRequest {})
+            .await?;
+        let target_id = status.into_inner().header.context("no header")?.member_id;
+        let mut leader = MaintenanceClient::new(channel(&leader(endpoints).await?)?);
+        leader.move_leader(proto::MoveLeaderRequest { target_id }).await?;
+        anyhow::ensure!(leads(to).await?, "{to} does not lead");
+        Ok(())
+    })
+    .await
+}
+
 async fn leads(endpoint: &str) -> anyhow::Result<bool> {
-    let mut client = proto::maintenance_client::MaintenanceClient::new(channel(endpoint)?);
+    let mut client = MaintenanceClient::new(channel(endpoint)?);
     let status = client.status(proto::StatusRequest {}).await?.into_inner();
     let own = status.header.map(|header| header.member_id);
     Ok(status.leader != 0 && own == Some(status.leader))

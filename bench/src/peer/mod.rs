@@ -3,7 +3,7 @@
 //! A [`Peer`] starts hosts as processes on loopback, each with a folder of its own, and says how a client reaches them
 //! ([`Access`]). A [`Store`] is such a client: what a load generator needs, and no more.
 
-mod etcd;
+pub(crate) mod etcd;
 mod godwit;
 mod unary;
 mod watched;

@@ -1,0 +1,109 @@
+//! Three etcd members on the emulated network, and in each zone a client that calls the leader directly.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper_util::rt::TokioIo;
+use placement::Zone;
+use server::demo::{Access, DEADLINE, Prepared, Store};
+use server::net::DelayedIo;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tonic::transport::{Channel, Endpoint};
+
+use super::layout::{Layout, MEMBERS};
+use super::relay;
+use crate::peer::etcd::proto::kv_client::KvClient;
+use crate::peer::etcd::proto::{PutRequest, RangeRequest};
+use crate::peer::etcd::{Member, move_leader};
+use crate::peer::{Cluster, Etcd};
+use crate::process::free_address;
+
+/// Dropping it ends the members and their relays.
+pub(super) struct GeoEtcd {
+    pub(super) cluster: Cluster,
+    leader: Zone,
+    clients: BTreeMap<Zone, KvClient<Channel>>,
+    _relays: JoinSet<()>,
+}
+
+impl GeoEtcd {
+    pub(super) async fn start(
+        etcd: &Etcd,
+        layout: &Layout,
+        prepared: &Prepared,
+        directory: &Path,
+    ) -> anyhow::Result<Self> {
+        let mut members = Vec::new();
+        for _ in 0..MEMBERS {
+            members.push(Member {
+                client: free_address()?,
+                peer: free_address()?,
+                advertised: free_address()?,
+            });
+        }
+        let mut relays = JoinSet::new();
+        for (member, rtt_micros) in members.iter().zip(layout.rtt_micros) {
+            let senders = members.iter().map(|sender| sender.advertised.clone());
+            let peers = senders.zip(rtt_micros.map(duration)).collect();
+            let listener = TcpListener::bind(&member.advertised).await?;
+            relays.spawn(relay::serve(listener, member.peer.clone(), peers));
+        }
+        let cluster = etcd.start_members(directory, &members).await?;
+        move_leader(&cluster.endpoints, &members[0].client).await?;
+        let mut clients = BTreeMap::new();
+        for site in &prepared.sites {
+            let round_trip = duration(prepared.rtt.micros(&site.zone, &layout.leader));
+            clients.insert(
+                site.zone.clone(),
+                connect(members[0].client.clone(), round_trip).await?,
+            );
+        }
+        Ok(Self {
+            cluster,
+            leader: layout.leader.clone(),
+            clients,
+            _relays: relays,
+        })
+    }
+}
+
+impl Store for GeoEtcd {
+    async fn get(&self, access: Access<'_>) -> Result<Option<Bytes>, impl Display> {
+        let request = RangeRequest {
+            key: access.key.to_owned().into(),
+            ..RangeRequest::default()
+        };
+        let reply = self.clients[access.zone].clone().range(request).await;
+        reply.map(|reply| reply.into_inner().kvs.pop().map(|pair| pair.value))
+    }
+
+    async fn put(&self, access: Access<'_>, value: Bytes) -> Result<(), impl Display> {
+        let (mut client, key) = (self.clients[access.zone].clone(), access.key.to_owned().into());
+        client.put(PutRequest { key, value }).await.map(drop)
+    }
+
+    fn leader_zone(&self, _: Access<'_>) -> Option<Zone> {
+        Some(self.leader.clone())
+    }
+}
+
+async fn connect(address: String, round_trip: Duration) -> anyhow::Result<KvClient<Channel>> {
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.timeout(DEADLINE);
+    let dial = tower::service_fn(move |_| {
+        let connecting = TcpStream::connect(address.clone());
+        async move {
+            let stream = connecting.await?;
+            stream.set_nodelay(true)?;
+            Ok::<_, std::io::Error>(TokioIo::new(DelayedIo::new(stream, round_trip / 2)))
+        }
+    });
+    Ok(KvClient::new(endpoint.connect_with_connector(dial).await?))
+}
+
+fn duration(micros: u32) -> Duration {
+    Duration::from_micros(micros.into())
+}
