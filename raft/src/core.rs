@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 use crate::env::Env;
 use crate::log_store::LogStore;
 use crate::peer::NetworkFactory;
+use crate::probes::Probes;
 use crate::runtime::HostInstant;
 use crate::state_machine::StateMachine;
 use crate::types::{TypeConfig, Vote};
@@ -100,6 +101,15 @@ fn is_alone(metrics: &Metrics) -> bool {
     metrics.membership_config.membership().voter_ids().count() <= 1
 }
 
+/// How a leader that is woken gets the quorum's answer without which openraft refuses proposals.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Wake {
+    /// By a round of heartbeats, which wakes the other members.
+    Heartbeat,
+    /// Locally, from [`Probes`]: the entry that follows wakes the other members.
+    Proposal,
+}
+
 /// What has been heard and asked since when; durations are the host's uptime.
 #[derive(Clone, Copy, Default)]
 struct Times {
@@ -127,6 +137,8 @@ pub(crate) struct Core {
     /// The latest leader that has spoken since this core was started: its term and replica.
     speaker: watch::Sender<Option<(u64, u64)>>,
     is_quiet: AtomicBool,
+    /// Hosts of the learners that were unreachable when this leader hibernated.
+    absent: Mutex<Vec<u64>>,
 }
 
 /// As long as this is held, the core is not made to speak.
@@ -166,6 +178,7 @@ impl Core {
             times: Mutex::default(),
             speaker: watch::Sender::default(),
             is_quiet: AtomicBool::new(false),
+            absent: Mutex::default(),
             parts,
         });
         core.note_start();
@@ -236,6 +249,41 @@ impl Core {
 
     /// The same for what nobody has asked of the group: it does not count as a use.
     pub(crate) async fn for_upkeep(self: &Arc<Self>) -> Result<InUse<'_>, Fatal<TypeConfig>> {
+        self.acquire(Wake::Heartbeat).await
+    }
+
+    /// As [`Self::running`], for a proposal: waking a leader costs no round trip.
+    pub(crate) async fn for_proposal(self: &Arc<Self>) -> Result<InUse<'_>, Fatal<TypeConfig>> {
+        let core = self.acquire(Wake::Proposal).await?;
+        self.note_use();
+        Ok(core)
+    }
+
+    pub(crate) fn probes(&self) -> &Probes {
+        &self.parts.network.probes
+    }
+
+    pub(crate) fn absent_hosts(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.absent.lock().expect("no panic under this lock")
+    }
+
+    /// Hands the match indexes of a hibernating leader to [`Probes`]; whether they cover every voter.
+    fn restore_progress(&self, last: &Metrics) -> bool {
+        let (Some(progress), Some(applied)) = (&last.replication, last.last_applied) else {
+            return false;
+        };
+        let has_all = |member: &u64| progress.get(member) == Some(&Some(applied));
+        for member in progress
+            .keys()
+            .filter(|member| **member != last.id && has_all(member))
+        {
+            self.probes().record(*member, *last.vote.leader_id(), applied);
+        }
+        let mut voters = last.membership_config.membership().voter_ids();
+        voters.all(|voter| has_all(&voter))
+    }
+
+    async fn acquire(self: &Arc<Self>, wake: Wake) -> Result<InUse<'_>, Fatal<TypeConfig>> {
         loop {
             let turn = self.users.read().await;
             match &*self.read() {
@@ -249,12 +297,12 @@ impl Core {
             }
             drop(turn);
             // To the end, even if whoever needs it goes away: there must never be a second one.
-            let starting = self.env().spawn(self.clone().start_again());
+            let starting = self.env().spawn(self.clone().start_again(wake));
             starting.await.map_err(|_| Fatal::Panicked)??;
         }
     }
 
-    async fn start_again(self: Arc<Self>) -> Result<(), Fatal<TypeConfig>> {
+    async fn start_again(self: Arc<Self>, wake: Wake) -> Result<(), Fatal<TypeConfig>> {
         let _switch = self.switch.lock().await;
         let last = match &*self.read() {
             State::Running(_) => return Ok(()),
@@ -265,6 +313,8 @@ impl Core {
             return Err(Fatal::Stopped);
         }
         let leads_on = last.current_leader == Some(last.id);
+        self.absent_hosts().clear();
+        let is_restored = leads_on && wake == Wake::Proposal && self.restore_progress(&last);
         let started = self.parts.start(leads_on).await;
         let running = started.inspect_err(|fatal| {
             self.set(State::Stopped(Arc::new(Metrics {
@@ -282,7 +332,7 @@ impl Core {
         }
         // openraft has a leader refuse what is proposed until a quorum has answered it.
         let waits_for_quorum = leads_on && !is_alone(&last);
-        if waits_for_quorum {
+        if waits_for_quorum && !is_restored {
             drop(raft.trigger().heartbeat().await);
         }
         let is_ready = |now: &Metrics| {

@@ -162,7 +162,8 @@ impl Group {
             let reason = format!("a command of {bytes} bytes, where {COMMAND_BYTES_MAX} are allowed");
             return Err(ProposeError::Stopped(reason));
         }
-        let core = self.core().await.map_err(ProposeError::stopped)?;
+        let core = self.registered.core.for_proposal().await;
+        let core = core.map_err(ProposeError::stopped)?;
         let (responder, result) =
             ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
         let mut request = core.write(Command(command)).responder(responder);
@@ -234,6 +235,17 @@ impl Group {
     /// The term in which this replica leads, as far as it knows; `None` when it does not.
     pub fn leading_term(&self) -> Option<u64> {
         self.registered.core.leading_term()
+    }
+
+    /// The term in which this replica leads, once it has applied every entry of earlier leaders.
+    pub fn established_term(&self) -> Option<u64> {
+        let term = self.leading_term()?;
+        let applied = self.registered.cell.position().0?;
+        let own = LeaderId {
+            term,
+            node_id: self.registered.replica,
+        };
+        (*applied.committed_leader_id() == own).then_some(term)
     }
 
     /// The leader's host, as far as it is known.

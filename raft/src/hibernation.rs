@@ -13,6 +13,8 @@
 //!   hibernates with a few entries, and leaves a longer log behind first. With none at all it would send each the whole state.
 //! - A replica that runs and has heard of no leader since its core was started asks the last one to speak, before it campaigns
 //!   and before it votes for somebody else.
+//! - A learner on an unreachable host is left out. The leader then keeps its log, so that the learner needs no
+//!   snapshot, and wakes the group when the stream to that host is established again.
 //! - When a host is lost, those that it led stand for election as ever (`failover.rs`). One that only falls silent is noticed
 //!   when the streams to it are given up, or by the first request that comes to another host.
 
@@ -66,24 +68,47 @@ pub(crate) fn due(host: &RaftHost, group: &Group) -> Option<HibernationOrder> {
     if after.is_zero() || group.id() == ShardId::PLACEMENT || replica.core.unused_for() < after {
         return None;
     }
-    if replica.core.is_held() || host.transfers().is_bringing(group.id().0) {
+    if replica.core.is_held() {
         return None;
     }
+    let is_bringing = host.transfers().is_bringing(group.id().0);
     replica.core.see(|seen| {
         let end = End::of(host, replica, seen)?;
         let membership = seen.membership_config.membership();
         let is_joint = membership.get_joint_config().len() > 1;
         let others = membership.nodes().filter(|(id, _)| **id != replica.replica);
-        let members: Vec<(u64, u64)> = others.map(|(id, member)| (*id, member.host)).collect();
+        let is_absent = |(id, on): &(u64, u64)| {
+            membership.learner_ids().any(|learner| learner == *id) && !host.reaches(*on)
+        };
+        let (absent, members): (Vec<_>, Vec<_>) =
+            others.map(|(id, member)| (*id, member.host)).partition(is_absent);
+        let absent: Vec<u64> = absent.into_iter().map(|(_, on)| on).collect();
+        // Attempts to send a snapshot to an unreachable learner never end.
+        if absent.is_empty() && is_bringing {
+            return None;
+        }
         let are_there = members.iter().all(|(id, _)| has_all(host, seen, *id, end.last));
-        (!is_joint && are_there).then_some(HibernationOrder { end, members })
+        (!is_joint && are_there).then_some(HibernationOrder { end, members, absent })
     })
 }
 
+/// Wakes a hibernating leader once it reaches a learner that it left out, so that the learner catches up.
+pub(crate) fn wake_for_returned(host: &RaftHost, group: &Group) {
+    let replica = group.registered();
+    if replica.core.absent_hosts().iter().any(|on| host.reaches(*on)) {
+        let replica = replica.clone();
+        drop(host.env().spawn(async move { speak(&replica).await }));
+    }
+}
+
 fn has_short_log(seen: &Metrics) -> bool {
+    (1..=LOG_MAX).contains(&log_entries(seen))
+}
+
+fn log_entries(seen: &Metrics) -> u64 {
     let from = seen.purged.map_or(0, |purged| purged.index() + 1);
     let to = seen.last_log_index.map_or(0, |last| last + 1);
-    (1..=LOG_MAX).contains(&to.saturating_sub(from))
+    to.saturating_sub(from)
 }
 
 /// Whether a member has everything and was there a moment ago.
@@ -101,13 +126,17 @@ fn has_all(host: &RaftHost, seen: &Metrics, member: u64, last: LogId) -> bool {
 pub(crate) struct HibernationOrder {
     end: End,
     members: Vec<(u64, u64)>,
+    /// Hosts of the learners that are left out.
+    absent: Vec<u64>,
 }
 
 /// Stops the members' cores, then that of this leader. Where one refuses, heartbeats start the others again.
 pub(crate) async fn lead(host: RaftHost, group: Group, order: HibernationOrder) {
     let replica = group.registered();
-    let HibernationOrder { end, members } = order;
-    if !replica.core.see(has_short_log) {
+    let HibernationOrder { end, members, absent } = order;
+    let keeps_log = !absent.is_empty();
+    let is_log_ready = |seen: &Metrics| has_short_log(seen) || keeps_log && log_entries(seen) > 0;
+    if !replica.core.see(is_log_ready) {
         if !group.try_leave_log_behind().await || !replica.core.see(has_short_log) {
             // Or it would be tried again in place of every heartbeat.
             replica.core.note_use();
@@ -128,7 +157,8 @@ pub(crate) async fn lead(host: RaftHost, group: Group, order: HibernationOrder) 
         matches!(answer, Ok(Body::HibernateReply(reply)) if reply.stopped)
     });
     let have_stopped = join_all(stops).await.into_iter().all(|stopped| stopped);
-    let is_as_before = |seen: &Metrics| End::of(&host, replica, seen) == Some(end) && has_short_log(seen);
+    let is_as_before = |seen: &Metrics| End::of(&host, replica, seen) == Some(end) && is_log_ready(seen);
+    *replica.core.absent_hosts() = absent;
     if have_stopped && stop(&host, replica, is_as_before).await {
         tracing::debug!(group = %group.id(), "hibernates");
     } else {
@@ -212,6 +242,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
+    use crate::change::MemberChange;
     use crate::config::RaftOptions;
     use crate::group::ProposeError;
     use crate::handover::TransferError;
@@ -428,6 +459,62 @@ mod tests {
         }
         cluster.hibernates().await;
         assert_eq!(cluster.write(leader).await, term, "no election");
+        cluster.end().await;
+    }
+
+    /// Takes the vote of a follower, and returns it.
+    async fn demote_one(cluster: &Cluster) -> &Group {
+        let leader = cluster.leader().await;
+        let learner = cluster.groups.iter().find(|group| !group.is_leader());
+        let learner = learner.expect("two follow");
+        let change = MemberChange::Switch {
+            promote: None,
+            demote: Some(learner.replica()),
+        };
+        let status = leader.status();
+        let changing = leader.change_members(change, status.stamp, status.membership_index.unwrap_or(0));
+        changing.await.expect("two voters remain");
+        learner
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_unreachable_learner_is_left_out_and_catches_up_when_it_returns() {
+        let cluster = Cluster::start().await;
+        let learner = demote_one(&cluster).await;
+        cluster.hibernates().await;
+        let leader = cluster.leader().await;
+        cluster.silence(learner);
+        for _ in 0..4 * LOG_MAX {
+            cluster.write(leader).await;
+        }
+        cluster.hibernates().await;
+        cluster.write(leader).await;
+        cluster.hibernates().await;
+        let has_all = || learner.status().applied == leader.status().applied;
+        assert!(!has_all());
+        cluster.accept_again(learner);
+        until("the learner catches up", || has_all().then_some(())).await;
+        cluster.hibernates().await;
+        assert_eq!(leader.raft_host().snapshot_counts().sent_bytes, 0);
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_learner_applies_at_full_priority_once_its_promotion_has_arrived() {
+        let cluster = Cluster::start().await;
+        let all_vote = cluster.leader().await.registered().cell.mark();
+        let learner = demote_one(&cluster).await.registered();
+        cluster.hibernates().await;
+        assert!(!learner.cell.has_priority(learner.replica));
+        let promotion = openraft::Entry {
+            log_id: all_vote.applied.expect("it has applied entries"),
+            payload: crate::types::Payload {
+                membership: Some(all_vote.membership.membership().clone()),
+                ..Default::default()
+            },
+        };
+        learner.cell.note_received(learner.replica, &[promotion]);
+        assert!(learner.cell.has_priority(learner.replica));
         cluster.end().await;
     }
 }

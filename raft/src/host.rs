@@ -21,6 +21,7 @@ use crate::group::Group;
 use crate::log_store::{LogStore, Told};
 use crate::machine::Machine;
 use crate::peer::{CallError, Link, NetworkFactory, Peers};
+use crate::probes::Probes;
 use crate::proto;
 use crate::proto::message::Body;
 use crate::pulse;
@@ -191,6 +192,7 @@ impl RaftHost {
             cell: cell.clone(),
             replica,
             told: told.clone(),
+            probes: Arc::new(Probes::new(self.shared.env.context.clone())),
             reply_timeout: APPEND_REPLY_TIMEOUT,
             transfers: self.shared.transfers.clone(),
             log: self.shared.log.clone(),
@@ -321,6 +323,22 @@ impl RaftHost {
 
     pub(crate) fn log_of(&self, group: LogGroup) -> storage::log::GroupLog {
         self.shared.log.group(group)
+    }
+
+    /// Times one empty message on the stream to a peer; `None` without a reply within `timeout`.
+    pub async fn ping(&self, host: HostId, timeout: Duration) -> Option<Duration> {
+        let message = proto::Message {
+            body: Some(Body::Claims(proto::Claims::default())),
+            ..Default::default()
+        };
+        let sent = tokio::time::Instant::now();
+        self.link(host).call(message, timeout).await.ok()?;
+        Some(sent.elapsed())
+    }
+
+    /// Whether the stream to a peer is established.
+    pub(crate) fn reaches(&self, host: u64) -> bool {
+        self.shared.peers.is_connected(host)
     }
 
     /// The stream to another host.

@@ -29,6 +29,7 @@ mod inspect;
 mod log_store;
 mod machine;
 mod peer;
+mod probes;
 mod pulse;
 mod read;
 mod runtime;

@@ -39,7 +39,9 @@ pub(crate) async fn keep(host: Weak<Shared>, heartbeat: Duration) {
 
 fn beat(host: &RaftHost, group: Group) {
     let core = &group.registered().core;
-    let Some(raft) = core.if_running() else { return };
+    let Some(raft) = core.if_running() else {
+        return hibernation::wake_for_returned(host, &group);
+    };
     let run_timer = |on| raft.runtime_config().tick(on);
     if group.is_leader() {
         run_timer(false);

@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use openraft::errors::{LinearizableReadError, RaftError};
-use openraft::raft::ReadPolicy;
 use openraft::raft::linearizable_read::LinearizerOption;
 use placement::{HostId, ReplicaId};
 use storage::seeded_bug;
@@ -50,7 +49,7 @@ impl Group {
         }
         match index_by_voters(self.raft_host(), self.id().0, self.registered()).await {
             Some(index) => self.has_applied(index).await,
-            None => self.confirm(ReadPolicy::ReadIndex.into()).await,
+            None => self.confirm(Duration::ZERO).await,
         }
     }
 
@@ -62,7 +61,7 @@ impl Group {
             return Ok(());
         }
         let age = self.raft_host().options().election_max.mul_f64(LEASE_SHARE);
-        self.confirm(LinearizerOption::new(Some(age), true)).await
+        self.confirm(age).await
     }
 
     /// Seeded bug B3: the lease outlives the election timeout by far, so that another leader may stand beside it.
@@ -75,7 +74,13 @@ impl Group {
         self.is_leader() && self.scoped(fresh).await
     }
 
-    async fn confirm(&self, how: LinearizerOption) -> Result<(), ReadError> {
+    /// Asks openraft for a quorum's acknowledgement that is at most `age_max` old.
+    async fn confirm(&self, age_max: Duration) -> Result<(), ReadError> {
+        let probes = self.registered().core.probes();
+        probes.confirm(age_max, |how| self.ask_core(how)).await
+    }
+
+    async fn ask_core(&self, how: LinearizerOption) -> Result<(), ReadError> {
         let raft = self.core().await.map_err(|e| ReadError::Stopped(e.to_string()))?;
         let confirmed = match seeded_bug::is_on("B12") {
             // Seeded bug B12: a leader serves before it has applied what was committed before it led.
@@ -166,7 +171,13 @@ pub(crate) async fn answer_read_index(
         return proto::ReadIndexReply { index };
     }
     let index = match replica.core.running().await {
-        Ok(core) => core.get_read_log_id(ReadPolicy::ReadIndex).await.ok(),
+        Ok(core) => {
+            let asking = replica
+                .core
+                .probes()
+                .confirm(Duration::ZERO, |how| core.get_read_log_id(how));
+            asking.await.ok()
+        }
         Err(_) => None,
     };
     proto::ReadIndexReply {

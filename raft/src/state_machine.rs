@@ -13,6 +13,7 @@
 
 use std::io;
 use std::ops::RangeInclusive;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::{Stream, StreamExt};
@@ -90,6 +91,8 @@ pub(crate) struct Cell {
     closed: CancellationToken,
     gate: FlushGate,
     env: Env,
+    /// The newest membership received gives this replica a vote. Sets the priority of applying only.
+    is_promoted: AtomicBool,
     /// Seeded bug B4: the answers of entries that were applied before they were committed.
     #[cfg(feature = "seeded-bugs")]
     early: Mutex<std::collections::BTreeMap<u64, Response>>,
@@ -106,6 +109,7 @@ impl Cell {
             closed: CancellationToken::new(),
             gate,
             env,
+            is_promoted: AtomicBool::new(false),
             #[cfg(feature = "seeded-bugs")]
             early: Mutex::default(),
         }))
@@ -117,6 +121,23 @@ impl Cell {
 
     pub(crate) fn mark(&self) -> Mark {
         self.lock_mark().clone()
+    }
+
+    /// Notes a change of `replica`'s vote when it arrives, since a backlog may have to be applied before it.
+    pub(crate) fn note_received(&self, replica: u64, entries: &[Entry]) {
+        let newest = entries
+            .iter()
+            .rev()
+            .find_map(|entry| entry.payload.membership.as_ref());
+        if let Some(membership) = newest {
+            let votes = membership.voter_ids().any(|voter| voter == replica);
+            self.is_promoted.store(votes, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether `replica` applies at full priority.
+    pub(crate) fn has_priority(&self, replica: u64) -> bool {
+        self.is_promoted.load(Ordering::Relaxed) || self.lock_mark().is_voter(replica)
     }
 
     /// The last entry applied, and the last of those that set a membership.
@@ -391,7 +412,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        if self.cell.lock_mark().is_voter(self.replica) {
+        if self.cell.has_priority(self.replica) {
             while let Some(item) = entries.next().await {
                 self.cell.apply_prepared(item?).await?;
             }
@@ -400,7 +421,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Nobody waits for a replica that has no vote, and it may have a long log to go through.
         let mut entries = entries.ready_chunks(*BACKGROUND_ENTRIES.end());
         while let Some(items) = entries.next().await {
-            if items.len() >= *BACKGROUND_ENTRIES.start() {
+            if items.len() >= *BACKGROUND_ENTRIES.start() && !self.cell.has_priority(self.replica) {
                 let items = items.into_iter().collect::<Result<Vec<_>, _>>()?;
                 self.cell.apply_in_background(items).await?;
                 continue;

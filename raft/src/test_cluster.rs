@@ -190,6 +190,12 @@ impl Cluster {
         self.net.peers.lock().unwrap()[&host.to_string()].silence.cancel();
     }
 
+    /// Lets new streams reach a host that was silenced. Those that it opens itself stay silent.
+    pub(crate) fn accept_again(&self, group: &Group) {
+        let host = group.raft_host().identity().host.to_string();
+        self.net.peers.lock().unwrap().get_mut(&host).unwrap().silence = CancellationToken::new();
+    }
+
     /// Ends a host's streams and takes no more.
     pub(crate) async fn lose(&mut self, group: &Group) {
         let host = group.raft_host().identity().host;

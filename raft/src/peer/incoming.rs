@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult, VoteRequest,
 };
+use storage::log::LogGroup;
 use storage::seeded_bug;
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::sync::mpsc;
@@ -39,6 +40,8 @@ const REPLIES_MAX: usize = 16 * 1024;
 const FEED_MAX: usize = 64;
 /// Replies taken off the queue at a time.
 const BATCH_MAX: usize = 1024;
+/// Longer commands stay slices of the read buffer.
+const DETACHED_BYTES_MAX: usize = 8 << 10;
 /// A peer is given up that has said nothing for this long.
 const PATIENCE: Duration = Duration::from_secs(10);
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
@@ -180,6 +183,7 @@ impl Incoming {
         };
         let request = as_of_present_leader(&replica, request);
         replica.core.heard(&request.vote);
+        replica.cell.note_received(replica.replica, &request.entries);
         let feed = self
             .feeds
             .entry(key)
@@ -380,7 +384,9 @@ async fn vote(
         false => core.vote(request).await,
     };
     let response = response.map_err(|e| e.to_string())?;
+    let flushed = host.log_of(LogGroup(replica.replica)).flushed_index();
     Ok(Body::BallotReply(proto::BallotReply {
+        last_is_durable: flushed >= response.last_log_id.map(|id| id.index()),
         vote: Some(convert::vote_to_proto(&response.vote)),
         granted: response.vote_granted,
         last: response.last_log_id.as_ref().map(convert::log_id_to_proto),
@@ -419,10 +425,22 @@ async fn accept_transfer(replica: &Registered, transfer: proto::Transfer) -> Res
     Ok(Body::TransferReply(proto::TransferReply { accepted, reason }))
 }
 
+/// Copies a small command out of the stream's read buffer. A quiet shard holds its values until its next
+/// checkpoint, and a slice would keep the whole buffer alive for as long.
+fn detach_small_command(mut entry: proto::Entry) -> proto::Entry {
+    if let Some(command) = &mut entry.command
+        && command.len() <= DETACHED_BYTES_MAX
+    {
+        *command = bytes::Bytes::copy_from_slice(command);
+    }
+    entry
+}
+
 fn append_from_proto(append: proto::Append) -> Result<AppendEntriesRequest<TypeConfig>, Malformed> {
     let entries: Result<Vec<_>, Malformed> = append
         .entries
         .into_iter()
+        .map(detach_small_command)
         .map(convert::entry_from_proto)
         .collect();
     Ok(AppendEntriesRequest {

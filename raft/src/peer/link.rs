@@ -6,7 +6,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf, split};
@@ -54,19 +55,30 @@ struct Call {
 pub(crate) struct Link {
     host: u64,
     calls: mpsc::Sender<Call>,
+    connected: Arc<AtomicBool>,
 }
 
 impl Link {
     pub(super) fn open(peers: Peers, host: u64) -> Self {
         let (calls, queue) = mpsc::channel(QUEUE_MAX);
+        let connected = Arc::new(AtomicBool::new(false));
         let actor = LinkActor {
+            connected: connected.clone(),
             host,
             peers: peers.clone(),
             calls: calls.downgrade(),
             pending: Mutex::default(),
         };
         drop(peers.env().spawn(actor.run(queue)));
-        Self { host, calls }
+        Self {
+            host,
+            calls,
+            connected,
+        }
+    }
+
+    pub(super) fn is_connected(&self) -> bool {
+        self.connected.load(Ordering::Relaxed)
     }
 
     /// Queues a message; the reply arrives on the receiver. Calls are sent in the order of their queueing.
@@ -140,6 +152,7 @@ struct LinkActor {
     /// Its own queue, which it must not keep open.
     calls: mpsc::WeakSender<Call>,
     pending: Mutex<Pending>,
+    connected: Arc<AtomicBool>,
 }
 
 impl LinkActor {
@@ -149,7 +162,9 @@ impl LinkActor {
             let reason = match self.connect().await {
                 Ok((reader, writer)) => {
                     pause = RECONNECT_PAUSE_MIN;
+                    self.connected.store(true, Ordering::Relaxed);
                     let reason = self.converse(&mut queue, reader, writer).await;
+                    self.connected.store(false, Ordering::Relaxed);
                     self.peers.lose(self.host);
                     reason
                 }
@@ -227,6 +242,7 @@ impl LinkActor {
             let link = Link {
                 host: self.host,
                 calls,
+                connected: self.connected.clone(),
             };
             // If the queue is full, the peer is asked enough.
             drop(link.start(proto::Message {
@@ -296,8 +312,6 @@ async fn greet(mut stream: Box<dyn IoStream>, hello: &proto::Hello) -> io::Resul
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
     use tokio::io::{AsyncReadExt, DuplexStream, duplex};
     use tokio::time::Instant;
 

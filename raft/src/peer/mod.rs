@@ -105,6 +105,11 @@ impl Peers {
             .clone()
     }
 
+    pub(crate) fn is_connected(&self, host: u64) -> bool {
+        let links = self.shared.links.read().expect("no panic under this lock");
+        links.get(&host).is_some_and(Link::is_connected)
+    }
+
     fn lose(&self, host: u64) {
         let mut lost = self.shared.lost.lock().expect("no panic under this lock");
         lost.insert(host);

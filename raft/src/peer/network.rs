@@ -29,6 +29,7 @@ use super::Peers;
 use super::pipeline::{last_of, pipeline};
 use crate::convert;
 use crate::log_store::Told;
+use crate::probes::Probes;
 use crate::proto;
 use crate::proto::message::Body;
 use crate::snapshot::catch_up::{CatchUp, LOG_FILL_MAX, OwnHost};
@@ -61,6 +62,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) replica: u64,
     pub(crate) cell: Arc<Cell>,
     pub(crate) told: Arc<Told>,
+    pub(crate) probes: Arc<Probes>,
     /// How long a reply may take before its stream is given up.
     pub(crate) reply_timeout: Duration,
     pub(crate) transfers: Transfers,
@@ -81,6 +83,7 @@ impl NetworkFactory {
             lane,
             cell: self.cell.clone(),
             told: self.told.clone(),
+            probes: self.probes.clone(),
             reply_timeout: self.reply_timeout,
             transfers: self.transfers.clone(),
             log: self.log.clone(),
@@ -113,6 +116,7 @@ pub(crate) struct Sender {
     lane: Lane,
     cell: Arc<Cell>,
     told: Arc<Told>,
+    probes: Arc<Probes>,
     reply_timeout: Duration,
     transfers: Transfers,
     log: LogHub,
@@ -138,18 +142,14 @@ impl Sender {
         append_result(waiting.await.map_err(rpc_error)?)
     }
 
-    async fn ballot(&self, body: Body, timeout: Duration) -> Result<VoteResponse<TypeConfig>, RpcError> {
+    async fn ballot(&self, body: Body, timeout: Duration) -> Result<proto::BallotReply, RpcError> {
         match self
             .link
             .call(self.message(body), timeout)
             .await
             .map_err(rpc_error)?
         {
-            Body::BallotReply(reply) => Ok(VoteResponse {
-                vote: convert::required_vote(reply.vote).map_err(NetworkError::from_string)?,
-                vote_granted: reply.granted,
-                last_log_id: reply.last.as_ref().map(convert::log_id_from_proto),
-            }),
+            Body::BallotReply(reply) => Ok(reply),
             other => Err(unexpected(other)),
         }
     }
@@ -211,14 +211,16 @@ impl NetStreamAppend<TypeConfig> for Sender {
             if let Some(commit) = &request.leader_commit {
                 sender.told.note_committed(commit.index());
             }
+            let is_sent = !sender.probes.answer(sender.to, &request);
             let append = append_to_proto(&request);
             let body = match sender.lane {
                 Lane::Append => Body::Append(append),
                 Lane::Heartbeat => Body::Heartbeat(append),
             };
             // Queued here, in the order of the input; only the waiting is concurrent.
-            let reply = sender.link.start(sender.message(body));
+            let reply = is_sent.then(|| sender.link.start(sender.message(body)));
             async move {
+                let Some(reply) = reply else { return Ok(Ok(last)) };
                 let replied = sender.append_reply(reply).await;
                 // Seeded bug B14: a replica that did not answer is counted among those that have the entries.
                 if seeded_bug::is_on("B14") && replied.is_err() && sender.lane == Lane::Append {
@@ -250,8 +252,20 @@ impl NetVote<TypeConfig> for Sender {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ballot(Body::Vote(ballot_to_proto(&rpc)), option.hard_ttl())
-            .await
+        let reply = self
+            .ballot(Body::Vote(ballot_to_proto(&rpc)), option.hard_ttl())
+            .await?;
+        let response = vote_response(&reply)?;
+        // Of two logs that end with entries of one leader, the shorter is a prefix of the longer.
+        if reply.granted
+            && reply.last_is_durable
+            && let Some((own, voters)) = rpc.last_log_id.zip(response.last_log_id)
+            && own.committed_leader_id() == voters.committed_leader_id()
+        {
+            self.probes
+                .record(self.to, *rpc.vote.leader_id(), own.min(voters));
+        }
+        Ok(response)
     }
 
     async fn pre_vote(
@@ -259,9 +273,17 @@ impl NetVote<TypeConfig> for Sender {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.ballot(Body::PreVote(ballot_to_proto(&rpc)), option.hard_ttl())
-            .await
+        let reply = self.ballot(Body::PreVote(ballot_to_proto(&rpc)), option.hard_ttl());
+        vote_response(&reply.await?)
     }
+}
+
+fn vote_response(reply: &proto::BallotReply) -> Result<VoteResponse<TypeConfig>, RpcError> {
+    Ok(VoteResponse {
+        vote: convert::required_vote(reply.vote).map_err(NetworkError::from_string)?,
+        vote_granted: reply.granted,
+        last_log_id: reply.last.as_ref().map(convert::log_id_from_proto),
+    })
 }
 
 fn ballot_to_proto(rpc: &VoteRequest<TypeConfig>) -> proto::Ballot {
