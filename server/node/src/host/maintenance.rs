@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use placement::ShardId;
-use raft::{Group, Urgency};
+use raft::{Group, MachineFault, Urgency};
 use storage::shard::{RewriteError, RewriteLimits, ShardStore};
 use tokio::time::Instant;
 
+use super::checkpoints::{self, Unsaved};
 use super::state::{Host, HostFailure};
 use crate::config::CheckpointConfig;
 
@@ -35,7 +36,7 @@ const NEWCOMER_TIMES: u64 = 4;
 fn urgency(config: &CheckpointConfig, late: Duration, dirty_bytes: u64, is_voter: bool) -> Urgency {
     let dirty_max = config.dirty_bytes_max;
     let is_behind = match is_voter {
-        true => late > Duration::from_millis(config.interval_ms) || dirty_bytes >= dirty_max,
+        true => late > checkpoints::short_interval(config) || dirty_bytes >= dirty_max,
         false => dirty_bytes >= dirty_max.saturating_mul(NEWCOMER_TIMES),
     };
     match is_behind {
@@ -52,40 +53,61 @@ async fn sweep_ahead(store: &ShardStore) {
 }
 
 impl Host {
-    /// Checkpoints each replica that changed, one at a time: at its interval, or sooner when much is unsaved. A replica
-    /// whose disk failed stops the host: its log could never be purged again, and no new replica be made from it.
+    /// Checkpoints the replicas that are [due](checkpoints::due), one at a time. A replica whose disk failed
+    /// stops the host: its log could never be purged again, and no new replica be made from it.
     pub(crate) async fn keep_checkpoints(self) {
         let config = self.config().checkpoint.clone();
-        let interval = Duration::from_millis(config.interval_ms);
         // Measured by the runtime's clock: after a jump back of the wall clock nothing would be due for as long.
-        let mut due_at: BTreeMap<ShardId, Instant> = BTreeMap::new();
+        let mut dirty_since: BTreeMap<ShardId, Instant> = BTreeMap::new();
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
+            let (now, before) = (Instant::now(), std::mem::take(&mut dirty_since));
+            let mut unsaved = Vec::new();
             for group in self.groups() {
+                let (shard, bytes) = (group.id(), group.dirty_bytes());
                 if let Some(reason) = group.failure() {
-                    return self.replica_failed(group.id(), reason);
+                    return self.replica_failed(shard, reason);
                 }
-                let now = Instant::now();
-                let due = *due_at
-                    .entry(group.id())
-                    .or_insert_with(|| now + self.stagger(config.interval_ms));
-                let dirty = group.dirty_bytes();
-                if dirty == 0 || (now < due && dirty < config.dirty_bytes_max) {
-                    continue;
+                if bytes > 0 {
+                    let since = before.get(&shard).copied().unwrap_or(now);
+                    dirty_since.insert(shard, since);
+                    unsaved.push(Unsaved {
+                        shard,
+                        bytes,
+                        age: now - since,
+                    });
                 }
-                due_at.insert(group.id(), now + interval);
-                if let Some(local) = self.shard(group.id()) {
-                    local.store.keep_written_rows(group.is_leader());
-                    sweep_ahead(&local.store).await;
-                }
-                let late = now.saturating_duration_since(due);
-                let urgency = urgency(&config, late, dirty, group.is_voter());
-                match group.checkpoint(urgency).await {
-                    Err(e) if !e.is_harmless() => return self.replica_failed(group.id(), e.to_string()),
+            }
+            let interval = match self.space().own().1 {
+                Some(_) => checkpoints::short_interval(&config),
+                None => Duration::from_millis(config.interval_ms),
+            };
+            for replica in checkpoints::due(&config, interval, unsaved) {
+                dirty_since.insert(replica.shard, Instant::now());
+                match self.checkpoint(replica.shard, now.elapsed()).await {
+                    Err(e) if !e.is_harmless() => return self.replica_failed(replica.shard, e.to_string()),
                     Ok(()) | Err(_) => {}
                 }
             }
         }
+    }
+
+    /// Checkpoints one replica, which has waited behind others for `late`.
+    async fn checkpoint(&self, shard: ShardId, late: Duration) -> Result<(), MachineFault> {
+        let Some(group) = self.raft().and_then(|raft| raft.group(shard)) else {
+            return Ok(());
+        };
+        if let Some(local) = self.shard(shard) {
+            local.store.keep_written_rows(group.is_leader());
+            sweep_ahead(&local.store).await;
+        }
+        let urgency = urgency(
+            &self.config().checkpoint,
+            late,
+            group.dirty_bytes(),
+            group.is_voter(),
+        );
+        group.checkpoint(urgency).await
     }
 
     fn replica_failed(&self, shard: ShardId, reason: String) {
@@ -158,11 +180,6 @@ impl Host {
         }
     }
 
-    /// The first checkpoint of each shard falls at a random time of the interval, so that they do not meet.
-    fn stagger(&self, interval_ms: u64) -> Duration {
-        Duration::from_millis(self.shared.env.raft.context.random_below(interval_ms.max(1)))
-    }
-
     pub(crate) fn groups(&self) -> Vec<Group> {
         let shards = self.shards().into_iter().map(|local| local.group);
         shards.chain(self.placement().map(|local| local.group)).collect()
@@ -198,7 +215,7 @@ mod tests {
     #[test]
     fn checkpoints_are_left_to_the_background_until_they_fall_behind() {
         let config = CheckpointConfig::default();
-        let (late_max, dirty_max) = (Duration::from_millis(config.interval_ms), config.dirty_bytes_max);
+        let (late_max, dirty_max) = (checkpoints::short_interval(&config), config.dirty_bytes_max);
         let later = late_max + Duration::from_millis(1);
         let urgency = |late, dirty_bytes, is_voter| urgency(&config, late, dirty_bytes, is_voter);
         assert_eq!(urgency(late_max, dirty_max - 1, true), Urgency::Background);

@@ -5,6 +5,7 @@
 
 mod accesses;
 mod channels;
+mod checkpoints;
 mod folder;
 mod homes;
 mod join;
