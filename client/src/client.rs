@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use tokio::task::JoinSet;
 
 use crate::{
     cluster::Cluster,
@@ -10,6 +11,7 @@ use crate::{
     dispatch::{Answer, Call},
     error::{ConnectError, End, Failure, MutationError, ReadError},
     operation::{Expect, Fetched, KeyRange, Previous, Swapped, Versions, Written},
+    origin::follow_nearest_zone,
     proto::{Compact, CompareAndSet, Delete, Get, History, MutationResult, Put, mutation, reply},
     request::{Operation, nearer},
     scan::Scan,
@@ -25,14 +27,15 @@ use crate::{
 /// Cloning is cheap, and all clones share connections, shard map, sessions and counts; they differ at most in their
 /// [`RequestOptions`]. When the last one is dropped the connections close. Every operation is retried until its
 /// deadline, within the limits of [`RetryPolicy`](crate::RetryPolicy). Reads are linearizable; a mutation takes effect
-/// at most once, however often it is sent. The first mutation on a shard costs a round more than the others: it opens
-/// the session.
+/// at most once, however often it is sent.
 ///
 /// An operation ends when its future is dropped; a mutation that was already sent may still take effect.
 #[derive(Clone)]
 pub struct Client {
     cluster: Arc<Cluster>,
     options: RequestOptions,
+    /// Aborted when the last handle is dropped.
+    background: Arc<JoinSet<()>>,
 }
 
 impl Client {
@@ -45,7 +48,16 @@ impl Client {
             read_mode: ReadMode::default(),
         };
         let cluster = Arc::new(Cluster::connect(config).await?);
-        Ok(Self { cluster, options })
+        let mut background = JoinSet::new();
+        background.spawn(Arc::clone(&cluster).follow_map());
+        if cluster.shared.config.origin.is_empty() {
+            background.spawn(follow_nearest_zone(Arc::clone(&cluster)));
+        }
+        Ok(Self {
+            cluster,
+            options,
+            background: Arc::new(background),
+        })
     }
 
     /// A handle whose operations may take `deadline`, retries included.
@@ -81,6 +93,7 @@ impl Client {
         Self {
             cluster: Arc::clone(&self.cluster),
             options,
+            background: Arc::clone(&self.background),
         }
     }
 

@@ -23,6 +23,9 @@ use crate::{
 
 /// Into so many parts the time for an attempt is divided; when one has passed without a map, the next host is asked as well.
 const MAP_HEDGES: u32 = 8;
+/// The pause after a fetch in the background, plus so much for each shard: it bounds the bytes a second.
+const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
+const FOLLOW_PAUSE_PER_SHARD: Duration = Duration::from_micros(200);
 
 /// Streams, shard map and sessions of one client.
 pub(crate) struct Cluster {
@@ -98,6 +101,29 @@ impl Cluster {
         }
         self.shared.config.clock.sleep(self.jitter()).await;
         self.fetch_from_any().await
+    }
+
+    /// Fetches the map whenever a host reports a newer one, so that requests need no redirect after a move.
+    pub(crate) async fn follow_map(self: Arc<Self>) {
+        let mut newest = self.shared.hints.map.subscribe();
+        newest.mark_changed();
+        while newest.changed().await.is_ok() {
+            let (version, address) = newest.borrow_and_update().clone();
+            if version <= self.routes.table().version {
+                continue;
+            }
+            // After a failure the client goes by redirects until the next version.
+            if let Ok(reply) = self.ask_for_map(&address).await
+                && self.shared.belongs_to(&reply.cluster_id).is_ok()
+                && self.routes.advance(reply).is_ok()
+            {
+                self.shared.counters.refreshes.add(1);
+                self.sessions.keep_only(&self.routes.table());
+            }
+            let shards = u32::try_from(self.routes.table().shard_ids().len()).unwrap_or(u32::MAX);
+            let pause = FOLLOW_PAUSE + FOLLOW_PAUSE_PER_SHARD * shards;
+            self.shared.config.clock.sleep(pause).await;
+        }
     }
 
     fn jitter(&self) -> Duration {

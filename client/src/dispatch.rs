@@ -119,6 +119,9 @@ impl<'a> Call<'a> {
             match outcome {
                 Ok((revision, result)) => {
                     self.remember(&route);
+                    if self.sequence.as_ref().is_some_and(Sequence::confirm) {
+                        self.cluster.shared.counters.sessions_opened.add(1);
+                    }
                     return Ok(Answer {
                         revision,
                         result,
@@ -260,7 +263,13 @@ impl<'a> Call<'a> {
         let sessions = self.cluster.sessions.on_shard(route.shard.id);
         let is_good = |sequence: &Sequence| sequence.is_of(&sessions);
         if !self.sequence.as_ref().is_some_and(is_good) {
-            self.sequence = sessions.begin();
+            let shared = &self.cluster.shared;
+            self.sequence = sessions.begin().or_else(|| {
+                let open_ms = shared
+                    .hints
+                    .open_session_ms(&route.address, shared.config.clock.now())?;
+                sessions.begin_implicit(shared.random(), open_ms)
+            });
         }
         self.sequence.is_some()
     }
@@ -362,6 +371,7 @@ impl<'a> Call<'a> {
             workload_ms: self.options.workload_ms.unwrap_or(0),
             read_mode: proto::ReadMode::from(self.read_mode()).into(),
             staleness_ms: self.read_mode().staleness_ms(),
+            open_session_ms: self.sequence.as_ref().map_or(0, |sequence| sequence.open_ms),
         }
     }
 

@@ -213,6 +213,7 @@ impl Link {
     async fn send(&self, mut sink: impl AsyncWrite + Unpin) -> io::Result<()> {
         sink.write_u8(CLIENT_STREAM).await?;
         let mut writer = Writer::new(sink, usize::MAX);
+        let mut origin = self.shared.origin.subscribe();
         // The host answers this before anything else.
         let mut frame = ClientFrame {
             hello: Some(self.shared.hello()),
@@ -226,8 +227,12 @@ impl Link {
                 // Those whose answers came together ask again together: they go first, and share a frame.
                 tokio::task::yield_now().await;
             }
+            let hello = origin.has_changed().unwrap_or(false).then(|| {
+                origin.mark_unchanged();
+                self.shared.hello()
+            });
             frame = ClientFrame {
-                hello: None,
+                hello,
                 requests: self.take_requests(),
             };
         }
@@ -245,6 +250,7 @@ impl Link {
         {
             self.take_limit(*requests_bytes_max);
         }
+        let mut map_version = 0;
         loop {
             let frame: ServerFrame = match next {
                 Ok(Some(frame)) => frame,
@@ -254,8 +260,14 @@ impl Link {
             if !frame.refused.is_empty() {
                 return Closed::refused(frame.refused);
             }
-            if !frame.replies.is_empty() {
-                self.settle(frame.replies);
+            let hints = &self.shared.hints;
+            if frame.map_version > map_version {
+                map_version = frame.map_version;
+                hints.note_map(&self.address, map_version);
+            }
+            match frame.replies.is_empty() {
+                true => hints.note_clock(&self.address, frame.clock_ms, config.clock.now()),
+                false => self.settle(frame.replies),
             }
             next = reader.next().await;
         }

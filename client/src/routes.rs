@@ -18,7 +18,7 @@ use crate::proto::{HostAddress, ShardMapReply, ShardRoute};
 /// The current map; replaced as a whole.
 pub(crate) struct Routes {
     /// The zone nearest to this client.
-    zone: String,
+    zone: watch::Sender<String>,
     current: watch::Sender<Arc<RoutingTable>>,
 }
 
@@ -34,6 +34,10 @@ pub(crate) struct RoutingTable {
     shards: Vec<Arc<Shard>>,
     /// All hosts' addresses, in the order of their ids.
     pub(crate) hosts: Vec<Arc<str>>,
+    /// The addresses of the hosts in each zone.
+    pub(crate) zones: BTreeMap<String, Vec<Arc<str>>>,
+    /// By shard whose home was corrected: the home that the map had named, and the right one.
+    corrections: BTreeMap<u64, (Option<Arc<str>>, Arc<str>)>,
 }
 
 /// A shard's range and whereabouts.
@@ -66,9 +70,14 @@ impl Routes {
     /// No map yet, for a client in `zone`; empty: it does not say.
     pub(crate) fn new(zone: &str) -> Self {
         Self {
-            zone: zone.to_owned(),
+            zone: watch::Sender::new(zone.to_owned()),
             current: watch::Sender::new(Arc::default()),
         }
+    }
+
+    /// Changes the client's zone, from the next map on.
+    pub(crate) fn move_to(&self, zone: &str) {
+        self.zone.send_replace(zone.to_owned());
     }
 
     pub(crate) fn table(&self) -> Arc<RoutingTable> {
@@ -83,7 +92,7 @@ impl Routes {
 
     /// Takes over a map. An older one than the current counts as an answer, and changes nothing else.
     pub(crate) fn install(&self, reply: ShardMapReply) -> Result<(), MapError> {
-        let fetched = RoutingTable::parse(reply, &self.zone)?;
+        let fetched = RoutingTable::parse(reply, &self.zone.borrow())?;
         self.current.send_modify(|current| {
             let count = current.fetched + 1;
             let newer = if fetched.version >= current.version {
@@ -95,6 +104,28 @@ impl Routes {
                 fetched: count,
                 ..newer
             });
+        });
+        Ok(())
+    }
+
+    /// Takes over a newer map that no operation has asked for. The map lags behind elections, so a home that
+    /// was corrected stays so while the map repeats the wrong one.
+    pub(crate) fn advance(&self, reply: ShardMapReply) -> Result<(), MapError> {
+        let mut newer = RoutingTable::parse(reply, &self.zone.borrow())?;
+        self.current.send_modify(|current| {
+            if newer.version <= current.version {
+                return;
+            }
+            for shard in &mut newer.shards {
+                if let Some(correction @ (wrong, right)) = current.corrections.get(&shard.id)
+                    && shard.home == *wrong
+                {
+                    Arc::make_mut(shard).home = Some(Arc::clone(right));
+                    newer.corrections.insert(shard.id, correction.clone());
+                }
+            }
+            newer.fetched = current.fetched;
+            *current = Arc::new(newer);
         });
         Ok(())
     }
@@ -111,7 +142,15 @@ impl Routes {
                 return false;
             }
             let table = Arc::make_mut(current);
-            Arc::make_mut(&mut table.shards[index]).home = Some(Arc::from(address));
+            let right: Arc<str> = Arc::from(address);
+            let before = Arc::make_mut(&mut table.shards[index])
+                .home
+                .replace(Arc::clone(&right));
+            let wrong = table
+                .corrections
+                .remove(&shard_id)
+                .map_or(before, |(wrong, _)| wrong);
+            table.corrections.insert(shard_id, (wrong, right));
             true
         });
     }
@@ -132,6 +171,10 @@ impl RoutingTable {
             .filter(in_zone)
             .map(|host| host.host_id)
             .collect();
+        let mut zones: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
+        for host in reply.hosts {
+            zones.entry(host.zone).or_default().push(host.address.into());
+        }
         let mut next = Some(Bytes::new());
         let mut shards = Vec::with_capacity(reply.shards.len());
         for route in reply.shards {
@@ -151,6 +194,8 @@ impl RoutingTable {
                 fetched: 0,
                 shards,
                 hosts: hosts.into_values().collect(),
+                zones,
+                corrections: BTreeMap::new(),
             }),
         }
     }
@@ -164,8 +209,8 @@ impl RoutingTable {
         &self.shards[after - 1]
     }
 
-    pub(crate) fn has_shard(&self, id: u64) -> bool {
-        self.shards.iter().any(|shard| shard.id == id)
+    pub(crate) fn shard_ids(&self) -> impl ExactSizeIterator<Item = u64> {
+        self.shards.iter().map(|shard| shard.id)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Sessions: what makes a mutation that is sent twice take effect once.
 //!
-//! On each shard the client opens a session, by an entry of its own in the shard's log, before its first mutation
-//! there. A mutation is identified by (session, sequence); the shard remembers the outcome of each sequence and
+//! On each shard the client opens a session: implicitly, in the log entry of its first mutation there
+//! (`Request.open_session_ms`), or by a request of its own where a host does not support or refuses
+//! that. A mutation is identified by (session, sequence); the shard remembers the outcome of each sequence and
 //! answers a repetition from memory. With every mutation goes the low-water mark: the shard may forget what is below,
 //! and refuses what arrives from below.
 //!
@@ -61,6 +62,8 @@ struct Session {
     id: u64,
     next: u64,
     in_use: BTreeSet<u64>,
+    /// `Request.open_session_ms`; 0 once the session is known to be open.
+    open_ms: u64,
 }
 
 /// What has kept a session from being opened.
@@ -70,6 +73,8 @@ struct Obstacle {
     cause: Option<String>,
     /// The host that last let an attempt wait in vain, and until when, on the client's clock.
     silent: Option<(Arc<str>, Duration)>,
+    /// An implicit session was not opened, so the next one is explicit.
+    refused_implicit: bool,
 }
 
 /// A sequence in use. Dropping it abandons it, or notes that it was answered: the same thing to the shard.
@@ -77,6 +82,8 @@ pub(crate) struct Sequence {
     owner: Arc<ShardSessions>,
     pub(crate) session: u64,
     pub(crate) number: u64,
+    /// `Request.open_session_ms` of every attempt.
+    pub(crate) open_ms: u64,
 }
 
 impl Sessions {
@@ -86,7 +93,8 @@ impl Sessions {
 
     /// Forgets the sessions on shards that are no more. Mutations under way keep their own hold on theirs.
     pub(crate) fn keep_only(&self, table: &RoutingTable) {
-        self.shards().retain(|id, _| table.has_shard(*id));
+        let ids: BTreeSet<u64> = table.shard_ids().collect();
+        self.shards().retain(|id, _| ids.contains(id));
     }
 
     fn shards(&self) -> MutexGuard<'_, BTreeMap<u64, Arc<ShardSessions>>> {
@@ -106,7 +114,19 @@ impl ShardSessions {
             owner: Arc::clone(self),
             session: session.id,
             number,
+            open_ms: session.open_ms,
         })
+    }
+
+    /// As [`Self::begin`]; without any session, begins one that its first mutations open.
+    pub(crate) fn begin_implicit(self: &Arc<Self>, id: u64, open_ms: u64) -> Option<Sequence> {
+        let is_refused = self.obstacle().refused_implicit;
+        let mut open = self.open();
+        if open.is_empty() && !is_refused {
+            open.push(Session::new(id, open_ms));
+        }
+        drop(open);
+        self.begin()
     }
 
     /// Whether there is a session.
@@ -122,11 +142,8 @@ impl ShardSessions {
     /// Notes that the shard has opened a session.
     pub(crate) fn opened(&self, id: u64) {
         self.obstacle().silent = None;
-        self.open().push(Session {
-            id,
-            next: 1,
-            in_use: BTreeSet::new(),
-        });
+        self.open().push(Session::new(id, 0));
+        self.obstacle().refused_implicit = false;
     }
 
     /// Notes why no session could be opened, for the operations that wait for one.
@@ -170,6 +187,15 @@ impl ShardSessions {
 }
 
 impl Session {
+    fn new(id: u64, open_ms: u64) -> Self {
+        Self {
+            id,
+            next: 1,
+            in_use: BTreeSet::new(),
+            open_ms,
+        }
+    }
+
     /// Whether the shard will remember the lowest sequence in use even if the next one and all between are executed.
     fn has_room(&self) -> bool {
         let lowest = self.in_use.first().copied().unwrap_or(self.next);
@@ -195,7 +221,18 @@ impl Sequence {
 
     /// Notes that a shard does not know this sequence's session. False: somebody noticed before.
     pub(crate) fn expired(&self) -> bool {
+        self.owner.obstacle().refused_implicit |= self.open_ms != 0;
         self.owner.expired(self.session)
+    }
+
+    /// Notes that the mutation was executed. True: that is the first proof that its session is open.
+    pub(crate) fn confirm(&self) -> bool {
+        if self.open_ms == 0 {
+            return false;
+        }
+        let mut open = self.owner.open();
+        let session = open.iter_mut().find(|session| session.id == self.session);
+        session.is_some_and(|session| std::mem::take(&mut session.open_ms) != 0)
     }
 }
 

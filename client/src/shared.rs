@@ -3,13 +3,17 @@
 use std::sync::{Arc, Mutex, OnceLock};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
+use tokio::sync::watch;
 
-use crate::{config::ClientConfig, proto::Hello, stats::Counters};
+use crate::{config::ClientConfig, hints::Hints, proto::Hello, stats::Counters};
 
 /// The parts of a client that never change hands.
 pub(crate) struct Shared {
     pub(crate) config: ClientConfig,
     pub(crate) counters: Counters,
+    pub(crate) hints: Hints,
+    /// The configured origin, or else the nearest zone once that is known.
+    pub(crate) origin: watch::Sender<String>,
     /// The cluster this client belongs to, once one has answered.
     cluster_id: OnceLock<Arc<str>>,
     random: Mutex<SmallRng>,
@@ -26,6 +30,8 @@ impl Shared {
             None => SmallRng::from_rng(&mut rand::rng()),
         };
         Arc::new(Self {
+            hints: Hints::default(),
+            origin: watch::Sender::new(config.origin.clone()),
             config,
             counters: Counters::default(),
             cluster_id,
@@ -38,7 +44,7 @@ impl Shared {
         Hello {
             cluster_id: self.cluster_id.get().map(|id| id.to_string()).unwrap_or_default(),
             user_id: self.config.user_id.clone(),
-            origin: self.config.origin.clone(),
+            origin: self.origin.borrow().clone(),
             sign_of_life_ms: u32::try_from(self.config.transport.keep_alive_interval.as_millis())
                 .unwrap_or(u32::MAX),
         }

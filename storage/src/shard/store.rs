@@ -432,6 +432,11 @@ impl ShardStore {
         self.shared.read().state.range.r#gen
     }
 
+    /// The highest timestamp of any applied entry, by which sessions expire. It never decreases.
+    pub fn clock_ms(&self) -> u64 {
+        self.shared.read().state.clock_ms
+    }
+
     /// What the shard accepts.
     pub fn limits(&self) -> Limits {
         self.shared.read().state.limits

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use futures_util::{StreamExt, stream};
 use placement::{Command, Refusal, ReplicaId, Response, ShardId};
 use tokio::time::Instant;
 
@@ -16,6 +17,11 @@ const LOOK_PAUSE: Duration = Duration::from_secs(1);
 const UNKNOWN_PAUSE: Duration = Duration::from_millis(200);
 /// How long a stopping host waits for one group's new leader.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Reports in flight at once. They share appends and fsyncs of the placement log.
+const REPORTS_MAX: usize = 64;
+/// Changes within this time share one pass over the shards.
+const COALESCE_PAUSE: Duration = Duration::from_millis(5);
 
 /// What the placement group was told.
 #[derive(Default)]
@@ -42,12 +48,14 @@ impl Host {
             };
             // Told or not, it is looked again.
             drop(tokio::time::timeout(pause, changes.changed()).await);
+            tokio::time::sleep(COALESCE_PAUSE).await;
         }
     }
 
     /// Reports what was not told yet; whether all of it is.
     async fn announce_new(&self, told: &mut Told) -> bool {
         let mut is_all = true;
+        let mut reports = Vec::new();
         for local in self.shards() {
             let Some(term) = local.group.leading_term() else {
                 continue;
@@ -67,7 +75,11 @@ impl Host {
                 raft_term: term,
                 now_ms: self.now_ms(),
             };
-            match self.propose(&observed).await {
+            reports.push(async move { (shard, replica, term, self.propose(&observed).await) });
+        }
+        let mut reports = stream::iter(reports).buffer_unordered(REPORTS_MAX);
+        while let Some((shard, replica, term, response)) = reports.next().await {
+            match response {
                 Ok(Response::Refused(Refusal::UnknownShard(_) | Refusal::UnknownReplica(_))) => {
                     told.unknown_until.insert(shard, Instant::now() + UNKNOWN_PAUSE);
                     is_all = false;

@@ -123,7 +123,10 @@ impl Host {
             ages.is_proposing = true;
             ended
         };
-        let (local, entry) = (local.clone(), encode_ended_leases(self.now_ms(), ended));
+        let (local, entry) = (
+            local.clone(),
+            encode_ended_leases(self.entry_timestamp_ms(local.group.id()), ended),
+        );
         self.spawn(async move {
             if let Err(error) = local.group.propose_in_term(entry, term).await {
                 tracing::debug!(shard = %local.group.id(), %error, "leases were not ended");

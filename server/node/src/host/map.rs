@@ -198,6 +198,8 @@ fn route(shard: &placement::Shard) -> ShardRoute {
     }
 }
 
+/// Changes within this time make one new map: each is built, and sent to hosts and clients, as a whole.
+const COALESCE_PAUSE: Duration = Duration::from_millis(20);
 /// Pause before another placement replica is asked for the map.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 
@@ -281,6 +283,7 @@ impl Host {
             if version > self.map().version {
                 let map = ShardMap::of(&machine.state());
                 self.set_map(map);
+                tokio::time::sleep(COALESCE_PAUSE).await;
             }
             let gone = async {
                 while self.placement().is_some() {

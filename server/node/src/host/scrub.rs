@@ -270,7 +270,7 @@ impl Host {
         let _one = self.scrubs().comparing.lock().await;
         let term = local.group.leading_term().ok_or(ScrubFailure::NotHome)?;
         let id = self.shared.env.raft.context.next_u64();
-        let entry = encode_scrub(self.now_ms(), id);
+        let entry = encode_scrub(self.entry_timestamp_ms(local.group.id()), id);
         let proposing = local.group.propose_in_term(entry, term);
         let failed = ScrubFailure::NotProposed;
         let proposed = tokio::time::timeout(PROPOSE_TIMEOUT, proposing)

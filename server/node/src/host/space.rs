@@ -241,7 +241,7 @@ impl Host {
             let Some(term) = local.group.leading_term() else {
                 continue;
             };
-            let entry = encode_batch(self.now_ms(), []);
+            let entry = encode_batch(self.entry_timestamp_ms(local.group.id()), []);
             self.spawn(async move {
                 let proposing = local.group.propose_in_term(entry, term);
                 if let Ok(Err(error)) = tokio::time::timeout(TICK_TIMEOUT, proposing).await {

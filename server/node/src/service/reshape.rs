@@ -46,7 +46,7 @@ impl ControlService {
                 })
                 .collect(),
         };
-        let entry = encode_split(self.host.now_ms(), split);
+        let entry = encode_split(self.host.entry_timestamp_ms(group.id()), split);
         let (_, answer) = group.propose(entry).await.map_err(|e| e.to_string())?;
         let outcomes: Vec<Outcome> = answer.take().ok_or("a split without an outcome")?;
         match outcomes.first().map(|outcome| &outcome.kind) {
@@ -95,7 +95,7 @@ impl ControlService {
         if local.store.generation() >= after {
             return Ok(());
         }
-        let entry = encode_merge_step(self.host.now_ms(), step);
+        let entry = encode_merge_step(self.host.entry_timestamp_ms(group.id()), step);
         let (_, answer) = group.propose(entry).await.map_err(|e| e.to_string())?;
         let outcomes: Vec<Outcome> = answer.take().ok_or("a step without an outcome")?;
         match outcomes.first().map(|outcome| &outcome.kind) {

@@ -4,17 +4,19 @@
 //! come, as many in one frame as are ready. A client that does not read its answers stops being read.
 
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::proto::{ClientFrame, Hello, Request, ServerFrame};
 use tokio::io::{AsyncRead, AsyncWrite, split};
+use tokio::time::Instant;
 use wire::{Reader, Writer};
 
 use super::execute::submit;
 use super::kv::KvService;
 use super::replies::{Answers, Replies};
 use super::spread::{Caller, spread};
+use crate::host::Host;
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often each side says something, unless the client says how often.
@@ -24,6 +26,10 @@ const SIGN_OF_LIFE_MIN: Duration = Duration::from_millis(100);
 const SIGN_OF_LIFE_MAX: Duration = Duration::from_secs(60);
 /// A client is given up that has been silent for so many times as long.
 const SILENCES_MAX: u32 = 4;
+/// A client that was answered this recently is sent new map versions without having asked.
+const ACTIVE: Duration = Duration::from_secs(30);
+/// The shortest pause between two such frames.
+const ANNOUNCE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves a client's stream, of which the first byte ([`wire::CLIENT_STREAM`]) was read, until it or the host ends.
 pub(crate) async fn serve(kv: KvService, stream: impl AsyncRead + AsyncWrite) {
@@ -57,6 +63,8 @@ async fn exchange(
         refused: refused.unwrap_or_default(),
         replies: Vec::new(),
         requests_bytes_max: kv.host.config().limits.batch_bytes_max,
+        map_version: kv.host.map().version,
+        clock_ms: kv.host.now_ms(),
     };
     writer.push(&answer).await?;
     writer.send().await?;
@@ -64,6 +72,8 @@ async fn exchange(
         return Ok(());
     };
     let (replies, answers) = Replies::channel();
+    let host = kv.host.clone();
+    let answered = Mutex::new(None);
     let incoming = Incoming {
         kv,
         caller: Arc::new(caller),
@@ -77,7 +87,8 @@ async fn exchange(
     };
     tokio::select! {
         ended = incoming.run(first.requests, reader) => ended,
-        ended = send(answers, writer) => ended,
+        ended = send(&host, &answered, answers, writer) => ended,
+        () = announce_maps(&host, &answered, &replies) => Ok(()),
         () = wire::silence(&pulse, every, SILENCES_MAX * every, say) => Err(io::ErrorKind::TimedOut.into()),
     }
 }
@@ -89,8 +100,33 @@ fn sign_of_life(hello: &Hello) -> Duration {
     }
 }
 
-async fn send(mut answers: Answers, mut writer: Writer<impl AsyncWrite + Unpin>) -> io::Result<()> {
-    while let Some(frame) = answers.next().await {
+/// When the client was last sent a reply.
+type Answered = Mutex<Option<Instant>>;
+
+/// Sends an active client a frame when the map changes, so that its next request goes to the new home.
+async fn announce_maps(host: &Host, answered: &Answered, replies: &Replies) {
+    let mut maps = host.shared.map.subscribe();
+    while maps.changed().await.is_ok() {
+        let answered = *answered.lock().expect("no panic under this lock");
+        if answered.is_some_and(|at| at.elapsed() < ACTIVE) {
+            replies.sign_of_life();
+        }
+        tokio::time::sleep(ANNOUNCE_PAUSE).await;
+    }
+}
+
+async fn send(
+    host: &Host,
+    answered: &Answered,
+    mut answers: Answers,
+    mut writer: Writer<impl AsyncWrite + Unpin>,
+) -> io::Result<()> {
+    while let Some(mut frame) = answers.next().await {
+        frame.map_version = host.shared.map.borrow().version;
+        match frame.replies.is_empty() {
+            true => frame.clock_ms = host.now_ms(),
+            false => *answered.lock().expect("no panic under this lock") = Some(Instant::now()),
+        }
         writer.push(&frame).await?;
         writer.send().await?;
     }
@@ -104,10 +140,17 @@ struct Incoming {
 }
 
 impl Incoming {
-    async fn run(self, first: Vec<Request>, mut reader: Reader<impl AsyncRead + Unpin>) -> io::Result<()> {
+    async fn run(
+        mut self,
+        first: Vec<Request>,
+        mut reader: Reader<impl AsyncRead + Unpin>,
+    ) -> io::Result<()> {
         self.dispatch(first);
         while let Some(frame) = reader.next::<ClientFrame>().await? {
             self.replies.unread().room().await;
+            if let Some(hello) = frame.hello {
+                self.caller = Arc::new(self.kv.admit(hello).map_err(io::Error::other)?);
+            }
             match frame.requests.is_empty() {
                 true => self.replies.sign_of_life(),
                 false => self.dispatch(frame.requests),

@@ -19,6 +19,7 @@ use super::fresh::Freshness;
 use super::lane::{Lane, Turn};
 use super::record::{record, record_mutation};
 use super::reply;
+use super::sessions::Timestamps;
 use super::spread::{Caller, Part};
 use crate::host::{Host, LocalShard, adds_data};
 use crate::profiler;
@@ -38,6 +39,7 @@ pub(crate) struct Lanes {
     reads_by_lease: Arc<Lane<Part>>,
     reads_anywhere: Arc<Lane<Part>>,
     freshness: Freshness,
+    pub(super) timestamps: Timestamps,
     turns: Mutex<Turns>,
 }
 
@@ -152,17 +154,11 @@ async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     if parts.is_empty() {
         return;
     }
-    let encoded = parts.iter().flat_map(|part| &part.requests);
-    let encoded = encoded.filter_map(|request| match &request.op {
-        Some(Op::Mutation(mutation)) => Some(mutation.clone()),
-        _ => None,
-    });
-    let batch = encode_batch(host.now_ms(), encoded);
     let count: usize = parts.iter().map(|part| part.requests.len()).sum();
     tracing::trace!(target: "godwit::steps", count = count as u64, "proposed");
-    let proposed = tokio::time::timeout(timeout, propose(local, batch)).await;
+    let proposed = tokio::time::timeout(timeout, commit(host, local, &parts)).await;
     let outcomes = match proposed {
-        Ok(Ok((_, answer))) => answer.take::<Vec<Outcome>>(),
+        Ok(Ok(outcomes)) => outcomes,
         Ok(Err(e)) => {
             let refusal = |request: &Request| refused(host, request, &e);
             return parts.iter().for_each(|part| part.answer(refusal));
@@ -187,6 +183,53 @@ async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
                 "proposed, and without an outcome",
             ),
         });
+    }
+}
+
+/// Commits the mutations of some parts, behind the sessions that they open, and returns their outcomes.
+async fn commit(
+    host: &Host,
+    local: &LocalShard,
+    parts: &[Part],
+) -> Result<Option<Vec<Outcome>>, ProposeError> {
+    let timestamps = &local.lanes.timestamps;
+    if requests(parts).all(|request| request.open_session_ms == 0) {
+        let batch = batch(timestamps.next(host.now_ms()), Vec::new(), parts);
+        return Ok(propose(local, batch).await?.1.take());
+    }
+    let term = Box::pin(established_term(host, local)).await?;
+    let stamp_ms = timestamps.next(host.now_ms());
+    let (openings, ceilings) = timestamps.openings(&local.store, stamp_ms, requests(parts));
+    let batch = batch(stamp_ms, openings, parts);
+    let (_, answer) = Box::pin(local.group.propose_in_term(batch, term)).await?;
+    let outcomes = answer.take::<Vec<Outcome>>();
+    Ok(outcomes.map(|outcomes| outcomes.into_iter().skip(ceilings.len()).collect()))
+}
+
+fn requests(parts: &[Part]) -> impl Iterator<Item = &Request> {
+    parts.iter().flat_map(|part| &part.requests)
+}
+
+fn batch(stamp_ms: u64, openings: Vec<Bytes>, parts: &[Part]) -> Bytes {
+    let mutations = requests(parts).filter_map(|request| match &request.op {
+        Some(Op::Mutation(mutation)) => Some(mutation.clone()),
+        _ => None,
+    });
+    encode_batch(stamp_ms, openings.into_iter().chain(mutations))
+}
+
+/// The term in which this replica leads; a new leader first applies what its predecessors left.
+async fn established_term(host: &Host, local: &LocalShard) -> Result<u64, ProposeError> {
+    if let Some(term) = local.group.established_term() {
+        return Ok(term);
+    }
+    match confirm_leading(host, local, ReadMode::Index).await {
+        Ok(()) => local
+            .group
+            .established_term()
+            .ok_or(ProposeError::NotLeader { leader: None }),
+        Err(ReadError::NotLeader { leader }) => Err(ProposeError::NotLeader { leader }),
+        Err(error) => Err(ProposeError::Stopped(error.to_string())),
     }
 }
 

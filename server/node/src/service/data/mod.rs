@@ -8,6 +8,7 @@ pub(super) mod lane;
 pub(super) mod record;
 pub(super) mod replies;
 pub(super) mod reply;
+pub(super) mod sessions;
 pub(super) mod spread;
 pub(super) mod unary;
 pub(super) mod watch;

@@ -1,0 +1,78 @@
+//! What hosts report beside their replies: the shard map's version, and their clocks.
+//!
+//! Both only save round trips. A wrong version costs a fetch or a redirect, and a wrong clock makes the client
+//! open a session with a request of its own.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Mutex, MutexGuard},
+    time::Duration,
+};
+
+use tokio::sync::watch;
+
+/// A shard's leader opens a session with its first write even if its clock is this far behind.
+const SKEW_MAX_MS: u64 = 10_000;
+
+/// The latest reports of all hosts.
+#[derive(Default)]
+pub(crate) struct Hints {
+    /// The highest map version, and the address of the host that reported it.
+    pub(crate) map: watch::Sender<(u64, String)>,
+    /// By address: a host's clock, and the client's when it arrived. A host of an older release reports 0.
+    clocks: Mutex<BTreeMap<String, (u64, Duration)>>,
+}
+
+impl Hints {
+    pub(crate) fn note_map(&self, address: &str, version: u64) {
+        self.map.send_if_modified(|newest| {
+            let is_newer = version > newest.0;
+            if is_newer {
+                *newest = (version, address.to_owned());
+            }
+            is_newer
+        });
+    }
+
+    pub(crate) fn note_clock(&self, address: &str, clock_ms: u64, now: Duration) {
+        self.clocks().insert(address.to_owned(), (clock_ms, now));
+    }
+
+    /// `Request.open_session_ms` for a session that begins now at `address`. `None` before any host has
+    /// reported its clock, and while one is known that ignores the field: a retry might go there.
+    pub(crate) fn open_session_ms(&self, address: &str, now: Duration) -> Option<u64> {
+        let clocks = self.clocks();
+        if clocks.values().any(|(clock_ms, _)| *clock_ms == 0) {
+            return None;
+        }
+        let (clock_ms, at) = clocks.get(address).or_else(|| clocks.values().next())?;
+        let passed_ms = u64::try_from(now.saturating_sub(*at).as_millis()).ok()?;
+        Some(
+            clock_ms
+                .saturating_add(passed_ms)
+                .saturating_sub(SKEW_MAX_MS)
+                .max(1),
+        )
+    }
+
+    fn clocks(&self) -> MutexGuard<'_, BTreeMap<String, (u64, Duration)>> {
+        self.clocks.lock().expect("no holder of the clocks panics")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_are_implicit_only_while_every_known_host_supports_that() {
+        let (hints, now) = (Hints::default(), Duration::from_secs(3));
+        assert_eq!(hints.open_session_ms("a", now), None);
+        hints.note_clock("a", 50_000, Duration::from_secs(1));
+        assert_eq!(hints.open_session_ms("b", now), Some(42_000));
+        hints.note_clock("b", 0, now);
+        assert_eq!(hints.open_session_ms("a", now), None);
+        hints.note_clock("b", 60_000, now);
+        assert_eq!(hints.open_session_ms("b", now), Some(50_000));
+    }
+}
