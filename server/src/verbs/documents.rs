@@ -196,6 +196,7 @@ mod tests {
     #[test]
     fn status_has_no_leader_0() {
         let mut reply = StatusReply {
+            balancer: None,
             cluster_id: "0a1b".into(),
             host_id: 2,
             address: "b:7420".into(),

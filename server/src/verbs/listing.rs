@@ -13,6 +13,7 @@ use client::proto::{
 use serde_json::{Value, json};
 
 use super::{
+    balancer::{balancer_document, balancer_text},
     departure::{counts, host_state},
     documents,
     explain::{explained_document, explained_text, planned_document, planned_text},
@@ -126,6 +127,7 @@ impl Listing {
         match self {
             Self::Status(status, limits) => {
                 let mut document = documents::status(status);
+                document["balancer"] = json!(status.balancer.as_ref().map(balancer_document));
                 document["paused"] = json!(limits.as_ref().map(|limits| &limits.paused));
                 document
             }
@@ -202,6 +204,7 @@ fn status_text(status: &StatusReply, limits: Option<&PlacementLimits>) -> String
                 status.shards_total, status.shards_led_here
             ),
         ),
+        ("policy", balancer_text(status.balancer.as_ref())),
         ("active migrations", status.migrations_active.to_string()),
         ("paused", paused),
     ])
@@ -445,6 +448,7 @@ mod tests {
             r" placement applied  0",
             r" shard map version  0",
             r" shards             8, 3 led by this host",
+            r" policy             not known to this host",
             r" active migrations  0",
             r" paused             not known to this host",
         ]

@@ -8,6 +8,7 @@
 
 mod admin;
 mod backup;
+mod balancer;
 mod connect;
 mod departure;
 mod documents;

@@ -33,7 +33,7 @@ async fn a_shard_is_explained_with_what_forbids_each_place() {
             .ok_or(told.to_string())
     })
     .await;
-    assert_eq!(told["policy"], "ewma-hysteresis");
+    assert_eq!(told["policy"], "burn-model");
     assert!(told["model"].as_str().unwrap().starts_with("ewma"), "{told}");
     assert!(told["paused"].to_string().contains("model"), "{told}");
     let homes = told["homes"].as_array().unwrap();
@@ -57,7 +57,7 @@ async fn a_shard_is_explained_with_what_forbids_each_place() {
 
     let before = cluster.migrations().await.len();
     let plan = admin(&cluster, 2, &["plan", "--dry-run", "--replicas"]);
-    assert_eq!(plan["policy"], "ewma-hysteresis");
+    assert_eq!(plan["policy"], "burn-model");
     assert!(
         plan["cost_before_micros"].as_u64() >= plan["cost_after_micros"].as_u64(),
         "{plan}"

@@ -76,7 +76,7 @@ fn expected(cluster: &Cluster, shard: &ShardStatus) -> Result<u64, String> {
     }
     let told: Value = serde_json::from_str(&out).unwrap();
     match told["policy"].as_str() {
-        Some("ewma-hysteresis") => Ok(told["accesses_milli"].as_u64().unwrap()),
+        Some("burn-model") => Ok(told["accesses_milli"].as_u64().unwrap()),
         _ => Err(format!("no forecast yet: {told}")),
     }
 }

@@ -395,16 +395,38 @@ pub struct ScrubConfig {
 pub struct ProfilerConfig {
     /// Length of a window, the interval over which accesses are counted. The balancer acts once per window.
     pub window_ms: u64,
+    /// How many times faster than the wall clock workload time runs, for tests and demonstrations: windows,
+    /// hours of the day and `balancer.retrain_interval_ms` follow it. It must divide `window_ms` and leave 100 ms
+    /// or more, be the same on every host, and never be lowered in a cluster.
+    pub clock_speed: u64,
     /// Disk space for the sampled access log. The oldest file is deleted first.
     pub access_log_bytes_max: u64,
     /// Accesses sampled into the access log, per million. 0: none.
     pub access_log_sample_ppm: u32,
 }
 
+impl ProfilerConfig {
+    /// The workload time at a time of the wall clock.
+    pub(crate) fn workload_ms(&self, real_ms: u64) -> u64 {
+        real_ms.saturating_mul(self.clock_speed)
+    }
+
+    /// How long a span of workload time takes on the wall clock.
+    pub(crate) fn real_ms(&self, workload_ms: u64) -> u64 {
+        workload_ms / self.clock_speed.max(1)
+    }
+
+    /// How long a window takes on the wall clock.
+    pub(crate) fn real_window_ms(&self) -> u64 {
+        self.real_ms(self.window_ms)
+    }
+}
+
 impl Default for ProfilerConfig {
     fn default() -> Self {
         ProfilerConfig {
             window_ms: 300_000,
+            clock_speed: 1,
             access_log_bytes_max: 64 * MIB,
             access_log_sample_ppm: 10_000,
         }
@@ -417,7 +439,8 @@ impl Default for ProfilerConfig {
 pub struct BalancerConfig {
     /// Whether forecasts become proposals. Repair, drain, rules and manual moves work either way.
     pub enabled: bool,
-    /// What forecasts the next window.
+    /// What forecasts the next window. `burn-model` uses a moving average until it has a model. If this is not
+    /// set, training is turned off and there is no `model_file`, it is `ewma-hysteresis`.
     pub policy: PolicyName,
     /// The trained model, for [`PolicyName::BurnModel`] alone.
     pub model_file: Option<PathBuf>,
@@ -438,8 +461,8 @@ pub struct BalancerConfig {
     pub trust_windows: u32,
     /// Assumed share of lease reads, until it has been measured for a window.
     pub lease_reads_ppm: u32,
-    /// Round-trip times between zones: CSV `zone,zone,micros` or JSON. Unset: those that are emulated, or else assumed
-    /// by whether zone or region are shared (0.5, 2 and 40 ms).
+    /// Round-trip times between zones: CSV `zone,zone,micros` or JSON. Unset: those that are emulated, or else measured;
+    /// where that gives 2 ms or less, assumed by whether zone or region are shared (0.5, 2 and 40 ms).
     pub rtt_matrix: Option<PathBuf>,
     /// An access log (CSV, or CSV compressed with zstd) that a policy learns from before its first forecast.
     pub history: Option<PathBuf>,
@@ -460,11 +483,18 @@ pub struct BalancerConfig {
     pub retrain_timeout_ms: u64,
 }
 
+impl BalancerConfig {
+    /// Whether the cluster can train models by itself.
+    pub(crate) fn trains(&self) -> bool {
+        self.retrain_interval_ms > 0 && self.archive_bytes_max > 0 && !self.external_windows
+    }
+}
+
 impl Default for BalancerConfig {
     fn default() -> Self {
         BalancerConfig {
             enabled: true,
-            policy: PolicyName::EwmaHysteresis,
+            policy: PolicyName::BurnModel,
             model_file: None,
             dwell_windows: 2,
             host_moves_max: 2,

@@ -12,7 +12,7 @@ use figment::providers::{Format, Serialized, Toml};
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
 
-use super::HostConfig;
+use super::{HostConfig, PolicyName};
 
 const ENV_PREFIX: &str = "GODWIT_";
 /// Read by the command line itself; no fields of a host.
@@ -86,7 +86,12 @@ pub fn load(
     for setting in environment_settings(environment).iter().chain(flags) {
         figment = figment.merge(Layer::new(&defaults, setting));
     }
-    let config: HostConfig = figment.extract().map_err(|error| unreadable(&figment, error))?;
+    let mut config: HostConfig = figment.extract().map_err(|error| unreadable(&figment, error))?;
+    let balancer = &mut config.balancer;
+    let lacks_model = balancer.policy == PolicyName::BurnModel && balancer.model_file.is_none();
+    if lacks_model && !balancer.trains() && source_of(&figment, "balancer.policy") == "default" {
+        balancer.policy = PolicyName::EwmaHysteresis;
+    }
     check(&figment, &config)?;
     Ok(config)
 }
@@ -387,5 +392,21 @@ mod tests {
             let file = file(&toml::to_string(&config).unwrap());
             assert_eq!(load(Some(file.path()), [], &[]).unwrap(), config);
         }
+    }
+
+    #[test]
+    fn the_default_policy_is_the_model_unless_there_can_be_none() {
+        let policy = |variables: &[(&str, &str)]| {
+            let named = variables
+                .iter()
+                .map(|(name, text)| (format!("GODWIT_BALANCER__{name}"), (*text).to_owned()));
+            super::load(HostConfig::default(), None, named, &[])
+                .ok()
+                .map(|config| config.balancer.policy)
+        };
+        let no_training = ("RETRAIN_INTERVAL_MS", "0");
+        assert_eq!(policy(&[]), Some(PolicyName::BurnModel));
+        assert_eq!(policy(&[no_training]), Some(PolicyName::EwmaHysteresis));
+        assert_eq!(policy(&[no_training, ("POLICY", "burn-model")]), None);
     }
 }

@@ -325,6 +325,11 @@ impl HostConfig {
             1..=u64::from(u32::MAX),
         );
         within(checks, "profiler.window_ms", profiler.window_ms, 100..=DAY_MS);
+        let (speed, speed_max) = (profiler.clock_speed, (profiler.window_ms / 100).max(1));
+        let fits = (1..=speed_max).contains(&speed) && profiler.window_ms.is_multiple_of(speed);
+        require(checks, "profiler.clock_speed", fits, || {
+            format!("must be a divisor of profiler.window_ms from 1 to {speed_max}, not {speed}")
+        });
         let kept = profiler.access_log_bytes_max;
         within(
             checks,
@@ -363,8 +368,7 @@ impl HostConfig {
         within(checks, "balancer.retrain_timeout_ms", timeout, 1_000..=DAY_MS);
         let archive = balancer.archive_bytes_max;
         within(checks, "balancer.archive_bytes_max", archive, 0..=u64::MAX >> 1);
-        let trains =
-            balancer.retrain_interval_ms > 0 && balancer.archive_bytes_max > 0 && !balancer.external_windows;
+        let trains = balancer.trains();
         let has_model = balancer.policy != PolicyName::BurnModel || balancer.model_file.is_some() || trains;
         require(checks, "balancer.model_file", has_model, || {
             "must name the trained model when balancer.policy is burn-model and none is trained from the windows kept"
@@ -583,5 +587,16 @@ mod tests {
             c.profiler.window_ms = 0;
         });
         assert_eq!(fields, ["zone", "checkpoint.interval_ms", "profiler.window_ms"]);
+    }
+
+    #[test]
+    fn a_faster_clock_leaves_windows_of_whole_milliseconds() {
+        assert!(broken(|c| c.profiler.clock_speed = 3_000).is_empty());
+        assert_eq!(broken(|c| c.profiler.clock_speed = 0), ["profiler.clock_speed"]);
+        assert_eq!(broken(|c| c.profiler.clock_speed = 7), ["profiler.clock_speed"]);
+        assert_eq!(
+            broken(|c| c.profiler.clock_speed = 6_000),
+            ["profiler.clock_speed"]
+        );
     }
 }

@@ -72,7 +72,7 @@ impl Controller {
         if !config.balancer.enabled || config.balancer.external_windows {
             return;
         }
-        let window_ms = config.profiler.window_ms;
+        let window_ms = config.profiler.real_window_ms();
         let open = |now_ms: u64| WindowId(now_ms / window_ms);
         self.take_over_windows().await;
         let mut has_begun = false;
@@ -211,7 +211,7 @@ impl Controller {
         let config = self.host.config();
         if !config.balancer.external_windows {
             let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
-            loads.observe(counted, config.profiler.window_ms);
+            loads.observe(counted, config.profiler.real_window_ms());
         }
     }
 
@@ -292,7 +292,7 @@ impl Controller {
         // Clients that replay a trace say themselves when an access was.
         Ok(match self.host.config().balancer.external_windows {
             true => report,
-            false => report.on_clock(self.clock.now_ms()),
+            false => report.on_clock(self.host.config().profiler.workload_ms(self.clock.now_ms())),
         })
     }
 

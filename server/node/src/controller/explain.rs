@@ -81,7 +81,7 @@ impl Controller {
 
     /// The window that was planned last: until it ends, that is the one that a new plan would be for.
     fn next_window(&self, balancer: &Balancer) -> WindowId {
-        let by_clock = WindowId(self.clock.now_ms() / self.host.config().profiler.window_ms);
+        let by_clock = WindowId(self.clock.now_ms() / self.host.config().profiler.real_window_ms());
         balancer.memory.window().unwrap_or(by_clock)
     }
 }

@@ -84,7 +84,7 @@ pub fn forecaster(
                     Box::new(GuardedModel::new(Box::new(model), rule))
                 }
                 // Until one is trained.
-                None if config.retrain_interval_ms > 0 && !config.external_windows => rule,
+                None if !config.external_windows => rule,
                 None => return Err(PolicyError::NoModel),
             }
         }

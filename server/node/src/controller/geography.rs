@@ -10,7 +10,7 @@ use super::Controller;
 use super::balance::BalanceError;
 use crate::net::read_rtt_matrix;
 
-/// Round trips assumed where none are configured, by whether zone or region are shared.
+/// Round trips assumed where none are configured or measured, by whether zone or region are shared.
 const SAME_ZONE_MICROS: u32 = 500;
 const SAME_REGION_MICROS: u32 = 2_000;
 const OTHER_REGION_MICROS: u32 = 40_000;
@@ -38,6 +38,7 @@ impl Controller {
             .collect()
     }
 
+    /// The configured or emulated round trips; or else the measured ones, and assumed ones for the rest.
     pub(super) fn rtt(&self) -> Result<RttMatrix, BalanceError> {
         let config = self.host.config();
         let named = config
@@ -49,10 +50,13 @@ impl Controller {
             return Ok(read_rtt_matrix(path)?);
         }
         let state = self.local.machine.state();
+        let distances = self.distances();
         let mut rtt = RttMatrix::default();
         for from in state.hosts().values() {
             for to in state.hosts().values() {
-                rtt.insert(from.zone.clone(), to.zone.clone(), assumed_micros(from, to));
+                let measured = distances.micros(&from.zone.0, &to.zone.0);
+                let micros = measured.unwrap_or_else(|| assumed_micros(from, to));
+                rtt.insert(from.zone.clone(), to.zone.clone(), micros);
             }
         }
         Ok(rtt)

@@ -4,6 +4,7 @@
 //! first forecast. A forecaster takes windows in their order. So when an earlier one comes later, from a host that was
 //! gone, a new forecaster is shown all of them.
 
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use placement::WindowId;
@@ -69,7 +70,18 @@ impl Controller {
             }
             Ok::<_, PolicyError>(forecaster)
         };
-        Ok((sources, self.host.blocking(loading).await?))
+        let forecaster = self.host.blocking(loading).await?;
+        let windows = match self.host.keeps_windows() {
+            true => self
+                .host
+                .with_windows(|archive| Ok(archive.len()))
+                .await
+                .unwrap_or(0),
+            false => 0,
+        };
+        let mut keeper = self.models.lock().unwrap_or_else(PoisonError::into_inner);
+        (keeper.loaded, keeper.windows) = (sources.model.clone(), windows);
+        Ok((sources, forecaster))
     }
 
     /// Forecasts anew with all there is to learn from, if another model is active by now or windows have come from other

@@ -13,6 +13,7 @@ mod act;
 mod balance;
 mod batch;
 mod clock;
+mod distances;
 mod explain;
 mod forecast;
 mod gains;
@@ -29,6 +30,7 @@ mod reshape;
 mod space;
 mod splits;
 mod stand_in;
+mod status;
 mod tend;
 mod upgrade;
 
@@ -50,6 +52,7 @@ pub(crate) use models::record_of;
 use observe::Observer;
 pub use phased::PhasedForecaster;
 pub(crate) use splits::middle_key;
+pub(crate) use status::ReportedStatus;
 
 /// How often the controller looks when nothing changes.
 const TICK: Duration = Duration::from_millis(50);
@@ -115,6 +118,7 @@ pub(crate) struct Controller {
     balancer: Arc<tokio::sync::Mutex<Balancer>>,
     loads: Arc<Mutex<ShardLoads>>,
     models: Arc<Mutex<ModelKeeper>>,
+    distances: Arc<Mutex<distances::Distances>>,
 }
 
 impl Controller {
@@ -133,6 +137,7 @@ impl Controller {
             balancer: Arc::default(),
             loads: Arc::default(),
             models: Arc::default(),
+            distances: Arc::default(),
         }
     }
 

@@ -26,11 +26,20 @@ const DRIFT_PART: u64 = 8;
 const SAID_MAX: usize = 400;
 
 /// What a controller remembers of models.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct ModelKeeper {
     /// When training was begun last, in this term of control.
     tried_ms: Option<u64>,
-    is_training: bool,
+    pub(super) is_training: bool,
+    /// Why the last training gave no model.
+    pub(super) failure: Option<String>,
+    /// Windows in the archive.
+    pub(super) windows: usize,
+    pub(super) policy: Option<PolicyName>,
+    /// The name of the forecaster in charge.
+    pub(super) serving: String,
+    /// The model that was active when the forecaster was built.
+    pub(super) loaded: Option<String>,
 }
 
 /// A model as it is handed to the placement log.
@@ -98,8 +107,12 @@ impl Controller {
 
     /// Begins to train a model on the windows that are kept, if one is due; `serving` is the name of who forecasts now.
     pub(super) fn retrain_if_due(&self, policy: PolicyName, serving: &str, windows: usize) {
+        {
+            let mut keeper = self.models.lock().unwrap_or_else(PoisonError::into_inner);
+            (keeper.policy, keeper.serving, keeper.windows) = (Some(policy), serving.to_owned(), windows);
+        }
         let config = &self.host.config().balancer;
-        if policy != PolicyName::BurnModel || config.retrain_interval_ms == 0 || config.external_windows {
+        if policy != PolicyName::BurnModel || !config.trains() {
             return;
         }
         let now_ms = self.clock.now_ms();
@@ -118,6 +131,7 @@ impl Controller {
             true => config.retrain_interval_ms / DRIFT_PART,
             false => config.retrain_interval_ms,
         };
+        let interval_ms = self.host.config().profiler.real_ms(interval_ms);
         let since_ms = keeper.tried_ms.max(active.map(|(_, since_ms)| since_ms));
         if since_ms.is_some_and(|since_ms| now_ms < since_ms.saturating_add(interval_ms)) {
             return;
@@ -126,11 +140,12 @@ impl Controller {
         drop(keeper);
         let controller = self.clone();
         self.host.spawn(async move {
-            if let Err(reason) = controller.retrain().await {
+            let failure = controller.retrain().await.err();
+            if let Some(reason) = &failure {
                 tracing::info!(reason, "no new model");
             }
             let mut keeper = controller.models.lock().unwrap_or_else(PoisonError::into_inner);
-            keeper.is_training = false;
+            (keeper.is_training, keeper.failure) = (false, failure);
         });
     }
 

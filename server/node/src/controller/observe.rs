@@ -226,7 +226,12 @@ impl Observer {
                 ..ObserveRequest::default()
             }
         });
+        let controller = self.host.controller();
         let request = ObserveRequest {
+            balancer: controller
+                .as_ref()
+                .map(Controller::encoded_status)
+                .unwrap_or_default(),
             cluster_id,
             to_host: host.0,
             only_shard: only.map(|shard| shard.0),
@@ -245,6 +250,9 @@ impl Observer {
     }
 
     fn take(&self, host: HostId, reply: ObserveReply) {
+        if let Some(controller) = self.host.controller() {
+            controller.note_round_trips(host, &reply.round_trips);
+        }
         let now_ms = self.clock.now_ms();
         let mut seen = self.lock();
         let mut before = std::mem::take(&mut seen.hosts.entry(host).or_default().groups);

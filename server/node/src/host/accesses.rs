@@ -63,7 +63,7 @@ impl Host {
     pub(crate) fn record_access(&self, access: AccessOf<'_>, workload_ms: u64) {
         let Some(profiler) = self.profiler() else { return };
         let at_ms = if workload_ms == 0 {
-            self.now_ms()
+            self.config().profiler.workload_ms(self.now_ms())
         } else {
             workload_ms
         };

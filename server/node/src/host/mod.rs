@@ -18,6 +18,7 @@ mod orders;
 mod propose;
 mod recovery;
 mod replicas;
+mod round_trips;
 mod run;
 pub(crate) mod scrub;
 #[cfg(feature = "seeded-bugs")]

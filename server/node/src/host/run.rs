@@ -158,6 +158,8 @@ fn open(
         row_cache,
         space: Space::default(),
         scrubs: Scrubs::default(),
+        round_trips: Default::default(),
+        balancer_status: Default::default(),
         raft: Arc::new(OnceLock::new()),
         placement: RwLock::default(),
         shards: RwLock::new(BTreeMap::new()),
@@ -280,6 +282,7 @@ async fn live(host: &Host, past: Past) -> Result<(), RunError> {
     host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().announce_homes());
     host.spawn(host.clone().end_leases());
+    host.spawn(host.clone().measure_round_trips());
     host.start_access_log();
     if host.keeps_windows() {
         host.spawn(host.clone().follow_windows());

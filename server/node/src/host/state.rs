@@ -22,12 +22,13 @@ use super::folder::{DataFolder, Identity, Orders};
 use super::map::ShardMap;
 use super::merges::Neighbours;
 use super::replicas::LocalShard;
+use super::round_trips::RoundTrips;
 use super::scrub::Scrubs;
 use super::space::Space;
 use super::successors::Successions;
 use super::windows::KeptWindows;
 use crate::config::HostConfig;
-use crate::controller::Controller;
+use crate::controller::{Controller, ReportedStatus};
 use crate::machine::PlacementMachine;
 use crate::monitor::Metrics;
 use crate::profiler::Profiler;
@@ -73,6 +74,8 @@ pub(crate) struct Shared {
     pub(crate) row_cache: RowCache,
     pub(crate) space: Space,
     pub(crate) scrubs: Scrubs,
+    pub(crate) round_trips: RoundTrips,
+    pub(crate) balancer_status: ReportedStatus,
     pub(crate) raft: Arc<OnceLock<RaftHost>>,
     pub(crate) placement: RwLock<Option<LocalPlacement>>,
     pub(crate) shards: RwLock<BTreeMap<ShardId, LocalShard>>,

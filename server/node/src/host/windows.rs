@@ -25,6 +25,8 @@ use crate::profiler::WindowArchive;
 
 /// The pause between two pieces: copies take no more than 8 MiB a second, as moves do.
 const PIECE_PAUSE: Duration = Duration::from_millis(125);
+/// On a fast workload clock, windows are copied this often and several at a time.
+const FAST_CLOCK_PAUSE_MS: u64 = 2_000;
 /// The newest windows of which a host tells others.
 const LISTED_MAX: usize = 65_536;
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -75,7 +77,10 @@ impl Host {
 
     /// Copies what other hosts have collected, whenever this one may come to control the cluster.
     pub(crate) async fn follow_windows(self) {
-        let window_ms = self.config().profiler.window_ms;
+        let profiler = &self.config().profiler;
+        let window_ms = profiler
+            .real_window_ms()
+            .max(profiler.window_ms.min(FAST_CLOCK_PAUSE_MS));
         loop {
             // By then the controller has collected the window that ended.
             let left_ms = window_ms - self.now_ms() % window_ms;

@@ -270,6 +270,7 @@ impl Control for ControlService {
         self.check_cluster(&request.cluster_id)?;
         self.check_host(request.to_host)?;
         self.host.follow_snapshot_pace(&request);
+        self.host.shared.balancer_status.store(&request.balancer);
         if request.declared_dead {
             self.host.shared.called_back.notify_one();
         }
@@ -282,6 +283,7 @@ impl Control for ControlService {
         let tombstones = asked.filter(|replica| self.host.has_tombstone(ReplicaId(*replica)));
         Ok(Response::new(ObserveReply {
             short_of_space: self.host.space().own().1.is_some(),
+            round_trips: self.host.shared.round_trips.report(),
             groups: groups.iter().map(|group| view(&self.host, group)).collect(),
             tombstones: tombstones.collect(),
             fenced: self.host.fenced_replicas(),
@@ -437,7 +439,8 @@ impl Control for ControlService {
             .host
             .profiler()
             .ok_or_else(|| Status::unavailable("this host counts nothing yet"))?;
-        let report = profiler.hand_in(WindowId(request.window), self.host.now_ms());
+        let now_ms = self.host.config().profiler.workload_ms(self.host.now_ms());
+        let report = profiler.hand_in(WindowId(request.window), now_ms);
         let report = serde_json::to_vec(&report).map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(TakeWindowReply {
             report: report.into(),
