@@ -101,6 +101,8 @@ struct State {
     keeps_map: Option<u64>,
     /// Whoever asks this host for anything else is never answered.
     silent: Option<u64>,
+    /// 0: hosts do not support implicit sessions.
+    clock_ms: u64,
 }
 
 /// What a host does after processing a request.
@@ -109,6 +111,9 @@ pub(crate) enum Reaction {
     Silence,
     EndStream,
 }
+
+/// No session is closed sooner.
+const SESSION_LIFE_MS: u64 = 60_000;
 
 pub(crate) const CLUSTER_ID: &str = "fake";
 
@@ -190,6 +195,15 @@ impl FakeCluster {
     /// As [`Self::inject`], for the next opening of a session.
     pub(crate) fn inject_at_open(&self, fault: Fault) {
         self.state().open_faults.push_back(fault);
+    }
+
+    /// Sets the clock of all hosts and shards, which makes them support implicit sessions.
+    pub(crate) fn set_clock(&self, clock_ms: u64) {
+        self.state().clock_ms = clock_ms;
+    }
+
+    pub(super) fn clock_ms(&self) -> u64 {
+        self.state().clock_ms
     }
 
     pub(crate) fn faults_left(&self) -> usize {
@@ -452,6 +466,10 @@ impl State {
             (Some(request::Op::Get(get)), _) => shard.get(get),
             (Some(request::Op::Scan(scan)), _) => shard.scan(scan),
             (_, Some(mutation)) => {
+                let from_ms = request.open_session_ms;
+                if from_ms > 0 && (from_ms..from_ms + SESSION_LIFE_MS).contains(&self.clock_ms) {
+                    shard.sessions.entry(mutation.session).or_default();
+                }
                 let new = !shard.remembers(mutation);
                 let outcome = shard.apply(mutation);
                 self.seen.last_mut().expect("pushed before").executed |= new && outcome.is_ok();
@@ -514,6 +532,9 @@ impl State {
         let Some(shard) = self.shards.get_mut(&shard) else {
             return;
         };
+        if self.clock_ms > 0 {
+ self.clock_ms += SESSION_LIFE_MS;
+}
         let ended = std::mem::take(&mut shard.sessions);
         for other in self.shards.values_mut() {
             other.sessions.retain(|id, _| !ended.contains_key(id));

@@ -150,7 +150,7 @@ impl Service {
                 self.hellos.lock().unwrap().push(hello);
             }
             match frame.requests.len() {
-                0 => send(Vec::new(), replies).await?,
+                0 => send(Vec::new(), self.cluster.clock_ms(), replies).await?,
                 requests => self.cluster.note_frame(requests),
             }
             for request in frame.requests {
@@ -161,7 +161,7 @@ impl Service {
                 match reaction {
                     Reaction::Reply(reply) => {
                         for reply in self.ready_with(reply).into_iter().rev() {
-                            send(vec![reply], replies).await?;
+                            send(vec![reply], 0, replies).await?;
                         }
                     }
                     Reaction::Silence => {}
@@ -184,9 +184,9 @@ impl Service {
     }
 }
 
-async fn send(replies: Vec<Reply>, writer: &mut Writer<impl AsyncWrite + Unpin>) -> io::Result<()> {
+async fn send(replies: Vec<Reply>, clock_ms: u64, writer: &mut Writer<impl AsyncWrite + Unpin>) -> io::Result<()> {
     let frame = ServerFrame {
-        replies,
+        replies, clock_ms,
         ..ServerFrame::default()
     };
     writer.push(&frame).await?;
