@@ -13,15 +13,21 @@ async fn round_trips_are_measured_and_a_home_follows_a_client_without_an_origin(
     let files = tempfile::tempdir().unwrap();
     let (rtt, addresses) = (files.path().join("rtt.csv"), files.path().join("addresses.csv"));
     let mut cluster = Cluster::processes(3);
-    let zones: Vec<_> = cluster.hosts.iter().map(|host| format!("{},{}", host.address, host.zone)).collect();
+    let zones: Vec<_> = cluster
+        .hosts
+        .iter()
+        .map(|host| format!("{},{}", host.address, host.zone))
+        .collect();
     std::fs::write(&addresses, zones.join("\n")).unwrap();
     std::fs::write(&rtt, "z1,z2,0\nz1,z3,0\nz2,z3,50000\n").unwrap();
     for host in &mut cluster.hosts {
         host.settings = vec!["profiler.window_ms=500".to_owned()];
         // The first host controls the cluster, and knows nothing of the emulation.
         if host.join.is_some() {
-            host.settings.push(format!("emulation.rtt_matrix={}", rtt.display()));
-            host.settings.push(format!("emulation.addresses={}", addresses.display()));
+            host.settings
+                .push(format!("emulation.rtt_matrix={}", rtt.display()));
+            host.settings
+                .push(format!("emulation.addresses={}", addresses.display()));
         }
         host.start("");
     }
@@ -31,7 +37,9 @@ async fn round_trips_are_measured_and_a_home_follows_a_client_without_an_origin(
         let balancer = admin(&cluster, &["status"])["balancer"].take();
         let pairs = balancer["round_trips"].as_array().into_iter().flatten();
         let far: Vec<_> = pairs.map(|pair| pair["micros"].as_u64() > Some(40_000)).collect();
-        (far == [false, false, true]).then_some(()).ok_or(balancer.to_string())
+        (far == [false, false, true])
+            .then_some(())
+            .ok_or(balancer.to_string())
     })
     .await;
 
@@ -51,7 +59,9 @@ async fn round_trips_are_measured_and_a_home_follows_a_client_without_an_origin(
             client.get("k").await.unwrap();
         }
         let home = cluster.shards().await[0].home;
-        (home == target).then_some(()).ok_or(format!("it is on host {home}"))
+        (home == target)
+            .then_some(())
+            .ok_or(format!("it is on host {home}"))
     })
     .await;
 }

@@ -14,6 +14,7 @@ mod control;
 mod demo;
 mod dev;
 mod examples;
+mod daily_pattern;
 mod distances;
 mod explains;
 mod failing_disk;

@@ -16,16 +16,31 @@ async fn a_first_write_opens_its_session_unless_that_might_have_been_closed() {
     let before = client.stats();
     client.put("k", "v").await.unwrap();
     let after = client.stats();
-    assert_eq!(after.requests - before.requests, 1 + after.retries - before.retries);
+    assert_eq!(
+        after.requests - before.requests,
+        1 + after.retries - before.retries
+    );
     assert_eq!((after.sessions_opened, after.sessions_expired), (1, 0));
 
     let address = format!("http://{}", cluster.hosts[0].address);
     let mut kv = KvClient::connect(address).await.unwrap();
     let mut put = async |open_session_ms| {
-        let op = Some(mutation::Op::Put(Put { key: "k".into(), ..Put::default() }));
-        let mutation = Mutation { session: 7, sequence: 1, op, ..Mutation::default() };
+        let op = Some(mutation::Op::Put(Put {
+            key: "k".into(),
+            ..Put::default()
+        }));
+        let mutation = Mutation {
+            session: 7,
+            sequence: 1,
+            op,
+            ..Mutation::default()
+        };
         let op = Some(request::Op::Mutation(mutation.encode_to_vec().into()));
-        let request = Some(Request { op, open_session_ms, ..Request::default() });
+        let request = Some(Request {
+            op,
+            open_session_ms,
+            ..Request::default()
+        });
         let reply = kv.call(UnaryRequest { hello: None, request }).await.unwrap();
         match reply.into_inner().result {
             Some(reply::Result::Error(error)) => Some(error.code()),
@@ -49,10 +64,15 @@ async fn a_client_learns_of_a_new_home_without_a_redirect() {
     let target = shard.home % 3 + 1;
     let address = &cluster.hosts[cluster.index_of(target).await].address;
     let redirects = client.stats().redirects;
-    admin(&cluster, &["home", &shard.shard_id.to_string(), "--to", &target.to_string()]);
+    admin(
+        &cluster,
+        &["home", &shard.shard_id.to_string(), "--to", &target.to_string()],
+    );
     eventually("the client knows the new home", || async {
         let home = client.locate(b"k").home;
-        (home.as_deref() == Some(address.as_str())).then_some(()).ok_or(format!("{home:?}"))
+        (home.as_deref() == Some(address.as_str()))
+            .then_some(())
+            .ok_or(format!("{home:?}"))
     })
     .await;
     client.get("k").await.unwrap();
