@@ -374,8 +374,15 @@ mod tests {
         let routes = Routes::new("");
         routes.install(map(1, vec![route(1, "", "", 1)])).unwrap();
         routes.correct_home(1, 1, "host2:1");
-        for (version, mapped, used) in [(2, 1, "host2:1"), (3, 1, "host2:1"), (4, 2, "host2:1"), (5, 1, "host1:1")] {
-            routes.advance(map(version, vec![route(1, "", "", mapped)])).unwrap();
+        for (version, mapped, used) in [
+            (2, 1, "host2:1"),
+            (3, 1, "host2:1"),
+            (4, 2, "host2:1"),
+            (5, 1, "host1:1"),
+        ] {
+            routes
+                .advance(map(version, vec![route(1, "", "", mapped)]))
+                .unwrap();
             assert_eq!(routes.shard_of(b"k").0.home.as_deref(), Some(used));
         }
     }

@@ -19,14 +19,23 @@ async fn greeted() -> (Arc<FakeCluster>, Vec<FakeHost>, Client) {
 
 #[tokio::test]
 async fn a_lost_first_write_is_retried_and_runs_once() {
-    for fault in [Fault::DropBefore, Fault::DropAfter, Fault::UnknownBefore, Fault::UnknownAfter] {
+    for fault in [
+        Fault::DropBefore,
+        Fault::DropAfter,
+        Fault::UnknownBefore,
+        Fault::UnknownAfter,
+    ] {
         let (cluster, _hosts, client) = greeted().await;
         cluster.inject(fault);
         client.put("k", "1").await.unwrap();
         assert_eq!(cluster.version_of("k"), 1);
         client.put("k", "2").await.unwrap();
         assert!(!cluster.seen().iter().any(|seen| seen.opens_session()));
-        let sent: Vec<_> = cluster.mutations().iter().map(|seen| seen.request.open_session_ms).collect();
+        let sent: Vec<_> = cluster
+            .mutations()
+            .iter()
+            .map(|seen| seen.request.open_session_ms)
+            .collect();
         assert_eq!(sent, [sent[0], sent[0], 0]);
         assert_eq!(client.stats().sessions_opened, 1);
     }

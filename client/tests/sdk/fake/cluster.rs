@@ -533,8 +533,8 @@ impl State {
             return;
         };
         if self.clock_ms > 0 {
- self.clock_ms += SESSION_LIFE_MS;
-}
+            self.clock_ms += SESSION_LIFE_MS;
+        }
         let ended = std::mem::take(&mut shard.sessions);
         for other in self.shards.values_mut() {
             other.sessions.retain(|id, _| !ended.contains_key(id));

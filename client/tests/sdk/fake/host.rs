@@ -184,9 +184,14 @@ impl Service {
     }
 }
 
-async fn send(replies: Vec<Reply>, clock_ms: u64, writer: &mut Writer<impl AsyncWrite + Unpin>) -> io::Result<()> {
+async fn send(
+    replies: Vec<Reply>,
+    clock_ms: u64,
+    writer: &mut Writer<impl AsyncWrite + Unpin>,
+) -> io::Result<()> {
     let frame = ServerFrame {
-        replies, clock_ms,
+        replies,
+        clock_ms,
         ..ServerFrame::default()
     };
     writer.push(&frame).await?;
