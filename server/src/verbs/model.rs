@@ -18,6 +18,10 @@ use crate::config::ProfilerConfig;
 const MINUTE_MS: u64 = 60_000;
 /// Windows of so many hours only fill the histories, of a log that is long enough.
 const WARM_UP_HOURS: u64 = 24 * 14;
+/// A short history is trained in smaller batches, about this many an epoch. With full batches, two days of a
+/// few shards would give a dozen optimizer steps in all, too few to learn a daily pattern.
+const EPOCH_STEPS: usize = 48;
+const BATCH_MIN: usize = 16;
 
 /// Why there is no model, or none that may serve.
 #[derive(Debug, thiserror::Error)]
@@ -78,8 +82,13 @@ fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
         ..TrainConfig::default()
     };
     let mut sampler = TrainingSampler::new(&log.zones, log.length, &config)?;
-    let voters = voters(&log, &args.log, |window| sampler.observe(window))?;
-    let model = sampler.finish()?.train(&config)?;
+    let mut samples = 0;
+    let voters = voters(&log, &args.log, |window| {
+        samples += window.shards.len();
+        sampler.observe(window);
+    })?;
+    let batch = (samples / EPOCH_STEPS).clamp(BATCH_MIN, config.batch);
+    let model = sampler.finish()?.train(&TrainConfig { batch, ..config })?;
     let report = report(&model, &log, &voters, &args.log)?;
     if report.passes() {
         model.save(&args.out)?;
