@@ -25,7 +25,7 @@ pub struct DemoArgs {
     /// Measure 2 days instead of 7, and three policies; ends within 5 minutes on two cores
     #[arg(long)]
     pub quick: bool,
-    /// Measure so many days of the trace; each takes up to a minute for each policy
+    /// Days of the trace to measure; each takes up to a minute for each policy
     #[arg(long, value_name = "N", conflicts_with = "quick", value_parser = clap::value_parser!(u32).range(1..=366))]
     pub days: Option<u32>,
     /// Trace to replay (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size) [default: built in]
@@ -44,7 +44,7 @@ pub struct DemoArgs {
     /// Seed of the model's training
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Folder for the hosts' data [default: a temporary one, removed at the end]
+    /// Directory for the hosts' data [default: a temporary one, removed at the end]
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
     /// Write the results to FILE as JSON

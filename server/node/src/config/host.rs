@@ -343,8 +343,8 @@ impl Default for StorageConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CheckpointConfig {
-    /// Age at which a shard's unsaved changes are checkpointed, however few; above two seconds, ten shards a
-    /// second at most. A shard with 4 MiB unsaved waits two seconds at most.
+    /// Checkpoint a shard when its oldest unsaved change reaches this age. If set above two seconds, at most
+    /// ten shards per second are checkpointed for age. A shard with 4 MiB unsaved waits at most two seconds.
     pub interval_ms: u64,
     /// A shard with this many unsaved bytes is checkpointed at once.
     pub dirty_bytes_max: u64,
@@ -439,10 +439,10 @@ impl Default for ProfilerConfig {
 pub struct BalancerConfig {
     /// Whether forecasts become proposals. Repair, drain, rules and manual moves work either way.
     pub enabled: bool,
-    /// What forecasts the next window. `burn-model` uses a moving average until it has a model. If this is not
-    /// set, training is turned off and there is no `model_file`, it is `ewma-hysteresis`.
+    /// The placement policy; `godwit demo --help` lists them. `burn-model` uses a moving average until it has
+    /// a model. With training disabled and no `model_file`, the default is `ewma-hysteresis`.
     pub policy: PolicyName,
-    /// The trained model, for [`PolicyName::BurnModel`] alone.
+    /// A trained model, for the `burn-model` policy only.
     pub model_file: Option<PathBuf>,
     /// Minimum windows between two moves of a shard's home by the balancer.
     pub dwell_windows: u32,
@@ -461,8 +461,9 @@ pub struct BalancerConfig {
     pub trust_windows: u32,
     /// Assumed share of lease reads, until it has been measured for a window.
     pub lease_reads_ppm: u32,
-    /// Round-trip times between zones: CSV `zone,zone,micros` or JSON. Unset: those that are emulated, or else measured;
-    /// where that gives 2 ms or less, assumed by whether zone or region are shared (0.5, 2 and 40 ms).
+    /// Round-trip times between zones: CSV `zone,zone,micros` or JSON. Unset: emulated or measured times.
+    /// Measurements of 2 ms or less are replaced by 0.5 ms within a zone, 2 ms within a region and 40 ms
+    /// between regions.
     pub rtt_matrix: Option<PathBuf>,
     /// An access log (CSV, or CSV compressed with zstd) that a policy learns from before its first forecast.
     pub history: Option<PathBuf>,
@@ -474,10 +475,10 @@ pub struct BalancerConfig {
     pub external_windows: bool,
     /// Disk space for past windows' access counts, on each host that can become the controller. 0: none.
     pub archive_bytes_max: u64,
-    /// The model is trained anew on those windows this long after it was made active, at the lowest priority and in a
-    /// process of its own; it serves if it passes the gate. 0: never. For [`PolicyName::BurnModel`] alone.
+    /// With `burn-model`, retrain on the archived windows this long after a model was activated, in a
+    /// low-priority process. The new model is activated if it passes validation. 0: never train.
     pub retrain_interval_ms: u64,
-    /// Windows that there must be before a model is trained.
+    /// Minimum number of archived windows for training.
     pub retrain_windows_min: u64,
     /// Training that takes longer is aborted.
     pub retrain_timeout_ms: u64,
@@ -576,8 +577,8 @@ impl Default for MonitoringConfig {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
 pub enum TracingFormat {
-    /// One human-readable line an event.
+    /// One human-readable line per event.
     Text,
-    /// One JSON object an event.
+    /// One JSON object per event.
     Json,
 }

@@ -48,7 +48,10 @@ const SCOPES: [(&str, &[&str]); 5] = [
     ),
     ("host", &["balancer.archive_bytes_max"]),
     ("controller", &["balancer.", "shards."]),
-    ("all hosts", &["raft.", "profiler.window_ms"]),
+    (
+        "all hosts",
+        &["raft.", "profiler.window_ms", "profiler.clock_speed"],
+    ),
 ];
 
 /// Name prefixes of the settings that are not advanced.
@@ -60,6 +63,7 @@ const COMMON: &[&str] = &[
     "region",
     "join",
     "capacity_bytes",
+    "cluster_version_max",
     "limits.key_bytes_max",
     "limits.value_bytes_max",
     "limits.retention_ms",
