@@ -92,6 +92,7 @@ fn hosts() -> (Cluster, Vec<String>) {
             "monitoring.shards_max=2".to_owned(),
             "profiler.window_ms=1000".to_owned(),
         ];
+        host.settings.push("checkpoint.interval_ms=2000".to_owned());
         host.start("");
     }
     (cluster, monitors)
