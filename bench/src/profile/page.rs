@@ -39,30 +39,30 @@ fn section(profile: &KindProfile) -> String {
     let rows = [
         ("operations in one of the client's frames", busy.per_frame),
         (
-            "operations in one turn (a log entry, or a confirmation)",
+            "operations in one batch (a log entry, or a confirmation)",
             busy.per_turn,
         ),
-        ("operations in one answering frame", busy.per_reply_frame),
-        ("syncs of the home's log, an operation", busy.home_syncs_per_op),
+        ("operations in one reply frame", busy.per_reply_frame),
+        ("syncs of the home's log, per operation", busy.home_syncs_per_op),
         (
-            "syncs of a follower's log, an operation",
+            "syncs of a follower's log, per operation",
             busy.follower_syncs_per_op,
         ),
         (
-            "frames from the home to its peers, an operation",
+            "frames from the home to its peers, per operation",
             busy.peer_frames_per_op,
         ),
-        ("messages in them, an operation", busy.peer_messages_per_op),
+        ("messages in them, per operation", busy.peer_messages_per_op),
         (
-            "processor time of the hosts, us an operation",
+            "CPU time of the hosts, us per operation",
             busy.hosts_cpu_us_per_op,
         ),
         (
-            "processor time of the client, us an operation",
+            "CPU time of the client, us per operation",
             busy.client_cpu_us_per_op,
         ),
         (
-            "bytes to the disks of all hosts, an operation",
+            "bytes to the disks of all hosts, per operation",
             busy.written_bytes_per_op,
         ),
     ];
@@ -76,8 +76,8 @@ fn section(profile: &KindProfile) -> String {
 fn path_of_one(profile: &KindProfile) -> String {
     let mut table = format!(
         "\nOne client, one operation after another; {} operations. Microseconds: the median since the call, and since the\n\
-         step named as the one before, the median and what nine of ten stay below.\n\n\
-         | who | step | after | since the call | since the step before | nine of ten |\n\
+         step named as the one before, the median and p90.\n\n\
+         | who | step | after | since the call | since the step before | p90 |\n\
          |---|---|---|---:|---:|---:|\n",
         profile.operations
     );
