@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::needs::Need;
 use crate::command::SHARDS_MAX;
 use crate::ids::{HostId, ReplicaId};
-use crate::migration::ProposalKind;
+use crate::migration::{MigrationKind, ProposalKind};
 use crate::model::{Host, HostState, Shard};
 use crate::rules::Origin;
 use crate::state::Placement;
@@ -110,15 +110,29 @@ fn best_host_among(
     let is_free = |host: &&Host| {
         host.accepts() && (shard.replica_on(host.id).is_none() || has_standby(host)) && is_eligible(host)
     };
+    // A standby that cannot catch up must not hold a repair back for ever.
+    let avoids_standbys = shard.standbys().next().is_some() && last_shift_failed(placement, shard);
     let best = placement.hosts().values().filter(is_free).min_by_key(|host| {
         let misfit = || placement.misfit(shard, &hosts_after(shard, from, Some(host.id)));
         (
+            avoids_standbys && has_standby(host),
             placement.supports(ClusterVersion::STANDBYS).then(misfit),
             !has_standby(host),
             placement.crowding(host, &staying, loads),
         )
     });
     best.map(|host| host.id)
+}
+
+fn last_shift_failed(placement: &Placement, shard: &Shard) -> bool {
+    let last = placement
+        .migrations()
+        .values()
+        .rev()
+        .find(|migration| migration.shard == shard.id);
+    last.is_some_and(|last| {
+        last.kind == MigrationKind::Shift && last.origin <= Origin::Drain && last.abort_reason.is_some()
+    })
 }
 
 fn hosts_after(shard: &Shard, from: Option<ReplicaId>, to: Option<HostId>) -> Vec<HostId> {

@@ -1,11 +1,11 @@
 //! The cluster version and the placement rules.
 
 use placement::{
-    ClusterVersion, HostId, Origin, ProposalKind, Refusal, RulesChange, RulesError, Survival, Unmet,
+    ClusterVersion, Command, HostId, Origin, ProposalKind, Refusal, RulesChange, RulesError, Survival, Unmet,
     encode_state, unmet_rules,
 };
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, new_host};
 use crate::geo::{S1, prefix, raise, shift, survive, voters};
 use crate::interleavings::limits;
 
@@ -28,8 +28,11 @@ fn nothing_new_is_accepted_or_stored_before_the_version_rises() {
     }
 
     let polled_index = cluster.placement.applied_index();
-    cluster.crash(HostId(6));
-    cluster.restart(HostId(6));
+    cluster.apply(Command::JoinHost {
+        host_id: HostId(6),
+        host: new_host(6, 6),
+        now_ms: 0,
+    });
     assert_eq!(
         cluster.apply(raise(polled_index)).into_result(),
         Err(Refusal::NotPolled(HostId(6)))

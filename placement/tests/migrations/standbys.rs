@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use placement::{
-    Command, HostId, MigrationKind, MigrationState, Origin, ProposalKind, Refusal, ShardId, Survival,
+    Command, HostId, HostState, MigrationKind, MigrationState, Origin, ProposalKind, Refusal, ShardId,
+    Survival, repairs,
 };
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -81,6 +82,28 @@ fn a_standby_replaces_a_dead_voter_and_a_drained_one() {
         2
     );
     assert_eq!(cluster.first().replicas.len(), 4);
+}
+
+#[test]
+fn a_repair_whose_shift_expires_copies_instead() {
+    let mut cluster = Cluster::geo(6, 1, 1);
+    cluster.complete(S1, ProposalKind::AddStandby { to: HostId(6) });
+    let (host, now_ms) = (HostId(5), cluster.now_ms);
+    cluster.apply(Command::SetHostState {
+        host,
+        state: HostState::Down,
+        now_ms,
+    });
+    cluster.apply(Command::DeclareDead { host, now_ms });
+    let first = repairs(&cluster.placement, now_ms).remove(0);
+    assert!(matches!(first.kind, ProposalKind::Shift { .. }));
+    let now_ms = first.expires_ms;
+    cluster.apply(Command::Propose(first));
+    cluster.apply(Command::Expire { now_ms });
+    assert!(matches!(
+        repairs(&cluster.placement, now_ms)[0].kind,
+        ProposalKind::Move { .. }
+    ));
 }
 
 #[test]
