@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::proto::{
-    InitRequest, MergeShardRequest, MigrationsRequest, MoveHomeRequest, MoveReplicaRequest, ShardStatus,
-    ShardsRequest, SplitShardRequest,
+    ChangeRulesRequest, InitRequest, MergeShardRequest, MigrationsRequest, MoveHomeRequest,
+    MoveReplicaRequest, ShardStatus, ShardsRequest, SplitShardRequest, Survive,
 };
 use client::{AdminClient, Client, ClientConfig};
 use tokio::sync::watch;
@@ -172,14 +172,20 @@ async fn operate(plan: Plan, line: &Line) {
         told.formed = true;
     }
     line.reached(Stage::Faults).await;
+    let changing = plan.faults.contains(&FaultClass::Placement).then(|| {
+        let second = Operator {
+            admin: operator.admin.clone(),
+            chance: Chance::new(operator.chance.draw()),
+            hosts: operator.hosts.clone(),
+        };
+        tokio::spawn(second.change_placement(line.clone()))
+    });
     while line.now() == Stage::Faults {
         let pause = plan.move_pause.as_millis() as u64;
         tokio::time::sleep(Duration::from_millis(pause / 2 + operator.chance.below(pause))).await;
         operator.ask(&plan, line).await;
-        if plan.faults.contains(&FaultClass::Placement) {
-            operator.change_placement(line).await;
-        }
     }
+    changing.iter().for_each(tokio::task::JoinHandle::abort);
     operator.watch_recovery(line).await;
 }
 
@@ -225,6 +231,14 @@ impl Operator {
             }
             tokio::time::sleep(PAUSE).await;
         }
+        // Without this goal the rules refuse most shifts.
+        if plan.faults.contains(&FaultClass::Placement) && self.chance.permille(700) {
+            let request = ChangeRulesRequest {
+                survive: Survive::Zone.into(),
+                ..ChangeRulesRequest::default()
+            };
+            drop(self.admin.change_rules(request).await);
+        }
         cluster_id
     }
 
@@ -269,15 +283,13 @@ impl Operator {
         }
     }
 
-    async fn change_placement(&mut self, line: &Line) {
-        for change in PlacementChange::ALL {
-            if line.now() == Stage::Faults
-                && self.chance.permille(if change == PlacementChange::Shift {
-                    900
-                } else {
-                    400
-                })
-                && let Some(shards) = self.shards().await
+    /// Changes placement beside the other requests, for as long as faults go on.
+    async fn change_placement(mut self, line: Line) {
+        use PlacementChange::{AutoMove, Rules, Shift, Standby};
+        const MIX: [PlacementChange; 8] = [Shift, Shift, Shift, Shift, Standby, Rules, AutoMove, AutoMove];
+        while line.now() == Stage::Faults {
+            let change = MIX[pick(&mut self.chance, MIX.len())];
+            if let Some(shards) = self.shards().await
                 && let Some(made) = change
                     .request(&self.admin, &shards, &self.hosts, &mut self.chance)
                     .await
@@ -286,6 +298,7 @@ impl Operator {
                     *line.told().asked.entry(name.to_owned()).or_default() += 1;
                 }
             }
+            tokio::time::sleep(PAUSE).await;
         }
     }
 
