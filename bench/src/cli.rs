@@ -410,6 +410,7 @@ mod tests {
         for verb in [
             "compare --peer etcd",
             "failover --peer etcd",
+            "geo",
             "scale",
             "restart",
             "migrate",

@@ -39,7 +39,8 @@ pub struct DemoArgs {
     #[arg(long, value_name = "POLICY,POLICY", value_delimiter = ',', value_enum)]
     pub policies: Vec<PolicyName>,
     /// Key ranges to cut the trace's keys into
-    #[arg(long, value_name = "N", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=1_024))]
+    #[arg(long, value_name = "N", default_value_t = 256)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=1_024))]
     pub shards: u32,
     /// Seed of the model's training
     #[arg(long, default_value_t = 1)]

@@ -100,7 +100,7 @@ impl ReplayPlan {
         Ok(ReplayPlan::of_slice(rows, Slice { from_ms, until_ms }, window_ms))
     }
 
-    /// As [`ReplayPlan::from_the_middle`], but skips holidays and gaps: the slice moves on by whole days until
+    /// As [`ReplayPlan::from_the_middle`], but skips holidays and gaps: the slice moves day by day until
     /// it has three quarters of the trace's mean rate. If none has, it stays in the middle.
     pub fn typical(trace: &Trace, days: u32, window_ms: u64) -> Result<Self, PlanError> {
         let middle = Self::from_the_middle(trace, days, window_ms)?;
