@@ -204,7 +204,7 @@ impl Core {
     }
 
     /// Keeps the replica, whose core was started just now, from voting and campaigning for so long.
-    fn no_vote_for(&self, raft: &GodwitRaft, wait: Duration) {
+    pub(crate) fn no_vote_for(&self, raft: &GodwitRaft, wait: Duration) {
         let raft = raft.clone();
         drop(self.env().spawn(async move {
             tokio::time::sleep(wait).await;
@@ -560,6 +560,12 @@ impl Core {
     pub(crate) fn may_vote(&self) -> bool {
         let votes_from = self.times().votes_from;
         votes_from.is_none_or(|from| self.env().context.now() >= from)
+    }
+
+    /// Whether this replica may vote or campaign in a leadership transfer. One woken from hibernation need
+    /// not wait out the lease: the leader gives it up before it orders a transfer (Raft dissertation, 4.2.3).
+    pub(crate) fn may_join_transfer(&self) -> bool {
+        self.may_vote() || self.times().heard_by_last.is_some()
     }
 
     /// Keeps a leader's core from being made to speak for as long as the answer is held.

@@ -380,9 +380,8 @@ mod tests {
         cluster.end().await;
     }
 
-    /// openraft would tell it once, and serve nobody until another election.
     #[tokio::test(flavor = "multi_thread")]
-    async fn who_may_not_campaign_yet_is_not_told_to_take_over() {
+    async fn a_transfer_just_after_hibernation_does_not_wait_for_the_lease() {
         let cluster = Cluster::start_with(RaftOptions {
             election_min: PATIENCE / 2,
             election_max: PATIENCE,
@@ -392,10 +391,34 @@ mod tests {
         let leader = cluster.leader().await;
         let term = cluster.write(leader).await;
         cluster.hibernates().await;
-        // It heard from the leader a moment ago, and keeps its lease.
         let heir = cluster.groups.iter().find(|group| !group.is_leader());
-        let heir = heir.expect("two follow").replica();
-        let refused = leader.transfer(heir, PATIENCE / 4).await;
+        let heir = heir.expect("two follow");
+        leader
+            .transfer(heir.replica(), PATIENCE)
+            .await
+            .expect("the heir is ready");
+        assert_eq!(heir.status().term, term + 1);
+        cluster.end().await;
+    }
+
+    /// openraft would tell it once, and serve nobody until another election.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn who_may_not_campaign_yet_is_not_told_to_take_over() {
+        let cluster = Cluster::start_with(RaftOptions {
+            election_min: PATIENCE / 2,
+            election_max: PATIENCE,
+            hibernate_after: Duration::ZERO,
+            ..options()
+        })
+        .await;
+        let leader = cluster.leader().await;
+        let term = cluster.write(leader).await;
+        let heir = cluster.groups.iter().find(|group| !group.is_leader());
+        let heir = heir.expect("two follow");
+        // As after a restart of its host.
+        let core = &heir.registered().core;
+        core.no_vote_for(&core.if_running().expect("it runs"), PATIENCE);
+        let refused = leader.transfer(heir.replica(), PATIENCE / 4).await;
         assert!(
             matches!(refused, Err(TransferError::NotReady { .. })),
             "{refused:?}"

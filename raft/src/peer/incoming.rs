@@ -365,7 +365,11 @@ async fn vote(
     pre_vote: bool,
 ) -> Result<Body, String> {
     let core = replica.core.running().await.map_err(|e| e.to_string())?;
-    if !replica.core.may_vote() {
+    let may_vote = match ballot.leadership_transfer {
+        true => replica.core.may_join_transfer(),
+        false => replica.core.may_vote(),
+    };
+    if !may_vote {
         return Ok(refusal(
             Kind::Stopped,
             "restarted a moment ago: it does not vote yet",
@@ -398,7 +402,7 @@ async fn accept_transfer(replica: &Registered, transfer: proto::Transfer) -> Res
     let last = replica.core.see(|seen| seen.last_log_index.unwrap_or(0));
     let applied = replica.cell.position().0.map_or(0, |id| id.index());
     let unapplied = last.saturating_sub(applied);
-    let obstacle = if !replica.core.may_vote() {
+    let obstacle = if !replica.core.may_join_transfer() {
         Some("restarted a moment ago: it does not campaign yet".to_owned())
     } else if transfer.only_asks && unapplied > UNAPPLIED_MAX {
         Some(format!("it has {unapplied} entries to apply"))
