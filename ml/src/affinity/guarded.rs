@@ -16,6 +16,8 @@ use crate::window::WindowCounts;
 const FADE: f64 = 0.98;
 /// Standard deviations by which the model must be behind: it is asked after every window.
 const DEVIATIONS: f64 = 4.0;
+/// After this many windows a comparison has faded to a thousandth.
+const MEMORY_WINDOWS: u64 = 342;
 
 /// A model with a rule to fall back on.
 pub struct GuardedModel {
@@ -26,6 +28,7 @@ pub struct GuardedModel {
     variance: f64,
     set_aside: bool,
     last: Option<WindowId>,
+    compares_from: WindowId,
 }
 
 impl GuardedModel {
@@ -38,7 +41,15 @@ impl GuardedModel {
             variance: 0.0,
             set_aside: false,
             last: None,
+            compares_from: WindowId(0),
         }
+    }
+
+    /// For a model that first learns a history ending before `open`: skips the comparisons that will have
+    /// faded by then, each of which costs a forecast of all shards.
+    pub fn serving_from(mut self, open: WindowId) -> Self {
+        self.compares_from = WindowId(open.0.saturating_sub(MEMORY_WINDOWS));
+        self
     }
 
     fn serving(&self) -> &dyn Forecaster {
@@ -86,7 +97,7 @@ impl Forecaster for GuardedModel {
 
     fn observe(&mut self, counts: &WindowCounts) {
         // The first window is nobody's to forecast.
-        if self.last.is_some() {
+        if self.last.is_some() && counts.window >= self.compares_from {
             self.compare(counts);
         }
         self.last = Some(counts.window);
@@ -145,6 +156,15 @@ mod tests {
         assert_eq!(guarded.forecast(WindowId(84)).model, "rule");
         shown(&mut guarded, 84, (0..120).map(|_| 1));
         assert_eq!(guarded.name(), "model");
+    }
+
+    #[test]
+    fn only_the_end_of_a_long_history_is_compared() {
+        let mut guarded = guarded().serving_from(WindowId(200 + MEMORY_WINDOWS));
+        shown(&mut guarded, 0, (0..200).map(|at| at % 2));
+        assert_eq!(guarded.name(), "model");
+        shown(&mut guarded, 200, (0..200).map(|at| at % 2));
+        assert_eq!(guarded.name(), "rule");
     }
 
     #[test]

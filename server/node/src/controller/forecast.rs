@@ -81,7 +81,7 @@ pub fn forecaster(
             match model {
                 Some(model) => {
                     let model = HostAffinityModel::new(model, zones);
-                    Box::new(GuardedModel::new(Box::new(model), rule))
+                    Box::new(GuardedModel::new(Box::new(model), rule).serving_from(opened))
                 }
                 // Until one is trained.
                 None if !config.external_windows => rule,
