@@ -187,6 +187,13 @@ fn noise_around_an_even_split_moves_nothing() {
 }
 
 #[test]
+fn a_quiet_window_does_not_move_homes_away_from_their_clients() {
+    let mut world = Balanced::new(Cluster::geo(6, 4, 1), [survive(Survival::Zone)]);
+    world.run(60, |_| vec![(1, 100)]);
+    assert_eq!(world.run(2, |_| Vec::new()), []);
+}
+
+#[test]
 fn new_hosts_get_their_share_of_replicas_and_homes() {
     let mut world = Balanced::new(Cluster::geo(3, 12, 1), []);
     for number in 4..=6 {

@@ -105,6 +105,7 @@ impl Balance {
                 && layouts.host(*to).region == layouts.host(from).region
                 && standing(layouts.problem, layouts.shard, layouts.host(*to), false).is_none()
                 && is_as_fast(layouts, *to, &layouts.voters)
+                && suits_every_phase(layouts, *to)
         };
         let to = layouts
             .voters
@@ -157,6 +158,15 @@ fn is_as_fast(layouts: &Layouts, home: HostIx, voters: &[HostIx]) -> bool {
     );
     layouts.cost(home, voters) <= now + layouts.margin(now) / 2
         && layouts.quorum_micros(home, voters) <= quorum.saturating_add(QUORUM_SLACK_MICROS)
+}
+
+/// A quiet or mixed window hides what a home costs its usual clients; the next one would move it back.
+fn suits_every_phase(layouts: &Layouts, home: HostIx) -> bool {
+    layouts.phases.iter().all(|phase| {
+        let cost = |home| phase.cost(&layouts.problem.topology, home, &layouts.voters);
+        let now = cost(layouts.shard.home);
+        cost(home) <= now + layouts.margin(now) / 2
+    })
 }
 
 fn bytes(layouts: &Layouts) -> u128 {
