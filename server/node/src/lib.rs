@@ -7,7 +7,6 @@
 #[cfg(all(feature = "seeded-bugs", not(debug_assertions)))]
 compile_error!("seeded bugs are built with debug assertions only, never for release");
 
-mod allocator;
 mod background;
 pub mod config;
 pub mod controller;
@@ -26,7 +25,8 @@ pub mod steps;
 pub mod trace;
 mod watch;
 
-pub use allocator::Allocator;
+/// The allocator that every binary that runs a host installs.
+pub use mimalloc::MiMalloc as Allocator;
 
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 mod control {

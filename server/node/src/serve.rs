@@ -22,7 +22,6 @@ use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use crate::allocator;
 use crate::background::HostExecutor;
 use crate::config::{self, ConfigError, HostConfig, Setting, TracingFormat};
 use crate::host::{self, HostEnv, RunError};
@@ -119,7 +118,6 @@ pub async fn run(config: HostConfig) -> Result<(), ServeError> {
     stop_on_signals(shutdown.clone())?;
     let ran = host::run(config, address.clone(), listener, env, shutdown, |host| {
         println!("godwit serves at {address}");
-        host.spawn(allocator::keep_purging());
         if let Some(listener) = monitored {
             host.spawn(monitor::serve(host.clone(), listener));
         }
