@@ -71,7 +71,7 @@ async fn start() -> Cluster {
 fn shards_on(cluster: &Cluster, hosts: &[u64]) -> BTreeSet<u64> {
     let is_near = |host: &Value| host.as_u64().is_some_and(|host| hosts.contains(&host));
     let shards = admin(cluster, &["shards"]);
-    let placed = shards.as_array().unwrap().iter().filter(|shard| {
+    let placed = shards["shards"].as_array().unwrap().iter().filter(|shard| {
         let replicas = shard["replicas"].as_array().unwrap().iter();
         let voters: Vec<_> = replicas.filter(|replica| replica["role"] == "voter").collect();
         let near = voters.iter().filter(|voter| is_near(&voter["host_id"])).count();
