@@ -102,12 +102,32 @@ impl Host {
             if !group.is_leader() {
                 continue;
             }
-            for target in heirs(&group) {
-                match group.transfer(target, HANDOVER_TIMEOUT).await {
-                    Ok(()) => break,
-                    Err(e) => tracing::info!(shard = %group.id(), error = %e, "a home was not handed over"),
+            hand_to_voter(&group).await;
+        }
+    }
+
+    /// Hands over the shards that a standby on this host leads.
+    ///
+    /// A demoted voter can be elected until it learns that its demotion is committed. openraft lets it lead on, but
+    /// routes and migrations count on a leader that votes.
+    pub(crate) async fn resign_without_vote(self) {
+        loop {
+            tokio::time::sleep(LOOK_PAUSE).await;
+            for local in self.shards() {
+                let group = &local.group;
+                if group.is_leader() && group.status().learners.contains(&group.replica()) {
+                    hand_to_voter(group).await;
                 }
             }
+        }
+    }
+}
+
+async fn hand_to_voter(group: &raft::Group) {
+    for target in heirs(group) {
+        match group.transfer(target, HANDOVER_TIMEOUT).await {
+            Ok(()) => break,
+            Err(e) => tracing::info!(shard = %group.id(), error = %e, "a home was not handed over"),
         }
     }
 }

@@ -282,6 +282,7 @@ async fn live(host: &Host, past: Past) -> Result<(), RunError> {
     host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().announce_homes());
     host.spawn(host.clone().end_leases());
+    host.spawn(host.clone().resign_without_vote());
     host.spawn(host.clone().measure_round_trips());
     host.start_access_log();
     if host.keeps_windows() {
