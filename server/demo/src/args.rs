@@ -22,7 +22,7 @@ const QUICK_POLICIES: [PolicyName; 3] = [
                   back."
 )]
 pub struct DemoArgs {
-    /// Measure 2 days instead of 7, and three policies; ends within 5 minutes on two cores
+    /// Measure 2 days instead of 7, and three policies; takes about 5 minutes on two cores
     #[arg(long)]
     pub quick: bool,
     /// Days of the trace to measure; each takes up to a minute for each policy
