@@ -67,6 +67,11 @@ pub trait Disk: Send + Sync + Debug {
     /// Creates a folder and its parents, durably.
     fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
+    /// Makes a directory's entries durable, such as a rename by a process that died before its own sync.
+    fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Takes the lock file at `path` for as long as the returned value lives; `WouldBlock` when
     /// another process has it. Guards a data folder against a second process.
     fn lock_exclusive(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
@@ -192,6 +197,10 @@ impl Disk for RealDisk {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => sync_parent(dir),
         }
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        File::open(dir)?.sync_all()
     }
 
     fn lock_exclusive(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {

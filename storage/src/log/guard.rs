@@ -82,6 +82,11 @@ impl Guard {
     /// Remembers `guarded`, durably. After an error the guard's state is unknown: do not retry.
     pub(super) fn write(&mut self, guarded: &Guarded) -> io::Result<()> {
         self.counter += 1;
+        self.persist(guarded)
+    }
+
+    /// Writes the current slot. At startup this makes it durable before the other slot is overwritten.
+    pub(super) fn persist(&self, guarded: &Guarded) -> io::Result<()> {
         let at = (self.counter % 2) * SLOT_BYTES as u64;
         self.file.write(at, &encode(self.counter, guarded))?;
         self.file.sync_data()

@@ -135,6 +135,13 @@ impl LogHub {
             .collect()
     }
 
+    /// The groups with live entries in any segment but the newest, sorted. Purging them frees those segments.
+    pub fn groups_in_full_segments(&self) -> Vec<LogGroup> {
+        let state = self.hub.lock();
+        let newest_bytes = state.segments.newest().map_or(0, |(_, bytes)| bytes);
+        state.segments.pinning(newest_bytes).into_iter().collect()
+    }
+
     /// Bytes of the payloads that were appended to a group's log since this one was opened; 0 for an unknown group.
     pub fn appended_bytes(&self, group: LogGroup) -> u64 {
         let state = self.hub.lock();

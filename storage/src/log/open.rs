@@ -3,7 +3,7 @@
 //! The order matters. The guard exists before any segment, so a log without a guard is a log whose
 //! guard was lost. The guard is read first: a newer format or a missing log is found before anything
 //! is written. What a power cut left behind (a torn frame, a segment without a frame) is removed last,
-//! when nothing speaks against opening.
+//! when nothing speaks against opening. Then what may be in the page cache only is made durable.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -56,6 +56,10 @@ pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, options: &LogOptions) -> Res
         }
         Leftover::Segment(segment) => files.remove(segment)?,
     }
+    if let Some(newest) = segments.newest().and_then(|(first, _)| files.segment(first)) {
+        newest.persist_after(guarded.flushed_sequence)?;
+    }
+    guard.persist(&guarded)?;
     let files = Arc::new(files);
     let state = LogState::new(files.clone(), groups, segments, flushed, options.tail_bytes);
     Ok(Opened { state, files, guard })

@@ -139,6 +139,27 @@ impl SegmentFile {
         })
     }
 
+    /// Writes the frames after the sequence `guarded` again, and syncs them.
+    ///
+    /// They may exist in the page cache only. A sync alone would not do: after a failed one, Linux keeps the
+    /// pages readable and marks them clean.
+    pub(super) fn persist_after(&self, guarded: u64) -> io::Result<()> {
+        let written = self.written();
+        let known = usize::try_from(guarded.saturating_add(1).saturating_sub(self.first));
+        let Some(record) = known.ok().and_then(|known| written.offsets.get(known)) else {
+            return Ok(());
+        };
+        // Seeded bug B35: whatever can be read at startup counts as durable.
+        if seeded_bug::is_on("B35") {
+            return Ok(());
+        }
+        let begin = record - FRAME_BYTES as u64;
+        let mut frames = vec![0; usize::try_from(written.records_end - begin).map_err(io::Error::other)?];
+        self.file.read(begin, &mut frames)?;
+        self.file.write(begin, &frames)?;
+        self.file.sync_data()
+    }
+
     /// Wipes out what lies behind the last frame. The next sync makes that durable, before anything else counts.
     pub(super) fn wipe_tail(&self, length: u64) -> io::Result<()> {
         self.file.set_len(self.written().end)?;

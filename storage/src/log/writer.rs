@@ -260,7 +260,8 @@ impl LogWriter {
         if self.hub.lock().flushed_sequence == self.guarded_sequence {
             return None;
         }
-        let elapsed_ms = self.options.clock.now_ms().saturating_sub(self.guarded_at_ms);
+        // The wall clock may have been set back.
+        let elapsed_ms = self.options.clock.now_ms().abs_diff(self.guarded_at_ms);
         Some(INTERVAL_MS.saturating_sub(elapsed_ms))
     }
 

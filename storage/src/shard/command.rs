@@ -9,7 +9,7 @@
 //!   the replica stops, because skipping it would make the replica differ from the others;
 //! - a mutation that does not parse, or names no operation known here, comes from a client: it is
 //!   refused, equally on every replica of this version, since stopping would let one client stop
-//!   the shard for ever. A new operation therefore needs a new batch version.
+//!   the shard for ever. A new operation is therefore invalid until an entry enables it (see `upkeep`).
 
 use bytes::Bytes;
 use prost::Message;
@@ -19,6 +19,7 @@ use super::record::{
 };
 use super::reshard::merge::MergeStep;
 use super::reshard::split::Split;
+use super::upkeep::Upkeep;
 
 /// A change to a shard's data. Applied at most once for each (session, sequence).
 #[derive(Clone, PartialEq, Message)]
@@ -36,7 +37,7 @@ pub struct Mutation {
     #[prost(uint64, tag = "4")]
     pub r#gen: u64,
     /// What to do. `None`: an operation that this program does not know.
-    #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13")]
+    #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub operation: Option<Operation>,
 }
 
@@ -70,6 +71,9 @@ pub enum Operation {
     /// Ends a lease, with the keys that hang on it.
     #[prost(message, tag = "13")]
     RevokeLease(RevokeLease),
+    /// Raises the shard's revision to this one, and compacts there.
+    #[prost(message, tag = "14")]
+    SkipRevisions(Compact),
 }
 
 /// Sets a key's value.
@@ -350,6 +354,8 @@ pub struct Batch {
     pub new_group: Option<NewGroup>,
     /// The replicas are to be compared here, by this id. An entry has this alone.
     pub scrub: Option<u64>,
+    /// An upkeep entry has this alone.
+    pub upkeep: Option<Upkeep>,
 }
 
 /// The first entry of a group that was begun anew from what one replica had.
@@ -459,6 +465,12 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
             ..Batch::empty(new_group.stamped_ms)
         });
     }
+    if kind == Some(Kind::Upkeep as u8) {
+        let upkeep: Upkeep = unseal(Kind::Upkeep, b"", payload)?;
+        let mut batch = Batch::empty(upkeep.stamped_ms);
+        batch.upkeep = Some(upkeep);
+        return Ok(batch);
+    }
     if kind == Some(Kind::Scrub as u8) {
         let body: ScrubBody = unseal(Kind::Scrub, b"", payload)?;
         return Ok(Batch {
@@ -495,6 +507,7 @@ impl Batch {
             merge: None,
             new_group: None,
             scrub: None,
+            upkeep: None,
         }
     }
 }

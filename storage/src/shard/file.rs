@@ -189,6 +189,7 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         rows: state.keys.versions(),
         sessions: state.sessions.count(),
         leases: state.leases.bodies(),
+        lease_count_floor: state.leases.count_floor(),
         is_frozen: state.is_frozen,
         strains: state.retention.strains(),
         dead_rows: state.keys.dead_at(state.retention.floor()),
@@ -267,7 +268,7 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
         end: checkpoint.end.clone(),
         r#gen: checkpoint.r#gen,
     };
-    let mut leases = Leases::default();
+    let mut leases = Leases::counting_from(checkpoint.lease_count_floor);
     for lease in &checkpoint.leases {
         leases.restore(lease);
     }

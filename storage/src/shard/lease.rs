@@ -3,7 +3,7 @@
 //! A lease has a length, and a count of its renewals. Nothing here measures time: the shard's leader does, on its own
 //! clock and from the moment at which it saw the count change, and proposes that a lease ends *at that count*. A renewal
 //! that comes before the end in the log has raised the count, and the end has no effect. So a lease never ends early
-//! because leaders' clocks differ, and after a change of leader it has its whole length again, as in etcd.
+//! because leaders' clocks differ. Ages that a leader logs (see `upkeep`) carry over to later leaders.
 //!
 //! What must hold on every replica alike: a key hangs on one lease at most, the one that its newest version names; which
 //! keys hang on a lease is known from the rows, so only length, count and extent are written down with a checkpoint. When two
@@ -20,9 +20,14 @@ use super::limits::Limits;
 use super::machine::{Refusal, ShardRange};
 use super::mvcc::key::Key;
 use super::record::LeaseBody;
+use super::upkeep::{LeaseAge, LeaseTimer};
+use crate::seeded_bug;
 
 /// The longest that a lease may last without being renewed: a year, in milliseconds.
 const TTL_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1_000;
+
+/// The first floor of renewal counts: above any count of a lease that ended earlier.
+const FIRST_COUNT_FLOOR: u64 = 1 << 32;
 
 /// A lease as its shard knows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,6 +48,8 @@ struct Lease {
     renewals: u64,
     keys: BTreeSet<Key>,
     extent: Extent,
+    /// The logged time since the last renewal.
+    age_ms: u64,
 }
 
 /// The leases of a shard.
@@ -50,9 +57,54 @@ struct Lease {
 pub(crate) struct Leases {
     by_id: BTreeMap<u64, Lease>,
     of_key: BTreeMap<Key, u64>,
+    /// The highest renewal count of any ended lease, from which new leases count; 0 while they count from 0.
+    count_floor: u64,
 }
 
 impl Leases {
+    pub(crate) fn counting_from(count_floor: u64) -> Leases {
+        Leases {
+            count_floor,
+            ..Leases::default()
+        }
+    }
+
+    pub(crate) fn count_floor(&self) -> u64 {
+        self.count_floor
+    }
+
+    /// From now on a lease that reuses an id cannot be mistaken for its predecessor, and inherit its age.
+    pub(crate) fn make_counts_unique(&mut self) {
+        self.count_floor = self.count_floor.max(FIRST_COUNT_FLOOR);
+    }
+
+    fn retire_count(&mut self, renewals: u64) {
+        if self.count_floor > 0 {
+            self.count_floor = self.count_floor.max(renewals);
+        }
+    }
+
+    pub(crate) fn record_age(&mut self, age: &LeaseAge) {
+        if let Some(lease) = self
+            .by_id
+            .get_mut(&age.id)
+            .filter(|lease| lease.renewals == age.renewals)
+        {
+            lease.age_ms = lease.age_ms.max(age.age_ms);
+        }
+    }
+
+    pub(crate) fn timers(&self) -> impl Iterator<Item = LeaseTimer> {
+        self.by_id.iter().map(|(id, lease)| LeaseTimer {
+            ttl_ms: lease.ttl_ms,
+            logged: LeaseAge {
+                id: *id,
+                renewals: lease.renewals,
+                age_ms: lease.age_ms,
+            },
+        })
+    }
+
     /// Makes a lease in a shard of this range, or on a run of its keys; false: one of this id lives there. One that lives
     /// elsewhere in the shard begins anew, and lives there too.
     pub(crate) fn grant(&mut self, grant: &GrantLease, range: &ShardRange) -> bool {
@@ -67,7 +119,8 @@ impl Leases {
         if !lives {
             let lease = self.by_id.entry(id).or_insert_with(Lease::nowhere);
             lease.ttl_ms = lease.ttl_ms.max(grant.ttl_ms);
-            lease.renewals += 1;
+            lease.renewals = lease.renewals.max(self.count_floor);
+            lease.renew();
             lease.extent = std::mem::take(&mut lease.extent).with(extent).simplified(range);
         }
         !lives
@@ -102,7 +155,7 @@ impl Leases {
     /// Begins a lease's length anew; false: there is none of this id.
     pub(crate) fn renew(&mut self, id: u64) -> bool {
         let lease = self.by_id.get_mut(&id);
-        lease.map(|lease| lease.renewals += 1).is_some()
+        lease.map(Lease::renew).is_some()
     }
 
     /// Ends a lease, and names the keys that hung on it. With `renewals`, only if it was renewed so often and no more.
@@ -112,6 +165,7 @@ impl Leases {
             return None;
         }
         let lease = self.by_id.remove(&id)?;
+        self.retire_count(lease.renewals);
         for key in &lease.keys {
             self.of_key.remove(key);
         }
@@ -182,6 +236,7 @@ impl Leases {
         let lease = Lease {
             ttl_ms: body.ttl_ms,
             renewals: body.renewals,
+            age_ms: body.age_ms,
             keys: BTreeSet::new(),
             extent: Extent::restore(&body.extent),
         };
@@ -191,10 +246,12 @@ impl Leases {
     /// Takes out the keys from `key` on. Each side has all leases that live there, with their lengths and counts, and its
     /// own keys on them.
     pub(crate) fn split_off(&mut self, key: &[u8]) -> Leases {
+        self.retire_count(self.by_id.values().map(|lease| lease.renewals).max().unwrap_or(0));
         let split = |(id, lease): (&u64, &mut Lease)| {
             let upper = Lease {
                 ttl_ms: lease.ttl_ms,
                 renewals: lease.renewals,
+                age_ms: lease.age_ms,
                 extent: lease.extent.split_off(key)?,
                 keys: lease.keys.split_off(key),
             };
@@ -203,13 +260,19 @@ impl Leases {
         let by_id = self.by_id.iter_mut().filter_map(split).collect();
         self.by_id.retain(|_, lease| !lease.extent.is_empty());
         Leases {
-            by_id,
+            // Seeded bug B33: the new shard of a split gets no leases, so their keys never expire.
+            by_id: if seeded_bug::is_on("B33") {
+                BTreeMap::new()
+            } else {
+                by_id
+            },
+            count_floor: self.count_floor,
             of_key: self.of_key.split_off(key),
         }
     }
 
     /// Takes in the leases of the next shard; the ranges are those before. A lease that is on both sides is one from here
-    /// on, and its length begins anew: an end that a leader has seen coming on either side has no effect. One that is on
+    /// on, with the lower age: an end that a leader has seen coming on either side has no effect. One that is on
     /// one side lives on that side's keys only.
     pub(crate) fn absorb(&mut self, range: &ShardRange, other: Leases, other_range: &ShardRange) {
         let whole = ShardRange {
@@ -219,16 +282,21 @@ impl Leases {
         for lease in self.by_id.values_mut() {
             lease.extent = std::mem::take(&mut lease.extent).within(range);
         }
+        self.count_floor = self.count_floor.max(other.count_floor);
         for (id, mut theirs) in other.by_id {
             theirs.extent = theirs.extent.within(other_range);
             match self.by_id.entry(id) {
                 Entry::Vacant(free) => {
+                    if self.count_floor > 0 {
+                        theirs.renewals = theirs.renewals.max(self.count_floor) + 1;
+                    }
                     free.insert(theirs);
                 }
                 Entry::Occupied(mut ours) => {
                     let ours = ours.get_mut();
                     ours.ttl_ms = ours.ttl_ms.max(theirs.ttl_ms);
                     ours.renewals = ours.renewals.max(theirs.renewals) + 1;
+                    ours.age_ms = ours.age_ms.min(theirs.age_ms);
                     ours.keys.extend(theirs.keys);
                     let joined = std::mem::take(&mut ours.extent).with(theirs.extent);
                     ours.extent = joined.simplified(&whole);
@@ -243,12 +311,21 @@ impl Leases {
             id: *id,
             ttl_ms: lease.ttl_ms,
             renewals: lease.renewals,
+            age_ms: lease.age_ms,
             extent: lease.extent.parts().to_vec(),
         };
         self.by_id.iter().map(body).collect()
     }
 
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
+        // Until the first upkeep entry the result must equal that of older builds.
+        let print = match self.count_floor {
+            0 => print,
+            floor => self
+                .by_id
+                .values()
+                .fold(print.number(floor), |print, lease| print.number(lease.age_ms)),
+        };
         self.by_id
             .iter()
             .fold(print.number(self.count()), |print, (id, lease)| {
@@ -263,10 +340,19 @@ impl Leases {
 }
 
 impl Lease {
+    fn renew(&mut self) {
+        self.renewals += 1;
+        // Seeded bug B36: the logged age survives a renewal.
+        if !seeded_bug::is_on("B36") {
+            self.age_ms = 0;
+        }
+    }
+
     fn nowhere() -> Lease {
         Lease {
             ttl_ms: 0,
             renewals: 0,
+            age_ms: 0,
             keys: BTreeSet::new(),
             extent: Extent::Parts(Vec::new()),
         }

@@ -34,6 +34,9 @@ use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::transaction::Acted;
 use crate::seeded_bug;
 
+/// The highest revision to skip to: JSON readers keep integers exact up to 2^53.
+const SKIP_REVISION_MAX: u64 = 1 << 52;
+
 /// A position in the shard's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
@@ -188,6 +191,7 @@ enum Change<'m> {
     Delete(&'m Delete),
     CompareAndSet(&'m CompareAndSet, &'m Expectation),
     Compact(&'m Compact),
+    SkipRevisions(u64),
     Transaction(&'m Transaction),
     GrantLease(&'m GrantLease),
     KeepLease(&'m KeepLease),
@@ -217,6 +221,12 @@ pub(crate) fn apply_batch(
     state
         .sessions
         .expire(state.clock_ms, state.limits.session_idle_ms);
+    state
+        .sessions
+        .expire_evicted(state.clock_ms, state.limits.evictable_idle_ms);
+    if let Some(upkeep) = &batch.upkeep {
+        state.apply_upkeep(upkeep);
+    }
     let apply = |mutation: &Option<Mutation>| match mutation {
         Some(mutation) => state.apply_mutation(mutation, stored),
         None => state.refused(Refusal::Invalid),
@@ -291,6 +301,9 @@ impl State {
 
     fn admit<'m>(&mut self, mutation: &'m Mutation) -> Result<Admission<'m>, Refusal> {
         let operation = mutation.operation.as_ref().ok_or(Refusal::Invalid)?;
+        if matches!(operation, Operation::SkipRevisions(_)) && !self.is_upgraded() {
+            return Err(Refusal::Invalid);
+        }
         if mutation.session == 0 {
             return Err(Refusal::Invalid);
         }
@@ -346,6 +359,10 @@ impl State {
                 )
             }
             Operation::Compact(compact) => (&compact.key, None, Change::Compact(compact)),
+            Operation::SkipRevisions(skip) if skip.revision > SKIP_REVISION_MAX => {
+                return Err(Refusal::FutureRevision);
+            }
+            Operation::SkipRevisions(skip) => (&skip.key, None, Change::SkipRevisions(skip.revision)),
             Operation::GrantLease(grant) => {
                 self.leases.check_grant(grant, &self.limits)?;
                 (&grant.key, None, Change::GrantLease(grant))
@@ -405,6 +422,11 @@ impl State {
             },
             Change::KeepLease(keep) => done(self.leases.renew(keep.lease)),
             Change::RevokeLease(revoke) => done(self.end_lease(revoke.lease, None)),
+            Change::SkipRevisions(revision) => {
+                self.revision = self.revision.max(*revision);
+                self.retention.forget(*revision);
+                done(false)
+            }
             Change::Compact(compact) => {
                 self.retention.forget(compact.revision);
                 done(false)
@@ -545,6 +567,9 @@ impl State {
     }
 
     fn open_session(&mut self, session: u64) -> Outcome {
+        if self.is_upgraded() {
+            self.sessions.evict_for(session, &self.limits);
+        }
         match self.sessions.open(session, self.clock_ms, &self.limits) {
             Ok(()) => self.executed(OutcomeKind::SessionOpened),
             Err(TooManySessions) => self.refused(Refusal::TooManySessions),

@@ -27,6 +27,7 @@ mod bounds;
 pub mod checkpoint;
 pub mod command;
 mod copy;
+mod evicted;
 mod extent;
 mod file;
 mod fingerprint;
@@ -44,6 +45,7 @@ mod session;
 mod snapshot;
 pub mod store;
 mod transaction;
+mod upkeep;
 
 pub use checkpoint::{Capture, CaptureError, CheckpointError, CheckpointReport};
 pub use command::{
@@ -72,3 +74,4 @@ pub use snapshot::survivor::SurvivorError;
 pub use snapshot::{export, import, survivor};
 pub use store::{ApplyError, CreateShardError, ShardIdentity, ShardOptions, ShardStore};
 pub use transaction::Acted;
+pub use upkeep::{LeaseAge, LeaseTimer, Upkeep};

@@ -52,6 +52,8 @@ pub(crate) enum Kind {
     Scrub = 17,
     /// A log payload: [`MergeBody`].
     Merge = 18,
+    /// A log payload: [`Upkeep`](super::Upkeep).
+    Upkeep = 19,
 }
 
 /// Why a sealed record was not accepted.
@@ -250,6 +252,9 @@ pub(crate) struct CheckpointBody {
     /// How many of `rows` are known to be dead.
     #[prost(uint64, tag = "16")]
     pub(crate) dead_rows: u64,
+    /// New leases count their renewals from here; 0 before the first upkeep entry.
+    #[prost(uint64, tag = "17")]
+    pub(crate) lease_count_floor: u64,
 }
 
 /// A part of the range that was another shard's: from `start` to the next one's.
@@ -273,6 +278,9 @@ pub(crate) struct LeaseBody {
     /// The parts of the range on which it lives; none: the whole range.
     #[prost(message, repeated, tag = "4")]
     pub(crate) extent: Vec<Span>,
+    /// The logged time since its last renewal.
+    #[prost(uint64, tag = "5")]
+    pub(crate) age_ms: u64,
 }
 
 /// See [`crate::shard::Limits`].
@@ -349,6 +357,9 @@ pub(crate) struct SessionBody {
     pub(crate) forgotten_below: u64,
     #[prost(message, repeated, tag = "3")]
     pub(crate) outcomes: Vec<OutcomeBody>,
+    /// The session was evicted, and this record only blocks its id.
+    #[prost(bool, tag = "4")]
+    pub(crate) is_evicted: bool,
 }
 
 /// The remembered outcome of one sequence of a session.

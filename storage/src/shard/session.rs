@@ -9,18 +9,23 @@
 //! session is opened and too many are open, the one idle longest is closed, the lowest id among
 //! equals, but only if it was idle for `evictable_idle_ms`, the longest deadline: until then its
 //! client may still be retrying, and closing it would let the retry run again under a new session.
-//! With none that old the opening is refused. Opening a session that is open closes nothing.
+//! With none that old the opening is refused, unless the shard is upgraded (see `upkeep`): then the idlest
+//! is evicted, and leaves a tombstone (see `evicted`). Opening a session that is open closes nothing.
 //!
-//! Left out: ids of closed sessions are not remembered. A client never opens an id a second time
+//! Left out: ids of expired sessions are not remembered. A client never opens an id a second time
 //! (it draws a new one), and no copy of its first opening is proposed after its deadline, which is
 //! over before the session can be closed.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::evicted::Evicted;
 use super::fingerprint::Fingerprint;
 use super::limits::Limits;
 use super::record::{OutcomeBody, SessionBody};
 use crate::seeded_bug;
+
+/// Tombstones for each session of the limit: by default 17,000 new sessions a second on one shard.
+const EVICTED_PER_SESSION_MAX: u64 = 256;
 
 /// What is remembered of an executed mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,11 +77,16 @@ pub(crate) struct Sessions {
     by_idleness: BTreeSet<(u64, u64)>,
     /// Ids whose session differs from the last checkpoint's, closed ones included.
     changed: BTreeSet<u64>,
+    evicted: Evicted,
 }
 
 impl Sessions {
     /// Opens a session, or keeps it open. Closes the idlest where that makes room for it.
     pub(crate) fn open(&mut self, id: u64, now_ms: u64, limits: &Limits) -> Result<(), TooManySessions> {
+        // As if it were opened and evicted again: the client learns from its next write, and draws a new id.
+        if self.evicted.last_active_ms(id).is_some() {
+            return Ok(());
+        }
         if !self.open.contains_key(&id) {
             self.make_room(now_ms, limits)?;
             let session = Session::default();
@@ -85,6 +95,33 @@ impl Sessions {
         }
         self.touch(id, now_ms);
         Ok(())
+    }
+
+    /// Evicts the least recently used sessions until there is room for `id`, or no room for tombstones.
+    pub(crate) fn evict_for(&mut self, id: u64, limits: &Limits) {
+        if self.open.contains_key(&id) || self.evicted.last_active_ms(id).is_some() {
+            return;
+        }
+        while self.open_count() >= limits.sessions_max
+            && self.evicted.count() < limits.sessions_max.saturating_mul(EVICTED_PER_SESSION_MAX)
+            && let Some(&(last_active_ms, idlest)) = self.by_idleness.first()
+        {
+            self.evict(idlest, last_active_ms);
+        }
+    }
+
+    /// Drops the tombstones of sessions that were last active `age_ms` ago or earlier.
+    pub(crate) fn expire_evicted(&mut self, now_ms: u64, age_ms: u64) {
+        while let Some(id) = self.evicted.pop_expired(now_ms, age_ms) {
+            self.changed.insert(id);
+        }
+    }
+
+    fn evict(&mut self, id: u64, last_active_ms: u64) {
+        let open_ms = self.open.get(&id).map_or(0, |session| session.last_active_ms);
+        self.close(id);
+        self.evicted.insert(id, last_active_ms.max(open_ms));
+        self.changed.insert(id);
     }
 
     /// Closes the sessions that were idle for longer than `idle_ms`.
@@ -140,9 +177,21 @@ impl Sessions {
             self.by_idleness.insert((ours.last_active_ms, id));
             self.changed.insert(id);
         }
+        // The side that evicted a session has lost outcomes that a retry may ask for.
+        for (id, last_active_ms) in std::mem::take(&mut self.evicted)
+            .iter()
+            .chain(other.evicted.iter())
+        {
+            self.evict(id, last_active_ms);
+        }
     }
 
+    /// How many records there are: open sessions and tombstones.
     pub(crate) fn count(&self) -> u64 {
+        self.open_count() + self.evicted.count()
+    }
+
+    pub(crate) fn open_count(&self) -> u64 {
         self.open.len() as u64
     }
 
@@ -151,13 +200,22 @@ impl Sessions {
         let changed = std::mem::take(&mut self.changed);
         changed
             .into_iter()
-            .map(|id| (id, self.open.get(&id).map(Session::body)))
+            .map(|id| {
+                (
+                    id,
+                    self.open
+                        .get(&id)
+                        .map(Session::body)
+                        .or_else(|| self.evicted.last_active_ms(id).map(tombstone)),
+                )
+            })
             .collect()
     }
 
-    /// Every open session, as its durable body.
+    /// Every open session and tombstone, as its durable body.
     pub(crate) fn bodies(&self) -> impl Iterator<Item = (u64, SessionBody)> {
-        self.open.iter().map(|(id, session)| (*id, session.body()))
+        let open = self.open.iter().map(|(id, session)| (*id, session.body()));
+        open.chain(self.evicted.iter().map(|(id, at_ms)| (id, tombstone(at_ms))))
     }
 
     /// Takes back what [`Sessions::take_changed`] gave out and was not written.
@@ -167,6 +225,10 @@ impl Sessions {
 
     /// Adds a session read from a checkpoint; false if the body holds an outcome of unknown kind.
     pub(crate) fn restore(&mut self, id: u64, body: &SessionBody) -> bool {
+        if body.is_evicted {
+            self.evicted.insert(id, body.last_active_ms);
+            return true;
+        }
         let outcomes = body.outcomes.iter().map(|outcome| {
             let effect = effect(outcome.kind)?;
             let revision = outcome.revision;
@@ -186,6 +248,10 @@ impl Sessions {
     }
 
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
+        let print = self
+            .evicted
+            .iter()
+            .fold(print, |print, (id, at_ms)| print.number(id).number(at_ms));
         self.open
             .iter()
             .fold(print.number(self.count()), |print, (id, session)| {
@@ -196,7 +262,7 @@ impl Sessions {
     /// Closes as many sessions as leave room for one more, the idlest first and none that was active
     /// within the last `evictable_idle_ms`.
     fn make_room(&mut self, now_ms: u64, limits: &Limits) -> Result<(), TooManySessions> {
-        while self.count() >= limits.sessions_max.max(1) {
+        while self.open_count() >= limits.sessions_max.max(1) {
             let Some(&(last_active_ms, idlest)) = self.by_idleness.first() else {
                 break;
             };
@@ -254,6 +320,7 @@ impl Session {
         SessionBody {
             last_active_ms: self.last_active_ms,
             forgotten_below: self.forgotten_below,
+            is_evicted: false,
             outcomes: match seeded_bug::is_on("B9") {
                 // Seeded bug B9: checkpoints and snapshots keep a session open and forget what it executed.
                 true => Vec::new(),
@@ -268,6 +335,14 @@ impl Session {
             let code = u64::from(effect_code(remembered.effect));
             print.number(*sequence).number(code).number(remembered.revision)
         })
+    }
+}
+
+fn tombstone(last_active_ms: u64) -> SessionBody {
+    SessionBody {
+        last_active_ms,
+        is_evicted: true,
+        ..SessionBody::default()
     }
 }
 

@@ -427,6 +427,11 @@ impl ShardStore {
         self.shared.read().state.range.clone()
     }
 
+    /// The shard that this is a replica of.
+    pub fn shard_id(&self) -> u64 {
+        self.shared.owner.shard_id
+    }
+
     /// The version of the shard's range.
     pub fn generation(&self) -> u64 {
         self.shared.read().state.range.r#gen

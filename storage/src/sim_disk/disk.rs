@@ -63,6 +63,13 @@ impl SimDisk {
         state.operations_left = None;
     }
 
+    /// Ends the process but not the machine: handles and locks are dead, and the page cache stays.
+    pub fn kill_process(&self) {
+        let mut state = self.lock();
+        state.boot += 1;
+        state.locks.clear();
+    }
+
     /// Replaces the disk by an empty one of the same make: every file and folder is gone.
     pub fn wipe(&self) {
         self.crash();

@@ -300,7 +300,7 @@ impl ShardStore {
             bytes: inner.state.keys.live_bytes(),
             versions: inner.state.keys.versions(),
             dirty_bytes: inner.state.fresh.bytes() + frozen_bytes,
-            sessions: inner.state.sessions.count(),
+            sessions: inner.state.sessions.open_count(),
         }
     }
 }

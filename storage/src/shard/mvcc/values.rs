@@ -127,6 +127,7 @@ fn comparisons(operation: &Operation) -> Vec<(&Bytes, &Bytes)> {
         | Operation::Delete(_)
         | Operation::OpenSession(_)
         | Operation::Compact(_)
+        | Operation::SkipRevisions(_)
         | Operation::GrantLease(_)
         | Operation::KeepLease(_)
         | Operation::RevokeLease(_) => Vec::new(),

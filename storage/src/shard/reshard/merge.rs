@@ -320,7 +320,10 @@ impl State {
         self.keys.absorb(other.keys);
         self.sessions.absorb(other.sessions);
         self.leases.absorb(&self.range, other.leases, &other.range);
-        self.revision = self.revision.max(other.revision);
+        // Seeded bug B34: the merged shard goes on from its own revision, even if the other's was higher.
+        if !crate::seeded_bug::is_on("B34") {
+            self.revision = self.revision.max(other.revision);
+        }
         self.clock_ms = self.clock_ms.max(other.clock_ms);
         self.range.end = other.range.end;
         self.range.r#gen = self.range.r#gen.max(other.range.r#gen) + 1;

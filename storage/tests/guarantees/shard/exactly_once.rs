@@ -574,7 +574,7 @@ fn key_of(operation: &Operation) -> String {
         Operation::Put(put) => &put.key,
         Operation::Delete(delete) => &delete.key,
         Operation::CompareAndSet(swap) => &swap.key,
-        Operation::Compact(compact) => &compact.key,
+        Operation::Compact(compact) | Operation::SkipRevisions(compact) => &compact.key,
         _ => unreachable!("it has no one key"),
     })
 }
