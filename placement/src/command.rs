@@ -296,6 +296,13 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Sets the log's time back after a clock that was ahead has been corrected. Refused during migrations.
+    RewindClock {
+        /// The open window at the corrected time.
+        window: WindowId,
+        /// The corrected time.
+        now_ms: u64,
+    },
     /// Announces or activates a cluster version.
     RaiseVersion {
         /// The versions from now on.
@@ -339,6 +346,7 @@ impl Command {
             Advance(advance) => advance.now_ms,
             Batch(commands) => commands.iter().map(Command::now_ms).max().unwrap_or(0),
             RaiseVersion { now_ms, .. }
+            | RewindClock { now_ms, .. }
             | ChangeRules { now_ms, .. }
             | JoinHost { now_ms, .. }
             | SetHostState { now_ms, .. }

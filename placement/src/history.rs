@@ -97,6 +97,8 @@ pub enum EventKind {
     ModelChanged,
     /// A cluster version was announced or activated.
     VersionRaised,
+    /// The log's time was set back.
+    ClockRewound,
 }
 
 /// One event.

@@ -80,7 +80,7 @@ pub struct Models {
     active: Option<String>,
     /// Mechanism time; 0 in states that were written before it was kept.
     #[serde(default)]
-    active_since_ms: u64,
+    pub(crate) active_since_ms: u64,
     /// Those that were active before, the latest last.
     former: Vec<String>,
 }

@@ -118,7 +118,7 @@ impl Placement {
         self.applied_index
     }
 
-    /// The latest mechanism time stamped into an entry; never goes back.
+    /// The latest mechanism time stamped into an entry; only `RewindClock` takes it back.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }

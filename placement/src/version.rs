@@ -21,8 +21,10 @@ impl ClusterVersion {
     pub const FIRST: Self = Self(1);
     /// Standbys, vote shifts, placement rules and batched commands.
     pub const STANDBYS: Self = Self(2);
+    /// Session eviction, logged lease ages, skipped revisions, a rewindable clock and pruned tombstones.
+    pub const SHARD_RULES: Self = Self(3);
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self::STANDBYS;
+    pub const LATEST: Self = Self::SHARD_RULES;
 }
 
 impl Default for ClusterVersion {
@@ -61,6 +63,7 @@ impl Command {
             {
                 ClusterVersion::STANDBYS
             }
+            Command::RewindClock { .. } => ClusterVersion::SHARD_RULES,
             _ => ClusterVersion::FIRST,
         }
     }

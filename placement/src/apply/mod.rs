@@ -5,6 +5,7 @@
 //! an entry changes nothing.
 
 mod advance;
+mod clock;
 mod effects;
 mod hosts;
 mod intent;
@@ -83,6 +84,7 @@ impl Placement {
         match command {
             Command::Batch(_) => Err(Refusal::Invalid("batches cannot be nested".to_owned())),
             Command::RaiseVersion { to, polled_index, .. } => self.raise_version(stamp, to, polled_index),
+            Command::RewindClock { window, now_ms } => self.rewind_clock(Stamp { now_ms, ..stamp }, window),
             Command::ChangeRules { change, reason, .. } => {
                 let origin = Origin::Manual;
                 self.change_rules(stamp, &change, &Cause { origin, reason })

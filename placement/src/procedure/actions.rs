@@ -221,7 +221,7 @@ pub(super) struct Look<'a> {
     pub(super) observation: &'a Observation,
     pub(super) leader: Option<&'a LeaderView>,
     term: ControllerTerm,
-    now_ms: u64,
+    pub(super) now_ms: u64,
 }
 
 impl Look<'_> {

@@ -4,9 +4,12 @@ use super::actions::{Action, Look, MergeStep};
 use crate::ids::ReplicaId;
 use crate::migration::{AbortReason, Evidence, MergePlan, MigrationState, Placed};
 
+/// How long a frozen shard's keys stay unavailable for the sake of a host that is down.
+const FREEZE_PATIENCE_MS: u64 = 10_000;
+
 impl Look<'_> {
     /// Whether a merge could come upon a replica that is missing, and wait for it for ever: none is made once it has begun.
-    /// A host that is dead may come back without its own.
+    /// A host that is dead may come back without its own, and one that is down would not freeze.
     pub(super) fn may_lack_replicas(&self) -> bool {
         let mut pairs = self.migration.merge.iter().flat_map(|plan| &plan.replicas);
         pairs.any(|(by, beside)| {
@@ -15,7 +18,7 @@ impl Look<'_> {
                 host: beside.host,
             };
             let is_missing = !self.observation.exists(by) || !self.observation.exists(*beside);
-            is_missing || self.placement.host_is_lost(beside.host)
+            is_missing || !self.placement.is_up(beside.host)
         })
     }
 
@@ -31,13 +34,25 @@ impl Look<'_> {
         }
     }
 
+    /// Waits until every replica is durably frozen, not just a quorum. A host that logged the absorbing entry
+    /// without a frozen replica, and returned after the merge, could never apply that entry.
     fn freeze(&self, plan: &MergePlan) -> Action {
         let generation = plan.frozen_generation();
+        let unfrozen = || {
+            plan.replicas
+                .values()
+                .filter(|replica| !self.observation.has_come_to(**replica, generation))
+        };
+        let is_blocked = unfrozen().any(|replica| !self.placement.is_up(replica.host))
+            && self.now_ms >= self.migration.since_ms.saturating_add(FREEZE_PATIENCE_MS);
         match self.other_generation(plan) {
-            Some(found) if found == generation => {
+            Some(found) if found == generation && unfrozen().next().is_none() => {
                 self.advance(MigrationState::Absorbing, Evidence::Frozen { generation })
             }
-            _ if self.is_overdue() => self.give_up(MigrationState::Thawing, AbortReason::Deadline),
+            _ if self.is_overdue() || is_blocked => {
+                self.give_up(MigrationState::Thawing, AbortReason::Deadline)
+            }
+            Some(found) if found == generation => self.wait(),
             Some(_) => Action::StepMerge {
                 shard: plan.shard,
                 step: MergeStep::Freeze {

@@ -138,6 +138,7 @@ impl Observation {
             let known = self.hosts.entry(host).or_default();
             known.replicas.extend(view.replicas);
             known.tombstones.extend(view.tombstones);
+            known.generations.extend(view.generations);
         }
     }
 
