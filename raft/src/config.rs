@@ -78,7 +78,8 @@ impl RaftOptions {
             install_snapshot_timeout: millis(self.snapshot_timeout),
             max_payload_entries: self.append_entries_max,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
-            max_in_snapshot_log_to_keep: self.keep_entries,
+            // All purges are requested (`snapshot/log_length.rs`): openraft asserts that its own never aim lower.
+            max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: self.snapshot_entries * 2,
             api_channel_size: Some(self.queue_max),
             notification_channel_size: Some(self.queue_max),
@@ -88,7 +89,7 @@ impl RaftOptions {
             allow_log_reversion: Some(false),
             // Of times that are recorded for nobody.
             log_stage_capacity: Some(1),
-            // Without it a leader that lost its quorum keeps refusing proposals and never campaigns again.
+            // A leader without a quorum sends heartbeats only this often. It does not step down.
             quorum_loss_probe_interval: Some(millis(self.election_max) * 2),
             ..Config::default()
         };

@@ -46,7 +46,7 @@ async fn campaign_after_lease(host: RaftHost, group: Group) {
         && group.is_voter()
         && let Ok(core) = group.core().await
     {
-        tracing::info!(group = %group.id(), "the leader is silent: asking for an election");
+        tracing::debug!(group = %group.id(), "the leader is silent: asking for an election");
         drop(core.trigger().elect(true).await);
     }
 }

@@ -332,6 +332,14 @@ impl Group {
         self.registered.cell.checkpoint(urgency).await.map(|_| ())
     }
 
+    /// As [`Self::checkpoint`], for a caller that serves many replicas.
+    ///
+    /// # Errors
+    /// Also [`MachineFault::Busy`], at once, while the replica is occupied with a merge, a split or a snapshot.
+    pub async fn try_checkpoint(&self, urgency: Urgency) -> Result<(), MachineFault> {
+        self.registered.cell.try_checkpoint(urgency).await.map(|_| ())
+    }
+
     /// Bytes applied since the last checkpoint.
     pub fn dirty_bytes(&self) -> u64 {
         self.registered.cell.machine().dirty_bytes()

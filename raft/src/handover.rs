@@ -44,6 +44,27 @@ pub enum TransferError {
 }
 
 impl Group {
+    /// Whether this replica leads as a learner: a demoted voter can be elected until it learns of its demotion.
+    pub fn leads_without_vote(&self) -> bool {
+        self.is_leader() && !self.is_voter() && self.status().learners.contains(&self.replica())
+    }
+
+    /// Hands leadership to any other voter, trying the most caught-up first, each for `timeout`.
+    pub async fn resign(&self, timeout: Duration) {
+        let status = self.status();
+        let mut voters: Vec<ReplicaId> = status.voters.last().into_iter().flatten().copied().collect();
+        voters.retain(|voter| *voter != self.replica());
+        voters.sort_by_key(|voter| {
+            std::cmp::Reverse(status.progress.get(voter).and_then(|progress| progress.matched))
+        });
+        for target in voters {
+            match self.transfer(target, timeout).await {
+                Ok(()) => break,
+                Err(error) => tracing::debug!(shard = %self.id(), %error, "a leadership transfer failed"),
+            }
+        }
+    }
+
     /// Hands leadership to `target` and waits until it leads.
     pub async fn transfer(&self, target: ReplicaId, timeout: Duration) -> Result<(), TransferError> {
         let is_stopped = |_| TransferError::NotLeader { leader: None };

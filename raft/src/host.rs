@@ -336,6 +336,14 @@ impl RaftHost {
         Some(sent.elapsed())
     }
 
+    /// The leader lease that this host and all its peers honor.
+    pub(crate) fn common_lease(&self) -> Duration {
+        self.shared
+            .options
+            .election_max
+            .min(self.shared.peers.shortest_lease().unwrap_or(Duration::MAX))
+    }
+
     /// Whether the stream to a peer is established.
     pub(crate) fn reaches(&self, host: u64) -> bool {
         self.shared.peers.is_connected(host)

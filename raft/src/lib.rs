@@ -31,11 +31,13 @@ mod machine;
 mod peer;
 mod probes;
 mod pulse;
+mod quorum;
 mod read;
 mod runtime;
 mod snapshot;
 mod state_machine;
 mod succession;
+mod suspend;
 #[cfg(test)]
 mod test_cluster;
 mod types;

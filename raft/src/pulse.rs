@@ -17,6 +17,7 @@ use crate::group::Group;
 use crate::hibernation;
 use crate::host::{RaftHost, Shared};
 use crate::runtime::HostInstant;
+use crate::snapshot::log_length::purge_behind_snapshot;
 
 /// A heartbeat has so many parts, over which the groups are spread.
 const PARTS: u32 = 4;
@@ -42,6 +43,7 @@ fn beat(host: &RaftHost, group: Group) {
     let Some(raft) = core.if_running() else {
         return hibernation::wake_for_returned(host, &group);
     };
+    purge_behind_snapshot(&raft, host.options().keep_entries);
     let run_timer = |on| raft.runtime_config().tick(on);
     if group.is_leader() {
         run_timer(false);

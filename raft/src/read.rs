@@ -60,8 +60,8 @@ impl Group {
         if seeded_bug::is_on("B3") && self.trusts_an_old_lease().await {
             return Ok(());
         }
-        let age = self.raft_host().options().election_max.mul_f64(LEASE_SHARE);
-        self.confirm(age).await
+        let age = self.raft_host().common_lease().mul_f64(LEASE_SHARE);
+        self.confirm(age.min(self.env().context.awake_for())).await
     }
 
     /// Seeded bug B3: the lease outlives the election timeout by far, so that another leader may stand beside it.

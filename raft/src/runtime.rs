@@ -14,6 +14,8 @@ use openraft::{AsyncRuntime, OptionalSend};
 use rand::rand_core::{Infallible, SeedableRng, TryRng};
 use rand_chacha::ChaCha8Rng;
 
+use crate::suspend::SuspendDetector;
+
 tokio::task_local! {
     static CONTEXT: HostContext;
 }
@@ -45,6 +47,7 @@ pub struct HostContext {
     skew: ClockSkew,
     base: tokio::time::Instant,
     random: Arc<Mutex<ChaCha8Rng>>,
+    suspends: Option<Arc<SuspendDetector>>,
 }
 
 impl HostContext {
@@ -54,7 +57,25 @@ impl HostContext {
             skew,
             base: tokio::time::Instant::now(),
             random: Arc::new(Mutex::new(ChaCha8Rng::seed_from_u64(seed))),
+            suspends: None,
         }
+    }
+
+    /// Detects suspends with `boot_clock`, which must keep counting during them.
+    #[must_use]
+    pub fn with_boot_clock(mut self, boot_clock: impl Fn() -> Duration + Send + Sync + 'static) -> Self {
+        self.suspends = Some(Arc::new(SuspendDetector::new(
+            Box::new(boot_clock),
+            self.uptime(),
+        )));
+        self
+    }
+
+    /// The time since the machine last resumed from a suspend. Longer spans of [`Self::uptime`] may be too short.
+    pub fn awake_for(&self) -> Duration {
+        self.suspends
+            .as_ref()
+            .map_or(Duration::MAX, |suspends| suspends.awake_for(self.uptime()))
     }
 
     /// Runs `task` in this context; tasks that openraft spawns from it inherit the context.

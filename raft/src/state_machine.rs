@@ -181,6 +181,20 @@ impl Cell {
     /// Makes the present state durable and returns the mark it covers.
     pub(crate) async fn checkpoint(&self, urgency: Urgency) -> Result<Mark, MachineFault> {
         let _writing = self.writing.lock().await;
+        self.write_checkpoint(urgency).await
+    }
+
+    /// The same, or [`MachineFault::Busy`] instead of a wait for a merge, a split or a snapshot.
+    pub(crate) async fn try_checkpoint(&self, urgency: Urgency) -> Result<Mark, MachineFault> {
+        let _writing = self.writing.try_lock().map_err(|_| MachineFault::Busy)?;
+        if self.machine.detained().is_some() {
+            return Err(MachineFault::Busy);
+        }
+        self.write_checkpoint(urgency).await
+    }
+
+    /// The caller holds `writing`.
+    async fn write_checkpoint(&self, urgency: Urgency) -> Result<Mark, MachineFault> {
         let (captured, mark) = loop {
             match self.try_capture()? {
                 Ok(frozen) => break frozen,

@@ -118,6 +118,11 @@ impl Cluster {
     }
 
     pub(crate) async fn start_with(options: RaftOptions) -> Self {
+        Self::start_each(|_, _| options.clone()).await
+    }
+
+    /// With the options, and the changes to its environment, that `configure` chooses for each host.
+    pub(crate) async fn start_each(configure: impl Fn(u64, &mut Env) -> RaftOptions) -> Self {
         let net = Net::default();
         let (mut stores, mut groups) = (Vec::new(), Vec::new());
         for number in 1..=HOSTS {
@@ -127,7 +132,7 @@ impl Cluster {
                 net: net.clone(),
                 silence: silence.clone(),
             };
-            let env = Env {
+            let mut env = Env {
                 connector: Arc::new(way),
                 ..test_env()
             };
@@ -135,7 +140,7 @@ impl Cluster {
                 cluster_id: "c".into(),
                 host: number,
             };
-            let host = RaftHost::new(identity, options.clone(), env, store.hub());
+            let host = RaftHost::new(identity, configure(number, &mut env), env, store.hub());
             for peer in 1..=HOSTS {
                 host.set_address(HostId(peer), peer.to_string());
             }

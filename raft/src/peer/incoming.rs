@@ -78,6 +78,9 @@ async fn greet(
     let refused = checked.as_ref().err().map(|status| status.message().to_owned());
     let reply = proto::HelloReply {
         refused: refused.unwrap_or_default(),
+        lease_ms: host
+            .get()
+            .map_or(0, |host| host.options().election_max.as_millis() as u64),
     };
     writer.push(&reply).await?;
     writer.send().await?;

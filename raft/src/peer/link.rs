@@ -77,7 +77,7 @@ impl Link {
         }
     }
 
-    pub(super) fn is_connected(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         self.connected.load(Ordering::Relaxed)
     }
 
@@ -183,7 +183,9 @@ impl LinkActor {
         let address = self.peers.address(self.host).ok_or("its address is not known")?;
         let greeted = async {
             let stream = self.peers.env().connector.connect(address).await?;
-            greet(stream, &self.peers.hello(self.host)).await
+            let (ends, lease_ms) = greet(stream, &self.peers.hello(self.host)).await?;
+            self.peers.note_lease(self.host, lease_ms);
+            io::Result::Ok(ends)
         };
         match tokio::time::timeout(CONNECT_TIMEOUT, greeted).await {
             Ok(greeted) => greeted.map_err(|e| e.to_string()),
@@ -293,8 +295,8 @@ impl LinkActor {
     }
 }
 
-/// Begins a stream, once the peer says that it is the one that is meant.
-async fn greet(mut stream: Box<dyn IoStream>, hello: &proto::Hello) -> io::Result<Ends> {
+/// Begins a stream, once the peer says that it is the one that is meant. Also returns the lease that it promises.
+async fn greet(mut stream: Box<dyn IoStream>, hello: &proto::Hello) -> io::Result<(Ends, u64)> {
     stream.write_u8(PEER_STREAM).await?;
     let (source, sink) = split(stream);
     let (mut reader, mut writer) = (
@@ -304,8 +306,9 @@ async fn greet(mut stream: Box<dyn IoStream>, hello: &proto::Hello) -> io::Resul
     writer.push(hello).await?;
     writer.send().await?;
     let reply: Option<proto::HelloReply> = reader.next().await?;
-    match reply.ok_or(io::ErrorKind::UnexpectedEof)?.refused {
-        refused if refused.is_empty() => Ok((reader, writer)),
+    let reply = reply.ok_or(io::ErrorKind::UnexpectedEof)?;
+    match reply.refused {
+        refused if refused.is_empty() => Ok(((reader, writer), reply.lease_ms)),
         refused => Err(io::Error::other(refused)),
     }
 }

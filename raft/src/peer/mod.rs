@@ -12,6 +12,7 @@ mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
 
 pub use incoming::serve_peer;
 pub(crate) use link::{CallError, Link};
@@ -42,6 +43,8 @@ struct PeersShared {
     links: RwLock<BTreeMap<u64, Link>>,
     /// Hosts to which a stream has ended, or that were silent on it.
     lost: Mutex<BTreeSet<u64>>,
+    /// The leader lease that each peer promised in its latest greeting, in milliseconds.
+    leases_ms: RwLock<BTreeMap<u64, u64>>,
 }
 
 impl Peers {
@@ -52,6 +55,7 @@ impl Peers {
             addresses: RwLock::default(),
             links: RwLock::default(),
             lost: Mutex::default(),
+            leases_ms: RwLock::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -108,6 +112,25 @@ impl Peers {
     pub(crate) fn is_connected(&self, host: u64) -> bool {
         let links = self.shared.links.read().expect("no panic under this lock");
         links.get(&host).is_some_and(Link::is_connected)
+    }
+
+    fn note_lease(&self, host: u64, lease_ms: u64) {
+        self.shared
+            .leases_ms
+            .write()
+            .expect("no panic under this lock")
+            .insert(host, lease_ms);
+    }
+
+    /// The shortest lease that any peer has promised.
+    pub(crate) fn shortest_lease(&self) -> Option<Duration> {
+        let leases_ms = self.shared.leases_ms.read().expect("no panic under this lock");
+        leases_ms
+            .values()
+            .copied()
+            .filter(|lease_ms| *lease_ms > 0)
+            .min()
+            .map(Duration::from_millis)
     }
 
     fn lose(&self, host: u64) {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::ClientWriteResult;
@@ -85,6 +86,19 @@ impl Group {
         }
         let asked = core.trigger().purge_log(index).await;
         asked.map_err(ProposeError::stopped)
+    }
+}
+
+/// Purges the log up to `keep_entries` before the latest snapshot. A full queue leaves it to the next call.
+pub(crate) fn purge_behind_snapshot(core: &GodwitRaft, keep_entries: u64) {
+    let (snapshot, purged) = {
+        let metrics = core.metrics();
+        let seen = metrics.borrow_watched();
+        (seen.snapshot, seen.purged.map(|id| id.index()))
+    };
+    let upto = snapshot.and_then(|id| id.index().checked_sub(keep_entries));
+    if let Some(upto) = upto.filter(|upto| Some(*upto) > purged) {
+        drop(core.trigger().purge_log(upto).now_or_never());
     }
 }
 

@@ -1,6 +1,6 @@
 //! Snapshots that are put off while a new replica is brought up to date from here.
 //!
-//! openraft purges the log behind each snapshot that it has taken. A replica that was sent a state goes on with the log behind
+//! The log is purged behind each snapshot that openraft has taken. A replica that was sent a state goes on with the log behind
 //! that state: were it purged meanwhile, the whole state would be sent again, and under load again and again. So a snapshot
 //! that is due only for its policy waits until none is being sent, and for a moment after one has arrived. It waits no longer
 //! once the group has made the host's log too long, or somebody asks for the snapshot itself.

@@ -165,7 +165,7 @@ impl Outgoing {
         let machine = self.cell.machine().clone();
         let opened = self.peers.env().background(move || machine.export()).await;
         let source = opened.map_err(|e| StorageError::read_snapshot(None, storage_source(&e)))?;
-        tracing::info!(
+        tracing::debug!(
             group = self.group,
             to = self.to,
             host = self.host,

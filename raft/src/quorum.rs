@@ -1,0 +1,162 @@
+//! Whether a replica is in contact with a quorum, judged without sending a message.
+//!
+//! openraft's leader does not step down when it is cut off, and with pre-vote a follower names a dead leader
+//! indefinitely. This is for monitoring and liveness only; reads never rely on it.
+
+use placement::HostId;
+
+use crate::core::Metrics;
+use crate::group::Group;
+
+impl Group {
+    /// Whether this replica heard from a quorum, or from its leader, within the last lease. A hibernating
+    /// group is silent, so it is judged by the connections to its voters' hosts.
+    pub fn is_in_contact(&self) -> bool {
+        let core = &self.registered().core;
+        if self.hibernates() {
+            return core.see(|metrics| self.is_connected_to_quorum(metrics));
+        }
+        let (leads, is_alone, acknowledged) = core.see(|metrics| {
+            let voters = metrics.membership_config.membership().voter_ids();
+            (
+                metrics.current_leader == Some(metrics.id),
+                voters.eq([metrics.id]),
+                metrics.last_quorum_acked,
+            )
+        });
+        let contact = if leads {
+            acknowledged.map(|at| *at)
+        } else {
+            core.last_heard()
+        };
+        let lease = self.raft_host().options().election_max;
+        leads && is_alone || contact.is_some_and(|at| self.env().context.now() < at + lease)
+    }
+
+    fn is_connected_to_quorum(&self, metrics: &Metrics) -> bool {
+        let membership = metrics.membership_config.membership();
+        let is_connected = |voter: &&u64| {
+            **voter == metrics.id
+                || membership
+                    .get_node(voter)
+                    .is_some_and(|member| self.raft_host().link(HostId(member.host)).is_connected())
+        };
+        let mut configs = membership.get_joint_config().iter();
+        configs.all(|voters| voters.iter().filter(is_connected).count() > voters.len() / 2)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicU64, Ordering};
+    use std::time::{Duration, Instant};
+
+    use crate::config::RaftOptions;
+    use crate::test_cluster::{Cluster, PATIENCE, options, until};
+
+    /// A lease that cannot run out during a test.
+    fn long_lease() -> RaftOptions {
+        RaftOptions {
+            election_max: PATIENCE * 3,
+            hibernate_after: Duration::ZERO,
+            ..options()
+        }
+    }
+
+    async fn serves_by_lease(group: &crate::Group) -> bool {
+        matches!(
+            tokio::time::timeout(Duration::from_secs(1), group.read_lease()).await,
+            Ok(Ok(()))
+        )
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_that_is_cut_off_loses_contact_awake_or_hibernating() {
+        for hibernate_after in [Duration::ZERO, options().hibernate_after] {
+            let cluster = Cluster::start_with(RaftOptions {
+                hibernate_after,
+                ..options()
+            })
+            .await;
+            if !hibernate_after.is_zero() {
+                cluster.hibernates().await;
+            }
+            until("all are in contact", || {
+                cluster
+                    .groups
+                    .iter()
+                    .all(|group| group.is_in_contact())
+                    .then_some(())
+            })
+            .await;
+            let leader = cluster.leader().await;
+            cluster.silence(leader);
+            until("contact is lost", || (!leader.is_in_contact()).then_some(())).await;
+            assert!(leader.is_leader());
+            cluster.end().await;
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_trusts_no_longer_lease_than_its_voters_promise() {
+        let cluster = Cluster::start_each(|host, _| if host == 1 { long_lease() } else { options() }).await;
+        let first = &cluster.groups[0];
+        while cluster
+            .leader()
+            .await
+            .transfer(first.replica(), PATIENCE)
+            .await
+            .is_err()
+        {}
+        while !serves_by_lease(first).await {}
+        cluster.silence(first);
+        until("another leads", || {
+            cluster.groups[1..].iter().find(|group| group.is_leader())
+        })
+        .await;
+        assert!(!serves_by_lease(first).await);
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_suspend_ends_the_lease() {
+        let (booted, suspended_s) = (Instant::now(), Arc::new(AtomicU64::new(0)));
+        let cluster = Cluster::start_each(|_, env| {
+            let suspended_s = suspended_s.clone();
+            let boot_clock =
+                move || booted.elapsed() + Duration::from_secs(suspended_s.load(Ordering::SeqCst));
+            env.context = env.context.clone().with_boot_clock(boot_clock);
+            long_lease()
+        })
+        .await;
+        let leader = cluster.leader().await;
+        while !serves_by_lease(leader).await {}
+        cluster.silence(leader);
+        suspended_s.store(3_600, Ordering::SeqCst);
+        assert!(!serves_by_lease(leader).await);
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_leader_without_a_vote_hands_over_to_a_voter() {
+        let cluster = Cluster::start_with(long_lease()).await;
+        let leader = cluster.leader().await;
+        assert!(!leader.leads_without_vote());
+        let others: BTreeSet<u64> = (1..=3).filter(|replica| *replica != leader.replica().0).collect();
+        let core = leader.core().await.expect("it runs");
+        leader
+            .scoped(core.change_membership(others, true))
+            .await
+            .expect("the leader is demoted");
+        drop(core);
+        until("it leads as a learner", || {
+            leader.leads_without_vote().then_some(())
+        })
+        .await;
+        leader.resign(PATIENCE).await;
+        assert!(cluster.leader().await.is_voter());
+        cluster.end().await;
+    }
+}
