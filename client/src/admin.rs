@@ -4,7 +4,7 @@
 //! goes to the next endpoint only while it is certain that it had no effect; once it may have been received, a lost
 //! connection is reported as [`AdminError::UnknownOutcome`], because asking again could do it twice.
 
-use std::{error::Error, future::Future, sync::Arc, time::Duration};
+use std::{collections::VecDeque, error::Error, future::Future, sync::Arc, time::Duration};
 
 use tonic::{Code, Response, Status, transport::Channel};
 
@@ -27,7 +27,7 @@ use crate::{
     seam::within,
     setback::Kind,
     shared::Shared,
-    transport::{connected, describe},
+    transport::{connected, describe, ping},
 };
 
 type Admin = admin_client::AdminClient<Channel>;
@@ -36,7 +36,13 @@ type Admin = admin_client::AdminClient<Channel>;
 #[derive(Clone)]
 pub struct AdminClient {
     pub(crate) shared: Arc<Shared>,
+    on_stale: Option<StaleObserver>,
 }
+
+type StaleObserver = Arc<dyn Fn(&str) + Send + Sync>;
+
+/// One of several endpoints that does not answer a ping in this time is asked last.
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Whether a call may be repeated when its outcome is not known.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -46,6 +52,9 @@ pub(crate) enum Effect {
 }
 
 impl AdminClient {
+    /// Response metadata that marks an answer from a host without a quorum of the placement group.
+    pub const STALE_METADATA: &str = "godwit-stale";
+
     /// A client that will use the configuration's endpoints in their order, and its deadline for each endpoint.
     pub fn new(config: ClientConfig) -> Result<Self, AdminError> {
         if config.endpoints.is_empty() {
@@ -55,7 +64,16 @@ impl AdminClient {
         }
         Ok(Self {
             shared: Shared::new(config),
+            on_stale: None,
         })
+    }
+
+    /// Calls `observer` with the endpoint whenever an answer may be out of date, because its host is cut off from
+    /// the placement group's quorum.
+    #[must_use]
+    pub fn on_stale(mut self, observer: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.on_stale = Some(Arc::new(observer));
+        self
     }
 
     /// Makes the endpoint the first host of a new cluster.
@@ -407,9 +425,33 @@ impl AdminClient {
         F: Future<Output = Result<Response<R>, Status>>,
     {
         let mut cause = String::new();
-        for endpoint in &self.shared.config.endpoints {
-            let asking = |channel| ask(channel, request.clone());
-            match self.ask_service(endpoint, limit, effect, asking).await {
+        let mut endpoints: VecDeque<&String> = self.shared.config.endpoints.iter().collect();
+        let mut unpinged = endpoints.len();
+        while let Some(endpoint) = endpoints.pop_front() {
+            // A change that was sent to a host that hangs could not be sent to another.
+            let must_ping = unpinged > 0 && !endpoints.is_empty();
+            unpinged = unpinged.saturating_sub(1);
+            let answer = match self.connect(endpoint).await {
+                Ok(channel)
+                    if must_ping
+                        && within(
+                            &self.shared.config.clock,
+                            PING_TIMEOUT.min(limit),
+                            ping(channel.clone()),
+                        )
+                        .await
+                        .is_err() =>
+                {
+                    endpoints.push_back(endpoint);
+                    continue;
+                }
+                Ok(channel) => {
+                    self.wait_for_answer(endpoint, limit, effect, ask(channel, request.clone()))
+                        .await
+                }
+                Err(error) => Err(error),
+            };
+            match answer {
                 Ok(reply) => return Ok(reply),
                 Err(AdminError::Unreachable { cause: next }) => cause = next,
                 Err(error) => return Err(error),
@@ -443,17 +485,37 @@ impl AdminClient {
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let config = &self.shared.config;
-        let channel = connected(endpoint, &self.shared)
+        let channel = self.connect(endpoint).await?;
+        self.wait_for_answer(endpoint, limit, effect, ask(channel)).await
+    }
+
+    async fn connect(&self, endpoint: &str) -> Result<Channel, AdminError> {
+        connected(endpoint, &self.shared)
             .await
             .map_err(|setback| match setback.kind {
                 Kind::Refused(_) => AdminError::Invalid {
                     message: setback.cause,
                 },
                 _ => AdminError::Unreachable { cause: setback.cause },
-            })?;
-        match within(&config.clock, limit, ask(channel)).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
+            })
+    }
+
+    async fn wait_for_answer<R>(
+        &self,
+        endpoint: &str,
+        limit: Duration,
+        effect: Effect,
+        call: impl Future<Output = Result<Response<R>, Status>>,
+    ) -> Result<R, AdminError> {
+        match within(&self.shared.config.clock, limit, call).await {
+            Ok(Ok(response)) => {
+                if let Some(observer) = &self.on_stale
+                    && response.metadata().contains_key(Self::STALE_METADATA)
+                {
+                    observer(endpoint);
+                }
+                Ok(response.into_inner())
+            }
             Ok(Err(status)) => Err(failure_of(endpoint, effect, &status)),
             Err(_) => Err(lost(effect, format!("{endpoint}: no answer before the deadline"))),
         }

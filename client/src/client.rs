@@ -290,6 +290,20 @@ impl Client {
         self.write(mutation::Op::Compact(compact)).await
     }
 
+    /// Raises the revision of the key's shard to `revision`, at most 2^52, and compacts there. A restore does
+    /// this so that no revision of the lost cluster is used again.
+    ///
+    /// It is invalid before cluster version 3, and for a moment after a shard's first write under it.
+    pub async fn skip_revisions(
+        &self,
+        key: impl Into<Bytes>,
+        revision: u64,
+    ) -> Result<Written, MutationError> {
+        let key = key.into();
+        self.write(mutation::Op::SkipRevisions(Compact { key, revision }))
+            .await
+    }
+
     /// Watches a range, which may span shards: what changes is told as it is made, by each shard in the order of its
     /// revisions. Ends when every shard is watched, within the deadline of this handle's operations.
     pub async fn watch(&self, range: KeyRange, options: WatchOptions) -> Result<Watch, WatchError> {

@@ -32,7 +32,9 @@ impl Operation {
             Self::Mutation(mutation::Op::Put(put)) => &put.key,
             Self::Mutation(mutation::Op::Delete(delete)) => &delete.key,
             Self::Mutation(mutation::Op::CompareAndSet(cas)) => &cas.key,
-            Self::Mutation(mutation::Op::Compact(compact)) => &compact.key,
+            Self::Mutation(mutation::Op::Compact(compact) | mutation::Op::SkipRevisions(compact)) => {
+                &compact.key
+            }
             Self::Mutation(mutation::Op::GrantLease(grant)) => &grant.key,
             Self::Mutation(mutation::Op::KeepLease(keep)) => &keep.key,
             Self::Mutation(mutation::Op::RevokeLease(revoke)) => &revoke.key,

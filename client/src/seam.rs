@@ -95,6 +95,11 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
 pub trait Connector: Send + Sync + 'static {
     /// Connects to `address` (`host:port`). The caller bounds the time this may take, by dropping the future.
     fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>>;
+
+    /// One address for each host that `address` stands for, such as the pods behind a headless service.
+    fn resolve_all(&self, address: &str) -> BoxFuture<Vec<String>> {
+        Box::pin(std::future::ready(vec![address.to_owned()]))
+    }
 }
 
 /// Plain TCP, without Nagle's delay: a frame holds all there is to send, so there is nothing to wait for.
@@ -102,6 +107,19 @@ pub trait Connector: Send + Sync + 'static {
 pub struct TcpConnector;
 
 impl Connector for TcpConnector {
+    fn resolve_all(&self, address: &str) -> BoxFuture<Vec<String>> {
+        let address = address.to_owned();
+        Box::pin(async move {
+            let found = tokio::net::lookup_host(&address).await.into_iter().flatten();
+            // A dual-stack host must not count twice.
+            let (v4, v6): (Vec<_>, Vec<_>) = found.partition(std::net::SocketAddr::is_ipv4);
+            match if v4.is_empty() { v6 } else { v4 } {
+                several if several.len() > 1 => several.iter().map(ToString::to_string).collect(),
+                _ => vec![address],
+            }
+        })
+    }
+
     fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
         let address = address.to_owned();
         Box::pin(async move {

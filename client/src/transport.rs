@@ -29,6 +29,16 @@ pub(crate) async fn connected(address: &str, shared: &Arc<Shared>) -> Result<Cha
         .map_err(|error| Setback::host_failed(format!("{address}: {}", chain(&error))))
 }
 
+/// Completes when the host answers a health check in any way, or the connection fails.
+pub(crate) async fn ping(channel: Channel) {
+    let mut grpc = tonic::client::Grpc::new(channel);
+    if grpc.ready().await.is_ok() {
+        let path = tonic::codegen::http::uri::PathAndQuery::from_static("/grpc.health.v1.Health/Check");
+        let codec = tonic_prost::ProstCodec::<(), ()>::default();
+        drop(grpc.unary(tonic::Request::new(()), path, codec).await);
+    }
+}
+
 fn endpoint(address: &str, shared: &Shared) -> Result<Endpoint, Setback> {
     let transport = &shared.config.transport;
     let invalid = |_| {

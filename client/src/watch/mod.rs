@@ -9,6 +9,7 @@
 
 mod attempt;
 mod options;
+mod outage;
 mod part;
 mod running;
 mod stream;

@@ -150,7 +150,8 @@ pub enum WatchError {
         /// The oldest revision of that shard after which a watch can begin.
         oldest: u64,
     },
-    /// Not every shard of the range could be watched before the deadline.
+    /// Not every shard of the range could be watched before the deadline, or one had no quorum for that long. A new
+    /// watch can resume from the position.
     #[error("not watching before the deadline; the last: {cause}")]
     Deadline {
         /// What the last attempt came to.

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use super::{attempt::Missed, stream::WatchStream};
+use super::{attempt::Missed, outage::Outage, stream::WatchStream};
 use crate::{operation::KeyRange, retry::Backoff};
 
 /// A part and what is being done about it.
@@ -18,6 +18,8 @@ pub(super) struct Part {
     pub(super) failures: usize,
     /// Where the host that was asked last says that the shard is led.
     pub(super) hint: Option<Arc<str>>,
+    /// Hosts report that the shard has no quorum, or that they have no room.
+    pub(super) outage: Outage,
 }
 
 /// Whether a part is told.
@@ -60,6 +62,7 @@ impl Part {
             backoff,
             failures: 0,
             hint: None,
+            outage: Outage::default(),
         }
     }
 
@@ -87,6 +90,7 @@ impl Part {
     pub(super) fn start(&mut self, revision: u64, backoff: Backoff) {
         self.after.get_or_insert(revision);
         self.failures = 0;
+        self.outage = Outage::default();
         self.backoff = backoff;
         let waiting = State::Waiting {
             until: Duration::ZERO,

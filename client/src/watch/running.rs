@@ -21,6 +21,7 @@ use tokio::{
 use super::{
     attempt::{Listener, Missed, Told},
     options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate, common},
+    outage::Outage,
     part::{Attempt, Part, State},
 };
 use crate::{
@@ -30,13 +31,17 @@ use crate::{
     retry::Backoff,
     routes::Shard,
     seam::within,
-    setback::{Kind, Setback},
+    setback::{Kind, Refusal, Setback},
 };
+
+/// A watch retries a refusal for its deadline, and at least for this long.
+const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
 /// A range of keys that is watched. Dropping it ends the watch.
 ///
 /// It goes on over lost connections, new leaders, moved and changed shards, for as long as it takes: only what a
-/// [`WatchError`] names ends it.
+/// [`WatchError`] names ends it. That includes a shard whose hosts report no quorum for as long as the deadline, and
+/// another cluster at the endpoints, as after a restore.
 pub struct Watch {
     cluster: Arc<Cluster>,
     with_previous: bool,
@@ -54,6 +59,10 @@ pub struct Watch {
     ready: VecDeque<WatchUpdate>,
     over: Option<WatchError>,
     last_cause: String,
+    /// How long hosts may report that a shard is unavailable.
+    patience: Duration,
+    /// The map cannot be fetched, and another cluster answers.
+    replaced: Outage,
 }
 
 impl Watch {
@@ -65,6 +74,7 @@ impl Watch {
         deadline: Duration,
     ) -> Result<Self, WatchError> {
         let mut watch = Self::new(cluster, range, options)?;
+        watch.patience = deadline.max(OUTAGE_MIN);
         let clock = Arc::clone(&cluster.shared.config.clock);
         match within(&clock, deadline, watch.started()).await {
             Ok(started) => started.map(|()| watch),
@@ -94,6 +104,8 @@ impl Watch {
             refreshing: JoinSet::new(),
             ready: VecDeque::new(),
             over: None,
+            patience: OUTAGE_MIN,
+            replaced: Outage::default(),
             last_cause: "no host has answered".to_owned(),
             cluster: Arc::clone(cluster),
         })
@@ -138,6 +150,15 @@ impl Watch {
         // What is ready counts as told in its part.
         position.take_back(self.ready.iter());
         position
+    }
+
+    /// Why some part of the range is not being watched at the moment, while the watch retries.
+    #[must_use]
+    pub fn interruption(&self) -> Option<&str> {
+        self.parts
+            .values()
+            .any(|part| !part.has_begun() && part.failures > 1)
+            .then_some(&self.last_cause)
     }
 
     /// One thing that happens; an update if it is one.
@@ -241,8 +262,15 @@ impl Watch {
 
     /// Goes on after the map was fetched; with the old one, where that failed.
     fn start_what_was_lost(&mut self, refreshed: Result<Result<(), Setback>, JoinError>) {
+        let now = self.now();
         match refreshed {
-            Ok(Ok(())) => {}
+            Ok(Ok(())) => self.replaced = Outage::default(),
+            Ok(Err(Setback {
+                kind: Kind::Refused(Refusal::WrongCluster),
+                cause,
+            })) if self.replaced.persists(now, OUTAGE_MIN) => {
+                self.over = Some(WatchError::WrongCluster { message: cause });
+            }
             Ok(Err(setback)) => self.last_cause = setback.cause,
             Err(panic) => self.last_cause = panic.to_string(),
         }
@@ -347,6 +375,15 @@ impl Watch {
                 return Ok(None);
             }
             Told::Events(events) => return Ok(part.update(events)),
+            Told::Ended(
+                Setback {
+                    kind: Kind::HostFailed | Kind::Busy,
+                    cause,
+                },
+                _,
+            ) if part.outage.persists(now, self.patience) => {
+                return Err(WatchError::Deadline { cause });
+            }
             Told::Ended(setback, oldest) => (setback, oldest),
             Told::Lost(setback) => (setback, 0),
         };

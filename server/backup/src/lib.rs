@@ -18,6 +18,7 @@ mod format;
 mod manifest;
 mod merge;
 mod restore;
+mod revisions;
 mod verify;
 
 pub use chain::{Backup, Chain, ChainError};

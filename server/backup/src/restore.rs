@@ -101,6 +101,7 @@ pub async fn restore(
     if !options.into_non_empty {
         refuse_keys(client).await?;
     }
+    crate::revisions::skip_ahead(client, chain, options, progress).await?;
     let restore = Restore {
         client,
         chain,

@@ -12,21 +12,27 @@ pub mod config;
 pub mod controller;
 pub mod host;
 mod log_filter;
+mod log_writer;
 pub mod machine;
 mod memory;
 mod monitor;
 pub mod net;
+mod patient_disk;
 pub mod process;
 pub mod profiler;
+mod reminder;
 pub mod serve;
 mod service;
 pub mod steps;
 #[doc(hidden)]
 pub mod trace;
+mod variant;
 mod watch;
 
 /// The allocator that every binary that runs a host installs.
 pub use mimalloc::MiMalloc as Allocator;
+pub use service::{Gate, GateLayer};
+pub use watch::{TooManyWatches, WatchSlot};
 
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 mod control {

@@ -48,6 +48,18 @@ pub(crate) fn with_current_paths(filter: &str) -> String {
     directives.join(",")
 }
 
+/// Silences openraft, which logs routine events at every level, unless `filter` asks for it or for debugging.
+pub(crate) fn without_openraft(filter: &str) -> String {
+    let lower = filter.to_lowercase();
+    match lower.split(',').any(|directive| {
+        matches!(directive.trim(), "debug" | "trace" | "openraft")
+            || directive.trim().starts_with("openraft=")
+    }) {
+        true => filter.to_owned(),
+        false => format!("openraft=off,{filter}"),
+    }
+}
+
 fn current_paths(target: &str) -> Vec<String> {
     let mut paths = Vec::new();
     if let Some(module) = target.strip_prefix("server") {

@@ -3,6 +3,8 @@
 use std::ffi::OsString;
 use std::io;
 
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use rustix::time::{ClockId, clock_gettime};
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Listens, from now on, for the signals that tell a process to end, SIGTERM and SIGINT. The future is ready once one came, with
@@ -19,6 +21,30 @@ pub fn told_to_end() -> io::Result<impl Future<Output = &'static str> + Send> {
             _ = interrupt.recv() => "SIGINT",
         }
     })
+}
+
+/// Raises the soft limit of open files to the hard one.
+///
+/// # Errors
+/// When the system refuses.
+pub fn raise_open_files_limit() -> io::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    Ok(setrlimit(
+        Resource::Nofile,
+        Rlimit {
+            current: maximum,
+            maximum,
+        },
+    )?)
+}
+
+/// A clock that keeps counting while the machine is suspended.
+pub(crate) fn boot_clock() -> std::time::Duration {
+    #[cfg(target_os = "linux")]
+    let clock = ClockId::Boottime;
+    #[cfg(not(target_os = "linux"))]
+    let clock = ClockId::Monotonic;
+    clock_gettime(clock).try_into().unwrap_or_default()
 }
 
 /// Memory comes in small pages from now on: with a huge page comes all that lies in it, used or not.

@@ -26,9 +26,11 @@ use crate::background::HostExecutor;
 use crate::config::{self, ConfigError, HostConfig, Setting, TracingFormat};
 use crate::host::{self, HostEnv, RunError};
 use crate::log_filter;
+use crate::log_writer;
 use crate::memory;
 use crate::monitor;
 use crate::net::{AddressZones, DelayedConnector, DistanceError, read_rtt_matrix};
+use crate::patient_disk::PatientDisk;
 use crate::process;
 use crate::steps::StepLayer;
 use crate::trace;
@@ -77,7 +79,10 @@ pub enum ServeError {
 
 /// Runs a host until SIGTERM or SIGINT.
 pub async fn run(config: HostConfig) -> Result<(), ServeError> {
-    start_tracing(&config)?;
+    let _flush = start_tracing(&config)?;
+    if let Err(error) = process::raise_open_files_limit() {
+        tracing::warn!(%error, "cannot raise the limit of open files");
+    }
     if !config.huge_pages
         // What replicas reserve and do not use would be in memory with each huge page that it lies in.
         && let Err(error) = process::do_without_huge_pages()
@@ -113,11 +118,11 @@ pub async fn run(config: HostConfig) -> Result<(), ServeError> {
         what: "exporter of spans",
         source: io::Error::other(reason),
     })?;
-    let env = real_env(&config)?;
     let shutdown = CancellationToken::new();
+    let env = real_env(&config, &shutdown)?;
     stop_on_signals(shutdown.clone())?;
     let ran = host::run(config, address.clone(), listener, env, shutdown, |host| {
-        println!("godwit serves at {address}");
+        print_address(&address);
         if let Some(listener) = monitored {
             host.spawn(monitor::serve(host.clone(), listener));
         }
@@ -125,6 +130,12 @@ pub async fn run(config: HostConfig) -> Result<(), ServeError> {
     .await;
     trace::stop().await;
     Ok(ran?)
+}
+
+/// Prints from another thread, since standard output may be a pipe that is full or closed.
+fn print_address(address: &str) {
+    let line = format!("godwit serves at {address}\n");
+    std::thread::spawn(move || io::Write::write_all(&mut io::stdout(), line.as_bytes()));
 }
 
 async fn listen(address: &str) -> Result<TcpListener, ServeError> {
@@ -145,17 +156,34 @@ pub fn load(file: Option<&Path>, settings: &[Setting]) -> Result<HostConfig, Ser
     let environment = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.to_string_lossy().into_owned())))
         .filter(configuration);
-    let mut defaults = HostConfig::default();
-    defaults.checkpoint.row_cache_bytes = memory::cache_bytes();
-    Ok(config::load(defaults, file, environment, settings)?)
+    let environment: Vec<_> = environment.collect();
+    let load = |memory_bytes| {
+        config::load(
+            memory::defaults_for(memory_bytes),
+            file,
+            environment.iter().cloned(),
+            settings,
+        )
+    };
+    let available = memory::available_bytes();
+    let config = load(available)?;
+    // Other defaults follow a configured limit too.
+    match config.limits.memory_bytes_max {
+        limit if limit == 0 || limit == available => Ok(config),
+        limit => Ok(load(limit)?),
+    }
 }
 
 /// Sends events to standard error, in the configured form, and steps to their file if they are asked for.
-fn start_tracing(config: &HostConfig) -> Result<(), ServeError> {
-    let filter =
-        || tracing_subscriber::EnvFilter::new(log_filter::with_current_paths(&config.tracing.filter));
+fn start_tracing(config: &HostConfig) -> Result<log_writer::FlushGuard, ServeError> {
+    let (writer, flush) = log_writer::start(io::stderr()).map_err(|source| ServeError::System {
+        what: "the log thread",
+        source,
+    })?;
+    let directives = log_filter::without_openraft(&config.tracing.filter);
+    let filter = || tracing_subscriber::EnvFilter::new(log_filter::with_current_paths(&directives));
     let lines = tracing_subscriber::fmt::layer()
-        .with_writer(io::stderr)
+        .with_writer(move || writer.clone())
         .with_ansi(false);
     let lines = match config.tracing.format {
         TracingFormat::Text => lines.with_filter(filter()).boxed(),
@@ -168,10 +196,10 @@ fn start_tracing(config: &HostConfig) -> Result<(), ServeError> {
     })?;
     // Tests that start a host in their own process have a subscriber already.
     drop(tracing_subscriber::registry().with(lines).with(steps).try_init());
-    Ok(())
+    Ok(flush)
 }
 
-fn real_env(config: &HostConfig) -> Result<HostEnv, ServeError> {
+fn real_env(config: &HostConfig, shutdown: &CancellationToken) -> Result<HostEnv, ServeError> {
     let connector = real_connector(config)?;
     let seed = rand::rngs::SysRng
         .try_next_u64()
@@ -183,11 +211,17 @@ fn real_env(config: &HostConfig) -> Result<HostEnv, ServeError> {
         what: "background threads",
         source,
     })?;
-    let env = env_over(connector, Arc::new(RealDisk), seed);
+    let disk = PatientDisk {
+        disk: Arc::new(RealDisk),
+        directories: ["log", "replicas"].map(|name| config.data_dir.join(name)).into(),
+        shutdown: shutdown.clone(),
+    };
+    let env = env_over(connector, Arc::new(disk), seed);
     Ok(HostEnv {
         failpoints: failpoints_from_environment(seed),
         raft: raft::Env {
             executor: Arc::new(executor),
+            context: env.raft.context.with_boot_clock(process::boot_clock),
             ..env.raft
         },
         ..env

@@ -9,6 +9,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::harness::{Cluster, Host, admin, check_all, eventually, godwit, keys, write_all};
 
+const LATEST: u32 = placement::ClusterVersion::LATEST.0;
+
 #[derive(Clone, Copy, PartialEq)]
 enum Build {
     Previous,
@@ -103,12 +105,12 @@ async fn hosts_roll_forward_and_back_until_the_version_rises() {
     }
     eventually("the version rises", || async {
         let status = admin(&cluster, &["status"]);
-        (status["cluster_version"] == 2)
+        (status["cluster_version"] == LATEST)
             .then_some(())
             .ok_or(status.to_string())
     })
     .await;
-    assert_formats(&cluster, 3);
+    assert_formats(&cluster, LATEST + 1);
     assert_eq!(
         admin(&cluster, &["rules", "set", "--survive", "zone"])["survive"],
         "zone"
@@ -120,7 +122,7 @@ async fn hosts_roll_forward_and_back_until_the_version_rises() {
     start(&mut cluster.hosts[late], Build::Previous);
     eventually("an older host is refused", || async {
         let log = std::fs::read_to_string(cluster.hosts[late].folder.join("host.log")).unwrap();
-        log.contains("the cluster is at version 2")
+        log.contains(&format!("the cluster is at version {LATEST}"))
             .then_some(())
             .ok_or(log)
     })

@@ -31,7 +31,8 @@ pub struct HostConfig {
     pub zone: String,
     /// The zone's region.
     pub region: String,
-    /// Hosts of the cluster to join, tried in order. Empty: wait for `godwit init`.
+    /// Hosts through which to join the cluster, and to find members at new addresses. A name may resolve to
+    /// several. `godwit init` is accepted if the list is empty or includes this host.
     pub join: Vec<String>,
     /// Bytes of shard data the planner may place here.
     pub capacity_bytes: u64,
@@ -136,8 +137,12 @@ pub struct Limits {
     pub retention_ms: u64,
     /// Maximum size of all requests that the host has accepted and not yet answered.
     pub in_flight_bytes_max: u64,
-    /// Maximum connections of clients and peers together. Further ones wait in the kernel's backlog.
+    /// Connections above which new clients are refused; peers and operators still get in. The host lowers it
+    /// to fit its limit of open files, and lowers the default with less than 4 GiB of memory.
     pub connections_max: u64,
+    /// Memory that the host may use. At 75% of it the host raises NOMEMORY and refuses writes that add data.
+    /// `godwit serve` defaults to its cgroup's or machine's memory, and sizes caches by it. 0: unlimited.
+    pub memory_bytes_max: u64,
 }
 
 impl Default for Limits {
@@ -155,7 +160,8 @@ impl Default for Limits {
             lease_keys_max: 10_000,
             retention_ms: 300_000,
             in_flight_bytes_max: 64 * MIB,
-            connections_max: 1_024,
+            connections_max: 65_536,
+            memory_bytes_max: 0,
         }
     }
 }
@@ -197,6 +203,8 @@ impl Default for ShardsConfig {
 pub struct WatchConfig {
     /// Maximum watches per stream.
     pub watches_max: u64,
+    /// Maximum watches on this host. The default is lower with less than 4 GiB of memory.
+    pub host_watches_max: u64,
     /// Maximum size of the events queued for one client. Further events are read from the shards later.
     pub queue_bytes_max: u64,
     /// Maximum changes examined in one batch.
@@ -212,6 +220,7 @@ impl Default for WatchConfig {
     fn default() -> Self {
         WatchConfig {
             watches_max: 100_000,
+            host_watches_max: 1_000_000,
             queue_bytes_max: 4 * MIB,
             page_rows_max: 4_096,
             page_bytes_max: MIB,
@@ -326,7 +335,7 @@ pub struct StorageConfig {
     /// Disk quota for shard files and the WAL. Above it the host raises NOSPACE. 0: unlimited.
     pub quota_bytes: u64,
     /// The host raises NOSPACE when less disk space is free. Leave room for writes in flight and for
-    /// rewriting one shard, since a full disk stops the host. 0: no minimum.
+    /// rewriting one shard, since a full disk stalls the host. 0: no minimum.
     pub free_bytes_min: u64,
 }
 
@@ -354,8 +363,8 @@ pub struct CheckpointConfig {
     pub cache_idle_ms: u64,
     /// Do not drop idle caches if `cache_bytes` exceeds this, since dropping briefly doubles their memory.
     pub cache_idle_bytes_max: u64,
-    /// Size of the row cache that all of the host's shards share. `godwit serve` defaults to a quarter of the
-    /// machine's or container's memory, and at least 256 MiB. 0: no cache.
+    /// Size of the row cache that all of the host's shards share. `godwit serve` defaults to a quarter of
+    /// `limits.memory_bytes_max`, or an eighth below 1 GiB. 0: no cache.
     pub row_cache_bytes: u64,
     /// Percentage of obsolete versions in a busy shard's file that starts MVCC garbage collection. Higher
     /// values trade disk space for fewer writes.
@@ -534,7 +543,8 @@ pub struct EmulationConfig {
 pub struct TracingConfig {
     /// Log format: `text` or `json`.
     pub format: TracingFormat,
-    /// Log filter: a level such as `info`, or directives such as `info,raft=debug`.
+    /// Log filter: a level such as `info`, or directives such as `info,raft=debug`. openraft logs only if a
+    /// directive names it, or the level is `debug` or `trace`.
     pub filter: String,
     /// Record when each request passes each layer in `steps.csv` in the data directory. For profiling only:
     /// it slows requests, and the file grows without bound.
@@ -559,7 +569,7 @@ pub struct MonitoringConfig {
     pub listen: Option<String>,
     /// Maximum shards with per-shard series. Totals always cover all shards.
     pub shards_max: u64,
-    /// Maximum concurrent HTTP connections. Further ones wait.
+    /// Maximum concurrent scrapes. Further ones wait; with 32 more connections the oldest is closed.
     pub connections_max: u64,
 }
 

@@ -171,6 +171,12 @@ impl HostConfig {
     fn check_watch(&self, checks: &mut Checks) {
         let watch = &self.watch;
         let most = 1_000_000;
+        within(
+            checks,
+            "watch.host_watches_max",
+            watch.host_watches_max,
+            1..=1_000_000_000,
+        );
         within(checks, "watch.watches_max", watch.watches_max, 1..=most);
         let bytes = 4 * 1024..=1024 * MIB;
         within(

@@ -27,6 +27,7 @@ mod outcome;
 mod phased;
 mod recover;
 mod reshape;
+mod rewind;
 mod space;
 mod splits;
 mod stand_in;
@@ -156,6 +157,10 @@ impl Controller {
         let mut changes = self.local.machine.changes();
         let mut working = Workers::default();
         while self.in_control() {
+            if self.must_rewind() {
+                deposed.cancel();
+                return self.rewind().await;
+            }
             changes.borrow_and_update();
             self.clock.follow(self.local.machine.state().now_ms());
             working.forget_ended();
@@ -191,9 +196,29 @@ impl Controller {
         let mut pacer = Pacer::default();
         while self.in_control() {
             let Some(wait) = self.step(migration, &mut pacer).await else {
-                return;
+                return self.log_end(migration);
             };
             self.rest(wait).await;
+        }
+    }
+
+    fn log_end(&self, id: MigrationId) {
+        let state = self.local.machine.state();
+        if let Some(ended) = state
+            .migration(id)
+            .filter(|migration| migration.state.is_terminal())
+        {
+            tracing::info!(
+                id = id.0,
+                kind = ?ended.kind,
+                shard = %ended.shard,
+                from_host = ended.src.map(|placed| placed.host.0),
+                to_host = ended.dst.map(|placed| placed.host.0),
+                origin = ended.origin.as_str(),
+                outcome = ?ended.state,
+                cause = ended.abort_reason.map(tracing::field::debug),
+                "migration ended"
+            );
         }
     }
 }

@@ -9,20 +9,24 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use placement::{
-    Fenced, HostId, HostState, HostView, LagSample, LeaderView, LogEnd, Membership, Migration, MigrationId,
-    Observation, Origin, ReplicaId, ReplicaProgress, ShardId,
+    ClusterVersion, Fenced, HostId, HostState, HostView, LagSample, LeaderView, LogEnd, Membership,
+    Migration, MigrationId, Observation, Origin, Placement, ReplicaId, ReplicaProgress, ShardId,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Controller;
 use super::clock::LogClock;
-use crate::control::{FencedReplica, GroupView, ObserveReply, ObserveRequest, SnapshotOnItsWay};
+use crate::control::{
+    FencedReplica, GroupView, ObserveReply, ObserveRequest, SnapshotOnItsWay, TombstoneFloor,
+};
 use crate::host::Host;
 
 /// Pause between two looks at all hosts.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+/// A host with more tombstones is asked to prune them.
+const TOMBSTONES_MAX: u64 = 256;
 /// Samples of a replica's lag that are kept: a few seconds' worth.
 const SAMPLES_MAX: usize = 16;
 /// A leader's report counts as current for this long: one round of polling, with a host that times out.
@@ -55,6 +59,9 @@ struct HostSeen {
     asked_since: Option<Instant>,
     looked: bool,
     short_of_space: bool,
+    /// How far its wall clock is behind the controller's time.
+    behind_ms: u64,
+    tombstone_count: u64,
 }
 
 #[derive(Default)]
@@ -94,6 +101,11 @@ impl Observer {
     /// How long ago a host last answered; `None` if it never did in this term of control.
     pub(crate) fn answered_ago(&self, host: HostId) -> Option<Duration> {
         Some(self.lock().hosts.get(&host)?.answered?.elapsed())
+    }
+
+    /// How far a host's wall clock was behind the controller's time; 0 if it has not answered.
+    pub(super) fn behind_ms(&self, host: HostId) -> u64 {
+        self.lock().hosts.get(&host).map_or(0, |seen| seen.behind_ms)
     }
 
     /// The hosts that last reported a NOSPACE alarm.
@@ -208,6 +220,11 @@ impl Observer {
             return;
         };
         let cluster_id = self.host.cluster_id().unwrap_or_default();
+        let has_many_tombstones = self
+            .lock()
+            .hosts
+            .get(&host)
+            .is_some_and(|seen| seen.tombstone_count > TOMBSTONES_MAX);
         let pace = self.host.look_at_placement(|state| {
             let repairs = state
                 .active_migrations()
@@ -222,6 +239,10 @@ impl Observer {
                 snapshot_bytes_per_s: state.limits().snapshot_bytes_per_s,
                 move_bytes_per_s: state.limits().move_bytes_per_s,
                 repairs: replicas.collect(),
+                cluster_version: state.versions().active.0,
+                prune: has_many_tombstones
+                    .then(|| tombstone_floor(state, host))
+                    .flatten(),
                 doomed: doomed.map(|placed| placed.replica.0).collect(),
                 ..ObserveRequest::default()
             }
@@ -234,6 +255,9 @@ impl Observer {
                 .unwrap_or_default(),
             cluster_id,
             to_host: host.0,
+            from_host: self.host.id().0,
+            clock_ms: self.clock.now_ms(),
+            wal_records: self.host.shared.log.stats().records,
             only_shard: only.map(|shard| shard.0),
             ..pace.unwrap_or_default()
         };
@@ -244,12 +268,17 @@ impl Observer {
                 .into_iter()
                 .for_each(|view| self.absorb(host, view)),
             Ok(Ok(reply)) => self.take(host, reply.into_inner()),
+            // Another host has this name now, or had it when the channel connected.
+            Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
+                self.host.channels().forget(&address)
+            }
             Ok(Err(status)) => tracing::debug!(%host, error = status.message(), "a host did not answer"),
             Err(_) => tracing::debug!(%host, "a host did not answer in time"),
         }
     }
 
     fn take(&self, host: HostId, reply: ObserveReply) {
+        self.host.note_wal_records(host, reply.wal_records);
         if let Some(controller) = self.host.controller() {
             controller.note_round_trips(host, &reply.round_trips);
         }
@@ -274,6 +303,8 @@ impl Observer {
         known.groups = groups;
         known.tombstones = reply.tombstones.into_iter().map(ReplicaId).collect();
         known.fenced = reply.fenced;
+        known.behind_ms = now_ms.saturating_sub(reply.clock_ms);
+        known.tombstone_count = reply.tombstone_count;
         known.short_of_space = reply.short_of_space;
         (known.answered, known.looked) = (Some(Instant::now()), true);
         drop(seen);
@@ -283,6 +314,21 @@ impl Observer {
     fn lock(&self) -> std::sync::MutexGuard<'_, Seen> {
         self.seen.lock().expect("no panic under this lock")
     }
+}
+
+/// What replaces a host's tombstones; `None` while a migration may hold a replica id that no shard lists.
+fn tombstone_floor(state: &Placement, host: HostId) -> Option<TombstoneFloor> {
+    if !state.supports(ClusterVersion::SHARD_RULES) || state.active_migrations().next().is_some() {
+        return None;
+    }
+    let replicas = state.shards().values().flat_map(|shard| &shard.replicas);
+    Some(TombstoneFloor {
+        floor: replicas.clone().map(|(id, _)| id.0).max()?,
+        live: replicas
+            .filter(|(_, replica)| replica.host == host)
+            .map(|(id, _)| id.0)
+            .collect(),
+    })
 }
 
 impl HostSeen {

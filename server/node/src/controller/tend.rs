@@ -9,6 +9,7 @@ use placement::{Command, HostId, HostState, Origin, Shard, ShardId};
 
 use super::{Controller, write};
 use crate::control::{InitializeGroupOrder, PlacementMember};
+use crate::reminder::Reminder;
 
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// A host that has not answered for this long counts as down.
@@ -49,8 +50,13 @@ impl Controller {
     }
 
     async fn tend_starts(&self) {
+        let mut reminder = Reminder::default();
         loop {
-            self.start_shards().await;
+            if let Some(reason) = self.start_shards().await
+                && reminder.is_due(&reason, self.host.uptime())
+            {
+                tracing::info!(reason, "a shard is not started yet");
+            }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
     }
@@ -101,8 +107,8 @@ impl Controller {
         }
     }
 
-    /// Makes the replicas of new shards and initialises their groups; tries each once.
-    async fn start_shards(&self) {
+    /// Makes the replicas of new shards and initialises their groups; tries each once. Returns why one failed.
+    async fn start_shards(&self) -> Option<String> {
         let waiting: Vec<Shard> = {
             let state = self.local.machine.state();
             state
@@ -113,22 +119,27 @@ impl Controller {
         };
         let start = async |shard: Shard| {
             // One silent host must not keep the others' shards waiting.
-            drop(tokio::time::timeout(START_TIMEOUT, self.start_shard(&shard)).await);
+            tokio::time::timeout(START_TIMEOUT, self.start_shard(&shard))
+                .await
+                .ok()?
+                .err()
         };
-        stream::iter(waiting).for_each_concurrent(STARTS_MAX, start).await;
+        let failures: Vec<_> = stream::iter(waiting)
+            .map(start)
+            .buffer_unordered(STARTS_MAX)
+            .collect()
+            .await;
+        failures.into_iter().flatten().min()
     }
 
-    async fn start_shard(&self, shard: &Shard) {
-        match self.begin_group(shard).await {
-            Ok(()) => {
-                self.write(&Command::ShardReady {
-                    shard: shard.id,
-                    now_ms: self.clock.now_ms(),
-                })
-                .await
-            }
-            Err(reason) => tracing::info!(shard = %shard.id, reason, "a shard is not started yet"),
-        }
+    async fn start_shard(&self, shard: &Shard) -> Result<(), String> {
+        self.begin_group(shard).await?;
+        self.write(&Command::ShardReady {
+            shard: shard.id,
+            now_ms: self.clock.now_ms(),
+        })
+        .await;
+        Ok(())
     }
 
     /// Has every founder make its replica and write down the first members, the home first: it is likely to lead first

@@ -77,7 +77,7 @@ impl Host {
             user,
             bytes,
         } = access;
-        let origin = origin_id.unwrap_or_else(|| profiler.origin(origin));
+        let origin = profiler.current_origin(origin_id, origin);
         profiler.record(Access {
             shard,
             origin,

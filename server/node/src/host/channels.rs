@@ -89,7 +89,8 @@ impl Channels {
             .remove(address);
     }
 
-    fn connect(&self, address: &str) -> Result<Channel, ControlError> {
+    /// A channel that is not shared or kept.
+    pub(super) fn connect(&self, address: &str) -> Result<Channel, ControlError> {
         let endpoint = Endpoint::try_from(format!("http://{address}"))
             .map_err(|e| ControlError::Address {
                 address: address.to_owned(),

@@ -5,6 +5,7 @@
 //! identity             which cluster and host this is, and the folder's format
 //! orders               the highest controller term obeyed, and the replicas destroyed or fenced here
 //! peers                the newest shard map seen: how to find the others after a restart
+//! lease                raft.election_max_ms of the last run, if it was ever changed
 //! log/                 the Raft log of all groups
 //! replicas/s7-r21      the state of replica 21 of shard 7; s0-* is the placement group's
 //! access/              which keys were accessed lately, by whom and from where
@@ -26,6 +27,8 @@ use serde::{Deserialize, Serialize};
 use storage::disk::Disk;
 use storage::failpoint::HostFailpoints;
 use storage::shard::ShardStore;
+
+use super::tombstone_floor::Floor;
 
 /// The lowest folder format this build writes; it reads the earlier ones too. Since 2, shards' files may have blocks of rows.
 pub(super) const FORMAT: u32 = 2;
@@ -92,6 +95,9 @@ pub struct Orders {
     pub controller_term: u64,
     /// Replicas destroyed here; they are never created again.
     pub tombstones: BTreeSet<u64>,
+    /// Stands for the tombstones that were pruned.
+    #[serde(default)]
+    pub(super) floor: Floor,
     /// Replicas that were taken out of their groups for good, and wait to be destroyed.
     #[serde(default)]
     pub fenced: BTreeMap<u64, FencedBy>,
@@ -128,6 +134,10 @@ impl DataFolder {
                 io::ErrorKind::WouldBlock => FolderError::InUse(path.to_owned()),
                 _ => failed(source),
             })?;
+        // The last process may have died between a rename and its sync.
+        for directory in [path, &path.join("log"), &path.join("replicas")] {
+            disk.sync_dir(directory).map_err(failed)?;
+        }
         Ok(Self {
             disk,
             path: path.to_owned(),
@@ -190,9 +200,10 @@ impl DataFolder {
         Ok(taken)
     }
 
-    /// Bytes that the disk still takes.
+    /// Free bytes on the fuller of the volumes that hold the WAL and the replicas.
     pub fn free_bytes(&self) -> io::Result<u64> {
-        self.disk.free_bytes(&self.path)
+        let replicas = self.disk.free_bytes(&self.path.join("replicas"))?;
+        Ok(replicas.min(self.disk.free_bytes(&self.log())?))
     }
 
     /// The file of a replica's state.
@@ -274,6 +285,15 @@ impl DataFolder {
     /// Remembers a map.
     pub fn write_peers(&self, map: &Vec<u8>) -> Result<(), FolderError> {
         self.write("peers", map)
+    }
+
+    /// The leader lease that this host's voters promised during the last run, unless it was the default.
+    pub(super) fn promised_lease_ms(&self) -> Result<Option<u64>, FolderError> {
+        self.read("lease")
+    }
+
+    pub(super) fn write_promised_lease_ms(&self, lease_ms: u64) -> Result<(), FolderError> {
+        self.write("lease", &lease_ms)
     }
 
     fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, FolderError> {
@@ -378,6 +398,7 @@ mod tests {
         let orders = Orders {
             controller_term: 4,
             tombstones: BTreeSet::from([7, 9]),
+            floor: Floor::default(),
             fenced: BTreeMap::from([(
                 8,
                 FencedBy {

@@ -18,6 +18,8 @@ const UNKNOWN_PAUSE: Duration = Duration::from_millis(200);
 /// How long a stopping host waits for one group's new leader.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The same for all of them: peers that hang must not keep a host from stopping.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 /// Reports in flight at once. They share appends and fsyncs of the placement log.
 const REPORTS_MAX: usize = 64;
 /// Changes within this time share one pass over the shards.
@@ -28,6 +30,8 @@ const COALESCE_PAUSE: Duration = Duration::from_millis(5);
 struct Told {
     /// Of each shard, the term in which a replica here leads.
     terms: BTreeMap<ShardId, (ReplicaId, u64)>,
+    /// The last term of each shard for which a line was logged.
+    logged: BTreeMap<ShardId, u64>,
     /// Shards that it did not know, and when to try again.
     unknown_until: BTreeMap<ShardId, Instant>,
 }
@@ -56,13 +60,16 @@ impl Host {
     async fn announce_new(&self, told: &mut Told) -> bool {
         let mut is_all = true;
         let mut reports = Vec::new();
-        for local in self.shards() {
+        for local in self.shards_where(|local| local.group.is_leader()) {
             let Some(term) = local.group.leading_term() else {
                 continue;
             };
             let (shard, replica) = (local.group.id(), local.group.replica());
             if told.terms.get(&shard) == Some(&(replica, term)) {
                 continue;
+            }
+            if told.logged.insert(shard, term) != Some(term) {
+                tracing::info!(%shard, term, "became the leader");
             }
             let unknown_until = told.unknown_until.get(&shard);
             if unknown_until.is_some_and(|until| Instant::now() < *until) {
@@ -96,49 +103,30 @@ impl Host {
 
     /// Hands every group that this host leads to another voter, the placement group last.
     pub(crate) async fn hand_over(&self) {
-        let shards = self.shards().into_iter().map(|local| local.group);
-        let placement = self.placement().map(|local| local.group);
-        for group in shards.chain(placement) {
-            if !group.is_leader() {
-                continue;
-            }
-            hand_to_voter(&group).await;
+        let led = stream::iter(self.shards_where(|local| local.group.is_leader()));
+        let resigning = led.for_each_concurrent(REPORTS_MAX, |local| async move {
+            self.log_lease_ages(&local).await;
+            local.group.resign(HANDOVER_TIMEOUT).await;
+        });
+        drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, resigning).await);
+        if let Some(local) = self.placement().filter(|local| local.group.is_leader()) {
+            drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, local.group.resign(HANDOVER_TIMEOUT)).await);
         }
     }
 
-    /// Hands over the shards that a standby on this host leads.
+    /// Hands over the shards that are led here by a standby, or by a replica that is stuck in a merge.
     ///
-    /// A demoted voter can be elected until it learns that its demotion is committed. openraft lets it lead on, but
-    /// routes and migrations count on a leader that votes.
-    pub(crate) async fn resign_without_vote(self) {
+    /// openraft lets a demoted voter lead on, but routes and migrations count on a leader that votes.
+    pub(crate) async fn resign_where_unfit(self) {
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
-            for local in self.shards() {
-                let group = &local.group;
-                if group.is_leader() && group.status().learners.contains(&group.replica()) {
-                    hand_to_voter(group).await;
-                }
+            let stuck = self.shared.neighbours.stuck();
+            let is_unfit = |group: &raft::Group| {
+                group.leads_without_vote() || stuck.contains_key(&group.id()) && group.is_leader()
+            };
+            for local in self.shards_where(|local| is_unfit(&local.group)) {
+                local.group.resign(HANDOVER_TIMEOUT).await;
             }
         }
     }
-}
-
-async fn hand_to_voter(group: &raft::Group) {
-    for target in heirs(group) {
-        match group.transfer(target, HANDOVER_TIMEOUT).await {
-            Ok(()) => break,
-            Err(e) => tracing::info!(shard = %group.id(), error = %e, "a home was not handed over"),
-        }
-    }
-}
-
-/// The other voters, the most caught-up first.
-fn heirs(group: &raft::Group) -> Vec<ReplicaId> {
-    let status = group.status();
-    let mut voters: Vec<ReplicaId> = status.voters.last().into_iter().flatten().copied().collect();
-    voters.retain(|voter| *voter != group.replica());
-    voters.sort_by_key(|voter| {
-        std::cmp::Reverse(status.progress.get(voter).and_then(|progress| progress.matched))
-    });
-    voters
 }

@@ -8,13 +8,17 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::proto::{InitRequest, JoinRequest};
+use futures_util::StreamExt;
 use futures_util::future::join_all;
+use futures_util::stream::FuturesUnordered;
 use placement::{
     Accepted, Bootstrap, ClusterVersion, Command, HostId, Limits, Partition, Refusal, ReplicaId, Response,
     Rules, TrustLimits,
 };
 use raft::{HostIdentity, RaftHost, RaftOptions};
+use storage::seeded_bug;
 
+use super::discovery::PROBE_TIMEOUT;
 use super::folder::{FORMAT, FolderError, Identity};
 use super::map::ShardMap;
 use super::replicas::ReplicaError;
@@ -22,8 +26,11 @@ use super::state::{Host, HostFailure};
 use super::version::format_for;
 use crate::control::MapUpdate;
 use crate::profiler::Profiler;
+use crate::reminder::Reminder;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// Longer than a seed searches for the placement leader.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The replica of the placement group on the first host.
 const FIRST_REPLICA: ReplicaId = ReplicaId(1);
 
@@ -34,8 +41,19 @@ pub enum InitError {
     #[error("this host belongs to cluster {0} already")]
     AlreadyMember(String),
     /// The host was told to join another.
-    #[error("this host is configured to join a cluster")]
+    #[error("this host is configured to join a cluster, and its --join list does not lead to itself")]
     Joining,
+    /// The cluster of the `join` list exists.
+    #[error("{seed} of the --join list belongs to cluster {cluster} already")]
+    SeedIsMember { seed: String, cluster: String },
+    /// Another host has claimed the `join` list.
+    #[error("another host of the --join list is creating the cluster already")]
+    Contended,
+    /// The hosts that do not answer might have a cluster.
+    #[error(
+        "only {reached} of the hosts in --join answer; a majority of {needed} is needed to create their cluster"
+    )]
+    TooFewSeeds { reached: usize, needed: usize },
     /// The request makes no sense.
     #[error("{0}")]
     Invalid(String),
@@ -91,13 +109,13 @@ impl Host {
         if let Some(cluster) = self.cluster_id() {
             return Err(InitError::AlreadyMember(cluster));
         }
-        if !self.config().join.is_empty() {
-            return Err(InitError::Joining);
-        }
         let random = &self.shared.env.raft.context;
         let cluster_id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
         let command = self.first_entry(self.bootstrap_command(&cluster_id, request)?);
         let encoded = placement::encode(&command).map_err(|e| InitError::Invalid(e.to_string()))?;
+        if !self.config().join.is_empty() {
+            self.claim_seeds().await?;
+        }
         let identity = Identity {
             format: format_for(self.supported_version()),
             cluster_id: Some(cluster_id.clone()),
@@ -184,25 +202,54 @@ impl Host {
     }
 
     /// Asks the cluster for an identity, until it has one, or hears that it had one and was let go.
+    ///
+    /// Also returns once `init` has given it one. A seed that hangs holds up no other.
     pub(crate) async fn join(&self) -> Result<(), FolderError> {
-        loop {
-            for seed in &self.config().join {
-                match self.ask_to_join(seed).await {
-                    Ok(identity) => {
-                        self.pass_identity_failpoint()?;
-                        self.shared.folder.write_identity(&identity)?;
-                        self.adopt(identity);
-                        return Ok(());
-                    }
-                    Err(NotJoined::Decommissioned(id)) => {
+        let mut reminder = Reminder::default();
+        while self.cluster_id().is_none() {
+            let mut reason =
+                "no host of --join answers as a member; a new cluster needs `godwit init`".to_owned();
+            let probes = self
+                .resolve_seeds(PROBE_TIMEOUT)
+                .await
+                .into_iter()
+                .map(|seed| async move {
+                    tokio::time::timeout(PROBE_TIMEOUT, self.cluster_of(&seed))
+                        .await
+                        .ok()??;
+                    Some(seed)
+                });
+            let mut members: FuturesUnordered<_> = probes.collect();
+            while let Some(member) = members.next().await {
+                let Some(seed) = member.filter(|_| self.cluster_id().is_none()) else {
+                    continue;
+                };
+                match tokio::time::timeout(JOIN_TIMEOUT, self.ask_to_join(&seed)).await {
+                    Ok(Ok(identity)) => return self.take_identity(identity).await,
+                    Ok(Err(NotJoined::Decommissioned(id))) => {
                         self.fail(HostFailure::Decommissioned(id));
                         return std::future::pending().await;
                     }
-                    Err(NotJoined::Yet(reason)) => tracing::info!(seed, reason, "cannot join yet"),
+                    Ok(Err(NotJoined::Yet(refusal))) => reason = format!("{seed}: {refusal}"),
+                    Err(_) => reason = format!("{seed}: no answer"),
                 }
+            }
+            if self.cluster_id().is_none() && reminder.is_due(&reason, self.uptime()) {
+                tracing::info!(reason, "cannot join yet");
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }
+        Ok(())
+    }
+
+    async fn take_identity(&self, identity: Identity) -> Result<(), FolderError> {
+        let _changing = self.shared.changing.lock().await;
+        if self.cluster_id().is_none() {
+            self.pass_identity_failpoint()?;
+            self.shared.folder.write_identity(&identity)?;
+            self.adopt(identity);
+        }
+        Ok(())
     }
 
     fn pass_identity_failpoint(&self) -> Result<(), FolderError> {
@@ -214,9 +261,14 @@ impl Host {
     }
 
     async fn ask_to_join(&self, seed: &str) -> Result<Identity, NotJoined> {
-        let channel = self.channels().channel(seed);
+        let channel = self.channels().connect(seed);
         let channel = channel.map_err(|e| NotJoined::Yet(e.to_string()))?;
         let description = self.description();
+        // Machines from one image share a token if the image was taken after a first start.
+        let token = match seeded_bug::is_on("B20") {
+            true => description.token,
+            false => format!("{}@{}", description.token, description.address),
+        };
         let request = JoinRequest {
             cluster_id: String::new(),
             host_id: 0,
@@ -224,7 +276,7 @@ impl Host {
             zone: description.zone.0,
             region: description.region.0,
             capacity_bytes: description.capacity_bytes,
-            token: description.token,
+            token: token.clone(),
         };
         let mut admin = client::proto::admin_client::AdminClient::new(channel);
         let reply = admin
@@ -237,6 +289,7 @@ impl Host {
             format: format_for(ClusterVersion(reply.cluster_version)).max(FORMAT),
             cluster_id: Some(reply.cluster_id),
             host_id: reply.host_id,
+            token,
             ..self.shared.identity.borrow().clone()
         })
     }
@@ -263,7 +316,7 @@ impl Host {
     }
 
     async fn cluster_of(&self, seed: &str) -> Option<String> {
-        let mut kv = client::proto::kv_client::KvClient::new(self.channels().channel(seed).ok()?);
+        let mut kv = client::proto::kv_client::KvClient::new(self.channels().connect(seed).ok()?);
         let reply = kv
             .shard_map(client::proto::ShardMapRequest { known_version: 0 })
             .await
@@ -312,26 +365,28 @@ impl Host {
 
     /// Tells the placement group that this host is here, at this address, and carries out what it is owed.
     pub(crate) async fn announce(&self) {
+        let mut reminder = Reminder::default();
         loop {
             let command = Command::JoinHost {
                 host_id: self.id(),
                 host: self.description(),
                 now_ms: self.now_ms(),
             };
-            match self.propose(&command).await {
+            let reason = match self.propose(&command).await {
                 Ok(Response::Accepted(Accepted::Joined { owed, .. })) => {
                     return self.pay_tombstones(owed).await;
                 }
                 Ok(Response::Accepted(_)) => return,
                 // Its predecessor at this address is not known to be gone yet.
-                Ok(Response::Refused(refusal @ Refusal::AddressInUse(_))) => {
-                    tracing::warn!(%refusal, "cannot announce this host yet");
-                }
+                Ok(Response::Refused(refusal @ Refusal::AddressInUse(_))) => refusal.to_string(),
                 Ok(Response::Refused(Refusal::HostRemoved(id))) => {
                     return self.fail(HostFailure::Decommissioned(id));
                 }
                 Ok(Response::Refused(refusal)) => return self.fail(HostFailure::NotTakenBack(refusal)),
-                Err(e) => tracing::info!(error = %e, "cannot announce this host yet"),
+                Err(e) => e.to_string(),
+            };
+            if reminder.is_due(&reason, self.uptime()) {
+                tracing::warn!(reason, "cannot announce this host yet");
             }
             tokio::time::sleep(RETRY_PAUSE).await;
         }

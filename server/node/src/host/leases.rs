@@ -1,191 +1,151 @@
-//! The end of leases: measured by the home of a shard, decided by the shard's log.
+//! The end of leases: measured by every replica (`lease_ages`), proposed by the leader, decided by the shard's log.
 //!
-//! A lease's age counts from the moment at which this host, leading, first saw it at its present count of renewals: never
-//! from before the renewal took effect, so a lease is never taken for older than it is. What is remembered is forgotten with
-//! the term, so after a change of leader each lease has its whole length again. A lease is proposed to end when it is older
-//! than its length and an eighth of that, for clocks whose rates differ; the entry names the count, and has no effect on a
-//! lease that was renewed since.
+//! The entry names a renewal count, and has no effect on a lease that was renewed since. The leader also logs
+//! ages, for replicas that are created or restarted later. Before a shard's first upkeep entry a reused lease id
+//! cannot be told from its predecessor, so only the leader measures, and anew in each term.
 
-use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use storage::seeded_bug;
-use storage::shard::{EndedLease, LeaseState, encode_ended_leases};
+use bytes::Bytes;
+use placement::ClusterVersion;
+use storage::shard::{LeaseAge, LeaseState, Upkeep, encode_ended_leases};
 
+use super::lease_ages::Ages;
 use super::replicas::LocalShard;
 use super::state::Host;
 
 /// How often leases are looked at.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
-/// Leases that one entry ends, at most.
-const ENDED_MAX: usize = 256;
+/// For this long, a new leader spares leases whose holders may have been waiting for the election.
+const NEW_LEADER: Duration = Duration::from_secs(1);
+/// It spares only those that are overdue by less, so frequent changes of leader cannot keep a lease alive.
+const NEW_LEADER_GRACE_MS: u64 = 3_000;
+/// Holders get this long to renew after their shard had no quorum.
+const OUTAGE_GRACE: Duration = Duration::from_secs(3);
+/// How long a handover waits for ages to be logged.
+const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How old a shard's leases are, on the host that leads it.
+/// How old a shard's leases are.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseClock(Mutex<Ages>);
+pub(crate) struct LeaseClock(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Ages {
-    /// The term in which all of it was seen.
+struct State {
+    ages: Ages,
+    /// Whether the ages were measured in an upgraded shard, and so outlast the term.
+    is_upgraded: bool,
+    /// The term in which this replica leads.
     term: Option<u64>,
-    seen: BTreeMap<u64, Seen>,
-    /// An end is on its way into the log.
+    term_began: Duration,
+    spared_until: Duration,
+    /// An entry is on its way into the log.
     is_proposing: bool,
 }
 
-/// When a lease was first seen at a count of renewals, on the host's own clock.
-#[derive(Debug, Clone, Copy)]
-struct Seen {
-    renewals: u64,
-    at: Duration,
-}
-
 impl LeaseClock {
-    /// How much of a lease's length is left at least; all of it, where that was not measured.
+    /// How much of a lease's length is left; all of it, where that was not measured.
     pub(crate) fn left_ms(&self, host: &Host, lease: &LeaseState) -> u64 {
-        let now = host.uptime();
-        let seen = self.ages().seen.get(&lease.id).copied();
-        let age = seen
-            .filter(|seen| seen.renewals == lease.renewals)
-            .map(|seen| now.saturating_sub(seen.at));
-        let age_ms = u64::try_from(age.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
+        let age_ms = self.state().ages.age_ms(lease.id, lease.renewals, host.uptime());
         lease.ttl_ms.saturating_sub(age_ms)
     }
 
-    fn ages(&self) -> MutexGuard<'_, Ages> {
+    fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().expect("no panic under this lock")
     }
 }
 
-impl Ages {
-    /// Looks at the leases as they stand in a term; those that have come to their end.
-    fn look(&mut self, term: u64, now: Duration, leases: &[LeaseState]) -> Vec<EndedLease> {
-        if self.term != Some(term) {
-            self.term = Some(term);
-            self.seen.clear();
-            self.is_proposing = false;
-        }
-        let mut seen = BTreeMap::new();
-        let mut ended = Vec::new();
-        for lease in leases {
-            // Seeded bug B29: a renewal does not count.
-            let is_same = |before: &&Seen| before.renewals == lease.renewals || seeded_bug::is_on("B29");
-            let before = self.seen.get(&lease.id).filter(is_same);
-            let since = before.map_or(now, |before| before.at);
-            seen.insert(
-                lease.id,
-                Seen {
-                    renewals: lease.renewals,
-                    at: since,
-                },
-            );
-            if now.saturating_sub(since) > lasts(lease.ttl_ms) && ended.len() < ENDED_MAX {
-                ended.push(EndedLease {
-                    id: lease.id,
-                    renewals: lease.renewals,
-                });
-            }
-        }
-        self.seen = seen;
-        ended
-    }
-}
-
-/// How long a lease is left alone without being renewed.
-fn lasts(ttl_ms: u64) -> Duration {
-    Duration::from_millis(ttl_ms.saturating_add(ttl_ms / 8))
-}
-
 impl Host {
-    /// Has the leases of the shards that are led here end.
+    /// Times the leases of all local replicas, and proposes what the shards that are led here need.
     pub(crate) async fn end_leases(self) {
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
-            for local in self.shards() {
-                if local.store.has_leases()
-                    && let Some(term) = local.group.leading_term()
+            let may_upgrade = self.cluster_version() >= ClusterVersion::SHARD_RULES;
+            let has_work = |local: &LocalShard| {
+                local.store.has_leases()
+                    || !local.lease_clock.state().ages.is_empty()
+                    || may_upgrade && local.store.needs_upgrade() && !local.group.hibernates()
+            };
+            for local in self.shards_where(has_work) {
+                let mut state = local.lease_clock.state();
+                self.time_leases(&local, &mut state);
+                if let (Some(term), false) = (state.term, state.is_proposing)
+                    && let Some(entry) = self.next_entry(&local, &state, may_upgrade)
                 {
-                    self.end_leases_of(&local, term);
+                    state.is_proposing = true;
+                    self.spawn(propose(local.clone(), entry, term));
                 }
             }
         }
     }
 
-    fn end_leases_of(&self, local: &LocalShard, term: u64) {
-        let leases = local.store.leases();
-        let ended = {
-            let mut ages = local.lease_clock.ages();
-            let ended = ages.look(term, self.uptime(), &leases);
-            if ended.is_empty() || ages.is_proposing {
-                return;
-            }
-            ages.is_proposing = true;
-            ended
+    /// Logs the ages that are known here, before a replica that has not measured them takes over.
+    pub(crate) async fn log_lease_ages(&self, local: &LocalShard) {
+        let ages = {
+            let state = local.lease_clock.state();
+            state.is_upgraded.then(|| state.ages.unlogged(self.uptime()))
         };
-        let (local, entry) = (
-            local.clone(),
-            encode_ended_leases(self.entry_timestamp_ms(local.group.id()), ended),
-        );
-        self.spawn(async move {
-            if let Err(error) = local.group.propose_in_term(entry, term).await {
-                tracing::debug!(shard = %local.group.id(), %error, "leases were not ended");
-            }
-            let mut ages = local.lease_clock.ages();
-            if ages.term == Some(term) {
-                ages.is_proposing = false;
-            }
-        });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn lease(id: u64, renewals: u64) -> LeaseState {
-        LeaseState {
-            id,
-            ttl_ms: 800,
-            renewals,
-            keys: 0,
+        if let Some(ages) = ages.filter(|ages| !ages.is_empty()) {
+            drop(tokio::time::timeout(LOG_TIMEOUT, local.group.propose(self.upkeep(local, ages))).await);
         }
     }
 
-    fn ids(ended: Vec<EndedLease>) -> Vec<(u64, u64)> {
-        ended
-            .into_iter()
-            .map(|ended| (ended.id, ended.renewals))
-            .collect()
+    fn time_leases(&self, local: &LocalShard, state: &mut State) {
+        let (term, is_upgraded) = (local.group.leading_term(), local.store.is_upgraded());
+        let timers = local.store.lease_timers();
+        let now = self.uptime();
+        if !state.is_upgraded && (term.is_none() || term != state.term) {
+            state.ages = Ages::default();
+        }
+        if term != state.term {
+            // Without earlier ages, every lease is being timed from now anyway.
+            let began = if state.ages.is_empty() {
+                now.saturating_sub(NEW_LEADER)
+            } else {
+                now
+            };
+            (state.term, state.term_began, state.is_proposing) = (term, began, false);
+        }
+        if !self.has_quorum(local.group.id()) {
+            state.spared_until = now + OUTAGE_GRACE;
+        }
+        state.is_upgraded = is_upgraded;
+        state.ages.update(timers, now);
     }
 
-    fn at(ms: u64) -> Duration {
-        Duration::from_millis(ms)
+    fn next_entry(&self, local: &LocalShard, state: &State, may_upgrade: bool) -> Option<Bytes> {
+        let now = self.uptime();
+        if now < state.spared_until || local.store.is_frozen() {
+            return None;
+        }
+        if may_upgrade && local.store.needs_upgrade() {
+            return Some(self.upkeep(local, Vec::new()));
+        }
+        let grace_ms = if now < state.term_began + NEW_LEADER {
+            NEW_LEADER_GRACE_MS
+        } else {
+            0
+        };
+        let expired = state.ages.expired(now, grace_ms);
+        if !expired.is_empty() {
+            return Some(encode_ended_leases(local.next_timestamp_ms(self), expired));
+        }
+        let due = state.ages.due(now);
+        (state.is_upgraded && !due.is_empty()).then(|| self.upkeep(local, due))
     }
 
-    #[test]
-    fn a_lease_ends_after_its_length_since_it_was_seen_renewed() {
-        let mut ages = Ages::default();
-        assert_eq!(ids(ages.look(1, at(0), &[lease(1, 1), lease(2, 1)])), []);
-        assert_eq!(ids(ages.look(1, at(500), &[lease(1, 2), lease(2, 1)])), []);
-        assert_eq!(
-            ids(ages.look(1, at(900), &[lease(1, 2), lease(2, 1)])),
-            [],
-            "clocks may differ"
-        );
-        assert_eq!(ids(ages.look(1, at(901), &[lease(1, 2), lease(2, 1)])), [(2, 1)]);
-        assert_eq!(ids(ages.look(1, at(1_401), &[lease(1, 2)])), [(1, 2)]);
-        // Not ended by the log yet: it is named again.
-        assert_eq!(ids(ages.look(1, at(1_402), &[lease(1, 2)])), [(1, 2)]);
-        assert_eq!(ids(ages.look(1, at(1_403), &[lease(1, 3)])), []);
+    fn upkeep(&self, local: &LocalShard, ages: Vec<LeaseAge>) -> Bytes {
+        let stamped_ms = local.next_timestamp_ms(self);
+        Upkeep { stamped_ms, ages }.payload()
     }
+}
 
-    #[test]
-    fn another_term_gives_every_lease_its_whole_length() {
-        let mut ages = Ages::default();
-        ages.look(1, at(0), &[lease(1, 1)]);
-        assert_eq!(ids(ages.look(2, at(5_000), &[lease(1, 1)])), []);
-        assert_eq!(ids(ages.look(2, at(5_900), &[lease(1, 1)])), []);
-        assert_eq!(ids(ages.look(2, at(5_901), &[lease(1, 1)])), [(1, 1)]);
+async fn propose(local: LocalShard, entry: Bytes, term: u64) {
+    if let Err(error) = local.group.propose_in_term(entry, term).await {
+        tracing::debug!(shard = %local.group.id(), %error, "a lease entry was not committed");
+    }
+    let mut state = local.lease_clock.state();
+    if state.term == Some(term) {
+        state.is_proposing = false;
     }
 }

@@ -80,6 +80,7 @@ impl Host {
             }
             let interval = match self.space().own().1 {
                 Some(_) => checkpoints::short_interval(&config),
+                None if self.is_memory_scarce() => checkpoints::short_interval(&config),
                 None => Duration::from_millis(config.interval_ms),
             };
             for replica in checkpoints::due(&config, interval, unsaved) {
@@ -107,7 +108,7 @@ impl Host {
             group.dirty_bytes(),
             group.is_voter(),
         );
-        group.checkpoint(urgency).await
+        group.try_checkpoint(urgency).await
     }
 
     fn replica_failed(&self, shard: ShardId, reason: String) {
@@ -168,7 +169,10 @@ impl Host {
     pub(crate) async fn keep_log_short(self) {
         loop {
             tokio::time::sleep(LOOK_PAUSE * 10).await;
-            let pinning = self.shared.log.pinning_groups();
+            let pinning = match self.space().own().0.is_scarce(&self.config().storage) {
+                true => self.shared.log.groups_in_full_segments(),
+                false => self.shared.log.pinning_groups(),
+            };
             for group in self.groups() {
                 if !pinning.iter().any(|pin| pin.0 == group.replica().0) {
                     continue;

@@ -224,11 +224,17 @@ impl ShardMap {
 
 impl Host {
     /// Takes a newer map; an older one is ignored. A map that says that this host was decommissioned ends it.
-    pub(crate) fn set_map(&self, map: ShardMap) {
-        let known = self.map();
-        if map.version < known.version {
-            return;
+    pub(crate) fn set_map(&self, mut map: ShardMap) {
+        let _updating = self.shared.updating_map.lock().expect("no panic under this lock");
+        if map.version >= self.map().version {
+            self.apply_moves(&mut map);
+            self.publish_map(map);
         }
+    }
+
+    /// The caller holds `updating_map`.
+    pub(super) fn publish_map(&self, map: ShardMap) {
+        let known = self.map();
         if let Some(raft) = self.raft() {
             for (host, at) in &map.hosts {
                 raft.set_address(*host, at.address.clone());

@@ -9,11 +9,12 @@ use placement::{ReplicaId, ShardId};
 use raft::{Env, Group, MachineFault, Preparation, Urgency};
 use storage::shard::{Absorb, ShardStore};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::replicas::ReplicaError;
 use super::state::{Host, HostFailure};
 
-/// A replica that waits for the one that it is to absorb says so this often.
+/// A replica that waits for the one that it is to absorb raises an alarm after this time.
 const COMPLAINT_PERIOD: Duration = Duration::from_secs(10);
 
 /// The states of this host's replicas by shard, for those that absorb one of them. A cheap handle.
@@ -27,6 +28,8 @@ struct Inner {
     stores: Mutex<BTreeMap<ShardId, ShardStore>>,
     /// One has come, was frozen, or was written down so.
     changed: Notify,
+    /// Replicas that have waited too long for the one they absorb, and since when.
+    waiting: Mutex<BTreeMap<ShardId, Instant>>,
 }
 
 /// The replica that has absorbed another one.
@@ -43,6 +46,18 @@ impl Neighbours {
         self.inner.stores.lock().expect("no panic under this lock")
     }
 
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<ShardId, Instant>> {
+        self.inner.waiting.lock().expect("no panic under this lock")
+    }
+
+    /// The replicas that cannot finish a merge, and for how long they have waited.
+    pub(crate) fn stuck(&self) -> BTreeMap<ShardId, Duration> {
+        self.waiting()
+            .iter()
+            .map(|(shard, since)| (*shard, since.elapsed()))
+            .collect()
+    }
+
     pub(super) fn come(&self, shard: ShardId, store: &ShardStore) {
         self.stores().insert(shard, store.clone());
         self.inner.changed.notify_waiters();
@@ -50,6 +65,7 @@ impl Neighbours {
 
     pub(super) fn go(&self, shard: ShardId) {
         self.stores().remove(&shard);
+        self.waiting().remove(&shard);
     }
 
     /// A replica here was frozen.
@@ -59,21 +75,25 @@ impl Neighbours {
 
     /// The replica to absorb, once it is here and frozen, durably: after a crash nobody may be left who could tell it
     /// again that it is.
-    async fn frozen_one(&self, absorb: &Absorb) -> ShardStore {
+    async fn frozen_one(&self, by: ShardId, absorb: &Absorb) -> ShardStore {
+        let began = Instant::now();
         loop {
             let mut changed = std::pin::pin!(self.inner.changed.notified());
             // Begun before the look: what happens in between is not missed.
             changed.as_mut().enable();
             let there = self.stores().get(&ShardId(absorb.shard)).cloned();
             if let Some(store) = there.filter(|store| store.is_durably_frozen_at(absorb.shard_gen)) {
+                self.waiting().remove(&by);
                 return store;
             }
-            if tokio::time::timeout(COMPLAINT_PERIOD, changed).await.is_err() {
-                tracing::warn!(
-                    shard = absorb.shard,
-                    "the replica to be absorbed is not here, or not frozen; if the merge has ended, move the shard that absorbs it away \
-                     from this host, or start this host with an empty data folder"
-                );
+            if tokio::time::timeout_at(began + COMPLAINT_PERIOD, changed.as_mut())
+                .await
+                .is_err()
+            {
+                if self.waiting().insert(by, began).is_none() {
+                    tracing::error!(shard = %by, lacks = absorb.shard, "alarm STUCK: a replica cannot finish a merge");
+                }
+                changed.await;
             }
         }
     }
@@ -82,7 +102,7 @@ impl Neighbours {
     pub(crate) fn preparation(&self, store: &ShardStore, env: &Env, absorb: Absorb) -> Preparation {
         let (neighbours, store, env) = (self.clone(), store.clone(), env.clone());
         Box::pin(async move {
-            let other = neighbours.frozen_one(&absorb).await;
+            let other = neighbours.frozen_one(ShardId(store.shard_id()), &absorb).await;
             let prepared = env.blocking(move || store.prepare_absorb(&absorb, &other)).await;
             prepared.map_err(|e| MachineFault::Storage(e.to_string()))
         })

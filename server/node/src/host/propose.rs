@@ -60,7 +60,11 @@ impl Host {
         let Some(local) = self.placement() else {
             return Ok(None);
         };
-        match local.group.propose(command).await {
+        // A leader that is cut off would keep its caller waiting for the whole partition.
+        let proposed = tokio::time::timeout(PROPOSE_DEADLINE, local.group.propose(command)).await;
+        match proposed
+            .map_err(|_| ProposeFailure::Unknown("no quorum of the placement group answered".into()))?
+        {
             Ok((_, answer)) => match answer.take::<Response>() {
                 Some(response) => Ok(Some(response)),
                 None => Err(ProposeFailure::Unknown("the entry had no answer".into())),

@@ -46,6 +46,9 @@ pub enum ReplicaError {
          data folder"
     )]
     StateLost(ReplicaId),
+    /// Its file would take one of the last descriptors.
+    #[error("this host is near its limit of {0} open files; raise it (ulimit -n, LimitNOFILE)")]
+    OpenFiles(usize),
     /// The host belongs to no cluster yet.
     #[error("this host belongs to no cluster")]
     NoCluster,
@@ -170,6 +173,7 @@ impl Host {
         if was_here && !self.shared.folder.replicas()?.contains(&(shard, replica)) {
             return Err(ReplicaError::StateLost(replica));
         }
+        self.check_descriptors()?;
         let Beginning {
             range,
             generation,
@@ -280,8 +284,7 @@ impl Host {
             .orders
             .lock()
             .expect("no panic under this lock")
-            .tombstones
-            .contains(&replica.0)
+            .is_destroyed(replica.0)
     }
 
     pub(crate) async fn open_placement(&self, replica: ReplicaId) -> Result<(), ReplicaError> {

@@ -8,12 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
+use futures_util::TryFutureExt;
 use storage::log::{LogFault, LogHub, LogOptions, OpenLogError};
 use storage::seeded_bug;
 use storage::shard::RowCache;
-use tokio::sync::{Notify, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
+use tonic::transport::server::Connected;
 use wire::{CLIENT_STREAM, PEER_STREAM};
 
 use super::channels::Channels;
@@ -28,7 +30,7 @@ use super::state::{Host, HostEnv, HostFailure, Shared};
 use super::windows::KeptWindows;
 use crate::config::HostConfig;
 use crate::monitor::{MeasuredDisk, Metrics};
-use crate::net::{AcceptOptions, Listener, incoming, without_marked};
+use crate::net::{AcceptOptions, Listener, Rank, incoming, without_marked};
 use crate::service::KvService;
 use crate::{controller, service};
 
@@ -53,6 +55,9 @@ pub enum RunError {
     /// The folder of one cluster, told to join another.
     #[error(transparent)]
     OtherCluster(#[from] OtherCluster),
+    /// The folder is a copy of another member's.
+    #[error(transparent)]
+    Clone(#[from] super::CloneError),
     /// The interrupted creation of a cluster.
     #[error(transparent)]
     Init(#[from] InitError),
@@ -157,6 +162,18 @@ fn open(
         log,
         row_cache,
         space: Space::default(),
+        memory: Space::default(),
+        connections: Default::default(),
+        watch_slots: Arc::new(Semaphore::new(
+            memory(config.watch.host_watches_max).min(Semaphore::MAX_PERMITS),
+        )),
+        quorums: Default::default(),
+        polled: Default::default(),
+        discovery: Default::default(),
+        claim: Default::default(),
+        incarnation: env.raft.context.next_u64(),
+        started_ms: env.clock.now_ms(),
+        updating_map: Mutex::default(),
         scrubs: Scrubs::default(),
         round_trips: Default::default(),
         balancer_status: Default::default(),
@@ -211,9 +228,10 @@ fn serve<L: Listener>(
     host: &Host,
     listener: L,
 ) -> tokio::task::JoinHandle<Result<(), tonic::transport::Error>> {
-    let options = AcceptOptions {
-        connections_max: usize::try_from(host.config().limits.connections_max).unwrap_or(usize::MAX),
-    };
+    let options = AcceptOptions::UNLIMITED;
+    host.limit_connections();
+    host.spawn(host.clone().budget_descriptors());
+    let listener = host.connections().apply(listener);
     let kv = KvService::new(host.clone());
     let router = service::router(Server::builder(), host, kv.clone());
     let accepting = host.clone();
@@ -223,10 +241,11 @@ fn serve<L: Listener>(
         options.connections_max,
         move |mark, stream| match mark {
             PEER_STREAM => {
+                accepting.connections().raise(stream.connect_info(), Rank::Peer);
                 let raft = accepting.shared.raft.clone();
                 accepting.spawn(async move { raft::serve_peer(&raft, stream).await });
             }
-            _ => accepting.spawn(service::serve_client(kv.clone(), stream)),
+            _ => accepting.spawn(service::serve_client(kv.clone(), stream.connect_info(), stream)),
         },
     );
     let stop = host.stop().clone().cancelled_owned();
@@ -253,17 +272,24 @@ async fn live(host: &Host, past: Past) -> Result<(), RunError> {
     if past == Past::Member {
         // The borrow must end before the identity is replaced.
         let identity = host.shared.identity.borrow().clone();
-        host.check_seeds().await?;
+        tokio::try_join!(
+            host.check_seeds().err_into::<RunError>(),
+            host.refuse_clone().err_into()
+        )?;
+        host.keep_promised_lease().await?;
         host.adopt(identity);
         host.set_map((*host.map()).clone());
         host.open_replicas().await?;
         host.finish_init().await?;
-    } else if !host.config().join.is_empty() {
-        host.join().await?;
-        #[cfg(feature = "seeded-bugs")]
-        host.recreate_lost_replicas().await;
     } else {
-        tracing::info!("waiting for `godwit init` or a restart with --join");
+        host.keep_promised_lease().await?;
+        if host.config().join.is_empty() {
+            tracing::info!("waiting for `godwit init` or a restart with --join");
+        } else {
+            host.join().await?;
+            #[cfg(feature = "seeded-bugs")]
+            host.recreate_lost_replicas().await;
+        }
         let mut identity = host.shared.identity.subscribe();
         let made = |identity: &Identity| identity.cluster_id.is_some() && identity.bootstrap.is_none();
         drop(identity.wait_for(made).await);
@@ -282,7 +308,11 @@ async fn live(host: &Host, past: Past) -> Result<(), RunError> {
     host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().announce_homes());
     host.spawn(host.clone().end_leases());
-    host.spawn(host.clone().resign_without_vote());
+    host.spawn(host.clone().resign_where_unfit());
+    host.spawn(host.clone().watch_memory());
+    host.spawn(host.clone().watch_quorums());
+    host.spawn(host.clone().watch_placement_replay());
+    host.spawn(host.clone().discover_members());
     host.spawn(host.clone().measure_round_trips());
     host.start_access_log();
     if host.keeps_windows() {

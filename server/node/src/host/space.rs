@@ -69,7 +69,7 @@ pub(crate) struct Look {
 
 impl Look {
     /// Whether the alarm is near, or raised. Free space counts half, since that of a removed file comes back slowly.
-    fn is_scarce(self, config: &StorageConfig) -> bool {
+    pub(super) fn is_scarce(self, config: &StorageConfig) -> bool {
         let free_bytes = self.free_bytes / 2;
         Look { free_bytes, ..self }.is_short(true, config)
     }
@@ -91,9 +91,16 @@ impl Look {
     }
 }
 
+/// What a notice is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resource {
+    Disk,
+    Memory,
+}
+
 /// Whether the host's space has come or gone with a look.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Turn {
+pub(super) enum Turn {
     Raised,
     Cleared,
     Same,
@@ -106,7 +113,7 @@ impl Space {
         (state.own, state.short_since_ms)
     }
 
-    fn note_own(&self, look: Look, config: &StorageConfig, now_ms: u64) -> Turn {
+    pub(super) fn note_own(&self, look: Look, config: &StorageConfig, now_ms: u64) -> Turn {
         let mut state = self.lock();
         let was_short = state.short_since_ms.is_some();
         let is_short = look.is_short(was_short, config);
@@ -173,6 +180,7 @@ pub(crate) fn adds_data(encoded: &Bytes) -> bool {
             Change::Delete(_)
             | Change::OpenSession(_)
             | Change::Compact(_)
+            | Change::SkipRevisions(_)
             | Change::KeepLease(_)
             | Change::RevokeLease(_),
         )
@@ -183,7 +191,10 @@ pub(crate) fn adds_data(encoded: &Bytes) -> bool {
 impl Host {
     /// A host on which a shard, which has a replica here, has no space left.
     pub(crate) fn short_of_space(&self, shard: ShardId) -> Option<HostId> {
-        let space = &self.shared.space;
+        self.first_short_of(&self.shared.space, shard)
+    }
+
+    pub(super) fn first_short_of(&self, space: &Space, shard: ShardId) -> Option<HostId> {
         if !space.any.load(Ordering::Relaxed) {
             return None;
         }
@@ -224,6 +235,7 @@ impl Host {
             }
             let now = self.uptime();
             self.shared.space.forget_old(now);
+            self.shared.memory.forget_old(now);
             if now.saturating_sub(ticked) >= TICK_PAUSE {
                 ticked = now;
                 self.move_time_on();
@@ -236,7 +248,11 @@ impl Host {
     /// would take its space until somebody compacts.
     fn move_time_on(&self) {
         let led = self.shards().into_iter();
-        let led = led.filter(|local| self.short_of_space(local.group.id()).is_some());
+        let led = led.filter(|local| {
+            self.short_of_space(local.group.id())
+                .or(self.short_of_memory(local.group.id()))
+                .is_some()
+        });
         for local in led {
             let Some(term) = local.group.leading_term() else {
                 continue;
@@ -255,30 +271,38 @@ impl Host {
         let config = &self.config().storage;
         let turn = self.shared.space.note_own(look, config, self.now_ms());
         let is_short = self.shared.space.own().1.is_some();
+        let Look {
+            used_bytes,
+            free_bytes,
+        } = look;
         match turn {
-            Turn::Raised => tracing::error!(?look, ?config, "no space left: what adds data is refused"),
-            Turn::Cleared => tracing::info!(?look, ?config, "there is space again"),
+            Turn::Raised => tracing::error!(
+                used_bytes,
+                free_bytes,
+                "alarm NOSPACE: no space left, refusing writes that add data"
+            ),
+            Turn::Cleared => tracing::info!(used_bytes, free_bytes, "alarm NOSPACE cleared"),
             Turn::Same => {}
         }
         if is_short || turn == Turn::Cleared {
-            self.tell_neighbours(is_short).await;
+            self.tell_neighbours(Resource::Disk, is_short).await;
         }
     }
 
     /// Tells every host that has a voter of some shard that has one here.
-    async fn tell_neighbours(&self, is_short: bool) {
+    pub(super) async fn tell_neighbours(&self, resource: Resource, is_short: bool) {
         let (map, here) = (self.map(), self.id());
         let shared = map.shards.iter().filter(|route| route.hosts.contains(&here.0));
         let neighbours: BTreeSet<u64> = shared.flat_map(|route| route.hosts.iter().copied()).collect();
         let telling = neighbours.into_iter().filter(|host| *host != here.0);
         let telling = telling.filter_map(|host| {
             let known = map.hosts.get(&HostId(host))?;
-            Some(self.tell(HostId(host), known.address.clone(), is_short))
+            Some(self.tell(HostId(host), known.address.clone(), resource, is_short))
         });
         futures_util::future::join_all(telling).await;
     }
 
-    async fn tell(&self, host: HostId, address: String, is_short: bool) {
+    async fn tell(&self, host: HostId, address: String, resource: Resource, is_short: bool) {
         let Ok(mut control) = self.channels().control(&address) else {
             return;
         };
@@ -287,6 +311,7 @@ impl Host {
             to_host: host.0,
             from_host: self.id().0,
             is_short,
+            of_memory: resource == Resource::Memory,
         };
         // Told again at the next look: who was not reached refuses nothing until then.
         match tokio::time::timeout(NOTICE_TIMEOUT, control.tell_space(notice)).await {

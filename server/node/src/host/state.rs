@@ -13,14 +13,18 @@ use storage::disk::Disk;
 use storage::failpoint::HostFailpoints;
 use storage::log::LogHub;
 use storage::shard::RowCache;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio_util::sync::CancellationToken;
 
 use super::accesses::AccessSamples;
 use super::channels::Channels;
+use super::discovery::Discovery;
 use super::folder::{DataFolder, Identity, Orders};
+use super::founding::Claim;
 use super::map::ShardMap;
 use super::merges::Neighbours;
+use super::polled::Polled;
+use super::quorums::Quorums;
 use super::replicas::LocalShard;
 use super::round_trips::RoundTrips;
 use super::scrub::Scrubs;
@@ -31,6 +35,7 @@ use crate::config::HostConfig;
 use crate::controller::{Controller, ReportedStatus};
 use crate::machine::PlacementMachine;
 use crate::monitor::Metrics;
+use crate::net::ConnectionLimit;
 use crate::profiler::Profiler;
 
 /// What a host is handed by its composition root.
@@ -73,6 +78,17 @@ pub(crate) struct Shared {
     pub(crate) log: LogHub,
     pub(crate) row_cache: RowCache,
     pub(crate) space: Space,
+    /// The same for memory.
+    pub(crate) memory: Space,
+    pub(crate) connections: ConnectionLimit,
+    pub(crate) watch_slots: Arc<Semaphore>,
+    pub(crate) quorums: Quorums,
+    pub(crate) polled: Polled,
+    pub(crate) discovery: Discovery,
+    pub(crate) claim: Claim,
+    /// Drawn at each start. It tells this process from one with a copy of its data directory.
+    pub(crate) incarnation: u64,
+    pub(crate) started_ms: u64,
     pub(crate) scrubs: Scrubs,
     pub(crate) round_trips: RoundTrips,
     pub(crate) balancer_status: ReportedStatus,
@@ -86,6 +102,8 @@ pub(crate) struct Shared {
     /// Creating and destroying replicas, one at a time.
     pub(crate) changing: tokio::sync::Mutex<()>,
     pub(crate) map: watch::Sender<Arc<ShardMap>>,
+    /// Held while a new map is derived from the present one.
+    pub(crate) updating_map: Mutex<()>,
     pub(crate) channels: Channels,
     pub(crate) profiler: OnceLock<Profiler>,
     pub(crate) access_samples: OnceLock<AccessSamples>,
@@ -200,6 +218,12 @@ impl Host {
             .values()
             .cloned()
             .collect()
+    }
+
+    /// The local replicas that pass `test`, which runs under the lock of the list.
+    pub(crate) fn shards_where(&self, test: impl Fn(&LocalShard) -> bool) -> Vec<LocalShard> {
+        let shards = self.shared.shards.read().expect("no panic under this lock");
+        shards.values().filter(|local| test(local)).cloned().collect()
     }
 
     /// What is known of the space on this host's disk and on others'.

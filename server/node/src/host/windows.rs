@@ -29,6 +29,8 @@ const PIECE_PAUSE: Duration = Duration::from_millis(125);
 const FAST_CLOCK_PAUSE_MS: u64 = 2_000;
 /// The newest windows of which a host tells others.
 const LISTED_MAX: usize = 65_536;
+/// A window that begins later than this from now was numbered by a wrong clock.
+const FUTURE_MS: u64 = 3_600_000;
 const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 const PIECE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -93,11 +95,17 @@ impl Host {
 
     /// Copies the windows that are lacking here and that other hosts have.
     pub(crate) async fn copy_windows(&self) {
-        let own = match self.with_windows(|archive| Ok(archive.files().clone())).await {
+        let last = WindowId((self.cluster_now_ms() + FUTURE_MS) / self.config().profiler.real_window_ms());
+        let listing =
+            move |archive: &mut WindowArchive| archive.remove_after(last).map(|()| archive.files().clone());
+        let own = match self.with_windows(listing).await {
             Ok(own) => own,
             Err(error) => return tracing::warn!(%error, "the windows kept here cannot be read"),
         };
-        let others = self.listed_elsewhere().await;
+        let mut others = self.listed_elsewhere().await;
+        others
+            .values_mut()
+            .for_each(|files| files.retain(|window, _| *window <= last));
         let mut pieces = lacking(&own, &others, self.config().balancer.archive_bytes_max);
         pieces.reverse();
         while let Some(piece) = pieces.pop() {

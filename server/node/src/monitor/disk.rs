@@ -131,6 +131,10 @@ impl Disk for MeasuredDisk {
         self.disk.create_dir_all(dir)
     }
 
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.disk.sync_dir(dir)
+    }
+
     fn lock_exclusive(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>> {
         self.disk.lock_exclusive(path)
     }

@@ -3,6 +3,7 @@
 //! Whoever asks gets one answer a connection. Connections, the size of a request and how long it may take are limited, so
 //! nobody can hold on to a host by it.
 
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,8 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 use super::health::{Check, checks};
 use super::metrics;
@@ -25,6 +27,8 @@ use crate::host::Host;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection may last in all.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// Connections beyond those being answered. One more closes the oldest, so silent ones keep no probe out.
+const WAITING_MAX: usize = 32;
 /// Most bytes of a request's head.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// How long to wait after a connection could not be accepted: files may have run out.
@@ -40,12 +44,28 @@ type Answer = Response<Full<Bytes>>;
 pub(crate) async fn serve(host: Host, listener: TcpListener) {
     let most = usize::try_from(host.config().monitoring.connections_max).unwrap_or(Semaphore::MAX_PERMITS);
     let room = Arc::new(Semaphore::new(most.min(Semaphore::MAX_PERMITS)));
+    let mut open: VecDeque<CancellationToken> = VecDeque::new();
     loop {
-        let Ok(permit) = room.clone().acquire_owned().await else {
-            return;
-        };
         match listener.accept().await {
-            Ok((stream, _)) => host.spawn(answer_one(host.clone(), stream, permit)),
+            Ok((stream, _)) => {
+                open.retain(|closed| !closed.is_cancelled());
+                if open.len() >= most.saturating_add(WAITING_MAX)
+                    && let Some(oldest) = open.pop_front()
+                {
+                    oldest.cancel();
+                }
+                let (closed, answering) = (
+                    CancellationToken::new(),
+                    answer_one(host.clone(), stream, room.clone()),
+                );
+                open.push_back(closed.clone());
+                host.spawn(async move {
+                    closed.run_until_cancelled(answering).await;
+                    closed.cancel();
+                });
+                // Lets the oldest connection close before the next takes a descriptor.
+                tokio::task::yield_now().await;
+            }
             Err(error) => {
                 tracing::debug!(%error, "a monitoring connection was not accepted");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
@@ -54,10 +74,13 @@ pub(crate) async fn serve(host: Host, listener: TcpListener) {
     }
 }
 
-async fn answer_one(host: Host, stream: TcpStream, _permit: OwnedSemaphorePermit) {
+async fn answer_one(host: Host, stream: TcpStream, room: Arc<Semaphore>) {
     let service = service_fn(move |request: Request<Incoming>| {
-        let host = host.clone();
-        async move { Ok::<_, Infallible>(answer(&host, &request).await) }
+        let (host, room) = (host.clone(), room.clone());
+        async move {
+            let _permit = room.acquire().await;
+            Ok::<_, Infallible>(answer(&host, &request).await)
+        }
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

@@ -1,8 +1,9 @@
 //! Whether a host is ready, and who it is.
 //!
 //! A host is ready when it can do its part: it belongs to a cluster, its replicas are open and none has given up, its log
-//! takes entries, and it is not about to stop. A shard without a quorum does not make a host unready: taking the host out of
-//! service would not help.
+//! takes entries, it is in contact with the quorum of every group in which it votes, and it is not about to stop.
+
+use placement::ShardId;
 
 use super::families::Families;
 use crate::host::Host;
@@ -26,6 +27,7 @@ pub(super) fn checks(host: &Host) -> Vec<Check> {
             "log",
             host.shared.log.check().err().map(|fault| fault.to_string()),
         ),
+        check("quorum", no_quorum(host)),
     ]
 }
 
@@ -33,6 +35,25 @@ fn stopping(host: &Host) -> Option<String> {
     host.stop()
         .is_cancelled()
         .then(|| "the host is stopping".to_owned())
+}
+
+fn no_quorum(host: &Host) -> Option<String> {
+    let lost = host.shared.quorums.lost();
+    match lost.first() {
+        Some(&ShardId::PLACEMENT) => Some(format!(
+            "no quorum of the placement group and {} shards",
+            lost.len() - 1
+        )),
+        Some(first) => Some(format!(
+            "no quorum of shard {} and {} more",
+            first.0,
+            lost.len() - 1
+        )),
+        None if host.is_member() && host.placement().is_none() && host.is_unobserved() => {
+            Some("no contact with a controller".to_owned())
+        }
+        None => None,
+    }
 }
 
 fn not_joined(host: &Host) -> Option<String> {
@@ -44,6 +65,9 @@ fn not_joined(host: &Host) -> Option<String> {
 fn replicas_closed(host: &Host) -> Option<String> {
     if !host.is_member() {
         return Some("the host's replicas are not open yet".to_owned());
+    }
+    if let Some((shard, _)) = host.shared.neighbours.stuck().first_key_value() {
+        return Some(format!("{shard}: stuck in a merge; see `godwit admin alarms`"));
     }
     let groups = host.groups().into_iter();
     let mut failed = groups.filter_map(|group| Some((group.id(), group.failure()?)));
@@ -80,7 +104,14 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     );
     let corrupt = host.scrubs().alarms().len();
     let no_space = usize::from(host.space().own().1.is_some());
-    for (kind, raised) in [("no_space", no_space), ("corrupt", corrupt)] {
+    let no_memory = usize::from(host.shared.memory.own().1.is_some());
+    let stuck = host.shared.neighbours.stuck().len();
+    for (kind, raised) in [
+        ("no_space", no_space),
+        ("corrupt", corrupt),
+        ("no_memory", no_memory),
+        ("stuck", stuck),
+    ] {
         into.gauge(
             "godwit_alarms",
             "Alarms that this host has raised, by kind, as `admin alarms` lists them.",

@@ -85,7 +85,7 @@ fn of_mutation(mut encoded: &[u8]) -> Kind {
             6 => Kind::Delete,
             7 => Kind::CompareAndSet,
             8 => Kind::OpenSession,
-            9 => Kind::Compact,
+            9 | 14 => Kind::Compact,
             10 => Kind::Transaction,
             11 => Kind::GrantLease,
             12 => Kind::KeepLease,

@@ -9,7 +9,7 @@ use prometheus::{
 use super::disk::DiskMetrics;
 use super::families::Families;
 use super::requests::RequestMetrics;
-use super::{health, placement, raft, shards, storage};
+use super::{health, placement, raft, resources, shards, storage};
 use crate::host::Host;
 
 /// From a read in memory to a write that waited for an election, in seconds.
@@ -26,6 +26,7 @@ pub(crate) struct Metrics {
     pub(crate) applied_entries: IntCounter,
     /// Terms in which this host has begun to lead a data shard.
     pub(crate) leaderships: IntCounter,
+    pub(crate) refused_watches: IntCounter,
     pub(super) disk: DiskMetrics,
 }
 
@@ -47,6 +48,10 @@ impl Metrics {
                 "godwit_raft_leaderships_total",
                 "Shard elections won by this host.",
             ),
+            refused_watches: counter(
+                "godwit_watches_refused_total",
+                "Watches refused because of watch.host_watches_max.",
+            ),
             requests: std::sync::Arc::new(RequestMetrics::new(&registry)),
             disk: DiskMetrics::new(&registry),
             registry,
@@ -58,6 +63,7 @@ impl Metrics {
 pub(super) fn text(host: &Host) -> prometheus::Result<Vec<u8>> {
     let mut families = Families::default();
     health::collect(host, &mut families);
+    resources::collect(host, &mut families);
     raft::collect(host, &mut families);
     storage::collect(host, &mut families);
     shards::collect(host, &mut families);

@@ -14,6 +14,7 @@ mod metrics;
 mod placement;
 mod raft;
 mod requests;
+mod resources;
 mod shards;
 mod storage;
 mod trust;

@@ -2,9 +2,9 @@
 //! with `max`, never summed over hosts.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
-use placement::{HostState, MigrationKind, MigrationState, Placement};
+use placement::{HostState, MigrationKind, MigrationState, Placement, ShardId};
+use serde::Serialize;
 
 use super::families::Families;
 use crate::host::Host;
@@ -30,13 +30,17 @@ const OUTCOMES: [MigrationState; 4] = [
 ];
 
 pub(super) fn collect(host: &Host, into: &mut Families) {
-    let controls = host.controller().is_some();
+    let controls = host.controller().is_some() && host.has_quorum(ShardId::PLACEMENT);
     into.gauge(
         "godwit_controller",
         "1 on the host that controls the cluster.",
         &[],
         f64::from(u8::from(controls)),
     );
+    // Prometheus would read totals that are still being replayed as a counter reset.
+    if !host.has_replayed_placement() {
+        return;
+    }
     host.look_at_placement(|state| {
         log(state, into);
         members(state, into);
@@ -173,6 +177,6 @@ fn forecast(state: &Placement, into: &mut Families) {
 }
 
 /// A variant's name as a label's value.
-fn word(variant: &impl Debug) -> String {
-    format!("{variant:?}").to_lowercase()
+fn word(variant: &impl Serialize) -> String {
+    crate::variant::name_of(variant).to_lowercase()
 }

@@ -32,7 +32,7 @@ fn groups(host: &Host, into: &mut Families) {
             (false, true) => voters += 1,
             (false, false) => learners += 1,
         }
-        leaderless += u32::from(status.leader.is_none());
+        leaderless += u32::from(status.leader.is_none() || !host.has_quorum(group.id()));
         hibernating += u32::from(group.hibernates());
         let last = status.last_index.map_or(0, |last| last + 1);
         let behind = status.progress.values();
@@ -49,7 +49,7 @@ fn groups(host: &Host, into: &mut Families) {
     }
     into.gauge(
         "godwit_raft_groups_without_leader",
-        "Shard replicas on this host that know of no leader.",
+        "Shard replicas on this host that know of no leader, or are cut off from their quorum.",
         &[],
         f64::from(leaderless),
     );

@@ -12,4 +12,6 @@ pub use emulation::connect::DelayedConnector;
 pub use emulation::delayed::{BUFFERED_BYTES_MAX, DelayedIo};
 pub use emulation::distance::{AddressZones, DistanceError, read_rtt_matrix};
 pub use inbound::accept::{AcceptOptions, AcceptedIo, Listener, incoming};
+pub(crate) use inbound::limit::Rank;
+pub use inbound::limit::{ConnectionLimit, TooManyConnections};
 pub use inbound::sort::without_marked;

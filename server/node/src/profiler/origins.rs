@@ -1,8 +1,10 @@
 //! Names of origins, numbered, so that counting an access compares no text.
 //!
 //! A stream asks for its number once. Clients choose the names, so there is a cap: whoever comes after
-//! it is counted under [`OTHER_ORIGIN`], and a client inventing names costs no memory.
+//! it is counted under [`OTHER_ORIGIN`], and a client inventing names costs no memory. A full table drops
+//! the names that a window did not use.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{PoisonError, RwLock};
 
 use placement::Zone;
@@ -29,13 +31,16 @@ impl OriginId {
 
 #[derive(Debug)]
 pub(super) struct Origins {
+    /// An empty name marks a free number.
     names: RwLock<Vec<Zone>>,
+    has_recycled: AtomicBool,
 }
 
 impl Origins {
     pub(super) fn new() -> Self {
         Origins {
             names: RwLock::new(vec![Zone::from(OTHER_ORIGIN)]),
+            has_recycled: AtomicBool::new(false),
         }
     }
 
@@ -47,6 +52,10 @@ impl Origins {
         if let Some(known) = find(&names, name) {
             return known;
         }
+        if let Some(free) = names.iter().position(|known| known.0.is_empty()) {
+            names[free] = Zone::from(name);
+            return OriginId(free as u16);
+        }
         if names.len() > ORIGINS_MAX {
             return OriginId(0);
         }
@@ -54,10 +63,30 @@ impl Origins {
         OriginId((names.len() - 1) as u16)
     }
 
+    /// Frees the numbers of unused names once the table has filled up, and returns them.
+    pub(super) fn recycle(&self, is_used: impl Fn(&Zone) -> bool) -> Vec<usize> {
+        let mut names = self.names.write().unwrap_or_else(PoisonError::into_inner);
+        if names.len() <= ORIGINS_MAX {
+            return Vec::new();
+        }
+        self.has_recycled.store(true, Ordering::Relaxed);
+        let unused: Vec<usize> = (1..names.len())
+            .filter(|index| !is_used(&names[*index]))
+            .collect();
+        unused.iter().for_each(|index| names[*index].0.clear());
+        unused
+    }
+
+    /// Whether a number that a stream has cached may stand for another name by now.
+    pub(super) fn has_recycled(&self) -> bool {
+        self.has_recycled.load(Ordering::Relaxed)
+    }
+
     pub(super) fn name(&self, origin: OriginId) -> Zone {
         let names = self.names.read().unwrap_or_else(PoisonError::into_inner);
         names
             .get(usize::from(origin.0))
+            .filter(|name| !name.0.is_empty())
             .cloned()
             .unwrap_or_else(|| Zone::from(OTHER_ORIGIN))
     }

@@ -67,6 +67,13 @@ impl Profiler {
         self.origins.number(name)
     }
 
+    /// The number of an origin: `cached`, as long as that is known to be valid.
+    pub(crate) fn current_origin(&self, cached: Option<OriginId>, name: &str) -> OriginId {
+        cached
+            .filter(|_| !self.origins.has_recycled())
+            .unwrap_or_else(|| self.origin(name))
+    }
+
     /// Counts one access.
     pub fn record(&self, access: Access<'_>) {
         let (key, prefix) = ml::key_digests(access.key);
@@ -123,6 +130,15 @@ impl Profiler {
         report.untrailed -= latest.len() as u64;
         report.trail = latest.into_iter().map(|step| self.touch(step)).collect();
         report.trail.sort();
+        let is_used = |name: &Zone| {
+            report
+                .shards
+                .values()
+                .any(|shard| shard.origins.contains_key(name))
+        };
+        for freed in self.origins.recycle(is_used) {
+            self.served[0].fetch_add(self.served[freed].swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        }
         report
     }
 
@@ -198,6 +214,19 @@ mod tests {
             bytes: 10,
             at_ms: 1_000,
         }
+    }
+
+    #[test]
+    fn invented_origins_make_room_for_real_ones() {
+        let profiler = Profiler::new(HostId(1), 1);
+        for number in 0..ORIGINS_MAX {
+            profiler.origin(&format!("pod-{number}"));
+        }
+        let cached = profiler.origin("east");
+        assert_eq!(cached, profiler.origin(""));
+        profiler.take_window(WindowId(1));
+        let current = profiler.current_origin(Some(cached), "east");
+        assert_eq!(profiler.origins.name(current), Zone::from("east"));
     }
 
     #[test]

@@ -118,6 +118,24 @@ impl WindowArchive {
         self.make_room()
     }
 
+    /// Removes the windows after `last`, which a clock that was ahead has numbered. If they are the majority,
+    /// the present clock is more likely wrong, and they stay.
+    pub(crate) fn remove_after(&mut self, last: WindowId) -> io::Result<()> {
+        let future: Vec<WindowId> = self
+            .files
+            .keys()
+            .copied()
+            .filter(|window| *window > last)
+            .collect();
+        if 2 * future.len() <= self.files.len() {
+            for window in future {
+                self.disk.remove(&path_of(&self.dir, window))?;
+                self.files.remove(&window);
+            }
+        }
+        Ok(())
+    }
+
     fn make_room(&mut self) -> io::Result<()> {
         let mut bytes: u64 = self.files.values().sum();
         while bytes > self.bytes_max

@@ -8,18 +8,19 @@ use futures_util::{Stream, StreamExt, stream};
 use placement::{ClusterVersion, HostId, KeyRange, Predecessor, ReplicaId, ShardId, WindowId};
 use raft::{ChangeError, ConfStamp, Group, MemberChange, SnapshotProgress};
 use storage::seeded_bug;
+use storage::shard::ShardStore;
 use tonic::{Request, Response, Status};
 
 use crate::control::change_members_order::Change;
 use crate::control::control_server::{Control, ControlServer};
 use crate::control::{
-    ChangeMembersOrder, CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DestroyReplicaOrder,
-    FenceReplicaOrder, GroupView, InitializeGroupOrder, ListWindowsReply, ListWindowsRequest, MapUpdate,
-    MiddleKeyReply, MiddleKeyRequest, ObserveReply, ObserveRequest, Order, OrderReply, Progress,
-    ProposeReply, ProposeRequest, ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay,
-    SpaceNotice, SpaceNoticeReply, SplitShardOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
-    TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters,
-    WatchMapRequest,
+    ChangeMembersOrder, ClaimReply, ClaimRequest, CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder,
+    DestroyReplicaOrder, FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest, InitializeGroupOrder,
+    ListWindowsReply, ListWindowsRequest, MapUpdate, MiddleKeyReply, MiddleKeyRequest, ObserveReply,
+    ObserveRequest, Order, OrderReply, Progress, ProposeReply, ProposeRequest, ReopenReplicaOrder,
+    ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply, SplitShardOrder,
+    StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply, TakeWindowRequest, TransferHomeOrder,
+    VersionReply, VersionRequest, Voters, WatchMapRequest,
 };
 use crate::host::{Absorber, Beginning, Host};
 
@@ -174,6 +175,9 @@ impl ControlService {
     async fn transfer(&self, order: TransferHomeOrder) -> Result<(), String> {
         let (_, group) = self.admit(order.order.as_ref(), order.shard_id)?;
         let timeout = Duration::from_millis(order.timeout_ms);
+        if let Some(local) = self.host.shard(group.id()) {
+            self.host.log_lease_ages(&local).await;
+        }
         group
             .transfer(ReplicaId(order.to_replica), timeout)
             .await
@@ -269,6 +273,14 @@ impl Control for ControlService {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         self.check_host(request.to_host)?;
+        self.host.note_poll(&request);
+        if let Some(Err(error)) = request
+            .prune
+            .as_ref()
+            .map(|floor| self.host.prune_tombstones(floor))
+        {
+            tracing::debug!(%error, "tombstones were not pruned");
+        }
         self.host.follow_snapshot_pace(&request);
         self.host.shared.balancer_status.store(&request.balancer);
         if request.declared_dead {
@@ -283,11 +295,23 @@ impl Control for ControlService {
         let tombstones = asked.filter(|replica| self.host.has_tombstone(ReplicaId(*replica)));
         Ok(Response::new(ObserveReply {
             short_of_space: self.host.space().own().1.is_some(),
+            clock_ms: self.host.now_ms(),
+            wal_records: self.host.shared.log.stats().records,
+            tombstone_count: self.host.tombstone_count(),
             round_trips: self.host.shared.round_trips.report(),
             groups: groups.iter().map(|group| view(&self.host, group)).collect(),
             tombstones: tombstones.collect(),
             fenced: self.host.fenced_replicas(),
         }))
+    }
+
+    async fn identify(&self, request: Request<IdentifyRequest>) -> Result<Response<IdentifyReply>, Status> {
+        Ok(Response::new(self.host.identify(request.into_inner())))
+    }
+
+    async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimReply>, Status> {
+        let granted = self.host.grant_claim(request.into_inner().incarnation);
+        Ok(Response::new(ClaimReply { granted }))
     }
 
     async fn version(&self, request: Request<VersionRequest>) -> Result<Response<VersionReply>, Status> {
@@ -415,9 +439,12 @@ impl Control for ControlService {
         self.check_cluster(&notice.cluster_id)?;
         self.check_host(notice.to_host)?;
         let from = HostId(notice.from_host);
-        self.host
-            .space()
-            .note_other(from, notice.is_short, self.host.uptime());
+        let resource = if notice.of_memory {
+            &self.host.shared.memory
+        } else {
+            self.host.space()
+        };
+        resource.note_other(from, notice.is_short, self.host.uptime());
         Ok(Response::new(SpaceNoticeReply {}))
     }
 
@@ -517,8 +544,18 @@ fn view(host: &Host, group: &Group) -> GroupView {
         progress: progress.collect(),
         purged: entries(status.purged_index),
         bytes: local.as_ref().map_or(0, |local| local.store.stats().bytes),
-        r#gen: local.as_ref().map_or(0, |local| local.store.generation()),
+        r#gen: local
+            .as_ref()
+            .map_or(0, |local| reported_generation(&local.store)),
     }
+}
+
+/// A freeze counts only once it is durable: the merge goes ahead on the strength of it.
+fn reported_generation(store: &ShardStore) -> u64 {
+    let generation = store.generation();
+    let is_pending = store.is_frozen() && !store.is_durably_frozen_at(generation);
+    // A freeze between the reads above must not take back the generation before it.
+    generation - u64::from(is_pending && store.generation() == generation)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 mod admin;
 mod control;
 mod data;
+mod gate;
 mod load;
 mod reshape;
 mod usage;
@@ -11,10 +12,12 @@ pub(crate) use data::exchange::serve as serve_client;
 pub(crate) use data::execute::{Lanes, home_in_map};
 pub(crate) use data::kv::KvService;
 pub(crate) use data::reply::{key_value, led_elsewhere, problem, unreadable};
+pub use gate::{Gate, GateLayer};
 use raft::PeerService;
 use tonic::Status;
 use tonic::transport::Server;
 use tonic::transport::server::Router;
+use tower::layer::util::{Identity, Stack};
 
 use crate::host::Host;
 
@@ -39,7 +42,7 @@ async fn carry_out<T: Send + 'static>(
 }
 
 /// All services of a host.
-pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router {
+pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router<Stack<GateLayer, Identity>> {
     server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -47,6 +50,7 @@ pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router {
         .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
+        .layer(GateLayer(host.clone()))
         .add_service(PeerService::server(host.shared.raft.clone()))
         .add_service(control::ControlService::server(host.clone()))
         .add_service(admin::rules::server(host.clone()))

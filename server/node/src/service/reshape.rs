@@ -46,6 +46,7 @@ impl ControlService {
                 })
                 .collect(),
         };
+        self.host.log_lease_ages(&local).await;
         let entry = encode_split(self.host.entry_timestamp_ms(group.id()), split);
         let (_, answer) = group.propose(entry).await.map_err(|e| e.to_string())?;
         let outcomes: Vec<Outcome> = answer.take().ok_or("a split without an outcome")?;
@@ -94,6 +95,9 @@ impl ControlService {
         };
         if local.store.generation() >= after {
             return Ok(());
+        }
+        if !local.store.is_frozen() {
+            self.host.log_lease_ages(&local).await;
         }
         let entry = encode_merge_step(self.host.entry_timestamp_ms(group.id()), step);
         let (_, answer) = group.propose(entry).await.map_err(|e| e.to_string())?;

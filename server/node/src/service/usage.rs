@@ -55,9 +55,41 @@ fn alarms(host: &Host) -> Vec<Alarm> {
         .and_then(|_| host.look_at_placement(super::admin::rules::alarms));
     no_space(host)
         .into_iter()
+        .chain(no_memory(host))
+        .chain(stuck(host))
         .chain(corrupt)
         .chain(unmet.unwrap_or_default())
         .collect()
+}
+
+fn no_memory(host: &Host) -> Option<Alarm> {
+    let (usage, since_ms) = host.shared.memory.own();
+    Some(Alarm {
+        kind: "NOMEMORY".to_owned(),
+        host_id: host.id().0,
+        since_ms: since_ms?,
+        detail: format!(
+            "{} of {} bytes of memory are in use",
+            usage.used_bytes,
+            host.config().limits.memory_bytes_max
+        ),
+        ..Alarm::default()
+    })
+}
+
+fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {
+    host.shared
+        .neighbours
+        .stuck()
+        .into_iter()
+        .map(|(shard, waited)| Alarm {
+            kind: "STUCK".to_owned(),
+            host_id: host.id().0,
+            shard_id: shard.0,
+            replica_id: host.shard(shard).map_or(0, |local| local.group.replica().0),
+            since_ms: host.now_ms().saturating_sub(waited.as_millis() as u64),
+            detail: "the replica lacks the shard that it must merge with; move it to another host".to_owned(),
+        })
 }
 
 fn no_space(host: &Host) -> Option<Alarm> {

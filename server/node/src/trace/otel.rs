@@ -30,13 +30,15 @@ static PROVIDER: OnceLock<SdkTracerProvider> = OnceLock::new();
 /// Begins to tell spans, of this service and process, if the environment names a collector. To be called inside a tokio
 /// runtime.
 pub fn start(service: &str, instance: &str) -> Result<(), String> {
-    if std::env::var_os(OTEL_EXPORTER_OTLP_ENDPOINT).is_none() {
+    let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
+    let endpoint = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").or(variable(OTEL_EXPORTER_OTLP_ENDPOINT));
+    if endpoint.is_none() {
         return Ok(());
     }
     let exporter = SpanExporter::builder().with_tonic().build();
     let exporter = exporter.map_err(|e| e.to_string())?;
     let resource = Resource::builder()
-        .with_service_name(service.to_owned())
+        .with_service_name(variable("OTEL_SERVICE_NAME").unwrap_or_else(|| service.to_owned()))
         .with_attribute(KeyValue::new("service.instance.id", instance.to_owned()))
         .build();
     let provider = SdkTracerProvider::builder()

@@ -5,9 +5,9 @@ use storage::shard::{ChangePage, ReadError};
 
 use super::event::{events, page, told};
 use super::feed::{Watch, range_changed};
-use super::pump::is_led_here;
+use super::pump::obstacle;
 use crate::host::{Host, LocalShard};
-use crate::service::{home_in_map, led_elsewhere, unreadable};
+use crate::service::unreadable;
 
 /// Why a watch that is behind ends.
 enum End {
@@ -35,8 +35,7 @@ async fn step(host: &Host, local: &LocalShard, number: u64, watch: &mut Watch) -
     if !local.feed.is_behind(number) {
         return Err(End::Unwanted);
     }
-    if !is_led_here(host, local) {
-        let error = led_elsewhere(home_in_map(host, local.group.id()));
+    if let Some(error) = obstacle(host, local) {
         return Err(End::Told { error, oldest: 0 });
     }
     let (missed, events) = missed(host, local, watch).map_err(end)?;

@@ -29,6 +29,8 @@ pub(super) struct Watch {
     pub(super) after: u64,
     /// The version of the shard's range, when the range was found to hold all that is watched.
     pub(super) generation: u64,
+    /// Held for as long as the watch runs.
+    pub(super) _slot: Option<super::WatchSlot>,
 }
 
 /// The watches of one shard.
@@ -308,6 +310,7 @@ mod tests {
             outbox: outbox.clone(),
             after,
             generation: 1,
+            _slot: None,
         }
     }
 

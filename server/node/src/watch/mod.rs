@@ -16,8 +16,10 @@ mod feed;
 mod outbox;
 mod pump;
 mod ranges;
+mod slots;
 mod start;
 
 pub(crate) use feed::Feed;
 pub(crate) use outbox::{Outbox, replies};
+pub use slots::{TooManyWatches, WatchSlot};
 pub(crate) use start::{NotStarted, Started, start};

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use client::proto::{Code, Error};
 use storage::shard::ReadError;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::catch_up::catch_up;
 use super::event::{events, page};
 use crate::host::{Host, LocalShard};
-use crate::service::{home_in_map, led_elsewhere, unreadable};
+use crate::service::{home_in_map, led_elsewhere, problem, unreadable};
 
 /// How often a shard without changes is asked whether it is still led here.
 const LOOK_AROUND: Duration = Duration::from_millis(250);
@@ -29,8 +30,8 @@ pub(super) async fn pump(host: Host, local: LocalShard) {
             _ = revisions.changed() => {}
             _ = look_around.tick() => {}
         }
-        if !is_led_here(&host, &local) {
-            feed.end_all(&led_elsewhere(home_in_map(&host, local.group.id())));
+        if let Some(error) = obstacle(&host, &local) {
+            feed.end_all(&error);
         } else if let Err(error) = tell_news(&host, &local) {
             tracing::warn!(shard = %local.group.id(), %error, "watches end");
             feed.end_all(&unreadable(&error));
@@ -44,10 +45,19 @@ pub(super) async fn pump(host: Host, local: LocalShard) {
     }
 }
 
-/// Whether this host leads a shard with the replica that is meant.
-pub(super) fn is_led_here(host: &Host, local: &LocalShard) -> bool {
-    let current = host.shard(local.group.id());
-    local.group.is_leader() && current.is_some_and(|current| current.group.replica() == local.group.replica())
+/// Why this replica cannot serve watches. A leader that is cut off would report no changes and no error.
+pub(super) fn obstacle(host: &Host, local: &LocalShard) -> Option<Error> {
+    let shard = local.group.id();
+    if !host.has_quorum(shard) && !local.group.is_in_contact() {
+        return Some(problem(
+            Code::Unavailable,
+            format!("host {} cannot reach a quorum of shard {}", host.id().0, shard.0),
+        ));
+    }
+    let is_current = host
+        .shard(shard)
+        .is_some_and(|current| current.group.replica() == local.group.replica());
+    (!is_current || !local.group.is_leader()).then(|| led_elsewhere(home_in_map(host, shard)))
 }
 
 fn tell_news(host: &Host, local: &LocalShard) -> Result<(), ReadError> {

@@ -9,7 +9,7 @@ use storage::shard::ShardRange;
 use super::catch_up::catch_up;
 use super::feed::{Feed, Watch};
 use super::outbox::Outbox;
-use super::pump::{is_led_here, pump};
+use super::pump::{obstacle, pump};
 use crate::host::{Host, LocalShard};
 use crate::service::{home_in_map, led_elsewhere, problem};
 
@@ -52,8 +52,8 @@ pub(crate) fn start(host: &Host, outbox: &Outbox, id: u64, call: StartWatch) -> 
     let local = host
         .shard(shard)
         .ok_or_else(|| not_led(home_in_map(host, shard)))?;
-    if !is_led_here(host, &local) {
-        return Err(not_led(home_in_map(host, shard)));
+    if let Some(error) = obstacle(host, &local) {
+        return Err(NotStarted::new(error));
     }
     let shard_range = local.store.range();
     let range = range_of(&shard_range, &call)?;
@@ -61,7 +61,11 @@ pub(crate) fn start(host: &Host, outbox: &Outbox, id: u64, call: StartWatch) -> 
         let message = "the shard is about to be merged with the one before it";
         return Err(NotStarted::new(problem(Code::StaleRoute, message)));
     }
+    let slot = host
+        .watch_slot()
+        .map_err(|full| NotStarted::new(problem(Code::Overloaded, full.to_string())))?;
     let watch = Watch {
+        _slot: Some(slot),
         id,
         generation: shard_range.r#gen,
         with_previous: call.previous,

@@ -1,7 +1,7 @@
 //! Accepting connections: capped, without Nagle's delay, and never ended by an error.
 //!
-//! A connection holds a permit while it lives; at the cap the next one waits in the kernel's backlog,
-//! so overload slows new clients instead of exhausting descriptors. An accept that fails for want of
+//! A connection holds a permit while it lives; at the cap the next one waits in the kernel's backlog.
+//! A host's own limit is in `limit`, which refuses instead. An accept that fails for want of
 //! descriptors or memory is retried after a growing pause; one whose client went away, at once. Were
 //! the stream to end on an error, as tonic's own does for some, one burst of clients would stop the
 //! host from ever accepting again.
@@ -28,6 +28,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub struct AcceptOptions {
     /// Most connections open at once.
     pub connections_max: usize,
+}
+
+impl AcceptOptions {
+    /// For a listener that a [`ConnectionLimit`](crate::net::ConnectionLimit) bounds.
+    pub const UNLIMITED: Self = Self {
+        connections_max: Semaphore::MAX_PERMITS,
+    };
 }
 
 /// Where connections come from: a TCP listener, or a simulated one.

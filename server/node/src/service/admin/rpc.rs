@@ -41,6 +41,7 @@ use crate::config::UnknownPolicy;
 use crate::controller::{BalanceError, middle_key};
 use crate::host::{Host, ProposeFailure, ShardMap, version_of_joiner};
 use crate::service::carry_out;
+use crate::variant::name_of;
 
 /// A manual proposal that could not start after this long is rejected.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
@@ -136,9 +137,7 @@ impl AdminService {
             }
         };
         if tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
-            tracing::warn!(
-                "no majority of the placement group answers: an admin call is answered from what this host knows"
-            );
+            self.host.shared.quorums.note_stale_read(self.host.uptime());
         }
     }
 
@@ -198,6 +197,7 @@ impl AdminService {
         reason: String,
     ) -> Result<Response<MigrationReply>, Status> {
         let now_ms = self.host.now_ms();
+        let cluster_ms = self.host.cluster_now_ms();
         let planned = self.look(|state| {
             let known = state
                 .shard(shard)
@@ -212,7 +212,7 @@ impl AdminService {
                 kind: kind(state)?,
                 basis: known.epoch,
                 origin: Origin::Manual,
-                expires_ms: now_ms + PROPOSAL_LIFE_MS,
+                expires_ms: cluster_ms + PROPOSAL_LIFE_MS,
                 reasons,
                 window: state.window(),
                 now_ms,
@@ -680,7 +680,7 @@ impl Admin for AdminService {
             now_ms: self.host.now_ms(),
         };
         let (refused, state) = match self.write(command).await? {
-            Applied::Accepted(Accepted::Entered(state)) => (String::new(), format!("{state:?}")),
+            Applied::Accepted(Accepted::Entered(state)) => (String::new(), name_of(state)),
             Applied::Accepted(other) => {
                 return Err(Status::internal(format!("an unexpected answer: {other:?}")));
             }
@@ -827,9 +827,9 @@ fn migration_status(migration: &placement::Migration) -> MigrationStatus {
     MigrationStatus {
         migration_id: migration.id.0,
         shard_id: migration.shard.0,
-        kind: format!("{:?}", migration.kind).to_lowercase(),
-        state: format!("{:?}", migration.state),
-        origin: format!("{:?}", migration.origin).to_lowercase(),
+        kind: name_of(migration.kind).to_lowercase(),
+        state: name_of(migration.state),
+        origin: name_of(migration.origin).to_lowercase(),
         from_host: migration.src.map_or(0, |placed| placed.host.0),
         to_host: migration.dst.map_or(0, |placed| placed.host.0),
         started_ms,
@@ -864,12 +864,12 @@ fn history_reply(state: &Placement, events: Vec<HistoryEvent>) -> HistoryReply {
     let totals = state.history().totals();
     let dropped = totals.dropped.unwrap_or_default();
     let kinds = totals.events.iter().map(|(what, count)| Total {
-        what: format!("{what:?}"),
+        what: name_of(what),
         count: *count,
     });
     let ended = totals.ended_by.iter().flat_map(|(origin, states)| {
         states.iter().map(|(state, count)| Total {
-            what: format!("{} migrations {state:?}", origin.as_str()),
+            what: format!("{} migrations {}", origin.as_str(), name_of(state)),
             count: *count,
         })
     });
@@ -885,7 +885,7 @@ fn history_event(event: &placement::HistoryEvent) -> HistoryEvent {
     HistoryEvent {
         index: event.index,
         at_ms: event.at_ms,
-        what: format!("{:?}", event.what),
+        what: name_of(event.what),
         shard_id: event.shard.map_or(0, |shard| shard.0),
         migration_id: event.migration.map_or(0, |migration| migration.0),
         detail: event.detail.clone(),

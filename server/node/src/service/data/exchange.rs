@@ -4,6 +4,7 @@
 //! come, as many in one frame as are ready. A client that does not read its answers stops being read.
 
 use std::io;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -32,12 +33,12 @@ const ACTIVE: Duration = Duration::from_secs(30);
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves a client's stream, of which the first byte ([`wire::CLIENT_STREAM`]) was read, until it or the host ends.
-pub(crate) async fn serve(kv: KvService, stream: impl AsyncRead + AsyncWrite) {
+pub(crate) async fn serve(kv: KvService, remote: SocketAddr, stream: impl AsyncRead + AsyncWrite) {
     let (source, sink) = split(stream);
     let reader = Reader::new(source, kv.frame_bytes_max());
     let stop = kv.host.stop().clone();
     tokio::select! {
-        ended = exchange(kv, reader, Writer::new(sink, usize::MAX)) => {
+        ended = exchange(kv, remote, reader, Writer::new(sink, usize::MAX)) => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "a client's stream broke");
             }
@@ -48,6 +49,7 @@ pub(crate) async fn serve(kv: KvService, stream: impl AsyncRead + AsyncWrite) {
 
 async fn exchange(
     kv: KvService,
+    remote: SocketAddr,
     mut reader: Reader<impl AsyncRead + Unpin>,
     mut writer: Writer<impl AsyncWrite + Unpin>,
 ) -> io::Result<()> {
@@ -57,7 +59,10 @@ async fn exchange(
     };
     let hello = first.hello.unwrap_or_default();
     let every = sign_of_life(&hello);
-    let admitted = kv.admit(hello);
+    let admitted = match kv.host.connections().admit_client(remote) {
+        Ok(()) => kv.admit(hello),
+        Err(full) => Err(tonic::Status::resource_exhausted(full.to_string())),
+    };
     let refused = admitted.as_ref().err().map(|status| status.message().to_owned());
     let answer = ServerFrame {
         refused: refused.unwrap_or_default(),

@@ -86,7 +86,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
                 ReadMode::Index => &mut by_index,
                 ReadMode::Lease => &mut by_lease,
                 ReadMode::Follower => &mut anywhere,
-                ReadMode::Stale if is_fresh_enough(&local, &request, now) => &mut fresh_enough,
+                ReadMode::Stale if is_fresh_enough(host, &local, &request, now) => &mut fresh_enough,
                 ReadMode::Stale => &mut anywhere,
             },
         };
@@ -108,6 +108,16 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         mutations = others;
         part.of(adding)
             .answer(|request| reply::no_space(request.id, full));
+    }
+    if let Some(full) = host.short_of_memory(part.shard) {
+        let (adding, others) = mutations.into_iter().partition(adds);
+        mutations = others;
+        let message = format!(
+            "host {} is near its memory limit (limits.memory_bytes_max)",
+            full.0
+        );
+        part.of(adding)
+            .answer(|request| reply::error(request.id, Code::Overloaded, message.clone()));
     }
     let lanes = local.lanes.clone();
     if !mutations.is_empty()
@@ -194,11 +204,11 @@ async fn commit(
 ) -> Result<Option<Vec<Outcome>>, ProposeError> {
     let timestamps = &local.lanes.timestamps;
     if requests(parts).all(|request| request.open_session_ms == 0) {
-        let batch = batch(timestamps.next(host.now_ms()), Vec::new(), parts);
+        let batch = batch(local.next_timestamp_ms(host), Vec::new(), parts);
         return Ok(propose(local, batch).await?.1.take());
     }
     let term = Box::pin(established_term(host, local)).await?;
-    let stamp_ms = timestamps.next(host.now_ms());
+    let stamp_ms = local.next_timestamp_ms(host);
     let (openings, ceilings) = timestamps.openings(&local.store, stamp_ms, requests(parts));
     let batch = batch(stamp_ms, openings, parts);
     let (_, answer) = Box::pin(local.group.propose_in_term(batch, term)).await?;
@@ -254,9 +264,10 @@ async fn confirm(local: &LocalShard, mode: ReadMode) -> Result<(), ReadError> {
 }
 
 /// Whether a read that may be stale can be served as things stand.
-fn is_fresh_enough(local: &LocalShard, request: &Request, now: Duration) -> bool {
+fn is_fresh_enough(host: &Host, local: &LocalShard, request: &Request, now: Duration) -> bool {
     let most = Duration::from_millis(u64::from(request.staleness_ms));
-    local.lanes.freshness.is_within(most, now)
+    let awake = host.shared.env.raft.context.awake_for();
+    local.lanes.freshness.is_within(most.min(awake), now)
 }
 
 /// As for [`propose`]: once more after an election.

@@ -36,6 +36,7 @@ pub(in crate::service) fn record_mutation(
         Some(
             Change::OpenSession(_)
             | Change::Compact(_)
+            | Change::SkipRevisions(_)
             | Change::GrantLease(_)
             | Change::KeepLease(_)
             | Change::RevokeLease(_),

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use client::proto::{Mutation, OpenSession, Request, mutation, request};
@@ -19,7 +20,7 @@ use placement::ShardId;
 use prost::Message;
 use storage::shard::ShardStore;
 
-use crate::host::Host;
+use crate::host::{Host, LocalShard};
 
 /// The timestamps of the entries that one replica proposes.
 #[derive(Default)]
@@ -30,6 +31,8 @@ struct State {
     highest_ms: u64,
     /// One for each [`Ceiling`].
     ceilings_ms: Vec<u64>,
+    /// A reading of the shard's clock, and this host's uptime at that moment.
+    anchor: Option<(u64, Duration)>,
 }
 
 /// Caps new timestamps while an opening is being proposed: an entry that is stamped later may overtake it.
@@ -39,6 +42,21 @@ pub(super) struct Ceiling<'a> {
 }
 
 impl Timestamps {
+    /// The shard's clock, which shows `shard_ms`, advanced by the time that has passed on this host.
+    ///
+    /// That clock never goes back. After one wall clock was far ahead it would otherwise stand still, and with it
+    /// MVCC garbage collection and session expiry. It runs 1% slow, so that wall clocks catch up with a small lead.
+    fn running_clock_ms(&self, shard_ms: u64, uptime: Duration) -> u64 {
+        let mut state = self.lock();
+        let running_ms = state
+            .anchor
+            .map(|(ms, at)| ms + uptime.saturating_sub(at).as_millis() as u64 * 99 / 100);
+        running_ms.filter(|ms| *ms >= shard_ms).unwrap_or_else(|| {
+            state.anchor = Some((shard_ms, uptime));
+            shard_ms
+        })
+    }
+
     /// The timestamp for an entry that is proposed at `now_ms`.
     pub(super) fn next(&self, now_ms: u64) -> u64 {
         let mut state = self.lock();
@@ -100,12 +118,21 @@ impl Drop for Ceiling<'_> {
     }
 }
 
+impl LocalShard {
+    /// The timestamp for a new entry in this shard's log.
+    pub fn next_timestamp_ms(&self, host: &Host) -> u64 {
+        let timestamps = &self.lanes.timestamps;
+        let running_ms = timestamps.running_clock_ms(self.store.clock_ms(), host.uptime());
+        timestamps.next(host.now_ms().max(running_ms))
+    }
+}
+
 impl Host {
     /// The timestamp for a new entry in a shard's log.
     pub(crate) fn entry_timestamp_ms(&self, shard: ShardId) -> u64 {
         let now_ms = self.now_ms();
         self.shard(shard)
-            .map_or(now_ms, |local| local.lanes.timestamps.next(now_ms))
+            .map_or(now_ms, |local| local.next_timestamp_ms(self))
     }
 }
 
@@ -121,6 +148,18 @@ fn session_to_open(request: &Request) -> Option<((u64, u64), u64)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_clock_that_was_set_ahead_keeps_running() {
+        let (timestamps, at) = (Timestamps::default(), Duration::from_millis);
+        let mut shard_ms = 1_000_000;
+        for uptime_ms in 5_000..=6_000 {
+            shard_ms = timestamps.running_clock_ms(shard_ms, at(uptime_ms));
+        }
+        assert_eq!(shard_ms, 1_000_990);
+        assert_eq!(timestamps.running_clock_ms(9_000_000, at(7_000)), 9_000_000);
+        assert_eq!(timestamps.running_clock_ms(9_000_000, at(8_000)), 9_000_990);
+    }
 
     #[test]
     fn a_session_is_opened_only_while_it_cannot_have_been_closed() {

@@ -111,7 +111,7 @@ fn routed_key(request: &Request) -> Option<Bytes> {
             Change::Put(put) => Some(put.key),
             Change::Delete(delete) => Some(delete.key),
             Change::CompareAndSet(cas) => Some(cas.key),
-            Change::Compact(compact) => Some(compact.key),
+            Change::Compact(compact) | Change::SkipRevisions(compact) => Some(compact.key),
             Change::GrantLease(grant) => Some(grant.key),
             Change::KeepLease(keep) => Some(keep.key),
             Change::RevokeLease(revoke) => Some(revoke.key),

@@ -1,0 +1,96 @@
+//! Revisions after a restore.
+//!
+//! Clients of the lost cluster remember its revisions, including some from after the backup. If the new cluster
+//! used them again, a resumed watch would wait in silence and a fencing token would go back. So every shard skips
+//! far ahead and compacts there, as etcd's `--bump-revision` and `--mark-compacted` do.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bytes::Bytes;
+use client::{Client, KeyRange, MutationError};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::Instant;
+
+use crate::Progress;
+use crate::chain::Chain;
+use crate::restore::{RestoreError, RestoreOptions};
+
+/// Room for the lost cluster's writes after the backup, should this machine's clock be wrong.
+const GAP_MIN: u64 = 1 << 32;
+/// The highest revision that a shard skips to.
+const REVISION_MAX: u64 = 1 << 52;
+/// A new shard refuses to skip until it has adopted the cluster's version.
+const ADOPTION_TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const SHARDS_AT_ONCE: usize = 64;
+
+/// Raises the shards' revisions. A shard that is in use and ahead of the backup is left alone.
+pub(crate) async fn skip_ahead(
+    client: &Client,
+    chain: &Chain,
+    options: RestoreOptions,
+    progress: Progress<'_>,
+) -> Result<(), RestoreError> {
+    // The time orders two restores of one backup.
+    let now_us = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default()
+        .as_micros() as u64;
+    let target = backed_up(chain, &KeyRange::all())
+        .saturating_add(GAP_MIN)
+        .max(now_us)
+        .min(REVISION_MAX);
+    let raise = |range: KeyRange| async move {
+        let key = range.start.clone().max(Bytes::from_static(&[0]));
+        if options.into_non_empty && client.get(key.clone()).await?.revision >= backed_up(chain, &range) {
+            return Ok(());
+        }
+        skip(client, &key, target)
+            .await
+            .map_err(|source| RestoreError::Write {
+                key: key.escape_ascii().to_string(),
+                source,
+            })
+    };
+    let next = |range: &KeyRange| (!range.end.is_empty()).then(|| client.locate(&range.end).range);
+    let ranges: Vec<KeyRange> = std::iter::successors(Some(client.locate(b"").range), next).collect();
+    match stream::iter(ranges)
+        .map(Ok)
+        .try_for_each_concurrent(SHARDS_AT_ONCE, raise)
+        .await
+    {
+        Err(RestoreError::Write {
+            source: MutationError::Invalid { .. },
+            ..
+        }) => {
+            progress(
+                "warning: revisions restart, because the cluster version is below 3; restart all watchers"
+                    .to_owned(),
+            );
+            Ok(())
+        }
+        done => done,
+    }
+}
+
+/// The highest revision that the backup has for any key of `range`.
+fn backed_up(chain: &Chain, range: &KeyRange) -> u64 {
+    let is_before = |key: &Bytes, end: &Bytes| end.is_empty() || key < end;
+    let overlapping = chain
+        .shards()
+        .iter()
+        .filter(|shard| is_before(&shard.start, &range.end) && is_before(&range.start, &shard.end));
+    overlapping.map(|shard| shard.revision).max().unwrap_or(0)
+}
+
+async fn skip(client: &Client, key: &Bytes, revision: u64) -> Result<(), MutationError> {
+    let started = Instant::now();
+    loop {
+        match client.skip_revisions(key.clone(), revision).await {
+            Err(MutationError::Invalid { .. }) if started.elapsed() < ADOPTION_TIMEOUT => {
+                tokio::time::sleep(RETRY_PAUSE).await
+            }
+            done => return done.map(drop),
+        }
+    }
+}

@@ -1,0 +1,110 @@
+//! Resources that can run out, with their limits, and Prometheus' standard process metrics.
+
+use std::time::Duration;
+
+use rustix::time::{ClockId, clock_gettime};
+
+use super::families::Families;
+use crate::host::{Host, open_files_max};
+use crate::{log_writer, memory};
+
+pub(super) fn collect(host: &Host, into: &mut Families) {
+    let (config, connections) = (host.config(), host.connections().counts());
+    let evicted = host
+        .shards()
+        .iter()
+        .map(|local| local.store.evicted_sessions())
+        .sum();
+    let gauges = [
+        (
+            "godwit_connections",
+            "Open inbound connections.",
+            connections.open as u64,
+        ),
+        (
+            "godwit_connections_max",
+            "Connections above which new clients are refused.",
+            connections.limit as u64,
+        ),
+        (
+            "godwit_memory_used_bytes",
+            "Anonymous resident memory, on which NOMEMORY is based.",
+            host.shared.memory.own().0.used_bytes,
+        ),
+        (
+            "godwit_memory_max_bytes",
+            "The setting limits.memory_bytes_max; 0 is unlimited.",
+            config.limits.memory_bytes_max,
+        ),
+        (
+            "godwit_watches_max",
+            "The setting watch.host_watches_max.",
+            config.watch.host_watches_max,
+        ),
+        (
+            "godwit_sessions_evicted",
+            "Recently evicted sessions whose ids are still blocked.",
+            evicted,
+        ),
+    ];
+    for (name, help, value) in gauges {
+        into.gauge(name, help, &[], value as f64);
+    }
+    into.counter(
+        "godwit_connections_over_limit_total",
+        "Connections that arrived at the limit.",
+        &[],
+        connections.over_limit as f64,
+    );
+    into.counter(
+        "godwit_log_lines_dropped_total",
+        "Log lines dropped because standard error was not read.",
+        &[],
+        log_writer::dropped_lines() as f64,
+    );
+    process(host, into);
+}
+
+fn process(host: &Host, into: &mut Families) {
+    let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    into.counter(
+        "process_cpu_seconds_total",
+        "User and system CPU time.",
+        &[],
+        cpu.as_secs_f64(),
+    );
+    into.gauge(
+        "process_start_time_seconds",
+        "Start time since the Unix epoch.",
+        &[],
+        super::metrics::seconds(host.shared.started_ms),
+    );
+    into.gauge(
+        "process_max_fds",
+        "Limit of open files.",
+        &[],
+        open_files_max() as f64,
+    );
+    if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
+        into.gauge(
+            "process_open_fds",
+            "Open file descriptors.",
+            &[],
+            open.count() as f64,
+        );
+    }
+    if let Some(usage) = memory::usage() {
+        into.gauge(
+            "process_resident_memory_bytes",
+            "Resident memory.",
+            &[],
+            usage.resident as f64,
+        );
+        into.gauge(
+            "process_virtual_memory_bytes",
+            "Virtual memory.",
+            &[],
+            usage.mapped as f64,
+        );
+    }
+}

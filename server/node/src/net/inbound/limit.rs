@@ -1,0 +1,292 @@
+//! The limit on client connections, and a reserve beyond it for peers and operators.
+//!
+//! Every connection is accepted, because only its first request shows who is calling. One that arrives at the
+//! limit goes into the reserve, where client requests are refused. A full reserve closes its least important
+//! connection, the oldest among equals, so no flood can keep a peer or an operator out.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
+
+use super::accept::Listener;
+
+/// Evicted connections that may still be open before accepting pauses.
+const CLOSING_MAX: usize = 16;
+const CLOSING_PAUSE: Duration = Duration::from_millis(1);
+
+/// A client request arrived on a connection beyond the limit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "too many connections: this host allows {limit} (set by limits.connections_max and its limit of open files)"
+)]
+pub struct TooManyConnections {
+    limit: usize,
+}
+
+/// Who uses a connection, least important first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Rank {
+    Client,
+    Operator,
+    Peer,
+}
+
+/// The connections of all of a host's listeners. A cheap handle.
+#[derive(Debug, Clone, Default)]
+pub struct ConnectionLimit(Arc<Mutex<State>>);
+
+/// Counts for metrics.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct ConnectionCounts {
+    pub(crate) open: usize,
+    pub(crate) limit: usize,
+    /// Connections that arrived at the limit.
+    pub(crate) over_limit: u64,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    counts: ConnectionCounts,
+    reserve_max: usize,
+    /// By order of arrival.
+    reserve: BTreeMap<u64, Reserved>,
+}
+
+#[derive(Debug)]
+struct Reserved {
+    remote: SocketAddr,
+    rank: Rank,
+    evicted: CancellationToken,
+}
+
+impl ConnectionLimit {
+    /// Counts the connections of `listener`. Call [`Self::admit_client`] before serving a request on one.
+    pub fn apply<L: Listener>(&self, listener: L) -> impl Listener + use<L> {
+        Limited {
+            listener,
+            limit: self.clone(),
+        }
+    }
+
+    /// Whether the connection from `remote` may serve a client. It leaves the reserve once there is room.
+    pub fn admit_client(&self, remote: SocketAddr) -> Result<(), TooManyConnections> {
+        let mut state = self.lock();
+        let has_room = state.has_room();
+        match state.find(remote) {
+            Some((id, _)) if has_room => drop(state.reserve.remove(&id)),
+            // Peers forward their clients' requests.
+            Some((_, reserved)) if reserved.rank < Rank::Peer => {
+                return Err(TooManyConnections {
+                    limit: state.counts.limit,
+                });
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Protects the connection from `remote` against eviction by lower ranks.
+    pub(crate) fn raise(&self, remote: SocketAddr, rank: Rank) {
+        if let Some((_, reserved)) = self.lock().find(remote) {
+            reserved.rank = reserved.rank.max(rank);
+        }
+    }
+
+    /// A lower limit closes nothing.
+    pub(crate) fn resize(&self, limit: usize, reserve_max: usize) {
+        let mut state = self.lock();
+        (state.counts.limit, state.reserve_max) = (limit, reserve_max);
+    }
+
+    pub(crate) fn counts(&self) -> ConnectionCounts {
+        self.lock().counts
+    }
+
+    fn count<S>(&self, stream: S, remote: SocketAddr) -> Counted<S> {
+        let mut state = self.lock();
+        let reserved = (!state.has_room()).then(|| {
+            state.evict_if_full();
+            state.counts.over_limit += 1;
+            let (id, evicted) = (state.counts.over_limit, CancellationToken::new());
+            state.reserve.insert(
+                id,
+                Reserved {
+                    remote,
+                    rank: Rank::Client,
+                    evicted: evicted.clone(),
+                },
+            );
+            (id, Box::pin(evicted.cancelled_owned()))
+        });
+        state.counts.open += 1;
+        Counted {
+            stream,
+            limit: self.clone(),
+            reserved,
+        }
+    }
+
+    fn is_draining(&self) -> bool {
+        let state = self.lock();
+        state
+            .reserve
+            .values()
+            .filter(|reserved| reserved.evicted.is_cancelled())
+            .count()
+            >= CLOSING_MAX
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+impl State {
+    fn has_room(&self) -> bool {
+        self.counts.open - self.reserve.len() < self.counts.limit
+    }
+
+    fn find(&mut self, remote: SocketAddr) -> Option<(u64, &mut Reserved)> {
+        self.reserve
+            .iter_mut()
+            .map(|(id, reserved)| (*id, reserved))
+            .rfind(|(_, reserved)| reserved.remote == remote)
+    }
+
+    fn evict_if_full(&self) {
+        let live = self
+            .reserve
+            .values()
+            .filter(|reserved| !reserved.evicted.is_cancelled());
+        let count = live.clone().count();
+        if count >= self.reserve_max {
+            // The newest quarter has not had the time to show its rank.
+            let settled = live.take(count - count / 4);
+            if let Some(least) = settled.min_by_key(|reserved| reserved.rank) {
+                least.evicted.cancel();
+            }
+        }
+    }
+}
+
+struct Limited<L> {
+    listener: L,
+    limit: ConnectionLimit,
+}
+
+impl<L: Listener> Listener for Limited<L> {
+    type Stream = Counted<L::Stream>;
+
+    async fn accept(&mut self) -> io::Result<(Self::Stream, SocketAddr)> {
+        while self.limit.is_draining() {
+            tokio::time::sleep(CLOSING_PAUSE).await;
+        }
+        let (stream, remote) = self.listener.accept().await?;
+        Ok((self.limit.count(stream, remote), remote))
+    }
+}
+
+/// A stream that is counted while it lives, and fails once it is evicted.
+struct Counted<S> {
+    stream: S,
+    limit: ConnectionLimit,
+    reserved: Option<(u64, Pin<Box<WaitForCancellationFutureOwned>>)>,
+}
+
+impl<S: Unpin> Counted<S> {
+    fn unless_evicted(&mut self, context: &mut Context<'_>) -> io::Result<Pin<&mut S>> {
+        if let Some((_, evicted)) = &mut self.reserved
+            && evicted.as_mut().poll(context).is_ready()
+        {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(Pin::new(&mut self.stream))
+    }
+}
+
+impl<S> Drop for Counted<S> {
+    fn drop(&mut self) {
+        let mut state = self.limit.lock();
+        state.counts.open -= 1;
+        if let Some((id, _)) = &self.reserved {
+            state.reserve.remove(id);
+        }
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Counted<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.unless_evicted(context)?.poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Counted<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.unless_evicted(context)?.poll_write(context, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.unless_evicted(context)?.poll_write_vectored(context, parts)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncWriteExt, sink};
+
+    use super::*;
+
+    fn from(port: u16) -> SocketAddr {
+        ([127, 0, 0, 1], port).into()
+    }
+
+    #[tokio::test]
+    async fn a_flood_evicts_neither_admitted_clients_nor_peers() {
+        let limit = ConnectionLimit::default();
+        limit.resize(1, 4);
+        let mut admitted = limit.count(sink(), from(1));
+        let mut peer = limit.count(sink(), from(2));
+        limit.raise(from(2), Rank::Peer);
+        let mut flood: Vec<_> = (3..=20).map(|port| limit.count(sink(), from(port))).collect();
+        assert!(admitted.write_u8(0).await.is_ok() && peer.write_u8(0).await.is_ok());
+        assert!(flood[0].write_u8(0).await.is_err());
+        assert_eq!(limit.admit_client(from(20)), Err(TooManyConnections { limit: 1 }));
+
+        drop(admitted);
+        assert_eq!(limit.admit_client(from(20)), Ok(()));
+        assert!(limit.admit_client(from(19)).is_err());
+        drop((peer, flood));
+        assert_eq!(limit.counts().open, 0);
+    }
+}

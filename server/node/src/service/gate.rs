@@ -1,0 +1,101 @@
+//! Middleware that applies the connection limit by service, and marks operators' answers that may be stale.
+
+use std::net::SocketAddr;
+use std::task::{Context, Poll};
+
+use client::{AdminClient, BoxFuture};
+use http::{HeaderValue, Request, Response, StatusCode, header};
+use tonic::Status;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use crate::host::Host;
+use crate::net::{Rank, TooManyConnections};
+
+/// Path prefixes that are served beyond the connection limit.
+const EXEMPT: [(&str, Rank); 9] = [
+    ("/godwit.peer.", Rank::Peer),
+    ("/godwit.control.", Rank::Peer),
+    ("/godwit.v1.Admin/", Rank::Operator),
+    ("/godwit.v1.PlacementAdmin/", Rank::Operator),
+    ("/godwit.v1.Overview/", Rank::Operator),
+    ("/godwit.v1.Inspect/", Rank::Operator),
+    ("/grpc.health.", Rank::Operator),
+    ("/grpc.reflection.", Rank::Client),
+    ("/godwit.v1.Kv/ShardMap", Rank::Client),
+];
+
+/// The layer for a gRPC server whose listener is counted by [`Host::connections`].
+#[derive(Clone, Debug)]
+pub struct GateLayer(pub Host);
+
+impl<S> Layer<S> for GateLayer {
+    type Service = Gate<S>;
+
+    fn layer(&self, inner: S) -> Gate<S> {
+        Gate {
+            host: self.0.clone(),
+            inner,
+        }
+    }
+}
+
+/// See [`GateLayer`].
+#[derive(Clone, Debug)]
+pub struct Gate<S> {
+    host: Host,
+    inner: S,
+}
+
+impl<S> Service<Request<Body>> for Gate<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>>,
+    S::Future: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let path = request.uri().path();
+        let exempt = EXEMPT
+            .into_iter()
+            .find_map(|(prefix, rank)| path.starts_with(prefix).then_some(rank));
+        if let Some(remote) = request.extensions().get::<SocketAddr>() {
+            if let Some(rank) = exempt {
+                self.host.connections().raise(*remote, rank);
+            } else if let Err(full) = self.host.connections().admit_client(*remote) {
+                let response = refusal(&request, full);
+                return Box::pin(async { Ok(response) });
+            }
+        }
+        let call = self.inner.call(request);
+        if exempt != Some(Rank::Operator) {
+            return Box::pin(call);
+        }
+        let (host, began) = (self.host.clone(), self.host.uptime());
+        Box::pin(async move {
+            let mut response = call.await?;
+            if host.shared.quorums.was_placement_stale_since(began) {
+                response
+                    .headers_mut()
+                    .insert(AdminClient::STALE_METADATA, HeaderValue::from_static("true"));
+            }
+            Ok(response)
+        })
+    }
+}
+
+fn refusal(request: &Request<Body>, full: TooManyConnections) -> Response<Body> {
+    let content_type = request.headers().get(header::CONTENT_TYPE);
+    if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+        return Status::resource_exhausted(full.to_string()).into_http();
+    }
+    let mut response = Response::new(Body::new(full.to_string()));
+    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
+    response
+}
