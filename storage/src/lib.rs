@@ -14,6 +14,7 @@
 
 mod bulk;
 pub mod clock;
+mod counter;
 pub mod disk;
 pub mod engine;
 pub mod failpoint;

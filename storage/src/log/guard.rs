@@ -19,6 +19,7 @@ use std::path::Path;
 
 use super::error::OpenLogError;
 use super::index::LogGroup;
+use crate::counter::COUNTER_MAX;
 use crate::disk::{BlockFile, Disk, OpenMode};
 
 /// The longest time between a commit and the guard's write while the writer runs, in milliseconds.
@@ -132,7 +133,8 @@ fn read_slot(file: &dyn BlockFile, slot: u64) -> Result<Option<(u64, Guarded)>, 
     let Some(crc) = bytes.get(end..end + CRC_BYTES) else {
         return Ok(None);
     };
-    if crc32c::crc32c(&bytes[..end]).to_be_bytes() != crc {
+    if crc32c::crc32c(&bytes[..end]).to_be_bytes() != crc || u64::from_be_bytes(field(head, 16)) > COUNTER_MAX
+    {
         return Ok(None);
     }
     let votes = bytes[HEAD_BYTES..end]

@@ -31,6 +31,7 @@ use bytes::Bytes;
 
 use super::error::OpenLogError;
 use super::record::{HEADER_BYTES, row_bytes_at};
+use crate::counter::COUNTER_MAX;
 
 /// The format of a segment without a salt.
 const PLAIN_FORMAT: u16 = 1;
@@ -111,7 +112,7 @@ fn read_head(image: &[u8], first: u64) -> Result<Salt, OpenLogError> {
         FORMAT => (crc32c::crc32c(&head[..32]) == u32_at(head, 32)).then(|| Salt::at(head, 24)),
         _ => Some(Salt::NONE),
     };
-    salt.filter(|_| u64_at(head, 12) == first)
+    salt.filter(|_| u64_at(head, 12) == first && (1..=COUNTER_MAX).contains(&first))
         .ok_or(OpenLogError::NotALog)
 }
 

@@ -21,6 +21,7 @@
 use bytes::Bytes;
 
 use super::index::LogGroup;
+use crate::counter::COUNTER_MAX;
 use crate::seeded_bug;
 
 /// The format of records that this program writes, and the newest it reads.
@@ -99,6 +100,10 @@ impl Record {
             (FORMAT, Some(kind)) => kind,
             _ => return Err(DecodeRecordError::UnknownKind(header[1])),
         };
+        // A truncation may name any index: nothing counts on from it.
+        if kind != Kind::Truncated && u64_at(header, 16) > COUNTER_MAX {
+            return Err(DecodeRecordError::Header);
+        }
         let payload = row.slice(HEADER_BYTES..);
         // Seeded bug B19: as in the shard's records, the payload's checksum is not looked at.
         let verifies =

@@ -117,7 +117,7 @@ pub(super) fn write_sessions(
 
 /// The checkpoint in a view.
 pub(crate) fn read_checkpoint(view: &ReadView) -> Result<CheckpointBody, OpenShardError> {
-    read_meta(view, Kind::Checkpoint, CHECKPOINT_KEY)
+    Ok(read_meta::<CheckpointBody>(view, Kind::Checkpoint, CHECKPOINT_KEY)?.validated()?)
 }
 
 /// Reads and verifies the whole file of `owner`.
@@ -296,9 +296,14 @@ fn load_rows(
     arrivals: &mut Arrivals,
 ) -> Result<u64, OpenShardError> {
     let (mut count, mut bytes) = (0, 0);
+    let mut previous = Bytes::new();
     for stored in rows.all()? {
         let (row_key, record) = stored?;
         count += 1;
+        if std::mem::replace(&mut previous, row_key.clone()) >= row_key {
+            let why = format!("the row {row_key:?} is out of order");
+            return Err(OpenShardError::Corrupt(why));
+        }
         let (revision, key) = match split_row_key(&row_key) {
             Some(_) if !checkpoint.owns_row(&row_key) => continue,
             Some((revision, key)) if revision <= checkpoint.revision => (revision, key),

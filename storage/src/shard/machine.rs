@@ -32,6 +32,7 @@ use super::mvcc::values::StoredValues;
 use super::record::{LimitsBody, Row};
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::transaction::Acted;
+use crate::counter::COUNTER_MAX;
 use crate::seeded_bug;
 
 /// The highest revision to skip to: JSON readers keep integers exact up to 2^53.
@@ -463,7 +464,7 @@ impl State {
         let (key, before) = self.keys.succeed(key, |before| {
             if let Some(before) = before.filter(|head| head.is_live()) {
                 row.create_revision = before.create_revision;
-                row.version = before.version + 1;
+                row.version = before.version.saturating_add(1);
             }
             Head::new(revision, &row)
         });
@@ -548,8 +549,12 @@ impl State {
         if new_group.r#gen <= self.range.r#gen {
             return self.refused(Refusal::StaleRange);
         }
+        let revision = self.revision.saturating_add(new_group.revisions_skipped);
+        if revision.max(new_group.r#gen) > COUNTER_MAX {
+            return self.refused(Refusal::Invalid);
+        }
         self.range.r#gen = new_group.r#gen;
-        self.revision = self.revision.saturating_add(new_group.revisions_skipped);
+        self.revision = revision;
         self.retention.forget(self.revision);
         self.executed(done(true))
     }

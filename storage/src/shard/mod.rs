@@ -46,6 +46,7 @@ mod snapshot;
 pub mod store;
 mod transaction;
 mod upkeep;
+mod validate;
 
 pub use checkpoint::{Capture, CaptureError, CheckpointError, CheckpointReport};
 pub use command::{

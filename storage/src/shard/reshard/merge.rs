@@ -267,7 +267,7 @@ impl State {
 
     /// Whether a batch has an effect on a frozen shard.
     pub(in crate::shard) fn is_thawed_by(&self, batch: &crate::shard::command::Batch) -> bool {
-        matches!(&batch.merge, Some(MergeStep::Thaw(thaw)) if thaw.r#gen + 1 == self.range.r#gen)
+        matches!(&batch.merge, Some(MergeStep::Thaw(thaw)) if thaw.r#gen.checked_add(1) == Some(self.range.r#gen))
     }
 
     /// Applies an entry to a frozen shard: nothing but the position changes, so that all replicas hold the same whatever

@@ -322,7 +322,7 @@ impl Import {
             });
         }
         self.promised = begin.checkpoint.rows;
-        self.checkpoint = begin.checkpoint;
+        self.checkpoint = begin.checkpoint.validated()?;
         self.stage = Stage::Rows;
         Ok(())
     }
@@ -337,7 +337,7 @@ impl Import {
         }
         self.arrivals.forget(later.floor);
         self.promised = later.rows.saturating_sub(later.dead_rows);
-        self.checkpoint = later;
+        self.checkpoint = later.validated()?;
         Ok(())
     }
 

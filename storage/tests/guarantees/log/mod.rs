@@ -2,6 +2,7 @@
 
 mod damage;
 mod hub;
+mod malformed;
 mod model;
 mod power_cut;
 mod spares;

@@ -6,6 +6,7 @@ mod changes;
 mod exactly_once;
 mod follow;
 mod leases;
+mod malformed;
 mod merges;
 mod power_cut;
 mod rewrite;
