@@ -27,6 +27,10 @@ const FRAME_HEAD: usize = 8;
 const FRAME_BYTES: usize = 1 << 20;
 /// What one pair takes beside its key and value, roughly.
 const PAIR_BYTES: usize = 32;
+/// The limit of a decompressed frame: above [`FRAME_BYTES`] plus the largest pair that a host accepts.
+const DECOMPRESSED_BYTES_MAX: u64 = 64 << 20;
+/// The writer closes a frame at this many versions, even if they are empty.
+const FRAME_VERSIONS_MAX: usize = FRAME_BYTES / PAIR_BYTES;
 const ZSTD_LEVEL: i32 = 3;
 
 /// Why a file cannot be read.
@@ -272,10 +276,7 @@ impl FrameReader {
             let what = "a wrong checksum";
             return Err(FormatError::Damaged { at, what });
         }
-        let frame = decoded(&bytes).ok_or(FormatError::Damaged {
-            at,
-            what: "bytes that cannot be read",
-        })?;
+        let frame = decoded(&bytes).map_err(|what| FormatError::Damaged { at, what })?;
         self.has_ended = frame.end.is_some();
         Ok(Some(frame))
     }
@@ -296,8 +297,28 @@ fn split(head: &[u8]) -> Option<(u32, u32)> {
     Some((number(length)?, number(checksum)?))
 }
 
-fn decoded(bytes: &[u8]) -> Option<Frame> {
-    Frame::decode(&zstd::decode_all(bytes).ok()?[..]).ok()
+/// Counts a [`Frame`]'s versions without allocating: two encoded bytes become a hundred when decoded.
+#[derive(Message)]
+struct FrameOutline {
+    #[prost(message, repeated, tag = "2")]
+    versions: Vec<()>,
+}
+
+/// The error is the `what` of [`FormatError::Damaged`].
+fn decoded(compressed: &[u8]) -> Result<Frame, &'static str> {
+    const UNREADABLE: &str = "bytes that cannot be read";
+    let mut bytes = Vec::new();
+    zstd::Decoder::with_buffer(compressed)
+        .and_then(|decoder| decoder.take(DECOMPRESSED_BYTES_MAX).read_to_end(&mut bytes))
+        .map_err(|_| UNREADABLE)?;
+    if bytes.len() as u64 == DECOMPRESSED_BYTES_MAX {
+        return Err("64 MiB or more of decompressed data");
+    }
+    let outline = FrameOutline::decode(&bytes[..]).map_err(|_| UNREADABLE)?;
+    if outline.versions.len() > FRAME_VERSIONS_MAX {
+        return Err("more than 32768 versions");
+    }
+    Frame::decode(&bytes[..]).map_err(|_| UNREADABLE)
 }
 
 #[cfg(test)]
@@ -414,5 +435,24 @@ mod tests {
         let moved = [&whole[..MAGIC.len()], &whole[second..]].concat();
         std::fs::write(&path, moved).unwrap();
         assert!(matches!(read(&path), Err(FormatError::Damaged { .. })));
+    }
+
+    #[test]
+    fn a_small_frame_cannot_expand_without_limit() {
+        // Both zstd frames and protobuf messages can be concatenated.
+        let repeated = |versions: Vec<KeyValue>, times| {
+            let frame = Frame {
+                versions,
+                ..Frame::default()
+            };
+            let compressed = zstd::encode_all(&frame.encode_to_vec()[..], ZSTD_LEVEL).unwrap();
+            decoded(&compressed.repeat(times)).map(|frame| frame.versions.len())
+        };
+        let large = vec![version("k", &"v".repeat(1 << 20), 1)];
+        assert_eq!(repeated(large.clone(), 49), Ok(49));
+        assert_eq!(repeated(large, 65), Err("64 MiB or more of decompressed data"));
+        let many = vec![KeyValue::default(); FRAME_VERSIONS_MAX];
+        assert_eq!(repeated(many.clone(), 1), Ok(32_768));
+        assert_eq!(repeated(many, 2), Err("more than 32768 versions"));
     }
 }

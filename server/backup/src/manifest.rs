@@ -196,6 +196,10 @@ impl Manifest {
         if manifest.text() != text || manifest.expected_checksum() != manifest.checksum {
             return Err(damaged("its checksum is another".to_owned()));
         }
+        let is_outside = |name: &&str| Path::new(name).file_name() != Some(name.as_ref());
+        if let Some(name) = manifest.names().find(is_outside) {
+            return Err(damaged(format!("{name:?} is not a file in its directory")));
+        }
         Ok(manifest)
     }
 
@@ -363,5 +367,17 @@ mod tests {
             ..manifest()
         };
         assert!(!none.is_gapless());
+    }
+
+    #[test]
+    fn a_file_outside_the_directory_is_refused() {
+        let temp = tempfile::tempdir().unwrap();
+        for name in ["../shard-1.frames", "/shard-1.frames", "..", ""] {
+            let mut outside = manifest();
+            outside.shards[1].file = name.to_owned();
+            outside.write(temp.path()).unwrap();
+            let error = Manifest::read(temp.path()).unwrap_err().to_string();
+            assert!(error.ends_with("is not a file in its directory"), "{error}");
+        }
     }
 }
