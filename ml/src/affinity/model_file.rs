@@ -19,6 +19,8 @@ use crate::window::digest;
 
 const MAGIC: &str = "godwit-model";
 const FORMAT: u32 = 1;
+/// A year. Window numbers are multiplied by the length, which must not overflow.
+const WINDOW_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
 /// What a model was trained on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -243,6 +245,16 @@ impl TrainedModel {
             return Err(corrupt("its checksum or its length is not that of its header"));
         }
         let body: Body = serde_json::from_slice(body).map_err(|error| corrupt(&error.to_string()))?;
+        if !(1..=WINDOW_MS_MAX).contains(&body.span.window_ms) {
+            return Err(corrupt("its window length is not between 1 ms and a year"));
+        }
+        // JSON has no infinity, so such a model could not be saved and read again.
+        let TrainingMetrics {
+            nll, ewma_nll, ece, ..
+        } = body.metrics;
+        if ![nll, ewma_nll, ece].into_iter().all(f32::is_finite) {
+            return Err(corrupt("a metric is not finite"));
+        }
         let misfit = |source| ModelFileError::Misfit {
             path: path.to_path_buf(),
             source,
@@ -379,5 +391,29 @@ mod tests {
                 ..
             })
         ));
+    }
+
+    #[test]
+    fn impossible_numbers_under_a_valid_checksum_are_corrupt() {
+        for (valid, impossible, reason) in [
+            (r#"window_ms":3"#, r#"window_ms":0"#, "window length"),
+            (
+                r#"window_ms":3"#,
+                r#"window_ms":18446744073709551615"#,
+                "window length",
+            ),
+            (r#"ece":0.01"#, r#"ece":1e39"#, "is corrupt"),
+        ] {
+            let body = String::from_utf8(model().body())
+                .unwrap()
+                .replace(valid, impossible);
+            let file = format!(
+                "{MAGIC} 1 {:016x} {}\n{body}",
+                digest(body.as_bytes()),
+                body.len()
+            );
+            let error = read(file.as_bytes()).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
     }
 }
