@@ -1,6 +1,6 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify fix reference dist
+.PHONY: verify fix reference dist fuzz
 
 CARGO_TARGET_DIR ?= target
 
@@ -25,3 +25,7 @@ ifndef BINARY
 	cargo build --locked --profile dist -p server
 endif
 	deploy/package "$(or $(BINARY),$(CARGO_TARGET_DIR)/dist/godwit)" "$(CARGO_TARGET_DIR)/dist"
+
+# Fuzzes each parser for ten minutes, or those in TARGETS. See jepsen/fuzz/README.md.
+fuzz:
+	jepsen/fuzz/run $(TARGETS)
