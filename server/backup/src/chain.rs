@@ -30,7 +30,7 @@ pub enum ChainError {
     #[error("no backup is named")]
     Empty,
     /// The first one goes on from another.
-    #[error("{} is an incremental upon backup {base}: name that folder before it", folder.display())]
+    #[error("{} is an incremental backup based on {base}: list that directory before it", folder.display())]
     NoBase {
         /// The first folder.
         folder: PathBuf,
@@ -38,7 +38,7 @@ pub enum ChainError {
         base: String,
     },
     /// A folder does not go on from the one before it.
-    #[error("{} does not go on from {}: {reason}", folder.display(), before.display())]
+    #[error("{} does not follow {}: {reason}", folder.display(), before.display())]
     Broken {
         /// The folder.
         folder: PathBuf,
@@ -126,7 +126,7 @@ fn follows(base: &Manifest, next: &Manifest) -> Result<(), String> {
         }
         if before.revision != after.after {
             return Err(format!(
-                "shard {} ends at revision {} and goes on after {}",
+                "shard {} ends at revision {} but continues after {}",
                 after.shard_id, before.revision, after.after
             ));
         }

@@ -34,7 +34,7 @@ pub(super) struct Span {
 pub(super) enum ChangesError {
     #[error(transparent)]
     Watch(WatchError),
-    #[error("its home has told nothing for {} s", SILENCE_MAX.as_secs())]
+    #[error("its home has sent nothing for {} s", SILENCE_MAX.as_secs())]
     Silent,
     #[error(transparent)]
     Write(#[from] std::io::Error),

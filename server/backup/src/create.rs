@@ -73,7 +73,7 @@ pub enum CreateError {
         source: io::Error,
     },
     /// The folder is not empty.
-    #[error("{} is not empty: name a new folder, or remove what an interrupted backup left there", folder.display())]
+    #[error("{} is not empty: name a new directory, or remove what an interrupted backup left there", folder.display())]
     NotEmpty {
         /// Which.
         folder: PathBuf,
@@ -91,7 +91,7 @@ pub enum CreateError {
     OtherShards,
     /// A shard has not come to the base's revision.
     #[error(
-        "shard {shard_id} is at revision {revision}, and in the base it was at {base}: this is not what it was"
+        "shard {shard_id} is at revision {revision}, and in the base it was at {base}: its history has diverged"
     )]
     Behind {
         /// Which.
@@ -103,8 +103,9 @@ pub enum CreateError {
     },
     /// An incremental cannot be made: its changes are forgotten.
     #[error(
-        "shard {shard_id} has forgotten changes after revision {after}, where the base ends; the oldest to go on from is \
-         {oldest}. Make a full backup; to make incrementals, make them more often than shards forget \
+        "shard {shard_id} has compacted changes after revision {after}, where the base ends; the oldest revision is \
+         {oldest}. Make a full backup; incremental backups must follow each other within \
+         the retention period \
          (limits.retention_ms, 5 minutes unless set)"
     )]
     Forgotten {
@@ -117,7 +118,7 @@ pub enum CreateError {
     },
     /// A shard forgot what was being read, again and again.
     #[error(
-        "shard {shard_id} forgot what was being read, {ATTEMPTS_MAX} times; the last: {cause}. Shards keep old versions \
+        "shard {shard_id} was compacted during the read, {ATTEMPTS_MAX} times; the last: {cause}. Shards keep old versions \
          for limits.retention_ms (5 minutes unless set), or until `kv compact`: lower --piece-ms, and do not compact \
          during a backup"
     )]
@@ -237,7 +238,7 @@ impl Job<'_> {
                 (Err(_), Some(_)) if job.after.is_some() => return Err(CreateError::OtherShards),
                 (Err(_), Some(next)) => {
                     job.tell(format!(
-                        "is begun again: shard {} has its upper keys now",
+                        "restarting: shard {} has its upper keys now",
                         next.shard_id
                     ));
                     let [lower, upper] = job.cut(next);
@@ -287,7 +288,7 @@ impl Job<'_> {
             None => self.full().await?,
         };
         self.tell(format!(
-            "{} versions, {} bytes, up to revision {revision}",
+            "done at revision {revision} (versions: {}, bytes: {})",
             written.versions, written.data_bytes
         ));
         let revisions = (self.after.unwrap_or(0), revision);
@@ -321,7 +322,7 @@ impl Job<'_> {
         loop {
             match self.pieces().await {
                 Err(CreateError::Overtaken { cause, .. }) if attempt < ATTEMPTS_MAX => {
-                    self.tell(format!("is begun again: {cause}"));
+                    self.tell(format!("restarting: {cause}"));
                     attempt += 1;
                 }
                 ended => return ended,
@@ -337,7 +338,7 @@ impl Job<'_> {
         while let Some(next) = self.piece(rest, revision, &mut writer).await? {
             let now = self.revision().await?;
             self.tell(format!(
-                "{} versions so far, goes on at revision {now}",
+                "{} versions so far, continuing at revision {now}",
                 writer.versions()
             ));
             let read = KeyRange {

@@ -41,10 +41,10 @@ pub enum FormatError {
     #[error("cannot be read: {0}")]
     Io(#[from] io::Error),
     /// It is something else, or of a later version.
-    #[error("does not begin as a file of a backup that this program can read")]
+    #[error("is not a backup file in a supported format")]
     Foreign,
     /// It ends too early.
-    #[error("is cut off: the frame at byte {at} is not whole, or the last one is missing")]
+    #[error("is cut off: the frame at byte {at} is incomplete, or the last one is missing")]
     Cut {
         /// Where the frame begins.
         at: u64,

@@ -100,7 +100,7 @@ pub struct Run {
 #[non_exhaustive]
 pub enum ManifestError {
     /// There is none.
-    #[error("{} is no backup: it has no {NAME}. A backup that was interrupted has none; make it again", folder.display())]
+    #[error("{} is not a backup: it has no {NAME}. A backup that was interrupted has none; make it again", folder.display())]
     Missing {
         /// The folder.
         folder: PathBuf,
@@ -194,7 +194,7 @@ impl Manifest {
         }
         let manifest: Self = serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         if manifest.text() != text || manifest.expected_checksum() != manifest.checksum {
-            return Err(damaged("its checksum is another".to_owned()));
+            return Err(damaged("its checksum does not match".to_owned()));
         }
         let is_outside = |name: &&str| Path::new(name).file_name() != Some(name.as_ref());
         if let Some(name) = manifest.names().find(is_outside) {

@@ -54,7 +54,7 @@ pub enum RestoreError {
     /// The cluster has keys. Nothing was written.
     #[error(
         "the cluster is not empty: it has a key \"{key}\". With --into-non-empty the backup's pairs replace those of the same \
-         keys, and other keys stay; so is a restore repeated that was interrupted"
+         keys, and other keys stay; use it to repeat an interrupted restore"
     )]
     NotEmpty {
         /// One of its keys.
@@ -115,7 +115,7 @@ pub async fn restore(
         .map(Ok)
         .try_for_each_concurrent(SHARDS_AT_ONCE, write)
         .await?;
-    progress("holds the cluster against the backup".to_owned());
+    progress("comparing the cluster with the backup".to_owned());
     let compared = shards().map(|shard| restore.compare(shard));
     let compared: Vec<Compared> = compared.buffered(SHARDS_AT_ONCE).try_collect().await?;
     let mut total = Compared::default();
@@ -172,7 +172,7 @@ impl Restore<'_> {
         }
         let written = self.written.fetch_add(1, Ordering::Relaxed) + 1;
         if written.is_multiple_of(PAIRS_A_LINE) {
-            (self.progress)(format!("{written} pairs written"));
+            (self.progress)(format!("keys written: {written}"));
         }
         Ok(())
     }

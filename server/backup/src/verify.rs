@@ -41,7 +41,11 @@ pub struct Faults {
 
 impl fmt::Display for Faults {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "not a whole backup: {}", self.named.join("\n  "))?;
+        write!(
+            f,
+            "the backup is damaged or incomplete: {}",
+            self.named.join("\n  ")
+        )?;
         match self.more {
             0 => Ok(()),
             more => write!(f, "\n  and {more} more"),
@@ -147,7 +151,7 @@ fn check_file(path: &Path, shard: &Shard) -> Result<(), String> {
         }
     }
     if reader.at() != shard.file_bytes || reader.crc32c() != shard.crc32c {
-        return Err("is whole, but not the file that the manifest speaks of".to_owned());
+        return Err("is intact, but does not match the manifest".to_owned());
     }
     Ok(())
 }
@@ -304,8 +308,8 @@ mod tests {
             ("versions", |shard| shard.versions += 1),
             ("deletions", |shard| shard.deletions += 1),
             ("bytes", |shard| shard.data_bytes -= 1),
-            ("not the file", |shard| shard.file_bytes += 1),
-            ("not the file", |shard| shard.crc32c ^= 1),
+            ("does not match the manifest", |shard| shard.file_bytes += 1),
+            ("does not match the manifest", |shard| shard.crc32c ^= 1),
             ("other runs", |shard| shard.runs[0].offset += 1),
             ("leads to revision 9", |shard| shard.revision = 10),
             ("cover all keys", |shard| shard.start = "a".into()),
@@ -342,6 +346,6 @@ mod tests {
         std::fs::remove_file(temp.path().join(file_name(1))).unwrap();
         assert!(fault(temp.path()).contains("shard-1.frames"));
         std::fs::remove_file(temp.path().join("manifest.json")).unwrap();
-        assert!(fault(temp.path()).contains("is no backup"));
+        assert!(fault(temp.path()).contains("is not a backup"));
     }
 }

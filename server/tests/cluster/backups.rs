@@ -160,7 +160,7 @@ async fn each_shard_is_as_it_was_at_its_revision_while_it_is_written() {
     let refused = refusal(&cluster, &["create", &late, "--incremental-from", &idle]);
     assert!(refused.contains("Make a full backup"), "{refused}");
     let refused = refusal(&cluster, &["verify", &late]);
-    assert!(refused.contains("is no backup"), "interrupted: {refused}");
+    assert!(refused.contains("is not a backup"), "interrupted: {refused}");
     let refused = refusal(&cluster, &["create", &late]);
     assert!(refused.contains("is not empty"), "{refused}");
 }
@@ -272,7 +272,7 @@ async fn a_backup_is_restored_into_a_cluster_of_another_size() {
         flip(&path, middle.min(200));
     }
     let refused = refusal(&target, &["restore", &next]);
-    assert!(refused.contains("name that folder before it"), "{refused}");
+    assert!(refused.contains("list that directory before it"), "{refused}");
 
     let held = |pairs: Vec<KeyValue>| -> BTreeMap<_, _> {
         let pairs = pairs.into_iter().map(|pair| (pair.key, (pair.value, pair.lease)));
