@@ -475,7 +475,7 @@ impl AdminClient {
             .await
     }
 
-    async fn ask_service<R, F>(
+    pub(crate) async fn ask_service<R, F>(
         &self,
         endpoint: &str,
         limit: Duration,

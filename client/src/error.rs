@@ -19,7 +19,7 @@ pub enum ConnectError {
         message: String,
     },
     /// No endpoint answered with a shard map before the deadline.
-    #[error("no endpoint has answered with a shard map after {attempts} attempts; the last: {cause}")]
+    #[error("no endpoint has answered with a shard map after {attempts} attempts: {cause}")]
     Unreachable {
         /// Rounds over all endpoints.
         attempts: u32,
@@ -45,7 +45,7 @@ pub enum ConnectError {
 #[non_exhaustive]
 pub enum ReadError {
     /// The deadline passed.
-    #[error("the deadline passed after {attempts} attempts; the last: {cause}")]
+    #[error("the deadline passed after {attempts} attempts: {cause}")]
     Deadline {
         /// Attempts made.
         attempts: u32,
@@ -53,7 +53,7 @@ pub enum ReadError {
         cause: String,
     },
     /// The limit of attempts was reached before the deadline.
-    #[error("given up after {attempts} attempts; the last: {cause}")]
+    #[error("failed after {attempts} attempts: {cause}")]
     Unavailable {
         /// Attempts made.
         attempts: u32,
@@ -103,7 +103,7 @@ pub enum ReadError {
 #[non_exhaustive]
 pub enum MutationError {
     /// The deadline passed. The mutation certainly did not take effect.
-    #[error("the deadline passed after {attempts} attempts, without effect; the last: {cause}")]
+    #[error("the deadline passed after {attempts} attempts, without effect: {cause}")]
     Deadline {
         /// Attempts made.
         attempts: u32,
@@ -111,7 +111,7 @@ pub enum MutationError {
         cause: String,
     },
     /// The limit of attempts was reached before the deadline. The mutation certainly did not take effect.
-    #[error("given up after {attempts} attempts, without effect; the last: {cause}")]
+    #[error("failed after {attempts} attempts, without effect: {cause}")]
     Unavailable {
         /// Attempts made.
         attempts: u32,
@@ -120,7 +120,7 @@ pub enum MutationError {
     },
     /// The mutation was sent, and whether it took effect is not known. It may still do so after this error, once at
     /// most; this client will not send it again.
-    #[error("unknown outcome after {attempts} attempts; the last: {cause}")]
+    #[error("unknown outcome after {attempts} attempts: {cause}")]
     UnknownOutcome {
         /// Attempts made.
         attempts: u32,
@@ -130,7 +130,7 @@ pub enum MutationError {
     /// The mutation was sent without an answer, and by the time of the retry the shard had forgotten the session, and
     /// with it whether the mutation took effect. Happens to a client that hangs for longer than a session lives without
     /// it: ten minutes, or one where more clients write to the shard than it has sessions for.
-    #[error("the session expired with the outcome unknown after {attempts} attempts; the last: {cause}")]
+    #[error("the session expired with the outcome unknown after {attempts} attempts: {cause}")]
     SessionExpired {
         /// Attempts made.
         attempts: u32,
@@ -203,7 +203,7 @@ pub enum AdminError {
         message: String,
     },
     /// No endpoint could be reached, or none could serve the call. It had no effect.
-    #[error("no endpoint could serve the call; the last: {cause}")]
+    #[error("no endpoint could serve the call: {cause}")]
     Unreachable {
         /// What the last endpoint came to.
         cause: String,

@@ -383,7 +383,7 @@ impl Lease {
 
     fn unconfirmed(&self) -> MutationError {
         let message = format!(
-            "lease {} may have ended: nobody has confirmed for {:?} that it was kept",
+            "lease {} may have ended: no renewal was confirmed for {:?}",
             self.id, self.ttl
         );
         MutationError::NoLease { message }

@@ -26,6 +26,7 @@ mod dispatch;
 mod error;
 mod granted;
 mod hints;
+mod inspect;
 mod lease;
 mod link;
 mod operation;

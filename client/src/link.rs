@@ -376,7 +376,7 @@ impl State {
     /// Answers a request in the host's place, which could not even read it.
     fn refuse(&mut self, queued: &Queued, bytes_max: usize) {
         let cause = format!(
-            "the request has {} bytes, the host takes {bytes_max}",
+            "the request has {} bytes; the host's limit for a whole request is {bytes_max}",
             queued.bytes
         );
         if let Some(waiter) = self.waiters.remove(&queued.request.id) {

@@ -81,7 +81,7 @@ impl Scan {
 
     async fn read_page(&mut self, rest: KeyRange) -> Result<(), ReadError> {
         if self.revision > 0 && self.has_left_shard {
-            let message = "the range goes on in another shard, and a revision is of one shard".to_owned();
+            let message = "the range extends into another shard, but revisions are per shard".to_owned();
             return Err(ReadError::Invalid { message });
         }
         let page_pairs = self.client.config().limits.scan_page_pairs.max(1);

@@ -75,6 +75,10 @@ impl From<proto::Error> for Setback {
         };
         let cause = match error.message.as_str() {
             "" => name.to_owned(),
+            // The public error names the kind of a refusal.
+            message if matches!(kind, Kind::Refused(refusal) if refusal != Refusal::Incompatible) => {
+                message.to_owned()
+            }
             message => format!("{name}: {message}"),
         };
         Self { kind, cause }

@@ -26,7 +26,7 @@ pub(crate) async fn connected(address: &str, shared: &Arc<Shared>) -> Result<Cha
     let connecting = endpoint.connect_with_connector(tower::service_fn(dialer(address, shared)));
     connecting
         .await
-        .map_err(|error| Setback::host_failed(format!("{address}: {}", chain(&error))))
+        .map_err(|error| Setback::host_failed(format!("{address}: {}", root_cause(&error))))
 }
 
 /// Completes when the host answers a health check in any way, or the connection fails.
@@ -79,17 +79,12 @@ pub(crate) async fn dial(address: &str, shared: &Shared) -> io::Result<Box<dyn B
 /// A status with what caused it: tonic's own text says no more than "transport error".
 pub(crate) fn describe(status: &Status) -> String {
     match status.source() {
-        Some(source) => format!("{}: {}", status.message(), chain(source)),
+        Some(source) => root_cause(source),
         None => format!("{:?}: {}", status.code(), status.message()),
     }
 }
 
-fn chain(error: &(dyn Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut next = error.source();
-    while let Some(cause) = next {
-        text = format!("{text}: {cause}");
-        next = cause.source();
-    }
-    text
+/// The layers above it only repeat it, or add "transport error".
+fn root_cause(error: &(dyn Error + 'static)) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }

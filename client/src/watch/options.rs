@@ -152,7 +152,7 @@ pub enum WatchError {
     },
     /// Not every shard of the range could be watched before the deadline, or one had no quorum for that long. A new
     /// watch can resume from the position.
-    #[error("not watching before the deadline; the last: {cause}")]
+    #[error("the range could not be watched before the deadline: {cause}")]
     Deadline {
         /// What the last attempt came to.
         cause: String,

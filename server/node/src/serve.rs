@@ -36,7 +36,13 @@ use crate::steps::StepLayer;
 use crate::trace;
 
 const ABORT_AT: &str = "GODWIT_ABORT_AT";
-const NOT_CONFIGURATION: [&str; 3] = [ABORT_AT, "GODWIT_CONFIG", "GODWIT_CONNECT"];
+const NOT_CONFIGURATION: [&str; 5] = [
+    ABORT_AT,
+    "GODWIT_CONFIG",
+    "GODWIT_CONNECT",
+    "GODWIT_LOCK_KEY",
+    "GODWIT_LOCK_REVISION",
+];
 /// Names a bug to turn on. A build that holds none refuses the variable, as it does any that it does not know.
 const BUG: Option<&str> = if cfg!(feature = "seeded-bugs") {
     Some(seeded_bug::VARIABLE)
@@ -95,6 +101,7 @@ pub async fn run(config: HostConfig) -> Result<(), ServeError> {
             "a seeded bug is turned on: this host will lose data or serve wrong answers"
         );
     }
+
     if let Some(path) = &config.balancer.model_file {
         match ml::TrainedModel::load_for(WindowLength::from_ms(config.profiler.window_ms), path) {
             // The cluster may keep a model of its own by now.
@@ -104,6 +111,7 @@ pub async fn run(config: HostConfig) -> Result<(), ServeError> {
             loaded => drop(loaded?),
         }
     }
+    check_balancer_files(&config)?;
     let listener = listen(&config.listen).await?;
     let monitored = match &config.monitoring.listen {
         Some(address) => Some(listen(address).await?),
@@ -136,6 +144,27 @@ pub async fn run(config: HostConfig) -> Result<(), ServeError> {
 fn print_address(address: &str) {
     let line = format!("godwit serves at {address}\n");
     std::thread::spawn(move || io::Write::write_all(&mut io::stdout(), line.as_bytes()));
+}
+
+/// Only the controller reads these files, so a mistake would otherwise show long after the start.
+fn check_balancer_files(config: &HostConfig) -> Result<(), ServeError> {
+    let balancer = &config.balancer;
+    if let Some(path) = &balancer.rtt_matrix {
+        read_rtt_matrix(path)?;
+    }
+
+    for (what, path) in [
+        ("balancer.history", &balancer.history),
+        ("balancer.history_zones", &balancer.history_zones),
+    ] {
+        if let Some(path) = path
+            && let Err(error) = std::fs::metadata(path)
+        {
+            let source = io::Error::other(format!("cannot read {}: {error}", path.display()));
+            return Err(ServeError::System { what, source });
+        }
+    }
+    Ok(())
 }
 
 async fn listen(address: &str) -> Result<TcpListener, ServeError> {

@@ -87,7 +87,7 @@ async fn a_client_of_another_cluster_and_oversize_pairs_are_refused() {
     });
     let oversize = oversize.unwrap_err();
     assert!(
-        matches!(&oversize, client::MutationError::TooLarge { message } if message.contains("the host takes")),
+        matches!(&oversize, client::MutationError::TooLarge { message } if message.contains("the host's limit")),
         "{oversize}"
     );
     others.unwrap();

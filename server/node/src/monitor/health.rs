@@ -10,14 +10,14 @@ use crate::host::Host;
 
 /// One thing that readiness rests on.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Check {
-    pub(super) name: &'static str,
+pub(crate) struct Check {
+    pub(crate) name: &'static str,
     /// What is wrong, if anything.
-    pub(super) problem: Option<String>,
+    pub(crate) problem: Option<String>,
 }
 
 /// All that readiness rests on.
-pub(super) fn checks(host: &Host) -> Vec<Check> {
+pub(crate) fn checks(host: &Host) -> Vec<Check> {
     let check = |name, problem| Check { name, problem };
     vec![
         check("running", stopping(host)),

@@ -60,7 +60,7 @@ impl Metrics {
 }
 
 /// Everything that a host tells, in Prometheus' text format.
-pub(super) fn text(host: &Host) -> prometheus::Result<Vec<u8>> {
+pub(crate) fn text(host: &Host) -> prometheus::Result<Vec<u8>> {
     let mut families = Families::default();
     health::collect(host, &mut families);
     resources::collect(host, &mut families);

@@ -21,5 +21,6 @@ mod trust;
 
 pub(crate) use disk::MeasuredDisk;
 pub(crate) use endpoint::serve;
-pub(crate) use metrics::Metrics;
+pub(crate) use health::checks;
+pub(crate) use metrics::{Metrics, text as metrics_text};
 pub(crate) use requests::{RequestLoad, RequestMetrics};

@@ -4,6 +4,7 @@ mod admin;
 mod control;
 mod data;
 mod gate;
+mod inspect;
 mod load;
 mod reshape;
 mod usage;
@@ -53,6 +54,7 @@ pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router<Stack
         .layer(GateLayer(host.clone()))
         .add_service(PeerService::server(host.shared.raft.clone()))
         .add_service(control::ControlService::server(host.clone()))
+        .add_service(inspect::server(host.clone()))
         .add_service(admin::rules::server(host.clone()))
         .add_service(kv.server())
         .add_service(data::watch::WatchService::server(host.clone()))

@@ -106,7 +106,7 @@ fn no_space(host: &Host) -> Option<Alarm> {
         replica_id: 0,
         since_ms: since_ms?,
         detail: format!(
-            "{} bytes are taken {quota}; {} are free on the disk, of which {} are to stay free",
+            "{} bytes are used {quota}; {} are free on the disk, and the minimum is {}",
             look.used_bytes, look.free_bytes, config.free_bytes_min
         ),
     })

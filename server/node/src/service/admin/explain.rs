@@ -36,7 +36,12 @@ pub(in crate::service) fn explained(
         .blocked
         .iter()
         .filter(|blocked| blocked.shard == account.shard);
-    let scores = account.scores.0.iter();
+    let is_member = |id: HostId| {
+        state
+            .host(id)
+            .is_some_and(|host| host.state != placement::HostState::Removed)
+    };
+    let scores = account.scores.0.iter().filter(|(host, _)| is_member(**host));
     Some(ExplainReply {
         shard_id: account.shard.0,
         window: account.window.0,
@@ -46,7 +51,12 @@ pub(in crate::service) fn explained(
         home: account.home.0,
         cost_micros: account.cost_micros,
         homes: account.homes.iter().map(place).collect(),
-        replicas: account.replicas.iter().map(place).collect(),
+        replicas: account
+            .replicas
+            .iter()
+            .filter(|place| is_member(place.host))
+            .map(place)
+            .collect(),
         affinities: scores
             .map(|(host, score_ppm)| HostAffinity {
                 host_id: host.0,

@@ -435,7 +435,7 @@ impl Admin for AdminService {
             false => request.at,
         };
         let at = match at.is_empty() {
-            true => Err("there is no key to split it at: it holds fewer than two".to_owned()),
+            true => Err("the shard has fewer than two keys; name a split key with --at".to_owned()),
             false => Ok(ProposalKind::Split { at: at.to_vec() }),
         };
         self.propose(shard, |_| at, request.reason).await

@@ -39,6 +39,7 @@ pub(crate) struct Lanes {
     reads_by_lease: Arc<Lane<Part>>,
     reads_anywhere: Arc<Lane<Part>>,
     freshness: Freshness,
+    pub(in crate::service) accesses: crate::service::inspect::AccessCounters,
     pub(super) timestamps: Timestamps,
     turns: Mutex<Turns>,
 }
@@ -185,7 +186,7 @@ async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
         part.answer(|request| match outcomes.next() {
             Some(outcome) => {
                 record_mutation(host, local, &part.caller, request, &outcome);
-                reply::mutation(request.id, outcome)
+                super::refusal::explained(request, outcome, &local.store)
             }
             None => reply::error(
                 request.id,

@@ -6,6 +6,7 @@ pub(super) mod fresh;
 pub(super) mod kv;
 pub(super) mod lane;
 pub(super) mod record;
+mod refusal;
 pub(super) mod replies;
 pub(super) mod reply;
 pub(super) mod sessions;

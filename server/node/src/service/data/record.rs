@@ -90,6 +90,7 @@ pub(in crate::service) fn record(
     } else {
         &request.user_id
     };
+    local.lanes.accesses.count(op, bytes);
     let by_lease = !op.is_write() && request.read_mode() == ReadMode::Lease;
     let access = AccessOf {
         shard: local.group.id(),

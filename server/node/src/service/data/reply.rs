@@ -27,8 +27,9 @@ pub(crate) fn not_home(id: u64, home: Option<HostAddress>) -> Reply {
 /// A host with a voter of the shard has no space left.
 pub(crate) fn no_space(id: u64, full: HostId) -> Reply {
     let message = format!(
-        "{full} has no space left: delete something and compact, or raise its storage.quota_bytes or the free space of \
-         its disk"
+        "host {} has no space left: delete something and compact, or raise its storage.quota_bytes or the free space of \
+         its disk",
+        full.0
     );
     error(id, Code::NoSpace, message)
 }
@@ -173,7 +174,7 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
         Refusal::FutureRevision => (Code::FutureRevision, "the revision lies ahead of the shard"),
         Refusal::NoLease => (Code::NoLease, "the shard has no such lease, or it has ended"),
         Refusal::TooManyLeases => (Code::Overloaded, "the shard has as many leases as it may"),
-        Refusal::Invalid => (Code::Invalid, "the mutation makes no sense"),
+        Refusal::Invalid => (Code::Invalid, "the mutation has a missing or invalid field"),
     };
     error(id, code, message)
 }

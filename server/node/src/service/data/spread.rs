@@ -202,7 +202,7 @@ fn refusal(host: &Host, request: &Request) -> Option<Reply> {
             "an operation this host does not know".to_owned(),
         ),
         Some(Op::Get(Get { key, .. }) | Op::History(History { key, .. })) if key.is_empty() => {
-            (Code::Invalid, "an empty key".to_owned())
+            (Code::Invalid, "a key must not be empty".to_owned())
         }
         Some(Op::Mutation(mutation)) if mutation.len() as u64 > limits.batch_bytes_max => (
             Code::TooLarge,

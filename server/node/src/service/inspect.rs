@@ -1,0 +1,153 @@
+//! The `Inspect` service: health, per-shard load, leases and diagnostics of this host alone.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::proto::inspect_server::{Inspect, InspectServer};
+use client::proto::{
+    DiagnosticsReply, FailedCheck, HostHealthReply, HostLeasesReply, InspectRequest, ListedLease,
+    ShardCounters, ShardLeases, ShardLoadsReply,
+};
+use futures_util::future::join_all;
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
+use tonic::{Request, Response, Status};
+
+use crate::host::{Host, LocalShard};
+use crate::{monitor, profiler};
+
+/// Longer than an election with the default settings.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The accesses that a replica has served. Unlike the profiler's counts, these outlive a window.
+#[derive(Default)]
+pub(super) struct AccessCounters {
+    reads: AtomicU64,
+    writes: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl AccessCounters {
+    pub(super) fn count(&self, op: profiler::Op, bytes: usize) {
+        let accesses = if op.is_write() { &self.writes } else { &self.reads };
+        accesses.fetch_add(1, Relaxed);
+        self.bytes.fetch_add(bytes as u64, Relaxed);
+    }
+}
+
+pub(super) struct InspectService {
+    host: Host,
+}
+
+pub(super) fn server(host: Host) -> InspectServer<InspectService> {
+    InspectServer::new(InspectService { host })
+}
+
+#[tonic::async_trait]
+impl Inspect for InspectService {
+    async fn host_health(&self, _: Request<InspectRequest>) -> Result<Response<HostHealthReply>, Status> {
+        let quorum = ("read_index", missing_quorums(&self.host).await);
+        let checks = monitor::checks(&self.host)
+            .into_iter()
+            .map(|check| (check.name, check.problem));
+        let failed = checks.chain([quorum]).filter_map(|(name, problem)| {
+            Some(FailedCheck {
+                name: name.to_owned(),
+                detail: problem?,
+            })
+        });
+        Ok(Response::new(HostHealthReply {
+            failed: failed.collect(),
+        }))
+    }
+
+    async fn shard_loads(&self, _: Request<InspectRequest>) -> Result<Response<ShardLoadsReply>, Status> {
+        let shards = self.host.shards().into_iter().map(|local| ShardCounters {
+            shard_id: local.group.id().0,
+            reads: local.lanes.accesses.reads.load(Relaxed),
+            writes: local.lanes.accesses.writes.load(Relaxed),
+            bytes: local.lanes.accesses.bytes.load(Relaxed),
+        });
+        Ok(Response::new(ShardLoadsReply {
+            uptime_ms: u64::try_from(self.host.uptime().as_millis()).unwrap_or(u64::MAX),
+            shards: shards.collect(),
+        }))
+    }
+
+    async fn host_leases(&self, _: Request<InspectRequest>) -> Result<Response<HostLeasesReply>, Status> {
+        let mut led = self.host.shards();
+        led.retain(|local| local.group.is_leader());
+        let shards = join_all(led.iter().map(|local| leases(&self.host, local))).await;
+        Ok(Response::new(HostLeasesReply {
+            shards: shards.into_iter().flatten().collect(),
+        }))
+    }
+
+    async fn diagnostics(&self, _: Request<InspectRequest>) -> Result<Response<DiagnosticsReply>, Status> {
+        let host = self.host.clone();
+        let metrics = self.host.blocking(move || monitor::metrics_text(&host)).await;
+        let metrics = metrics.map_err(|error| Status::internal(error.to_string()))?;
+        let settings = serde_json::to_value(self.host.config());
+        let mut settings = settings.map_err(|error| Status::internal(error.to_string()))?;
+        redact_text(&mut settings);
+        Ok(Response::new(DiagnosticsReply {
+            metrics: String::from_utf8_lossy(&metrics).into_owned(),
+            settings: settings.to_string(),
+        }))
+    }
+}
+
+async fn missing_quorums(host: &Host) -> Option<String> {
+    let mut groups = host.groups();
+    groups.retain(|group| group.is_voter());
+    let confirmations = groups.iter().map(|group| {
+        timeout(QUORUM_TIMEOUT, async move {
+            while group.read_index_here().await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+        })
+    });
+    let missing = join_all(confirmations)
+        .await
+        .into_iter()
+        .filter(Result::is_err)
+        .count();
+    (missing > 0).then(|| format!("no quorum in {missing} of its {} Raft groups", groups.len()))
+}
+
+/// `None` if no quorum confirms that this host leads the shard.
+async fn leases(host: &Host, local: &LocalShard) -> Option<ShardLeases> {
+    timeout(QUORUM_TIMEOUT, local.group.read_index())
+        .await
+        .ok()?
+        .ok()?;
+    // The empty key cannot be named in a request.
+    let first = local.store.range().start.max(Bytes::from_static(&[0]));
+    let leases = local.store.leases().into_iter().map(|lease| {
+        let (found, _) = local.store.lease(lease.id, &first, 1);
+        let key = found.map(|(_, keys)| keys.first().unwrap_or(&first).clone());
+        ListedLease {
+            id: lease.id,
+            ttl_ms: lease.ttl_ms,
+            left_ms: local.lease_clock.left_ms(host, &lease),
+            keys_total: lease.keys,
+            key: key.unwrap_or_default(),
+        }
+    });
+    Some(ShardLeases {
+        shard_id: local.group.id().0,
+        leases: leases.collect(),
+    })
+}
+
+/// Redacts by type and not by name, so that a secret setting added later cannot leak.
+fn redact_text(value: &mut Value) {
+    match value {
+        Value::String(text) => "(redacted)".clone_into(text),
+        Value::Array(items) => items.iter_mut().for_each(redact_text),
+        Value::Object(fields) => fields.values_mut().for_each(redact_text),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
