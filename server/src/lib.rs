@@ -2,8 +2,12 @@
 //!
 //! The host, backups and the demo are crates of their own, re-exported here.
 
+// The futures of subcommands nest deeper than the default allows.
+#![recursion_limit = "256"]
+
 pub mod cli;
 mod dev;
+mod output;
 pub mod program;
 pub mod serve;
 pub mod verbs;

@@ -1,6 +1,7 @@
 //! The whole program: one verb, and its exit code.
 
 use std::ffi::OsString;
+use std::io::{self, Write};
 use std::num::NonZero;
 use std::process::ExitCode;
 
@@ -8,8 +9,9 @@ use clap::{CommandFactory, FromArgMatches};
 pub use godwit_node::process::background_command;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{Cli, Command};
-use crate::verbs::{self, Exit};
+use crate::cli::{Cli, Command, HostNames, KvVerb};
+use crate::output::{Stdout, ignore_closed_pipe, notice};
+use crate::verbs::{self, Exit, VerbError};
 
 /// What the shell hears when the arguments make no sense (`EX_USAGE` of sysexits.h): 2 means that a key is absent.
 const USAGE: u8 = 64;
@@ -21,34 +23,58 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Like [`main`], with the text that `--version` prints after the program's name.
 pub fn main_with_version(version: &'static str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let matches = Cli::command().version(version).try_get_matches_from(arguments);
-    let cli = match matches.and_then(|matches| Cli::from_arg_matches(&matches)) {
-        Ok(cli) => cli,
-        // Help that was asked for is one of them.
-        Err(told) => {
-            let printed = told.print();
-            return match told.use_stderr() || printed.is_err() {
-                true => ExitCode::from(USAGE),
-                false => ExitCode::SUCCESS,
-            };
+    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    let outcome = match runtime() {
+        Ok(runtime) => {
+            runtime.block_on(async { Box::pin(run(parse(version, &arguments).await?, version)).await })
         }
+        Err(error) => Err(format!("cannot start: {error}").into()),
     };
-    let runtime = match runtime() {
-        Ok(runtime) => runtime,
-        Err(e) => {
-            eprintln!("godwit: cannot start: {e}");
-            return ExitCode::FAILURE;
-        }
+    ExitCode::from(outcome.unwrap_or_else(|error| report(&*error)))
+}
+
+async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box<dyn std::error::Error>> {
+    let names = HostNames::default();
+    let parse = || {
+        let command = Cli::command()
+            .version(version)
+            .mut_subcommands(|child| match child.get_name() {
+                "admin" => names.accept_in(child),
+                _ => child,
+            });
+        Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
     };
-    match runtime.block_on(run(cli)) {
-        Ok(Exit::Ok) => ExitCode::SUCCESS,
-        Ok(Exit::NotFound) => ExitCode::from(2),
-        Ok(Exit::Unsound) => ExitCode::FAILURE,
-        Err(e) => {
-            eprintln!("godwit: {e}");
-            ExitCode::FAILURE
-        }
+    let cli = parse()?;
+    let addresses: Vec<String> = names.ids().keys().cloned().collect();
+    if addresses.is_empty() {
+        return Ok(cli);
     }
+    let ids = Box::pin(verbs::host_ids(&cli.connect, addresses)).await?;
+    names.ids().extend(ids);
+    Ok(parse()?)
+}
+
+/// Prints an error and returns its exit code.
+fn report(error: &(dyn std::error::Error + 'static)) -> u8 {
+    // clap also returns requested help as an error.
+    if let Some(usage) = error.downcast_ref::<clap::Error>() {
+        let printed = ignore_closed_pipe(usage.print());
+        if usage.kind() == clap::error::ErrorKind::InvalidUtf8 {
+            notice("name keys and values that are not UTF-8 with --escaped or --hex");
+        }
+        return if usage.use_stderr() || printed.is_err() {
+            USAGE
+        } else {
+            0
+        };
+    }
+    let code = match error.downcast_ref() {
+        Some(VerbError::Print(error)) if error.kind() == io::ErrorKind::BrokenPipe => return 0,
+        Some(VerbError::Encoding(_) | VerbError::NoValue | VerbError::DeletesAll) => USAGE,
+        _ => 1,
+    };
+    notice(error);
+    code
 }
 
 /// One processor is left to the log's writer, which every write waits for. `TOKIO_WORKER_THREADS` says otherwise.
@@ -61,15 +87,19 @@ fn runtime() -> std::io::Result<Runtime> {
     builder.enable_all().build()
 }
 
-async fn run(cli: Cli) -> Result<Exit, Box<dyn std::error::Error>> {
-    let mut out = std::io::stdout();
-    match cli.command {
+async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> {
+    let mut out = Stdout;
+    let exit: Result<Exit, Box<dyn std::error::Error>> = match cli.command {
         Command::Dev(args) => Ok(crate::dev::run(&args, &mut out).await.map(|()| Exit::Ok)?),
         Command::Serve(args) => crate::serve::serve(*args)
             .await
             .map(|()| Exit::Ok)
             .map_err(Into::into),
         Command::Init(args) => Ok(verbs::init(&cli.connect, args, &mut out).await?),
+        Command::Lock(args) => return Ok(verbs::lock(&cli.connect, args, &mut out).await?),
+        Command::Kv(args) if matches!(args.verb, KvVerb::Scan(_) | KvVerb::Export(_) | KvVerb::Watch(_)) => {
+            Ok(verbs::kv(&cli.connect, args, &mut io::stdout()).await?)
+        }
         Command::Kv(args) => Ok(verbs::kv(&cli.connect, args, &mut out).await?),
         Command::Admin(args) => Ok(verbs::admin(&cli.connect, args, &mut out).await?),
         Command::Top(args) => Ok(verbs::top(&cli.connect, &args, &mut out).await?),
@@ -83,5 +113,13 @@ async fn run(cli: Cli) -> Result<Exit, Box<dyn std::error::Error>> {
         Command::Demo(args) => Ok(crate::demo::demo(args).await.map(|()| Exit::Ok)?),
         Command::Completions(args) => Ok(verbs::completions(&args, &mut out)?),
         Command::Man(args) => Ok(verbs::man(&args)?),
-    }
+        Command::Version(args) => Ok(verbs::version(&args, version, &mut out)?),
+    };
+    let code = match exit? {
+        Exit::Ok => 0,
+        Exit::Unsound => 1,
+        Exit::NotFound => 2,
+    };
+    out.flush()?;
+    Ok(code)
 }

@@ -1,15 +1,23 @@
 //! `godwit serve`: from the command line to a running host.
 
+use std::io::Write;
+
 pub use godwit_node::serve::{PeerConnector, ServeError, SystemClock, env_over};
 
 use crate::cli::ServeArgs;
+use crate::output::Stdout;
 
 /// Runs a host until SIGTERM or SIGINT.
 pub async fn serve(args: ServeArgs) -> Result<(), ServeError> {
     let config = godwit_node::serve::load(args.config.as_deref(), &args.settings())?;
     if args.print_config {
-        print!("{}", toml::to_string(&config).unwrap_or_default());
-        return Ok(());
+        let text = toml::to_string(&config).unwrap_or_default();
+        return Stdout
+            .write_all(text.as_bytes())
+            .map_err(|source| ServeError::System {
+                what: "standard output",
+                source,
+            });
     }
     godwit_node::serve::run(config).await
 }

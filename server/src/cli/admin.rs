@@ -22,9 +22,19 @@ pub struct AdminArgs {
 pub enum AdminVerb {
     /// Show the cluster's status, as seen by the host that answers
     Status,
+    /// Probe every host for readiness, quorums and alarms; exits with 1 unless all are healthy
+    Health,
+    /// List the shards with the most reads and writes right now
+    Hot(super::HotArgs),
+    /// Write the cluster's state, metrics and settings to a file, without keys, values or secrets
+    SupportBundle(super::BundleArgs),
     /// List hosts with their location, state, load, disk space, alarms and highest-affinity shards
     Hosts(HostsArgs),
     /// List shards with their key range, epoch, home, replicas and host affinity scores
+    #[command(
+        after_help = "A range includes its first key and excludes its last. An epoch is two counters: the \
+                      first rises with each split or merge, the second with each change of replicas."
+    )]
     Shards(ShardsArgs),
     /// List every replica's applied index and state hash
     Replicas(ReplicasArgs),
@@ -63,9 +73,9 @@ pub enum AdminVerb {
     Explain(ExplainArgs),
     /// Show the moves that the planner would propose now, and what blocks others; changes nothing
     Plan(PlanArgs),
-    /// Stop starting migrations of the given origins until `resume`; running ones continue
+    /// Stop starting migrations from the given proposers until `resume`; running ones continue
     Pause(PauseArgs),
-    /// Resume migrations of paused origins
+    /// Resume migrations from paused proposers
     Resume(PauseArgs),
     /// Record and evaluate proposed moves without executing them, until `unshadow`
     Shadow(ShadowArgs),
@@ -139,8 +149,8 @@ impl OriginArg {
 /// Flags of `admin pause` and `admin resume`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct PauseArgs {
-    /// Origins of migrations
-    #[arg(value_enum, required = true)]
+    /// Proposers of migrations
+    #[arg(value_name = "PROPOSER", value_enum, required = true)]
     pub origins: Vec<OriginArg>,
     /// Reason to record in the history
     #[arg(long, default_value = "")]
@@ -169,8 +179,8 @@ impl BetArg {
 /// Flags of `admin shadow` and `admin unshadow`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ShadowArgs {
-    /// Origins of migrations
-    #[arg(value_enum, required = true)]
+    /// Proposers of migrations
+    #[arg(value_name = "PROPOSER", value_enum, required = true)]
     pub origins: Vec<BetArg>,
     /// Reason to record in the history
     #[arg(long, default_value = "")]
@@ -180,8 +190,8 @@ pub struct ShadowArgs {
 /// Flags of `admin trust`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct TrustArgs {
-    /// Re-enable the suspended policies of this origin
-    #[arg(long, value_enum, value_name = "ORIGIN")]
+    /// Re-enable the suspended policies of this proposer
+    #[arg(long, value_enum, value_name = "PROPOSER")]
     pub restore: Option<BetArg>,
     /// Show at most this many evaluated moves, the most recent ones
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
@@ -289,7 +299,7 @@ pub struct HostsArgs {
 /// Flags of `admin cordon` and `admin uncordon`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct HostArgs {
-    /// Host id
+    /// Host id or address
     pub host: u64,
     /// Reason to record in the history
     #[arg(long, default_value = "")]
@@ -353,10 +363,10 @@ pub struct MigrationsArgs {
 pub struct MoveArgs {
     /// Shard id
     pub shard: u64,
-    /// Host id that loses the replica
+    /// Id or address of the host that loses the replica
     #[arg(long, value_name = "HOST")]
     pub from: u64,
-    /// Host id that receives the replica
+    /// Id or address of the host that receives the replica
     #[arg(long, value_name = "HOST")]
     pub to: u64,
     /// Reason to record in the history
@@ -369,7 +379,7 @@ pub struct MoveArgs {
 pub struct MoveHomeArgs {
     /// Shard id
     pub shard: u64,
-    /// Host id of the new home
+    /// Id or address of the new home
     #[arg(long, value_name = "HOST")]
     pub to: u64,
     /// Reason to record in the history
@@ -385,6 +395,9 @@ pub struct SplitArgs {
     /// The new shard's first key [default: the key that halves the data]
     #[arg(long, value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub at: Option<String>,
+    /// How keys are written.
+    #[command(flatten)]
+    pub encoding: super::Encoding,
     /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
@@ -406,8 +419,8 @@ pub struct HistoryArgs {
     /// Events of this shard
     #[arg(long, value_name = "ID", conflicts_with_all = ["host", "migration"])]
     pub shard: Option<u64>,
-    /// Events of this host
-    #[arg(long, value_name = "ID", conflicts_with = "migration")]
+    /// Events of this host, by id or address
+    #[arg(long, value_name = "HOST", conflicts_with = "migration")]
     pub host: Option<u64>,
     /// Events of this migration
     #[arg(long, value_name = "ID")]

@@ -48,6 +48,8 @@ pub enum Command {
     Init(InitArgs),
     /// Read and write keys
     Kv(KvArgs),
+    /// Run a command while holding a cluster-wide lock
+    Lock(super::LockArgs),
     /// Inspect a cluster and move shards
     Admin(AdminArgs),
     /// Show a live view of hosts, load by zone, homes, migrations and latency
@@ -66,6 +68,8 @@ pub enum Command {
     Completions(CompletionsArgs),
     /// Write a man page for each subcommand into a directory
     Man(ManArgs),
+    /// Print this program's version; `admin health` shows those of the hosts
+    Version(super::VersionArgs),
 }
 
 /// Flags of `godwit completions`.
@@ -109,7 +113,7 @@ pub struct InitArgs {
 #[group(multiple = false)]
 pub struct InitRanges {
     /// Divide the key space into N equal ranges [default: one shard, which splits as it grows]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=placement::SHARDS_MAX as i64))]
     pub shards: Option<u32>,
     /// Split at the keys in FILE: one per line, sorted, each the first key of a shard
     #[arg(long, value_name = "FILE")]
@@ -117,13 +121,19 @@ pub struct InitRanges {
 }
 
 pub(super) fn parse_address(text: &str) -> Result<String, String> {
+    let text = text.trim();
+    let text = match text.split_once("://") {
+        None => text,
+        Some(("http", rest)) => rest.trim_end_matches('/'),
+        Some((scheme, _)) => return Err(format!("{scheme}:// is not supported; write host:port")),
+    };
     let port = text
         .rsplit_once(':')
         .filter(|(host, _)| !host.is_empty())
         .map(|(_, port)| port.parse::<u16>());
     match port {
         Some(Ok(1..)) => Ok(text.to_owned()),
-        _ => Err("an address is host:port".to_owned()),
+        _ => Err("expected host:port, with a port from 1 to 65535".to_owned()),
     }
 }
 

@@ -16,7 +16,7 @@ pub struct KvArgs {
     /// Zone the access comes from [default: the zone of the host reached first]
     #[arg(long, global = true, value_name = "ZONE", default_value = "")]
     pub origin: String,
-    /// Timeout of the operation
+    /// Timeout of the operation; in bulk operations, of each request
     #[arg(long, global = true, value_name = "MS", default_value_t = 10_000,
           value_parser = clap::value_parser!(u64).range(1..=600_000))]
     pub deadline_ms: u64,
@@ -29,6 +29,12 @@ pub struct KvArgs {
     /// Print JSON
     #[arg(long, global = true)]
     pub json: bool,
+    /// Retry until the deadline if connections are refused or the cluster is not initialized yet
+    #[arg(long, global = true)]
+    pub wait_for_cluster: bool,
+    /// How keys are written.
+    #[command(flatten)]
+    pub encoding: super::Encoding,
     /// The operation.
     #[command(subcommand)]
     pub verb: KvVerb,
@@ -54,17 +60,28 @@ pub enum KvVerb {
     Put(PutArgs),
     /// Read a key; exits with 2 when it is absent
     Get(GetArgs),
-    /// Delete a key
+    /// Delete a key, a prefix or a range
     Delete(DeleteArgs),
     /// Read the keys in [START, END) in order
     Scan(ScanArgs),
+    /// Count the keys in a range or with a prefix
+    Count(super::RangeArgs),
+    /// Print the keys and values of a range as JSON Lines
+    Export(super::RangeArgs),
+    /// Write the keys and values of a JSON Lines file, replacing existing values
+    Import(super::ImportArgs),
+    /// Show the shard that holds a key, with its range and home
+    Locate {
+        /// The key, which need not exist
+        key: String,
+    },
     /// Write a key if it still holds what you expect; exits with 2 when it does not
     Cas(CasArgs),
     /// List a key's versions, the newest first; exits with 2 when none can be read
     History(KeyHistoryArgs),
     /// Run a transaction from a JSON document; exits with 2 when a comparison fails
     Txn(TxnArgs),
-    /// Grant, renew, revoke or inspect a lease; exits with 2 when it does not exist
+    /// Grant, renew, revoke, inspect or list leases; exits with 2 when the lease does not exist
     Lease(LeaseArgs),
     /// Print changes as they are made, until interrupted or --count is reached
     Watch(WatchArgs),
@@ -77,8 +94,7 @@ pub enum KvVerb {
 pub struct PutArgs {
     /// The key
     pub key: String,
-    /// The value
-    #[arg(required_unless_present = "value_file")]
+    /// The value [default: standard input]
     pub value: Option<String>,
     /// Read the value from FILE; - is standard input
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
@@ -99,6 +115,9 @@ pub struct GetArgs {
     /// Read the key at this revision of its shard
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub revision: Option<u64>,
+    /// Print exactly the value's bytes, without a line feed, even to a terminal
+    #[arg(long, conflicts_with = "json")]
+    pub raw: bool,
 }
 
 /// Flags of `kv history`.
@@ -146,6 +165,10 @@ pub enum LeaseVerb {
     },
     /// Renew a lease once
     Keep(LeaseOf),
+    /// Renew a lease until interrupted; exits with 2 when the lease is gone
+    KeepAlive(LeaseOf),
+    /// List the leases of all shards
+    List,
     /// Revoke a lease and delete its keys
     Revoke(LeaseOf),
     /// Print a lease's time to live, remaining time and keys
@@ -199,12 +222,25 @@ pub struct CompactArgs {
 
 /// Flags of `kv delete`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(
+    after_help = "A prefix or range is deleted atomically if it lies in one shard and fits a transaction \
+                  (1,000 keys by default), and key by key otherwise."
+)]
 pub struct DeleteArgs {
     /// The key
     pub key: String,
     /// Also print the value that was deleted
     #[arg(long)]
     pub previous: bool,
+    /// Delete all keys that begin with KEY
+    #[arg(long, conflicts_with_all = ["previous", "end"])]
+    pub prefix: bool,
+    /// Delete the keys from KEY up to but excluding END
+    #[arg(long, conflicts_with = "previous", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub end: Option<String>,
+    /// Allow an empty prefix, which deletes every key
+    #[arg(long, requires = "prefix")]
+    pub all: bool,
 }
 
 /// Flags of `kv scan`.
@@ -219,8 +255,8 @@ pub struct ScanArgs {
     /// All keys that begin with PREFIX
     #[arg(long, conflicts_with_all = ["start", "end"])]
     pub prefix: Option<String>,
-    /// At most this many pairs
-    #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u64).range(1..))]
+    /// At most this many pairs; 0 is unlimited
+    #[arg(long, value_name = "N", default_value_t = 100)]
     pub limit: u64,
     /// Print keys without values
     #[arg(long)]
@@ -300,7 +336,10 @@ mod tests {
             verb(&["put", "k", "--value-file", "-", "--previous"]),
             KvVerb::Put(from_file)
         );
-        assert_eq!(kv(&["put", "k"]), Err(ErrorKind::MissingRequiredArgument));
+        assert!(matches!(
+            verb(&["put", "k"]),
+            KvVerb::Put(PutArgs { value: None, .. })
+        ));
         assert_eq!(
             kv(&["put", "k", "v", "--value-file", "f"]),
             Err(ErrorKind::ArgumentConflict)
@@ -325,7 +364,8 @@ mod tests {
             args.verb,
             KvVerb::Get(GetArgs {
                 key: "k".into(),
-                revision: None
+                revision: None,
+                raw: false
             })
         );
         assert_eq!(
@@ -345,7 +385,10 @@ mod tests {
             verb(&["delete", "k"]),
             KvVerb::Delete(DeleteArgs {
                 key: "k".into(),
-                previous: false
+                previous: false,
+                prefix: false,
+                end: None,
+                all: false
             })
         );
     }

@@ -8,6 +8,8 @@ mod backup;
 mod cluster;
 mod demo;
 mod dev;
+mod encoding;
+mod host_names;
 mod kv;
 mod model;
 mod moment;
@@ -15,6 +17,7 @@ mod partition;
 mod plan;
 mod rules;
 mod serve;
+mod tools;
 mod top;
 mod windows;
 
@@ -27,6 +30,9 @@ pub use backup::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, Ba
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
 pub use demo::DemoArgs;
 pub use dev::DevArgs;
+pub(crate) use encoding::from_hex;
+pub use encoding::{Encoding, EncodingError};
+pub(crate) use host_names::HostNames;
 pub use kv::{
     CasArgs, CasExpect, CompactArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs, LeaseOf,
     LeaseVerb, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
@@ -40,5 +46,6 @@ pub use partition::{PartitionArgs, PartitionSources};
 pub use plan::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
 pub use rules::{RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
 pub use serve::ServeArgs;
+pub use tools::{BundleArgs, HotArgs, ImportArgs, LockArgs, RangeArgs, VersionArgs};
 pub use top::TopArgs;
 pub use windows::{DayArg, WindowAddArgs, WindowArgs, WindowRemoveArgs, WindowVerb};

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
+
 const DAY_S: u64 = 86_400;
 
 /// A moment.
@@ -25,10 +27,14 @@ impl Moment {
 
 /// Reads `90s`, `30m`, `2h`, `7d`, or `2026-03-01T12:00:00Z`.
 pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
-    let moment = ago(text)
-        .map(Moment::Ago)
-        .or_else(|| Some(Moment::At(utc_s(text)?.checked_mul(1_000)?)));
-    moment.ok_or_else(|| "must be like 90s, 30m, 2h, 7d or 2026-03-01T12:00:00Z".to_owned())
+    if let Some(age) = ago(text) {
+        return Ok(Moment::Ago(age));
+    }
+    let expected = "expected an age (90s, 30m, 2h, 7d) or a time such as 2026-03-01T12:00:00Z";
+    let time: Timestamp = text.parse().map_err(|error| format!("{expected}: {error}"))?;
+    u64::try_from(time.as_millisecond())
+        .map(Moment::At)
+        .map_err(|_| "the time is before 1970".to_owned())
 }
 
 fn ago(text: &str) -> Option<Duration> {
@@ -43,32 +49,6 @@ fn ago(text: &str) -> Option<Duration> {
     Some(Duration::from_secs(
         count.parse::<u64>().ok()?.checked_mul(seconds)?,
     ))
-}
-
-/// Seconds since 1970 of a date and time; between them stands a T or a blank.
-fn utc_s(text: &str) -> Option<u64> {
-    let (date, time) = text.strip_suffix('Z')?.split_once(['T', ' '])?;
-    let [year, month, day] = numbers(date, '-')?;
-    let [hour, minute, second] = numbers(time, ':')?;
-    let is_date = year >= 1970 && (1..=12).contains(&month) && (1..=31).contains(&day);
-    let is_time = hour < 24 && minute < 60 && second < 60;
-    (is_date && is_time && year < 10_000)
-        .then(|| days_of(year, month, day) * DAY_S + hour * 3_600 + minute * 60 + second)
-}
-
-fn numbers(text: &str, separator: char) -> Option<[u64; 3]> {
-    let numbers: Option<Vec<u64>> = text.split(separator).map(|part| part.parse().ok()).collect();
-    numbers?.try_into().ok()
-}
-
-/// Days from 1970-01-01 (Howard Hinnant, "chrono-compatible low-level date algorithms", `days_from_civil`).
-fn days_of(year: u64, month: u64, day: u64) -> u64 {
-    let year = year - u64::from(month <= 2);
-    let (era, year_of_era) = (year / 400, year % 400);
-    let march_month = (month + 9) % 12;
-    let day_of_year = (153 * march_month + 2) / 5 + day - 1;
-    let day_of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + day_of_year;
-    era * 146_097 + day_of_era - 719_468
 }
 
 #[cfg(test)]
@@ -96,6 +76,8 @@ mod tests {
             "-2h",
             "2024-13-01T00:00:00Z",
             "2024-01-01",
+            "2026-02-31T00:00:00Z",
+            "2100-02-29T00:00:00Z",
             "1969-01-01T00:00:00Z",
             "é",
         ] {

@@ -17,6 +17,9 @@ pub struct RulesArgs {
     /// The change; without one, the rules are shown.
     #[command(subcommand)]
     pub verb: Option<RulesVerb>,
+    /// How keys are written.
+    #[command(flatten)]
+    pub encoding: super::Encoding,
     /// Reason for the change, kept in the history
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     pub reason: String,
@@ -63,10 +66,10 @@ pub enum RulesVerb {
 pub struct StandbyArgs {
     /// The shard's id
     pub shard: u64,
-    /// Add a standby on this host
+    /// Add a standby on this host, by id or address
     #[arg(long, group = "change", value_name = "HOST")]
     pub add: Option<u64>,
-    /// Remove the standby from this host
+    /// Remove the standby from this host, by id or address
     #[arg(long, group = "change", value_name = "HOST")]
     pub remove: Option<u64>,
     /// Reason for the change, kept in the history
@@ -79,7 +82,7 @@ pub struct StandbyArgs {
 pub struct ShiftArgs {
     /// The shard's id
     pub shard: u64,
-    /// The hosts that are to vote, the new home first; each has a voter or a standby
+    /// Ids or addresses of the new voters, the new home first; each has a voter or a standby
     #[arg(long, required = true, value_name = "HOST,HOST", value_delimiter = ',')]
     pub voters: Vec<u64>,
     /// Reason for the change, kept in the history

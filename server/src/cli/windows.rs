@@ -75,7 +75,7 @@ pub struct WindowAddArgs {
 /// Flags of `admin window remove`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct WindowRemoveArgs {
-    /// Window id, as listed
+    /// Window id, as listed; it is the index of the event in `admin history` that added the window
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub window: u64,
     /// Reason to record in the history

@@ -91,7 +91,7 @@ async fn serve(cluster: &LocalCluster, args: &DevArgs, out: &mut dyn Write) -> R
         running.retain(|&host| {
             cluster
                 .check_host(host)
-                .inspect_err(|exit| eprintln!("godwit: {exit}"))
+                .inspect_err(|exit| crate::output::notice(exit))
                 .is_ok()
         });
     }

@@ -12,7 +12,6 @@ use client::{
     },
 };
 
-use futures_util::future::join_all;
 use storage::clock::Clock;
 
 use super::{
@@ -20,6 +19,7 @@ use super::{
     health::are_sound,
     leaving::Wish,
     listing::{Listing, SilentHost},
+    probe,
 };
 use crate::cli::{
     AdminArgs, AdminVerb, ConnectArgs, HistoryArgs, HostsArgs, MergeArgs, MigrationsArgs, MoveArgs,
@@ -35,7 +35,7 @@ const LOOK_AT_HOSTS: &str = "godwit admin hosts";
 pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
     let operator = Operator {
         connect,
-        calls: connect::operator(connect)?,
+        calls: connect::responsive_operator(connect).await?,
     };
     // A script reads one document; people want to see how far a host is.
     let listing = match args.json {
@@ -48,6 +48,7 @@ pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) 
     }
     Ok(match &listing {
         Listing::Scrubbed(shards) if !are_sound(shards) => Exit::Unsound,
+        Listing::Report(report) => report.exit,
         _ => Exit::Ok,
     })
 }
@@ -61,6 +62,11 @@ impl Operator<'_> {
     async fn ask(&self, verb: AdminVerb, progress: &mut dyn Write) -> Result<Listing, VerbError> {
         match verb {
             AdminVerb::Status => self.status().await,
+            AdminVerb::Health => Ok(Listing::Report(self.health().await)),
+            AdminVerb::Hot(args) => self.hot(&args).await.map(Listing::Report),
+            AdminVerb::SupportBundle(args) => Box::pin(self.support_bundle(&args.file))
+                .await
+                .map(Listing::Report),
             AdminVerb::Hosts(args) => self.hosts(args).await,
             AdminVerb::Cordon(args) => self.change_admission(Wish::cordon(args), progress).await,
             AdminVerb::Uncordon(args) => self.change_admission(Wish::uncordon(args), progress).await,
@@ -133,19 +139,12 @@ impl Operator<'_> {
     /// Asks every host that is not gone for good; one that does not answer is listed as silent.
     async fn replicas(&self, args: ReplicasArgs) -> Result<Listing, VerbError> {
         let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
-        let asking = hosts
-            .iter()
-            .map(|host| async move { (host, self.calls.replica_states_of(&host.address).await) });
-        let (mut replicas, mut silent) = (Vec::new(), Vec::new());
-        for (host, reply) in join_all(asking).await {
-            match reply {
-                Ok(reply) => replicas.extend(reply.replicas),
-                Err(error) => silent.push(SilentHost {
-                    host_id: host.host_id,
-                    cause: error.to_string(),
-                }),
-            }
-        }
+        let (replies, silent) =
+            probe::call_each(&hosts, |address| self.calls.replica_states_of(address)).await;
+        let mut replicas: Vec<_> = replies
+            .into_iter()
+            .flat_map(|(_, reply)| reply.replicas)
+            .collect();
         replicas.retain(|replica| args.shard.is_none_or(|shard| replica.shard_id == shard));
         replicas.sort_by_key(|replica| (replica.shard_id, replica.replica_id));
         match args.shard {
@@ -172,14 +171,20 @@ impl Operator<'_> {
             return Err(VerbError::NoShard(shard));
         }
         let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
+        let (_, silent) = probe::call_each(&hosts, probe::status_of).await;
         let mut scrubbed = Vec::new();
         for shard in shards {
             let home = hosts.iter().find(|host| host.host_id == shard.home);
             let reply = match home {
+                Some(home) if silent.iter().any(|host| host.host_id == home.host_id) => {
+                    Err(format!("its home, host {}, does not answer", home.host_id))
+                }
                 Some(home) => {
                     let limit = Duration::from_secs(args.timeout);
                     let scrubbing = self.calls.scrub_at(&home.address, shard.shard_id, limit);
-                    scrubbing.await.map_err(|error| error.to_string())
+                    probe::unless_hung(&home.address, scrubbing)
+                        .await
+                        .map_err(probe::cause)
                 }
                 None => Err("it has no home".to_owned()),
             };
@@ -191,19 +196,8 @@ impl Operator<'_> {
     /// Asks each of these hosts that has not left for good what it uses: what they said, and who did not answer.
     async fn usage_of(&self, hosts: &[HostStatus]) -> (BTreeMap<u64, UsageReply>, Vec<SilentHost>) {
         let present = hosts.iter().filter(|host| host.state != "decommissioned");
-        let asking =
-            present.map(|host| async move { (host.host_id, self.calls.usage_of(&host.address).await) });
-        let (mut usage, mut silent) = (BTreeMap::new(), Vec::new());
-        for (host_id, reply) in join_all(asking).await {
-            match reply {
-                Ok(reply) => drop(usage.insert(host_id, reply)),
-                Err(error) => silent.push(SilentHost {
-                    host_id,
-                    cause: error.to_string(),
-                }),
-            }
-        }
-        (usage, silent)
+        let (usage, silent) = probe::call_each(present, |address| self.calls.usage_of(address)).await;
+        (usage.into_iter().collect(), silent)
     }
 
     async fn migrations(&self, args: MigrationsArgs) -> Result<Listing, VerbError> {
@@ -239,7 +233,7 @@ impl Operator<'_> {
     async fn split_shard(&self, args: SplitArgs) -> Result<Listing, VerbError> {
         let request = SplitShardRequest {
             shard_id: args.shard,
-            at: args.at.unwrap_or_default().into(),
+            at: args.encoding.decode(&args.at.unwrap_or_default())?,
             reason: args.reason,
         };
         let reply = self.calls.split_shard(request).await;

@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 
 use super::{
     Exit, VerbError,
-    connect::{client_of, failed, operator},
+    connect::{client_of, failed, responsive_operator},
+    text::counted,
 };
 use crate::backup::{self, Backup, Manifest, Order, RestoreOptions, Restored, Source, Verified};
 use crate::cli::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, ConnectArgs};
@@ -51,7 +52,7 @@ async fn make(connect: &ConnectArgs, create: BackupCreateArgs) -> Result<Manifes
 
 /// The cluster that answers, and no other afterwards.
 async fn source(connect: &ConnectArgs) -> Result<Source, VerbError> {
-    let admin = operator(connect)?;
+    let admin = responsive_operator(connect).await?;
     let look = "godwit admin shards";
     let status = admin.status().await.map_err(failed(connect, look))?;
     let request = ShardsRequest {
@@ -86,7 +87,7 @@ async fn bring_back(connect: &ConnectArgs, restore: BackupRestoreArgs) -> Result
 }
 
 fn tell(line: String) {
-    eprintln!("{line}");
+    crate::output::to_stderr(&line);
 }
 
 fn now_ms() -> u64 {
@@ -127,9 +128,10 @@ fn created(manifest: &Manifest) -> (Value, String) {
         "shards": shards.collect::<Vec<Value>>(),
     });
     let text = format!(
-        "backup {} of {} shards: {versions} versions, {data_bytes} bytes in {file_bytes}",
+        "backup {} of {}: {}, {data_bytes} bytes of data, {file_bytes} bytes on disk",
         manifest.id,
-        manifest.shards.len()
+        counted(manifest.shards.len() as u64, "shard"),
+        counted(versions, "key version")
     );
     (document, text)
 }
@@ -143,9 +145,10 @@ fn verified(verified: &Verified) -> (Value, String) {
         .map(|(shard, keys)| json!({ "shard_id": shard.shard_id, "revision": shard.revision, "keys": keys }));
     let document = json!({ "backups": ids, "keys": keys, "shards": shards.collect::<Vec<Value>>() });
     let text = format!(
-        "whole: {keys} keys of {} shards in a chain of {}",
-        verified.keys.len(),
-        ids.len()
+        "intact: {} of {} in {}",
+        counted(keys, "key"),
+        counted(verified.keys.len() as u64, "shard"),
+        counted(ids.len() as u64, "backup")
     );
     (document, text)
 }
@@ -158,12 +161,15 @@ fn restored(restored: &Restored) -> (Value, String) {
         others,
     } = restored;
     let document = json!({ "keys": keys, "data_bytes": data_bytes, "skipped": skipped, "others": others });
-    let mut text = format!("restored {keys} keys, {data_bytes} bytes, and found them there");
+    let mut text = format!(
+        "restored {}, {data_bytes} bytes, and verified the result",
+        counted(*keys, "key")
+    );
     if *skipped > 0 {
-        text.push_str(&format!("; left out {skipped} that hung on a lease"));
+        text.push_str(&format!("; skipped {skipped} with a lease"));
     }
     if *others > 0 {
-        text.push_str(&format!("; {others} others were there"));
+        text.push_str(&format!("; the cluster has {others} more"));
     }
     (document, text)
 }

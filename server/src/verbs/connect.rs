@@ -2,11 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use client::{
-    AdminClient, AdminError, BoxFuture, Client, ClientConfig, Clock, ConnectError, ReadMode, TraceSource,
-};
+use client::{AdminClient, AdminError, Client, ClientConfig, Clock, ConnectError, ReadMode, TraceSource};
 
-use super::VerbError;
+use super::{VerbError, probe};
 use crate::cli::ConnectArgs;
 
 /// The longest request of a verb, in bytes: as long as any host may be configured to take, which then says no itself.
@@ -18,6 +16,8 @@ pub(super) struct Caller {
     pub(super) origin: String,
     pub(super) deadline: Duration,
     pub(super) read_mode: ReadMode,
+    /// Whether to retry while there is no cluster to connect to.
+    pub(super) wait_for_cluster: bool,
     /// The trace that mutations belong to.
     pub(super) trace: Option<Arc<dyn TraceSource>>,
 }
@@ -39,18 +39,21 @@ impl Connected {
         config.trace.clone_from(&caller.trace);
         let clock = Arc::clone(&config.clock);
         let ends = clock.now() + caller.deadline;
-        let client = Client::connect(config)
-            .await
-            .map_err(|error| unconnected(connect, error))?;
+        let client = match caller.wait_for_cluster {
+            true => Client::connect(config)
+                .await
+                .map_err(|error| unconnected(connect, error))?,
+            false => connect_or_fail_fast(connect, config).await?,
+        };
         let client = client
             .with_deadline(ends.saturating_sub(clock.now()))
             .with_read_mode(caller.read_mode);
         Ok(Self { client, clock, ends })
     }
 
-    /// Completes when the verb's deadline passes.
-    pub(super) fn deadline(&self) -> BoxFuture<()> {
-        self.clock.sleep(self.ends.saturating_sub(self.clock.now()))
+    /// What is left of the deadline.
+    pub(super) fn left(&self) -> Duration {
+        self.ends.saturating_sub(self.clock.now())
     }
 }
 
@@ -70,14 +73,21 @@ pub(super) async fn client_of(
     let mut config = config_of(connect);
     config.cluster_id = cluster_id;
     config.deadline = deadline;
-    Client::connect(config)
-        .await
-        .map_err(|error| unconnected(connect, error))
+    connect_or_fail_fast(connect, config).await
+}
+
+async fn connect_or_fail_fast(connect: &ConnectArgs, config: ClientConfig) -> Result<Client, VerbError> {
+    tokio::select! {
+        biased;
+        client = Client::connect(config) => client.map_err(|error| unconnected(connect, error)),
+        error = probe::no_cluster(connect) => Err(error),
+    }
 }
 
 /// A client for operators' calls, to any host that answers.
-pub(super) fn operator(connect: &ConnectArgs) -> Result<AdminClient, VerbError> {
-    operator_of(&connect.connect)
+pub(super) async fn responsive_operator(connect: &ConnectArgs) -> Result<AdminClient, VerbError> {
+    let addresses = probe::responsive_first(connect).await;
+    operator_of(&addresses.map_err(failed(connect, "godwit admin status"))?)
 }
 
 /// A client for operators' calls to the first host of the list alone.

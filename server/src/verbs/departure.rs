@@ -36,7 +36,7 @@ pub(super) fn counts(departure: &DepartureReply) -> String {
         .count();
     let holds = format!("{} and {}", number(replicas, "replica"), number(homes, "home"));
     match (host.state.as_str(), host.admission.as_str()) {
-        ("decommissioned", _) => format!("host {id} has left the cluster for good"),
+        ("decommissioned", _) => format!("host {id} has left the cluster permanently"),
         (_, "draining") if departure.remnants.is_empty() => {
             format!("host {id} is drained: it holds nothing, and is a member until it is decommissioned")
         }
@@ -60,7 +60,7 @@ pub(super) fn held(departure: &DepartureReply) -> String {
             0 => "the placement group".to_owned(),
             id => format!("shard {id}"),
         };
-        format!("{shard}: {}", escaped(remnant.waits_for.as_bytes()))
+        format!("{shard}: {}", super::wording::plain(&remnant.waits_for))
     };
     let mut named: Vec<String> = departure.remnants.iter().take(REMNANTS_MAX).map(name).collect();
     let besides = departure.remnants.len().saturating_sub(REMNANTS_MAX);
@@ -115,7 +115,7 @@ mod tests {
         assert!(said(departure("draining", "draining", vec![])).starts_with("host 4 is drained"));
         assert_eq!(
             said(departure("decommissioned", "decommissioning", vec![])),
-            "host 4 has left the cluster for good"
+            "host 4 has left the cluster permanently"
         );
         let many = vec![remnant(7, 31, true); 10];
         let text = held(&departure("draining", "draining", many));

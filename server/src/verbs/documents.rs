@@ -56,7 +56,7 @@ pub(super) fn used_host(status: &HostStatus, usage: Option<&UsageReply>) -> Valu
     document
 }
 
-fn usage_of(usage: &UsageReply) -> Value {
+pub(super) fn usage_of(usage: &UsageReply) -> Value {
     let snapshots = usage.snapshots.unwrap_or_default();
     json!({
         "used_bytes": usage.used_bytes,

@@ -9,6 +9,7 @@ use super::documents::each;
 use super::listing::{Listing, scores};
 use super::text::{self, escaped, id, nonzero, numbers, words};
 use super::trust::{trial, trials_text};
+use super::wording::plain;
 use crate::cli::{ExplainArgs, PlanArgs};
 
 impl Operator<'_> {
@@ -30,19 +31,29 @@ pub(super) fn explained_text(told: &ExplainReply) -> String {
         ("forecast", forecast(&told.policy, &told.model)),
         ("accesses expected", milli(told.accesses_milli)),
         ("home", told.home.to_string()),
-        ("latency as placed", micros(told.cost_micros)),
+        ("latency as placed", total(told.cost_micros)),
+        (
+            "mean per access",
+            told.cost_micros
+                .saturating_mul(1_000)
+                .checked_div(told.accesses_milli)
+                .map_or_else(|| "no accesses".to_owned(), micros),
+        ),
         ("affinity (host: score)", affinities(&told.affinities)),
         ("would be proposed", proposed(told)),
     ]);
     let mut parts = vec![facts];
-    for (head, places) in [("as home", &told.homes), ("for a replica", &told.replicas)] {
+    for (head, places) in [
+        ("candidate homes", &told.homes),
+        ("candidate hosts for a replica", &told.replicas),
+    ] {
         if !places.is_empty() {
             parts.push(format!("{head}\n{}", places_text(places)));
         }
     }
     for (head, moves) in [
-        ("moves on trial", &told.trials),
-        ("what the last moves came to", &told.verdicts),
+        ("moves being measured", &told.trials),
+        ("results of recent moves", &told.verdicts),
     ] {
         if !moves.is_empty() {
             parts.push(format!("{head}\n{}", trials_text(moves)));
@@ -67,25 +78,25 @@ fn proposed(told: &ExplainReply) -> String {
     let planned = told.moves.first().map(|planned| {
         let held = match told.paused.contains(&planned.origin) {
             true => format!(" (but {} is paused)", planned.origin),
-            false if told.shadowed.contains(&planned.origin) => " (in shadow, not carried out)".to_owned(),
+            false if told.shadowed.contains(&planned.origin) => " (shadow mode: not executed)".to_owned(),
             false => String::new(),
         };
-        format!("{}{held}", escaped(planned.reason.as_bytes()))
+        format!("{}{held}", plain(&planned.reason))
     });
     let stuck = told.blocked.first().map(|blocked| {
-        let constraint = escaped(blocked.constraint.as_bytes());
+        let constraint = plain(&blocked.constraint);
         format!("nothing: {constraint}{}", to_host(blocked))
     });
     planned
         .or(stuck)
-        .unwrap_or_else(|| "nothing: no place is better".to_owned())
+        .unwrap_or_else(|| "nothing: the current placement is the best".to_owned())
 }
 
 fn to_host(blocked: &BlockedMove) -> String {
     match blocked.to_host {
         0 => String::new(),
         host => format!(
-            " (to host {host}, {} saved a window)",
+            " (to host {host}, {} saved per window)",
             signed(blocked.gain_micros)
         ),
     }
@@ -95,11 +106,11 @@ fn places_text(places: &[Place]) -> String {
     let columns = [
         numbers("host"),
         numbers("replaces"),
-        numbers("saves a window"),
-        numbers("costs"),
-        numbers("regret"),
-        numbers("needs"),
-        words("forbidden by"),
+        numbers("gain per window"),
+        numbers("move cost"),
+        numbers("missed gain"),
+        numbers("threshold"),
+        words("blocked by"),
     ];
     let row = |place: &Place| {
         [
@@ -109,7 +120,7 @@ fn places_text(places: &[Place]) -> String {
             micros(place.cost_micros),
             micros(place.regret_micros),
             micros(place.bar_micros),
-            escaped(place.constraint.as_bytes()),
+            plain(&place.constraint),
         ]
     };
     text::table(columns, places.iter().map(row))
@@ -123,8 +134,8 @@ pub(super) fn planned_text(plan: &DryRunReply) -> String {
     let facts = text::facts([
         ("window", plan.window.to_string()),
         ("forecast", forecast(&plan.policy, &plan.model)),
-        ("latency as placed", micros(plan.cost_before_micros)),
-        ("latency as planned", micros(plan.cost_after_micros)),
+        ("latency as placed", total(plan.cost_before_micros)),
+        ("latency as planned", total(plan.cost_after_micros)),
         ("paused", paused),
     ]);
     let moves = match plan.moves.is_empty() {
@@ -134,7 +145,7 @@ pub(super) fn planned_text(plan: &DryRunReply) -> String {
     match plan.blocked.is_empty() {
         true => format!("{facts}\n\n{moves}"),
         false => format!(
-            "{facts}\n\n{moves}\n\nwanted, and forbidden\n{}",
+            "{facts}\n\n{moves}\n\nblocked moves\n{}",
             blocked_text(&plan.blocked)
         ),
     }
@@ -144,12 +155,12 @@ fn moves_text(moves: &[PlannedMove]) -> String {
     let columns = [
         numbers("shard"),
         words("kind"),
-        words("origin"),
+        words("proposer"),
         numbers("from"),
         numbers("to"),
-        numbers("saves a window"),
-        numbers("costs"),
-        numbers("second"),
+        numbers("gain per window"),
+        numbers("move cost"),
+        numbers("runner-up"),
         words("reason"),
     ];
     let row = |planned: &PlannedMove| {
@@ -162,7 +173,7 @@ fn moves_text(moves: &[PlannedMove]) -> String {
             signed(planned.gain_micros),
             micros(planned.cost_micros),
             id(planned.runner_up),
-            escaped(planned.reason.as_bytes()),
+            plain(&planned.reason),
         ]
     };
     text::table(columns, moves.iter().map(row))
@@ -172,15 +183,15 @@ fn blocked_text(blocked: &[BlockedMove]) -> String {
     let columns = [
         numbers("shard"),
         numbers("to"),
-        numbers("would save a window"),
-        words("forbidden by"),
+        numbers("gain per window"),
+        words("blocked by"),
     ];
     let row = |blocked: &BlockedMove| {
         [
             blocked.shard_id.to_string(),
             id(blocked.to_host),
             signed(blocked.gain_micros),
-            escaped(blocked.constraint.as_bytes()),
+            plain(&blocked.constraint),
         ]
     };
     text::table(columns, blocked.iter().map(row))
@@ -189,6 +200,10 @@ fn blocked_text(blocked: &[BlockedMove]) -> String {
 /// Latency summed over a window's accesses.
 fn micros(micros: u64) -> String {
     format!("{}.{:03} ms", micros / 1_000, micros % 1_000)
+}
+
+fn total(sum_micros: u64) -> String {
+    format!("{}, summed over all accesses of one window", micros(sum_micros))
 }
 
 fn signed(gain_micros: i64) -> String {

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use clap::CommandFactory;
 
 use super::Exit;
-use crate::cli::{Cli, CompletionsArgs, ManArgs};
+use crate::cli::{Cli, CompletionsArgs, ManArgs, VersionArgs};
 
 /// Prints a shell's completions.
 pub fn completions(args: &CompletionsArgs, out: &mut dyn Write) -> io::Result<Exit> {
@@ -13,6 +13,16 @@ pub fn completions(args: &CompletionsArgs, out: &mut dyn Write) -> io::Result<Ex
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "godwit", &mut script);
     out.write_all(&script)?;
+    Ok(Exit::Ok)
+}
+
+/// Prints the program's version; `build` is what `--version` prints.
+pub(crate) fn version(args: &VersionArgs, build: &str, out: &mut dyn Write) -> io::Result<Exit> {
+    let document = serde_json::json!({ "version": env!("CARGO_PKG_VERSION"), "build": build });
+    match args.json {
+        true => writeln!(out, "{document}")?,
+        false => writeln!(out, "godwit {build}")?,
+    }
     Ok(Exit::Ok)
 }
 

@@ -23,8 +23,8 @@ pub(super) fn history_text(history: &HistoryReply) -> String {
 fn events_text(events: &[HistoryEvent]) -> String {
     let columns = [
         numbers("index"),
-        words("at"),
-        words("what"),
+        words("time"),
+        words("event"),
         numbers("shard"),
         numbers("migration"),
         words("detail"),
@@ -36,7 +36,7 @@ fn events_text(events: &[HistoryEvent]) -> String {
             escaped(event.what.as_bytes()),
             id(event.shard_id),
             id(event.migration_id),
-            escaped(event.detail.as_bytes()),
+            super::wording::event_detail(event),
         ]
     };
     text::table(columns, events.iter().map(row))
@@ -46,7 +46,7 @@ pub(super) fn totals_text(totals: &[Total]) -> String {
     let row = |total: &Total| [escaped(total.what.as_bytes()), total.count.to_string()];
     match totals.is_empty() {
         true => "nothing happened yet".to_owned(),
-        false => text::table([words("what"), numbers("times")], totals.iter().map(row)),
+        false => text::table([words("event"), numbers("count")], totals.iter().map(row)),
     }
 }
 

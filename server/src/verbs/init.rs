@@ -60,6 +60,9 @@ pub enum SplitFileError {
     },
 }
 
+/// So many shards start well within the default deadline of a request.
+const SHARDS_STARTED_QUICKLY: usize = 128;
+
 /// Makes the first address of `connect` the first host of a new cluster, and prints the cluster's id.
 pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
     let request = request_of(&args)?;
@@ -67,6 +70,7 @@ pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) ->
     let host = connect::operator_of_first(connect)?;
     let reply = host.init(request).await.map_err(|error| failed(connect, error))?;
     writeln!(out, "{}", confirmation(&reply.cluster_id, shards, args.hosts))?;
+    explain_shards(&args, shards);
     if let Some(goal) = args.survive {
         writeln!(
             out,
@@ -75,6 +79,22 @@ pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) ->
         )?;
     }
     Ok(Exit::Ok)
+}
+
+/// Warns of the two surprises that the confirmation does not show.
+fn explain_shards(args: &InitArgs, shards: usize) {
+    if args.ranges.shards.is_some_and(|count| count > 1) {
+        crate::output::notice(
+            "--shards divides all byte values evenly, so text keys fall into few of the shards; \
+             `godwit kv locate KEY` shows which, and --split-at or `godwit admin split` sets other bounds",
+        );
+    }
+    if shards > SHARDS_STARTED_QUICKLY {
+        crate::output::notice(format!(
+            "the {shards} shards start in the background, which can take minutes; \
+             a shard serves requests once `godwit admin shards` shows its home"
+        ));
+    }
 }
 
 fn request_of(args: &InitArgs) -> Result<InitRequest, VerbError> {

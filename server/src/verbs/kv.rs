@@ -4,29 +4,33 @@
 //! beside something else it is escaped. The deadline covers the whole verb, connecting included.
 
 use std::{
-    io::{self, Read, Write},
+    io::{self, IsTerminal, Write},
     path::Path,
     time::Duration,
 };
 
 use client::{Expect, KeyRange, MutationError, Previous, ReadError, ReadMode};
+use serde_json::{Value, json};
 
 use super::{
-    Exit, VerbError,
+    Exit, VerbError, bulk,
     connect::{Caller, Connected},
-    lease,
-    pairs::{self, Page},
+    import,
+    input::{self, STDIN},
+    lease, pairs,
+    scan::Scanner,
     text, transaction,
     watch::{self, Form},
 };
 use crate::cli::{
-    CasArgs, CasExpect, CompactArgs, ConnectArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs, KvVerb,
-    LeaseArgs, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
+    CasArgs, CasExpect, CompactArgs, ConnectArgs, DeleteArgs, Encoding, GetArgs, ImportArgs, KeyHistoryArgs,
+    KvArgs, KvVerb, LeaseArgs, PutArgs, RangeArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
 };
+use crate::output::{is_terminal_control, notice, to_stderr};
 use godwit_node::trace;
 
-/// Stands for standard input.
-const STDIN: &str = "-";
+/// More than any cluster can be configured to accept in one request.
+const INPUT_BYTES_MAX: usize = 64 << 20;
 
 /// Makes the operation and prints its answer. [`Exit::NotFound`]: a get found no key, or a compare-and-set not what
 /// it expected.
@@ -37,22 +41,31 @@ pub async fn kv(connect: &ConnectArgs, args: KvArgs, out: &mut dyn Write) -> Res
         deadline: Duration::from_millis(args.deadline_ms),
         read_mode: read_mode(args.read, args.staleness_ms),
         trace: None,
+        wait_for_cluster: args.wait_for_cluster,
     };
     let mut verb = Verb {
         connect,
         caller,
         json: args.json,
+        encoding: args.encoding,
         out,
     };
     match args.verb {
         KvVerb::Put(put) => verb.traced_put(put).await,
         KvVerb::Get(get) => verb.get(get).await,
+        KvVerb::Count(range) => verb.count(range).await,
+        KvVerb::Export(range) => verb.export(range).await,
+        KvVerb::Import(import) => verb.import(import).await,
+        KvVerb::Locate { key } => verb.locate(&key).await,
+        KvVerb::Delete(delete) if delete.prefix || delete.end.is_some() => {
+            Box::pin(verb.delete_range(delete)).await
+        }
         KvVerb::Delete(delete) => verb.delete(delete).await,
         KvVerb::Scan(scan) => verb.scan(scan).await,
         KvVerb::Cas(cas) => verb.compare_and_set(cas).await,
         KvVerb::History(history) => verb.history(history).await,
         KvVerb::Txn(txn) => verb.transact(txn).await,
-        KvVerb::Lease(lease) => verb.lease(lease).await,
+        KvVerb::Lease(lease) => Box::pin(verb.lease(lease)).await,
         KvVerb::Watch(watch) => verb.watch(watch).await,
         KvVerb::Compact(compact) => verb.compact(compact).await,
     }
@@ -63,6 +76,7 @@ struct Verb<'a> {
     connect: &'a ConnectArgs,
     caller: Caller,
     json: bool,
+    encoding: Encoding,
     out: &'a mut dyn Write,
 }
 
@@ -90,9 +104,14 @@ impl Verb<'_> {
             previous,
             lease,
         } = put;
-        let value = match value_file {
-            Some(path) => read_value(&path)?,
-            None => value.unwrap_or_default().into_bytes(),
+        let key = self.encoding.decode(&key)?;
+        if value.as_deref() == Some(STDIN) {
+            notice("storing \"-\" itself; to read the value from standard input, leave it out");
+        }
+        let value = match (value, value_file) {
+            (_, Some(path)) => read_value(&path)?.into(),
+            (Some(value), None) => self.encoding.decode(&value)?,
+            (None, None) => piped_value()?.into(),
         };
         let wanted = wanted(previous);
         let client = self.open().await?.client;
@@ -102,46 +121,53 @@ impl Verb<'_> {
         };
         let written = written.map_err(|error| unwritten(&key, error))?;
         if self.json {
-            return self.print(&pairs::written_document(key.as_bytes(), &written).to_string());
+            return self.print(&pairs::written_document(&key, &written).to_string());
         }
         self.print(&pairs::put_text(&written, wanted))
     }
 
     async fn get(&mut self, get: GetArgs) -> Result<Exit, VerbError> {
+        let key = self.encoding.decode(&get.key)?;
         let client = self.open().await?.client;
         let fetched = match get.revision {
-            Some(revision) => client.get_at(get.key.clone(), revision).await,
-            None => client.get(get.key.clone()).await,
+            Some(revision) => client.get_at(key.clone(), revision).await,
+            None => client.get(key.clone()).await,
         };
-        let fetched = fetched.map_err(|source| unread(text::quoted(get.key.as_bytes()), source))?;
+        let fetched = fetched.map_err(|source| unread(text::abridged(&key), source))?;
         if self.json {
-            self.print(&pairs::fetched_document(get.key.as_bytes(), &fetched).to_string())?;
+            self.print(&pairs::fetched_document(&key, &fetched).to_string())?;
         } else if let Some(pair) = &fetched.pair {
-            self.out.write_all(&pair.value)?;
-            self.print("")?;
+            match get.raw {
+                true => self.out.write_all(&pair.value)?,
+                false => self.print_value(&pair.value)?,
+            }
         }
         Ok(exit(fetched.pair.is_some()))
     }
 
     async fn delete(&mut self, delete: DeleteArgs) -> Result<Exit, VerbError> {
-        let DeleteArgs { key, previous } = delete;
+        let DeleteArgs { key, previous, .. } = delete;
+        let key = self.encoding.decode(&key)?;
+
         let wanted = wanted(previous);
         let client = self.open().await?.client;
         let written = client.delete_with(key.clone(), wanted).await;
         let written = written.map_err(|error| unwritten(&key, error))?;
         if self.json {
-            return self.print(&pairs::written_document(key.as_bytes(), &written).to_string());
+            return self.print(&pairs::written_document(&key, &written).to_string());
         }
         self.print(&pairs::delete_text(&written, wanted))
     }
 
     async fn compare_and_set(&mut self, cas: CasArgs) -> Result<Exit, VerbError> {
         let CasArgs { key, value, expect } = cas;
+        let key = self.encoding.decode(&key)?;
+        let (value, expect) = (self.encoding.decode(&value)?, expected(expect, self.encoding)?);
         let client = self.open().await?.client;
-        let swapped = client.compare_and_set(key.clone(), expected(expect), value).await;
+        let swapped = client.compare_and_set(key.clone(), expect, value).await;
         let swapped = swapped.map_err(|error| unwritten(&key, error))?;
         if self.json {
-            self.print(&pairs::swapped_document(key.as_bytes(), &swapped).to_string())?;
+            self.print(&pairs::swapped_document(&key, &swapped).to_string())?;
         } else {
             self.print(&pairs::swapped_text(&swapped))?;
         }
@@ -149,41 +175,84 @@ impl Verb<'_> {
     }
 
     async fn scan(&mut self, scan: ScanArgs) -> Result<Exit, VerbError> {
-        let range = range_of(&scan);
-        let limit = usize::try_from(scan.limit).unwrap_or(usize::MAX);
+        let scanner = Scanner {
+            range: range_of(&scan.start, &scan.end, scan.prefix.as_deref(), self.encoding)?,
+            args: scan,
+            json: self.json,
+            deadline: self.caller.deadline,
+        };
         let connected = self.open().await?;
-        let unread = |source| unread(text::range(&range.start, &range.end), source);
-        // One more than is shown, to know whether there are more.
-        let wanted = limit.saturating_add(1);
-        let found = match scan.revision {
-            Some(revision) => connected
-                .client
-                .scan_at(range.clone(), wanted, revision)
-                .map_err(unread)?,
-            None => connected.client.scan(range.clone(), wanted),
-        };
-        let found = tokio::select! {
-            biased;
-            found = found.collect() => found,
-            () = connected.deadline() => return Err(self.scan_deadline()),
-        };
-        let found = found.map_err(unread)?;
-        let page = Page::new(found, limit, scan.keys_only);
-        if self.json {
-            return self.print(&page.document().to_string());
-        }
-        self.out.write_all(page.text().as_bytes())?;
+        scanner
+            .print(&connected.client, connected.left(), self.out)
+            .await?;
         Ok(Exit::Ok)
+    }
+
+    async fn count(&mut self, args: RangeArgs) -> Result<Exit, VerbError> {
+        let range = range_of(&args.start, &args.end, args.prefix.as_deref(), self.encoding)?;
+        let count = bulk::count(&self.open().await?.client, &range).await?;
+        self.print_either(&json!({ "count": count }), &count.to_string())
+    }
+
+    async fn export(&mut self, args: RangeArgs) -> Result<Exit, VerbError> {
+        let range = range_of(&args.start, &args.end, args.prefix.as_deref(), self.encoding)?;
+        let keys = bulk::export(&self.open().await?.client, &range, self.out).await?;
+        notice(format!("exported {}", text::counted(keys, "key")));
+        Ok(Exit::Ok)
+    }
+
+    async fn import(&mut self, args: ImportArgs) -> Result<Exit, VerbError> {
+        import::check(&args.file)?;
+        let keys = import::import(&self.open().await?.client, &args).await?;
+        self.print_either(
+            &json!({ "imported": keys }),
+            &format!("imported {}", text::counted(keys, "key")),
+        )
+    }
+
+    async fn delete_range(&mut self, args: DeleteArgs) -> Result<Exit, VerbError> {
+        let prefix = args.prefix.then_some(args.key.as_str());
+        let range = range_of(&args.key, &args.end.unwrap_or_default(), prefix, self.encoding)?;
+        if range == KeyRange::all() && !args.all {
+            return Err(VerbError::DeletesAll);
+        }
+        let keys = bulk::delete(&self.open().await?.client, &range).await?;
+        let what = keys.map_or_else(|| "the range".to_owned(), |keys| text::counted(keys, "key"));
+        self.print_either(&json!({ "deleted": keys }), &format!("deleted {what}"))
+    }
+
+    async fn locate(&mut self, key: &str) -> Result<Exit, VerbError> {
+        let key = self.encoding.decode(key)?;
+        let found = self.open().await?.client.locate(&key);
+        let document = json!({
+            "shard_id": found.shard_id,
+            "start": text::octets(&found.range.start),
+            "end": text::octets(&found.range.end),
+            "home_address": found.home,
+        });
+        let facts = text::facts([
+            ("shard", found.shard_id.to_string()),
+            ("range", text::range(&found.range.start, &found.range.end)),
+            (
+                "home",
+                text::escaped(found.home.as_deref().unwrap_or("none yet").as_bytes()),
+            ),
+        ]);
+        self.print_either(&document, &facts)
     }
 
     async fn history(&mut self, history: KeyHistoryArgs) -> Result<Exit, VerbError> {
         let KeyHistoryArgs { key, limit, before } = history;
+        let key = self.encoding.decode(&key)?;
+
         let client = self.open().await?.client;
         let found = client.history(key.clone(), limit, before).await;
-        let found = found.map_err(|source| unread(text::quoted(key.as_bytes()), source))?;
+        let found = found.map_err(|source| unread(text::abridged(&key), source))?;
         if self.json {
-            self.print(&pairs::versions_document(key.as_bytes(), &found).to_string())?;
-        } else {
+            self.print(&pairs::versions_document(&key, &found).to_string())?;
+        } else if !found.versions.is_empty() {
+            // Scripts take each line of standard output for a version.
+            to_stderr("revision\tversion\tvalue");
             self.out.write_all(pairs::versions_text(&found).as_bytes())?;
         }
         Ok(exit(!found.versions.is_empty()))
@@ -208,8 +277,9 @@ impl Verb<'_> {
     }
 
     async fn lease(&mut self, lease: LeaseArgs) -> Result<Exit, VerbError> {
-        let client = self.open().await?.client;
-        let (exit, answer) = lease::answer(&client, lease.verb, self.json).await?;
+        let connected = self.open().await?;
+        let (exit, answer) =
+            lease::answer(self.connect, &connected, lease.verb, self.encoding, self.json).await?;
         self.print(&answer)?;
         Ok(exit)
     }
@@ -221,11 +291,13 @@ impl Verb<'_> {
             previous: watch.previous,
             progress: watch.progress,
         };
-        watch::print(&client, watch, &form, self.out).await
+        watch::print(&client, watch, self.encoding, &form, self.out).await
     }
 
     async fn compact(&mut self, compact: CompactArgs) -> Result<Exit, VerbError> {
         let CompactArgs { key, revision } = compact;
+        let key = self.encoding.decode(&key)?;
+
         let client = self.open().await?.client;
         let written = client.compact(key.clone(), revision).await;
         let written = written.map_err(|error| unwritten(&key, error))?;
@@ -233,7 +305,7 @@ impl Verb<'_> {
             return self.print(&pairs::compacted_document(revision, written.revision).to_string());
         }
         self.print(&format!(
-            "forgotten: what was superseded at or before revision {revision}, of {}",
+            "compacted up to revision {revision}; the shard is at revision {}",
             written.revision
         ))
     }
@@ -247,10 +319,26 @@ impl Verb<'_> {
         Ok(Exit::Ok)
     }
 
-    fn scan_deadline(&self) -> VerbError {
-        VerbError::ScanDeadline {
-            deadline_ms: u64::try_from(self.caller.deadline.as_millis()).unwrap_or(u64::MAX),
+    fn print_either(&mut self, document: &Value, text: &str) -> Result<Exit, VerbError> {
+        match self.json {
+            true => self.print(&document.to_string()),
+            false => self.print(text),
         }
+    }
+
+    /// Prints a value and a line feed. A terminal is never sent control characters.
+    fn print_value(&mut self, value: &[u8]) -> io::Result<()> {
+        let is_text =
+            str::from_utf8(value).is_ok_and(|text| !text.replace("\r\n", "").contains(is_terminal_control));
+        if !is_text {
+            if io::stdout().is_terminal() {
+                notice("the value is binary and is shown with escapes; --raw prints its exact bytes");
+                return writeln!(self.out, "{}", text::escaped(value));
+            }
+            notice("a line feed follows this binary value; --raw prints its exact bytes");
+        }
+        self.out.write_all(value)?;
+        writeln!(self.out)
     }
 }
 
@@ -275,37 +363,52 @@ fn wanted(previous: bool) -> Previous {
 }
 
 /// The parser lets exactly one of the three through.
-fn expected(expect: CasExpect) -> Expect {
-    match expect {
+fn expected(expect: CasExpect, encoding: Encoding) -> Result<Expect, VerbError> {
+    Ok(match expect {
         CasExpect {
             if_value: Some(value),
             ..
-        } => Expect::Value(value.into()),
+        } => Expect::Value(encoding.decode(&value)?),
         CasExpect {
             if_revision: Some(revision),
             ..
         } => Expect::Revision(revision),
         CasExpect { .. } => Expect::Absent,
-    }
+    })
 }
 
-fn range_of(scan: &ScanArgs) -> KeyRange {
-    match &scan.prefix {
-        Some(prefix) => KeyRange::prefix(prefix.clone()),
+fn range_of(start: &str, end: &str, prefix: Option<&str>, encoding: Encoding) -> Result<KeyRange, VerbError> {
+    Ok(match prefix {
+        Some(prefix) => KeyRange::prefix(encoding.decode(prefix)?),
         None => KeyRange {
-            start: scan.start.clone().into(),
-            end: scan.end.clone().into(),
+            start: encoding.decode(start)?,
+            end: encoding.decode(end)?,
         },
+    })
+}
+
+/// Empty input is refused: `kv put KEY $UNSET` in a script must not erase the value.
+fn piped_value() -> Result<Vec<u8>, VerbError> {
+    if io::stdin().is_terminal() {
+        return Err(VerbError::NoValue);
+    }
+    let value = read_value(Path::new(STDIN))?;
+    if value.is_empty() {
+        Err(VerbError::NoValue)
+    } else {
+        Ok(value)
     }
 }
 
 fn read_value(path: &Path) -> Result<Vec<u8>, VerbError> {
-    let read = if path == Path::new(STDIN) {
-        let mut value = Vec::new();
-        io::stdin().lock().read_to_end(&mut value).map(|_| value)
-    } else {
-        std::fs::read(path)
+    let too_large = || {
+        let default = storage::shard::Limits::default().value_bytes_max;
+        io::Error::other(format!(
+            "it has more than {INPUT_BYTES_MAX} bytes; \
+             the limit for a value is {default} by default (limits.value_bytes_max)"
+        ))
     };
+    let read = input::read_at_most(path, INPUT_BYTES_MAX).and_then(|value| value.ok_or_else(too_large));
     read.map_err(|source| VerbError::ValueFile {
         path: path.to_owned(),
         source,
@@ -316,11 +419,11 @@ pub(super) fn unread(what: String, source: ReadError) -> VerbError {
     VerbError::Read { what, source }
 }
 
-pub(super) fn unwritten(key: &str, source: MutationError) -> VerbError {
-    failed_write(text::quoted(key.as_bytes()), source)
+pub(super) fn unwritten(key: &[u8], source: MutationError) -> VerbError {
+    failed_write(text::abridged(key), source)
 }
 
-fn failed_write(key: String, source: MutationError) -> VerbError {
+pub(super) fn failed_write(key: String, source: MutationError) -> VerbError {
     match source.is_outcome_unknown() {
         true => VerbError::UnknownOutcome { key, source },
         false => VerbError::Write { key, source },
@@ -348,11 +451,15 @@ mod tests {
     #[test]
     fn what_cas_expects_is_passed_on() {
         let expect = |if_value: Option<&str>, if_revision: Option<u64>| {
-            expected(CasExpect {
-                if_absent: if_value.is_none() && if_revision.is_none(),
-                if_value: if_value.map(str::to_owned),
-                if_revision,
-            })
+            expected(
+                CasExpect {
+                    if_absent: if_value.is_none() && if_revision.is_none(),
+                    if_value: if_value.map(str::to_owned),
+                    if_revision,
+                },
+                Encoding::default(),
+            )
+            .unwrap()
         };
         assert_eq!(expect(None, None), Expect::Absent);
         assert_eq!(
@@ -365,17 +472,10 @@ mod tests {
 
     #[test]
     fn a_prefix_is_a_range() {
-        let scan = |start: &str, end: &str, prefix: Option<&str>| ScanArgs {
-            start: start.into(),
-            end: end.into(),
-            prefix: prefix.map(str::to_owned),
-            limit: 1,
-            keys_only: false,
-            revision: None,
-        };
-        assert_eq!(range_of(&scan("a", "c", None)), KeyRange::of("a".."c"));
-        assert_eq!(range_of(&scan("", "", None)), KeyRange::all());
-        assert_eq!(range_of(&scan("", "", Some("a/"))), KeyRange::of("a/".."a0"));
+        let range = |start, end, prefix| range_of(start, end, prefix, Encoding::default()).unwrap();
+        assert_eq!(range("a", "c", None), KeyRange::of("a".."c"));
+        assert_eq!(range("", "", None), KeyRange::all());
+        assert_eq!(range("", "", Some("a/")), KeyRange::of("a/".."a0"));
     }
 
     #[test]
@@ -384,7 +484,7 @@ mod tests {
             attempts: 2,
             cause: "a:1: connection reset".into(),
         };
-        let text = unwritten("k\n", lost).to_string();
+        let text = unwritten(b"k\n", lost).to_string();
         assert!(
             text.contains(r#"whether "k\n" was written"#) && text.contains("Read it before"),
             "{text}"
@@ -392,7 +492,7 @@ mod tests {
         let refused = MutationError::TooLarge {
             message: "5000 bytes of key, at most 4096".into(),
         };
-        let text = unwritten("k", refused).to_string();
+        let text = unwritten(b"k", refused).to_string();
         assert_eq!(
             text,
             r#"cannot write "k": too large: 5000 bytes of key, at most 4096"#

@@ -2,24 +2,53 @@
 
 use std::time::Duration;
 
-use client::{Client, LeaseStatus, MutationError};
+use client::{LeaseStatus, MutationError};
 use serde_json::{Value, json};
 
 use super::{
     Exit, VerbError,
+    admin::Operator,
+    connect::{Connected, responsive_operator},
+    keep_alive::renew_until_gone,
     kv::{unread, unwritten},
     text::{self, escaped, octets},
 };
-use crate::cli::{LeaseOf, LeaseVerb};
+use crate::cli::{ConnectArgs, Encoding, LeaseOf, LeaseVerb};
 
 /// Does what is asked, and says what came of it.
 pub(super) async fn answer(
-    client: &Client,
+    connect: &ConnectArgs,
+    connected: &Connected,
     verb: LeaseVerb,
+    encoding: Encoding,
     json: bool,
 ) -> Result<(Exit, String), VerbError> {
+    let client = &connected.client;
     match verb {
+        LeaseVerb::List => {
+            let calls = responsive_operator(connect).await?;
+            let report = Operator { connect, calls }.leases(connected.left()).await?;
+            Ok((
+                report.exit,
+                if json {
+                    report.document.to_string()
+                } else {
+                    report.text
+                },
+            ))
+        }
+        LeaseVerb::KeepAlive(LeaseOf { key, id }) => {
+            let key = encoding.decode(&key)?;
+            let interrupted = crate::process::told_to_end().map_err(VerbError::Process)?;
+            let (exists, text) = tokio::select! {
+                gone = renew_until_gone(client, &key, id) => gone.map(|()| (false, absent(id)))?,
+                _ = interrupted => (true, format!("stopped renewing lease {id}")),
+            };
+            Ok(told(exists, json, json!({ "id": id, "exists": exists }), text))
+        }
         LeaseVerb::Grant { key, ttl_ms, id } => {
+            let key = encoding.decode(&key)?;
+
             let ttl = Duration::from_millis(ttl_ms);
             let id = id.unwrap_or_else(|| client.lease(ttl).id());
             let granted = client.grant_lease(key.clone(), id, ttl).await;
@@ -36,16 +65,22 @@ pub(super) async fn answer(
             ))
         }
         LeaseVerb::Keep(LeaseOf { key, id }) => {
+            let key = encoding.decode(&key)?;
+
             let kept = client.keep_lease(key.clone(), id).await;
             changed(&key, id, kept, json, "kept")
         }
         LeaseVerb::Revoke(LeaseOf { key, id }) => {
+            let key = encoding.decode(&key)?;
+
             let revoked = client.revoke_lease(key.clone(), id).await;
             changed(&key, id, revoked.map(drop), json, "revoked")
         }
         LeaseVerb::Status(LeaseOf { key, id }) => {
+            let key = encoding.decode(&key)?;
+
             let found = client.lease_status(key.clone(), id).await;
-            let found = found.map_err(|source| unread(text::quoted(key.as_bytes()), source))?;
+            let found = found.map_err(|source| unread(text::abridged(&key), source))?;
             Ok(told(
                 found.is_some(),
                 json,
@@ -58,7 +93,7 @@ pub(super) async fn answer(
 
 /// A change of a lease; that there is none is an answer, too.
 fn changed(
-    key: &str,
+    key: &[u8],
     id: u64,
     outcome: Result<(), MutationError>,
     json: bool,

@@ -197,7 +197,8 @@ impl Followed {
         match (wish.until, self.last) {
             (Until::Known, Some(reply)) => Ok(Listing::Departure(reply)),
             (until, last) => {
-                let silence = (!self.silence.is_empty()).then(|| format!("nobody answers: {}", self.silence));
+                let silence =
+                    (!self.silence.is_empty()).then(|| format!("no host answers: {}", self.silence));
                 let told: Vec<String> = last.as_ref().map(held).into_iter().chain(silence).collect();
                 Err(VerbError::NotEmptied {
                     host: wish.host,
@@ -305,7 +306,7 @@ mod tests {
             .unwrap_err()
             .to_string();
         assert!(
-            text.contains("shard 7") && text.contains("nobody answers: a:1"),
+            text.contains("shard 7") && text.contains("no host answers: a:1"),
             "{text}"
         );
     }

@@ -114,7 +114,7 @@ pub(super) fn shadow_text(limits: &PlacementLimits) -> String {
 /// By which rule policies keep their right to propose.
 fn trust_text(limits: &PlacementLimits) -> String {
     match limits.trust_moves {
-        0 => "whatever came of its moves".to_owned(),
+        0 => "always".to_owned(),
         moves => format!(
             "while its last {moves} moves saved {} of what was predicted, over {} windows each",
             text::percent(limits.trust_share_ppm),
@@ -146,22 +146,22 @@ pub(super) fn paused_text(limits: &PlacementLimits) -> String {
 pub(super) fn limits_text(limits: &PlacementLimits) -> String {
     let rate = |bytes_per_s| match bytes_per_s {
         None => "as each host is configured".to_owned(),
-        Some(0) => "as many as go".to_owned(),
+        Some(0) => "unlimited".to_owned(),
         Some(bytes) => format!("{}/s from each host", text::bytes(bytes)),
     };
     text::facts([
         ("paused", paused_text(limits)),
-        ("in shadow", shadow_text(limits)),
-        ("a policy may propose", trust_text(limits)),
+        ("in shadow mode", shadow_text(limits)),
+        ("a policy stays enabled", trust_text(limits)),
         (
-            "replicas on their way to one host",
+            "concurrent replica moves to one host",
             limits.moves_in_max.to_string(),
         ),
         (
-            "replicas on their way from one host",
+            "concurrent replica moves from one host",
             limits.moves_out_max.to_string(),
         ),
-        ("home moves in the cluster", limits.homes_max.to_string()),
+        ("concurrent home moves", limits.homes_max.to_string()),
         (
             "windows between replica moves of a shard",
             limits.move_dwell_windows.to_string(),
@@ -174,8 +174,8 @@ pub(super) fn limits_text(limits: &PlacementLimits) -> String {
             "a host is dead after",
             text::length(std::time::Duration::from_millis(limits.dead_after_ms)),
         ),
-        ("snapshots", rate(limits.snapshot_bytes_per_s)),
-        ("those of moves", rate(limits.move_bytes_per_s)),
+        ("snapshot rate", rate(limits.snapshot_bytes_per_s)),
+        ("snapshot rate for moves", rate(limits.move_bytes_per_s)),
         ("history", history_text(limits)),
     ])
 }
@@ -253,7 +253,7 @@ mod tests {
             "64",
             "5 min 0 s",
             "8.0 MB/s from each host",
-            "as many as go",
+            "unlimited",
             "32 moves saved 25",
         ] {
             assert!(shown.contains(fact), "{fact}: {shown}");

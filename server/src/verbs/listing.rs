@@ -76,6 +76,15 @@ pub(super) enum Listing {
     Departure(DepartureReply),
     /// What is left of a shard.
     Survey(Survey),
+    Report(Report),
+}
+
+/// An answer that is already rendered in both forms.
+#[derive(Debug)]
+pub(super) struct Report {
+    pub(super) text: String,
+    pub(super) document: Value,
+    pub(super) exit: super::Exit,
 }
 
 /// A host that was asked and did not answer.
@@ -98,7 +107,10 @@ impl Listing {
             Self::Trust(told) => trust_text(told),
             Self::Windows(told) => windows_text(told),
             Self::Cancelled { migration, state } => {
-                format!("migration {migration} is given up: {}", escaped(state.as_bytes()))
+                format!(
+                    "migration {migration} is cancelled: {}",
+                    escaped(state.as_bytes())
+                )
             }
             Self::Hosts { hosts, .. } if hosts.is_empty() => "no hosts".to_owned(),
             Self::Hosts { hosts, usage } => hosts_text(hosts, usage),
@@ -114,9 +126,10 @@ impl Listing {
             Self::Totals(history) => totals_text(&history.totals),
             Self::Departure(departure) => counts(departure),
             Self::Survey(survey) => survey.text(),
+            Self::Report(report) => report.text.clone(),
             Self::Accepted(migration) => {
                 format!(
-                    "migration {migration} is in the log; `godwit admin history --migration {migration}` follows it"
+                    "migration {migration} accepted; follow it with `godwit admin history --migration {migration}`"
                 )
             }
         }
@@ -169,6 +182,7 @@ impl Listing {
             Self::Accepted(migration) => json!({ "migration_id": migration }),
             Self::Departure(departure) => documents::departure(departure),
             Self::Survey(survey) => survey.document(),
+            Self::Report(report) => report.document.clone(),
         }
     }
 }
@@ -253,7 +267,7 @@ fn shards_text(shards: &[ShardStatus]) -> String {
     let columns = [
         numbers("shard"),
         words("range"),
-        words("epoch"),
+        words("epoch (range.replicas)"),
         numbers("home"),
         words("replicas on"),
         numbers("migration"),
@@ -308,7 +322,7 @@ fn migrations_text(migrations: &[MigrationStatus]) -> String {
         words("shard"),
         words("kind"),
         words("state"),
-        words("origin"),
+        words("proposer"),
         numbers("from"),
         numbers("to"),
         words("started"),
@@ -326,7 +340,7 @@ fn migrations_text(migrations: &[MigrationStatus]) -> String {
             id(migration.to_host),
             utc(migration.started_ms),
             took(migration),
-            escaped(migration.reason.as_bytes()),
+            super::wording::migration_reason(migration),
         ]
     };
     text::table(columns, migrations.iter().map(row))
@@ -601,11 +615,7 @@ r"         9  7          move  Done        manual     1   4  2024-02-29 12:34:56
 
     #[test]
     fn an_accepted_migration_is_named() {
-        assert!(
-            Listing::Accepted(17)
-                .text()
-                .starts_with("migration 17 is in the log")
-        );
+        assert!(Listing::Accepted(17).text().starts_with("migration 17 accepted"));
         assert_eq!(
             Listing::Accepted(17).document().to_string(),
             r#"{"migration_id":17}"#

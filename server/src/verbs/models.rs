@@ -6,12 +6,15 @@ use std::path::Path;
 use client::AdminClient;
 use client::proto::change_model_request::Change;
 use client::proto::{ChangeModelRequest, KeptModel, ModelsReply, NewModel};
+use placement::MODEL_BYTES_MAX;
 use serde_json::{Value, json};
 
 use super::connect::{self, failed};
 use super::outcome::{Exit, VerbError};
 use super::text::{self, escaped, numbers, utc, words};
 use crate::cli::{ClusterModelVerb, ConnectArgs, ModelListArgs};
+use crate::config::PolicyName;
+use crate::output::notice;
 
 const LOOK: &str = "godwit model list";
 const MINUTE_MS: u64 = 60_000;
@@ -25,7 +28,7 @@ pub async fn models(
     verb: &ClusterModelVerb<'_>,
     out: &mut dyn Write,
 ) -> Result<Exit, VerbError> {
-    let calls = connect::operator(connect)?;
+    let calls = connect::responsive_operator(connect).await?;
     let listing = match verb {
         ClusterModelVerb::List(args) => *args,
         ClusterModelVerb::Keep(args) => {
@@ -53,11 +56,29 @@ pub async fn models(
         }
     };
     let told = calls.models("").await.map_err(failed(connect, LOOK))?;
+    if !told.active.is_empty() {
+        warn_if_unused(&calls).await;
+    }
     match listing.json {
         true => writeln!(out, "{:#}", document(&told))?,
         false => writeln!(out, "{}", listed(&told))?,
     }
     Ok(Exit::Ok)
+}
+
+/// An active model forecasts only under the policy that uses models.
+async fn warn_if_unused(calls: &AdminClient) {
+    let Some(balancer) = calls.status().await.ok().and_then(|status| status.balancer) else {
+        return;
+    };
+    let needed = PolicyName::BurnModel.as_str();
+    match balancer.policy.as_str() {
+        "" => notice(format!("the active model is not in use: {}", balancer.reason)),
+        policy if policy != needed => notice(format!(
+            "the policy {policy} uses no model; set balancer.policy = \"{needed}\" on every host"
+        )),
+        _ => {}
+    }
 }
 
 async fn change(
@@ -80,24 +101,26 @@ async fn change(
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, VerbError> {
-    std::fs::read(path).map_err(|e| VerbError::Refused {
-        message: format!("{} cannot be read: {e}", path.display()),
+    let file = super::input::read_at_most(path, MODEL_BYTES_MAX).map_err(VerbError::in_file(path))?;
+    file.ok_or_else(|| VerbError::Document {
+        path: path.to_owned(),
+        reason: format!("a model can have at most {MODEL_BYTES_MAX} bytes"),
     })
 }
 
 fn listed(told: &ModelsReply) -> String {
     if told.models.is_empty() {
-        return "the cluster keeps no model".to_owned();
+        return "no models are registered".to_owned();
     }
     let columns = [
         words("model"),
         words("state"),
         words("trained on"),
-        numbers("window min"),
+        numbers("window (min)"),
         numbers("NLL"),
-        numbers("EWMA's"),
-        numbers("ECE"),
-        words("kept"),
+        numbers("baseline NLL"),
+        numbers("calibration error"),
+        words("registered"),
         words("by"),
         words("reason"),
     ];
@@ -107,7 +130,7 @@ fn listed(told: &ModelsReply) -> String {
 fn row(told: &ModelsReply, model: &KeptModel) -> [String; 10] {
     let millionths = |value: u64| format!("{:.4}", value as f64 / 1e6);
     [
-        model.version.clone(),
+        escaped(model.version.as_bytes()),
         state(told, model).to_owned(),
         format!("{} to {}", utc(model.from_ms), utc(model.to_ms)),
         format!("{:.1}", model.window_ms as f64 / MINUTE_MS as f64),
@@ -170,6 +193,6 @@ mod tests {
             assert!(shown.contains(part), "{part}: {shown}");
         }
         assert_eq!(document(&told)[1]["state"], "active");
-        assert_eq!(listed(&ModelsReply::default()), "the cluster keeps no model");
+        assert_eq!(listed(&ModelsReply::default()), "no models are registered");
     }
 }

@@ -1,11 +1,18 @@
 //! How a verb ends: what the process exits with, or what went wrong and what an operator can do about it.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use client::{AdminError, ConnectError, MutationError, ReadError, WatchError};
 
 use super::init::SplitFileError;
+use super::text::{counted, without_address};
+use super::wording::plain;
 use crate::backup::{CreateError, Faults, ManifestError, RestoreError};
+use crate::cli::EncodingError;
 
 /// How a verb that was answered ends the process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -24,8 +31,8 @@ pub enum Exit {
 pub enum VerbError {
     /// No host of the cluster answered. Nothing has changed.
     #[error(
-        "no answer from {addresses}: {cause}. Name running hosts of the cluster with --connect; \
-         a new cluster begins with `godwit init`"
+        "no answer from {addresses}: {}. Check that a host runs there, or name others with --connect",
+        without_address(cause, addresses)
     )]
     Unreachable {
         /// Whom the verb asked.
@@ -35,7 +42,8 @@ pub enum VerbError {
     },
     /// The host to make the first of a cluster did not answer. Nothing has changed.
     #[error(
-        "no answer from {address}: {cause}. Start that host with `godwit serve`, or name another with --connect"
+        "no answer from {address}: {}. Start that host with `godwit serve`, or name another with --connect",
+        without_address(cause, address)
     )]
     NotServing {
         /// The host.
@@ -60,7 +68,7 @@ pub enum VerbError {
         source: ReadError,
     },
     /// A scan took longer than it may.
-    #[error("the scan has not ended after {deadline_ms} ms; narrow it, or give it longer with --deadline-ms")]
+    #[error("the scan did not finish within {deadline_ms} ms; narrow it, or raise --deadline-ms")]
     ScanDeadline {
         /// How long it was given.
         deadline_ms: u64,
@@ -98,7 +106,7 @@ pub enum VerbError {
         source: AdminError,
     },
     /// An operator's call may have taken effect.
-    #[error("it is not known whether the call took effect: {cause}. Look with `{look}` before asking again")]
+    #[error("it is not known whether the call took effect: {cause}. Check `{look}` before retrying")]
     Unconfirmed {
         /// What happened.
         cause: String,
@@ -106,7 +114,7 @@ pub enum VerbError {
         look: &'static str,
     },
     /// The placement group does not take the migration or the change of a host. Nothing has changed.
-    #[error("refused: {message}")]
+    #[error("refused: {}", plain(message))]
     Refused {
         /// Why.
         message: String,
@@ -119,8 +127,8 @@ pub enum VerbError {
     NoHost(u64),
     /// A host that was waited for still holds something, or nobody could say.
     #[error(
-        "host {host} has not left after {seconds} s: {held}. It goes on by itself; look with `godwit admin hosts` and \
-         `godwit admin migrations`, or take it back with `godwit admin uncordon {host}`"
+        "host {host} has not left after {seconds} s: {held}. The operation continues; check `godwit admin hosts` and \
+         `godwit admin migrations`, or cancel it with `godwit admin uncordon {host}`"
     )]
     NotEmptied {
         /// The host.
@@ -139,7 +147,7 @@ pub enum VerbError {
         admission: String,
     },
     /// A live view needs a terminal.
-    #[error("standard output is no terminal: `--once` prints one frame")]
+    #[error("standard output is not a terminal: `--once` prints one frame")]
     NoTerminal,
     /// An id that the protocol reads as "all".
     #[error("{what} 0 cannot be asked for: ids count from 1. Leave it out to see all")]
@@ -175,7 +183,7 @@ pub enum VerbError {
     #[error("no backup was made: {0}")]
     BackupCreate(#[from] CreateError),
     /// A backup to go on from cannot be used.
-    #[error("cannot go on from that backup: {0}")]
+    #[error("cannot use that backup as the base: {0}")]
     BackupBase(#[from] ManifestError),
     /// A backup is not whole, or is no chain.
     #[error(transparent)]
@@ -184,6 +192,74 @@ pub enum VerbError {
     #[error(transparent)]
     BackupRestore(#[from] RestoreError),
     /// The call was answered, and the answer could not be printed.
-    #[error("the call was answered, but the answer cannot be printed: {0}")]
+    #[error("the request succeeded, but its output cannot be written: {0}")]
     Print(#[from] io::Error),
+    /// The hosts run, but belong to no cluster.
+    #[error("no cluster at {addresses} yet: run `godwit init`, or start the host with --join")]
+    NotInitialized {
+        /// The hosts.
+        addresses: String,
+    },
+    /// No member has this address.
+    #[error("no host of this cluster has the address {0}; `godwit admin hosts` lists them")]
+    NoHostAt(String),
+    /// A host and its replacement share this address.
+    #[error("several hosts have the address {0}; use an id from `godwit admin hosts`")]
+    AmbiguousHost(String),
+    /// A key or value cannot be decoded.
+    #[error("invalid argument: {0}")]
+    Encoding(#[from] EncodingError),
+    /// A put has no value.
+    #[error("no value: pass it as an argument ('' for an empty one), on standard input or with --value-file")]
+    NoValue,
+    /// An empty prefix is more often an unset shell variable than intended.
+    #[error("an empty prefix deletes every key; add --all to confirm")]
+    DeletesAll,
+    /// A file cannot be read or written.
+    #[error("{}: {source}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        source: io::Error,
+    },
+    /// A bulk operation failed partway.
+    #[error("{source} ({action} {} before the error)", counted(*keys, "key"))]
+    Partial {
+        /// What was done to the keys, in the past tense.
+        action: &'static str,
+        /// The number of keys for which that was confirmed.
+        keys: u64,
+        /// The cause.
+        source: Box<VerbError>,
+    },
+    /// Renewals of a lease failed for its whole time to live.
+    #[error("lease {id} may have expired: no renewal was confirmed for {} ms", ttl.as_millis())]
+    NotRenewed {
+        /// The lease.
+        id: u64,
+        /// Its time to live.
+        ttl: Duration,
+    },
+    /// A lock's key holds ordinary data.
+    #[error("{0} is a key without a lease, so it would never be released; choose another lock name")]
+    NotALock(String),
+    /// A held lock's lease has ended, or may have.
+    #[error("lost the lock: {0}")]
+    LockExpired(MutationError),
+    /// A held lock's key is gone.
+    #[error("lost the lock: its key was deleted or overwritten")]
+    LockRemoved,
+    /// The system refused a signal handler, or a wait for a child.
+    #[error("cannot supervise the process: {0}")]
+    Process(io::Error),
+}
+
+impl VerbError {
+    pub(super) fn in_file(path: &Path) -> impl FnOnce(io::Error) -> Self {
+        |source| Self::File {
+            path: path.to_owned(),
+            source,
+        }
+    }
 }

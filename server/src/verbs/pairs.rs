@@ -5,49 +5,6 @@ use serde_json::{Value, json};
 
 use super::text::{escaped, octets};
 
-/// What a scan shows.
-pub(super) struct Page {
-    pairs: Vec<KeyValue>,
-    more: bool,
-    keys_only: bool,
-}
-
-impl Page {
-    /// The first `limit` of the pairs found; whether there were more is kept.
-    pub(super) fn new(mut found: Vec<KeyValue>, limit: usize, keys_only: bool) -> Self {
-        let more = found.len() > limit;
-        found.truncate(limit);
-        Self {
-            pairs: found,
-            more,
-            keys_only,
-        }
-    }
-
-    /// A line a pair, key and value escaped and a tab between them. Says nothing of further pairs: each line is data.
-    pub(super) fn text(&self) -> String {
-        let line = |pair: &KeyValue| match self.keys_only {
-            true => format!("{}\n", escaped(&pair.key)),
-            false => format!("{}\t{}\n", escaped(&pair.key), escaped(&pair.value)),
-        };
-        self.pairs.iter().map(line).collect()
-    }
-
-    /// `{"pairs": [..], "more": bool}`, or with `keys` instead of `pairs`.
-    pub(super) fn document(&self) -> Value {
-        match self.keys_only {
-            true => {
-                let keys: Vec<Value> = self.pairs.iter().map(|pair| octets(&pair.key)).collect();
-                json!({ "keys": keys, "more": self.more })
-            }
-            false => {
-                let pairs: Vec<Value> = self.pairs.iter().map(pair_document).collect();
-                json!({ "pairs": pairs, "more": self.more })
-            }
-        }
-    }
-}
-
 /// What a put did.
 pub(super) fn put_text(written: &Written, wanted: Previous) -> String {
     let what = if written.existed { "replaced" } else { "created" };
@@ -152,7 +109,7 @@ pub(super) fn transacted_text(transacted: &Transacted) -> String {
     };
     let mut text = format!("{held}, at revision {}\n", transacted.revision);
     let Some(results) = &transacted.results else {
-        text.push_str("what the actions found is not known any more\n");
+        text.push_str("the results are unavailable after a retry\n");
         return text;
     };
     for result in results {
@@ -223,7 +180,7 @@ fn previous_line(written: &Written, wanted: Previous) -> String {
     match (wanted, &written.previous, written.existed) {
         (Previous::Value, Some(pair), _) => format!("\nheld {}", held(pair)),
         // A repetition was answered from memory, and a shard remembers outcomes, not values.
-        (Previous::Value, None, true) => "\nwhat it held is not known any more".to_owned(),
+        (Previous::Value, None, true) => "\nthe previous value is unavailable after a retry".to_owned(),
         _ => String::new(),
     }
 }
@@ -323,7 +280,7 @@ mod tests {
         );
         assert_eq!(
             put(written(true, None), Previous::Value),
-            "replaced at revision 9\nwhat it held is not known any more"
+            "replaced at revision 9\nthe previous value is unavailable after a retry"
         );
         assert_eq!(
             delete(written(true, old()), Previous::Value),
@@ -378,22 +335,6 @@ mod tests {
         assert_eq!(
             swapped_document(b"k", &swapped(false, true, held())),
             json!({ "key": "k", "applied": false, "revision": 9, "existed": true, "current": expected })
-        );
-    }
-
-    #[test]
-    fn a_page_is_cut_at_its_limit_and_knows_of_more() {
-        let found = || vec![pair(b"a\tb", b"1\n"), pair(b"c", b""), pair(b"d", b"3")];
-        assert_eq!(Page::new(found(), 2, false).text(), "a\\tb\t1\\n\nc\t\n");
-        assert_eq!(Page::new(found(), 3, true).text(), "a\\tb\nc\nd\n");
-        let keys = |limit| Page::new(found(), limit, true).document();
-        assert_eq!(keys(2), json!({ "keys": ["a\tb", "c"], "more": true }));
-        assert_eq!(keys(3), json!({ "keys": ["a\tb", "c", "d"], "more": false }));
-        let document = Page::new(found(), 1, false).document();
-        assert_eq!(document["pairs"][0]["value"], "1\n");
-        assert_eq!(
-            (document["pairs"].as_array().unwrap().len(), &document["more"]),
-            (1, &json!(true))
         );
     }
 }

@@ -4,14 +4,13 @@
 //! Without `--unsafe` nothing changes: every host that is not dead is asked what it has of the shard.
 
 use client::proto::{HostStatus, RecoverShardRequest, Replica, ReplicaState, ShardsRequest};
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 
 use super::VerbError;
 use super::admin::Operator;
-use super::documents;
 use super::listing::{Listing, SilentHost};
 use super::text::{self, escaped, numbers, words};
+use super::{documents, probe};
 use crate::cli::RecoverArgs;
 
 /// What is left of a shard.
@@ -80,19 +79,12 @@ impl Operator<'_> {
     }
 
     async fn ask_all(&self, hosts: &[HostStatus], shard: u64) -> (Vec<ReplicaState>, Vec<SilentHost>) {
-        let asking = hosts
-            .iter()
-            .map(|host| async move { (host, self.calls.replica_ends_of(&host.address, shard).await) });
-        let (mut left, mut silent) = (Vec::new(), Vec::new());
-        for (host, reply) in join_all(asking).await {
-            match reply {
-                Ok(reply) => left.extend(reply.replicas),
-                Err(error) => silent.push(SilentHost {
-                    host_id: host.host_id,
-                    cause: error.to_string(),
-                }),
-            }
-        }
+        let (replies, silent) =
+            probe::call_each(hosts, |address| self.calls.replica_ends_of(address, shard)).await;
+        let mut left: Vec<_> = replies
+            .into_iter()
+            .flat_map(|(_, reply)| reply.replicas)
+            .collect();
         left.retain(|replica| replica.shard_id == shard);
         left.sort_by_key(|replica| std::cmp::Reverse((replica.last_term, replica.last_index)));
         (left, silent)
@@ -146,8 +138,8 @@ impl Survey {
         match lost.is_empty() {
             true => "no voter is on a dead host".to_owned(),
             false => format!(
-                "voters on dead hosts: {}. What only they had is lost, though it was acknowledged; nobody who is left \
-                 knows how much that is",
+                "voters on dead hosts: {}. Acknowledged writes that only they had will be lost; \
+                 the survivors cannot determine how many",
                 lost.join(", ")
             ),
         }
@@ -156,12 +148,12 @@ impl Survey {
     fn next(&self) -> String {
         match (self.refused.as_str(), self.left.first()) {
             ("", Some(best)) => format!(
-                "nothing was changed; `godwit admin recover {} --unsafe` goes on from replica {} on host {}, or from a \
-                 better one that answers until then",
+                "nothing was changed; `godwit admin recover {} --unsafe` recovers from replica {} on host {}, or from a \
+                 better one that answers by then",
                 self.shard, best.replica_id, best.host_id
             ),
             ("", None) => "nothing was changed".to_owned(),
-            (refused, _) => format!("a forced recovery is refused: {}", escaped(refused.as_bytes())),
+            (refused, _) => format!("a forced recovery is refused: {}", super::wording::plain(refused)),
         }
     }
 
@@ -216,7 +208,7 @@ mod tests {
             "120",
             "host 9: no answer",
             "voters on dead hosts: replica 5 on host 2.",
-            "`godwit admin recover 7 --unsafe` goes on from replica 4 on host 1",
+            "`godwit admin recover 7 --unsafe` recovers from replica 4 on host 1",
         ] {
             assert!(text.contains(words), "{words} is not in {text}");
         }

@@ -9,7 +9,7 @@ use super::admin::{Operator, accepted};
 use super::listing::Listing;
 use super::text::{self, escaped, words};
 use super::{VerbError, connect, documents};
-use crate::cli::{ConnectArgs, RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
+use crate::cli::{ConnectArgs, Encoding, RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
 
 const ZONE_CONSEQUENCE: &str = "Shards survive the loss of a zone. If a whole region is lost, those with their quorum there are\n\
     unavailable until it returns. If it never does, `godwit admin recover` loses their latest writes, and a\n\
@@ -22,7 +22,7 @@ impl Operator<'_> {
         if let Some(verb) = args.verb {
             self.change_rules(ChangeRulesRequest {
                 reason: args.reason,
-                ..request_of(verb)
+                ..request_of(verb, args.encoding)?
             })
             .await?;
         }
@@ -187,9 +187,9 @@ fn goal_of(goal: Option<SurviveArg>) -> Survive {
     }
 }
 
-fn request_of(verb: RulesVerb) -> ChangeRulesRequest {
+fn request_of(verb: RulesVerb, encoding: Encoding) -> Result<ChangeRulesRequest, VerbError> {
     let unchanged = ChangeRulesRequest::default();
-    match verb {
+    Ok(match verb {
         RulesVerb::Set {
             survive,
             replication_factor,
@@ -206,15 +206,15 @@ fn request_of(verb: RulesVerb) -> ChangeRulesRequest {
             home,
         } => ChangeRulesRequest {
             set_prefix: Some(PrefixRule {
-                prefix: prefix.into(),
+                prefix: encoding.decode(&prefix)?,
                 regions,
                 home_region: home.unwrap_or_default(),
             }),
             ..unchanged
         },
         RulesVerb::Remove { prefix } => ChangeRulesRequest {
-            remove_prefix: Some(prefix.into()),
+            remove_prefix: Some(encoding.decode(&prefix)?),
             ..unchanged
         },
-    }
+    })
 }

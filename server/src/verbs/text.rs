@@ -6,12 +6,14 @@
 use std::{fmt::Write as _, time::Duration};
 
 use comfy_table::{CellAlignment, LineStyle, Table, TableStyle};
+use jiff::Timestamp;
 use serde_json::{Value, json};
 
 /// A line under the header, and nothing else that is not content: listings may be long.
 const STYLE: TableStyle = TableStyle::new().header_separator(LineStyle::none().fill('─'));
 
-const DAY_MS: u64 = 86_400_000;
+/// Bytes of a key that an error message shows.
+const ABRIDGED_BYTES_MAX: usize = 100;
 
 /// A column's head, and on which side its cells stand.
 pub(super) type Column = (&'static str, CellAlignment);
@@ -67,6 +69,24 @@ pub(super) fn quoted(bytes: &[u8]) -> String {
     format!("\"{}\"", escaped(bytes))
 }
 
+/// [`quoted`], and cut short so that a long key does not bury the rest of a message.
+pub(super) fn abridged(bytes: &[u8]) -> String {
+    match bytes.len() {
+        ..=ABRIDGED_BYTES_MAX => quoted(bytes),
+        _ => format!("{}...", quoted(&bytes[..ABRIDGED_BYTES_MAX])),
+    }
+}
+
+/// `1 key`, `2 keys`.
+pub(super) fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// The SDK's description of a failure, for a message that already names the address.
+pub(super) fn without_address<'a>(cause: &'a str, address: &str) -> &'a str {
+    cause.strip_prefix(&format!("{address}: ")).unwrap_or(cause)
+}
+
 fn push_escaped(text: &mut String, c: char) {
     match c {
         '\\' => text.push_str("\\\\"),
@@ -87,7 +107,14 @@ fn push_hex(text: &mut String, bytes: &[u8]) {
 
 /// `[start, end)`; a side that is empty is open.
 pub(super) fn range(start: &[u8], end: &[u8]) -> String {
-    format!("[{}, {})", escaped(start), escaped(end))
+    let bound = |key: &[u8], open: &str| {
+        if key.is_empty() {
+            open.to_owned()
+        } else {
+            quoted(key)
+        }
+    };
+    format!("[{}, {})", bound(start, "start"), bound(end, "end"))
 }
 
 /// Milliseconds since 1970 as date and time, UTC. 0, which stands for "not yet", is nothing.
@@ -95,28 +122,12 @@ pub(super) fn utc(at_ms: u64) -> String {
     if at_ms == 0 {
         return String::new();
     }
-    let (year, month, day) = civil_of(at_ms / DAY_MS);
-    let second = at_ms % DAY_MS / 1_000;
-    let (hour, minute, second) = (second / 3_600, second / 60 % 60, second % 60);
-    format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
-}
-
-/// Year, month and day of the Gregorian calendar, from days since 1970-01-01. Counts in eras of 400 years and in years
-/// that begin with March, so that a leap day is a year's last (Howard Hinnant, "chrono-compatible low-level date
-/// algorithms", `civil_from_days`).
-fn civil_of(days: u64) -> (u64, u64, u64) {
-    let days = days + 719_468;
-    let (era, day_of_era) = (days / 146_097, days % 146_097);
-    let year_of_era = (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-    let march_month = (5 * day_of_year + 2) / 153;
-    let day = day_of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 {
-        march_month + 3
-    } else {
-        march_month - 9
-    };
-    (era * 400 + year_of_era + u64::from(month <= 2), month, day)
+    let time = i64::try_from(at_ms)
+        .ok()
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(Timestamp::MAX)
+        .strftime("%Y-%m-%d %H:%M:%SZ")
+        .to_string()
 }
 
 /// A length of time in its two largest units.
@@ -192,8 +203,8 @@ mod tests {
 
     #[test]
     fn ranges_are_half_open_and_may_be_unbounded() {
-        assert_eq!(range(b"", b"m\0"), r"[, m\x00)");
-        assert_eq!(range(b"m\0", b""), r"[m\x00, )");
+        assert_eq!(range(b"", b"m\0"), r#"[start, "m\x00")"#);
+        assert_eq!(range(b"m\0", b""), r#"["m\x00", end)"#);
     }
 
     #[test]

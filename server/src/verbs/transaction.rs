@@ -11,6 +11,8 @@
 use client::{Action, Compare, KeyRange, Property, Relation, Transaction};
 use serde::Deserialize;
 
+use super::input::{Octets, without_bom};
+
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Document {
@@ -26,10 +28,10 @@ struct Document {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CompareDocument {
-    key: String,
+    key: Octets,
     #[serde(default)]
     is: RelationDocument,
-    value: Option<String>,
+    value: Option<Octets>,
     version: Option<u64>,
     create_revision: Option<u64>,
     mod_revision: Option<u64>,
@@ -51,29 +53,33 @@ enum RelationDocument {
 }
 
 #[derive(Debug, Deserialize)]
-#[serde(untagged, deny_unknown_fields)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "expected an action: put with value, delete, delete_range, get or scan"
+)]
 enum ActionDocument {
     Put {
-        put: String,
-        value: String,
+        put: Octets,
+        value: Octets,
         #[serde(default)]
         lease: u64,
     },
     Delete {
-        delete: String,
+        delete: Octets,
     },
     DeleteRange {
-        delete_range: String,
+        delete_range: Octets,
         #[serde(default)]
-        end: String,
+        end: Octets,
     },
     Get {
-        get: String,
+        get: Octets,
     },
     Scan {
-        scan: String,
+        scan: Octets,
         #[serde(default)]
-        end: String,
+        end: Octets,
         #[serde(default)]
         limit: u32,
     },
@@ -81,7 +87,7 @@ enum ActionDocument {
 
 /// The transaction that the text describes, or what is wrong with it.
 pub(super) fn parse(text: &[u8]) -> Result<Transaction, String> {
-    let document: Document = serde_json::from_slice(text).map_err(|e| e.to_string())?;
+    let document: Document = serde_json::from_slice(without_bom(text)).map_err(|e| e.to_string())?;
     let mut transaction = Transaction::new();
     for (number, compare) in document.compares.into_iter().enumerate() {
         let compare = compare
@@ -110,7 +116,10 @@ impl CompareDocument {
         ];
         let mut given = properties.into_iter().flatten();
         let (Some(property), None) = (given.next(), given.next()) else {
-            return Err("one of value, version, create_revision, mod_revision, exists and lease".to_owned());
+            return Err(
+                "needs exactly one of value, version, create_revision, mod_revision, exists and lease"
+                    .to_owned(),
+            );
         };
         let relation = match self.is {
             RelationDocument::Equal => Relation::Equal,

@@ -54,13 +54,13 @@ fn names(origins: &[BetArg]) -> Vec<String> {
 
 pub(super) fn trust_text(told: &TrustReply) -> String {
     let records = match told.records.is_empty() {
-        true => "no move was judged yet".to_owned(),
+        true => "no move has been evaluated yet".to_owned(),
         false => records_text(&told.records),
     };
     let mut parts = vec![records];
     for (head, trials) in [
-        ("on trial", &told.trials),
-        ("judged, newest first", &told.verdicts),
+        ("being measured", &told.trials),
+        ("evaluated, newest first", &told.verdicts),
     ] {
         if !trials.is_empty() {
             parts.push(format!("{head}\n{}", trials_text(trials)));
@@ -71,20 +71,20 @@ pub(super) fn trust_text(told: &TrustReply) -> String {
 
 fn records_text(records: &[TrackRecord]) -> String {
     let columns = [
-        words("origin"),
+        words("proposer"),
         words("policy"),
         words("proposals"),
         numbers("moves"),
         numbers("in shadow"),
-        numbers("predicted"),
-        numbers("saved"),
-        numbers("judged next"),
-        numbers("of them saved"),
+        numbers("predicted total gain"),
+        numbers("measured"),
+        numbers("recent moves"),
+        numbers("recent measured/predicted"),
     ];
     let row = |record: &TrackRecord| {
         let carried = match record.distrusted_since_ms {
-            0 => "carried out".to_owned(),
-            since_ms => format!("in shadow since {}", utc(since_ms)),
+            0 => "executed".to_owned(),
+            since_ms => format!("suspended since {}", utc(since_ms)),
         };
         [
             escaped(record.origin.as_bytes()),
@@ -105,13 +105,13 @@ pub(super) fn trials_text(trials: &[MoveTrial]) -> String {
     let columns = [
         numbers("shard"),
         numbers("migration"),
-        words("origin"),
+        words("proposer"),
         words("policy"),
         numbers("from"),
         numbers("to"),
         numbers("windows"),
-        numbers("predicted"),
-        numbers("saved"),
+        numbers("predicted total gain"),
+        numbers("measured"),
         words("local"),
         words("ended"),
     ];
@@ -232,7 +232,7 @@ mod tests {
         };
         let shown = trust_text(&told);
         for part in [
-            "in shadow since 1970-01-02",
+            "suspended since 1970-01-02",
             "-1.500 ms",
             "25%",
             "shadow",
@@ -243,6 +243,9 @@ mod tests {
         let document = trust_document(&told);
         assert_eq!(document["records"][0]["measured_micros"], -1_500);
         assert_eq!(document["trials"][0]["migration_id"], Value::Null);
-        assert_eq!(trust_text(&TrustReply::default()), "no move was judged yet");
+        assert_eq!(
+            trust_text(&TrustReply::default()),
+            "no move has been evaluated yet"
+        );
     }
 }

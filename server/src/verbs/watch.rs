@@ -12,7 +12,7 @@ use super::{
     Exit, VerbError, pairs,
     text::{self, escaped},
 };
-use crate::cli::WatchArgs;
+use crate::cli::{Encoding, WatchArgs};
 
 /// What is printed.
 pub(super) struct Form {
@@ -25,10 +25,11 @@ pub(super) struct Form {
 pub(super) async fn print(
     client: &Client,
     watch: WatchArgs,
+    encoding: Encoding,
     form: &Form,
     out: &mut dyn Write,
 ) -> Result<Exit, VerbError> {
-    let range = range_of(&watch);
+    let range = range_of(&watch, encoding)?;
     let failed = |source| VerbError::Watch {
         what: text::range(&range.start, &range.end),
         source,
@@ -56,13 +57,13 @@ pub(super) async fn print(
     Ok(Exit::Ok)
 }
 
-fn range_of(watch: &WatchArgs) -> KeyRange {
-    let key = watch.key.clone();
-    match &watch.end {
-        Some(end) => KeyRange::of(key..end.clone()),
+fn range_of(watch: &WatchArgs, encoding: Encoding) -> Result<KeyRange, VerbError> {
+    let key = encoding.decode(&watch.key)?;
+    Ok(match &watch.end {
+        Some(end) => KeyRange::of(key..encoding.decode(end)?),
         None if watch.prefix || key.is_empty() => KeyRange::prefix(key),
         None => KeyRange::of(key.clone()..=key),
-    }
+    })
 }
 
 impl Form {

@@ -54,7 +54,7 @@ pub(super) fn windows_text(told: &WindowsReply) -> String {
         return "no maintenance windows: balancing and forecasts start moves at all hours".to_owned();
     }
     let columns = [
-        numbers("window"),
+        numbers("id (log index)"),
         words("days"),
         words("from (UTC)"),
         numbers("minutes"),
@@ -74,7 +74,7 @@ pub(super) fn windows_text(told: &WindowsReply) -> String {
         false => "wait",
     };
     format!(
-        "{}\n\nit is {}: balancing and forecasts {state}; all else never waits",
+        "{}\n\nit is {}: balancing and forecasts {state}; other migrations start at any time",
         text::table(columns, told.windows.iter().map(row)),
         utc(told.now_ms)
     )

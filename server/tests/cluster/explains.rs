@@ -72,7 +72,7 @@ async fn a_shard_is_explained_with_what_forbids_each_place() {
     let (code, out, _) = godwit(&["--connect", address, "admin", "explain", &id]);
     assert_eq!(code, Some(0));
     assert!(
-        out.contains("saves a window") && out.contains("would be proposed"),
+        out.contains("gain per window") && out.contains("would be proposed"),
         "{out}"
     );
 }

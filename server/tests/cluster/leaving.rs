@@ -116,7 +116,7 @@ async fn the_controllers_host_is_drained_under_writes_and_leaves_for_good() {
     let (code, told, error) = admin(&cluster, leaving, &decommission).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(
-        told.contains(&format!("host {id} has left the cluster for good")),
+        told.contains(&format!("host {id} has left the cluster permanently")),
         "{told}"
     );
     let acknowledged = traffic.end().await;

@@ -9,6 +9,7 @@ mod access_splits;
 mod arrows;
 mod backups;
 mod bad_input;
+mod command_line;
 mod compat;
 mod control;
 mod daily_pattern;

@@ -194,7 +194,7 @@ async fn a_shard_goes_on_from_its_survivor_and_the_dead_do_no_harm() {
     let (code, told, error) = loss.admin(&["recover", &named]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(
-        told.contains("voters on dead hosts: replica") && told.contains("--unsafe` goes on from replica"),
+        told.contains("voters on dead hosts: replica") && told.contains("--unsafe` recovers from replica"),
         "{told}"
     );
     let lost = loss.lost().await;
@@ -221,8 +221,8 @@ async fn a_shard_goes_on_from_its_survivor_and_the_dead_do_no_harm() {
         .await;
     for words in [
         "ForcedRecovery",
-        "forced by Manual: fire",
-        "goes on as",
+        "forced recovery requested by an operator: fire",
+        "continues as",
         "is lost",
     ] {
         assert!(history.contains(words), "{words} is not in {history}");

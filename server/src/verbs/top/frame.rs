@@ -7,6 +7,7 @@ use client::proto::{
 };
 
 use super::super::text::{self, escaped, id, numbers, utc, words};
+use super::super::wording::migration_reason;
 
 /// How wide the bar of the busiest zone is, in characters.
 const BAR: u64 = 30;
@@ -224,8 +225,8 @@ fn zones(now: &Look, served: &BTreeMap<u64, Served>) -> String {
         words("zone"),
         numbers("hosts"),
         numbers("homes"),
-        numbers("accesses/s from it"),
-        numbers("served in it"),
+        numbers("accesses/s"),
+        numbers("served locally"),
         words("heat"),
     ];
     let row = |(name, zone): (&&str, &Zone)| {
@@ -240,7 +241,7 @@ fn zones(now: &Look, served: &BTreeMap<u64, Served>) -> String {
     };
     let local = share(local, all);
     let summary = match local.is_empty() {
-        true => "no accesses between the looks".to_owned(),
+        true => "no accesses in this interval".to_owned(),
         false => format!("{all:.1} accesses/s, {local} served in the zone they came from"),
     };
     format!("{}\n{summary}", text::table(columns, zones.iter().map(row)))
@@ -271,10 +272,10 @@ fn migrations(now: &Look) -> String {
         numbers("shard"),
         words("kind"),
         words("state"),
-        words("origin"),
+        words("proposer"),
         numbers("from"),
         numbers("to"),
-        numbers("for"),
+        numbers("elapsed"),
         words("reason"),
     ];
     let row = |migration: &MigrationStatus| {
@@ -288,7 +289,7 @@ fn migrations(now: &Look) -> String {
             id(migration.from_host),
             id(migration.to_host),
             text::length(std::time::Duration::from_millis(since_ms)),
-            escaped(migration.reason.as_bytes()),
+            migration_reason(migration),
         ]
     };
     text::table(columns, now.migrations.iter().map(row))
@@ -377,9 +378,9 @@ mod tests {
         let before = look(Some(load(1_000, 100, 50, 10, 0)));
         let now = look(Some(load(3_000, 4, 1, 2, 0)));
         let shown = frame(&before, &now);
-        assert!(shown.contains("no accesses between the looks"), "{shown}");
+        assert!(shown.contains("no accesses in this interval"), "{shown}");
         let silent = frame(&look(None), &look(None));
-        assert!(silent.contains("no accesses between the looks"), "{silent}");
+        assert!(silent.contains("no accesses in this interval"), "{silent}");
     }
 
     #[test]

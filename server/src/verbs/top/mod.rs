@@ -5,13 +5,11 @@ mod frame;
 use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
-use client::AdminClient;
-use client::proto::{HostStatus, MigrationsRequest, ShardsRequest};
-use futures_util::future::join_all;
+use client::proto::{MigrationsRequest, ShardsRequest};
 use storage::clock::Clock;
 
-use super::connect;
 use super::outcome::{Exit, VerbError};
+use super::{connect, probe};
 use crate::cli::{ConnectArgs, TopArgs};
 use crate::serve::SystemClock;
 use frame::{Look, frame};
@@ -31,7 +29,6 @@ const REST_OF_SCREEN: &str = "\x1b[J";
 pub async fn top(connect: &ConnectArgs, args: &TopArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
     let watcher = Watcher {
         connect,
-        calls: connect::operator(connect)?,
         migrations: args.migrations,
     };
     let pause = Duration::from_millis(args.interval);
@@ -58,7 +55,6 @@ pub async fn top(connect: &ConnectArgs, args: &TopArgs, out: &mut dyn Write) -> 
 
 struct Watcher<'a> {
     connect: &'a ConnectArgs,
-    calls: AdminClient,
     migrations: u32,
 }
 
@@ -80,11 +76,11 @@ impl Watcher<'_> {
 
     /// Asks everything; hosts that do not answer are left out.
     async fn look(&self) -> Result<Look, VerbError> {
+        let calls = connect::responsive_operator(self.connect).await?;
         let failed = || connect::failed(self.connect, "godwit admin status");
-        let status = self.calls.status().await.map_err(failed())?;
-        let hosts = self.calls.hosts().await.map_err(failed())?.hosts;
-        let shards = self
-            .calls
+        let status = calls.status().await.map_err(failed())?;
+        let hosts = calls.hosts().await.map_err(failed())?.hosts;
+        let shards = calls
             .shards(ShardsRequest::default())
             .await
             .map_err(failed())?
@@ -93,14 +89,12 @@ impl Watcher<'_> {
             include_ended: false,
             limit: self.migrations,
         };
-        let migrations = self.calls.migrations(request).await.map_err(failed())?.migrations;
-        let limits = self.calls.limits().await.map_err(failed())?.limits;
-        let asking = hosts.iter().map(|host| self.look_at(host));
-        let (mut usage, mut loads) = (Vec::new(), Vec::new());
-        for (host, used, load) in join_all(asking).await {
-            usage.extend(used.map(|used| (host, used)));
-            loads.extend(load.map(|load| (host, load)));
-        }
+        let migrations = calls.migrations(request).await.map_err(failed())?.migrations;
+        let limits = calls.limits().await.map_err(failed())?.limits;
+        let ((usage, _), (loads, _)) = tokio::join!(
+            probe::call_each(&hosts, |address| calls.usage_of(address)),
+            probe::call_each(&hosts, |address| calls.load_of(address))
+        );
         Ok(Look {
             at_ms: SystemClock.now_ms(),
             status,
@@ -111,20 +105,5 @@ impl Watcher<'_> {
             usage: usage.into_iter().collect(),
             loads: loads.into_iter().collect(),
         })
-    }
-
-    async fn look_at(
-        &self,
-        host: &HostStatus,
-    ) -> (
-        u64,
-        Option<client::proto::UsageReply>,
-        Option<client::proto::LoadReply>,
-    ) {
-        let asked = tokio::join!(
-            self.calls.usage_of(&host.address),
-            self.calls.load_of(&host.address)
-        );
-        (host.host_id, asked.0.ok(), asked.1.ok())
     }
 }

@@ -1,0 +1,84 @@
+//! The flags of the bulk, lock and diagnostic subcommands.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use clap::{Args, value_parser};
+
+use super::Encoding;
+
+/// A range of keys; all keys by default.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct RangeArgs {
+    /// First key [default: the start of the key space]
+    #[arg(default_value = "", hide_default_value = true)]
+    pub start: String,
+    /// Key to stop before [default: the end of the key space]
+    #[arg(default_value = "", hide_default_value = true)]
+    pub end: String,
+    /// All keys that begin with PREFIX
+    #[arg(long, conflicts_with_all = ["start", "end"])]
+    pub prefix: Option<String>,
+}
+
+/// Flags of `kv import`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct ImportArgs {
+    /// JSON Lines, each with a "key" and a "value"; - is standard input
+    #[arg(default_value = "-")]
+    pub file: PathBuf,
+    /// Skip keys that were attached to a lease, instead of making them permanent
+    #[arg(long)]
+    pub skip_leased: bool,
+}
+
+/// Flags of `godwit lock`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(
+    after_help = "Exits with the command's code, with 2 after --timeout, and with 1 if the lock is lost, \
+                  in which case the command is stopped. The command finds the lock's name in \
+                  GODWIT_LOCK_KEY, and a fencing token in GODWIT_LOCK_REVISION."
+)]
+pub struct LockArgs {
+    /// The key that represents the lock
+    pub name: String,
+    /// How long the lock outlives a holder that has crashed
+    #[arg(long, value_name = "MS", default_value_t = 10_000, value_parser = value_parser!(u64).range(1_000..))]
+    pub ttl_ms: u64,
+    /// How long to wait for the lock; 0 tries once [default: no limit]
+    #[arg(long, value_name = "SECONDS")]
+    pub timeout: Option<u64>,
+    /// How the name is written.
+    #[command(flatten)]
+    pub encoding: Encoding,
+    /// The command and its arguments [default: hold the lock until interrupted]
+    #[arg(last = true)]
+    pub command: Vec<OsString>,
+}
+
+/// Flags of `admin hot`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct HotArgs {
+    /// How long to measure
+    #[arg(long, value_name = "MS", default_value_t = 2_000, value_parser = value_parser!(u64).range(100..=600_000))]
+    pub interval: u64,
+    /// Show at most this many shards
+    #[arg(long, value_name = "N", default_value_t = 10, value_parser = value_parser!(u32).range(1..))]
+    pub limit: u32,
+}
+
+/// Flags of `admin support-bundle`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct BundleArgs {
+    /// The JSON file to create; it must not exist
+    #[arg(default_value = "godwit-support.json")]
+    pub file: PathBuf,
+}
+
+/// Flags of `godwit version`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct VersionArgs {
+    /// Print JSON
+    #[arg(long)]
+    pub json: bool,
+}

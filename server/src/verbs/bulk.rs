@@ -1,0 +1,124 @@
+//! Count, export and delete a range of any size, a page at a time. The pages are not a snapshot.
+
+use std::io::{BufWriter, Write};
+use std::time::{Duration, Instant};
+
+use client::{Action, ActionResult, Client, KeyRange, KeyValue, MutationError, Transaction};
+use futures_util::{Stream, TryStreamExt};
+use serde_json::json;
+
+use super::VerbError;
+use super::kv::{failed_write, unread, unwritten};
+use super::text::{self, counted, octets};
+use crate::output::notice;
+
+/// Concurrent writes, which the SDK batches into few log entries.
+pub(super) const IN_FLIGHT_MAX: usize = 512;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Counts keys, and reports the count while the work is long.
+pub(super) struct Progress {
+    action: &'static str,
+    pub(super) keys: u64,
+    reported: Instant,
+}
+
+impl Progress {
+    pub(super) fn new(action: &'static str) -> Self {
+        Self {
+            action,
+            keys: 0,
+            reported: Instant::now(),
+        }
+    }
+
+    pub(super) fn add(&mut self, keys: u64) {
+        self.keys += keys;
+        if self.reported.elapsed() >= PROGRESS_INTERVAL {
+            self.reported = Instant::now();
+            notice(format!("{} {} so far", self.action, counted(self.keys, "key")));
+        }
+    }
+
+    pub(super) fn interrupted(&self, error: VerbError) -> VerbError {
+        VerbError::Partial {
+            action: self.action,
+            keys: self.keys,
+            source: Box::new(error),
+        }
+    }
+}
+
+pub(super) async fn count(client: &Client, range: &KeyRange) -> Result<u64, VerbError> {
+    let (mut pairs, mut progress) = (pairs(client, range), Progress::new("counted"));
+    while pairs.try_next().await?.is_some() {
+        progress.add(1);
+    }
+    Ok(progress.keys)
+}
+
+pub(super) async fn export(client: &Client, range: &KeyRange, out: &mut dyn Write) -> Result<u64, VerbError> {
+    let (mut pairs, mut progress) = (pairs(client, range), Progress::new("exported"));
+    let mut out = BufWriter::new(out);
+    while let Some(pair) = pairs
+        .try_next()
+        .await
+        .map_err(|error| progress.interrupted(error))?
+    {
+        let mut line = json!({ "key": octets(&pair.key), "value": octets(&pair.value) });
+        if pair.lease != 0 {
+            line["lease"] = json!(pair.lease);
+        }
+        writeln!(out, "{line}")?;
+        progress.add(1);
+    }
+    out.flush()?;
+    Ok(progress.keys)
+}
+
+/// Deletes a range, atomically if one transaction can. Returns the number of keys, which is unknown if the
+/// reply to that transaction was lost and the retry was answered from the session table.
+pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u64>, VerbError> {
+    // In a transaction an open end means the end of the shard.
+    if !range.end.is_empty() {
+        match client
+            .transact(Transaction::new().then(Action::delete_range(range.clone())))
+            .await
+        {
+            Ok(done) => {
+                return Ok(match done.results.as_deref() {
+                    Some([ActionResult::RangeDeleted { keys }]) => Some(*keys),
+                    _ => None,
+                });
+            }
+            // Too many keys, or several shards.
+            Err(MutationError::TooLarge { .. } | MutationError::Invalid { .. }) => {}
+            Err(error) => return Err(failed_write(text::range(&range.start, &range.end), error)),
+        }
+    }
+    let deletions = pairs(client, range).map_ok(|pair| {
+        // A slice would keep the page's values in memory.
+        let key = pair.key.to_vec();
+        async move {
+            client
+                .delete(key.clone())
+                .await
+                .map_err(|error| unwritten(&key, error))
+        }
+    });
+    let mut deletions = deletions.try_buffer_unordered(IN_FLIGHT_MAX);
+    let mut progress = Progress::new("deleted");
+    while let Some(deleted) = deletions
+        .try_next()
+        .await
+        .map_err(|error| progress.interrupted(error))?
+    {
+        progress.add(deleted.existed.into());
+    }
+    Ok(Some(progress.keys))
+}
+
+fn pairs(client: &Client, range: &KeyRange) -> impl Stream<Item = Result<KeyValue, VerbError>> + Unpin {
+    Box::pin(client.scan(range.clone(), usize::MAX).into_stream())
+        .map_err(|error| unread(text::range(&range.start, &range.end), error))
+}

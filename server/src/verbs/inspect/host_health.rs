@@ -1,0 +1,127 @@
+//! `godwit admin health`: probes every host directly, whatever the controller believes about it.
+
+use std::time::Instant;
+
+use client::AdminError;
+use futures_util::future::join_all;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::output::notice;
+use crate::verbs::admin::Operator;
+use crate::verbs::listing::Report;
+use crate::verbs::text::{self, escaped, numbers, words};
+use crate::verbs::{Exit, probe};
+
+#[derive(Default, Serialize)]
+struct Health {
+    host_id: Option<u64>,
+    address: String,
+    healthy: bool,
+    version: Option<String>,
+    took_ms: u64,
+    problems: Vec<String>,
+}
+
+impl Operator<'_> {
+    pub(in crate::verbs) async fn health(&self) -> Report {
+        let members = self.members().await;
+        let is_complete = members.iter().all(|(id, _)| id.is_some());
+        let hosts = join_all(members.into_iter().map(|(id, address)| self.probe(id, address))).await;
+        let healthy = is_complete && hosts.iter().all(|host| host.healthy);
+        let columns = [
+            numbers("host"),
+            words("address"),
+            words("health"),
+            words("version"),
+            numbers("took"),
+            words("problems"),
+        ];
+        let rows = hosts.iter().map(|host| {
+            [
+                text::id(host.host_id.unwrap_or_default()),
+                escaped(host.address.as_bytes()),
+                if host.healthy { "healthy" } else { "unhealthy" }.to_owned(),
+                escaped(host.version.as_deref().unwrap_or_default().as_bytes()),
+                format!("{} ms", host.took_ms),
+                escaped(host.problems.join("; ").as_bytes()),
+            ]
+        });
+        Report {
+            text: text::table(columns, rows),
+            document: json!({ "healthy": healthy, "hosts": hosts }),
+            exit: if healthy { Exit::Ok } else { Exit::Unsound },
+        }
+    }
+
+    /// The ids and addresses of all hosts, or the addresses of `--connect` if the cluster cannot list them.
+    pub(super) async fn members(&self) -> Vec<(Option<u64>, String)> {
+        match self.calls.hosts().await {
+            Ok(reply) => reply
+                .hosts
+                .into_iter()
+                .map(|host| (Some(host.host_id), host.address))
+                .collect(),
+            Err(error) => {
+                notice(format!(
+                    "cannot list the hosts ({}); using those of --connect",
+                    probe::cause(error)
+                ));
+                self.connect
+                    .connect
+                    .iter()
+                    .map(|address| (None, address.clone()))
+                    .collect()
+            }
+        }
+    }
+
+    async fn probe(&self, host_id: Option<u64>, address: String) -> Health {
+        let started = Instant::now();
+        let mut health = Health {
+            host_id,
+            address: address.clone(),
+            ..Health::default()
+        };
+        if let Err(error) = probe::unless_hung(&address, self.check(&mut health)).await {
+            let cause = probe::cause(error);
+            health
+                .problems
+                .push(text::without_address(&cause, &address).to_owned());
+        }
+        health.healthy = health.problems.is_empty();
+        health.took_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        health
+    }
+
+    async fn check(&self, health: &mut Health) -> Result<(), AdminError> {
+        let status = probe::status_of(&health.address).await?;
+        health.version = Some(status.version);
+        if health.host_id.is_some_and(|id| id != status.host_id) {
+            health
+                .problems
+                .push("another host answers at this address".to_owned());
+        }
+        match self.calls.health_of(&health.address).await {
+            Err(AdminError::Incompatible { .. }) => notice(format!(
+                "{} runs an older release, so its quorums were not checked",
+                health.address
+            )),
+            reply => health
+                .problems
+                .extend(reply?.failed.into_iter().map(|check| check.detail)),
+        }
+        // An unmet placement rule is not the fault of the host that reports it.
+        let alarms = self
+            .calls
+            .usage_of(&health.address)
+            .await?
+            .alarms
+            .into_iter()
+            .filter(|alarm| alarm.kind != "RULE");
+        health
+            .problems
+            .extend(alarms.map(|alarm| format!("alarm {} for host {}", alarm.kind, alarm.host_id)));
+        Ok(())
+    }
+}

@@ -1,0 +1,116 @@
+//! `godwit admin hot`: the busiest shards, from two samples of every host's access counters.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use client::proto::{ShardLoadsReply, ShardStatus, ShardsRequest};
+use serde_json::json;
+
+use crate::cli::HotArgs;
+use crate::verbs::admin::Operator;
+use crate::verbs::health::with_silent;
+use crate::verbs::listing::{Report, SilentHost};
+use crate::verbs::text::{self, numbers, words};
+use crate::verbs::{Exit, VerbError, documents, probe};
+
+/// Per second, summed over a shard's replicas.
+#[derive(Clone, Copy, Default)]
+struct Rates {
+    reads: f64,
+    writes: f64,
+    bytes: f64,
+}
+
+impl Rates {
+    fn accesses(self) -> f64 {
+        self.reads + self.writes
+    }
+}
+
+impl Operator<'_> {
+    pub(in crate::verbs) async fn hot(&self, args: &HotArgs) -> Result<Report, VerbError> {
+        let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
+        let (samples, silent) = probe::call_each(&hosts, |address| async move {
+            let before = self.calls.shard_loads_of(address).await?;
+            tokio::time::sleep(Duration::from_millis(args.interval)).await;
+            Ok((before, self.calls.shard_loads_of(address).await?))
+        })
+        .await;
+        let mut rates = BTreeMap::new();
+        for (_, (before, after)) in &samples {
+            add_rates(&mut rates, before, after);
+        }
+        let shards = self
+            .calls
+            .shards(ShardsRequest::default())
+            .await
+            .map_err(self.failed())?
+            .shards;
+        let mut hot: Vec<_> = shards
+            .iter()
+            .filter_map(|shard| Some((shard, *rates.get(&shard.shard_id)?)))
+            .collect();
+        hot.retain(|(_, rates)| rates.accesses() > 0.0);
+        hot.sort_by(|a, b| b.1.accesses().total_cmp(&a.1.accesses()));
+        hot.truncate(args.limit as usize);
+        Ok(report(&hot, &silent, args.interval))
+    }
+}
+
+/// A host or a replica that restarted between the samples is undercounted.
+fn add_rates(rates: &mut BTreeMap<u64, Rates>, before: &ShardLoadsReply, after: &ShardLoadsReply) {
+    let Some(ms @ 1..) = after.uptime_ms.checked_sub(before.uptime_ms) else {
+        return;
+    };
+    let per_second = |then: u64, now: u64| now.saturating_sub(then) as f64 * 1_000.0 / ms as f64;
+    let before: BTreeMap<_, _> = before
+        .shards
+        .iter()
+        .map(|shard| (shard.shard_id, *shard))
+        .collect();
+    for now in &after.shards {
+        let then = before.get(&now.shard_id).copied().unwrap_or_default();
+        let sum = rates.entry(now.shard_id).or_default();
+        sum.reads += per_second(then.reads, now.reads);
+        sum.writes += per_second(then.writes, now.writes);
+        sum.bytes += per_second(then.bytes, now.bytes);
+    }
+}
+
+fn report(hot: &[(&ShardStatus, Rates)], silent: &[SilentHost], interval_ms: u64) -> Report {
+    let columns = [
+        numbers("shard"),
+        numbers("home"),
+        numbers("reads/s"),
+        numbers("writes/s"),
+        numbers("traffic/s"),
+        words("range"),
+    ];
+    let rows = hot.iter().map(|(shard, rates)| {
+        [
+            shard.shard_id.to_string(),
+            text::id(shard.home),
+            format!("{:.1}", rates.reads),
+            format!("{:.1}", rates.writes),
+            text::bytes(rates.bytes as u64),
+            text::range(&shard.start, &shard.end),
+        ]
+    });
+    let table = match hot {
+        [] => format!("no accesses in {interval_ms} ms"),
+        _ => text::table(columns, rows),
+    };
+    let shards = documents::each(hot, |(shard, rates)| {
+        let mut document = documents::shard(shard);
+        document["reads_per_s"] = json!(rates.reads);
+        document["writes_per_s"] = json!(rates.writes);
+        document["bytes_per_s"] = json!(rates.bytes);
+        document
+    });
+    let silent_hosts = documents::each(silent, documents::silent_host);
+    Report {
+        text: with_silent(table, silent),
+        document: json!({ "shards": shards, "silent_hosts": silent_hosts }),
+        exit: Exit::Ok,
+    }
+}

@@ -1,0 +1,6 @@
+//! Subcommands that combine the replies of all hosts.
+
+mod bundle;
+mod host_health;
+mod hot;
+mod leases;

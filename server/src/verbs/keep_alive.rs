@@ -1,0 +1,70 @@
+//! `godwit kv lease keep-alive`: renews a lease that another process granted.
+//!
+//! A split leaves the lease on both shards, and each part expires by itself. So every shard that holds a
+//! key of the lease is renewed.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Client, MutationError};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+
+use super::VerbError;
+use super::kv::unread;
+use super::text::abridged;
+use crate::output::notice;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Returns `Ok` once the lease no longer exists, and an error when renewals have failed for its time to live.
+pub(super) async fn renew_until_gone(client: &Client, key: &Bytes, id: u64) -> Result<(), VerbError> {
+    let status = client.lease_status(key.clone(), id).await;
+    let Some(status) = status.map_err(|error| unread(abridged(key), error))? else {
+        return Ok(());
+    };
+    let (ttl, mut keys) = (status.ttl, BTreeSet::from_iter(status.keys));
+    notice(format!(
+        "renewing lease {id} every {} ms until interrupted",
+        ttl.as_millis() / 3
+    ));
+    let mut expires = Instant::now() + ttl;
+    loop {
+        let started = Instant::now();
+        let anchors: BTreeMap<_, _> = keys
+            .iter()
+            .chain([key])
+            .map(|key| (client.locate(key).shard_id, key.clone()))
+            .collect();
+        let renewals = join_all(anchors.values().map(|anchor| renew(client, anchor, id)));
+        let renewed = timeout_at(expires, renewals)
+            .await
+            .map_err(|_| VerbError::NotRenewed { id, ttl })?;
+        if renewed.contains(&false) {
+            return Ok(());
+        }
+        expires = started + ttl;
+        for anchor in anchors.into_values() {
+            if let Ok(Ok(Some(status))) =
+                timeout_at(started + ttl / 3, client.lease_status(anchor.clone(), id)).await
+            {
+                let shard = client.locate(&anchor).range;
+                keys.retain(|key| !shard.contains(key));
+                keys.extend(status.keys);
+            }
+        }
+        sleep_until(started + ttl / 3).await;
+    }
+}
+
+/// Retries until the shard answers; returns whether the lease exists.
+async fn renew(client: &Client, key: &Bytes, id: u64) -> bool {
+    loop {
+        match client.keep_lease(key.clone(), id).await {
+            Ok(()) => return true,
+            Err(MutationError::NoLease { .. }) => return false,
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    }
+}

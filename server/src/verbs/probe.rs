@@ -1,0 +1,155 @@
+//! Liveness probes, so that no command waits long for a host that hangs or is not there.
+
+use std::time::Duration;
+
+use client::proto::{HostStatus, StatusReply};
+use client::{AdminClient, AdminError, ClientConfig};
+use futures_util::future::{join_all, select_ok};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+
+use super::listing::SilentHost;
+use super::{VerbError, connect};
+use crate::cli::ConnectArgs;
+use crate::output::notice;
+
+/// A host answers a status call from memory; one that takes longer than this hangs.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a call may take before a probe starts beside it.
+const HEAD_START: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a host that has just started may take to join its cluster.
+const JOIN_GRACE: Duration = Duration::from_secs(3);
+
+/// The status of exactly this host.
+pub(super) async fn status_of(address: &str) -> Result<StatusReply, AdminError> {
+    let calls = AdminClient::new(ClientConfig::new([address]))?;
+    timeout(STATUS_TIMEOUT, Box::pin(calls.status()))
+        .await
+        .map_err(|_| AdminError::Unreachable {
+            cause: format!("{address}: no answer within {} s", STATUS_TIMEOUT.as_secs()),
+        })?
+}
+
+/// The addresses of `--connect`, starting with the first that answers. A change that is sent to a hanging
+/// host could not be retried elsewhere, since its outcome is unknown.
+pub(super) async fn responsive_first(connect: &ConnectArgs) -> Result<Vec<String>, AdminError> {
+    let mut addresses = connect.connect.clone();
+    if addresses.len() > 1 {
+        let probes = (0..).zip(&connect.connect).map(|(position, address): (u32, _)| {
+            Box::pin(async move {
+                sleep(PROBE_INTERVAL * position.min(2)).await;
+                status_of(address).await.map(|_| position as usize)
+            })
+        });
+        addresses.rotate_left(select_ok(probes).await?.0);
+    }
+    Ok(addresses)
+}
+
+/// Waits for a call, which may be slow, for as long as its host answers probes.
+pub(super) async fn unless_hung<T>(
+    address: &str,
+    call: impl Future<Output = Result<T, AdminError>>,
+) -> Result<T, AdminError> {
+    // Boxed, since nested call futures are large.
+    let call = Box::pin(call);
+    let probing = async {
+        loop {
+            sleep(PROBE_INTERVAL).await;
+            if let Err(error) = status_of(address).await {
+                return error;
+            }
+        }
+    };
+    tokio::select! {
+        reply = call => reply,
+        error = probing => Err(error),
+    }
+}
+
+/// Calls all hosts at once. Returns the replies by host id, and the hosts that gave none.
+pub(super) async fn call_each<'a, T, F>(
+    hosts: impl IntoIterator<Item = &'a HostStatus>,
+    call: impl Fn(&'a str) -> F,
+) -> (Vec<(u64, T)>, Vec<SilentHost>)
+where
+    F: Future<Output = Result<T, AdminError>>,
+{
+    let hosts: Vec<_> = hosts.into_iter().collect();
+    let calls = hosts
+        .iter()
+        .map(|&host| unless_hung(&host.address, call(&host.address)));
+    let (mut replies, mut silent) = (Vec::new(), Vec::new());
+    for (host, reply) in hosts.iter().zip(join_all(calls).await) {
+        match reply {
+            Ok(reply) => replies.push((host.host_id, reply)),
+            Err(error) => silent.push(SilentHost {
+                host_id: host.host_id,
+                cause: cause(error),
+            }),
+        }
+    }
+    (replies, silent)
+}
+
+/// Why a call to one host failed.
+pub(super) fn cause(error: AdminError) -> String {
+    match error {
+        AdminError::Unreachable { cause } => cause,
+        AdminError::Incompatible { .. } => "the host runs an older release without this call".to_owned(),
+        other => other.to_string(),
+    }
+}
+
+/// Completes only if retrying to connect is pointless: nothing listens, or no host belongs to a cluster.
+pub(super) async fn no_cluster(connect: &ConnectArgs) -> VerbError {
+    let addresses = connect::addresses(connect);
+    sleep(HEAD_START).await;
+    if !connect.connect.is_empty() {
+        let dials = connect
+            .connect
+            .iter()
+            .map(|address| Box::pin(TcpStream::connect(address.as_str())));
+        if let Err(error) = select_ok(dials).await {
+            return VerbError::Unreachable {
+                addresses,
+                cause: error.to_string(),
+            };
+        }
+    }
+    sleep(JOIN_GRACE).await;
+    let statuses = join_all(connect.connect.iter().map(|address| status_of(address))).await;
+    if statuses
+        .iter()
+        .all(|status| status.as_ref().is_ok_and(|status| status.cluster_id.is_empty()))
+    {
+        return VerbError::NotInitialized { addresses };
+    }
+    notice(format!("still waiting for a shard map from {addresses}"));
+    std::future::pending().await
+}
+
+/// Looks up the ids of the hosts that advertise these addresses, or that answer at them.
+pub(crate) async fn host_ids(
+    connect: &ConnectArgs,
+    addresses: Vec<String>,
+) -> Result<Vec<(String, u64)>, VerbError> {
+    let calls = connect::responsive_operator(connect).await?;
+    let (cluster, members) = tokio::try_join!(calls.status(), calls.hosts())
+        .map_err(connect::failed(connect, "godwit admin hosts"))?;
+    let mut ids = Vec::new();
+    for address in addresses {
+        let mut matching = members.hosts.iter().filter(|host| host.address == address);
+        let id = match (matching.next(), matching.next()) {
+            (Some(host), None) => host.host_id,
+            (Some(_), Some(_)) => return Err(VerbError::AmbiguousHost(address)),
+            (None, _) => match status_of(&address).await {
+                Ok(status) if status.cluster_id == cluster.cluster_id => status.host_id,
+                _ => return Err(VerbError::NoHostAt(address)),
+            },
+        };
+        ids.push((address, id));
+    }
+    Ok(ids)
+}

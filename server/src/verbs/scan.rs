@@ -1,0 +1,96 @@
+//! `godwit kv scan`: prints pairs as they arrive, in bounded memory.
+
+use std::io::Write;
+use std::time::{Duration, Instant};
+
+use client::{Client, KeyRange, KeyValue};
+
+use super::VerbError;
+use super::kv::unread;
+use super::pairs::pair_document;
+use super::text::{self, counted, escaped, octets};
+use crate::cli::ScanArgs;
+use crate::output::notice;
+
+/// Output is held back up to this size, so that a short scan that fails prints nothing.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// A scan and the form of its output.
+pub(super) struct Scanner {
+    pub(super) args: ScanArgs,
+    pub(super) range: KeyRange,
+    pub(super) json: bool,
+    pub(super) deadline: Duration,
+}
+
+impl Scanner {
+    /// Of the deadline, `left` remains. Time spent waiting for the reader of `out` does not count, and a
+    /// scan without a limit has a deadline for each page only.
+    pub(super) async fn print(
+        &self,
+        client: &Client,
+        left: Duration,
+        out: &mut dyn Write,
+    ) -> Result<(), VerbError> {
+        let (limit, mut left) = match self.args.limit {
+            0 => (usize::MAX, Duration::MAX),
+            limit => (usize::try_from(limit).unwrap_or(usize::MAX), left),
+        };
+        let unread = |error| unread(text::range(&self.range.start, &self.range.end), error);
+        // One more than is shown, to learn whether there are more.
+        let (range, wanted) = (self.range.clone(), limit.saturating_add(1));
+        let mut scan = match self.args.revision {
+            Some(revision) => client.scan_at(range, wanted, revision).map_err(unread)?,
+            None => client.scan(range, wanted),
+        };
+        let (mut buffer, mut shown) = (self.opening().to_owned(), 0);
+        let next = loop {
+            let started = Instant::now();
+            let pair = tokio::time::timeout(left, scan.next()).await;
+            left = left.saturating_sub(started.elapsed());
+            match pair.map_err(|_| self.timed_out())?.map_err(unread)? {
+                Some(pair) if shown < limit => buffer += &self.entry(shown, &pair),
+                next => break next,
+            }
+            shown += 1;
+            if buffer.len() >= BUFFER_BYTES {
+                out.write_all(std::mem::take(&mut buffer).as_bytes())?;
+            }
+        };
+        if self.json {
+            buffer += &format!("],\"more\":{}}}\n", next.is_some());
+        }
+        out.write_all(buffer.as_bytes())?;
+        if let Some(next) = next.filter(|_| !self.json) {
+            let (shown, next) = (counted(self.args.limit, "key"), text::quoted(&next.key));
+            notice(format!(
+                "stopped after {shown}; there are more, from {next}. --limit 0 prints all"
+            ));
+        }
+        Ok(())
+    }
+
+    fn opening(&self) -> &'static str {
+        match (self.json, self.args.keys_only) {
+            (false, _) => "",
+            (true, true) => r#"{"keys":["#,
+            (true, false) => r#"{"pairs":["#,
+        }
+    }
+
+    fn entry(&self, position: usize, pair: &KeyValue) -> String {
+        let comma = if position == 0 { "" } else { "," };
+        match (self.json, self.args.keys_only) {
+            (false, true) => format!("{}\n", escaped(&pair.key)),
+            (false, false) => format!("{}\t{}\n", escaped(&pair.key), escaped(&pair.value)),
+            (true, true) => format!("{comma}{}", octets(&pair.key)),
+            (true, false) => format!("{comma}{}", pair_document(pair)),
+        }
+    }
+
+    fn timed_out(&self) -> VerbError {
+        VerbError::ScanDeadline {
+            deadline_ms: u64::try_from(self.deadline.as_millis()).unwrap_or(u64::MAX),
+        }
+    }
+}

@@ -1,0 +1,292 @@
+//! The command line as shell scripts use it: pipes, exit codes, binary keys, locks and hosts that hang.
+
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use super::harness::{Cluster, free_address};
+
+/// `g` is the binary, and `retry` repeats a command until it succeeds.
+const PRELUDE: &str = r#"
+g() { "$G" "$@"; }
+retry() { until "$@" >/dev/null 2>&1; do sleep 0.1; done; }
+trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
+"#;
+
+/// Runs bash scripts in a directory of their own.
+struct Shell {
+    connect: String,
+    directory: TempDir,
+}
+
+impl Shell {
+    fn new(addresses: &[String]) -> Self {
+        Self {
+            connect: addresses.join(","),
+            directory: tempfile::tempdir().unwrap(),
+        }
+    }
+
+    /// Checks the exit code and a part of standard error, and returns standard output.
+    #[track_caller]
+    fn expect(&self, code: i32, message: &str, script: &str) -> String {
+        let output = Command::new("timeout")
+            .args([
+                "120",
+                "bash",
+                "-eo",
+                "pipefail",
+                "-c",
+                &format!("{PRELUDE}{script}"),
+            ])
+            .env("G", env!("CARGO_BIN_EXE_godwit"))
+            .env("GODWIT_CONNECT", &self.connect)
+            .current_dir(&self.directory)
+            .stdin(Stdio::null())
+            .output()
+            .unwrap();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            output.status.code() == Some(code) && errors.contains(message),
+            "{script}: {output:?}"
+        );
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str) -> String {
+        self.expect(0, "", script)
+    }
+
+    #[track_caller]
+    fn json(&self, script: &str) -> Value {
+        serde_json::from_str(&self.run(script)).unwrap()
+    }
+}
+
+async fn one_host() -> (Cluster, Shell) {
+    let cluster = Cluster::start(1, 2).await;
+    let shell = Shell::new(&cluster.addresses());
+    (cluster, shell)
+}
+
+#[tokio::test]
+async fn bulk_commands_cover_all_pages_and_shards() {
+    let (_cluster, sh) = one_host().await;
+    sh.run(r#"seq -f '{"key":"p/%04g","value":"v"}' 1010 | g kv import; g kv put --hex ff00 80"#);
+    assert_eq!(sh.run("g kv count; g kv count --prefix p/"), "1011\n1010\n");
+    assert_eq!(
+        sh.expect(0, r#"more, from "p/0101""#, "g kv scan")
+            .lines()
+            .count(),
+        100
+    );
+    assert_eq!(sh.run("g kv scan --limit 0").lines().count(), 1011);
+    sh.expect(
+        1,
+        "more than 1000 keys",
+        r#"g kv txn - <<<'{"then":[{"delete_range":"p","end":"q"}]}'"#,
+    );
+    sh.run("g kv export >all");
+    sh.expect(64, "--all", "g kv delete --prefix ''");
+    assert_eq!(sh.run("g kv delete p/0001 --end p/0003"), "deleted 2 keys\n");
+    assert_eq!(sh.run("g kv delete --prefix p/"), "deleted 1008 keys\n");
+    assert_eq!(sh.run("g kv delete --hex 01 --end ffff"), "deleted 1 key\n");
+    sh.expect(
+        1,
+        "line 1012: missing field `value`",
+        r#"cat all - >bad <<<'{"key":"k"}'; g kv import bad"#,
+    );
+    assert_eq!(sh.run("g kv count"), "0\n");
+    sh.run("g kv import all; g kv export | cmp - all");
+    assert_eq!(sh.json("g kv delete --prefix '' --all --json")["deleted"], 1011);
+    sh.run(r#"seq -f '{"key":"k","value":"%g"}' 9 | g kv import"#);
+    assert_eq!(sh.run("g kv get k"), "9\n");
+}
+
+#[tokio::test]
+async fn any_bytes_pass_through_arguments_and_pipes() {
+    let (_cluster, sh) = one_host().await;
+    sh.run(r"echo 1 | g kv put --escaped 'a\tb'; g kv put c ''; g kv put d 3");
+    assert_eq!(sh.run("g kv scan --limit 2"), "a\\tb\t1\\n\nc\t\n");
+    assert_eq!(sh.run("g kv scan --keys-only"), "a\\tb\nc\nd\n");
+    let keys = |limit: u32| sh.json(&format!("g kv scan --keys-only --json --limit {limit}"));
+    assert_eq!(keys(2), json!({ "keys": ["a\tb", "c"], "more": true }));
+    assert_eq!(keys(3), json!({ "keys": ["a\tb", "c", "d"], "more": false }));
+    let page = sh.json("g kv scan --limit 1 --json");
+    assert_eq!(
+        json!([page["pairs"][0]["value"], page["pairs"][1], page["more"]]),
+        json!(["1\n", null, true])
+    );
+    sh.run(r"printf '\0\377' >v; g kv put --hex ff00 <v; g kv get --raw --escaped '\xff\x00' | cmp - v");
+    sh.run(r#"g kv txn - <<<'{"if":[{"key":{"hex":"ff00"},"exists":true}]}'"#);
+    assert_eq!(sh.json("g kv locate --hex ff00 --json")["shard_id"], 2);
+    assert_eq!(sh.run("g kv get d --connect http://$GODWIT_CONNECT/"), "3\n");
+    sh.expect(64, "no value", "g kv put d");
+    sh.expect(0, "standard input", "g kv put d -");
+    for (code, command) in [
+        (0, "kv scan"),
+        (0, "kv export"),
+        (0, "--help"),
+        (2, "kv get x --json"),
+        (1, "kv get ''"),
+    ] {
+        sh.expect(
+            code,
+            "",
+            &format!("exec 3> >(true); wait $!; g {command} >&3 2>&3"),
+        );
+    }
+}
+
+#[tokio::test]
+async fn refusals_name_the_cause_and_the_limit() {
+    let (_cluster, sh) = one_host().await;
+    for (message, script) in [
+        ("4097 bytes; the limit is 4096", "g kv put $(printf %04097d 0) v"),
+        (
+            "1048577 bytes; the limit is 1048576",
+            "head -c 1048577 /dev/zero | g kv put k",
+        ),
+        ("1048576 by default", "g kv put k --value-file /dev/zero"),
+        ("must not be empty", "g kv put '' v"),
+        ("366 days", "g kv lease grant k --ttl-ms 99999999999"),
+        (
+            "only once",
+            r#"g kv txn - <<<'{"then":[{"delete":"k"},{"delete":"k"}]}'"#,
+        ),
+        (
+            "the limit is 128",
+            r#"g kv txn - <<<"{\"then\":[$(seq -s, -f '{"get":"%g"}' 129)]}""#,
+        ),
+        ("no earlier model", "g model rollback"),
+        ("no host 9", "g admin cordon h9"),
+    ] {
+        sh.expect(1, message, script);
+    }
+}
+
+#[test]
+fn a_missing_cluster_or_file_is_reported_without_waiting_for_the_deadline() {
+    let mut cluster = Cluster::processes(1);
+    let sh = Shell::new(&cluster.addresses());
+    let errors = sh.expect(1, "", "g kv get k --deadline-ms 600000 2>&1");
+    let admin_errors = sh.expect(1, "", "g admin status 2>&1");
+    for text in [errors, admin_errors] {
+        assert_eq!(
+            (text.matches("refused").count(), text.matches(&sh.connect).count()),
+            (1, 1),
+            "{text}"
+        );
+    }
+    sh.expect(64, "16384", "g init --shards 16385");
+    sh.expect(
+        1,
+        "no.csv",
+        "g serve --data-dir d --listen 127.0.0.1:0 --set balancer.rtt_matrix=no.csv",
+    );
+    assert_eq!(sh.run("g version"), sh.run("g --version"));
+    cluster.hosts[0].start("");
+    sh.expect(
+        1,
+        "run `godwit init`",
+        "retry g admin status; g kv get k --deadline-ms 600000",
+    );
+}
+
+#[tokio::test]
+async fn a_lock_excludes_others_and_its_loss_stops_the_command() {
+    let (_cluster, sh) = one_host().await;
+    sh.run(
+        "for n in 1 2 3; do
+            g lock l -- sh -c 'mkdir held && echo $GODWIT_LOCK_REVISION >>tokens && sleep .2 && rmdir held' &
+         done; wait",
+    );
+    assert_eq!(sh.run("sort -nuc tokens; wc -l <tokens"), "3\n");
+    sh.expect(7, "", "g lock l -- sh -c 'exit 7'");
+    sh.expect(127, "cannot run", "g lock l --timeout 0 -- ./missing");
+    sh.expect(2, "is held", r#"g lock l -- "$G" lock l --timeout 0 -- true"#);
+    sh.expect(143, "", "g lock l -- sh -c 'kill $PPID; sleep 100'");
+    sh.expect(2, "", "g kv get l");
+    let stubborn = r#"g lock l -- sh -c 'trap "" TERM; "$G" kv delete l; (sleep 100; echo survived); true'"#;
+    assert!(!sh.expect(1, "lost the lock", stubborn).contains("survived"));
+    sh.expect(1, "without a lease", "g kv put data 1; g lock data -- true");
+}
+
+#[tokio::test]
+async fn keep_alive_follows_a_lease_through_a_split() {
+    let (_cluster, sh) = one_host().await;
+    sh.expect(
+        2,
+        "renewing lease 7",
+        r#"g kv lease grant a --ttl-ms 5000 --id 7; g kv put z v --lease 7
+        "$G" kv lease keep-alive a 7 2> >(tee started >&2) &
+        retry test -s started
+        g admin split 1 --hex --at 6d
+        g kv put --hex ff 00 --lease $(g kv lease grant --hex ff --ttl-ms 8000)
+        g kv watch --hex ff --count 1
+        g kv lease list --json >leases
+        g kv lease revoke a 7
+        wait $!"#,
+    );
+    let listed = sh.json("cat leases");
+    let leases = listed["leases"].as_array().unwrap().iter();
+    let leases =
+        Value::from_iter(leases.map(|lease| json!([lease["id"], lease["key"], lease["keys_total"]])));
+    assert_eq!(leases, json!([[7, "\0", 0], [7, "z", 1]]));
+}
+
+#[tokio::test]
+async fn hot_shards_are_found_and_a_bundle_holds_no_keys() {
+    let (_cluster, sh) = one_host().await;
+    let hot = sh.json("while g kv put --hex ff 00; do sleep .1; done >/dev/null & g admin hot --json");
+    assert_eq!(hot["shards"][0]["shard_id"], 2);
+    assert!(
+        hot["shards"][0]["writes_per_s"].as_f64() > Some(0.0) && hot["shards"][1].is_null(),
+        "{hot}"
+    );
+    sh.run("g kv put hush hush --user hush; g admin split 1 --at hush --reason hush");
+    sh.run("retry g admin shards 3; retry g admin rules prefix hush --home test; g admin support-bundle b");
+    let bundle = sh.run("cat b");
+    assert!(
+        !bundle.contains("hush") && !bundle.contains("\"error\""),
+        "{bundle}"
+    );
+    assert!(
+        bundle.contains("godwit_ready 1") && bundle.contains("key_bytes_max"),
+        "{bundle}"
+    );
+    sh.expect(1, "exists", "g admin support-bundle b");
+}
+
+#[tokio::test]
+async fn a_hanging_host_is_reported_and_can_be_named_by_address() {
+    let cluster = Cluster::start(3, 1).await;
+    let mut addresses = cluster.addresses();
+    addresses.reverse();
+    let sh = Shell::new(&addresses);
+    sh.run("retry g admin health");
+    sh.expect(
+        1,
+        "no host of this cluster",
+        &format!("g admin drain {}", free_address()),
+    );
+    cluster.hosts[2].signal("STOP");
+    let cordoned = sh.json(&format!("g admin cordon {} --json", addresses[0]));
+    assert_eq!(cordoned["host"]["address"], addresses[0]);
+    let health: Value = serde_json::from_str(&sh.expect(1, "", "g admin health --json")).unwrap();
+    assert_eq!(health["hosts"].as_array().unwrap().len(), 3);
+    for host in health["hosts"].as_array().unwrap() {
+        assert_eq!(host["healthy"], host["address"] != addresses[0], "{health}");
+    }
+    let output = sh.run("g admin replicas & g admin alarms & g admin hot & g admin support-bundle & wait");
+    assert_eq!(output.matches("no answer within 3 s").count(), 3, "{output}");
+    assert!(output.contains("2 of 3 hosts answered"), "{output}");
+    cluster.hosts[1].signal("STOP");
+    assert!(
+        Shell::new(&addresses[2..])
+            .expect(1, "", "g admin health")
+            .contains("no quorum")
+    );
+}
