@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::io::Write;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::{
@@ -33,17 +35,28 @@ const LOOK_AT_HOSTS: &str = "godwit admin hosts";
 
 /// Makes the call and prints its answer.
 pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
-    let operator = Operator {
-        connect,
-        calls: connect::responsive_operator(connect).await?,
-    };
+    let stale = Arc::new(AtomicBool::new(false));
+    let observed = Arc::clone(&stale);
+    let calls = connect::responsive_operator(connect)
+        .await?
+        .on_stale(move |endpoint| {
+            observed.store(true, Ordering::Relaxed);
+            connect::warn_stale(endpoint);
+        });
+    let operator = Operator { connect, calls };
     // A script reads one document; people want to see how far a host is.
     let listing = match args.json {
         true => operator.ask(args.verb, &mut std::io::sink()).await?,
         false => operator.ask(args.verb, out).await?,
     };
     match args.json {
-        true => writeln!(out, "{}", listing.document())?,
+        true => {
+            let mut document = listing.document();
+            if stale.load(Ordering::Relaxed) {
+                document["stale"] = true.into();
+            }
+            writeln!(out, "{document}")?;
+        }
         false => writeln!(out, "{}", listing.text())?,
     }
     Ok(match &listing {

@@ -1,11 +1,15 @@
 //! From `--connect` to the SDK's clients. The one place where verbs take chance from the operating system.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use client::{AdminClient, AdminError, Client, ClientConfig, Clock, ConnectError, ReadMode, TraceSource};
 
 use super::{VerbError, probe};
 use crate::cli::ConnectArgs;
+use crate::output::notice;
 
 /// The longest request of a verb, in bytes: as long as any host may be configured to take, which then says no itself.
 const REQUEST_BYTES_MAX: usize = 256 << 20;
@@ -111,10 +115,22 @@ pub(super) fn failed(connect: &ConnectArgs, look: &'static str) -> impl FnOnce(A
 }
 
 fn operator_of(addresses: &[String]) -> Result<AdminClient, VerbError> {
-    AdminClient::new(ClientConfig::new(addresses)).map_err(|source| VerbError::Admin {
-        addresses: addresses.join(", "),
-        source,
-    })
+    AdminClient::new(ClientConfig::new(addresses))
+        .map(|calls| calls.on_stale(warn_stale))
+        .map_err(|source| VerbError::Admin {
+            addresses: addresses.join(", "),
+            source,
+        })
+}
+
+/// Warns once per process, however many calls a command makes.
+pub(super) fn warn_stale(endpoint: &str) {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        notice(format!(
+            "{endpoint} has no quorum of the placement group, so its answer may be stale"
+        ))
+    });
 }
 
 fn unconnected(connect: &ConnectArgs, error: ConnectError) -> VerbError {

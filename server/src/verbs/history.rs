@@ -90,7 +90,7 @@ mod tests {
             ..HistoryReply::default()
         };
         let expected = [
-            r" index  at                    what        shard  migration  detail",
+            r" index  time                  event       shard  migration  detail",
             r"─────────────────────────────────────────────────────────────────────────────────",
             r"     3                        HostJoined                    host 2\nb:7420",
             r"    41  2024-02-29 12:34:56Z  Step            7          9  Adding -> CatchingUp",

@@ -530,10 +530,10 @@ r"    1  a:7420   n1    north   up            4      2   64.0 GB  12.0 GB  30.0 
             }
         };
         let expected = [
-            r" shard  range    epoch  home  replicas on        migration  affinity (host: score)",
-            r"───────────────────────────────────────────────────────────────────────────────────",
-            r"    12  [, k\n)  2.5          1, 2, 4 (learner)",
-            r"     7  [k\n, )  2.5       2  1, 2, 4 (learner)          9  2: 81.2 %, 1: 18.8 %",
+            r" shard  range           epoch (range.replicas)  home  replicas on        migration  affinity (host: score)",
+            r"───────────────────────────────────────────────────────────────────────────────────────────────────────────",
+            r#"    12  [start, "k\n")  2.5                           1, 2, 4 (learner)"#,
+            r#"     7  ["k\n", end)    2.5                        2  1, 2, 4 (learner)          9  2: 81.2 %, 1: 18.8 %"#,
         ]
         .join("\n");
         assert_eq!(Listing::Shards(vec![first, shard()]).text(), expected);
@@ -585,10 +585,10 @@ r"    1  a:7420   n1    north   up            4      2   64.0 GB  12.0 GB  30.0 
             ..migration()
         };
         let expected = [
-r" migration  shard      kind  state       origin  from  to  started               took   reason",
-r"─────────────────────────────────────────────────────────────────────────────────────────────────────────────",
-r"        10  placement  add   CatchingUp  manual         4  2024-02-29 12:34:56Z         manual: drain\x1b[2J",
-r"         9  7          move  Done        manual     1   4  2024-02-29 12:34:56Z  2.3 s  manual: drain\x1b[2J"
+r" migration  shard      kind  state       proposer  from  to  started               took   reason",
+r"───────────────────────────────────────────────────────────────────────────────────────────────────────────────",
+r"        10  placement  add   CatchingUp  manual           4  2024-02-29 12:34:56Z         manual: drain\x1b[2J",
+r"         9  7          move  Done        manual       1   4  2024-02-29 12:34:56Z  2.3 s  manual: drain\x1b[2J"
 ]
 .join("\n");
         assert_eq!(Listing::Migrations(vec![running, migration()]).text(), expected);

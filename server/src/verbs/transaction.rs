@@ -185,7 +185,7 @@ mod tests {
                 "comparison 1",
             ),
             (r#"{"if": [{"key": "a", "is": "~", "version": 1}]}"#, "~"),
-            (r#"{"then": [{"put": "a"}]}"#, "ActionDocument"),
+            (r#"{"then": [{"put": "a"}]}"#, "put with value"),
             ("[", "EOF"),
         ] {
             let error = parse(text.as_bytes()).expect_err(text);

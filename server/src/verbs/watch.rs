@@ -4,6 +4,7 @@
 //! with `--json`. A reader that goes away, as `head` does, ends the verb without an error.
 
 use std::io::{self, Write};
+use std::time::Duration;
 
 use client::{Client, Event, KeyRange, WatchFrom, WatchOptions, WatchUpdate};
 use serde_json::{Value, json};
@@ -13,6 +14,9 @@ use super::{
     text::{self, escaped},
 };
 use crate::cli::{Encoding, WatchArgs};
+use crate::output::notice;
+
+const INTERRUPTION_POLL: Duration = Duration::from_secs(1);
 
 /// What is printed.
 pub(super) struct Form {
@@ -40,8 +44,15 @@ pub(super) async fn print(
     };
     let mut left = watch.count.unwrap_or(u64::MAX);
     let mut watch = client.watch(range.clone(), options).await.map_err(failed)?;
+    let mut was_interrupted = false;
     while left > 0 {
-        let update = watch.next().await.map_err(failed)?;
+        let next = tokio::time::timeout(INTERRUPTION_POLL, watch.next()).await;
+        if let Some(cause) = watch.interruption().filter(|_| !was_interrupted) {
+            notice(format!("the watch is interrupted, retrying: {cause}"));
+        }
+        was_interrupted = watch.interruption().is_some();
+        let Ok(update) = next else { continue };
+        let update = update.map_err(failed)?;
         let shown = usize::try_from(left)
             .unwrap_or(usize::MAX)
             .min(update.events.len());

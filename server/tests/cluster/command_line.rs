@@ -284,9 +284,11 @@ async fn a_hanging_host_is_reported_and_can_be_named_by_address() {
     assert_eq!(output.matches("no answer within 3 s").count(), 3, "{output}");
     assert!(output.contains("2 of 3 hosts answered"), "{output}");
     cluster.hosts[1].signal("STOP");
+    let alone = Shell::new(&addresses[2..]);
     assert!(
-        Shell::new(&addresses[2..])
-            .expect(1, "", "g admin health")
+        alone
+            .expect(1, "may be stale", "g admin health")
             .contains("no quorum")
     );
+    assert_eq!(alone.json("g admin shards --json")["stale"], true);
 }
