@@ -87,8 +87,10 @@ impl Controller {
                 HostState::Down if answered_ago.is_some_and(|ago| ago < DOWN_AFTER) => HostState::Up,
                 _ => continue,
             };
-            tracing::info!(%host, ?state, silent_ms = silence.as_millis() as u64, "a host's state changed");
-            self.write(&Command::SetHostState { host, state, now_ms }).await;
+            let command = Command::SetHostState { host, state, now_ms };
+            if write(&self.local, self.raft_term, &command).await.is_some() {
+                tracing::info!(%host, ?state, silent_ms = silence.as_millis() as u64, "a host's state changed");
+            }
         }
         let (overdue, dead_after) = {
             let state = self.local.machine.state();

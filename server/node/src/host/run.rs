@@ -98,7 +98,7 @@ async fn run_in_context<L: Listener>(
     let serving = serve(&host, listener);
     ready(&host);
     let outcome = tokio::select! {
-        started = live(&host, past) => started,
+        started = Box::pin(live(&host, past)) => started,
         Ok(Err(fault)) = log_outcome => Err(fault.into()),
         () = shutdown.cancelled() => Ok(()),
         () = host.stop().clone().cancelled_owned() => match host.shared.failure.get() {
