@@ -66,7 +66,7 @@ const fn run(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 31] = [
+const MUTANTS: [Mutant; 35] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -137,6 +137,17 @@ const MUTANTS: [Mutant; 31] = [
     of("B30", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
     of("B31", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
     of("B32", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
+    of("B33", &[SIMULATED]),
+    of("B34", &[SIMULATED]),
+    of(
+        "B35",
+        &[only(&[
+            FaultClass::SyncError,
+            FaultClass::ProcessKill,
+            FaultClass::CrashAll,
+        ])],
+    ),
+    of("B36", &[SIMULATED]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

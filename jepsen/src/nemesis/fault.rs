@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::field::Field;
-use super::{clocks, controllers, disk_errors, disks, network, power, processes, proof, shards};
+use super::{clocks, controllers, disk_errors, disks, floods, network, power, processes, proof, shards};
 use crate::process::{Cluster, Condition, Signal};
 
 /// A fault that holds.
@@ -62,10 +62,11 @@ pub(super) enum Class {
     DiskErrors,
     Power,
     Clocks,
+    Floods,
 }
 
 /// Classes by the names that stand for all of their faults.
-const CLASSES: [(Class, &str, &[&str]); 9] = [
+const CLASSES: [(Class, &str, &[&str]); 10] = [
     (Class::Processes, "process", &processes::NAMES),
     (Class::Network, "network", &network::NAMES),
     (Class::Shards, "shards", &shards::NAMES),
@@ -73,6 +74,7 @@ const CLASSES: [(Class, &str, &[&str]); 9] = [
     (Class::Disks, "disk", &disks::NAMES),
     (Class::DiskErrors, "disk", &disk_errors::NAMES),
     (Class::Power, "disk", &power::NAMES),
+    (Class::Floods, "flood", &floods::NAMES),
     (Class::Clocks, "clock", &clocks::NAMES),
     (Class::Clocks, "clock-wild", &clocks::WILD),
 ];
@@ -123,7 +125,7 @@ pub fn available(cluster: &Cluster, name: &str) -> Option<String> {
         Class::Controllers => controllers::unavailable(name),
         Class::Shards => shards::unavailable(cluster, name),
         Class::DiskErrors | Class::Power | Class::Clocks => proof::unavailable(cluster),
-        Class::Processes | Class::Disks => None,
+        Class::Processes | Class::Disks | Class::Floods => None,
     }
 }
 
@@ -137,6 +139,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
         Some(Class::Disks) => disks::strike(name, field).await,
         Some(Class::DiskErrors) => disk_errors::strike(name, field).await,
         Some(Class::Power) => power::strike(name, field).await,
+        Some(Class::Floods) => floods::strike(name, field).await,
         Some(Class::Clocks) => clocks::strike(name, field).await,
         None => bail!("there is no fault {name}"),
     }

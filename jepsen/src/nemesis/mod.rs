@@ -21,6 +21,7 @@ mod disk_errors;
 mod disks;
 mod fault;
 mod field;
+mod floods;
 mod migrations;
 mod network;
 mod power;

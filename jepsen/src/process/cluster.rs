@@ -65,6 +65,9 @@ replica_dwell_windows = 0
 host_moves_max = 64
 dead_after_ms = 8000
 
+[limits]
+connections_max = 256
+
 [watch]
 progress_interval_ms = 1000
 

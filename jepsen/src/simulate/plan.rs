@@ -52,6 +52,10 @@ pub enum FaultClass {
     RegionLoss,
     /// Standbys come and go, votes shift, rules change, and the planner moves shards.
     Placement,
+    /// A process dies and its machine does not, so the page cache survives. Also how a sync error ends then.
+    ProcessKill,
+    /// One host's wall clock is a year ahead for a while.
+    ClockJump,
 }
 
 impl FaultClass {
@@ -78,6 +82,9 @@ impl FaultClass {
     /// Drawn apart from [`FaultClass::ALL`]. With either, the hosts are in three regions.
     pub const REGIONAL: [Self; 2] = [Self::RegionLoss, Self::Placement];
 
+    /// Also drawn apart, so that a seed keeps its other classes.
+    pub const LOCAL: [Self; 2] = [Self::ProcessKill, Self::ClockJump];
+
     /// The class of this name.
     ///
     /// # Errors
@@ -88,6 +95,7 @@ impl FaultClass {
                 .into_iter()
                 .chain([Self::WildClockRates])
                 .chain(Self::REGIONAL)
+                .chain(Self::LOCAL)
         };
         all().find(|class| class.name() == name).ok_or_else(|| {
             let known: Vec<&str> = all().map(Self::name).collect();
@@ -117,6 +125,8 @@ impl FaultClass {
             Self::Stranger => "stranger",
             Self::RegionLoss => "region-loss",
             Self::Placement => "placement",
+            Self::ProcessKill => "process-kill",
+            Self::ClockJump => "clock-jump",
         }
     }
 }
@@ -194,6 +204,7 @@ impl Plan {
         faults.extend(
             FaultClass::REGIONAL
                 .into_iter()
+                .chain(FaultClass::LOCAL)
                 .filter(|_| regional.permille(500)),
         );
         let millis =

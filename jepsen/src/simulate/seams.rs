@@ -163,6 +163,8 @@ pub(super) struct SimWallClock {
     pub(super) time: SimTime,
     pub(super) rate_ppm: u64,
     pub(super) ahead_ms: u64,
+    /// A further offset, which a fault sets.
+    pub(super) jump_ms: Arc<AtomicU64>,
 }
 
 /// What every wall clock shows when the simulation begins: long past, so that time taken from the machine shows.
@@ -171,6 +173,9 @@ const EPOCH_MS: u64 = 1_600_000_000_000;
 impl Clock for SimWallClock {
     fn now_ms(&self) -> u64 {
         let elapsed_us = self.time.now_ns() / 1_000;
-        EPOCH_MS + self.ahead_ms + elapsed_us * self.rate_ppm / 1_000_000 / 1_000
+        EPOCH_MS
+            + self.ahead_ms
+            + self.jump_ms.load(Ordering::Relaxed)
+            + elapsed_us * self.rate_ppm / 1_000_000 / 1_000
     }
 }

@@ -10,7 +10,7 @@ use super::invariants::Invariants;
 use super::links::{self, Link, name};
 use super::plan::{FaultClass, Plan, pick};
 use super::spoil;
-use super::world::World;
+use super::world::{World, YEAR_MS};
 use crate::events::Happening;
 use crate::generate::Chance;
 use crate::placement_change::region_of;
@@ -54,6 +54,8 @@ struct Active {
     links: Vec<Link>,
     /// Fail points that wait for their step.
     armed: Vec<Armed>,
+    /// The host whose wall clock is ahead.
+    ahead: Option<usize>,
 }
 
 impl Active {
@@ -65,6 +67,7 @@ impl Active {
             hosts: Vec::new(),
             links: Vec::new(),
             armed: Vec::new(),
+            ahead: None,
         }
     }
 
@@ -73,7 +76,7 @@ impl Active {
             .armed
             .iter()
             .map(|(host, point)| format!("{}:{point}", name(*host)));
-        let hosts = self.hosts.iter().map(|host| name(*host));
+        let hosts = self.hosts.iter().chain(&self.ahead).map(|host| name(*host));
         let links = self.links.iter().map(|(a, b)| format!("{a}-{b}"));
         hosts.chain(links).chain(points).collect()
     }
@@ -185,7 +188,20 @@ impl Weather {
         let victim = pick(&mut self.chance, count);
         let down = self.is_down(victim);
         match class {
-            FaultClass::PowerCut | FaultClass::SyncError | FaultClass::DiskFull if down => return,
+            FaultClass::PowerCut | FaultClass::SyncError | FaultClass::DiskFull | FaultClass::ProcessKill
+                if down =>
+            {
+                return;
+            }
+            FaultClass::ProcessKill => {
+                world.kill_process(victim);
+                checks.host_died(victim);
+                fault.hosts.push(victim);
+            }
+            FaultClass::ClockJump => {
+                world.hosts[victim].set_clock_jump(YEAR_MS);
+                fault.ahead = Some(victim);
+            }
             FaultClass::Crash => self.kill(vec![victim], &mut fault, world, checks),
             FaultClass::CrashAll => self.kill((0..count).collect(), &mut fault, world, checks),
             FaultClass::RegionLoss => {
@@ -354,13 +370,23 @@ impl Weather {
         for (host, point) in &fault.armed {
             world.hosts[*host].points.disarm(0, point);
         }
+        if let Some(host) = fault.ahead {
+            world.hosts[host].set_clock_jump(0);
+        }
+        let keeps_cache = matches!(fault.class, FaultClass::ProcessKill | FaultClass::SyncError)
+            && self.classes.contains(&FaultClass::ProcessKill);
         for host in fault.hosts {
+            let keeps_cache = keeps_cache && !world.hosts[host].disk.is_doomed() && self.rotten != Some(host);
             if fault.class == FaultClass::Stranger {
                 world.dismiss(host);
             }
             world.hosts[host].disk.mend();
             let sound = matches!(fault.class, FaultClass::DiskFull) && world.hosts[host].ended().is_none();
-            if !sound {
+            if keeps_cache {
+                world.kill_process(host);
+                checks.host_died(host);
+                world.bounce(host);
+            } else if !sound {
                 self.restart(host, world, checks);
             }
         }

@@ -1,5 +1,6 @@
 //! A simulated cluster: hosts on simulated disks, in one turmoil simulation.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, SystemTime};
 
@@ -20,6 +21,8 @@ use crate::generate::Chance;
 /// Longer than any schedule: the driver decides when it is over.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
 
+/// How far a clock jumps.
+pub(super) const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 /// The name of the machine that the clients run on.
 pub(super) const CLIENTS: &str = "clients";
 
@@ -46,6 +49,7 @@ struct Running {
     /// Why it ended by itself.
     ended: Option<String>,
     starts: u64,
+    clock_jump_ms: Arc<AtomicU64>,
 }
 
 impl SimHost {
@@ -84,6 +88,11 @@ impl SimHost {
     /// Who runs here from the next start on: a stranger with this disk, or the host itself.
     pub(super) fn set_guest(&self, guest: Option<SimDisk>) {
         self.lock().guest = guest;
+    }
+
+    /// Sets its wall clock ahead by this much, also across restarts.
+    pub(super) fn set_clock_jump(&self, jump_ms: u64) {
+        self.lock().clock_jump_ms.store(jump_ms, Ordering::Relaxed);
     }
 
     /// How often it was started.
@@ -173,6 +182,15 @@ impl<'a> World<'a> {
         host.disk.crash();
     }
 
+    /// Kills a host's process. What it wrote stays readable, whether or not it is durable.
+    pub(super) fn kill_process(&mut self, number: usize) {
+        let host = &self.hosts[number];
+        // First, so that no destructor gets to write.
+        host.disk.kill_process();
+        host.forget();
+        self.sim.crash(host.name.as_str());
+    }
+
     /// Kills a host and puts the stranger in its place, if there is one and it is at home; whether it did.
     pub(super) fn invite(&mut self, number: usize) -> bool {
         let Some(stranger) = self.stranger.as_ref().filter(|known| known.host().is_some()) else {
@@ -253,6 +271,10 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
     config.storage.free_bytes_min = 0;
     // A watcher waits for it at the end.
     config.watch.progress_interval_ms = 500;
+    if plan.faults.contains(&FaultClass::ClockJump) {
+        // The jump would rightly compact what a lagging watcher still needs.
+        config.limits.retention_ms = 2 * YEAR_MS;
+    }
     config.balancer.enabled = false;
     config.balancer.external_windows = true;
     config.balancer.dwell_windows = 0;
@@ -277,10 +299,14 @@ struct Start {
 
 impl Start {
     async fn run(mut self) -> turmoil::Result {
-        let (starts, guest) = {
+        let (starts, guest, jump_ms) = {
             let mut running = self.shared.lock().expect("no panic under this lock");
             running.starts += 1;
-            (running.starts, running.guest.clone())
+            (
+                running.starts,
+                running.guest.clone(),
+                running.clock_jump_ms.clone(),
+            )
         };
         let is_guest = guest.is_some();
         if let Some(disk) = guest {
@@ -301,6 +327,7 @@ impl Start {
             clock: Arc::new(SimWallClock {
                 time: self.time.clone(),
                 rate_ppm: self.skew.rate_ppm,
+                jump_ms,
                 ahead_ms: self.skew.ahead.as_millis() as u64,
             }),
             failpoints: self.points.host(0),

@@ -16,8 +16,8 @@ use crate::history::{Action, Deleted, Outcome, Swapped, Wrote};
 const TTL: Duration = Duration::from_secs(2);
 const TTL_NS: u64 = 2_000_000_000;
 
-/// In the end locks are looked at so often, with a pause between: a lease may last an eighth longer than it says, and once
-/// more after a change of leader.
+/// In the end locks are looked at so often, with a pause between: a lease may last an eighth longer than it says, and
+/// longer after an outage.
 const LOOKS_MAX: u32 = 60;
 const LOOK_PAUSE: Duration = Duration::from_millis(250);
 

@@ -61,7 +61,7 @@ impl Watcher {
     /// Whether it was told of everything.
     async fn run(&mut self, mut watch: Watch, over: &CancellationToken) -> bool {
         while let Some(update) = over.run_until_cancelled(watch.next()).await {
-            if !self.take(update) {
+            if !self.take(update, &mut watch).await {
                 return false;
             }
             if self.chance.permille(RESUMES_PERMILLE) {
@@ -75,7 +75,7 @@ impl Watcher {
             due.all(|(key, revision)| position.revision_of(key.as_bytes()) >= Some(*revision))
         };
         while !is_told(&watch) {
-            if !self.take(watch.next().await) {
+            if !self.take(watch.next().await, &mut watch).await {
                 return false;
             }
         }
@@ -104,12 +104,17 @@ impl Watcher {
     }
 
     /// Takes an update down; false: the watch is over.
-    fn take(&self, update: Result<WatchUpdate, WatchError>) -> bool {
+    async fn take(&self, update: Result<WatchUpdate, WatchError>, watch: &mut Watch) -> bool {
         match update {
             Ok(update) => {
                 let (part, shard) = (update.part, update.shard_id);
                 let events = update.events.into_iter();
                 events.for_each(|event| self.note(WatchStep::Event(change(&part, shard, event))));
+                true
+            }
+            // A lost quorum, or a stranger at an endpoint. Nothing may be missed after resuming.
+            Err(WatchError::Deadline { .. } | WatchError::WrongCluster { .. }) => {
+                *watch = self.resume(watch).await;
                 true
             }
             Err(e) => {
