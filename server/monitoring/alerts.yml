@@ -29,7 +29,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} shards have no leader."
+          summary: "{{ $value }} shards have no leader or no quorum."
           description: "They serve neither writes nor linearizable reads. `godwit admin shards` lists their hosts."
       - alert: GodwitShardsUnderReplicated
         expr: max(godwit_shards_under_replicated) > 0
@@ -44,6 +44,25 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has no space left."
           description: "What adds data to its shards is refused. Delete and compact, move shards away, or raise the limit."
+      - alert: GodwitNoMemory
+        expr: godwit_alarms{kind="no_memory"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} is near its memory limit and refuses writes that add data."
+          description: "Delete and compact, move shards away, or give it more memory."
+      - alert: GodwitConnectionsNearLimit
+        expr: godwit_connections > 0.9 * godwit_connections_max
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is about to refuse new clients."
+          description: "Look for a client that leaks connections, or raise the limit of open files."
+      - alert: GodwitWatchesRefused
+        expr: increase(godwit_watches_refused_total[5m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has reached watch.host_watches_max."
       - alert: GodwitDiskFillsUp
         expr: predict_linear(godwit_storage_free_bytes[6h], 24 * 3600) < godwit_storage_free_min_bytes
         for: 1h

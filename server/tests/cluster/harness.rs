@@ -27,6 +27,7 @@ pub(crate) struct Host {
     pub(crate) environment: Vec<(String, String)>,
     /// Another build than the one under test.
     pub(crate) program: Option<String>,
+    wrapper: Vec<String>,
     child: Option<Process>,
 }
 
@@ -58,17 +59,39 @@ impl Host {
             region: "test".to_owned(),
             join: self.join.clone(),
             settings: self.settings.clone(),
-            flags: vec!["--log-filter=info,openraft=error".to_owned()],
+            flags: Vec::new(),
             environment: self.environment.clone(),
         };
         if !points.is_empty() {
             spec.environment
                 .push(("GODWIT_ABORT_AT".to_owned(), points.to_owned()));
         }
-        self.child = Some(
-            spec.start(&[self.program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_godwit"))])
-                .unwrap(),
-        );
+        let program = self.program.as_deref().unwrap_or(env!("CARGO_BIN_EXE_godwit"));
+        let line: Vec<&str> = self.wrapper.iter().map(String::as_str).chain([program]).collect();
+        self.child = Some(spec.start(&line).unwrap());
+    }
+
+    /// Has later starts run behind a shell command line that ends with `exec` or another wrapper.
+    pub(crate) fn wrap(&mut self, line: &str) {
+        self.wrapper = ["sh", "-c", &format!("{line} \"$@\""), "sh"]
+            .map(str::to_owned)
+            .into();
+    }
+
+    /// Enables the monitoring endpoint from the next start on, and returns its address.
+    pub(crate) fn monitor(&mut self) -> String {
+        let address = free_address();
+        self.settings.push(format!("monitoring.listen={address}"));
+        address
+    }
+
+    /// What it has printed.
+    pub(crate) fn log(&self) -> String {
+        std::fs::read_to_string(self.folder.join("host.log")).unwrap()
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.as_ref().expect("the host runs").id()
     }
 
     /// SIGKILL.
@@ -127,6 +150,13 @@ impl Cluster {
         cluster
     }
 
+    /// Starts the described hosts, and makes a cluster of one shard.
+    pub(crate) async fn launch(&mut self) {
+        self.hosts.iter_mut().for_each(|host| host.start(""));
+        self.init(1).await;
+        self.wait_until_settled(1).await;
+    }
+
     /// Describes hosts without starting them.
     pub(crate) fn processes(count: usize) -> Self {
         let temp = tempfile::tempdir().unwrap();
@@ -140,6 +170,7 @@ impl Cluster {
                 settings: Vec::new(),
                 environment: Vec::new(),
                 program: None,
+                wrapper: Vec::new(),
                 child: None,
             });
         }
@@ -157,6 +188,7 @@ impl Cluster {
             settings: Vec::new(),
             environment: Vec::new(),
             program: None,
+            wrapper: Vec::new(),
             child: None,
         });
         self.hosts.len() - 1
@@ -385,6 +417,14 @@ pub(crate) async fn eventually<T, F: Future<Output = Result<T, String>>>(
             Err(_) => tokio::time::sleep(PAUSE).await,
         }
     }
+}
+
+/// Waits until a condition holds.
+pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
+    eventually(what, || async {
+        holds().then_some(()).ok_or("not yet".to_owned())
+    })
+    .await;
 }
 
 /// A key of each shard, spread by its first byte.

@@ -32,7 +32,7 @@ pub(crate) fn get(address: &str, path: &str) -> (u16, String) {
 }
 
 /// The samples of a host: values by name and labels, as they stand in the text.
-fn samples(address: &str) -> BTreeMap<String, f64> {
+pub(crate) fn samples(address: &str) -> BTreeMap<String, f64> {
     let (status, text) = get(address, "/metrics");
     assert_eq!(status, 200, "{text}");
     let lines = text.lines().filter(|line| !line.starts_with('#'));
@@ -306,7 +306,7 @@ fn percent(text: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Prometheus: apt install prometheus"]
 async fn a_real_prometheus_takes_the_rules_and_the_metrics() {
-    let (cluster, monitors) = hosts();
+    let (mut cluster, monitors) = hosts();
     cluster.init(SHARDS).await;
     cluster.wait_until_settled(SHARDS as usize).await;
     let client = cluster.client().await;
@@ -377,4 +377,27 @@ async fn a_real_prometheus_takes_the_rules_and_the_metrics() {
     let firing = firing["data"]["alerts"].as_array().unwrap().iter();
     let firing: Vec<&Value> = firing.filter(|alert| alert["state"] == "firing").collect();
     assert!(firing.is_empty(), "of a sound cluster: {firing:?}");
+
+    assert!(
+        program("promtool")
+            .args(["check", "rules"])
+            .arg(rules)
+            .status()
+            .unwrap()
+            .success()
+    );
+    cluster.hosts[1..].iter_mut().for_each(|host| host.kill());
+    // The rules wait a minute.
+    tokio::time::sleep(PATIENCE).await;
+    for alert in ["GodwitNoController", "GodwitShardsWithoutLeader"] {
+        let asked = percent(&format!("ALERTS{{alertname='{alert}',alertstate='firing'}}"));
+        eventually(alert, || async {
+            let answer = query(&listen, &format!("/api/v1/query?query={asked}"))?;
+            answer["data"]["result"]
+                .get(0)
+                .map(drop)
+                .ok_or(answer.to_string())
+        })
+        .await;
+    }
 }

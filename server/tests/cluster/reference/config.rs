@@ -68,6 +68,7 @@ const COMMON: &[&str] = &[
     "limits.value_bytes_max",
     "limits.retention_ms",
     "limits.connections_max",
+    "limits.memory_bytes_max",
     "shards.bytes_max",
     "snapshot.bytes_per_s",
     "snapshot.move_bytes_per_s",

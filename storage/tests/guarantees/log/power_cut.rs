@@ -172,6 +172,25 @@ fn a_failed_sync_stops_the_log_and_loses_nothing_promised() {
 }
 
 #[test]
+fn what_is_found_after_a_failed_sync_and_a_process_restart_is_durable() {
+    for seed in 0..RUNS / 2 {
+        let disk = SimDisk::new(seed);
+        let mut history = History::default();
+        let mut run = Run::open(&disk, seed).unwrap();
+        disk.fail_sync(1 + seed % 30);
+        run.operate_until_stopped(&mut history, 100);
+        disk.kill_process();
+        drop(run);
+        let mut run =
+            check_after_crash(&disk, seed, &mut history).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+        run.operate_until_stopped(&mut history, 3);
+        disk.crash();
+        drop(run);
+        check_after_crash(&disk, seed, &mut history).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    }
+}
+
+#[test]
 fn a_full_disk_stops_the_log_and_loses_nothing_promised() {
     for seed in 0..RUNS / 2 {
         let disk = SimDisk::new(seed);
