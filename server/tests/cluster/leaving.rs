@@ -140,10 +140,10 @@ async fn the_controllers_host_is_drained_under_writes_and_leaves_for_good() {
     )
     .await;
     for words in [
-        "Open -> Draining by Manual: new disk",
+        "Open -> Draining requested by an operator: new disk",
         "Draining -> Decommissioning",
         "Up -> Removed",
-        "Move by Drain",
+        "replica move required by a drain",
     ] {
         assert!(history.contains(words), "{words} is not in {history}");
     }

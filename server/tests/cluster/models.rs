@@ -64,12 +64,15 @@ async fn a_cluster_trains_a_model_by_itself_and_goes_back_to_the_one_before() {
     );
     // By hand: what is not kept cannot be active.
     let refused = model(&cluster, &["activate", "burn-unknown"]).unwrap_err();
-    assert!(refused.contains("no model burn-unknown is kept"), "{refused}");
+    assert!(
+        refused.contains("no model burn-unknown is registered"),
+        "{refused}"
+    );
     let before = versions(&model(&cluster, &["list"]).unwrap(), "active");
     let back = model(&cluster, &["rollback", "--reason", "test"]).unwrap();
     assert_ne!(versions(&back, "active"), before);
     let (_, out, _) = godwit(&["--connect", &cluster.hosts[0].address, "admin", "history"]);
-    assert!(out.contains("forecasts again, instead of"), "{out}");
+    assert!(out.contains("is active again, instead of"), "{out}");
     // All hosts die: models are in the log.
     for host in &mut cluster.hosts {
         host.kill();
