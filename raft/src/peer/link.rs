@@ -367,7 +367,10 @@ mod tests {
         let hello: proto::Hello = reader.next().await.unwrap().unwrap();
         assert_eq!((hello.from_host, hello.to_host), (1, PEER));
         let refused = refused.to_owned();
-        writer.push(&proto::HelloReply { refused }).await.unwrap();
+        writer
+            .push(&proto::HelloReply { lease_ms: 0, refused })
+            .await
+            .unwrap();
         writer.send().await.unwrap();
         (reader, writer)
     }

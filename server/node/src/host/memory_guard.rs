@@ -2,6 +2,7 @@
 //!
 //! It works like NOSPACE (see `space`), with the process's anonymous memory held against a quota.
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use placement::{HostId, ShardId};
@@ -15,8 +16,33 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// The rest is for requests in flight, checkpoints, sockets and the program's code.
 const ALARM_PERCENT: u64 = 75;
+/// A written byte is held several times over: in the request, the WAL's tail, the memtable and a checkpoint.
+const COPIES: u64 = 8;
+
+/// Bytes that clients may write until the next sample, so that no burst overshoots the limit unseen.
+#[derive(Debug)]
+pub(crate) struct WriteBudget(AtomicI64);
+
+impl Default for WriteBudget {
+    fn default() -> Self {
+        Self(AtomicI64::new(i64::MAX))
+    }
+}
 
 impl Host {
+    /// Charges writes of `bytes` to `shard`. Returns the host that has no memory for them, if there is one.
+    pub fn charge_memory(&self, shard: ShardId, bytes: usize) -> Option<HostId> {
+        let is_spent = || {
+            self.shared
+                .write_budget
+                .0
+                .fetch_sub(bytes as i64, Ordering::Relaxed)
+                < 0
+        };
+        self.short_of_memory(shard)
+            .or_else(|| is_spent().then(|| self.id()))
+    }
+
     /// This host or one with a voter of `shard`, if it is short of memory.
     pub fn short_of_memory(&self, shard: ShardId) -> Option<HostId> {
         self.first_short_of(&self.shared.memory, shard)
@@ -39,6 +65,8 @@ impl Host {
             && let Some(usage) = memory::usage()
         {
             let used_bytes = usage.anonymous;
+            let budget = quota.quota_bytes.saturating_sub(used_bytes) / COPIES;
+            self.shared.write_budget.0.store(budget as i64, Ordering::Relaxed);
             let change = self.shared.memory.note_own(
                 Look {
                     used_bytes,

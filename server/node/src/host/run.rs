@@ -163,6 +163,7 @@ fn open(
         row_cache,
         space: Space::default(),
         memory: Space::default(),
+        write_budget: Default::default(),
         connections: Default::default(),
         watch_slots: Arc::new(Semaphore::new(
             memory(config.watch.host_watches_max).min(Semaphore::MAX_PERMITS),

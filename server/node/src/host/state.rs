@@ -80,6 +80,7 @@ pub(crate) struct Shared {
     pub(crate) space: Space,
     /// The same for memory.
     pub(crate) memory: Space,
+    pub(crate) write_budget: super::memory_guard::WriteBudget,
     pub(crate) connections: ConnectionLimit,
     pub(crate) watch_slots: Arc<Semaphore>,
     pub(crate) quorums: Quorums,

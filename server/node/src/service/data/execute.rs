@@ -78,6 +78,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     let mut mutations = Vec::new();
     let [mut by_index, mut by_lease, mut anywhere] = [Vec::new(), Vec::new(), Vec::new()];
     let mut fresh_enough = Vec::new();
+    let write_bytes = part.bytes() as usize;
     let now = host.uptime();
     for request in std::mem::take(&mut part.requests) {
         let kind = match &request.op {
@@ -110,7 +111,9 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         part.of(adding)
             .answer(|request| reply::no_space(request.id, full));
     }
-    if let Some(full) = host.short_of_memory(part.shard) {
+    if write_bytes > 0
+        && let Some(full) = host.charge_memory(part.shard, write_bytes)
+    {
         let (adding, others) = mutations.into_iter().partition(adds);
         mutations = others;
         let message = format!(
