@@ -1,0 +1,135 @@
+//! Why a file is refused. Text from the file is held as an [`excerpt`](crate::excerpt), safe to print.
+
+use crate::lines::LINE_BYTES_MAX;
+use crate::time::{TimeUnit, utc};
+
+/// A problem and its position. The caller adds the file's name.
+#[derive(Debug, thiserror::Error)]
+#[error("line {line}: {}", self.reason())]
+pub struct Error {
+    /// The line, from 1.
+    pub line: u64,
+    /// The column's name, if one value is at fault.
+    pub column: Option<String>,
+    /// The cause.
+    pub problem: Problem,
+}
+
+impl Error {
+    /// The message without the line number.
+    pub fn reason(&self) -> String {
+        match &self.column {
+            Some(column) => format!("{column}: {}", self.problem),
+            None => self.problem.to_string(),
+        }
+    }
+}
+
+/// The cause of an [`Error`].
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum Problem {
+    #[error("cannot be read: {0}")]
+    Io(#[from] std::io::Error),
+    #[error("the file is {0}; use CSV or JSON Lines, plain or compressed with gzip or zstd")]
+    Format(&'static str),
+    #[error("the file is a JSON array; convert it to JSON Lines, for example with jq -c '.[]'")]
+    JsonArray,
+    #[error("invalid JSON at character {column}: {cause}")]
+    Json { column: usize, cause: String },
+    #[error("the file is empty or has no data rows")]
+    Empty,
+    #[error("the line is longer than the limit of {LINE_BYTES_MAX} bytes")]
+    LongLine,
+    #[error("more than the limit of {limit} {what}")]
+    Limit { limit: u64, what: &'static str },
+    #[error("the quote that opens column {0} is never closed")]
+    OpenQuote(usize),
+    #[error(
+        "stray quote: the quote that opens column {column} closes in the middle of a value on line {end}"
+    )]
+    StrayQuote { column: usize, end: u64 },
+    #[error("missing column {missing}; found {found}. Rename a column, or map it with --column FIELD=NAME")]
+    MissingColumns { missing: String, found: String },
+    #[error("both {one} and {other} could be the column {field}; rename one, or use --column {field}=NAME")]
+    AmbiguousColumn {
+        field: &'static str,
+        one: String,
+        other: String,
+    },
+    #[error("this row of data comes before the header, which is on line {0}")]
+    BeforeHeader(u64),
+    #[error("{found} columns, not {expected}")]
+    Width { found: usize, expected: usize },
+    #[error("{0} is not valid UTF-8; save the file with the encoding UTF-8")]
+    Encoding(String),
+    #[error("the value is empty")]
+    EmptyValue,
+    #[error("{value} is not {expected}")]
+    Value { value: String, expected: &'static str },
+    #[error("{0} is ambiguous: it may have a decimal mark or a thousands separator; write 1234 or 1.2340")]
+    AmbiguousNumber(String),
+    #[error(
+        "the unit of {0} is unknown: it is no Unix time from 1990 to 2100; use --time-unit or --time-format"
+    )]
+    NoTimeUnit(String),
+    #[error("{value} looks like {found}, but the rows above are in {expected}")]
+    MixedTimeUnits {
+        value: String,
+        found: TimeUnit,
+        expected: TimeUnit,
+    },
+    #[error(
+        "{} is out of order by more than {rows} rows (line {later_line} has {}); sort the file by time",
+        utc(*at_ms), utc(*later_ms)
+    )]
+    Unsorted {
+        at_ms: u64,
+        later_ms: u64,
+        later_line: u64,
+        rows: usize,
+    },
+    #[error("the round trips have no unit; name their column rtt_ms or micros, or write values such as 9ms")]
+    NoRttUnit,
+    #[error("{what} is listed twice, first on line {first}")]
+    Duplicate { what: String, first: u64 },
+}
+
+impl Problem {
+    pub(crate) fn at(self, line: u64) -> Error {
+        Error {
+            line,
+            column: None,
+            problem: self,
+        }
+    }
+
+    pub(crate) fn value(value: &str, expected: &'static str) -> Self {
+        match value {
+            "" => Self::EmptyValue,
+            _ => Self::Value {
+                value: crate::excerpt(value),
+                expected,
+            },
+        }
+    }
+
+    pub(crate) fn limit(limit: usize, what: &'static str) -> Self {
+        Self::Limit {
+            limit: limit as u64,
+            what,
+        }
+    }
+
+    pub(crate) fn json(error: &serde_json::Error) -> Self {
+        let message = error.to_string();
+        let cause = message
+            .rsplit_once(" at line ")
+            .map_or(&*message, |(cause, _)| cause);
+        Self::Json {
+            column: error.column(),
+            cause: cause.chars().take(200).collect(),
+        }
+    }
+}

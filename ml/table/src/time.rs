@@ -1,0 +1,197 @@
+//! Timestamps: dates through `jiff`, and Unix times in any usual unit.
+//!
+//! The years 1990 to 2100 span less than a factor of 1,000, so at most one unit puts a number among them.
+//! The first row decides for the file. Deciding row by row would misread a log that counts from zero.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use jiff::fmt::{rfc2822, strtime, temporal::Pieces};
+use jiff::tz::Offset;
+
+use crate::number::Decimal;
+use crate::row::Cell;
+use crate::{Error, Options, Problem, excerpt};
+
+const PLAUSIBLE_MS: std::ops::Range<u64> = 631_152_000_000..4_102_444_800_000;
+const YEAR_9999_MS: u64 = 253_370_764_800_000;
+const FORMATS: [&str; 5] = [
+    "%Y-%m-%d %H:%M:%S%.f %z",
+    "%Y-%m-%d %H:%M:%S%.f %:z",
+    "%Y/%m/%d %H:%M:%S%.f",
+    "%Y/%m/%d %H:%M",
+    "%d/%b/%Y:%H:%M:%S %z",
+];
+
+/// The unit of a Unix time. The discriminant is its length in nanoseconds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+#[allow(missing_docs, reason = "clap would repeat the names in the help")]
+pub enum TimeUnit {
+    #[value(name = "s", alias = "seconds")]
+    Seconds = 1_000_000_000,
+    #[value(name = "ms", alias = "milliseconds")]
+    Milliseconds = 1_000_000,
+    #[value(name = "us", alias = "microseconds")]
+    Microseconds = 1_000,
+    #[value(name = "ns", alias = "nanoseconds")]
+    Nanoseconds = 1,
+}
+
+/// How the unit of numeric timestamps is chosen.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Epoch {
+    /// By the column's name, or else by the first value.
+    #[default]
+    Header,
+    /// By the first value, or else by the column's name.
+    Detect,
+    /// By the caller.
+    Unit(TimeUnit),
+}
+
+impl TimeUnit {
+    const ALL: [Self; 4] = [
+        Self::Milliseconds,
+        Self::Seconds,
+        Self::Microseconds,
+        Self::Nanoseconds,
+    ];
+
+    fn to_ms(self, number: Decimal) -> Option<u64> {
+        u64::try_from(number.times(self as u64)? / Self::Milliseconds as u128).ok()
+    }
+
+    fn detect(number: Decimal) -> Option<Self> {
+        Self::ALL
+            .into_iter()
+            .find(|unit| unit.to_ms(number).is_some_and(|ms| PLAUSIBLE_MS.contains(&ms)))
+    }
+}
+
+impl fmt::Display for TimeUnit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// Milliseconds since 1970 in ISO 8601.
+pub fn utc(at_ms: u64) -> String {
+    let time = i64::try_from(at_ms)
+        .ok()
+        .and_then(|ms| Timestamp::from_millisecond(ms).ok());
+    time.map_or_else(|| format!("{at_ms} ms"), |time| time.to_string())
+}
+
+/// Parses the timestamps of one file.
+#[derive(Default)]
+pub(crate) struct TimeParser {
+    choice: Option<Choice>,
+}
+
+#[derive(Clone, Copy)]
+struct Choice {
+    unit: TimeUnit,
+    /// A later header with another unit starts afresh.
+    header_unit: Option<u64>,
+    /// The first value was a plausible date, rather than an offset from the log's start.
+    is_date: bool,
+}
+
+impl TimeParser {
+    /// Milliseconds since 1970.
+    pub(crate) fn parse(&mut self, cell: Cell<'_>, options: &Options) -> Result<u64, Error> {
+        cell.parse(|text| {
+            let at_ms = match (&options.time_format, Decimal::parse(text)) {
+                (None, Some(number)) => self.unit(number, text, cell, options.epoch)?.to_ms(number),
+                (Some(format), _) => {
+                    let expected = "a date in the format of --time-format";
+                    since_1970(formatted(format, text).ok_or_else(|| Problem::value(text, expected))?)
+                }
+                (None, None) => {
+                    let expected = "an ISO 8601 date or a Unix time; for other dates use --time-format";
+                    since_1970(date(text).ok_or_else(|| Problem::value(text, expected))?)
+                }
+            };
+            at_ms
+                .filter(|ms| *ms < YEAR_9999_MS)
+                .ok_or_else(|| Problem::value(text, "a time from 1970 to 9998"))
+        })
+    }
+
+    fn unit(
+        &mut self,
+        number: Decimal,
+        text: &str,
+        cell: Cell<'_>,
+        epoch: Epoch,
+    ) -> Result<TimeUnit, Problem> {
+        if number.exponent > 0 && number.digits < 1_000_000 {
+            cell.warn("a time has at most 6 digits, and may have been rounded by a spreadsheet");
+        }
+        let detected = TimeUnit::detect(number);
+        if let Some(choice) = self.choice.filter(|choice| choice.header_unit == cell.unit()) {
+            return match detected {
+                Some(found) if choice.is_date && found != choice.unit && epoch == Epoch::Detect => {
+                    Err(Problem::MixedTimeUnits {
+                        value: excerpt(text),
+                        found,
+                        expected: choice.unit,
+                    })
+                }
+                _ => Ok(choice.unit),
+            };
+        }
+        let named = TimeUnit::ALL
+            .into_iter()
+            .find(|unit| Some(*unit as u64) == cell.unit());
+        let unit = match epoch {
+            Epoch::Unit(unit) => return Ok(unit),
+            Epoch::Header => named.or(detected),
+            Epoch::Detect => detected.or(named),
+        };
+        let unit = unit.ok_or_else(|| Problem::NoTimeUnit(excerpt(text)))?;
+        if let Some((named, detected)) = named.zip(detected).filter(|(named, detected)| named != detected) {
+            cell.warn_once(format_args!(
+                "the header says {named}, but {text} looks like {detected}; reading {unit} (see --time-unit)"
+            ));
+        }
+        self.choice = Some(Choice {
+            unit,
+            header_unit: cell.unit(),
+            is_date: detected == Some(unit),
+        });
+        Ok(unit)
+    }
+}
+
+fn since_1970(time: Timestamp) -> Option<u64> {
+    u64::try_from(time.as_millisecond()).ok()
+}
+
+/// A date without an offset is in UTC, so that a file gives the same result on every machine.
+fn date(text: &str) -> Option<Timestamp> {
+    let bare = text
+        .strip_suffix(" UTC")
+        .or(text.strip_suffix(" GMT"))
+        .unwrap_or(text);
+    if let Ok(pieces) = Pieces::parse(bare) {
+        let unzoned = pieces.time_zone_annotation().is_none().then_some(Offset::UTC);
+        let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
+        return pieces.to_numeric_offset().or(unzoned)?.to_timestamp(civil).ok();
+    }
+    let mut known = FORMATS
+        .iter()
+        .filter_map(|format| formatted(format, bare.trim_matches(['[', ']'])));
+    // `%Y` would take the 01 of 01/02/26 for a year.
+    known
+        .find(|time| *time >= Timestamp::UNIX_EPOCH)
+        .or_else(|| rfc2822::DateTimeParser::new().parse_timestamp(text).ok())
+}
+
+fn formatted(format: &str, text: &str) -> Option<Timestamp> {
+    let parsed = strtime::parse(format, text).ok()?;
+    parsed
+        .to_timestamp()
+        .ok()
+        .or_else(|| Offset::UTC.to_timestamp(parsed.to_datetime().ok()?).ok())
+}
