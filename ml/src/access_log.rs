@@ -1,69 +1,37 @@
 //! Reads an access log: one line an access, as a host's profiler writes it and as the traces store it.
 //!
-//! The file is CSV with the header `timestamp_ms,user_id,data_id,origin,op,size`, plain or, when its name ends in
-//! `.zst`, compressed. It is read as a stream, so a log larger than memory is fine.
+//! The file is any table that [`godwit_table`] reads. It is streamed, so a log larger than memory is fine.
 //!
 //! Must hold: a line that does not parse is an error that names the line, and nothing is read after it.
-//! Left out: order. Entries come as they lie in the file; [`crate::WindowAggregator`] refuses those that come late.
+//! Entries come in the file's order, unless the reader is [sorted](AccessLogReader::sorted).
 
-use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
+pub use godwit_table::AccessLogEntry;
+use godwit_table::{Accesses, Input, Options, Problem, Reorder};
 use thiserror::Error;
 
 /// The columns of an access log, in order.
 pub const COLUMNS: [&str; 6] = ["timestamp_ms", "user_id", "data_id", "origin", "op", "size"];
 
-/// One access as it is logged.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AccessLogEntry {
-    /// When it happened, in milliseconds of workload time since the Unix epoch.
-    pub timestamp_ms: u64,
-    /// Who made it.
-    pub user_id: String,
-    /// The key that was accessed.
-    pub data_id: String,
-    /// The host, zone or region nearest to the client.
-    pub origin: String,
-    /// What was done; see [`AccessLogEntry::accesses`].
-    pub op: String,
-    /// Bytes read or written.
-    pub size: u64,
-}
-
-impl AccessLogEntry {
-    /// How many reads and writes this entry stands for.
-    ///
-    /// The verbs of the store are one or the other. Any other verb comes from a log of some other system, where a
-    /// line is a session on a record: it is replayed as one read and one write, and counted so.
-    pub fn accesses(&self) -> (u64, u64) {
-        match self.op.as_str() {
-            "get" | "scan" | "read" | "watch" => (1, 0),
-            "put" | "delete" | "cas" | "txn" | "write" => (0, 1),
-            _ => (1, 1),
-        }
-    }
-}
-
 /// Why an access log cannot be read.
 #[derive(Debug, Error)]
 pub enum AccessLogError {
     /// The file cannot be opened.
-    #[error("cannot open the access log {path}")]
+    #[error("cannot open the access log {path}: {source}")]
     Open {
         /// The file.
         path: PathBuf,
         /// What the system said.
         source: std::io::Error,
     },
-    /// The first line is not the header.
-    #[error("line 1 of the access log is not the header {expected:?} but {found:?}")]
+    /// No line names the required columns.
+    #[error("{found}. A log needs the columns {expected}, unless --origin gives the origin")]
     Header {
         /// The header wanted.
         expected: String,
-        /// The line found.
+        /// The line most like a header, and what it lacks.
         found: String,
     },
     /// A line that is no entry, or bytes that are no log.
@@ -76,9 +44,35 @@ pub enum AccessLogError {
     },
 }
 
+impl From<godwit_table::Error> for AccessLogError {
+    fn from(error: godwit_table::Error) -> Self {
+        match error.problem {
+            Problem::MissingColumns { .. } => Self::Header {
+                expected: "timestamp_ms,data_id,origin".to_owned(),
+                found: error.to_string(),
+            },
+            _ => Self::Line {
+                line: error.line,
+                reason: error.reason(),
+            },
+        }
+    }
+}
+
+impl AccessLogError {
+    /// The message, naming the log's file once.
+    pub fn in_file(&self, path: &Path) -> String {
+        match self {
+            Self::Open { .. } => self.to_string(),
+            _ => format!("{}: {self}", path.display()),
+        }
+    }
+}
+
 /// An iterator over the entries of a log; it ends after the first error.
 pub struct AccessLogReader {
-    records: csv::StringRecordsIntoIter<Box<dyn Read + Send>>,
+    rows: Accesses,
+    reorder: Option<Reorder>,
     line: u64,
     failed: bool,
 }
@@ -86,59 +80,44 @@ pub struct AccessLogReader {
 impl AccessLogReader {
     /// Opens a file and checks its header.
     pub fn open(path: &Path) -> Result<Self, AccessLogError> {
+        Self::open_with(path, &Options::default())
+    }
+
+    /// Like [`Self::open`], with the user's description of the file.
+    pub fn open_with(path: &Path, options: &Options) -> Result<Self, AccessLogError> {
         let failed = |source| AccessLogError::Open {
             path: path.to_path_buf(),
             source,
         };
-        let file = File::open(path).map_err(failed)?;
-        if path.extension().is_some_and(|extension| extension == "zst") {
-            Self::from_reader(Box::new(zstd::Decoder::new(file).map_err(failed)?))
-        } else {
-            Self::from_reader(Box::new(file))
-        }
+        Self::from_input(Input::open(path, options).map_err(failed)?)
     }
 
     /// Reads from anything that yields the CSV's bytes, and checks the header.
     pub fn from_reader(reader: Box<dyn Read + Send>) -> Result<Self, AccessLogError> {
-        let mut csv = csv::ReaderBuilder::new()
-            .has_headers(true)
-            .flexible(false)
-            .from_reader(reader);
-        let header = csv.headers().map_err(|error| AccessLogError::Line {
-            line: 1,
-            reason: error.to_string(),
-        })?;
-        if !header.iter().eq(COLUMNS) {
-            let found = header.iter().collect::<Vec<_>>().join(",");
-            return Err(AccessLogError::Header {
-                expected: COLUMNS.join(","),
-                found,
-            });
-        }
+        Self::from_input(Input::new(reader, "the access log".as_ref(), &Options::default()))
+    }
+
+    /// Reads an input up to its header.
+    pub fn from_input(input: Input) -> Result<Self, AccessLogError> {
         Ok(Self {
-            records: csv.into_records(),
-            line: 1,
+            rows: Accesses::open(input)?,
+            reorder: None,
+            line: 0,
             failed: false,
         })
     }
 
-    fn parse(
-        &mut self,
-        record: Result<csv::StringRecord, csv::Error>,
-    ) -> Result<AccessLogEntry, AccessLogError> {
-        let known = record
-            .as_ref()
-            .ok()
-            .and_then(|record| record.position())
-            .map(csv::Position::line);
-        self.line = known.unwrap_or(self.line + 1);
-        let line = self.line;
-        record
-            .and_then(|record| record.deserialize(None))
-            .map_err(|error| AccessLogError::Line {
-                line,
-                reason: reason_of(&error),
-            })
+    /// Yields entries in order of time. One that is more than `rows_max` rows late is an error.
+    pub fn sorted(self, rows_max: usize) -> Self {
+        Self {
+            reorder: Some(Reorder::new(rows_max)),
+            ..self
+        }
+    }
+
+    /// Yields each entry with the number of its line.
+    pub fn numbered(mut self) -> impl Iterator<Item = Result<(u64, AccessLogEntry), AccessLogError>> {
+        std::iter::from_fn(move || Some(self.next()?.map(|entry| (self.line, entry))))
     }
 }
 
@@ -146,31 +125,16 @@ impl Iterator for AccessLogReader {
     type Item = Result<AccessLogEntry, AccessLogError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if self.failed {
-            return None;
-        }
-        let record = self.records.next()?;
-        let entry = self.parse(record);
-        self.failed = entry.is_err();
-        Some(entry)
-    }
-}
-
-/// The cause alone: the position that `csv` puts into its message is already said.
-fn reason_of(error: &csv::Error) -> String {
-    match error.kind() {
-        csv::ErrorKind::Deserialize { err, .. } => match err.field() {
-            Some(field) => {
-                let column = COLUMNS.get(field as usize).copied().unwrap_or("a column");
-                format!("{column}: {}", err.kind())
-            }
-            None => err.kind().to_string(),
-        },
-        csv::ErrorKind::UnequalLengths {
-            expected_len, len, ..
-        } => format!("{len} columns, not {expected_len}"),
-        csv::ErrorKind::Io(error) => format!("cannot be read: {error}"),
-        _ => error.to_string(),
+        let row = match &mut self.reorder {
+            _ if self.failed => return None,
+            Some(reorder) => reorder.pull(&mut self.rows).transpose()?,
+            None => self.rows.next()?,
+        };
+        self.failed = row.is_err();
+        Some(row.map_err(Into::into).map(|(line, entry)| {
+            self.line = line;
+            entry
+        }))
     }
 }
 

@@ -35,6 +35,7 @@ pub use evaluate::{
     ReplayScore, VoterChoice, Voters, replay, replay_oracle,
 };
 pub use forecaster::{Expectation, Forecaster, OriginNames, shares_ppm};
+pub use godwit_table as table;
 pub use partition::{KeyLoad, KeyLoads, KeyRanges};
 pub use profile::{Counts, WindowLength};
 pub use study::field;

@@ -90,7 +90,7 @@ impl WindowCounts {
         let count = by_origin.entry(origin.clone()).or_default();
         count.reads += more.reads;
         count.writes += more.writes;
-        count.bytes += more.bytes;
+        count.bytes = count.bytes.saturating_add(more.bytes);
     }
 
     /// Leaves a touch in the trail, which forgets its earliest one where it is full.

@@ -7,12 +7,12 @@
 //! Must hold: an origin has one zone, a zone one region and one place.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
+use godwit_table::{Input, Options, Place, read_origins, read_zones};
 use placement::Zone;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 use thiserror::Error;
 
 const RTT_WITHIN_MICROS: u64 = 500;
@@ -44,6 +44,15 @@ pub enum ZoneMapError {
     },
 }
 
+impl From<godwit_table::Error> for ZoneMapError {
+    fn from(error: godwit_table::Error) -> Self {
+        Self::Line {
+            line: error.line,
+            reason: error.reason(),
+        }
+    }
+}
+
 /// Why there is no mapping in a file.
 #[derive(Debug, Error)]
 pub enum ZoneFileError {
@@ -69,21 +78,16 @@ pub enum ZoneFileError {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ZoneMap {
     origins: BTreeMap<String, Zone>,
+    /// By origin in lower case; `None` where such origins lie in different zones.
+    caseless: BTreeMap<String, Option<Zone>>,
     sites: BTreeMap<Zone, ZoneSite>,
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 struct Line {
     origin: String,
     zone: String,
     region: String,
-    lat: f64,
-    lon: f64,
-}
-
-#[derive(Deserialize)]
-struct Place {
-    origin: String,
     lat: f64,
     lon: f64,
 }
@@ -94,51 +98,42 @@ impl ZoneMap {
     /// # Errors
     /// When it cannot be read; the error names it.
     pub fn open(path: &Path) -> Result<Self, ZoneFileError> {
-        let file = File::open(path).map_err(|source| ZoneFileError::Open {
+        Self::open_with(path, &Options::default())
+    }
+
+    /// Like [`Self::open`], with the user's description of the file.
+    pub fn open_with(path: &Path, options: &Options) -> Result<Self, ZoneFileError> {
+        let input = Input::open(path, options).map_err(|source| ZoneFileError::Open {
             path: path.to_owned(),
             source,
         })?;
-        Self::read(file).map_err(|source| ZoneFileError::Content {
-            path: path.to_owned(),
-            source,
-        })
+        let places = read_zones(input).map_err(ZoneMapError::from);
+        places
+            .and_then(Self::of_places)
+            .map_err(|source| ZoneFileError::Content {
+                path: path.to_owned(),
+                source,
+            })
     }
 
     /// Reads a zone file.
     pub fn read(reader: impl Read) -> Result<Self, ZoneMapError> {
-        let mut map = Self::default();
-        let mut csv = csv::Reader::from_reader(reader);
-        for (at, line) in csv.deserialize::<Line>().enumerate() {
-            let line_number = at as u64 + 2;
-            let failed = |reason| ZoneMapError::Line {
-                line: line_number,
-                reason,
-            };
-            map.insert(line.map_err(|error| failed(error.to_string()))?)
-                .map_err(failed)?;
-        }
-        Ok(map)
+        Self::of_places(read_zones(Input::copy(reader, "the zone file")?)?)
     }
 
     /// Reads a file of origins that are zones and regions of their own: CSV with the columns `origin,lat,lon`; further
     /// columns are not read.
     pub fn of_origins(reader: impl Read) -> Result<Self, ZoneMapError> {
+        Self::of_places(read_origins(Input::copy(reader, "the zone file")?)?)
+    }
+
+    /// Maps each place's name to its zone. Places of one zone must agree on its region and coordinates.
+    pub fn of_places(places: impl IntoIterator<Item = Place>) -> Result<Self, ZoneMapError> {
         let mut map = Self::default();
-        let mut csv = csv::Reader::from_reader(reader);
-        for (at, place) in csv.deserialize::<Place>().enumerate() {
-            let failed = |reason| ZoneMapError::Line {
-                line: at as u64 + 2,
-                reason,
-            };
-            let place = place.map_err(|error| failed(error.to_string()))?;
-            map.insert(Line {
-                zone: place.origin.clone(),
-                region: place.origin.clone(),
-                origin: place.origin,
-                lat: place.lat,
-                lon: place.lon,
-            })
-            .map_err(failed)?;
+        for place in places {
+            let line = place.line;
+            map.insert(place)
+                .map_err(|reason| ZoneMapError::Line { line, reason })?;
         }
         Ok(map)
     }
@@ -162,7 +157,7 @@ impl ZoneMap {
         csv.flush()
     }
 
-    fn insert(&mut self, line: Line) -> Result<(), String> {
+    fn insert(&mut self, line: Place) -> Result<(), String> {
         let zone = Zone(line.zone);
         let site = ZoneSite {
             region: line.region,
@@ -171,21 +166,38 @@ impl ZoneMap {
         };
         if self.sites.get(&zone).is_some_and(|known| *known != site) {
             return Err(format!(
-                "zone {:?} is given another region or place than before",
+                "zone {:?} has a different region, lat or lon on an earlier line",
                 zone.0
             ));
         }
-        if self.origins.contains_key(&line.origin) {
-            return Err(format!("origin {:?} is mapped twice", line.origin));
+        if self.origins.contains_key(&line.name) {
+            return Err(format!("origin {:?} is mapped twice", line.name));
         }
         self.sites.insert(zone.clone(), site);
-        self.origins.insert(line.origin, zone);
+        let alike = self.caseless.entry(line.name.to_lowercase());
+        alike
+            .or_insert_with(|| Some(zone.clone()))
+            .take_if(|other| *other != zone);
+        self.origins.insert(line.name, zone);
         Ok(())
     }
 
-    /// The zone of an origin, if the file names it.
+    /// The zone of an origin, if the file names it. Letter case matters only where the file makes it matter.
     pub fn zone_of(&self, origin: &str) -> Option<&Zone> {
-        self.origins.get(origin)
+        self.origins
+            .get(origin)
+            .or_else(|| self.caseless.get(&origin.to_lowercase())?.as_ref())
+    }
+
+    /// The zone of the origin on a line of an access log, or an error for that line.
+    pub fn zone_at(&self, line: u64, origin: &str) -> Result<&Zone, crate::AccessLogError> {
+        self.zone_of(origin).ok_or_else(|| crate::AccessLogError::Line {
+            line,
+            reason: format!(
+                "the zone file does not name the origin {}",
+                godwit_table::excerpt(origin)
+            ),
+        })
     }
 
     /// All zones, in order of their names.

@@ -75,7 +75,8 @@ impl Default for TrainConfig {
 pub enum TrainError {
     /// There is too little to learn from.
     #[error(
-        "{samples} active (shard, window) pairs after the warm-up are too few to train on; {wanted} are needed"
+        "the log gives {samples} training samples, and {wanted} are needed. A sample is one shard with \
+         accesses in one window, after a warm-up of up to 14 days. Use a longer log or more shards"
     )]
     TooFew {
         /// How many there are.

@@ -54,7 +54,7 @@ pub struct GateConfig<'a> {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum GateError {
     /// There are no windows to forecast from, or none to forecast.
-    #[error("{windows} windows cannot be divided into a history and {held} to judge by")]
+    #[error("{windows} windows are too few to hold out {held} for validation; use a longer log")]
     TooShort {
         /// How many there are.
         windows: usize,
@@ -62,13 +62,13 @@ pub enum GateError {
         held: usize,
     },
     /// The held windows have too few accesses.
-    #[error("{accesses} accesses in the held windows are too few to judge by; {ACCESSES_MIN} are needed")]
+    #[error("the validation windows have {accesses} accesses, and {ACCESSES_MIN} are needed")]
     TooFew {
         /// How many there are.
         accesses: u64,
     },
     /// The challenger knows what it would be judged by.
-    #[error("{model} was trained on windows that it would be judged by")]
+    #[error("{model} was trained on some of the validation windows; use a later log")]
     Leaks {
         /// Its version.
         model: String,

@@ -16,6 +16,9 @@ pub type KeyLoad = BTreeMap<Vec<u8>, Vec<u64>>;
 /// Most origins that loads are told apart by: each takes room in every key.
 pub const LOAD_ORIGINS_MAX: usize = 256;
 
+/// Long keys are joined before their number reaches the limit.
+const MEAN_KEY_BYTES_MAX: usize = 512;
+
 /// A log names more origins than can be told apart.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("there are more than {LOAD_ORIGINS_MAX} origins; map them to zones")]
@@ -27,6 +30,7 @@ pub struct KeyLoads {
     by_key: KeyLoad,
     origins: Vec<String>,
     numbers: BTreeMap<String, usize>,
+    key_bytes: usize,
     keys_max: usize,
     accesses: u64,
     joined: bool,
@@ -39,6 +43,7 @@ impl KeyLoads {
             by_key: KeyLoad::new(),
             origins: Vec::new(),
             numbers: BTreeMap::new(),
+            key_bytes: 0,
             keys_max: keys_max.max(2),
             accesses: 0,
             joined: false,
@@ -52,9 +57,10 @@ impl KeyLoads {
     pub fn add(&mut self, key: &[u8], origin: &str, accesses: u64) -> Result<usize, TooManyOrigins> {
         let at = self.number(origin)?;
         if !self.by_key.contains_key(key) {
-            if self.by_key.len() >= self.keys_max {
+            if self.by_key.len() >= self.keys_max || self.key_bytes / MEAN_KEY_BYTES_MAX > self.keys_max {
                 self.join_pairs();
             }
+            self.key_bytes += key.len();
             self.by_key.insert(key.to_vec(), Vec::new());
         }
         if let Some(counts) = self.by_key.get_mut(key) {
@@ -116,6 +122,7 @@ impl KeyLoads {
             }
             runs.insert(first, counts);
         }
+        self.key_bytes = runs.keys().map(Vec::len).sum();
         self.by_key = runs;
     }
 }
@@ -168,5 +175,14 @@ mod tests {
         assert_eq!(loads.add(b"k", "one more", 1), Err(TooManyOrigins));
         assert_eq!(loads.add(b"k", "0", 1), Ok(0));
         assert_eq!(loads.accesses(), LOAD_ORIGINS_MAX as u64 + 1);
+    }
+
+    #[test]
+    fn long_keys_are_joined_sooner() {
+        let mut loads = KeyLoads::new(100);
+        for byte in 0..50 {
+            loads.add(&[byte; 10 * MEAN_KEY_BYTES_MAX], "x", 1).unwrap();
+        }
+        assert!(loads.by_key().len() <= 11 && loads.accesses() == 50);
     }
 }

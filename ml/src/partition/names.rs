@@ -62,7 +62,7 @@ impl LocalityNames {
         })
     }
 
-    /// Writes them as CSV with the columns `key,name`.
+    /// Writes them as CSV with the columns `key,name`. A spreadsheet formula gets a leading apostrophe.
     ///
     /// # Errors
     /// When `to` cannot be written to.
@@ -70,7 +70,7 @@ impl LocalityNames {
         let mut out = csv::Writer::from_writer(to);
         out.write_record(["key", "name"])?;
         for (key, name) in &self.names {
-            out.write_record([key, name])?;
+            out.write_record([key, name].map(|text| godwit_table::spreadsheet_text(text)))?;
         }
         out.flush()
     }

@@ -28,17 +28,20 @@ pub struct DemoArgs {
     /// Days of the trace to measure; each takes up to a minute for each policy
     #[arg(long, value_name = "N", conflicts_with = "quick", value_parser = clap::value_parser!(u32).range(1..=366))]
     pub days: Option<u32>,
-    /// Trace to replay (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size) [default: built in]
+    /// Access log to replay (CSV or JSON Lines with time, key and origin) [default: built in]
     #[arg(long, value_name = "FILE", requires = "zones")]
     pub trace: Option<PathBuf>,
     /// Where each origin of the trace is (CSV: origin,lat,lon or origin,zone,region,lat,lon)
     #[arg(long, value_name = "FILE")]
     pub zones: Option<PathBuf>,
+    /// How the files are read.
+    #[command(flatten)]
+    pub input: ml::table::InputArgs,
     /// Policies to measure, in this order [default: all six; with --quick static-majority, ewma-hysteresis
     /// and burn-model]
     #[arg(long, value_name = "POLICY,POLICY", value_delimiter = ',', value_enum)]
     pub policies: Vec<PolicyName>,
-    /// Key ranges to cut the trace's keys into
+    /// Number of shards
     #[arg(long, value_name = "N", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_024))]
     pub shards: u32,

@@ -16,6 +16,6 @@ mod score;
 mod trace;
 
 pub use hosts::{HostsError, Site, read_hosts};
-pub use play::{Placed, Player, Settings, play};
+pub use play::{Placed, Player, Settings, Simulation, play};
 pub use score::Score;
-pub use trace::{Played, TraceError, read};
+pub use trace::{Played, Trace, TraceError, TraceFile, UnknownOrigins};

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ml::{Forecaster, WindowCounts};
+use ml::{Forecaster, KeyRanges, WindowCounts};
 use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
 use placement::planner::{
     Counted, Forecast, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions,
@@ -60,17 +60,50 @@ pub struct Player {
 }
 
 /// Plays a policy. `Err`: no cluster can be made of these hosts.
-pub fn play(mut player: Player, played: &Played, settings: &Settings<'_>) -> Result<Score, String> {
-    let mut world = World::new(played, settings)?;
-    for (at, window) in played.windows.iter().enumerate() {
-        if let Some((forecaster, options)) = &mut player.plans {
-            if at + HORIZONS_FORECAST * options.horizon_windows as usize >= played.from {
+pub fn play(player: Player, played: &Played, settings: &Settings<'_>) -> Result<Score, String> {
+    let mut simulation = Simulation::new(player, &played.ranges, &played.bytes, played.from, settings)?;
+    played.windows.iter().for_each(|window| simulation.step(window));
+    Ok(simulation.finish().1)
+}
+
+/// One policy, fed a window at a time, so that a trace need not fit in memory.
+pub struct Simulation<'a> {
+    player: Player,
+    world: World<'a>,
+    next: usize,
+    from: usize,
+}
+
+impl<'a> Simulation<'a> {
+    /// Scores all but the first `from` windows. `Err`: no cluster can be made of these hosts.
+    pub fn new(
+        player: Player,
+        ranges: &KeyRanges,
+        bytes: &BTreeMap<ShardId, u64>,
+        from: usize,
+        settings: &'a Settings<'a>,
+    ) -> Result<Self, String> {
+        let world = World::new(ranges, bytes, settings)?;
+        Ok(Self {
+            player,
+            world,
+            next: 0,
+            from,
+        })
+    }
+
+    /// Plans for the next window, then serves it.
+    pub fn step(&mut self, window: &WindowCounts) {
+        let (at, world) = (self.next, &mut self.world);
+        self.next += 1;
+        if let Some((forecaster, options)) = &mut self.player.plans {
+            if at + HORIZONS_FORECAST * options.horizon_windows as usize >= self.from {
                 let forecast = forecaster.forecast(window.window);
                 world.phases.observe(&forecast, options.horizon_windows);
-                if at == played.from {
+                if at == self.from {
                     world.settle(&forecast, options);
                 }
-                if at >= played.from {
+                if at >= self.from {
                     let planned = world.plan(quorum::plan, &forecast, options);
                     world.make(&planned, window.window);
                     world.memory = planned.memory;
@@ -78,11 +111,15 @@ pub fn play(mut player: Player, played: &Played, settings: &Settings<'_>) -> Res
             }
             forecaster.observe(window);
         }
-        if at >= played.from {
+        if at >= self.from {
             world.serve(window);
         }
     }
-    Ok(world.score)
+
+    /// The policy's name and score.
+    pub fn finish(self) -> (String, Score) {
+        (self.player.name, self.world.score)
+    }
 }
 
 struct World<'a> {
@@ -96,10 +133,14 @@ struct World<'a> {
 }
 
 impl<'a> World<'a> {
-    fn new(played: &Played, settings: &'a Settings<'a>) -> Result<Self, String> {
-        let state = birth(played, settings)?;
+    fn new(
+        ranges: &KeyRanges,
+        bytes: &BTreeMap<ShardId, u64>,
+        settings: &'a Settings<'a>,
+    ) -> Result<Self, String> {
+        let state = birth(ranges, settings)?;
         let migrations = state.active_migrations();
-        let mut view = PlacementView::of(state.hosts(), state.shards(), migrations, &played.bytes);
+        let mut view = PlacementView::of(state.hosts(), state.shards(), migrations, bytes);
         for shard in view.shards.values_mut() {
             // Their groups begin at once where nothing is real.
             shard.busy = false;
@@ -279,7 +320,7 @@ fn by_lease(reads: u64, ppm: u32) -> u64 {
 }
 
 /// A new cluster of these hosts, as the placement state machine places it.
-fn birth(played: &Played, settings: &Settings<'_>) -> Result<Placement, String> {
+fn birth(ranges: &KeyRanges, settings: &Settings<'_>) -> Result<Placement, String> {
     let host = |(number, site): (usize, &Site)| NewHost {
         address: format!("{}:{}", site.host, number + 1),
         zone: Zone(site.zone.clone()),
@@ -289,7 +330,7 @@ fn birth(played: &Played, settings: &Settings<'_>) -> Result<Placement, String> 
     };
     let mut hosts = settings.sites.iter().enumerate().map(host);
     let first = hosts.next().ok_or("there are no hosts")?;
-    let splits = played.ranges.splits().to_vec();
+    let splits = ranges.splits().to_vec();
     let begin = Command::Bootstrap(Bootstrap {
         cluster_id: "simulated".to_owned(),
         host: first,

@@ -1,17 +1,23 @@
 //! A trace as windows of accesses by shard and origin, with how many bytes each shard holds.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use ml::partition::equal_load;
+use ml::table::{Options, REORDER_ROWS, Span, SpanError, excerpt, rereadable_bytes, utc};
 use ml::{
     AccessLogEntry, AccessLogError, AccessLogReader, KeyLoads, KeyRanges, WindowAggregator, WindowCounts,
     WindowError, WindowLength, ZoneMap, each_window,
 };
-use placement::ShardId;
+use placement::{ShardId, Zone};
 
 /// Keys whose accesses are told apart while the key space is cut; beyond it neighbours are counted together.
 const KEYS_MAX: usize = 1 << 20;
+/// The size of each key is held in memory.
+const DISTINCT_KEYS_MAX: usize = 20_000_000;
+/// Keeps the planner's sums of bytes far from overflow.
+const STORED_BYTES_MAX: u64 = 1 << 50;
+const UNKNOWN_PERCENT_MAX: u64 = 1;
 
 /// A trace, counted.
 pub struct Played {
@@ -32,104 +38,204 @@ pub struct Played {
 /// What is wrong with a trace.
 #[derive(Debug, thiserror::Error)]
 pub enum TraceError {
-    #[error("{}: {source}", path.display())]
+    #[error("{}", source.in_file(path))]
     Log { path: PathBuf, source: AccessLogError },
     #[error(transparent)]
     Window(#[from] WindowError),
-    #[error("the trace comes from more origins than can be told apart")]
-    Origins,
-    #[error("there are {windows} windows: too few for a history and something to score")]
-    Short { windows: usize },
+    #[error(transparent)]
+    Span(#[from] SpanError),
+    #[error("{}: {unknown}. Map origins to zones with --zones, or use --skip-unknown-origins", path.display())]
+    Origins { path: PathBuf, unknown: String },
+    #[error("{}: the log has no accesses to simulate", .0.display())]
+    Empty(PathBuf),
+    #[error(
+        "{}: the log is from {} to {}, too short to train and to score in windows of {} minutes. \
+         Use a longer log, or check --window-min, --history and --time-unit",
+        path.display(), utc(*first_ms), utc(*last_ms), window_ms / 60_000
+    )]
+    Short {
+        path: PathBuf,
+        first_ms: u64,
+        last_ms: u64,
+        window_ms: u64,
+    },
+    #[error("{}: line {line}: the log exceeds the limit of {DISTINCT_KEYS_MAX} keys or 1 PiB of values", path.display())]
+    Large { path: PathBuf, line: u64 },
 }
 
-/// Reads a trace three times: for its span, for its cut, made by the accesses of its first `history_percent`, and for its
-/// windows.
-pub fn read(
-    path: &Path,
-    zones: &ZoneMap,
-    length: WindowLength,
-    shards: usize,
-    history_percent: u64,
-) -> Result<Played, TraceError> {
-    let (first_ms, last_ms) = span(path)?;
-    let history_ms = (last_ms - first_ms) / 100 * history_percent;
-    let ranges = cut(path, first_ms + history_ms, shards)?;
-    let mut sizes: BTreeMap<(ShardId, u64), u64> = BTreeMap::new();
-    let mut unplaced = 0;
-    let counted = entries(path)?.filter_map(|entry| {
-        let entry = match entry {
-            Ok(entry) => entry,
-            Err(error) => return Some(Err(error)),
+/// What to do with accesses whose origin has no zone. Any that are skipped are reported.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum UnknownOrigins {
+    /// Skip up to 1% of all accesses, and refuse a trace with more.
+    SkipFew,
+    SkipAll,
+}
+
+/// A trace on disk. It is read once for each purpose, so memory does not grow with its length.
+pub struct TraceFile<'a> {
+    pub path: &'a Path,
+    pub options: &'a Options,
+    pub zones: &'a ZoneMap,
+    pub length: WindowLength,
+    pub unknown_origins: UnknownOrigins,
+}
+
+/// What must be known of a trace before its windows can be simulated.
+pub struct Trace {
+    pub ranges: KeyRanges,
+    /// Bytes of each shard: of each key, what its last access carried.
+    pub bytes: BTreeMap<ShardId, u64>,
+    /// The zones that accesses come from.
+    pub origins: BTreeSet<Zone>,
+    pub windows: usize,
+    /// The index of the first window that is scored.
+    pub from: usize,
+    pub length: WindowLength,
+    /// Accesses of origins that lie in no zone.
+    pub unplaced: u64,
+}
+
+#[derive(Default)]
+struct Survey<'a> {
+    span: Span<'a>,
+    origins: BTreeSet<&'a Zone>,
+    rows: u64,
+    unplaced: u64,
+}
+
+type Row = Result<(u64, AccessLogEntry), TraceError>;
+
+impl TraceFile<'_> {
+    /// Checks the trace, and cuts the key space by the accesses in the first `history_percent` of its time.
+    pub fn read(&self, shards: usize, history_percent: u64) -> Result<Trace, TraceError> {
+        let (survey, window_ms, path) = (self.survey()?, self.length.as_ms(), self.path.to_owned());
+        let Some([first_ms, last_ms]) = survey.span.ends_ms() else {
+            return Err(TraceError::Empty(path));
         };
-        if zones.zone_of(&entry.origin).is_none() {
-            unplaced += 1;
-            return None;
+        survey.span.check(window_ms)?;
+        let until_ms = first_ms + (last_ms - first_ms) / 100 * history_percent;
+        let [from, windows] =
+            [until_ms, last_ms].map(|ms| (ms / window_ms - first_ms / window_ms + 1) as usize);
+        if from >= windows {
+            return Err(TraceError::Short {
+                path,
+                first_ms,
+                last_ms,
+                window_ms,
+            });
         }
-        let key = entry.data_id.as_bytes();
-        sizes.insert((ranges.shard_of(key), ml::digest(key)), entry.size);
-        Some(Ok(entry))
-    });
-    let mut windows = Vec::new();
-    let aggregator = WindowAggregator::new(length.as_ms(), ranges.clone(), zones.clone());
-    each_window(counted, aggregator, |window| windows.push(window))?;
-    let from_window = (first_ms + history_ms) / length.as_ms();
-    let from = windows
-        .iter()
-        .position(|window| window.window.0 > from_window)
-        .filter(|from| *from > 0)
-        .ok_or(TraceError::Short {
-            windows: windows.len(),
-        })?;
-    let mut bytes: BTreeMap<ShardId, u64> = BTreeMap::new();
-    for ((shard, _), size) in sizes {
-        *bytes.entry(shard).or_default() += size;
+        let ranges = self.cut(until_ms, shards)?;
+        Ok(Trace {
+            bytes: self.shard_bytes(&ranges)?,
+            ranges,
+            origins: survey.origins.into_iter().cloned().collect(),
+            windows,
+            from,
+            length: self.length,
+            unplaced: survey.unplaced,
+        })
     }
-    Ok(Played {
-        ranges,
-        windows,
-        from,
-        length,
-        bytes,
-        unplaced,
-    })
-}
 
-fn span(path: &Path) -> Result<(u64, u64), TraceError> {
-    let mut span: Option<(u64, u64)> = None;
-    for entry in entries(path)? {
-        let at_ms = entry?.timestamp_ms;
-        span = Some(span.map_or((at_ms, at_ms), |(first, last)| {
-            (first.min(at_ms), last.max(at_ms))
-        }));
+    /// Counts the accesses into consecutive windows.
+    pub fn each_window(&self, ranges: &KeyRanges, visit: impl FnMut(WindowCounts)) -> Result<(), TraceError> {
+        let aggregator = WindowAggregator::new(self.length.as_ms(), ranges.clone(), self.zones.clone());
+        each_window(
+            self.placed_rows("simulating")?.map(|row| Ok(row?.1)),
+            aggregator,
+            visit,
+        )
     }
-    span.ok_or(TraceError::Short { windows: 0 })
-}
 
-/// Ranges with equal numbers of the history's accesses.
-fn cut(path: &Path, until_ms: u64, shards: usize) -> Result<KeyRanges, TraceError> {
-    let mut loads = KeyLoads::new(KEYS_MAX);
-    for entry in entries(path)? {
-        let entry = entry?;
-        if entry.timestamp_ms < until_ms {
+    fn survey(&self) -> Result<Survey<'_>, TraceError> {
+        let (mut survey, mut example) = (Survey::default(), None);
+        for row in self.rows("checking the log")? {
+            let (line, entry) = row?;
+            survey.rows += 1;
+            if let Some(zone) = self.zones.zone_of(&entry.origin) {
+                survey.span.add(self.path, line, entry.timestamp_ms)?;
+                survey.origins.insert(zone);
+            } else {
+                survey.unplaced += 1;
+                example.get_or_insert((line, entry.origin));
+            }
+        }
+        if let Some((line, origin)) = example {
+            let (origin, unplaced, rows) = (excerpt(&origin), survey.unplaced, survey.rows);
+            let unknown =
+                format!("line {line}: unknown origin {origin}; {unplaced} of {rows} rows have no zone");
+            if self.unknown_origins == UnknownOrigins::SkipFew && 100 * unplaced > UNKNOWN_PERCENT_MAX * rows
+            {
+                return Err(TraceError::Origins {
+                    path: self.path.to_owned(),
+                    unknown,
+                });
+            }
+            self.options
+                .reporter
+                .warn(self.path, format_args!("{unknown} and are skipped"));
+        }
+        Ok(survey)
+    }
+
+    /// Ranges with equal numbers of the history's accesses.
+    fn cut(&self, until_ms: u64, shards: usize) -> Result<KeyRanges, TraceError> {
+        let mut loads = KeyLoads::new(KEYS_MAX);
+        for row in self.rows("choosing shard boundaries")? {
+            let (_, entry) = row?;
+            if entry.timestamp_ms >= until_ms {
+                break;
+            }
             let (reads, writes) = entry.accesses();
             loads
-                .add(entry.data_id.as_bytes(), &entry.origin, reads + writes)
-                .map_err(|_| TraceError::Origins)?;
+                .add(entry.data_id.as_bytes(), "", reads + writes)
+                .expect("one origin is not too many");
         }
+        Ok(equal_load(loads.by_key(), shards))
     }
-    Ok(equal_load(loads.by_key(), shards))
-}
 
-fn entries(
-    path: &Path,
-) -> Result<impl Iterator<Item = Result<AccessLogEntry, TraceError>> + use<>, TraceError> {
-    let failed = {
-        let path = path.to_owned();
-        move |source| TraceError::Log {
-            path: path.clone(),
-            source,
+    fn shard_bytes(&self, ranges: &KeyRanges) -> Result<BTreeMap<ShardId, u64>, TraceError> {
+        let (mut keys, mut shards, mut total) = (BTreeMap::new(), BTreeMap::new(), 0);
+        for row in self.placed_rows("measuring shard sizes")? {
+            let (line, entry) = row?;
+            let key = entry.data_id.as_bytes();
+            let before = keys.insert(ml::digest(key), entry.size).unwrap_or(0);
+            let shard: &mut u64 = shards.entry(ranges.shard_of(key)).or_default();
+            // Keys of different shards may share a digest.
+            *shard = shard.saturating_sub(before) + entry.size;
+            total = total - before + entry.size;
+            if keys.len() > DISTINCT_KEYS_MAX || total > STORED_BYTES_MAX {
+                return Err(TraceError::Large {
+                    path: self.path.to_owned(),
+                    line,
+                });
+            }
         }
-    };
-    let reader = AccessLogReader::open(path).map_err(&failed)?;
-    Ok(reader.map(move |entry| entry.map_err(&failed)))
+        Ok(shards)
+    }
+
+    fn placed_rows(&self, stage: &'static str) -> Result<impl Iterator<Item = Row>, TraceError> {
+        Ok(self
+            .rows(stage)?
+            .filter(|row| !matches!(row, Ok((_, entry)) if self.zones.zone_of(&entry.origin).is_none())))
+    }
+
+    /// The rows in order of time. Progress is shown until the iterator is dropped.
+    fn rows(&self, stage: &'static str) -> Result<impl Iterator<Item = Row>, TraceError> {
+        let failed = |source| TraceError::Log {
+            path: self.path.to_owned(),
+            source,
+        };
+        let bytes = rereadable_bytes(self.path).map_err(|source| {
+            failed(AccessLogError::Open {
+                path: self.path.to_owned(),
+                source,
+            })
+        })?;
+        let stage = self.options.reporter.stage(stage, bytes);
+        let reader = AccessLogReader::open_with(self.path, self.options).map_err(failed)?;
+        Ok(reader.sorted(REORDER_ROWS).numbered().map(move |row| {
+            let _alive = &stage;
+            row.map_err(failed)
+        }))
+    }
 }

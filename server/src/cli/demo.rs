@@ -64,6 +64,7 @@ mod tests {
         assert_eq!(args.policies(), [PolicyName::BurnModel, PolicyName::StaticHash]);
         let expected = DemoArgs {
             quick: true,
+            input: Default::default(),
             days: None,
             trace: Some("t.csv".into()),
             zones: Some("z.csv".into()),

@@ -110,8 +110,7 @@ pub struct ModelRollbackArgs {
 /// What is played on.
 #[derive(Debug, Clone, PartialEq, Args)]
 pub struct ModelLogArgs {
-    /// Access logs of one or more hosts, each sorted by time (CSV or CSV.zst:
-    /// timestamp_ms,user_id,data_id,origin,op,size)
+    /// Access logs of one or more hosts (CSV or JSON Lines with time, key and origin; plain, gzip or zstd)
     #[arg(long, value_name = "FILE", num_args = 1.., required_unless_present = "windows", requires_all = ["zones", "split_at"])]
     pub trace: Vec<PathBuf>,
     /// Zone and location of each origin (CSV: origin,zone,region,lat,lon)
@@ -120,6 +119,9 @@ pub struct ModelLogArgs {
     /// The shards' first keys, as `init --split-at` takes them
     #[arg(long, value_name = "FILE")]
     pub split_at: Option<PathBuf>,
+    /// How the files are read.
+    #[command(flatten)]
+    pub input: ml::table::InputArgs,
     /// Use a host's archived access counts (`windows` in its data directory) instead of logs
     #[arg(long, value_name = "DIR", conflicts_with = "trace", requires = "rtt")]
     pub windows: Option<PathBuf>,
@@ -141,7 +143,7 @@ pub struct ModelLogArgs {
     /// Cost of a home move, in microseconds of total request latency
     #[arg(long, value_name = "US", default_value_t = 2_000)]
     pub move_cost_us: u64,
-    /// The active model; the candidate must be no worse
+    /// The active model; the candidate must be no worse. Leave it out for a first model
     #[arg(long, value_name = "FILE")]
     pub active: Option<PathBuf>,
     /// Print one JSON document

@@ -20,6 +20,9 @@ pub struct PartitionArgs {
     /// Zone of each origin (CSV: origin,zone,region,lat,lon) [default: each origin is a zone]
     #[arg(long, value_name = "FILE")]
     pub zones: Option<PathBuf>,
+    /// How the files are read.
+    #[command(flatten)]
+    pub input: ml::table::InputArgs,
     /// Maximum number of ranges; --birth-prefix may add one per origin
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=65_536))]
     pub shards: u32,
@@ -48,7 +51,7 @@ pub struct PartitionSources {
     /// A host's access log directory; may be repeated
     #[arg(long, value_name = "DIR")]
     pub log: Vec<PathBuf>,
-    /// Traces (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size)
+    /// Access logs (CSV or JSON Lines with time, key and origin; plain, gzip or zstd)
     #[arg(long, value_name = "FILE", num_args = 1..)]
     pub trace: Vec<PathBuf>,
 }

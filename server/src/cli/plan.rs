@@ -29,7 +29,7 @@ pub enum OfflinePlanVerb {
                   voters needlessly share a zone."
 )]
 pub struct SimulateArgs {
-    /// An access log sorted by time (CSV or CSV.zst: timestamp_ms,user_id,data_id,origin,op,size)
+    /// An access log (CSV or JSON Lines with time, key and origin; plain, gzip or zstd)
     #[arg(long, value_name = "FILE")]
     pub trace: PathBuf,
     /// The hosts (CSV: host,zone,region,lat,lon,capacity_bytes); latencies follow from the coordinates
@@ -41,6 +41,12 @@ pub struct SimulateArgs {
     /// Measured round trips between zones (CSV zone,zone,micros or JSON), instead of those by distance
     #[arg(long, value_name = "FILE")]
     pub rtt_matrix: Option<PathBuf>,
+    /// How the files are read.
+    #[command(flatten)]
+    pub input: ml::table::InputArgs,
+    /// Skip accesses whose origin has no zone, even if they are more than 1% of the log
+    #[arg(long)]
+    pub skip_unknown_origins: bool,
     /// A trained model to include in the comparison
     #[arg(long, value_name = "FILE")]
     pub model: Option<PathBuf>,

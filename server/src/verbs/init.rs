@@ -11,12 +11,11 @@ use std::{
 
 use bytes::Bytes;
 use client::{AdminError, proto::InitRequest};
+use ml::table::{self, Input, InputArgs};
+use placement::SHARDS_MAX;
 
 use super::{Exit, VerbError, connect, text};
 use crate::cli::{ConnectArgs, InitArgs, InitRanges};
-
-/// As many as `--shards` may ask for.
-const SHARDS_MAX: usize = 65_536;
 
 /// Why a file does not cut the key space. Lines count from 1.
 #[derive(Debug, thiserror::Error)]
@@ -25,17 +24,20 @@ pub enum SplitFileError {
     /// The file cannot be read.
     #[error("cannot be read: {0}")]
     Unreadable(#[from] io::Error),
+    /// The file is not text, or is too large.
+    #[error(transparent)]
+    Content(#[from] table::Error),
     /// The file is empty.
     #[error("holds no key; for a single shard say --shards 1")]
     NoKeys,
-    /// A line is empty, and the first shard begins at the empty key already.
+    /// Not returned: empty lines are skipped.
     #[error("line {line} is empty; each line is the first key of a shard")]
     EmptyLine {
         /// The line.
         line: usize,
     },
     /// A key stands on two lines.
-    #[error("line {line}: {key} is the key of line {} already", line - 1)]
+    #[error("line {line}: {key} is listed twice")]
     Duplicate {
         /// The second of the lines.
         line: usize,
@@ -43,7 +45,7 @@ pub enum SplitFileError {
         key: String,
     },
     /// A key is before the one of the line above.
-    #[error("line {line}: {key} is before {above}, the key of line {}; keys must rise in byte order", line - 1)]
+    #[error("line {line}: {key} is before {above}, the previous key; sort the file with LC_ALL=C sort")]
     NotRising {
         /// The line.
         line: usize,
@@ -145,17 +147,14 @@ fn failed(connect: &ConnectArgs, error: AdminError) -> VerbError {
 }
 
 pub(super) fn read_split_keys(path: &Path) -> Result<Vec<Bytes>, SplitFileError> {
-    split_keys(&std::fs::read(path)?)
+    checked_keys(Input::open(path, &InputArgs::default().options())?)
 }
 
-/// The keys of a file, one a line. A line ends with LF or CR LF, which are no part of its key.
-fn split_keys(file: &[u8]) -> Result<Vec<Bytes>, SplitFileError> {
+fn checked_keys(input: Input) -> Result<Vec<Bytes>, SplitFileError> {
     let mut keys: Vec<Bytes> = Vec::new();
-    for (number, line) in (1..).zip(file.split_inclusive(|byte| *byte == b'\n')) {
-        let line = line.strip_suffix(b"\n").unwrap_or(line);
-        let key = line.strip_suffix(b"\r").unwrap_or(line);
-        check_follows(number, key, keys.last())?;
-        keys.push(Bytes::copy_from_slice(key));
+    for (line, key) in table::read_split_keys(input)? {
+        check_follows(line as usize, &key, keys.last())?;
+        keys.push(key.into());
     }
     match keys.len() {
         0 => Err(SplitFileError::NoKeys),
@@ -166,9 +165,6 @@ fn split_keys(file: &[u8]) -> Result<Vec<Bytes>, SplitFileError> {
 
 fn check_follows(line: usize, key: &[u8], above: Option<&Bytes>) -> Result<(), SplitFileError> {
     let above = above.map(|above| &above[..]).unwrap_or_default();
-    if key.is_empty() {
-        return Err(SplitFileError::EmptyLine { line });
-    }
     match key.cmp(above) {
         Ordering::Greater => Ok(()),
         Ordering::Equal => Err(SplitFileError::Duplicate {
@@ -189,6 +185,10 @@ mod tests {
 
     use super::*;
 
+    fn split_keys(file: &[u8]) -> Result<Vec<Bytes>, SplitFileError> {
+        checked_keys(Input::copy(file, "keys")?)
+    }
+
     fn refused(file: &[u8]) -> String {
         split_keys(file).unwrap_err().to_string()
     }
@@ -206,6 +206,7 @@ mod tests {
     fn keys_are_the_bytes_of_the_lines() {
         let keys = |file: &[u8]| split_keys(file).unwrap();
         assert_eq!(keys(b"a\nb\nba"), ["a", "b", "ba"]);
+        assert_eq!(keys(b"\xef\xbb\xbf\\x40\n\nb\n\n"), ["@", "b"]);
         assert_eq!(keys(b"a\r\nb\r\n"), ["a", "b"], "line ends are no part of keys");
         assert_eq!(
             keys(b"a\tb\na \n\xff\xfe\n").len(),
@@ -217,22 +218,14 @@ mod tests {
     #[test]
     fn a_faulty_line_is_named() {
         assert_eq!(refused(b""), "holds no key; for a single shard say --shards 1");
-        assert_eq!(
-            refused(b"a\n\nb\n"),
-            "line 2 is empty; each line is the first key of a shard"
-        );
-        assert!(refused(b"\na\n").starts_with("line 1 is empty"));
         assert!(
-            refused(b"a\n\n").starts_with("line 2 is empty"),
-            "not taken for the end"
+            refused(b"\nb\n\na\n\n").starts_with("line 4:"),
+            "empty lines are counted"
         );
-        assert_eq!(
-            refused(b"a\nb\nb\n"),
-            r#"line 3: "b" is the key of line 2 already"#
-        );
+        assert_eq!(refused(b"a\nb\nb\n"), r#"line 3: "b" is listed twice"#);
         assert_eq!(
             refused(b"a\nab\nB\n"),
-            r#"line 3: "B" is before "ab", the key of line 2; keys must rise in byte order"#
+            r#"line 3: "B" is before "ab", the previous key; sort the file with LC_ALL=C sort"#
         );
     }
 
@@ -240,10 +233,10 @@ mod tests {
     fn as_many_shards_as_by_number() {
         let file = |keys: usize| (0..keys).map(|key| format!("{key:05}\n")).collect::<String>();
         let most = split_keys(file(SHARDS_MAX - 1).as_bytes()).unwrap();
-        assert_eq!(most.len(), 65_535);
+        assert_eq!(most.len(), 16_383);
         assert_eq!(
             refused(file(SHARDS_MAX).as_bytes()),
-            "holds 65536 keys; at most 65535 are possible"
+            "holds 16384 keys; at most 16383 are possible"
         );
     }
 

@@ -4,25 +4,29 @@
 //! A file is opened when its first entry is due. Those of hosts are read whole, since they may end in a line that was
 //! never finished, so about one a host is in memory; others are read as streams, whatever their length.
 //!
-//! Must hold: files whose entries are in order give entries in order.
+//! Must hold: files whose entries are nearly in order give entries in order.
 
 use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::path::{Path, PathBuf};
 
+use ml::table::{Options, REORDER_ROWS};
 use ml::{AccessLogEntry, AccessLogReader};
 use storage::disk::RealDisk;
 
 use super::training_log::TrainingLogError;
-use crate::profiler::{is_access_log_file, read_access_log_file};
+use crate::profiler::{is_access_log_file, open_access_log_file};
 
-/// Hosts stamp a request before it queues for the log, so the first entry of a file may not be its earliest.
-const OUT_OF_TURN_MS: u64 = 1_000;
+/// Rows in the reorder buffers of all files together.
+const BUFFERED_ROWS_MAX: usize = 20 * REORDER_ROWS;
+/// A host's file is sorted whole.
+const HOST_FILE_ROWS_MAX: usize = 4_000_000;
 
 type Entries = Box<dyn Iterator<Item = Result<AccessLogEntry, TrainingLogError>>>;
 
 /// An iterator over the entries of all files.
 pub(super) struct MergedLogs {
+    options: Options,
     logs: Vec<Log>,
     /// When the next entry of a log is due, and the log's place; without those that have ended.
     due: BTreeSet<(u64, usize)>,
@@ -35,15 +39,16 @@ struct Log {
 }
 
 impl MergedLogs {
-    pub(super) fn new(files: &[PathBuf]) -> Self {
-        let log = |path: &PathBuf| Log {
+    /// Takes each file with the time of its earliest entry.
+    pub(super) fn new(files: &[(PathBuf, u64)], options: &Options) -> Self {
+        let log = |(path, _): &(PathBuf, u64)| Log {
             path: path.clone(),
             entries: None,
         };
-        let due = files.iter().map(|path| opened_ms(path));
         Self {
+            options: options.clone(),
             logs: files.iter().map(log).collect(),
-            due: due.zip(0..).collect(),
+            due: files.iter().map(|(_, first_ms)| *first_ms).zip(0..).collect(),
         }
     }
 }
@@ -54,8 +59,9 @@ impl Iterator for MergedLogs {
     fn next(&mut self) -> Option<Self::Item> {
         loop {
             let (_, place) = self.due.pop_first()?;
+            let rows_max = REORDER_ROWS.min(BUFFERED_ROWS_MAX / self.logs.len());
             let log = &mut self.logs[place];
-            let entry = log.take();
+            let entry = log.take(&self.options, rows_max);
             match log.next_ms() {
                 Some(next_ms) => drop(self.due.insert((next_ms, place))),
                 // Its file, and what was read of it.
@@ -70,11 +76,15 @@ impl Iterator for MergedLogs {
 
 impl Log {
     /// The next entry; none of a log that was not open yet, and is now.
-    fn take(&mut self) -> Option<Result<AccessLogEntry, TrainingLogError>> {
+    fn take(
+        &mut self,
+        options: &Options,
+        rows_max: usize,
+    ) -> Option<Result<AccessLogEntry, TrainingLogError>> {
         match &mut self.entries {
             Some(entries) => entries.next(),
             None => {
-                self.entries = Some(open(&self.path).peekable());
+                self.entries = Some(sorted(self.path.clone(), options, rows_max).peekable());
                 None
             }
         }
@@ -87,36 +97,35 @@ impl Log {
     }
 }
 
-/// When a log is to be opened. One that cannot be read is opened at once, to say so.
-fn opened_ms(path: &Path) -> u64 {
-    let first = AccessLogReader::open(path).ok().and_then(|mut log| log.next());
-    let first_ms = first.and_then(Result::ok).map_or(0, |entry| entry.timestamp_ms);
-    first_ms.saturating_sub(OUT_OF_TURN_MS)
+/// Opens a host's file or any other log.
+pub(super) fn open_log(path: &Path, options: &Options) -> Result<AccessLogReader, TrainingLogError> {
+    match is_of_host(path) {
+        true => Ok(open_access_log_file(&RealDisk, path, options)?),
+        false => AccessLogReader::open_with(path, options).map_err(TrainingLogError::in_log(path)),
+    }
 }
 
-fn open(path: &Path) -> Entries {
-    let opened = match is_access_log_file(path) {
-        true => host_log(path),
-        false => trace(path),
+/// Hosts number their files with ten digits, so `access-2026.csv` is a user's.
+fn is_of_host(path: &Path) -> bool {
+    is_access_log_file(path)
+        && path
+            .file_name()
+            .is_some_and(|name| name.len() == "access-0000000000.csv".len())
+}
+
+fn sorted(path: PathBuf, options: &Options, rows_max: usize) -> Entries {
+    let rows_max = if is_of_host(&path) {
+        HOST_FILE_ROWS_MAX
+    } else {
+        rows_max
     };
-    opened.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))))
-}
-
-fn host_log(path: &Path) -> Result<Entries, TrainingLogError> {
-    let mut entries = read_access_log_file(&RealDisk, path)?;
-    entries.sort_by_key(|entry| entry.timestamp_ms);
-    Ok(Box::new(entries.into_iter().map(Ok)))
-}
-
-fn trace(path: &Path) -> Result<Entries, TrainingLogError> {
-    let path = path.to_owned();
-    let log = AccessLogReader::open(&path);
-    let failed = move |source| TrainingLogError::Log {
-        path: path.clone(),
-        source,
-    };
-    let log = log.map_err(&failed)?;
-    Ok(Box::new(log.map(move |entry| entry.map_err(&failed))))
+    match open_log(&path, options) {
+        Ok(log) => Box::new(
+            log.sorted(rows_max)
+                .map(move |entry| entry.map_err(TrainingLogError::in_log(&path))),
+        ),
+        Err(error) => Box::new(std::iter::once(Err(error))),
+    }
 }
 
 #[cfg(test)]
@@ -124,16 +133,17 @@ mod tests {
     use super::*;
 
     /// Writes a log with an entry at each of these times, and what follows them.
-    fn write(path: &Path, times_ms: &[u64], end: &str) -> PathBuf {
+    fn write(path: &Path, times_ms: &[u64], end: &str) -> (PathBuf, u64) {
         let lines: String = times_ms.iter().map(|at| format!("{at},u,k,o,get,1\n")).collect();
         let header = ml::COLUMNS.join(",");
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(path, format!("{header}\n{lines}{end}")).unwrap();
-        path.to_owned()
+        (path.to_owned(), times_ms[0])
     }
 
-    fn times_ms(files: &[PathBuf]) -> Result<Vec<u64>, String> {
-        let times = MergedLogs::new(files).map(|entry| entry.map(|entry| entry.timestamp_ms));
+    fn times_ms(files: &[(PathBuf, u64)]) -> Result<Vec<u64>, String> {
+        let times =
+            MergedLogs::new(files, &Options::default()).map(|entry| entry.map(|entry| entry.timestamp_ms));
         let times: Result<Vec<u64>, TrainingLogError> = times.collect();
         times.map_err(|error| error.to_string())
     }
@@ -157,8 +167,8 @@ mod tests {
     fn what_cannot_be_read_is_named() {
         let folder = tempfile::tempdir().unwrap();
         let good = write(&folder.path().join("a.csv"), &[1, 2], "");
-        let torn = write(&folder.path().join("b.csv"), &[1], "2,u,k");
-        let none = folder.path().join("none.csv");
+        let torn = write(&folder.path().join("b.csv"), &[1], "2,u,k\n");
+        let none = (folder.path().join("none.csv"), 0);
         for (bad, why) in [(torn, "b.csv: line 3"), (none, "none.csv")] {
             let error = times_ms(&[good.clone(), bad]).unwrap_err();
             assert!(error.contains(why), "{error}");

@@ -29,20 +29,26 @@ pub enum ModelError {
     /// A model cannot be read or written.
     #[error(transparent)]
     Model(#[from] ModelFileError),
+    /// The model to compare with cannot be read.
+    #[error("--active: {0}. Leave the flag out for a first model")]
+    Active(#[source] ModelFileError),
+    /// The model could not be saved after training.
+    #[error("--out: there is no directory {}", .0.display())]
+    NoDirectory(std::path::PathBuf),
     /// The log cannot be used.
     #[error(transparent)]
     Log(#[from] TrainingLogError),
     /// The verb is one of [`super::models`].
-    #[error("this verb asks a cluster")]
+    #[error("this subcommand needs a cluster")]
     AsksCluster,
     /// The model cannot be trained.
     #[error("no model was trained: {0}")]
     Train(#[from] TrainError),
     /// Nobody can be judged.
-    #[error("the model cannot be judged: {0}")]
+    #[error("the model cannot be validated: {0}")]
     Gate(#[from] GateError),
     /// The model is worse than something that is to be had without it.
-    #[error("{model} may not serve: better in the held windows: {}", better.join(", "))]
+    #[error("{model} failed validation; these policies cost less: {}", better.join(", "))]
     Refused {
         /// Its version.
         model: String,
@@ -70,6 +76,14 @@ pub fn model(args: &ModelArgs, out: &mut dyn Write) -> Result<Exit, ModelError> 
 }
 
 fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelError> {
+    let active = active_model(&args.log)?;
+    if let Some(directory) = args
+        .out
+        .parent()
+        .filter(|parent| !Path::new(".").join(parent).is_dir())
+    {
+        return Err(ModelError::NoDirectory(directory.to_owned()));
+    }
     // Hosts let no model serve that is for other windows than theirs.
     let of_hosts = WindowLength::from_ms(ProfilerConfig::default().window_ms);
     let log = TrainingLog::open(&args.log, of_hosts)?;
@@ -88,8 +102,10 @@ fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
         sampler.observe(window);
     })?;
     let batch = (samples / EPOCH_STEPS).clamp(BATCH_MIN, config.batch);
+    let training = log.options.reporter.stage("training", 0);
     let model = sampler.finish()?.train(&TrainConfig { batch, ..config })?;
-    let report = report(&model, &log, &voters, &args.log)?;
+    drop(training);
+    let report = report(&model, active.as_ref(), &log, &voters, &args.log)?;
     if report.passes() {
         model.save(&args.out)?;
     }
@@ -98,12 +114,21 @@ fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
 }
 
 fn judged(args: &ModelEvalArgs, out: &mut dyn Write) -> Result<Exit, ModelError> {
+    let active = active_model(&args.log)?;
     let model = TrainedModel::load(&args.model)?;
     let log = TrainingLog::open(&args.log, WindowLength::from_ms(model.span().window_ms))?;
     let voters = voters(&log, &args.log, |_| ())?;
-    let report = report(&model, &log, &voters, &args.log)?;
+    let report = report(&model, active.as_ref(), &log, &voters, &args.log)?;
     print(&model, &report, args.log.json, out)?;
     verdict(&model, report)
+}
+
+fn active_model(args: &ModelLogArgs) -> Result<Option<TrainedModel>, ModelError> {
+    args.active
+        .as_deref()
+        .map(TrainedModel::load)
+        .transpose()
+        .map_err(ModelError::Active)
 }
 
 /// The voters that suit the windows that are not held; each of these is shown to `also` as well.
@@ -112,6 +137,7 @@ fn voters(
     args: &ModelLogArgs,
     mut also: impl FnMut(&ml::WindowCounts),
 ) -> Result<Voters, ModelError> {
+    let _stage = log.options.reporter.stage("reading the history", log.bytes);
     let held_from = log.held_from();
     let mut choice = VoterChoice::new(&log.zones);
     log.each(|window| {
@@ -126,11 +152,12 @@ fn voters(
 /// How a model does in the windows that are held.
 fn report(
     model: &TrainedModel,
+    active: Option<&TrainedModel>,
     log: &TrainingLog,
     voters: &Voters,
     args: &ModelLogArgs,
 ) -> Result<GateReport, ModelError> {
-    let active = args.active.as_deref().map(TrainedModel::load).transpose()?;
+    let _stage = log.options.reporter.stage("validating the model", log.bytes);
     let config = GateConfig {
         zones: &log.zones,
         rtt_micros: &log.rtt,
@@ -139,7 +166,7 @@ fn report(
         length: log.length,
         held_from: log.held_from(),
     };
-    let mut gate = Gate::new(model, active.as_ref(), config)?;
+    let mut gate = Gate::new(model, active, config)?;
     log.each(|window| gate.observe(window))?;
     Ok(gate.report()?)
 }
@@ -175,12 +202,12 @@ fn status(args: &ModelStatusArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
                 words("MODEL"),
                 words("TRAINED ON"),
                 numbers("WINDOW MIN"),
-                numbers("AHEAD"),
+                numbers("WINDOWS AHEAD"),
                 numbers("SEED"),
                 numbers("SAMPLES"),
-                numbers("NLL"),
-                numbers("EWMA'S"),
-                numbers("ECE"),
+                numbers("LOG LOSS"),
+                numbers("EWMA LOG LOSS"),
+                numbers("CALIBRATION ERROR"),
             ],
             listed.map(|(model, _)| row(model)),
         ),
@@ -228,9 +255,9 @@ fn print(model: &TrainedModel, report: &GateReport, json: bool, out: &mut dyn Wr
         .chain(&report.active)
         .chain(&report.rules);
     let columns = [
-        words("IN THE HELD WINDOWS"),
-        numbers("COST MS"),
-        numbers("MEAN MS"),
+        words("POLICY"),
+        numbers("MS WITH MOVES"),
+        numbers("MEAN RTT MS"),
         numbers("LOCAL"),
         numbers("MOVES"),
     ];
@@ -238,12 +265,13 @@ fn print(model: &TrainedModel, report: &GateReport, json: bool, out: &mut dyn Wr
     if let Some(active) = &report.left_out {
         writeln!(
             out,
-            "\n{active}, which serves, is not compared: it was trained on some of the held windows"
+            "\nThe active model {active} is not compared: it was trained on some validation windows"
         )?;
     }
     writeln!(
         out,
-        "\n{}, trained on {} samples, NLL {:.4} (EWMA {:.4}), ECE {:.4}; {} accesses in the held windows: {}",
+        "\n{}, trained on {} samples, log loss {:.4} (moving average {:.4}), calibration error {:.4}\n\
+         {} held-out accesses: {}",
         model.version(),
         model.metrics().samples,
         model.metrics().nll,
@@ -251,9 +279,9 @@ fn print(model: &TrainedModel, report: &GateReport, json: bool, out: &mut dyn Wr
         model.metrics().ece,
         report.accesses,
         if report.passes() {
-            "it may serve"
+            "validation passed"
         } else {
-            "it may not serve"
+            "validation failed"
         }
     )
 }
@@ -336,7 +364,7 @@ mod tests {
         let model = folder.path("model");
         let printed = folder.run(&["train", "--out", &model, "--window-min", "60"]);
         let printed = printed.unwrap();
-        assert!(printed.contains("it may serve"), "{printed}");
+        assert!(printed.contains("validation passed"), "{printed}");
         let listed = folder.run(&["status", &model, "--json"]).unwrap();
         let listed: Value = serde_json::from_str(&listed).unwrap();
         assert_eq!(listed[0]["span"]["window_ms"], 3_600_000);
@@ -352,7 +380,7 @@ mod tests {
         assert!(folder.run(&["status", &model]).unwrap().contains(version));
         let leaks = folder.run(&["eval", &model, "--held-part", "5"]).unwrap_err();
         assert!(
-            leaks.contains("was trained on windows that it would be judged by"),
+            leaks.contains("was trained on some of the validation windows"),
             "{leaks}"
         );
         // Where nothing is said, a new model is for the windows that hosts have by default.
@@ -374,7 +402,7 @@ mod tests {
         let refused = folder.run(&["train", "--out", &model, "--window-min", "60"]);
         let refused = refused.unwrap_err();
         assert!(
-            refused.contains("may not serve: better in the held windows: last window"),
+            refused.contains("failed validation; these policies cost less: last window"),
             "{refused}"
         );
         assert!(!Path::new(&model).exists());

@@ -6,6 +6,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use ml::partition::{Births, CutScore, LocalityNames, NewKeyLoads, Proposal, ProposedRange, TooManyOrigins};
+use ml::table::{Options, Span, SpanError, excerpt, split_key_line};
 use ml::{AccessLogEntry, AccessLogError, AccessLogReader, KeyLoads, ZoneFileError, ZoneMap};
 use serde_json::{Value, json};
 use storage::disk::RealDisk;
@@ -13,13 +14,13 @@ use storage::disk::RealDisk;
 use super::outcome::Exit;
 use super::text::{self, numbers, words};
 use crate::cli::PartitionArgs;
-use crate::profiler::{AccessLogFileError, access_log_files, read_access_log_file};
+use crate::profiler::{AccessLogFileError, access_log_files, open_access_log_file};
 
 /// Why no cut is proposed.
 #[derive(Debug, thiserror::Error)]
 pub enum PartitionError {
     /// A trace cannot be read.
-    #[error("{}: {source}", path.display())]
+    #[error("{}", source.in_file(path))]
     Trace {
         /// The file.
         path: PathBuf,
@@ -38,7 +39,7 @@ pub enum PartitionError {
     /// The zone file cannot be used.
     #[error(transparent)]
     Zones(#[from] ZoneFileError),
-    /// An origin without a zone.
+    /// Not returned: an origin without a zone is a [`Self::Trace`] error, which has the line.
     #[error("{}: the zone file does not name the origin {origin:?}", path.display())]
     UnknownOrigin {
         /// The log that names it.
@@ -54,20 +55,23 @@ pub enum PartitionError {
         /// How many there may be.
         source: TooManyOrigins,
     },
+    /// A timestamp lies far from the others, and `--birth-prefix` depends on time.
+    #[error(transparent)]
+    Span(#[from] SpanError),
     /// Nothing was accessed.
-    #[error("the logs hold no access: there is nothing to cut by")]
+    #[error("the logs have no accesses")]
     NoAccess,
     /// Names for keys of which some were counted together.
-    #[error("--names needs every key by itself, and more were accessed than --keys-max")]
+    #[error("--names needs all keys in memory, and the logs have more than fit; raise --keys-max")]
     Names,
     /// A birth prefix that no line of a file can begin with.
     #[error("--birth-prefix must not be empty and must not hold a line break")]
     BirthPrefix,
     /// Everything is in one range.
-    #[error("the cut is one range, which needs no split keys: begin the cluster with `godwit init`")]
+    #[error("the result is a single range, so there are no split keys; run `godwit init` without them")]
     OneRange,
     /// The split keys or the names cannot be written.
-    #[error("{}: it cannot be written: {source}", path.display())]
+    #[error("cannot write {}: {source}", path.display())]
     Out {
         /// The file.
         path: PathBuf,
@@ -85,16 +89,40 @@ pub enum PartitionError {
 /// When a log or the zone file cannot be read, or a file cannot be written.
 pub fn partition(args: &PartitionArgs, out: &mut dyn Write) -> Result<Exit, PartitionError> {
     let birth_prefix = birth_prefix(args)?;
+    let options = args.input.options();
+    let host_files = host_files(&args.sources.log)?;
+    let sizes = args
+        .sources
+        .trace
+        .iter()
+        .chain(&host_files)
+        .flat_map(std::fs::metadata);
+    let reading = options
+        .reporter
+        .stage("reading the logs", sizes.map(|file| file.len()).sum());
     let mut counting = Counting {
-        zones: args.zones.as_deref().map(ZoneMap::open).transpose()?,
+        options: &options,
+        span: Span::default(),
+        zones: args
+            .zones
+            .as_deref()
+            .map(|path| ZoneMap::open_with(path, &options))
+            .transpose()?,
         loads: KeyLoads::new(args.keys_max as usize),
         new_keys: birth_prefix.map(|_| NewKeyLoads::new(args.keys_max as usize)),
     };
-    args.sources
-        .trace
-        .iter()
-        .try_for_each(|path| counting.trace(path))?;
-    args.sources.log.iter().try_for_each(|dir| counting.log(dir))?;
+    for path in &args.sources.trace {
+        counting.read(
+            path,
+            AccessLogReader::open_with(path, &options).map_err(in_trace(path))?,
+        )?;
+    }
+    for path in &host_files {
+        counting.read(path, open_access_log_file(&RealDisk, path, &options)?)?;
+    }
+    counting.span.check(ml::WindowLength::HOUR.as_ms())?;
+    drop(reading);
+    let choosing = options.reporter.stage("choosing shard boundaries", 0);
     if counting.loads.accesses() == 0 {
         return Err(PartitionError::NoAccess);
     }
@@ -103,6 +131,7 @@ pub fn partition(args: &PartitionArgs, out: &mut dyn Write) -> Result<Exit, Part
     }
     let (known, births) = counting.ranges(args.shards as usize, birth_prefix);
     let proposal = Proposal::new(&counting.loads, known, births.as_ref());
+    drop(choosing);
     if let Some(path) = &args.out {
         write_splits(&proposal, path)?;
     }
@@ -125,14 +154,35 @@ fn birth_prefix(args: &PartitionArgs) -> Result<Option<&str>, PartitionError> {
     }
 }
 
-struct Counting {
+fn host_files(directories: &[PathBuf]) -> Result<Vec<PathBuf>, PartitionError> {
+    let mut all = Vec::new();
+    for path in directories {
+        match access_log_files(&RealDisk, path)? {
+            files if files.is_empty() => return Err(PartitionError::NoLog { path: path.clone() }),
+            files => all.extend(files),
+        }
+    }
+    Ok(all)
+}
+
+fn in_trace(path: &Path) -> impl Fn(AccessLogError) -> PartitionError {
+    |source| PartitionError::Trace {
+        path: path.to_owned(),
+        source,
+    }
+}
+
+struct Counting<'a> {
+    options: &'a Options,
+    /// Empty unless new keys get ranges: nothing else depends on time.
+    span: Span<'a>,
     zones: Option<ZoneMap>,
     loads: KeyLoads,
     /// Only where they get ranges.
     new_keys: Option<NewKeyLoads>,
 }
 
-impl Counting {
+impl<'a> Counting<'a> {
     /// How many of the ranges are for known keys, and those for new ones.
     fn ranges(&self, shards: usize, birth_prefix: Option<&str>) -> (usize, Option<Births>) {
         let (Some(new_keys), Some(prefix)) = (&self.new_keys, birth_prefix) else {
@@ -146,42 +196,30 @@ impl Counting {
         (budget.known, Some(births))
     }
 
-    fn trace(&mut self, path: &Path) -> Result<(), PartitionError> {
-        let failed = |source| PartitionError::Trace {
-            path: path.to_owned(),
-            source,
-        };
-        for entry in AccessLogReader::open(path).map_err(failed)? {
-            self.count(path, &entry.map_err(failed)?)?;
-        }
-        Ok(())
-    }
-
-    fn log(&mut self, dir: &Path) -> Result<(), PartitionError> {
-        let files = access_log_files(&RealDisk, dir)?;
-        if files.is_empty() {
-            return Err(PartitionError::NoLog { path: dir.to_owned() });
-        }
-        for path in files {
-            for entry in read_access_log_file(&RealDisk, &path)? {
-                self.count(&path, &entry)?;
+    fn read(&mut self, path: &'a Path, log: AccessLogReader) -> Result<(), PartitionError> {
+        for row in log.numbered() {
+            let (line, entry) = row.map_err(in_trace(path))?;
+            let known = self.loads.origins().len();
+            self.count(path, line, &entry)?;
+            if let (before, [new]) = self.loads.origins().split_at(known)
+                && let Some(alike) = before
+                    .iter()
+                    .find(|name| name.to_lowercase() == new.to_lowercase())
+            {
+                let (new, alike) = (excerpt(new), excerpt(alike));
+                self.options.reporter.warn(
+                    path,
+                    format!("line {line}: {new} and {alike} count as two origins; --zones merges them"),
+                );
             }
         }
         Ok(())
     }
 
-    fn count(&mut self, path: &Path, entry: &AccessLogEntry) -> Result<(), PartitionError> {
+    fn count(&mut self, path: &'a Path, line: u64, entry: &AccessLogEntry) -> Result<(), PartitionError> {
         let origin = match &self.zones {
-            None => entry.origin.as_str(),
-            Some(zones) => match zones.zone_of(&entry.origin) {
-                Some(zone) => &zone.0,
-                None => {
-                    return Err(PartitionError::UnknownOrigin {
-                        path: path.to_owned(),
-                        origin: entry.origin.clone(),
-                    });
-                }
-            },
+            None => &entry.origin,
+            Some(zones) => &zones.zone_at(line, &entry.origin).map_err(in_trace(path))?.0,
         };
         let (reads, writes) = entry.accesses();
         let (key, accesses) = (entry.data_id.as_bytes(), reads + writes);
@@ -193,6 +231,7 @@ impl Counting {
                 source,
             })?;
         if let Some(new_keys) = &mut self.new_keys {
+            self.span.add(path, line, entry.timestamp_ms)?;
             new_keys.add(entry.timestamp_ms, key, origin, accesses);
         }
         Ok(())
@@ -213,7 +252,7 @@ fn rename(loads: &KeyLoads, path: &Path) -> Result<KeyLoads, PartitionError> {
 fn write_splits(proposal: &Proposal, path: &Path) -> Result<(), PartitionError> {
     let mut file = Vec::new();
     for split in proposal.splits() {
-        file.extend_from_slice(split);
+        file.extend_from_slice(split_key_line(split).as_bytes());
         file.push(b'\n');
     }
     if file.is_empty() {
@@ -227,24 +266,25 @@ fn write_splits(proposal: &Proposal, path: &Path) -> Result<(), PartitionError> 
 
 fn listing(proposal: &Proposal, loads: &KeyLoads) -> String {
     let columns = [
-        words("FROM"),
+        words("FIRST KEY"),
         numbers("LOAD"),
-        words("MOSTLY FROM"),
+        words("TOP ORIGIN"),
         numbers("SHARE"),
         numbers("ENTROPY"),
-        numbers("FROM ABOVE"),
+        numbers("DIVERGENCE"),
     ];
     let ranges = text::table(columns, proposal.ranges.iter().map(row));
     let joined = match loads.joined() {
-        true => "\nneighbouring keys were counted together: more were accessed than --keys-max",
+        true => "\nAdjacent keys were counted together to save memory; --keys-max raises the limit.",
         false => "",
     };
     format!(
-        "{ranges}\n\n{} accesses, {} ranges. Of the accesses a range's dominant origin makes, and what is left to know \
-         of an access's origin:\n{}\n{}\n{}{joined}",
+        "{ranges}\n\n{} accesses, {} ranges. Entropy is 0 bits for a range with one origin; divergence \
+         compares its origins with those of the previous range.\n\
+         Share of accesses from their range's top origin, and mean entropy:\n{}\n{}\n{}{joined}",
         loads.accesses(),
         proposal.ranges.len(),
-        score("in one piece", &proposal.whole),
+        score("in a single range", &proposal.whole),
         score("in ranges of equal load", &proposal.equal_load),
         score("in these ranges", &proposal.proposed),
     )
@@ -252,7 +292,7 @@ fn listing(proposal: &Proposal, loads: &KeyLoads) -> String {
 
 fn row(range: &ProposedRange) -> [String; 6] {
     let from = match range.first.as_slice() {
-        [] => "the beginning".to_owned(),
+        [] => "(start)".to_owned(),
         first => text::escaped(first),
     };
     let dominant = match (&range.birth_of, &range.dominant) {
@@ -263,7 +303,7 @@ fn row(range: &ProposedRange) -> [String; 6] {
     [
         from,
         percent(range.load_share),
-        dominant,
+        text::escaped(dominant.as_bytes()),
         percent(range.dominant_share),
         format!("{:.2}", range.entropy_bits),
         format!("{:.2}", range.divergence_bits),

@@ -1,13 +1,13 @@
 //! `godwit plan simulate`: plays a trace under each policy, and prints what it came to. No cluster is asked.
 
 use std::collections::BTreeMap;
-use std::fs::File;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
+use ml::table::{Input, Options, ZONES_MAX};
 use ml::{
     Forecaster, GuardedModel, HostAffinityModel, LastWindow, ModelFileError, RuleForecaster, TrainedModel,
-    WindowLength, ZoneMap, ZoneMapError,
+    WindowLength, ZoneFileError, ZoneMap,
 };
 use placement::planner::{Mode, Objective, PlanOptions, RttMatrix};
 use placement::{Limits, Rules, Zone};
@@ -17,11 +17,15 @@ use super::outcome::Exit;
 use super::text::{self, numbers, words};
 use crate::cli::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
 use crate::config::PolicyName;
-use crate::net::{DistanceError, read_rtt_matrix};
+use crate::net::{DistanceError, read_rtt_matrix_for};
 use godwit_node::controller::{plan_costs, plan_options, slow_average};
-use godwit_plansim::{HostsError, Played, Player, Score, Settings, Site, TraceError, play, read, read_hosts};
+use godwit_plansim::{
+    Player, Score, Settings, Simulation, Site, Trace, TraceError, TraceFile, UnknownOrigins, read_hosts,
+};
 
 const MINUTE_MS: u64 = 60_000;
+/// Warn if the training or scored part has this many times fewer accesses than its share of the time.
+const UNEVEN_FACTOR: u64 = 5;
 
 /// Why nothing was played.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +46,15 @@ pub enum SimulateError {
         /// What is wrong with it.
         reason: String,
     },
+    /// The access log cannot be used.
+    #[error(transparent)]
+    Trace(#[from] TraceError),
+    /// The zone file cannot be used.
+    #[error(transparent)]
+    Zones(#[from] ZoneFileError),
+    /// The round trips cannot be used.
+    #[error(transparent)]
+    Distance(#[from] DistanceError),
     /// The model cannot be read.
     #[error(transparent)]
     Model(#[from] ModelFileError),
@@ -57,10 +70,11 @@ pub enum SimulateError {
 pub fn plan(args: &OfflinePlanArgs, out: &mut dyn Write) -> Result<Exit, SimulateError> {
     let OfflinePlanVerb::Simulate(args) = &args.verb;
     let stage = Stage::read(args)?;
-    let scores = stage.play(args)?;
+    let trace = stage.file(args).read(args.shards as usize, args.history)?;
+    let scores = stage.play(args, &trace)?;
     match args.json {
-        true => writeln!(out, "{:#}", document(&stage.played, &scores))?,
-        false => writeln!(out, "{}", listing(&stage.played, &scores))?,
+        true => writeln!(out, "{:#}", document(&trace, &scores))?,
+        false => writeln!(out, "{}", listing(&trace, &scores))?,
     }
     Ok(Exit::Ok)
 }
@@ -69,45 +83,86 @@ pub fn plan(args: &OfflinePlanArgs, out: &mut dyn Write) -> Result<Exit, Simulat
 struct Stage {
     sites: Vec<Site>,
     zones: Vec<Zone>,
+    origins: ZoneMap,
     rtt: RttMatrix,
-    played: Played,
+    /// Zones that the file of round trips lacks. They matter only if they have hosts or accesses.
+    without_rtt: Vec<Zone>,
+    length: WindowLength,
+    options: Options,
 }
 
 impl Stage {
     fn read(args: &SimulateArgs) -> Result<Self, SimulateError> {
-        let (sites, own) = read_hosts(open(&args.hosts)?).map_err(|e: HostsError| input(&args.hosts, &e))?;
-        let zones = match &args.zones {
-            Some(path) => ZoneMap::read(open(path)?).map_err(|e: ZoneMapError| input(path, &e))?,
-            None => own.clone(),
+        let options = args.input.options();
+        let (sites, own) = read_hosts(open(&args.hosts, &options)?).map_err(|e| input(&args.hosts, e))?;
+        let (origins, path) = match &args.zones {
+            Some(path) => (ZoneMap::open_with(path, &options)?, path),
+            None => (own.clone(), &args.hosts),
         };
-        if let Some(lost) = own.zones().iter().find(|zone| zones.site(zone).is_none()) {
-            let path = args.zones.as_ref().unwrap_or(&args.hosts);
-            return Err(SimulateError::Input {
-                path: path.clone(),
-                reason: format!("zone {lost} has hosts, but no place"),
-            });
+        if let Some(lost) = own.zones().iter().find(|zone| origins.site(zone).is_none()) {
+            return Err(input(
+                path,
+                format!("zone {lost} has hosts, but is not in this file"),
+            ));
         }
-        let rtt = match &args.rtt_matrix {
-            Some(path) => read_rtt_matrix(path).map_err(|e: DistanceError| input(path, &e))?,
-            None => by_distance(&zones),
+        let all = origins.zones();
+        if all.len() > ZONES_MAX {
+            return Err(input(
+                path,
+                format!("{} zones exceed the limit of {ZONES_MAX}", all.len()),
+            ));
+        }
+        let (rtt, without_rtt) = match &args.rtt_matrix {
+            Some(path) => read_rtt_matrix_for(path, &all, &options)?,
+            None => (by_distance(&origins), Vec::new()),
         };
         let length = match (args.window_min, &args.model) {
             (Some(minutes), _) => WindowLength::from_ms(minutes * MINUTE_MS),
             (None, Some(model)) => WindowLength::from_ms(TrainedModel::load(model)?.span().window_ms),
             (None, None) => WindowLength::HOUR,
         };
-        let shards = usize::try_from(args.shards).unwrap_or(usize::MAX);
-        let played = read(&args.trace, &zones, length, shards, args.history)
-            .map_err(|e: TraceError| input(&args.trace, &e))?;
-        Ok(Self {
+        let stage = Self {
             sites,
             zones: own.zones(),
+            origins,
             rtt,
-            played,
-        })
+            without_rtt,
+            length,
+            options,
+        };
+        stage.require_rtt(args, stage.zones.iter())?;
+        Ok(stage)
     }
 
-    fn play(&self, args: &SimulateArgs) -> Result<Vec<(String, Score)>, SimulateError> {
+    fn require_rtt<'a>(
+        &self,
+        args: &SimulateArgs,
+        mut zones: impl Iterator<Item = &'a Zone>,
+    ) -> Result<(), SimulateError> {
+        match (
+            &args.rtt_matrix,
+            zones.find(|zone| self.without_rtt.contains(zone)),
+        ) {
+            (Some(path), Some(zone)) => Err(input(path, format!("no round-trip times for the zone {zone}"))),
+            _ => Ok(()),
+        }
+    }
+
+    fn file<'a>(&'a self, args: &'a SimulateArgs) -> TraceFile<'a> {
+        TraceFile {
+            path: &args.trace,
+            options: &self.options,
+            zones: &self.origins,
+            length: self.length,
+            unknown_origins: match args.skip_unknown_origins {
+                true => UnknownOrigins::SkipAll,
+                false => UnknownOrigins::SkipFew,
+            },
+        }
+    }
+
+    fn play(&self, args: &SimulateArgs, trace: &Trace) -> Result<Vec<(String, Score)>, SimulateError> {
+        self.require_rtt(args, trace.origins.iter())?;
         let settings = Settings {
             sites: &self.sites,
             rtt: &self.rtt,
@@ -122,14 +177,26 @@ impl Stage {
             lease_reads_ppm: args.lease_reads,
             placed: BTreeMap::new(),
         };
-        let mut scores = Vec::new();
+        let mut simulations = Vec::new();
         for player in self.players(args)? {
-            let name = player.name.clone();
-            let score = play(player, &self.played, &settings).map_err(|reason| SimulateError::Input {
-                path: args.hosts.clone(),
-                reason,
-            })?;
-            scores.push((name, score));
+            let simulation = Simulation::new(player, &trace.ranges, &trace.bytes, trace.from, &settings);
+            simulations.push(simulation.map_err(|reason| input(&args.hosts, reason))?);
+        }
+        let mut accesses = 0;
+        self.file(args).each_window(&trace.ranges, |window| {
+            accesses += window.accesses();
+            simulations
+                .iter_mut()
+                .for_each(|simulation| simulation.step(&window));
+        })?;
+        let scores: Vec<_> = simulations.into_iter().map(Simulation::finish).collect();
+        let scored = scores.first().map_or(0, |(_, score)| score.accesses);
+        if scored.min(accesses - scored) * 100
+            < accesses * args.history.min(100 - args.history) / UNEVEN_FACTOR
+        {
+            let message =
+                format!("the log is uneven in time: {scored} of its {accesses} accesses are scored");
+            self.options.reporter.warn(&args.trace, message);
         }
         Ok(scores)
     }
@@ -164,7 +231,7 @@ impl Stage {
             ),
         ];
         if let Some(path) = &args.model {
-            let model = TrainedModel::load_for(self.played.length, path)?;
+            let model = TrainedModel::load_for(self.length, path)?;
             let model = HostAffinityModel::new(model, &self.zones);
             let guarded = GuardedModel::new(Box::new(model), Box::new(slow_average(&self.zones)));
             let policy = PolicyName::BurnModel;
@@ -187,26 +254,26 @@ fn by_distance(zones: &ZoneMap) -> RttMatrix {
     rtt
 }
 
-fn open(path: &Path) -> Result<File, SimulateError> {
-    File::open(path).map_err(|source| SimulateError::File {
+fn open(path: &Path, options: &Options) -> Result<Input, SimulateError> {
+    Input::open(path, options).map_err(|source| SimulateError::File {
         path: path.to_owned(),
         source,
     })
 }
 
-fn input(path: &Path, reason: &dyn std::error::Error) -> SimulateError {
+fn input(path: &Path, reason: impl ToString) -> SimulateError {
     SimulateError::Input {
         path: path.to_owned(),
         reason: reason.to_string(),
     }
 }
 
-fn listing(played: &Played, scores: &[(String, Score)]) -> String {
+fn listing(played: &Trace, scores: &[(String, Score)]) -> String {
     let columns = [
         words("policy"),
         numbers("local"),
-        numbers("mean"),
-        numbers("p99"),
+        numbers("mean latency"),
+        numbers("p99 latency"),
         numbers("homes moved"),
         numbers("replicas moved"),
         numbers("bytes moved"),
@@ -226,19 +293,19 @@ fn listing(played: &Played, scores: &[(String, Score)]) -> String {
     };
     let unplaced = match played.unplaced {
         0 => String::new(),
-        count => format!("; {count} accesses came from nowhere that is known, and are left out"),
+        count => format!("; {count} rows with an unknown origin were skipped"),
     };
     format!(
         "{}\n\n{} of {} windows scored, {} shards{unplaced}",
         text::table(columns, scores.iter().map(row)),
-        played.windows.len() - played.from,
-        played.windows.len(),
+        played.windows - played.from,
+        played.windows,
         played.ranges.shards().count(),
     )
 }
 
 /// Latencies are in microseconds.
-fn document(played: &Played, scores: &[(String, Score)]) -> Value {
+fn document(played: &Trace, scores: &[(String, Score)]) -> Value {
     let policy = |(name, score): &(String, Score)| {
         json!({
             "policy": name,
@@ -254,8 +321,8 @@ fn document(played: &Played, scores: &[(String, Score)]) -> Value {
         })
     };
     json!({
-        "windows": played.windows.len(),
-        "windows_scored": played.windows.len() - played.from,
+        "windows": played.windows,
+        "windows_scored": played.windows - played.from,
         "window_ms": played.length.as_ms(),
         "shards": played.ranges.shards().count(),
         "unplaced": played.unplaced,
@@ -291,6 +358,8 @@ mod tests {
             hosts: hosts_file,
             zones: None,
             rtt_matrix: None,
+            input: Default::default(),
+            skip_unknown_origins: false,
             model: None,
             shards: 2,
             voters: 3,
@@ -338,7 +407,7 @@ mod tests {
             "it is the same again"
         );
         let shown = answer(SimulateArgs { json: false, ..args }).unwrap();
-        for part in ["100.00 %", "0.500 ms", "2 shards", "from nowhere that is known"] {
+        for part in ["100.00 %", "0.500 ms", "2 shards", "unknown origin"] {
             assert!(shown.contains(part), "{part}: {shown}");
         }
     }
@@ -359,6 +428,6 @@ mod tests {
             ..args
         };
         let error = answer(unplaced).unwrap_err().to_string();
-        assert!(error.contains("has hosts, but no place"), "{error}");
+        assert!(error.contains("has hosts, but is not in this file"), "{error}");
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
+use ml::table::{Options, Span, SpanError, excerpt, rereadable_bytes};
 use ml::{
     AccessLogError, KeyRanges, WindowAggregator, WindowCounts, WindowError, WindowLength, ZoneFileError,
     ZoneMap, each_window,
@@ -15,9 +16,9 @@ use placement::{WindowId, Zone};
 use storage::disk::RealDisk;
 
 use super::init::{SplitFileError, read_split_keys};
-use super::merged_logs::MergedLogs;
+use super::merged_logs::{MergedLogs, open_log};
 use crate::cli::ModelLogArgs;
-use crate::net::{DistanceError, read_rtt_matrix};
+use crate::net::{DistanceError, read_rtt_matrix_for};
 use crate::profiler::{AccessLogFileError, archived_windows};
 
 const MINUTE_MS: u64 = 60_000;
@@ -28,7 +29,7 @@ const GAP_MAX: u64 = 4_032;
 #[derive(Debug, thiserror::Error)]
 pub enum TrainingLogError {
     /// A log cannot be read.
-    #[error("{}: {source}", path.display())]
+    #[error("{}", source.in_file(path))]
     Log {
         /// The file.
         path: PathBuf,
@@ -63,13 +64,36 @@ pub enum TrainingLogError {
     /// Round trips make no sense.
     #[error(transparent)]
     Distance(#[from] DistanceError),
+    /// A timestamp lies far from the others.
+    #[error(transparent)]
+    Span(#[from] SpanError),
+    /// Every sample takes memory for each zone.
+    #[error("{}: {zones} zones exceed the limit of {}", path.display(), ml::ORIGINS_MAX)]
+    TooManyZones {
+        /// The zone file.
+        path: PathBuf,
+        /// Zones in it.
+        zones: usize,
+    },
     /// Neither logs nor windows were named.
-    #[error("either --trace with --zones and --split-at, or --windows with --rtt")]
+    #[error("use either --trace with --zones and --split-at, or --windows with --rtt")]
     NoSource,
+}
+
+impl TrainingLogError {
+    pub(super) fn in_log(path: &Path) -> impl Fn(AccessLogError) -> Self {
+        |source| Self::Log {
+            path: path.to_owned(),
+            source,
+        }
+    }
 }
 
 /// Consecutive windows, in files.
 pub(super) struct TrainingLog {
+    pub(super) options: Options,
+    /// The size of the logs, for progress.
+    pub(super) bytes: u64,
     source: Source,
     pub(super) zones: Vec<Zone>,
     /// Microseconds, in the order of the zones.
@@ -86,7 +110,7 @@ impl TrainingLog {
         let minutes_ms = args.window_min.map(|minutes| minutes * MINUTE_MS);
         let length = args.window_ms.or(minutes_ms).map_or(usual, WindowLength::from_ms);
         let mut log = match (&args.windows, &args.rtt, &args.zones, &args.split_at) {
-            (Some(windows), Some(rtt), ..) => collected(windows, rtt, length)?,
+            (Some(windows), Some(rtt), ..) => collected(windows, rtt, length, args.input.options())?,
             (_, _, Some(zones), Some(split_at)) => logged(args, zones, split_at, length)?,
             _ => return Err(TrainingLogError::NoSource),
         };
@@ -107,7 +131,7 @@ impl TrainingLog {
     /// Shows each window in its order.
     pub(super) fn each(&self, mut visit: impl FnMut(&WindowCounts)) -> Result<(), TrainingLogError> {
         let mut next = self.windows.start;
-        self.source.each(self.length, |counts| {
+        self.source.each(self.length, &self.options, |counts| {
             let window = counts.window.0;
             if window < next || window >= self.windows.end {
                 return;
@@ -122,7 +146,8 @@ impl TrainingLog {
 /// Where windows come from. One that is missing is one in which nothing was seen.
 enum Source {
     Logs {
-        files: Vec<PathBuf>,
+        /// Each with the time of its earliest entry.
+        files: Vec<(PathBuf, u64)>,
         ranges: KeyRanges,
         zones: ZoneMap,
     },
@@ -132,11 +157,16 @@ enum Source {
 }
 
 impl Source {
-    fn each(&self, length: WindowLength, visit: impl FnMut(WindowCounts)) -> Result<(), TrainingLogError> {
+    fn each(
+        &self,
+        length: WindowLength,
+        options: &Options,
+        visit: impl FnMut(WindowCounts),
+    ) -> Result<(), TrainingLogError> {
         match self {
             Self::Logs { files, ranges, zones } => {
                 let aggregator = WindowAggregator::new(length.as_ms(), ranges.clone(), zones.clone());
-                each_window(MergedLogs::new(files), aggregator, visit)
+                each_window(MergedLogs::new(files, options), aggregator, visit)
             }
             Self::Archive { dir } => {
                 let windows =
@@ -157,24 +187,42 @@ fn logged(
     split_at: &Path,
     length: WindowLength,
 ) -> Result<TrainingLog, TrainingLogError> {
-    let zones = ZoneMap::open(zones)?;
+    let options = args.input.options();
+    let (path, zones) = (zones.to_owned(), ZoneMap::open_with(zones, &options)?);
+    if zones.zones().len() > ml::ORIGINS_MAX {
+        return Err(TrainingLogError::TooManyZones {
+            path,
+            zones: zones.zones().len(),
+        });
+    }
     let splits = read_split_keys(split_at).map_err(|source| TrainingLogError::SplitKeys {
         path: split_at.to_owned(),
         source,
     })?;
-    let mut windows = 0..0;
-    for entry in MergedLogs::new(&args.trace) {
-        let window = entry?.timestamp_ms / length.as_ms();
-        if windows.is_empty() {
-            windows.start = window;
-        }
-        windows.end = windows.end.max(window + 1);
+    let mut bytes = 0;
+    for path in &args.trace {
+        let size = rereadable_bytes(path).map_err(|source| AccessLogError::Open {
+            path: path.clone(),
+            source,
+        });
+        bytes += size.map_err(TrainingLogError::in_log(path))?;
     }
+    let _stage = options.reporter.stage("checking the logs", bytes);
+    let (mut span, mut files, window_ms) = (Span::default(), Vec::new(), length.as_ms());
+    for path in &args.trace {
+        files.push((path.clone(), survey(path, &zones, &options, &mut span)?));
+    }
+    span.check(window_ms)?;
+    let windows = span
+        .ends_ms()
+        .map_or(0..0, |[first, last]| first / window_ms..last / window_ms + 1);
     Ok(TrainingLog {
+        options,
+        bytes,
         zones: zones.zones(),
         rtt: zones.rtt_matrix_micros(),
         source: Source::Logs {
-            files: args.trace.clone(),
+            files,
             ranges: KeyRanges::new(splits.iter().map(|key| key.to_vec()).collect()),
             zones,
         },
@@ -184,13 +232,34 @@ fn logged(
     })
 }
 
+/// Checks every row of a log, adds it to `span`, and returns the earliest time.
+fn survey<'a>(
+    path: &'a Path,
+    zones: &ZoneMap,
+    options: &Options,
+    span: &mut Span<'a>,
+) -> Result<u64, TrainingLogError> {
+    let (failed, mut first_ms) = (TrainingLogError::in_log(path), u64::MAX);
+    for row in open_log(path, options)?.numbered() {
+        let (line, entry) = row.map_err(&failed)?;
+        zones.zone_at(line, &entry.origin).map_err(&failed)?;
+        span.add(path, line, entry.timestamp_ms)?;
+        first_ms = first_ms.min(entry.timestamp_ms);
+    }
+    Ok(first_ms)
+}
+
 /// The windows after the last long gap.
-fn collected(dir: &Path, rtt: &Path, length: WindowLength) -> Result<TrainingLog, TrainingLogError> {
-    let rtt = read_rtt_matrix(rtt)?;
+fn collected(
+    dir: &Path,
+    rtt_file: &Path,
+    length: WindowLength,
+    options: Options,
+) -> Result<TrainingLog, TrainingLogError> {
     let source = Source::Archive { dir: dir.to_owned() };
-    let mut zones: BTreeSet<Zone> = rtt.zones().cloned().collect();
+    let mut zones: BTreeSet<Zone> = BTreeSet::new();
     let mut windows = 0..0;
-    source.each(length, |counts| {
+    source.each(length, &options, |counts| {
         let window = counts.window.0;
         if windows.is_empty() || window > windows.end + GAP_MAX {
             windows.start = window;
@@ -198,9 +267,21 @@ fn collected(dir: &Path, rtt: &Path, length: WindowLength) -> Result<TrainingLog
         windows.end = window + 1;
         zones.extend(counts.shards.values().flat_map(BTreeMap::keys).cloned());
     })?;
+    let (rtt, missing) = read_rtt_matrix_for(rtt_file, &Vec::from_iter(zones.clone()), &options)?;
+    // Clients name their own origins, so a cluster's windows may have some that no file can foresee.
+    for zone in missing {
+        let message = format!(
+            "no round-trip times for {}; assuming the longest in the file",
+            excerpt(&zone.0)
+        );
+        options.reporter.warn(rtt_file, message);
+    }
+    zones.extend(rtt.zones().cloned());
     let zones: Vec<Zone> = zones.into_iter().collect();
     let row = |from: &Zone| zones.iter().map(|to| u64::from(rtt.micros(from, to))).collect();
     Ok(TrainingLog {
+        options,
+        bytes: 0,
         rtt: zones.iter().map(row).collect(),
         source,
         zones,

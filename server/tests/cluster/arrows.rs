@@ -13,7 +13,8 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ("client/wire", BTreeSet::new()),
         ("client", BTreeSet::from(["wire"])),
         ("raft", BTreeSet::from(["storage", "placement", "wire"])),
-        ("ml", BTreeSet::from(["placement"])),
+        ("ml/table", BTreeSet::new()),
+        ("ml", BTreeSet::from(["placement", "table"])),
         (
             "server/node",
             BTreeSet::from(["storage", "placement", "raft", "ml", "client", "wire"]),

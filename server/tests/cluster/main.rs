@@ -22,6 +22,7 @@ mod explains;
 mod failing_disk;
 mod following;
 mod harness;
+mod input_files;
 mod kills;
 mod leases;
 mod leaving;

@@ -6,7 +6,7 @@ use std::time::Instant;
 use ml::{
     Ewma, Forecaster, HostAffinityModel, HourOfDay, KeyLoad, KeyRanges, LastWindow, Objective, ReplayConfig,
     RuleForecaster, StaticHash, StaticMajority, TrainConfig, TrainedModel, Voters, WindowAggregator,
-    WindowCounts, WindowLength, ZoneMap, partition, replay, replay_oracle, train, windows_of,
+    WindowCounts, WindowLength, ZoneMap, each_window, partition, replay, replay_oracle, train,
 };
 use placement::planner::RttMatrix;
 use placement::{ShardId, WindowId, Zone};
@@ -162,6 +162,7 @@ fn fit(windows: &[WindowCounts], zones: &ZoneMap, seed: u64) -> Result<TrainedMo
         ..default
     };
     println!("Training the model on {} windows of one hour ...", windows.len());
+    let _stage = ml::table::Reporter::stderr().stage("training", 0);
     let started = Instant::now();
     let model = train(windows, &zones.zones(), WindowLength::HOUR, &config)
         .map_err(|e| DemoError::Train(e.to_string()))?;
@@ -198,9 +199,12 @@ fn windows(
     zones: &ZoneMap,
 ) -> Result<Vec<WindowCounts>, DemoError> {
     let rows = &trace.rows()[plan.training.start..plan.windows.last().map_or(0, |window| window.rows.end)];
-    let entries: Vec<_> = rows.iter().map(|row| trace.entry(row)).collect();
+    let entries = rows.iter().map(|row| Ok::<_, ml::WindowError>(trace.entry(row)));
     let aggregator = WindowAggregator::new(HOUR_MS, ranges.clone(), zones.clone());
-    windows_of(&entries, aggregator).map_err(|e| DemoError::Train(e.to_string()))
+    let mut windows = Vec::new();
+    each_window(entries, aggregator, |window| windows.push(window))
+        .map_err(|e| DemoError::Train(e.to_string()))?;
+    Ok(windows)
 }
 
 /// The size of each shard's replayed records.

@@ -243,7 +243,7 @@ mod tests {
         std::fs::write(&file, crate::demo::to_csv(&ml::COLUMNS.join(","), rows)).unwrap();
         let source = Source {
             trace: Some(file.path().to_owned()),
-            zones: None,
+            ..Source::default()
         };
         let (store, trace, rtt) = (Faulty::default(), source.read().unwrap().0, RttMatrix::default());
         let replayer = Replayer::new(&store, &trace, &rtt);

@@ -25,6 +25,7 @@ pub async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     let prepared = Prepared::new(&Workload {
         source: Source {
             trace: args.trace.clone(),
+            input: args.input.clone(),
             zones: args.zones.clone(),
         },
         days: args.days.unwrap_or(if args.quick { QUICK_DAYS } else { DAYS }),

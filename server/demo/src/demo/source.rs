@@ -2,9 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
-use ml::{ZoneFileError, ZoneMap, ZoneMapError};
+use ml::ZoneMap;
+use ml::table::InputArgs;
 
-use super::{DemoError, file_error, temporary_directory, write_file};
+use super::{DemoError, temporary_directory, write_file};
 use crate::replay::{Trace, TraceLimits};
 
 const BUNDLED_NAME: &str = "flights-nyc13";
@@ -19,10 +20,12 @@ const LIMITS: TraceLimits = TraceLimits {
 /// The files of a trace. `None` stands for that file of the bundled flights trace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Source {
-    /// The accesses, as CSV or zstd-compressed CSV.
+    /// The accesses.
     pub trace: Option<PathBuf>,
     /// Where their origins are: CSV with `origin,lat,lon` or `origin,zone,region,lat,lon`.
     pub zones: Option<PathBuf>,
+    /// How the user's files are read.
+    pub input: InputArgs,
 }
 
 impl Source {
@@ -37,6 +40,7 @@ impl Source {
         };
         Ok(Self {
             trace: Some(find(["trace.csv.zst", "trace.csv"])?),
+            input: InputArgs::default(),
             zones: Some(find(["origins.csv", "zones.csv"])?),
         })
     }
@@ -47,20 +51,20 @@ impl Source {
             return BUNDLED_NAME.to_owned();
         };
         let name = path.parent().and_then(Path::file_name);
-        name.unwrap_or(path.as_os_str()).display().to_string()
+        name.unwrap_or(path.as_os_str())
+            .display()
+            .to_string()
+            .replace(char::is_control, " ")
     }
 
     pub(super) fn read(&self) -> Result<(Trace, ZoneMap), DemoError> {
+        let options = self.input.options();
         let zones = match &self.zones {
-            None => parse_zones(BUNDLED_ORIGINS)?,
-            Some(path) => {
-                let csv = std::fs::read(path).map_err(file_error(path))?;
-                let path = path.clone();
-                parse_zones(&csv).map_err(|source| ZoneFileError::Content { path, source })?
-            }
+            None => ZoneMap::of_origins(BUNDLED_ORIGINS)?,
+            Some(path) => ZoneMap::open_with(path, &options)?,
         };
         let trace = match &self.trace {
-            Some(path) => Trace::read(path, &zones, LIMITS)?,
+            Some(path) => Trace::read_with(path, &zones, LIMITS, &options)?,
             None => {
                 let directory = temporary_directory()?;
                 let path = directory.path().join(format!("{BUNDLED_NAME}.csv.zst"));
@@ -69,13 +73,6 @@ impl Source {
             }
         };
         Ok((trace, zones))
-    }
-}
-
-fn parse_zones(csv: &[u8]) -> Result<ZoneMap, ZoneMapError> {
-    match csv::Reader::from_reader(csv).headers() {
-        Ok(columns) if columns.iter().any(|column| column == "zone") => ZoneMap::read(csv),
-        _ => ZoneMap::of_origins(csv),
     }
 }
 

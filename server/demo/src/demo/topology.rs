@@ -18,6 +18,8 @@ pub(super) const REGIONS: usize = 3;
 const ZONE_SUFFIXES: [&str; 2] = ["a", "b"];
 /// Bounds the search: only the busiest places can become regions.
 const CANDIDATES_MAX: usize = 24;
+/// Hosts accept 64 characters; the rest is room for suffixes.
+const LABEL_CHARS_MAX: usize = 56;
 /// The round trip between two zones of a region. The emulated network does not delay a shorter one.
 pub const ZONE_RTT_MICROS: u32 = 2_000;
 
@@ -67,6 +69,14 @@ impl Topology {
                 clients.extend(nearest.map(|center| (zone, site(center, ZONE_SUFFIXES[0]).zone)));
             }
         }
+        let (mut zone_labels, mut region_labels) = (Labels::default(), Labels::default());
+        for (site, _) in &mut places {
+            zone_labels.rename(&mut site.zone.0);
+            region_labels.rename(&mut site.region);
+        }
+        clients
+            .values_mut()
+            .for_each(|zone| zone_labels.rename(&mut zone.0));
         let zones = zone_map(given, &places)?;
         let rtt = round_trips(&zones);
         let mut sites: Vec<Site> = sites_of(&zones).collect();
@@ -80,6 +90,25 @@ impl Topology {
             rtt,
             clients,
         })
+    }
+}
+
+/// Turns names such as `South, US` into distinct labels that hosts accept.
+#[derive(Default)]
+struct Labels(BTreeMap<String, String>);
+
+impl Labels {
+    fn rename(&mut self, name: &mut String) {
+        if !self.0.contains_key(name) {
+            let words = name.split(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '.'));
+            let mut label = Vec::from_iter(words.filter(|word| !word.is_empty())).join("-");
+            label.truncate(LABEL_CHARS_MAX);
+            while label.is_empty() || self.0.values().any(|taken| *taken == label) {
+                label += &self.0.len().to_string();
+            }
+            self.0.insert(name.clone(), label);
+        }
+        *name = self.0[name].clone();
     }
 }
 
@@ -173,5 +202,14 @@ mod tests {
     fn two_places_are_too_few() {
         let refused = Topology::new(&origins("a,0,0\nb,0,9\n"), &Load::new());
         assert!(matches!(refused, Err(DemoError::TooFewPlaces(2))));
+    }
+
+    #[test]
+    fn any_names_become_distinct_labels() {
+        let given = origins("\"South, US\",0,0\nSouth US,0,9\n東京,0,90\n");
+        let topology = Topology::new(&given, &Load::new()).unwrap();
+        assert_eq!(topology.sites.len(), 6);
+        let zones = Vec::from_iter(topology.clients.values().map(|zone| zone.0.as_str()));
+        assert_eq!(zones, ["South-US-a", "South-US-a2", "a"]);
     }
 }

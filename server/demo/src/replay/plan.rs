@@ -39,7 +39,11 @@ pub enum PlanError {
         window_ms: u64,
     },
     /// The trace ends before the slice does.
-    #[error("the trace ends at {ends_ms} ms, before a slice of {days} days from {from_ms} ms does")]
+    #[error(
+        "the trace is too short: its first half trains the model, and {days} days are measured from {}, \
+         but it ends at {}. Use a trace of {} days, or lower --days",
+        ml::table::utc(*from_ms), ml::table::utc(*ends_ms), 2 * u64::from(*days) + 2
+    )]
     TooShort {
         /// Days asked for.
         days: u32,

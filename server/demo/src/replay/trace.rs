@@ -6,14 +6,21 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use ml::table::{Options, Span, SpanError};
 use ml::{AccessLogEntry, AccessLogError, AccessLogReader, ZoneMap};
 use placement::Zone;
+
+/// With the windows that are counted from it, a trace at these limits takes under 2 GB.
+const ROWS_MAX: usize = 5_000_000;
+const NAME_BYTES_MAX: usize = 512 << 20;
+/// What a distinct name costs beside its two copies.
+const NAME_OVERHEAD_BYTES: usize = 100;
 
 /// Why a trace cannot be replayed.
 #[derive(Debug, thiserror::Error)]
 pub enum TraceError {
     /// The trace cannot be read; names the line.
-    #[error("{}: {source}", path.display())]
+    #[error("{}", source.in_file(path))]
     Read {
         /// The file.
         path: PathBuf,
@@ -30,6 +37,9 @@ pub enum TraceError {
         /// What is wrong with it.
         problem: String,
     },
+    /// A timestamp lies far from the others.
+    #[error(transparent)]
+    Span(#[from] SpanError),
     /// There is nothing to replay.
     #[error("{}: the trace has no rows", path.display())]
     Empty {
@@ -91,6 +101,19 @@ pub struct Trace {
 impl Trace {
     /// Reads a trace, plain or compressed, and checks every row.
     pub fn read(path: &Path, zones: &ZoneMap, limits: TraceLimits) -> Result<Trace, TraceError> {
+        Self::read_with(path, zones, limits, &Options::default())
+    }
+
+    /// Like [`Self::read`], with the user's description of the file.
+    pub fn read_with(
+        path: &Path,
+        zones: &ZoneMap,
+        limits: TraceLimits,
+        options: &Options,
+    ) -> Result<Trace, TraceError> {
+        let _stage = options
+            .reporter
+            .stage("reading the log", path.metadata().map_or(0, |file| file.len()));
         let unreadable = |source| TraceError::Read {
             path: path.to_owned(),
             source,
@@ -101,9 +124,13 @@ impl Trace {
             keys: Names::default(),
             zones: zones.zones(),
         };
-        // One line a row after the header.
-        for (line, entry) in (2..).zip(AccessLogReader::open(path).map_err(unreadable)?) {
-            let entry = entry.map_err(unreadable)?;
+        let mut span = Span::default();
+        for row in AccessLogReader::open_with(path, options)
+            .map_err(unreadable)?
+            .numbered()
+        {
+            let (line, entry) = row.map_err(unreadable)?;
+            span.add(path, line, entry.timestamp_ms)?;
             let failed = |problem| TraceError::Line {
                 path: path.to_owned(),
                 line,
@@ -116,11 +143,19 @@ impl Trace {
                 path: path.to_owned(),
             });
         }
+        span.check(ml::WindowLength::HOUR.as_ms())?;
+        trace.rows.sort_by_key(|row| row.at_ms);
         Ok(trace)
     }
 
     fn push(&mut self, entry: &AccessLogEntry, zones: &ZoneMap, limits: TraceLimits) -> Result<(), String> {
-        check(entry, self.rows.last(), limits)?;
+        check(entry, limits)?;
+        if self.rows.len() == ROWS_MAX || self.users.bytes + self.keys.bytes > NAME_BYTES_MAX {
+            return Err(format!(
+                "the demo holds at most {ROWS_MAX} rows and {} MiB of keys and users; use a sample",
+                NAME_BYTES_MAX >> 20
+            ));
+        }
         let zone = zones.zone_of(&entry.origin);
         let zone = zone.and_then(|zone| self.zones.binary_search(zone).ok());
         let zone = zone.ok_or_else(|| format!("the zone file has no origin {:?}", entry.origin))?;
@@ -190,14 +225,8 @@ impl Trace {
     }
 }
 
-fn check(entry: &AccessLogEntry, before: Option<&Row>, limits: TraceLimits) -> Result<(), String> {
+fn check(entry: &AccessLogEntry, limits: TraceLimits) -> Result<(), String> {
     let (key_bytes, size) = (entry.data_id.len() as u64, entry.size);
-    if let Some(before) = before.filter(|before| before.at_ms > entry.timestamp_ms) {
-        return Err(format!(
-            "its time, {}, is before the line above, {}",
-            entry.timestamp_ms, before.at_ms
-        ));
-    }
     if key_bytes == 0 {
         return Err("its key is empty".to_owned());
     }
@@ -219,6 +248,7 @@ fn check(entry: &AccessLogEntry, before: Option<&Row>, limits: TraceLimits) -> R
 /// Distinct texts, numbered as they come.
 #[derive(Debug, Default)]
 struct Names {
+    bytes: usize,
     names: Vec<String>,
     numbers: BTreeMap<String, u32>,
 }
@@ -229,6 +259,7 @@ impl Names {
             return *number;
         }
         let number = self.names.len() as u32;
+        self.bytes += 2 * name.len() + NAME_OVERHEAD_BYTES;
         self.names.push(name.to_owned());
         self.numbers.insert(name.to_owned(), number);
         number
@@ -291,10 +322,6 @@ mod tests {
     fn bad_lines_are_named() {
         let good = "5,u,k,ewr,dep,1\n";
         for (line, problem) in [
-            (
-                "4,u,k,ewr,dep,1\n",
-                "line 3: its time, 4, is before the line above, 5",
-            ),
             ("6,u,k,sfo,dep,1\n", "line 3: the zone file has no origin \"sfo\""),
             (
                 "6,u,123456789,ewr,dep,1\n",
@@ -314,5 +341,11 @@ mod tests {
         let error = read(&format!("{good}soon,u,k,ewr,dep,1\n")).unwrap_err();
         assert!(error.starts_with("trace.csv: line 3 "), "{error}");
         assert_eq!(read("").unwrap_err(), "trace.csv: the trace has no rows");
+    }
+
+    #[test]
+    fn rows_are_sorted_by_time() {
+        let trace = read("5,u,k,ewr,dep,1\n4,u,k,ewr,dep,1\n").unwrap();
+        assert!(trace.rows().iter().map(|row| row.at_ms).eq([4, 5]));
     }
 }

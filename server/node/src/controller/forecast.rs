@@ -37,6 +37,8 @@ pub enum PolicyError {
     Log { path: PathBuf, source: AccessLogError },
     #[error(transparent)]
     Zones(#[from] ZoneFileError),
+    #[error(transparent)]
+    Span(#[from] ml::table::SpanError),
     #[error("{path}: {source}")]
     Window { path: PathBuf, source: WindowError },
 }
@@ -161,7 +163,16 @@ pub(crate) fn learn(
         0 => u64::MAX,
         until_ms => until_ms,
     };
-    let entries = open_log(log)?.map(|entry| entry.map_err(HistoryError::Log));
+    let mut span = ml::table::Span::default();
+    let entries = open_log(log)?
+        .sorted(ml::table::REORDER_ROWS)
+        .numbered()
+        .map(|row| {
+            let (line, entry) = row.map_err(HistoryError::Log)?;
+            span.add(log, line, entry.timestamp_ms)
+                .map_err(HistoryError::Span)?;
+            Ok::<_, HistoryError>(entry)
+        });
     let early = entries.take_while(|entry| !matches!(entry, Ok(entry) if entry.timestamp_ms >= until_ms));
     let aggregator = WindowAggregator::new(length.as_ms(), ranges, zones);
     let mut last = None;
@@ -176,6 +187,7 @@ pub(crate) fn learn(
             path: log.clone(),
             source,
         },
+        HistoryError::Span(source) => source.into(),
         HistoryError::Window(source) => PolicyError::Window {
             path: log.clone(),
             source,
@@ -204,6 +216,7 @@ pub(crate) fn learn_kept(
 /// What is wrong with a history, before its file is named.
 enum HistoryError {
     Log(AccessLogError),
+    Span(ml::table::SpanError),
     Window(WindowError),
 }
 

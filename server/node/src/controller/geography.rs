@@ -1,14 +1,18 @@
 //! The ground that plans are made on: ranges, zones, and the round trips between them.
 
 use std::collections::BTreeSet;
+use std::path::Path;
+use std::sync::PoisonError;
 
+use client::proto::Alarm;
 use ml::KeyRanges;
+use ml::table::{Options, Reporter};
 use placement::planner::RttMatrix;
 use placement::{Host, Zone};
 
 use super::Controller;
 use super::balance::BalanceError;
-use crate::net::read_rtt_matrix;
+use crate::net::read_rtt_matrix_for;
 
 /// Round trips assumed where none are configured or measured, by whether zone or region are shared.
 const SAME_ZONE_MICROS: u32 = 500;
@@ -46,20 +50,61 @@ impl Controller {
             .rtt_matrix
             .as_ref()
             .or(config.emulation.rtt_matrix.as_ref());
-        if let Some(path) = named {
-            return Ok(read_rtt_matrix(path)?);
-        }
+        let mut rtt = named
+            .map(|path| self.read_rtt(path))
+            .transpose()?
+            .unwrap_or_default();
+        let given: BTreeSet<Zone> = rtt.zones().cloned().collect();
         let state = self.local.machine.state();
         let distances = self.distances();
-        let mut rtt = RttMatrix::default();
         for from in state.hosts().values() {
             for to in state.hosts().values() {
+                if given.contains(&from.zone) && given.contains(&to.zone) {
+                    continue;
+                }
                 let measured = distances.micros(&from.zone.0, &to.zone.0);
                 let micros = measured.unwrap_or_else(|| assumed_micros(from, to));
                 rtt.insert(from.zone.clone(), to.zone.clone(), micros);
             }
         }
         Ok(rtt)
+    }
+
+    /// Raised if the file of round trips was unusable or incomplete when it was last read.
+    pub(crate) fn rtt_alarm(&self) -> Option<Alarm> {
+        self.rtt_alarm
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+
+    fn read_rtt(&self, path: &Path) -> Result<RttMatrix, BalanceError> {
+        // The file is read for every window. Its warnings were logged when the host started.
+        let options = Options {
+            reporter: Reporter::silent(),
+            ..Options::default()
+        };
+        let read = read_rtt_matrix_for(path, &self.zones(), &options);
+        let detail = match &read {
+            Ok((_, missing)) => missing.first().map(|zone| {
+                format!(
+                    "{} lacks the zone {zone}; using measured or assumed round trips for it",
+                    path.display()
+                )
+            }),
+            Err(error) => Some(format!("no moves are planned: {error}")),
+        };
+        let mut alarm = self.rtt_alarm.lock().unwrap_or_else(PoisonError::into_inner);
+        *alarm = detail.map(|detail| Alarm {
+            kind: "RTT".to_owned(),
+            host_id: self.host.id().0,
+            since_ms: alarm
+                .as_ref()
+                .map_or(self.host.now_ms(), |raised| raised.since_ms),
+            detail,
+            ..Alarm::default()
+        });
+        Ok(read?.0)
     }
 }
 

@@ -119,6 +119,7 @@ pub(crate) struct Controller {
     balancer: Arc<tokio::sync::Mutex<Balancer>>,
     loads: Arc<Mutex<ShardLoads>>,
     models: Arc<Mutex<ModelKeeper>>,
+    rtt_alarm: Arc<Mutex<Option<client::proto::Alarm>>>,
     distances: Arc<Mutex<distances::Distances>>,
 }
 
@@ -138,6 +139,7 @@ impl Controller {
             balancer: Arc::default(),
             loads: Arc::default(),
             models: Arc::default(),
+            rtt_alarm: Arc::default(),
             distances: Arc::default(),
         }
     }

@@ -161,7 +161,8 @@ impl Controller {
         let output = self.train(&inputs).await?;
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
-            return Err(said.trim().chars().take(SAID_MAX).collect());
+            let errors: Vec<_> = said.lines().filter(|line| !ml::table::is_report(line)).collect();
+            return Err(errors.join("\n").trim().chars().take(SAID_MAX).collect());
         }
         let file = std::fs::read_to_string(&inputs.out).map_err(|e| e.to_string())?;
         let model = TrainedModel::from_bytes(file.as_bytes(), &inputs.out).map_err(|e| e.to_string())?;
@@ -248,8 +249,10 @@ struct Inputs {
 /// Round trips as `read_rtt_matrix` takes them.
 fn rtt_json(rtt: &RttMatrix, zones: &[Zone]) -> String {
     let row = |from: &Zone| -> BTreeMap<String, u32> {
-        let to = zones.iter().filter(|to| *to >= from);
-        to.map(|to| (to.to_string(), rtt.micros(from, to))).collect()
+        zones
+            .iter()
+            .map(|to| (to.to_string(), rtt.micros(from, to)))
+            .collect()
     };
     let rows: BTreeMap<String, _> = zones.iter().map(|from| (from.to_string(), row(from))).collect();
     json!(rows).to_string()

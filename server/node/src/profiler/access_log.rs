@@ -13,12 +13,15 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ml::table::{Epoch, Input, Options, TimeUnit, spreadsheet_text};
 use ml::{AccessLogEntry, AccessLogError, AccessLogReader, COLUMNS};
 use storage::disk::{BlockFile, Disk, OpenMode};
 
 const NAME_PREFIX: &str = "access-";
 const NAME_SUFFIX: &str = ".csv";
 const FILES_PER_CAP: u64 = 8;
+/// Clients choose their user and origin. A longer one is cut, or its line could be too long to read.
+const NAME_BYTES_MAX: usize = 1_024;
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
 /// Bounds of an access log.
@@ -40,7 +43,7 @@ pub enum AccessLogFileError {
         source: io::Error,
     },
     /// A file is damaged in another place than its torn end.
-    #[error("the access log {} is damaged", path.display())]
+    #[error("the access log {} is damaged: {source}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
@@ -212,17 +215,42 @@ pub fn is_access_log_file(path: &Path) -> bool {
 
 /// The entries of one file. A torn end is passed over; damage elsewhere is an error with its line.
 pub fn read_access_log_file(disk: &dyn Disk, path: &Path) -> Result<Vec<AccessLogEntry>, AccessLogFileError> {
+    let entries: Result<_, _> = open_access_log_file(disk, path, &Options::default())?.collect();
+    entries.map_err(|source| damaged(path, source))
+}
+
+/// A reader over the whole lines of one file. A torn end is reported as a warning.
+pub fn open_access_log_file(
+    disk: &dyn Disk,
+    path: &Path,
+    options: &Options,
+) -> Result<AccessLogReader, AccessLogFileError> {
     let mut content = disk.read(path).map_err(|source| failed(path, source))?;
-    content.truncate(whole_lines(&content));
-    if content.is_empty() {
-        return Ok(Vec::new());
+    options.reporter.advance(content.len() as u64);
+    let torn = content.split_off(whole_lines(&content)).len();
+    if torn > 0 {
+        options.reporter.warn(
+            path,
+            format_args!("skipped an incomplete write of {torn} bytes at the end"),
+        );
     }
-    let damaged = |source| AccessLogFileError::Damaged {
+    if content.is_empty() {
+        content = header().into_bytes();
+    }
+    let options = Options {
+        epoch: Epoch::Unit(TimeUnit::Milliseconds),
+        time_format: None,
+        ..options.clone()
+    };
+    let input = Input::new(Box::new(io::Cursor::new(content)), path, &options);
+    AccessLogReader::from_input(input).map_err(|source| damaged(path, source))
+}
+
+fn damaged(path: &Path, source: AccessLogError) -> AccessLogFileError {
+    AccessLogFileError::Damaged {
         path: path.to_owned(),
         source,
-    };
-    let reader = AccessLogReader::from_reader(Box::new(io::Cursor::new(content))).map_err(damaged)?;
-    reader.collect::<Result<_, _>>().map_err(damaged)
+    }
 }
 
 /// How many bytes are whole lines before a torn write: one that ends within a line, or that lost a part
@@ -248,17 +276,29 @@ pub fn key_text(key: &[u8]) -> String {
 }
 
 fn write_line(buffer: &mut Vec<u8>, entry: &AccessLogEntry) {
-    let mut writer = csv::WriterBuilder::new().has_headers(false).from_writer(buffer);
     let clean = |text: &str| key_text(text.as_bytes());
+    let name = |text: &str| {
+        let mut name = clean(text);
+        name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
+        name
+    };
     let fields = [
         entry.timestamp_ms.to_string(),
-        clean(&entry.user_id),
+        name(&entry.user_id),
         clean(&entry.data_id),
-        clean(&entry.origin),
+        name(&entry.origin),
         clean(&entry.op),
         entry.size.to_string(),
     ];
-    writer.write_record(&fields).expect("a vector takes any bytes");
+    // The reader trims values that are not quoted.
+    let quotes = match fields.iter().all(|field| field.trim_ascii() == field) {
+        true => csv::QuoteStyle::Necessary,
+        false => csv::QuoteStyle::Always,
+    };
+    let mut writer = csv::WriterBuilder::new().quote_style(quotes).from_writer(buffer);
+    writer
+        .write_record(fields.iter().map(|field| spreadsheet_text(field.as_bytes())))
+        .expect("a vector takes any bytes");
 }
 
 fn header() -> String {

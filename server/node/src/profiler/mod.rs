@@ -24,7 +24,7 @@ mod window_archive;
 pub use access::{Access, Op};
 pub use access_log::{
     AccessLog, AccessLogFileError, AccessLogOptions, access_log_files, is_access_log_file, key_text,
-    read_access_log_file,
+    open_access_log_file, read_access_log_file,
 };
 pub use key_sample::{KEY_SAMPLE_MAX, KeySample, MERGED_SAMPLE_MAX, SampledAccess};
 pub use origins::{ORIGINS_MAX, OTHER_ORIGIN, OriginId};

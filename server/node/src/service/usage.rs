@@ -58,6 +58,7 @@ fn alarms(host: &Host) -> Vec<Alarm> {
         .chain(no_memory(host))
         .chain(stuck(host))
         .chain(corrupt)
+        .chain(host.controller().and_then(|controller| controller.rtt_alarm()))
         .chain(unmet.unwrap_or_default())
         .collect()
 }

@@ -1,17 +1,15 @@
 //! How far zones are apart, and which address stands in which zone: the files behind the emulated
 //! network.
 //!
-//! Distances are CSV lines `zone,zone,micros` (a header, blank lines and `#` comments are passed over)
-//! or JSON `{"zone": {"zone": micros}}`. A pair may be given in either order or in both with the same
-//! figure; every pair of zones must be given, or an unknown distance would silently count as none. A
-//! zone's distance to itself is 0 unless given. Zones of addresses are CSV lines `address,zone`.
+//! [`ml::table`] parses both. Every pair of zones must be given in at least one direction, or an unknown
+//! distance would silently count as none. A zone's distance to itself is 0 unless given.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{PoisonError, RwLock};
 
+use ml::table::{self, Input, Options, find_name, read_addresses, read_round_trips};
 use placement::Zone;
 use placement::planner::RttMatrix;
 
@@ -48,113 +46,45 @@ pub enum DistanceError {
     },
 }
 
-/// A distance with the line that gave it.
-struct Given {
-    line: u64,
-    micros: u32,
-}
-
-type GivenPairs = BTreeMap<(Zone, Zone), Given>;
-
-/// Reads round-trip times between zones; JSON if the file's name ends in `.json`, CSV otherwise.
+/// Reads round-trip times between zones from a table or from JSON.
 pub fn read_rtt_matrix(path: &Path) -> Result<RttMatrix, DistanceError> {
-    let text = read(path)?;
-    let pairs = if path.extension().is_some_and(|end| end == "json") {
-        parse_json(path, &text)?
-    } else {
-        parse_csv(path, &text)?
-    };
-    complete(path, pairs)
+    Ok(read_rtt_matrix_for(path, &[], &Options::default())?.0)
 }
 
-fn parse_csv(path: &Path, text: &str) -> Result<GivenPairs, DistanceError> {
-    let mut pairs = GivenPairs::new();
-    for (line, content) in content_lines(text) {
-        let fail = |problem: String| DistanceError::Line {
-            path: path.to_owned(),
-            line,
-            problem,
-        };
-        let fields: Vec<&str> = content.split(',').map(str::trim).collect();
-        let [one, other, micros] = fields[..] else {
-            return Err(fail(format!("expected zone,zone,micros, found {content:?}")));
-        };
-        if line == 1 && micros.starts_with("micros") {
-            continue;
-        }
-        let micros = micros
-            .parse()
-            .map_err(|_| fail(format!("{micros:?} is no count of microseconds")))?;
-        insert(&mut pairs, one, other, Given { line, micros }).map_err(fail)?;
-    }
-    Ok(pairs)
-}
-
-fn parse_json(path: &Path, text: &str) -> Result<GivenPairs, DistanceError> {
-    let fail = |line: u64, problem: String| DistanceError::Line {
-        path: path.to_owned(),
-        line,
-        problem,
-    };
-    let rows: BTreeMap<String, BTreeMap<String, u32>> =
-        serde_json::from_str(text).map_err(|error| fail(error.line() as u64, error.to_string()))?;
-    let mut pairs = GivenPairs::new();
-    for (one, row) in &rows {
-        for (other, micros) in row {
-            insert(
-                &mut pairs,
-                one,
-                other,
-                Given {
-                    line: 1,
-                    micros: *micros,
-                },
-            )
-            .map_err(|problem| fail(1, problem))?;
+/// Like [`read_rtt_matrix`], with names in the letter case of `zones`. Also returns the zones that it lacks.
+pub fn read_rtt_matrix_for(
+    path: &Path,
+    zones: &[Zone],
+    options: &Options,
+) -> Result<(RttMatrix, Vec<Zone>), DistanceError> {
+    let trips = read(path, options, read_round_trips)?;
+    let mut names: BTreeMap<&str, Zone> = trips.zones().map(|name| (name, name.into())).collect();
+    let mut missing = Vec::new();
+    for zone in zones {
+        match find_name(names.keys().copied(), &zone.0) {
+            Some(name) if name == zone.0 || !zones.contains(&names[name]) => {
+                drop(names.insert(name, zone.clone()))
+            }
+            _ => missing.push(zone.clone()),
         }
     }
-    Ok(pairs)
-}
-
-fn insert(pairs: &mut GivenPairs, one: &str, other: &str, given: Given) -> Result<(), String> {
-    if one.is_empty() || other.is_empty() {
-        return Err("a zone has no name".to_owned());
-    }
-    let (low, high) = if one <= other { (one, other) } else { (other, one) };
-    let before = pairs
-        .entry((Zone::from(low), Zone::from(high)))
-        .or_insert(Given { ..given });
-    if before.micros == given.micros {
-        return Ok(());
-    }
-    let (first, line, second) = (before.micros, before.line, given.micros);
-    Err(format!(
-        "{low} and {high} are {second} us apart here, and {first} us on line {line}"
-    ))
-}
-
-fn complete(path: &Path, pairs: GivenPairs) -> Result<RttMatrix, DistanceError> {
-    let zones: BTreeSet<&Zone> = pairs.keys().flat_map(|(one, other)| [one, other]).collect();
     let mut matrix = RttMatrix::default();
-    for one in &zones {
-        for other in zones.iter().filter(|other| *other >= one) {
-            let pair = (Zone::clone(one), Zone::clone(other));
-            let micros = match pairs.get(&pair) {
-                Some(given) => given.micros,
-                None if one == other => 0,
+    for (from, one) in &names {
+        for (to, other) in &names {
+            let (one, other) = (one.clone(), other.clone());
+            match trips.micros(from, to) {
+                Some(micros) => matrix.insert(one, other, micros),
                 None => {
-                    let (one, other) = pair;
                     return Err(DistanceError::MissingPair {
                         path: path.to_owned(),
                         one,
                         other,
                     });
                 }
-            };
-            matrix.insert_both(pair.0, pair.1, micros);
+            }
         }
     }
-    Ok(matrix)
+    Ok((matrix, missing))
 }
 
 /// The zone of each address. Grows as hosts become known.
@@ -166,23 +96,14 @@ pub struct AddressZones {
 impl AddressZones {
     /// Reads CSV lines `address,zone`.
     pub fn read(path: &Path) -> Result<Self, DistanceError> {
-        let text = read(path)?;
         let known = AddressZones::default();
-        for (line, content) in content_lines(&text) {
+        for table::AddressRow { line, address, zone } in read(path, &Options::default(), read_addresses)? {
             let fail = |problem: String| DistanceError::Line {
                 path: path.to_owned(),
                 line,
                 problem,
             };
-            let (address, zone) = content
-                .split_once(',')
-                .map(|(address, zone)| (address.trim(), zone.trim()))
-                .filter(|(address, zone)| !address.is_empty() && !zone.is_empty() && !zone.contains(','))
-                .ok_or_else(|| fail(format!("expected address,zone, found {content:?}")))?;
-            if line == 1 && (address, zone) == ("address", "zone") {
-                continue;
-            }
-            let before = known.insert(address, Zone::from(zone));
+            let before = known.insert(&address, Zone(zone.clone()));
             if let Some(before) = before.filter(|before| before.0 != zone) {
                 return Err(fail(format!(
                     "{address} stands in {before} on an earlier line, in {zone} here"
@@ -210,18 +131,20 @@ impl AddressZones {
     }
 }
 
-fn read(path: &Path) -> Result<String, DistanceError> {
-    fs::read_to_string(path).map_err(|source| DistanceError::Read {
+fn read<T>(
+    path: &Path,
+    options: &Options,
+    parse: fn(Input) -> Result<T, table::Error>,
+) -> Result<T, DistanceError> {
+    let input = Input::open(path, options).map_err(|source| DistanceError::Read {
         path: path.to_owned(),
         source,
+    })?;
+    parse(input).map_err(|error| DistanceError::Line {
+        path: path.to_owned(),
+        line: error.line,
+        problem: error.reason(),
     })
-}
-
-/// The lines that say something, with their numbers from 1.
-fn content_lines(text: &str) -> impl Iterator<Item = (u64, &str)> {
-    (1..)
-        .zip(text.lines().map(str::trim))
-        .filter(|(_, content)| !content.is_empty() && !content.starts_with('#'))
 }
 
 #[cfg(test)]
@@ -231,7 +154,7 @@ mod tests {
     fn file(name: &str, text: &str) -> (tempfile::TempDir, PathBuf) {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(name);
-        fs::write(&path, text).unwrap();
+        std::fs::write(&path, text).unwrap();
         (dir, path)
     }
 
@@ -269,19 +192,17 @@ mod tests {
     #[test]
     fn bad_lines_are_named() {
         for (text, expected) in [
+            ("a,b,1\na,b\n", "rtt.csv, line 2: 2 columns, not 3"),
             (
-                "a,b,1\na,b\n",
-                "rtt.csv, line 2: expected zone,zone,micros, found \"a,b\"",
+                "a,a,1\na,b,fast\n",
+                "rtt.csv, line 2: column 3: \"fast\" is not a round-trip time from 0 to 60 s, \
+                 such as 9000 or 9ms",
             ),
             (
-                "a,b,fast\n",
-                "rtt.csv, line 1: \"fast\" is no count of microseconds",
+                "a,b,1\n\na,b,2\n",
+                "rtt.csv, line 3: column 3: a to b (1 and 2 microseconds) is listed twice, first on line 1",
             ),
-            (
-                "a,b,1\n\nb,a,2\n",
-                "rtt.csv, line 3: a and b are 2 us apart here, and 1 us on line 1",
-            ),
-            (",b,1\n", "rtt.csv, line 1: a zone has no name"),
+            (",b,1\n", "rtt.csv, line 1: column 1: the value is empty"),
             ("a,b,1\nb,c,1\n", "rtt.csv: no round-trip time between a and c"),
         ] {
             assert_eq!(matrix("rtt.csv", text).unwrap_err(), expected);
