@@ -43,8 +43,13 @@ impl Look<'_> {
                 .values()
                 .filter(|replica| !self.observation.has_come_to(**replica, generation))
         };
-        let is_blocked = unfrozen().any(|replica| !self.placement.is_up(replica.host))
-            && self.now_ms >= self.migration.since_ms.saturating_add(FREEZE_PATIENCE_MS);
+        let is_blocked = unfrozen()
+            .filter_map(|replica| self.placement.host(replica.host))
+            .any(|host| {
+                host.is_lost()
+                    || !self.placement.is_up(host.id)
+                        && self.now_ms >= host.changed_ms.saturating_add(FREEZE_PATIENCE_MS)
+            });
         match self.other_generation(plan) {
             Some(found) if found == generation && unfrozen().next().is_none() => {
                 self.advance(MigrationState::Absorbing, Evidence::Frozen { generation })
