@@ -325,7 +325,8 @@ impl Client {
     }
 
     /// A range cut where a shard ends, as far as this client knows.
-    pub(crate) fn parts_of(&self, range: &KeyRange) -> Vec<KeyRange> {
+    #[must_use]
+    pub fn parts_of(&self, range: &KeyRange) -> Vec<KeyRange> {
         let table = self.cluster.routes.table();
         let (mut parts, mut next) = (Vec::new(), range.start.clone());
         loop {
@@ -417,8 +418,12 @@ impl Client {
     }
 
     pub(crate) async fn run(&self, operation: Operation) -> Result<Answer, Failure> {
-        let call = Call::new(&self.cluster, &self.options, operation);
+        let call = self.call(operation);
         call.run().await.map_err(|failure| self.failed(failure))
+    }
+
+    pub(crate) fn call(&self, operation: Operation) -> Call<'_> {
+        Call::new(&self.cluster, &self.options, operation)
     }
 
     pub(crate) fn failed(&self, failure: Failure) -> Failure {

@@ -41,6 +41,7 @@ pub(crate) struct Call<'a> {
     cluster: &'a Cluster,
     options: &'a RequestOptions,
     operation: Operation,
+    request_id: Bytes,
     /// On the client's clock.
     deadline: Duration,
     attempts: u32,
@@ -82,6 +83,7 @@ impl<'a> Call<'a> {
             cluster,
             options,
             operation,
+            request_id: Bytes::new(),
             deadline: now.saturating_add(options.deadline),
             attempts: 0,
             redirects: 0,
@@ -93,6 +95,10 @@ impl<'a> Call<'a> {
             sequence: None,
             possibly_executed: false,
         }
+    }
+
+    pub(crate) fn with_request_id(self, request_id: Bytes) -> Self {
+        Self { request_id, ..self }
     }
 
     /// What is seldom needed is boxed: an operation that waits takes the memory of all that it might yet do.
@@ -244,7 +250,9 @@ impl<'a> Call<'a> {
         let link = self.link(route)?;
         let source = self.cluster.shared.config.trace.as_ref();
         let trace = source.and_then(|source| source.current());
-        let op = self.operation.encode(&route.shard, self.sequence.as_ref(), trace);
+        let op = self
+            .operation
+            .encode(&route.shard, self.sequence.as_ref(), trace, &self.request_id);
         self.exchange(route, &link, op).await
     }
 

@@ -16,6 +16,7 @@
     reason = "the overview is for those who change this crate"
 )]
 
+pub mod grpc;
 pub mod proto;
 
 mod admin;
@@ -24,6 +25,7 @@ mod cluster;
 mod config;
 mod dispatch;
 mod error;
+mod gateway;
 mod granted;
 mod hints;
 mod inspect;

@@ -82,6 +82,7 @@ impl Operation {
         shard: &Shard,
         sequence: Option<&Sequence>,
         trace: Option<TraceContext>,
+        request_id: &Bytes,
     ) -> request::Op {
         match self {
             Self::Get(get) => request::Op::Get(get.clone()),
@@ -97,6 +98,7 @@ impl Operation {
                     session: sequence.session,
                     sequence: sequence.number,
                     low_water: sequence.low_water(),
+                    request_id: request_id.clone(),
                     r#gen: shard.generation,
                     op: Some(op.clone()),
                     trace: trace.map(TraceContext::to_bytes).unwrap_or_default(),
@@ -122,6 +124,7 @@ pub(crate) fn open_session(session: u64, range_version: u64) -> request::Op {
         session,
         sequence: 0,
         low_water: 0,
+        request_id: Default::default(),
         r#gen: range_version,
         op,
         trace: Bytes::new(),

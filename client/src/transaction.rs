@@ -292,7 +292,7 @@ impl proto::Transaction {
     }
 
     /// The end of every range; empty: the end of the key space.
-    pub(crate) fn range_ends(&self) -> impl Iterator<Item = &Bytes> {
+    pub fn range_ends(&self) -> impl Iterator<Item = &Bytes> {
         let actions = self.then.iter().chain(&self.otherwise);
         actions.filter_map(|action| match action.act.as_ref()? {
             action::Act::Scan(scan) => Some(&scan.end),

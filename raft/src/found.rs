@@ -75,6 +75,7 @@ mod tests {
                 session: 9,
                 sequence,
                 low_water: 0,
+                request_id: Default::default(),
                 r#gen: 0,
                 operation: Some(operation),
             };

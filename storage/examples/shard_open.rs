@@ -235,6 +235,7 @@ fn mutation(sequence: u64, operation: Operation) -> Bytes {
         session: 1,
         sequence,
         low_water: sequence,
+        request_id: Default::default(),
         r#gen: 0,
         operation: Some(operation),
     };

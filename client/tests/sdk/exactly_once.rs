@@ -29,6 +29,7 @@ async fn raw_put(host: &FakeHost, session: u64, sequence: u64, low_water: u64) -
         session,
         sequence,
         low_water,
+        request_id: Default::default(),
         r#gen: 1,
         op,
         trace: Bytes::new(),

@@ -13,6 +13,7 @@ fn through(op: mutation::Op) -> storage::shard::command::Mutation {
         session: 1,
         sequence: 2,
         low_water: 3,
+        request_id: Default::default(),
         r#gen: 4,
         op: Some(op),
         trace: Bytes::from_static(&[7; 24]),

@@ -19,6 +19,7 @@ use super::mvcc::fresh::FreshRows;
 use super::mvcc::key::Key;
 use super::mvcc::rows::{RowTable, RowWriter, write_rows};
 use super::record::{CheckpointBody, Kind, SessionBody, row_key, seal, seal_into};
+use super::request_ids::RequestKey;
 use super::store::{Activity, Durable, Inner, ShardStore, Shared};
 use crate::engine::{Durability, ReadEngineError, ReadView, WriteEngineError, WriteTx};
 use crate::failpoint;
@@ -75,6 +76,7 @@ pub struct Capture {
     rows: Arc<FreshRows>,
     removed: Vec<(u64, Key)>,
     sessions: Vec<(u64, Option<SessionBody>)>,
+    request_ids: Vec<(RequestKey, Option<SessionBody>)>,
     checkpoint: CheckpointBody,
     /// Whether the store has been told how the capture ended.
     settled: bool,
@@ -95,6 +97,7 @@ impl ShardStore {
             rows,
             removed,
             sessions,
+            request_ids: inner.state.request_ids.take_changed(),
             checkpoint: checkpoint_body(&inner.state, Some(mark)),
             settled: false,
         })
@@ -183,8 +186,12 @@ impl Capture {
     /// Writes sessions and what the checkpoint says. Answers with the bytes that sessions take more than before.
     fn put_rest(&self, tx: &mut WriteTx<'_>) -> Result<i64, WriteEngineError> {
         let added_before = tx.added_bytes();
-        for (id, session) in &self.sessions {
-            let key = id.to_be_bytes();
+        let sessions = self
+            .sessions
+            .iter()
+            .map(|(id, body)| (id.to_be_bytes().to_vec(), body));
+        let request_ids = self.request_ids.iter().map(|(key, body)| (key.encode(), body));
+        for (key, session) in sessions.chain(request_ids) {
             match session {
                 Some(body) => tx.put(SESSIONS, &key, &seal(Kind::Session, &key, body))?,
                 None => tx.delete(SESSIONS, &key)?,
@@ -245,6 +252,8 @@ impl Drop for Capture {
         inner.state.fresh.absorb(&self.rows);
         let ids = self.sessions.iter().map(|(id, _)| *id);
         inner.state.sessions.mark_changed(ids);
+        let keys = self.request_ids.iter().map(|(key, _)| *key);
+        inner.state.request_ids.mark_changed(keys);
         // Entries have swept on meanwhile, also among the rows that are fresh again.
         self.removed.append(&mut inner.unremoved);
         inner.remove_later(std::mem::take(&mut self.removed));

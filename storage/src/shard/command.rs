@@ -36,6 +36,9 @@ pub struct Mutation {
     /// The range version in the client's map; 0: not known, only the key is checked.
     #[prost(uint64, tag = "4")]
     pub r#gen: u64,
+    /// Deduplicates across sessions: 16 bytes that name the request and 8 that digest it. Empty: none.
+    #[prost(bytes = "bytes", tag = "60")]
+    pub request_id: Bytes,
     /// What to do. `None`: an operation that this program does not know.
     #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub operation: Option<Operation>,
@@ -521,6 +524,7 @@ mod tests {
             session: 300,
             sequence: 2,
             low_water: 1,
+            request_id: Default::default(),
             r#gen: 7,
             operation: Some(operation),
         }

@@ -7,6 +7,7 @@
 //! meta      "tally"                    how many rows there are
 //! rows      revision (8 bytes), key    one version of a key, or a block of them that ends with this one (see `rows`)
 //! sessions  session id (8 bytes)       one open session
+//!           time, request id (32)      the outcome of one request
 //! ```
 //!
 //! Numbers in keys are big-endian. A checkpoint changes all of it in one transaction, so what the
@@ -155,7 +156,7 @@ pub(super) fn load_born(engine: &Engine, owner: &IdentityBody, born: Born) -> Re
     let checkpoint = read_checkpoint(&view)?;
     let rows = RowTable::of(&view)?;
     let found = (rows.count(), view.table(SESSIONS)?.count()?);
-    let held = (born.state.keys.versions(), born.state.sessions.count());
+    let held = (born.state.keys.versions(), born.state.session_records());
     if found != held || found != (checkpoint.rows, checkpoint.sessions) {
         let why = format!("(rows, sessions) should be {held:?}, found {found:?}");
         return Err(OpenShardError::Corrupt(why));
@@ -187,7 +188,7 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         ages: state.retention.ages(),
         mark,
         rows: state.keys.versions(),
-        sessions: state.sessions.count(),
+        sessions: state.session_records(),
         leases: state.leases.bodies(),
         lease_count_floor: state.leases.count_floor(),
         is_frozen: state.is_frozen,
@@ -327,8 +328,7 @@ fn load_sessions(sessions: &TableView, arrivals: &mut Arrivals) -> Result<u64, O
         let (key, record) = stored?;
         bytes += (key.len() + record.len()) as u64;
         let body: SessionBody = unseal(Kind::Session, &key, record)?;
-        let id = session_id(&key);
-        if !id.is_some_and(|id| arrivals.add_session(id, &body)) {
+        if !arrivals.add_session(&key, &body) {
             return Err(OpenShardError::Corrupt(format!("a session has the key {key:?}")));
         }
     }

@@ -30,6 +30,7 @@ use super::mvcc::key::Key;
 use super::mvcc::retention::Retention;
 use super::mvcc::values::StoredValues;
 use super::record::{LimitsBody, Row};
+use super::request_ids::RequestIds;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::transaction::Acted;
 use crate::counter::COUNTER_MAX;
@@ -151,6 +152,10 @@ pub enum Refusal {
     OutOfRange,
     /// The revision lies ahead of the shard's.
     FutureRevision,
+    /// The request id was used for a mutation with other content.
+    RequestIdReused,
+    /// The shard remembers as many request ids as it may.
+    TooManyRequestIds,
     /// There is no such lease, or it has ended.
     NoLease,
     /// There are as many leases as there may be.
@@ -167,6 +172,7 @@ pub(crate) struct State {
     pub(crate) limits: Limits,
     pub(crate) keys: KeyIndex,
     pub(crate) sessions: Sessions,
+    pub(crate) request_ids: RequestIds,
     pub(crate) leases: Leases,
     pub(crate) retention: Retention,
     /// Rows since the last checkpoint was captured.
@@ -228,6 +234,7 @@ pub(crate) fn apply_batch(
     if let Some(upkeep) = &batch.upkeep {
         state.apply_upkeep(upkeep);
     }
+    state.request_ids.expire(state.clock_ms);
     let apply = |mutation: &Option<Mutation>| match mutation {
         Some(mutation) => state.apply_mutation(mutation, stored),
         None => state.refused(Refusal::Invalid),
@@ -260,6 +267,7 @@ impl State {
             limits,
             keys: KeyIndex::default(),
             sessions: Sessions::default(),
+            request_ids: RequestIds::default(),
             leases: Leases::default(),
             retention: Retention::new(limits.retention_ms),
             fresh: FreshRows::default(),
@@ -268,6 +276,11 @@ impl State {
             applied: None,
             is_frozen: false,
         }
+    }
+
+    /// The records in the file's session table, which also holds request ids.
+    pub(crate) fn session_records(&self) -> u64 {
+        self.sessions.count() + self.request_ids.count()
     }
 
     /// A fingerprint of all that decides future outcomes; equal on replicas that applied the same
@@ -284,6 +297,7 @@ impl State {
         let limits = LimitsBody::from(self.limits);
         let print = print.bytes(&prost::Message::encode_to_vec(&limits));
         let print = self.sessions.fingerprint(self.keys.fingerprint(print));
+        let print = self.request_ids.fingerprint(print);
         self.leases.fingerprint(print).finish()
     }
 
@@ -326,9 +340,21 @@ impl State {
             // Seeded bug B8: a mutation that was executed before is executed again.
             Standing::Executed(remembered) if !seeded_bug::is_on("B8") => Ok(Admission::Replay(remembered)),
             Standing::New | Standing::Executed(_) => {
+                if let Some(remembered) = self.request_ids.admit(self.request_id_of(mutation))? {
+                    return Ok(Admission::Replay(remembered));
+                }
                 self.check_range_version(mutation)?;
                 self.check_change(operation).map(Admission::Execute)
             }
+        }
+    }
+
+    /// Older builds ignore the field, so it counts only in an upgraded shard.
+    fn request_id_of<'m>(&self, mutation: &'m Mutation) -> &'m [u8] {
+        if self.is_upgraded() {
+            &mutation.request_id
+        } else {
+            &[]
         }
     }
 
@@ -597,6 +623,8 @@ impl State {
             effect,
             revision: self.revision,
         };
+        self.request_ids
+            .remember(self.request_id_of(mutation), self.clock_ms, remembered);
         let outcomes_max = self.limits.outcomes_max;
         self.sessions
             .remember(mutation.session, mutation.sequence, remembered, outcomes_max);

@@ -346,7 +346,7 @@ fn tombstone(last_active_ms: u64) -> SessionBody {
     }
 }
 
-fn effect_code(effect: Effect) -> u32 {
+pub(super) fn effect_code(effect: Effect) -> u32 {
     match effect {
         Effect::Applied { existed: false } => 1,
         Effect::Applied { existed: true } => 2,
@@ -357,7 +357,7 @@ fn effect_code(effect: Effect) -> u32 {
     }
 }
 
-fn effect(code: u32) -> Option<Effect> {
+pub(super) fn effect(code: u32) -> Option<Effect> {
     match code {
         1 => Some(Effect::Applied { existed: false }),
         2 => Some(Effect::Applied { existed: true }),

@@ -3,6 +3,7 @@
 //! Entries before a shard's first upkeep entry keep their old outcomes. After it:
 //! - a full session table evicts its least recently used session instead of refusing a new one;
 //! - a lease id and a renewal count never recur together, so every replica can time a lease by them;
+//! - request ids deduplicate mutations;
 //! - `SkipRevisions` is a valid operation.
 
 use bytes::Bytes;

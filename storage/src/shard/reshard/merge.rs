@@ -318,6 +318,7 @@ impl State {
         self.retention
             .absorb(&self.range.start, &other.range.start, &other.retention);
         self.keys.absorb(other.keys);
+        self.request_ids.absorb(&other.request_ids);
         self.sessions.absorb(other.sessions);
         self.leases.absorb(&self.range, other.leases, &other.range);
         // Seeded bug B34: the merged shard goes on from its own revision, even if the other's was higher.

@@ -185,6 +185,9 @@ impl Heir {
                 let key = id.to_be_bytes();
                 tx.put(SESSIONS, &key, &seal(Kind::Session, &key, &body))?;
             }
+            for (key, body) in estate.state.request_ids.records() {
+                tx.put(SESSIONS, &key, &seal(Kind::Session, &key, &body))?;
+            }
             write_meta(tx, owner, &checkpoint)
         })?)
     }
@@ -287,6 +290,7 @@ impl State {
         State {
             keys: self.keys.split_off(&split.key),
             sessions: self.sessions.clone(),
+            request_ids: self.request_ids.clone(),
             leases: self.leases.split_off(&split.key),
             retention: self.retention.clone(),
             fresh: self.fresh.split_off(&split.key),

@@ -5,11 +5,12 @@
 
 use std::collections::BTreeMap;
 
-use crate::shard::file::restore;
+use crate::shard::file::{restore, session_id};
 use crate::shard::machine::State;
 use crate::shard::mvcc::index::{Head, KeyIndex};
 use crate::shard::mvcc::key::Key;
 use crate::shard::record::{CheckpointBody, Row, SessionBody};
+use crate::shard::request_ids::RequestIds;
 use crate::shard::session::Sessions;
 
 /// Rows that wait for the index, 56 bytes each. Of fewer, few would pass the same nodes of a large tree.
@@ -24,6 +25,7 @@ pub(in crate::shard) struct Arrivals {
     /// The keys whose newest row names a lease.
     leased: BTreeMap<Key, u64>,
     sessions: Sessions,
+    request_ids: RequestIds,
 }
 
 impl Arrivals {
@@ -44,9 +46,12 @@ impl Arrivals {
         self.keys.record_all(std::mem::take(&mut self.unrecorded));
     }
 
-    /// Takes note of a session; false if it makes no sense.
-    pub(in crate::shard) fn add_session(&mut self, id: u64, body: &SessionBody) -> bool {
-        self.sessions.restore(id, body)
+    /// Takes note of a session or request id; false if it makes no sense.
+    pub(in crate::shard) fn add_session(&mut self, key: &[u8], body: &SessionBody) -> bool {
+        match session_id(key) {
+            Some(id) => self.sessions.restore(id, body),
+            None => self.request_ids.restore(key, body),
+        }
     }
 
     /// Forgets what nobody sees at `floor` or above. All rows up to that revision must have arrived. They stay in the file, until
@@ -66,9 +71,9 @@ impl Arrivals {
         self.keys.condemned()
     }
 
-    /// How many sessions arrived.
+    /// How many sessions and request ids arrived.
     pub(in crate::shard) fn sessions(&self) -> u64 {
-        self.sessions.count()
+        self.sessions.count() + self.request_ids.count()
     }
 
     /// The state at a checkpoint of which all has arrived.
@@ -77,6 +82,7 @@ impl Arrivals {
         let mut state = State {
             keys: self.keys,
             sessions: self.sessions,
+            request_ids: self.request_ids,
             ..restore(checkpoint)
         };
         for (key, lease) in &self.leased {

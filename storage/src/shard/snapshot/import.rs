@@ -23,9 +23,7 @@ use crate::engine::{Durability, Engine, WriteEngineError};
 use crate::failpoint;
 use crate::seeded_bug;
 use crate::shard::checkpoint::CaptureError;
-use crate::shard::file::{
-    Loaded, OpenShardError, load, load_born, position, session_id, write_meta, write_sessions,
-};
+use crate::shard::file::{Loaded, OpenShardError, load, load_born, position, write_meta, write_sessions};
 use crate::shard::folder::{
     beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover,
 };
@@ -366,7 +364,7 @@ impl Import {
         }
         for RecordBody { key, record } in &body.records {
             let session: SessionBody = unseal(Kind::Session, key, record.clone())?;
-            let is_taken = session_id(key).is_some_and(|id| self.arrivals.add_session(id, &session));
+            let is_taken = self.arrivals.add_session(key, &session);
             self.check_order(key, is_taken)?;
             self.live_bytes += (key.len() + record.len()) as u64;
         }

@@ -133,6 +133,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
             session,
             sequence: if opens { sequence / 6 } else { sequence },
             low_water,
+            request_id: Default::default(),
             r#gen: range_version,
             operation: Some(operation),
         }

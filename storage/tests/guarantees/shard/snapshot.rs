@@ -326,3 +326,35 @@ fn what_is_sent_while_a_checkpoint_is_written_is_the_one_before() {
     assert_eq!(*sent.lock().unwrap(), before);
     assert_ne!(frames(&store), before);
 }
+
+#[test]
+fn request_ids_outlive_sessions_snapshots_and_restarts_until_they_expire() {
+    let Pair {
+        disk,
+        sender,
+        receiver,
+    } = pair();
+    let attempt = |store: &ShardStore, now_ms, session| {
+        let write = with_request_id(1, put(session, 1, "once", b""));
+        apply(store, now_ms, &[open_session(session), write])[1].replayed
+    };
+    assert!(!attempt(&sender, 9, 7), "not recorded before the upgrade");
+    let (next, upkeep) = (
+        sender.applied().unwrap().index + 1,
+        storage::shard::Upkeep::default(),
+    );
+    sender.apply(at(next), Some(&upkeep.payload())).unwrap();
+    assert!(!attempt(&sender, 10, 3));
+    drop(sender.capture(mark(&sender)).unwrap());
+    checkpoint(&sender);
+    import(&receiver, &frames(&sender)).unwrap();
+    assert_eq!(receiver.state_hash(), sender.state_hash());
+    let end_ms = 10 + storage::shard::REQUEST_ID_LIFE_MS;
+    assert!(attempt(&receiver, end_ms, 4));
+    assert!(!attempt(&receiver, end_ms + 1, 5));
+    checkpoint(&receiver);
+    drop(receiver);
+    let reopened = ShardStore::open(disk, Path::new(RECEIVER), &identity(2), options()).unwrap();
+    assert!(attempt(&reopened, end_ms + 2, 6));
+    assert_eq!(reopened.get(b"once").unwrap().unwrap().version, 3);
+}

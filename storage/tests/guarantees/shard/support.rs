@@ -73,6 +73,7 @@ pub(crate) fn mutation(session: u64, sequence: u64, operation: Operation) -> Mut
         session,
         sequence,
         low_water: 0,
+        request_id: Default::default(),
         r#gen: 3,
         operation: Some(operation),
     }
@@ -219,8 +220,18 @@ fn describe_refusal(refusal: Refusal) -> &'static str {
         Refusal::TooLarge => "too large",
         Refusal::OutOfRange => "out of range",
         Refusal::FutureRevision => "the revision is yet to come",
+        Refusal::RequestIdReused => "the request id is reused",
+        Refusal::TooManyRequestIds => "too many request ids",
         Refusal::NoLease => "no such lease",
         Refusal::TooManyLeases => "too many leases",
         Refusal::Invalid => "makes no sense",
+    }
+}
+
+/// The mutation under a request id of 24 equal bytes.
+pub(crate) fn with_request_id(id: u8, mutation: Mutation) -> Mutation {
+    Mutation {
+        request_id: vec![id; 24].into(),
+        ..mutation
     }
 }

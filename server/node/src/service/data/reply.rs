@@ -172,6 +172,21 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
         Refusal::TooLarge => (Code::TooLarge, "the key or the value is above the shard's limit"),
         Refusal::OutOfRange => (Code::StaleRoute, "the key lies outside the shard"),
         Refusal::FutureRevision => (Code::FutureRevision, "the revision lies ahead of the shard"),
+        Refusal::RequestIdReused => (
+            Code::Invalid,
+            "this request id was already used for a different request",
+        ),
+        Refusal::TooManyRequestIds => {
+            let (count, seconds) = (
+                storage::shard::REQUEST_IDS_MAX,
+                storage::shard::REQUEST_ID_LIFE_MS / 1_000,
+            );
+            return error(
+                id,
+                Code::Overloaded,
+                format!("a shard accepts {count} request ids in {seconds} s"),
+            );
+        }
         Refusal::NoLease => (Code::NoLease, "the shard has no such lease, or it has ended"),
         Refusal::TooManyLeases => (Code::Overloaded, "the shard has as many leases as it may"),
         Refusal::Invalid => (Code::Invalid, "the mutation has a missing or invalid field"),

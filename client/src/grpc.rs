@@ -1,0 +1,104 @@
+//! gRPC conventions that all of Godwit's services follow: the deadline header and the default message limit.
+
+use std::time::Duration;
+
+use prost::Message;
+
+use crate::proto::{ScanResult, action_result, reply};
+
+/// The header that carries a call's deadline.
+pub const TIMEOUT_HEADER: &str = "grpc-timeout";
+/// The largest message that gRPC libraries accept by default.
+pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// Encoded pairs or events in one message. The rest is left for continuation keys and resume tokens.
+pub const PAGE_BYTES_MAX: usize = 3 << 20;
+/// The tag and length of a nested message, at most.
+const FRAMING_BYTES: usize = 6;
+
+/// Parses the value of [`TIMEOUT_HEADER`]: up to eight digits and a unit.
+#[must_use]
+pub fn parse_timeout(value: &[u8]) -> Option<Duration> {
+    let (unit, digits) = value.split_last().filter(|(_, digits)| digits.len() <= 8)?;
+    let count: u64 = str::from_utf8(digits).ok()?.parse().ok()?;
+    Some(match unit {
+        b'H' => Duration::from_secs(count * 3_600),
+        b'M' => Duration::from_secs(count * 60),
+        b'S' => Duration::from_secs(count),
+        b'm' => Duration::from_millis(count),
+        b'u' => Duration::from_micros(count),
+        b'n' => Duration::from_nanos(count),
+        _ => return None,
+    })
+}
+
+/// The room that is left in one message. The first item always fits, so that paging makes progress.
+#[derive(Debug, Default)]
+pub struct PageBudget {
+    used_bytes: usize,
+}
+
+impl PageBudget {
+    /// Takes room for an item; false if it does not fit. After that no other item does.
+    pub fn admit(&mut self, item: &impl Message) -> bool {
+        let is_first = self.used_bytes == 0;
+        self.used_bytes += item.encoded_len() + FRAMING_BYTES;
+        is_first || self.used_bytes <= PAGE_BYTES_MAX
+    }
+
+    /// Cuts a page to the pairs that fit, and points `next` at the first one left out. True if it was cut.
+    pub fn truncate(&mut self, page: &mut ScanResult) -> bool {
+        let cut = page.pairs.iter().position(|pair| !self.admit(pair));
+        if let Some(cut) = cut {
+            page.next = page.pairs[cut].key.clone();
+            page.pairs.truncate(cut);
+        }
+        cut.is_some()
+    }
+}
+
+/// Divides items into pages that each fit a message. No items make one empty page.
+pub fn paginate<T: Message>(items: impl IntoIterator<Item = T>) -> Vec<Vec<T>> {
+    let (mut pages, mut page, mut budget) = (Vec::new(), Vec::new(), PageBudget::default());
+    for item in items {
+        if !budget.admit(&item) {
+            pages.push(std::mem::take(&mut page));
+            budget = PageBudget::default();
+            budget.admit(&item);
+        }
+        page.push(item);
+    }
+    pages.push(page);
+    pages
+}
+
+/// Shortens the parts of a result that can be continued, so that a default gRPC client accepts it.
+pub fn fit_message(result: &mut reply::Result) {
+    let mut budget = PageBudget::default();
+    match result {
+        reply::Result::Scan(page) => {
+            budget.truncate(page);
+        }
+        reply::Result::History(history) => {
+            let count = history.versions.len();
+            history.versions.retain(|version| budget.admit(version));
+            history.more |= history.versions.len() < count;
+        }
+        reply::Result::Transaction(transaction) => {
+            let mut scans = Vec::new();
+            for result in transaction
+                .results
+                .iter_mut()
+                .filter_map(|action| action.result.as_mut())
+            {
+                match result {
+                    action_result::Result::Scan(page) => scans.push(page),
+                    fixed => budget.used_bytes += fixed.encoded_len() + FRAMING_BYTES,
+                }
+            }
+            for page in scans {
+                budget.truncate(page);
+            }
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,242 @@
+//! Request ids (idempotency keys): deduplication for callers that have no session of their own.
+//!
+//! The shard records the outcome of each executed mutation that carries an id, and replays it to a later
+//! mutation with that id, in whatever session. An id is never dropped before [`REQUEST_ID_LIFE_MS`] have passed
+//! on the shard's clock: a full table refuses new ids instead. Splits copy the table and merges unite it.
+//!
+//! The records share the session table of the file and of snapshots, under longer keys. A key begins with the
+//! time of execution, so that a checkpoint appends at one place and deletes at another.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::fingerprint::Fingerprint;
+use super::machine::Refusal;
+use super::record::{OutcomeBody, SessionBody};
+use super::session::{Remembered, effect, effect_code};
+
+/// How long a shard remembers a request id, at least.
+pub const REQUEST_ID_LIFE_MS: u64 = 5 * 60 * 1_000;
+/// How many request ids a shard accepts within that time.
+pub const REQUEST_IDS_MAX: usize = 500_000;
+/// Bounds the time that one entry spends on expiry after the shard was idle.
+const EXPIRED_PER_ENTRY_MAX: usize = 4_096;
+const NAME_BYTES: usize = 16;
+
+/// [`NAME_BYTES`] that name the request, then a digest of its content.
+type Id = [u8; 24];
+
+/// The key of a stored record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RequestKey {
+    executed_ms: u64,
+    id: Id,
+}
+
+impl RequestKey {
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        [&self.executed_ms.to_be_bytes()[..], &self.id].concat()
+    }
+
+    fn decode(key: &[u8]) -> Option<Self> {
+        let (time, id) = key.split_first_chunk()?;
+        Some(Self {
+            executed_ms: u64::from_be_bytes(*time),
+            id: id.try_into().ok()?,
+        })
+    }
+}
+
+/// The recently executed requests of a shard.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RequestIds {
+    outcomes: BTreeMap<Id, Remembered>,
+    /// Exactly one key for each outcome.
+    by_age: BTreeSet<RequestKey>,
+    /// Added or removed since the last checkpoint.
+    changed: BTreeSet<RequestKey>,
+}
+
+impl RequestIds {
+    /// The outcome to replay, or `None` if the mutation may be executed. An empty `id` is no id.
+    pub(crate) fn admit(&self, id: &[u8]) -> Result<Option<Remembered>, Refusal> {
+        if id.is_empty() {
+            return Ok(None);
+        }
+        let id = Id::try_from(id).map_err(|_| Refusal::Invalid)?;
+        if let Some(outcome) = self.outcomes.get(&id) {
+            return Ok(Some(*outcome));
+        }
+        let (mut first, mut last) = (id, id);
+        first[NAME_BYTES..].fill(0);
+        last[NAME_BYTES..].fill(u8::MAX);
+        if self.outcomes.range(first..=last).next().is_some() {
+            return Err(Refusal::RequestIdReused);
+        }
+        match self.outcomes.len() < REQUEST_IDS_MAX {
+            true => Ok(None),
+            false => Err(Refusal::TooManyRequestIds),
+        }
+    }
+
+    pub(crate) fn remember(&mut self, id: &[u8], executed_ms: u64, outcome: Remembered) {
+        let Ok(id) = id.try_into() else { return };
+        let key = RequestKey { executed_ms, id };
+        if self.insert(key, outcome) {
+            self.changed.insert(key);
+        }
+    }
+
+    pub(crate) fn expire(&mut self, now_ms: u64) {
+        let is_expired = |key: &RequestKey| now_ms.saturating_sub(key.executed_ms) > REQUEST_ID_LIFE_MS;
+        for _ in 0..EXPIRED_PER_ENTRY_MAX {
+            let Some(key) = self.by_age.first().copied().filter(is_expired) else {
+                return;
+            };
+            self.by_age.remove(&key);
+            self.outcomes.remove(&key.id);
+            self.changed.insert(key);
+        }
+    }
+
+    pub(crate) fn absorb(&mut self, other: &Self) {
+        for key in &other.by_age {
+            self.remember(&key.id, key.executed_ms, other.outcomes[&key.id]);
+        }
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.outcomes.len() as u64
+    }
+
+    /// The records to write at a checkpoint; `None`: to delete.
+    pub(crate) fn take_changed(&mut self) -> Vec<(RequestKey, Option<SessionBody>)> {
+        let changed = std::mem::take(&mut self.changed).into_iter();
+        changed
+            .map(|key| (key, self.by_age.contains(&key).then(|| self.body(&key))))
+            .collect()
+    }
+
+    /// Takes back the keys of a checkpoint that was not written.
+    pub(crate) fn mark_changed(&mut self, keys: impl IntoIterator<Item = RequestKey>) {
+        self.changed.extend(keys);
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, SessionBody)> {
+        self.by_age.iter().map(|key| (key.encode(), self.body(key)))
+    }
+
+    /// Adds a stored record; false if it is malformed.
+    pub(crate) fn restore(&mut self, key: &[u8], body: &SessionBody) -> bool {
+        let (Some(key), [outcome]) = (RequestKey::decode(key), &body.outcomes[..]) else {
+            return false;
+        };
+        let revision = outcome.revision;
+        effect(outcome.kind).is_some_and(|effect| self.insert(key, Remembered { effect, revision }))
+    }
+
+    /// An empty table adds nothing, so that scrubs agree with builds that have none.
+    pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
+        self.by_age.iter().fold(print, |print, key| {
+            let outcome = self.outcomes[&key.id];
+            let print = print.number(key.executed_ms).bytes(&key.id);
+            print
+                .number(effect_code(outcome.effect).into())
+                .number(outcome.revision)
+        })
+    }
+
+    fn insert(&mut self, key: RequestKey, outcome: Remembered) -> bool {
+        let is_new = !self.outcomes.contains_key(&key.id);
+        if is_new {
+            self.outcomes.insert(key.id, outcome);
+            self.by_age.insert(key);
+        }
+        is_new
+    }
+
+    fn body(&self, key: &RequestKey) -> SessionBody {
+        let Remembered { effect, revision } = self.outcomes[&key.id];
+        let outcome = OutcomeBody {
+            kind: effect_code(effect),
+            revision,
+            ..OutcomeBody::default()
+        };
+        SessionBody {
+            outcomes: vec![outcome],
+            ..SessionBody::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::shard::session::Effect;
+
+    fn id(name: usize, content: u8) -> Id {
+        let mut id = [content; 24];
+        id[..NAME_BYTES].copy_from_slice(&(name as u128).to_be_bytes());
+        id
+    }
+
+    fn outcome(revision: u64) -> Remembered {
+        Remembered {
+            effect: Effect::Applied { existed: true },
+            revision,
+        }
+    }
+
+    #[test]
+    fn a_full_table_refuses_new_ids_and_forgets_none() {
+        let full = RequestIds {
+            outcomes: (0..REQUEST_IDS_MAX)
+                .map(|name| (id(name, 0), outcome(1)))
+                .collect(),
+            ..RequestIds::default()
+        };
+        assert_eq!(
+            full.admit(&id(REQUEST_IDS_MAX, 0)),
+            Err(Refusal::TooManyRequestIds)
+        );
+        assert_eq!(full.admit(&id(0, 0)), Ok(Some(outcome(1))));
+        assert_eq!(full.admit(b""), Ok(None));
+        assert_eq!(full.admit(b"short"), Err(Refusal::Invalid));
+    }
+
+    proptest! {
+        #[test]
+        fn an_id_runs_once_in_its_life_across_restarts_and_merges(
+            steps in prop::collection::vec((0..4_usize, 0..2_u8, 0..3_u64, 0..4_u8), 1..60),
+        ) {
+            let (mut table, mut file, mut now_ms) = (RequestIds::default(), BTreeMap::new(), 0);
+            let mut model: BTreeMap<usize, (u8, u64)> = BTreeMap::new();
+            for (name, content, pause, event) in steps {
+                now_ms += pause * REQUEST_ID_LIFE_MS / 4;
+                table.expire(now_ms);
+                model.retain(|_, (_, at_ms)| now_ms <= *at_ms + REQUEST_ID_LIFE_MS);
+                let expected = match model.get(&name) {
+                    None => Ok(None),
+                    Some((first, at_ms)) if *first == content => Ok(Some(outcome(*at_ms))),
+                    Some(_) => Err(Refusal::RequestIdReused),
+                };
+                prop_assert_eq!(table.admit(&id(name, content)), expected);
+                if expected == Ok(None) {
+                    let mut sibling = table.clone();
+                    sibling.remember(&id(name, content), now_ms, outcome(now_ms));
+                    table.absorb(&sibling);
+                    model.insert(name, (content, now_ms));
+                }
+                if event == 0 {
+                    file.extend(table.take_changed());
+                    table = RequestIds::default();
+                    for (key, body) in &file {
+                        prop_assert!(body.iter().all(|body| table.restore(&key.encode(), body)));
+                    }
+                }
+                prop_assert_eq!(table.count(), model.len() as u64);
+            }
+        }
+    }
+}
