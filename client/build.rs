@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         [
             "godwit/v1/kv.proto",
             "godwit/v1/watch.proto",
+            "godwit/v1/overview.proto",
             "godwit/v1/admin.proto",
             "godwit/v1/inspect.proto",
             "godwit/v1/placement.proto",

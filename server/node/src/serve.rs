@@ -18,6 +18,7 @@ use storage::failpoint::{Action, Failpoints, Firing, HostFailpoints};
 use storage::seeded_bug;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -85,6 +86,14 @@ pub enum ServeError {
 
 /// Runs a host until SIGTERM or SIGINT.
 pub async fn run(config: HostConfig) -> Result<(), ServeError> {
+    run_with(config, |_| Routes::default()).await
+}
+
+/// Like [`run`], and also serves `services` on the host's port.
+pub async fn run_with(
+    config: HostConfig,
+    services: impl FnOnce(&host::Host) -> Routes,
+) -> Result<(), ServeError> {
     let _flush = start_tracing(&config)?;
     if let Err(error) = process::raise_open_files_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files");
@@ -129,12 +138,20 @@ pub async fn run(config: HostConfig) -> Result<(), ServeError> {
     let shutdown = CancellationToken::new();
     let env = real_env(&config, &shutdown)?;
     stop_on_signals(shutdown.clone())?;
-    let ran = host::run(config, address.clone(), listener, env, shutdown, |host| {
-        print_address(&address);
-        if let Some(listener) = monitored {
-            host.spawn(monitor::serve(host.clone(), listener));
-        }
-    })
+    let ran = host::run_with(
+        config,
+        address.clone(),
+        listener,
+        env,
+        shutdown,
+        services,
+        |host| {
+            print_address(&address);
+            if let Some(listener) = monitored {
+                host.spawn(monitor::serve(host.clone(), listener));
+            }
+        },
+    )
     .await;
     trace::stop().await;
     Ok(ran?)

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use storage::shard::SweepLimits;
 
 use super::PolicyName;
+use super::console::ConsoleConfig;
 use crate::memory;
 
 const KIB: u64 = 1024;
@@ -69,6 +70,8 @@ pub struct HostConfig {
     pub balancer: BalancerConfig,
     /// Emulated network distance, for demonstrations on one machine.
     pub emulation: EmulationConfig,
+    /// The web console.
+    pub console: ConsoleConfig,
     /// What the host writes about itself.
     pub tracing: TracingConfig,
     /// What monitoring systems are told.
@@ -100,6 +103,7 @@ impl Default for HostConfig {
             profiler: ProfilerConfig::default(),
             balancer: BalancerConfig::default(),
             emulation: EmulationConfig::default(),
+            console: ConsoleConfig::default(),
             tracing: TracingConfig::default(),
             monitoring: MonitoringConfig::default(),
         }

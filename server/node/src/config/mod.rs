@@ -5,11 +5,13 @@
 //! the flags in, so a test can load any combination. A key nobody knows is an error, never ignored,
 //! and every error names the field and where its value came from.
 
+mod console;
 mod host;
 mod load;
 mod policy;
 mod validate;
 
+pub use console::ConsoleConfig;
 pub use host::{
     BalancerConfig, CheckpointConfig, EmulationConfig, HostConfig, Limits, LogConfig, MonitoringConfig,
     ProfilerConfig, RaftTimings, ScrubConfig, ShardsConfig, SnapshotConfig, StorageConfig, TracingConfig,

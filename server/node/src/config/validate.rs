@@ -387,6 +387,9 @@ impl HostConfig {
         if let Some(listen) = &monitoring.listen {
             address(checks, "monitoring.listen", listen, 0);
         }
+        if let Some(listen) = &self.console.listen {
+            address(checks, "console.listen", listen, 0);
+        }
         within(checks, "monitoring.shards_max", monitoring.shards_max, 0..=16_384);
         let connections_max = monitoring.connections_max;
         within(checks, "monitoring.connections_max", connections_max, 1..=1_024);

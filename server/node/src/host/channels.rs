@@ -12,7 +12,7 @@ use crate::control::control_client::ControlClient;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest control message; a shard map of ten thousand shards fits.
-const MESSAGE_BYTES_MAX: usize = 64 << 20;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// Why a call to another host has no answer.
 #[derive(Debug, Clone, thiserror::Error)]

@@ -43,6 +43,7 @@ mod version;
 mod windows;
 
 pub(crate) use accesses::AccessOf;
+pub(crate) use channels::MESSAGE_BYTES_MAX;
 pub use channels::{Channels, ControlError};
 pub(crate) use descriptors::open_files_max;
 pub use folder::{DataFolder, FolderError, Identity};
@@ -53,7 +54,7 @@ pub use propose::ProposeFailure;
 pub(crate) use replicas::Beginning;
 pub use replicas::{LocalShard, ReplicaError};
 pub use restart::CloneError;
-pub use run::{RunError, run};
+pub use run::{RunError, run, run_with};
 pub(crate) use space::adds_data;
 pub(crate) use state::LocalPlacement;
 pub use state::{Host, HostEnv, HostFailure};

@@ -14,6 +14,7 @@ use storage::seeded_bug;
 use storage::shard::RowCache;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 use wire::{CLIENT_STREAM, PEER_STREAM};
@@ -75,9 +76,33 @@ pub async fn run<L: Listener>(
     shutdown: CancellationToken,
     ready: impl FnOnce(&Host),
 ) -> Result<(), RunError> {
+    run_with(
+        config,
+        address,
+        listener,
+        env,
+        shutdown,
+        |_| Routes::default(),
+        ready,
+    )
+    .await
+}
+
+/// Like [`run`], and also serves `services` on the host's port.
+pub async fn run_with<L: Listener>(
+    config: HostConfig,
+    address: String,
+    listener: L,
+    env: HostEnv,
+    shutdown: CancellationToken,
+    services: impl FnOnce(&Host) -> Routes,
+    ready: impl FnOnce(&Host),
+) -> Result<(), RunError> {
     let context = env.raft.context.clone();
     context
-        .scope(run_in_context(config, address, listener, env, shutdown, ready))
+        .scope(run_in_context(
+            config, address, listener, env, shutdown, services, ready,
+        ))
         .await
 }
 
@@ -87,6 +112,7 @@ async fn run_in_context<L: Listener>(
     listener: L,
     env: HostEnv,
     shutdown: CancellationToken,
+    services: impl FnOnce(&Host) -> Routes,
     ready: impl FnOnce(&Host),
 ) -> Result<(), RunError> {
     let (host, log_outcome) = open(config, address, env)?;
@@ -95,7 +121,7 @@ async fn run_in_context<L: Listener>(
         Some(_) => Past::Member,
         None => Past::New,
     };
-    let serving = serve(&host, listener);
+    let serving = serve(&host, listener, services(&host));
     ready(&host);
     let outcome = tokio::select! {
         started = Box::pin(live(&host, past)) => started,
@@ -228,13 +254,14 @@ fn new_identity(folder: &DataFolder, address: &str, env: &HostEnv) -> Result<Ide
 fn serve<L: Listener>(
     host: &Host,
     listener: L,
+    services: Routes,
 ) -> tokio::task::JoinHandle<Result<(), tonic::transport::Error>> {
     let options = AcceptOptions::UNLIMITED;
     host.limit_connections();
     host.spawn(host.clone().budget_descriptors());
     let listener = host.connections().apply(listener);
     let kv = KvService::new(host.clone());
-    let router = service::router(Server::builder(), host, kv.clone());
+    let router = service::router(Server::builder(), host, kv.clone(), services);
     let accepting = host.clone();
     let connections = without_marked(
         incoming(listener, options),

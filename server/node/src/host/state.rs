@@ -257,6 +257,11 @@ impl Host {
         &self.shared.env.failpoints
     }
 
+    /// How this host connects to others.
+    pub fn connector(&self) -> Arc<dyn Connector> {
+        self.shared.env.connector.clone()
+    }
+
     /// Channels to other hosts.
     pub fn channels(&self) -> &Channels {
         &self.shared.channels

@@ -31,6 +31,13 @@ pub(crate) fn checks(host: &Host) -> Vec<Check> {
     ]
 }
 
+impl Host {
+    /// Why the host is not ready, as `/readyz` reports it; `None` if it is ready.
+    pub fn unready_reason(&self) -> Option<String> {
+        checks(self).into_iter().find_map(|check| check.problem)
+    }
+}
+
 fn stopping(host: &Host) -> Option<String> {
     host.stop()
         .is_cancelled()

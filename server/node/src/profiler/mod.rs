@@ -18,6 +18,7 @@ mod report;
 mod sampler;
 mod shard_profile;
 mod top;
+mod totals;
 mod trail;
 mod window_archive;
 
@@ -34,5 +35,6 @@ pub use report::{
 };
 pub use sampler::AccessSampler;
 pub use shard_profile::{HOT_KEYS_MAX, HOT_USERS_MAX};
+pub(crate) use totals::AccessTotals;
 pub use trail::TRAIL_MAX;
 pub use window_archive::{WindowArchive, archived_windows};

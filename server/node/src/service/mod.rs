@@ -6,6 +6,7 @@ mod data;
 mod gate;
 mod inspect;
 mod load;
+mod middleware;
 mod reshape;
 mod usage;
 
@@ -14,8 +15,10 @@ pub(crate) use data::execute::{Lanes, home_in_map};
 pub(crate) use data::kv::KvService;
 pub(crate) use data::reply::{key_value, led_elsewhere, problem, unreadable};
 pub use gate::{Gate, GateLayer};
+use middleware::MiddlewareLayer;
 use raft::PeerService;
 use tonic::Status;
+use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Router;
 use tower::layer::util::{Identity, Stack};
@@ -43,7 +46,12 @@ async fn carry_out<T: Send + 'static>(
 }
 
 /// All services of a host.
-pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router<Stack<GateLayer, Identity>> {
+pub(crate) fn router(
+    server: Server,
+    host: &Host,
+    kv: KvService,
+    extra: Routes,
+) -> Router<Stack<GateLayer, Stack<MiddlewareLayer, Identity>>> {
     server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -51,10 +59,14 @@ pub(crate) fn router(server: Server, host: &Host, kv: KvService) -> Router<Stack
         .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
+        .accept_http1(true)
+        .layer(MiddlewareLayer)
         .layer(GateLayer(host.clone()))
+        .add_routes(extra)
         .add_service(PeerService::server(host.shared.raft.clone()))
         .add_service(control::ControlService::server(host.clone()))
         .add_service(inspect::server(host.clone()))
+        .add_service(admin::overview::server(host.clone()))
         .add_service(admin::rules::server(host.clone()))
         .add_service(kv.server())
         .add_service(data::watch::WatchService::server(host.clone()))

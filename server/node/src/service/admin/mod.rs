@@ -4,6 +4,7 @@ pub(super) mod explain;
 pub(super) mod hosts;
 pub(super) mod limits;
 pub(super) mod models;
+pub(super) mod overview;
 pub(super) mod replica_states;
 pub(super) mod rpc;
 pub(super) mod rules;

@@ -39,7 +39,7 @@ use super::trust;
 use super::windows;
 use crate::config::UnknownPolicy;
 use crate::controller::{BalanceError, middle_key};
-use crate::host::{Host, ProposeFailure, ShardMap, version_of_joiner};
+use crate::host::{Host, MESSAGE_BYTES_MAX, ProposeFailure, ShardMap, version_of_joiner};
 use crate::service::carry_out;
 use crate::variant::name_of;
 
@@ -70,7 +70,8 @@ macro_rules! answer_or_forward {
     };
     ($self:ident, $request:ident, $client:ident::$method:ident) => {
         if $self.host.placement().is_none() {
-            let mut admin = $client::new($self.next_host(&$request)?);
+            let mut admin = $client::new($self.next_host(&$request)?)
+                .max_decoding_message_size($crate::host::MESSAGE_BYTES_MAX);
             let mut passed = passed_on($request);
             passed.set_timeout(FORWARD_TIMEOUT);
             return admin.$method(passed).await;
@@ -549,6 +550,7 @@ impl Admin for AdminService {
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainReply>, Status> {
         let Some(controller) = self.host.controller() else {
             return AdminClient::new(self.leader(&request)?)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .explain(passed_on(request))
                 .await;
         };
@@ -562,6 +564,7 @@ impl Admin for AdminService {
     async fn dry_run(&self, request: Request<DryRunRequest>) -> Result<Response<DryRunReply>, Status> {
         let Some(controller) = self.host.controller() else {
             return AdminClient::new(self.leader(&request)?)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .dry_run(passed_on(request))
                 .await;
         };
@@ -695,6 +698,7 @@ impl Admin for AdminService {
     ) -> Result<Response<SetBalancerReply>, Status> {
         let Some(controller) = self.host.controller() else {
             return AdminClient::new(self.leader(&request)?)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .set_balancer(passed_on(request))
                 .await;
         };
@@ -722,6 +726,7 @@ impl Admin for AdminService {
     ) -> Result<Response<CloseWindowReply>, Status> {
         let Some(controller) = self.host.controller() else {
             return AdminClient::new(self.leader(&request)?)
+                .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .close_window(passed_on(request))
                 .await;
         };
@@ -772,7 +777,7 @@ fn limit(asked: u32) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-fn shard_status(state: &Placement, shard: &placement::Shard) -> ShardStatus {
+pub(super) fn shard_status(state: &Placement, shard: &placement::Shard) -> ShardStatus {
     let role = |role: Role| match role {
         Role::Voter => "voter".to_owned(),
         Role::Standby => "standby".to_owned(),
@@ -809,7 +814,7 @@ fn shard_status(state: &Placement, shard: &placement::Shard) -> ShardStatus {
     }
 }
 
-fn migration_status(migration: &placement::Migration) -> MigrationStatus {
+pub(super) fn migration_status(migration: &placement::Migration) -> MigrationStatus {
     let started_ms = migration
         .steps
         .first()

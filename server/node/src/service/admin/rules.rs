@@ -51,6 +51,7 @@ impl PlacementAdmin for AdminService {
         let Some(controller) = self.host.controller() else {
             let forwarded = async {
                 PlacementAdminClient::new(self.leader(&request)?)
+                    .max_decoding_message_size(crate::host::MESSAGE_BYTES_MAX)
                     .rules(passed_on(request))
                     .await
             };

@@ -19,6 +19,7 @@ use super::fresh::Freshness;
 use super::lane::{Lane, Turn};
 use super::record::{record, record_mutation};
 use super::reply;
+use super::request_ids;
 use super::sessions::Timestamps;
 use super::spread::{Caller, Part};
 use crate::host::{Host, LocalShard, adds_data};
@@ -42,6 +43,7 @@ pub(crate) struct Lanes {
     pub(in crate::service) accesses: crate::service::inspect::AccessCounters,
     pub(super) timestamps: Timestamps,
     turns: Mutex<Turns>,
+    pub(in crate::service) origins: profiler::AccessTotals,
 }
 
 /// How many turns each lane has, by a version of the map.
@@ -206,6 +208,9 @@ async fn commit(
     local: &LocalShard,
     parts: &[Part],
 ) -> Result<Option<Vec<Outcome>>, ProposeError> {
+    if !local.store.is_upgraded() && requests(parts).any(request_ids::has_id) {
+        Box::pin(request_ids::enable(host, local)).await?;
+    }
     let timestamps = &local.lanes.timestamps;
     if requests(parts).all(|request| request.open_session_ms == 0) {
         let batch = batch(local.next_timestamp_ms(host), Vec::new(), parts);

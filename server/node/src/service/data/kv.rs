@@ -1,11 +1,12 @@
 //! The key-value service: the unary call and the shard map. The SDK's stream is served by [`exchange`](super::exchange).
 
+use client::grpc::{TIMEOUT_HEADER, fit_message, parse_timeout};
 use client::proto::kv_server::{Kv, KvServer};
 use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
 use tonic::{Request, Response, Status};
 
 use super::reply;
-use super::spread::{Caller, InFlight};
+use super::spread::{Caller, InFlight, deadline_of};
 use super::unary;
 use crate::host::Host;
 
@@ -66,9 +67,11 @@ pub(in crate::service) fn check_cluster(host: &Host, hello: &Hello) -> Result<()
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn call(&self, request: Request<UnaryRequest>) -> Result<Response<Reply>, Status> {
+        let timeout = request.metadata().get(TIMEOUT_HEADER);
+        let timeout = timeout.and_then(|value| parse_timeout(value.as_bytes()));
         let request = request.into_inner();
         let hello = request.hello.unwrap_or_default();
-        let Some(request) = request.request else {
+        let Some(mut request) = request.request else {
             return Ok(Response::new(reply::error(0, Code::Invalid, "no request")));
         };
         let caller = match self.admit(hello) {
@@ -78,9 +81,14 @@ impl Kv for KvService {
             }
             admitted => admitted?,
         };
-        Ok(Response::new(
-            unary::call(&self.host, &self.in_flight, &caller.into(), request).await,
-        ))
+        if let Some(shorter) = timeout.filter(|timeout| *timeout < deadline_of(&request)) {
+            request.deadline_ms = u32::try_from(shorter.as_millis() + 1).unwrap_or(u32::MAX);
+        }
+        let mut reply = unary::call(&self.host, &self.in_flight, &caller.into(), request).await;
+        if let Some(result) = &mut reply.result {
+            fit_message(result);
+        }
+        Ok(Response::new(reply))
     }
 
     async fn shard_map(&self, request: Request<ShardMapRequest>) -> Result<Response<ShardMapReply>, Status> {

@@ -102,5 +102,6 @@ pub(in crate::service) fn record(
         user,
         bytes: bytes as u64,
     };
+    local.lanes.origins.count(&caller.origin);
     host.record_access(access, request.workload_ms);
 }

@@ -5,13 +5,17 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::proto::request::Op;
 use client::proto::{Code, Reply, Request, UnaryRequest};
+use placement::ShardId;
 use prost::Message;
 
 use super::execute::submit;
 use super::replies::Replies;
 use super::reply;
 use super::spread::{Caller, InFlight, deadline_of, spread};
-use crate::host::Host;
+use crate::host::{Host, MESSAGE_BYTES_MAX};
+
+const NO_KEY: &str = "no key to route by: set shard_id to open a session, or use godwit.store.v1.Store";
+const NO_SESSION: &str = "a write through Kv.Call needs a session; godwit.store.v1.Store needs none";
 
 /// Executes one request that came alone. Without a `gen` this host finds the shard and, if need be, asks its home.
 pub(crate) async fn call(
@@ -22,9 +26,16 @@ pub(crate) async fn call(
 ) -> Reply {
     if request.r#gen == 0 {
         let map = host.map();
-        let key = match routed_key(&request) {
+        if lacks_session(&request) {
+            return reply::error(request.id, Code::Invalid, NO_SESSION);
+        }
+        let named_shard = || {
+            map.route(ShardId(request.shard_id))
+                .map(|route| route.start.clone())
+        };
+        let key = match routed_key(&request).or_else(named_shard) {
             Some(key) => key,
-            None => return reply::error(request.id, Code::Invalid, "no key to route by"),
+            None => return reply::error(request.id, Code::Invalid, NO_KEY),
         };
         let Some(route) = map.shard_of(&key) else {
             return reply::error(request.id, Code::Unavailable, "the cluster has no shards yet");
@@ -35,10 +46,13 @@ pub(crate) async fn call(
             return reply::error(request.id, Code::Invalid, message);
         }
         (request.shard_id, request.r#gen) = (route.shard_id, route.r#gen);
-        if let Op::Mutation(mutation) = request.op.as_mut().expect("a routed request has an operation") {
+        if let Some(Op::Mutation(mutation)) = &mut request.op {
             *mutation = with_generation(mutation, route.r#gen);
         }
+        let received = tokio::time::Instant::now();
         let here = execute_one(host, in_flight, caller, request.clone()).await;
+        let left = deadline_of(&request).saturating_sub(received.elapsed());
+        request.deadline_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
         return match forward_to(&here) {
             Some(address) => forward(host, caller, request, &address).await.unwrap_or(here),
             None => here,
@@ -80,7 +94,8 @@ async fn forward(host: &Host, caller: &Caller, request: Request, address: &str) 
     let is_read = !matches!(request.op, Some(Op::Mutation(_)));
     let id = request.id;
     let channel = host.channels().channel(address).ok()?;
-    let mut kv = client::proto::kv_client::KvClient::new(channel);
+    let mut kv =
+        client::proto::kv_client::KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let call = kv.call(UnaryRequest {
         hello: Some(hello),
         request: Some(request),
@@ -98,6 +113,13 @@ async fn forward(host: &Host, caller: &Caller, request: Request, address: &str) 
             "the shard's home did not answer",
         )),
     }
+}
+
+fn lacks_session(request: &Request) -> bool {
+    let Some(Op::Mutation(encoded)) = &request.op else {
+        return false;
+    };
+    client::proto::Mutation::decode(encoded.clone()).is_ok_and(|mutation| mutation.session == 0)
 }
 
 fn routed_key(request: &Request) -> Option<Bytes> {

@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::time::Duration;
 
 use client::proto::watch_call::Call;
 use client::proto::watch_server::{Watch, WatchServer};
 use client::proto::{Code, WatchCall, WatchFrame, WatchReplies};
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use tonic::{Request, Response, Status, Streaming};
 
 use super::kv::check_cluster;
 use super::reply::problem;
+use super::watch_frames::split;
 use crate::host::Host;
 use crate::watch::{NotStarted, Outbox, Started, replies, start};
 
@@ -50,12 +52,20 @@ impl Watch for WatchService {
         };
         self.host.spawn(watches.run(first.calls, frames));
         let stop = self.host.stop().clone().cancelled_owned();
-        Ok(Response::new(replies(outgoing).take_until(stop).boxed()))
+        let frames = replies(outgoing).take_until(stop);
+        // Every release of the SDK sets this. It accepts large frames, and relies on whole revisions.
+        if hello.sign_of_life_ms > 0 {
+            return Ok(Response::new(frames.boxed()));
+        }
+        let frames = frames.map_ok(|frame| stream::iter(split(frame)).map(Ok));
+        Ok(Response::new(frames.try_flatten().boxed()))
     }
 }
 
 /// So many watches are looked at for those that have ended, and then twice as many as were left.
 const LOOK_AT_MIN: usize = 64;
+/// How often a half-closed stream is checked for running watches.
+const HALF_CLOSED_POLL: Duration = Duration::from_millis(500);
 
 /// The watches of one stream.
 struct Watches {
@@ -74,10 +84,19 @@ impl Watches {
                 frame = frames.message() => frame,
                 () = self.outbox.gone() => return,
             };
-            let Ok(Some(frame)) = frame else {
+            match frame {
+                Ok(Some(frame)) => self.answer(frame.calls).await,
+                Ok(None) => break,
+                Err(_) => return,
+            }
+        }
+        while self.running.values().any(Started::is_running) {
+            if tokio::time::timeout(HALF_CLOSED_POLL, self.outbox.gone())
+                .await
+                .is_ok()
+            {
                 return;
-            };
-            self.answer(frame.calls).await;
+            }
         }
     }
 
