@@ -7,6 +7,7 @@
 
 pub mod cli;
 mod dev;
+mod front_ends;
 mod output;
 pub mod program;
 pub mod serve;

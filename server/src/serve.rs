@@ -5,6 +5,7 @@ use std::io::Write;
 pub use godwit_node::serve::{PeerConnector, ServeError, SystemClock, env_over};
 
 use crate::cli::ServeArgs;
+use crate::front_ends;
 use crate::output::Stdout;
 
 /// Runs a host until SIGTERM or SIGINT.
@@ -19,5 +20,12 @@ pub async fn serve(args: ServeArgs) -> Result<(), ServeError> {
                 source,
             });
     }
-    godwit_node::serve::run(config).await
+    let console = front_ends::bind_console(&config).await?;
+    godwit_node::serve::run_with(config, |host| {
+        if let Some(console) = console {
+            front_ends::start_console(host, console);
+        }
+        godwit_plain::routes(front_ends::plain_backend(host))
+    })
+    .await
 }

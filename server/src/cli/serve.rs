@@ -47,6 +47,9 @@ pub struct ServeArgs {
     /// Zone of each address, for --rtt-matrix (CSV address,zone)
     #[arg(long, value_name = "FILE", requires = "rtt_matrix")]
     pub rtt_addresses: Option<String>,
+    /// Address of the read-only web console [default: none]
+    #[arg(long, value_name = "ADDR")]
+    pub listen_console: Option<String>,
     /// Address of the HTTP endpoint with /metrics, /healthz and /readyz [default: none]
     #[arg(long, value_name = "ADDR")]
     pub listen_metrics: Option<String>,
@@ -81,6 +84,7 @@ impl ServeArgs {
             ("--capacity-bytes", "capacity_bytes", &self.capacity_bytes),
             ("--rtt-matrix", "emulation.rtt_matrix", &self.rtt_matrix),
             ("--rtt-addresses", "emulation.addresses", &self.rtt_addresses),
+            ("--listen-console", "console.listen", &self.listen_console),
             ("--listen-metrics", "monitoring.listen", &self.listen_metrics),
             ("--log-format", "tracing.format", &format),
             ("--log-filter", "tracing.filter", &self.log_filter),

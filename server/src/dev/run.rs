@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use client::proto::{InitRequest, ShardsRequest};
 use client::{AdminClient, Client, ClientConfig};
+use godwit_console::Console;
 use godwit_localcluster::{ClusterError, HostSpec, LocalCluster};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -78,8 +79,11 @@ fn host(args: &DevArgs, number: usize, address: String) -> HostSpec {
 /// Keeps going while any host runs, so that a developer can kill one to try a failover.
 async fn serve(cluster: &LocalCluster, args: &DevArgs, out: &mut dyn Write) -> Result<(), DevError> {
     make_ready(cluster).await?;
+    // In this process, so that it outlives any one host.
+    let (console_url, _console) = Console::start_local(cluster.addresses()).await?;
     let banner = format!(
         "Godwit is ready. Data and logs are in {}. Press Ctrl-C to stop.\n\
+         Console: {console_url}\n\
          To connect from another terminal:\n  export GODWIT_CONNECT={}\n  godwit kv put greeting hello\n",
         args.data_dir.display(),
         cluster.addresses().join(",")

@@ -41,7 +41,7 @@ impl Dev {
         std::fs::read_to_string(&self.output).unwrap()
     }
 
-    async fn line_after(&self, text: &str) -> String {
+    pub(crate) async fn line_after(&self, text: &str) -> String {
         eventually(text, || async {
             let printed = self.printed();
             let rest = printed

@@ -8,6 +8,7 @@ use std::process::Command;
 use super::dev::Dev;
 use super::harness::godwit;
 
+const DOCUMENTED_CONSOLE: &str = "http://127.0.0.1:41873/";
 const DOCUMENTED_ADDRESSES: &str = "127.0.0.1:7420,127.0.0.1:7421,127.0.0.1:7422";
 
 #[tokio::test]
@@ -19,7 +20,10 @@ async fn its_commands_work_as_shown() {
         let printed = if let Some(flags) = command.strip_prefix("godwit dev") {
             drop(dev.take());
             let dev = dev.insert(Dev::start(directory.path(), flags).await);
-            dev.printed().replace(&dev.connect, DOCUMENTED_ADDRESSES)
+            let console = dev.line_after("Console: ").await;
+            dev.printed()
+                .replace(&dev.connect, DOCUMENTED_ADDRESSES)
+                .replace(&console, DOCUMENTED_CONSOLE)
         } else {
             shell(directory.path(), &dev.as_ref().unwrap().connect, command)
         };

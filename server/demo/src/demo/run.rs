@@ -78,6 +78,11 @@ async fn run(args: &DemoArgs, prepared: &Prepared) -> Result<(), DemoError> {
     }
     let program = own_command().map_err(file_error("this program".as_ref()))?;
     let cluster = Cluster::start(&program, prepared, directory, Survive::Zone, &[]).await?;
+    let console = godwit_console::Console::start_local(cluster.hosts.addresses()).await;
+    match &console {
+        Ok((url, _)) => println!("Console: {url}"),
+        Err(error) => eprintln!("godwit: cannot start the console: {error}"),
+    }
     let trial = Trial::load(&cluster, prepared).await?;
     report.details.predictions = prediction::predict(&args.policies(), &cluster, prepared).await?;
     compare(args, &trial, &mut report).await?;

@@ -78,6 +78,7 @@ const COMMON: &[&str] = &[
     "balancer.enabled",
     "balancer.policy",
     "balancer.dead_after_ms",
+    "console.",
     "tracing.format",
     "tracing.filter",
     "monitoring.listen",

@@ -1,0 +1,122 @@
+// The summary, alarms, regions and the matrix of accesses.
+
+import { amount, badge, bytes, count, el, note, percent, shardLink, shares, show, styled, sum, table }
+  from "./dom.js";
+
+const REGION_COLORS = ["#2f7ed8", "#17a589", "#9b59d0", "#d6568f", "#8a9a1b", "#3fb2d6", "#a9744f"];
+const NO_REGION_COLOR = "#8b95a5";
+
+/** Looks up hosts and zones, and gives each region one color throughout the page. */
+export class Topology {
+  constructor(hosts) {
+    this.hosts = new Map(hosts.map((host) => [host.host_id, host]));
+    this.zones = new Map(hosts.map((host) => [host.zone, host.region]));
+    this.regions = [...new Set(hosts.map((host) => host.region))].sort();
+  }
+
+  color(region) {
+    return REGION_COLORS[this.regions.indexOf(region) % REGION_COLORS.length] ?? NO_REGION_COLOR;
+  }
+
+  regionOf(hostId) {
+    return this.hosts.get(hostId)?.region;
+  }
+
+  label(region, text = region) {
+    return el("span.name", styled("span.dot", { background: this.color(region) }), el("bdi", text));
+  }
+
+  hostLabel(id) {
+    const host = this.hosts.get(id);
+    if (!id) return "none";
+    return this.label(host?.region, [`Host ${id} `, el("small", host?.zone)]);
+  }
+}
+
+const isDown = (host) => ["down", "dead"].includes(host.state);
+const isUp = (host) => host.reachable && !isDown(host);
+
+export function health(host) {
+  if (!isUp(host)) return badge("bad", isDown(host) ? host.state : "unreachable");
+  return badge(host.state === "up" ? "good" : "warn", host.state);
+}
+
+export function showCluster(overview, topology) {
+  const { cluster_id, version } = overview.status;
+  show("identity", cluster_id && `cluster ${cluster_id} · version ${version}`);
+  show("summary", summary(overview, topology));
+  show("alarms", alarms(overview));
+  show("hosts", topology.regions.map((name) => region(name, overview, topology)));
+  show("flows", matrix(overview, topology));
+}
+
+function summary({ hosts, shards, flows, status, alarm_count }, topology) {
+  const tile = (title, figure, detail, tone = "") =>
+    el("div.tile", el("small", title), el(`strong.${tone}`, figure), el("small", detail));
+  const up = hosts.filter(isUp).length;
+  const total = sum(flows, "rate");
+  const share = (isLocal) => (total ? percent(sum(flows.filter(isLocal), "rate") / total) : "–");
+  const inZone = share((flow) => flow.zone === topology.hosts.get(flow.host)?.zone);
+  const inRegion = share((flow) => topology.zones.get(flow.zone) === topology.regionOf(flow.host));
+  return [
+    tile("Hosts up", `${up} of ${hosts.length}`, `in ${count(topology.regions.length, "region")}`,
+      up < hosts.length ? "bad" : ""),
+    tile("Shards", shards.total.toLocaleString("en"),
+      shards.degraded ? `${shards.degraded} with a voter missing` : "no voter missing",
+      shards.degraded ? "warn" : ""),
+    tile("Accesses", amount(total), "per second"),
+    tile("Served in the client's region", inRegion, total ? `${inZone} in its zone` : "no accesses"),
+    tile("Migrations", status.migrations_active, "in progress"),
+    tile("Alarms", alarm_count, "on reachable hosts", alarm_count ? "bad" : ""),
+  ];
+}
+
+function alarms({ alarms, alarm_count, shards }) {
+  return [
+    shards.without_quorum > 0 &&
+      el("p.bad", `No majority of voters is reachable for ${count(shards.without_quorum, "shard")}.`),
+    alarms.map((alarm) => el("p.bad",
+      el("strong", alarm.kind),
+      alarm.host_id > 0 && ` · Host ${alarm.host_id}`,
+      alarm.shard_id > 0 && [" · ", shardLink(alarm.shard_id)],
+      ` · ${alarm.detail}`)),
+    alarm_count > alarms.length && el("p.bad", `"godwit admin alarms" lists all ${alarm_count} alarms.`),
+  ];
+}
+
+function region(name, { hosts, flows, status }, topology) {
+  const members = hosts.filter((host) => host.region === name).sort((a, b) => a.zone.localeCompare(b.zone));
+  const sent = sum(flows.filter((flow) => topology.zones.get(flow.zone) === name), "rate");
+  return el("div",
+    el("h3", topology.label(name)),
+    shares([
+      ["Accesses from here", sent / sum(flows, "rate"), topology.color(name)],
+      ["Homes here", sum(members, "homes") / sum(hosts, "homes"), topology.color(name)],
+    ]),
+    members.map((host) => el("div.host",
+      el("div.toolbar", el("span", el("strong", `Host ${host.host_id}`), ` ${host.zone}`), health(host)),
+      el("div.muted", host.address, host.host_id === status.placement_leader && " · controller"),
+      el("div.muted", `${count(host.homes, "home")} · ${count(host.replicas, "replica")}`,
+        host.reachable && ` · ${bytes(host.used_bytes)}`),
+      host.reachable && !host.counted && el("div.warn", "Reports no access counts"))));
+}
+
+/** By region, or by zone if there is one region. A zone without hosts gets a row of its own. */
+function matrix({ flows }, topology) {
+  if (!flows.length) return note("No recent accesses.");
+  const level = topology.regions.length > 1 ? "region" : "zone";
+  const from = (flow) => (level === "region" && topology.zones.get(flow.zone)) || flow.zone;
+  const to = (flow) => topology.hosts.get(flow.host)?.[level];
+  const columns = level === "region" ? topology.regions : [...topology.zones.keys()].sort();
+  const rows = [...new Set(flows.map(from))].sort().map((origin) => [
+    topology.label(level === "region" ? origin : topology.zones.get(origin), origin),
+    ...columns.map((place) => {
+      const rate = sum(flows.filter((flow) => from(flow) === origin && to(flow) === place), "rate");
+      return rate < 0.05 ? el("td.muted", "–") : el(origin === place ? "td.good" : "td.warn", amount(rate));
+    }),
+  ]);
+  return [
+    table(["From \\ served in", ...columns], rows),
+    note(`Green accesses stay in their ${level}. Amber ones cross to another.`),
+  ];
+}

@@ -1,0 +1,73 @@
+// Elements and number formats. Strings only ever become text nodes.
+
+export const byId = (id) => document.getElementById(id);
+
+const present = (children) => children.flat(Infinity).filter((child) => child !== false && child != null);
+
+/** `selector` is a tag with optional classes, as in "span.badge.good". False and null children are skipped. */
+export function el(selector, ...children) {
+  const [tag, ...classes] = selector.split(".");
+  const element = document.createElement(tag);
+  element.classList.add(...classes.filter(Boolean));
+  element.append(...present(children));
+  return element;
+}
+
+export function styled(selector, style) {
+  const element = el(selector);
+  Object.assign(element.style, style);
+  return element;
+}
+
+/** Replaces only the nodes that differ, so that a refresh keeps focus, selection and scroll position. */
+export function show(id, ...children) {
+  patch(byId(id), el("div", children));
+}
+
+function patch(current, wanted) {
+  const children = [...wanted.childNodes];
+  children.forEach((child, index) => {
+    const old = current.childNodes[index];
+    if (!old) current.append(child);
+    else if (old.cloneNode().isEqualNode(child.cloneNode())) patch(old, child);
+    else old.replaceWith(child);
+  });
+  while (current.childNodes.length > children.length) current.lastChild.remove();
+}
+
+export function table(headings, rows) {
+  const cell = (content) => (content instanceof HTMLTableCellElement ? content : el("td", content));
+  return el("table",
+    el("thead", el("tr", headings.map((heading) => el("th", heading)))),
+    el("tbody", rows.map((row) => el("tr", row.map(cell)))));
+}
+
+/** Bars for rows of [label, fraction, color]. */
+export function shares(rows) {
+  return el("div.shares", rows.map(([label, fraction, background]) => [
+    el("span", label),
+    el("div.bar", styled("div", { width: percent(fraction), background })),
+    el("span", percent(fraction)),
+  ]));
+}
+
+export const badge = (tone, ...text) => el(`span.badge.${tone}`, text);
+export const note = (...text) => el("p.muted", text);
+export const link = (href, text) => Object.assign(el("a", text), { href });
+export const shardLink = (id) => (id ? link(`#shard=${id}`, `Shard ${id}`) : "Placement group");
+export const keyRange = ({ start, end }) => `${start || "(first key)"} – ${end || "(last key)"}`;
+
+const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
+export const amount = (number) => compact.format(Math.round(number * 10) / 10 || 0);
+export const count = (number, noun) => `${number.toLocaleString("en")} ${noun}${number === 1 ? "" : "s"}`;
+export const percent = (fraction) => `${Math.round(100 * fraction) || 0}%`;
+export const sum = (items, field) => items.reduce((total, item) => total + item[field], 0);
+export const clock = (ms) => new Date(ms).toLocaleString([], { dateStyle: "short", timeStyle: "medium" });
+
+function scaled(number, units) {
+  const [size, unit] = units.find(([size]) => Math.abs(number) >= size) ?? units.at(-1);
+  return `${Number((number / size).toFixed(Math.abs(number / size) < 10 ? 1 : 0))} ${unit}`;
+}
+
+export const duration = (micros) => scaled(micros, [[36e8, "h"], [6e7, "min"], [1e6, "s"], [1e3, "ms"]]);
+export const bytes = (size) => scaled(size, [[2 ** 40, "TiB"], [2 ** 30, "GiB"], [2 ** 20, "MiB"]]);

@@ -1,0 +1,101 @@
+// Polling, navigation and the staleness banner.
+
+import { showBalancer } from "./balancer.js";
+import { showCluster, Topology } from "./cluster.js";
+import { badge, byId, duration, el, show } from "./dom.js";
+import { HeatMap } from "./heat.js";
+import { showBusiest, showShard } from "./shard.js";
+
+const [REFRESH_MS, TIMEOUT_MS, PLAN_TIMEOUT_MS] = [1000, 5000, 15000];
+const ALL_SHARDS = "0/0";
+
+let zoom = ALL_SHARDS;
+let confirmedAt = null;
+let latestRefresh = 0;
+let plan = { shard: null, reply: null };
+
+const selectedShard = () => location.hash.match(/^#shard=(\d+)$/)?.[1];
+
+const heatMap = new HeatMap((band) => {
+  if (band.count === 1) location.hash = `shard=${band.shard_id}`;
+  else zoomTo(`${band.first}/${band.first + band.count}`);
+});
+
+async function api(path, timeout = TIMEOUT_MS) {
+  const response = await fetch(`api/${path}`, { signal: AbortSignal.timeout(timeout) });
+  if (response.status === 404) return null;
+  if (!response.ok) throw new Error(await response.text());
+  return response.json();
+}
+
+async function refresh() {
+  const [number, id] = [++latestRefresh, selectedShard()];
+  const requests = [api("overview"), api(`heat/${byId("span").value}/${zoom}`), id && api(`shard/${id}`)];
+  try {
+    const [overview, heat, shard] = await Promise.all(requests);
+    if (number !== latestRefresh) return;
+    const topology = new Topology(overview.hosts);
+    showCluster(overview, topology);
+    showBusiest(overview, topology);
+    showBalancer(overview, topology);
+    heatMap.draw(heat, topology);
+    byId("shard").hidden = !id;
+    if (id) showShard(id, shard, plan.shard === id ? plan.reply : null, topology);
+    confirmedAt = overview.age_s === null ? null : Date.now() - overview.age_s * 1000;
+    showFreshness(overview.stale);
+  } catch (error) {
+    showFreshness(`The console does not answer (${error.message}).`);
+  }
+}
+
+/** Separate from `refresh`, because the planner may take seconds. */
+async function refreshPlan() {
+  const shard = selectedShard();
+  if (!shard) return;
+  const reply = await api(`plan/${shard}`, PLAN_TIMEOUT_MS).catch((error) => ({ error: error.message }));
+  plan = { shard, reply };
+}
+
+function showFreshness(problem) {
+  show("freshness", problem ? badge("warn", "Stale") : badge("good", "Live"));
+  byId("stale").hidden = !problem;
+  show("stale", problem && [
+    el("strong", "This data is stale. "), problem,
+    confirmedAt && ` Last confirmed ${duration((Date.now() - confirmedAt) * 1000)} ago.`,
+  ]);
+}
+
+function zoomTo(shards) {
+  zoom = shards;
+  byId("zoom-out").hidden = zoom === ALL_SHARDS;
+  refresh();
+}
+
+/** The UTF-8 bytes of a key in hexadecimal, with \xNN for any byte, as the page prints keys. */
+function keyToHex(text) {
+  const hex = (part) => [...new TextEncoder().encode(part)].map((byte) => byte.toString(16).padStart(2, "0"));
+  return text.split(/\\x([0-9a-f]{2})/i).flatMap((part, index) => (index % 2 ? part : hex(part))).join("");
+}
+
+async function repeat(task) {
+  for (;;) {
+    if (!document.hidden) await task();
+    await new Promise((resolve) => setTimeout(resolve, REFRESH_MS));
+  }
+}
+
+byId("span").onchange = refresh;
+byId("zoom-out").onclick = () => zoomTo(ALL_SHARDS);
+byId("find").onsubmit = async (event) => {
+  event.preventDefault();
+  const query = event.target.elements.query.value;
+  const id = query.match(/^#(\d+)$/)?.[1] ?? await api(`locate/${keyToHex(query)}`);
+  if (id) location.hash = `shard=${id}`;
+};
+document.onvisibilitychange = refresh;
+window.onhashchange = async () => {
+  await refresh();
+  byId("shard").scrollIntoView({ block: "nearest" });
+};
+repeat(refresh);
+repeat(refreshPlan);

@@ -1,0 +1,147 @@
+//! What the console knows: the latest placement state, and rates derived from the hosts' counters.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use client::proto::{AccessCount, PlacementViewReply, UsageReply};
+
+use crate::heat::Heat;
+
+/// The time constant of the moving average behind current rates.
+const SMOOTHING_S: f32 = 5.0;
+/// Lower rates are dropped, in accesses per second.
+const RATE_MIN: f32 = 0.01;
+/// Longer than an idle console's poll that waits for a hanging host.
+const AGE_MAX: Duration = Duration::from_secs(10);
+
+/// One host's answers to a poll.
+pub(crate) struct HostSample {
+    pub(crate) usage: UsageReply,
+    /// `None` if the call failed, as it does at an older release.
+    pub(crate) counts: Option<Vec<AccessCount>>,
+}
+
+/// Accesses to one shard at one host, from one zone.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Flow {
+    pub(crate) shard: u64,
+    pub(crate) host: u64,
+    pub(crate) zone: String,
+}
+
+/// Why the data may be out of date.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stale {
+    #[error("The console is waiting for the cluster's answer.")]
+    Waiting,
+    #[error("No quorum of the placement group answers.")]
+    NoQuorum,
+    #[error("No host returns the placement state ({0}).")]
+    Unreachable(String),
+}
+
+/// Times count from the console's start.
+#[derive(Default)]
+pub(crate) struct State {
+    pub(crate) view: PlacementViewReply,
+    pub(crate) confirmed_at: Option<Duration>,
+    /// The hosts that answered the last poll, by id.
+    pub(crate) hosts: BTreeMap<u64, HostSample>,
+    pub(crate) sampled_at: Duration,
+    /// Accesses per second.
+    pub(crate) rates: BTreeMap<Flow, f32>,
+    pub(crate) heat: Heat,
+    problem: Option<Stale>,
+}
+
+impl State {
+    pub(crate) fn staleness(&self, now: Duration) -> Option<Stale> {
+        let is_old = self
+            .confirmed_at
+            .is_none_or(|at| now.saturating_sub(at) > AGE_MAX);
+        self.problem.clone().or(is_old.then_some(Stale::Waiting))
+    }
+
+    pub(crate) fn update_view(&mut self, now: Duration, view: Result<PlacementViewReply, Stale>) {
+        self.problem = match &view {
+            Ok(view) => (!view.confirmed).then_some(Stale::NoQuorum),
+            Err(problem) => Some(problem.clone()),
+        };
+        let Ok(view) = view else { return };
+        let position =
+            |view: &PlacementViewReply| view.status.as_ref().map(|status| status.placement_applied);
+        if view.confirmed {
+            self.confirmed_at = Some(now);
+        } else if position(&view) < position(&self.view) {
+            return;
+        }
+        // Copies, since slices would keep an old reply in memory.
+        self.heat.reshard(
+            view.shards
+                .iter()
+                .map(|shard| shard.start.to_vec().into())
+                .collect(),
+        );
+        self.view = view;
+    }
+
+    pub(crate) fn update_hosts(&mut self, now: Duration, hosts: BTreeMap<u64, HostSample>) {
+        let elapsed_s = now.saturating_sub(self.sampled_at).as_secs_f32().max(0.001);
+        let decay = (-elapsed_s / SMOOTHING_S).exp();
+        self.rates.retain(|_, rate| {
+            *rate *= decay;
+            *rate >= RATE_MIN
+        });
+        let mut by_shard: BTreeMap<u64, f32> = BTreeMap::new();
+        for (flow, accesses) in hosts
+            .iter()
+            .flat_map(|(id, new)| increases(*id, self.hosts.get(id), new))
+        {
+            *by_shard.entry(flow.shard).or_default() += accesses;
+            *self.rates.entry(flow).or_default() += (1.0 - decay) * accesses / elapsed_s;
+        }
+        if hosts.keys().any(|id| self.hosts.contains_key(id)) {
+            let cells = self
+                .view
+                .shards
+                .iter()
+                .map(|shard| by_shard.remove(&shard.shard_id).unwrap_or(0.0));
+            self.heat
+                .record(now.as_secs(), elapsed_s, &cells.collect::<Vec<_>>());
+        }
+        (self.hosts, self.sampled_at) = (hosts, now);
+    }
+
+    /// Current rates, summed by a property of their flows. `None` leaves a flow out.
+    pub(crate) fn rates_by<'a, K: Ord>(&'a self, key: impl Fn(&'a Flow) -> Option<K>) -> BTreeMap<K, f32> {
+        let mut sums = BTreeMap::new();
+        for (flow, rate) in &self.rates {
+            if let Some(key) = key(flow) {
+                *sums.entry(key).or_default() += rate;
+            }
+        }
+        sums
+    }
+}
+
+/// A host's first sample is only a baseline. A counter that fell was reset with its replica.
+fn increases(host: u64, old: Option<&HostSample>, new: &HostSample) -> Vec<(Flow, f32)> {
+    let (Some(old), Some(new)) = (old.and_then(|old| old.counts.as_ref()), &new.counts) else {
+        return Vec::new();
+    };
+    let old: BTreeMap<_, _> = old
+        .iter()
+        .map(|count| ((count.shard_id, &count.zone), count.accesses))
+        .collect();
+    let increases = new.iter().filter_map(|count| {
+        let before = old.get(&(count.shard_id, &count.zone)).copied().unwrap_or(0);
+        let accesses = count.accesses.checked_sub(before).unwrap_or(count.accesses);
+        let flow = || Flow {
+            shard: count.shard_id,
+            host,
+            zone: count.zone.clone(),
+        };
+        (accesses > 0).then(|| (flow(), accesses as f32))
+    });
+    increases.collect()
+}

@@ -1,0 +1,129 @@
+//! The connection to the cluster, and the deadline of one call.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::grpc::{TIMEOUT_HEADER, parse_timeout};
+use client::{AdminClient, Client, ClientConfig};
+use tokio::sync::OnceCell;
+use tokio::time::{Instant, timeout_at};
+use tonic::{Request, Response, Status};
+
+use crate::error::CallError;
+
+const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
+/// Shards assume that no write is retried for longer.
+const DEADLINE_MAX: Duration = Duration::from_secs(60);
+/// Work ends this long before the deadline at most, so that the caller learns the cause.
+const REPLY_MARGIN_MAX: Duration = Duration::from_millis(50);
+/// Names the application's user, for access statistics.
+const USER_HEADER: &str = "godwit-user";
+
+/// What the services need of the host that they run on.
+pub struct Backend {
+    /// Settings of the SDK client that carries the calls. It connects at the first one.
+    pub client: ClientConfig,
+    /// The largest request, encoded as protobuf.
+    pub request_bytes_max: usize,
+    /// The cluster version from which shards honor request ids.
+    pub request_ids_version: u32,
+    /// Why the host is not ready; `None` if it is.
+    pub unready_reason: Box<dyn Fn() -> Option<String> + Send + Sync>,
+}
+
+/// The state that all calls share.
+#[derive(Clone)]
+pub(crate) struct Proxy {
+    pub(crate) backend: Arc<Backend>,
+    client: Arc<OnceCell<Client>>,
+    has_request_ids: Arc<OnceCell<()>>,
+}
+
+/// One call in progress.
+pub(crate) struct Call {
+    proxy: Proxy,
+    client: Client,
+    deadline: Instant,
+}
+
+impl Proxy {
+    pub(crate) fn new(backend: Backend) -> Self {
+        Self {
+            backend: Arc::new(backend),
+            client: Arc::default(),
+            has_request_ids: Arc::default(),
+        }
+    }
+
+    /// Runs `method` under the request's deadline. Every call, over gRPC or JSON, passes through here.
+    pub(crate) async fn serve<Q, R, F: Future<Output = Result<R, CallError>>>(
+        &self,
+        request: Request<Q>,
+        method: impl FnOnce(Call, Q) -> F,
+    ) -> Result<Response<R>, Status> {
+        let (metadata, _, message) = request.into_parts();
+        let asked = metadata
+            .get(TIMEOUT_HEADER)
+            .and_then(|value| parse_timeout(value.as_bytes()));
+        let timeout = asked.unwrap_or(DEADLINE_DEFAULT).min(DEADLINE_MAX);
+        let deadline = Instant::now() + timeout - (timeout / 20).min(REPLY_MARGIN_MAX);
+        let client = self.connect(deadline).await?;
+        let client = match metadata.get(USER_HEADER).and_then(|user| user.to_str().ok()) {
+            Some(user) => client.with_user(user),
+            None => client.clone(),
+        };
+        let call = Call {
+            proxy: self.clone(),
+            client,
+            deadline,
+        };
+        match method(call, message).await {
+            Ok(response) => Ok(Response::new(response)),
+            // The caller's own deadline has not passed, so it may try another host.
+            Err(error) if error.is_clean_timeout() && asked != Some(timeout) => {
+                Err(Status::unavailable(error.to_string()))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn connect(&self, deadline: Instant) -> Result<&Client, CallError> {
+        let connecting = self.client.get_or_try_init(|| async {
+            match (self.backend.unready_reason)() {
+                Some(reason) => Err(CallError::NotReady(reason)),
+                None => Ok(Client::connect(self.backend.client.clone()).await?),
+            }
+        });
+        timeout_at(deadline, connecting)
+            .await
+            .map_err(|_| CallError::NoShardMap)?
+    }
+}
+
+impl Call {
+    /// A client whose next operation ends by the call's deadline.
+    pub(crate) fn client(&self) -> Client {
+        self.client.with_deadline(self.time_left())
+    }
+
+    pub(crate) fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Fails while a host of an older release, which would ignore a request id, may be in the cluster.
+    pub(crate) async fn require_request_ids(&self) -> Result<(), CallError> {
+        let backend = &self.proxy.backend;
+        let check = || async {
+            let active = AdminClient::new(backend.client.clone())?
+                .rules()
+                .await?
+                .cluster_version;
+            let required = backend.request_ids_version;
+            match active >= required {
+                true => Ok(()),
+                false => Err(CallError::ClusterVersion { active, required }),
+            }
+        };
+        self.proxy.has_request_ids.get_or_try_init(check).await.copied()
+    }
+}

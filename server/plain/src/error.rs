@@ -1,0 +1,123 @@
+//! Errors and their gRPC status codes. A write whose outcome is unknown never maps to `UNAVAILABLE`, which
+//! retry policies repeat.
+
+use bytes::Bytes;
+use client::{AdminError, ConnectError, MutationError, ReadError, WatchError};
+use tonic::{Code, Status};
+
+/// Statuses travel in headers, which clients limit to 8 KiB after percent-encoding.
+const MESSAGE_BYTES_MAX: usize = 1_024;
+const QUOTED_KEY_BYTES_MAX: usize = 64;
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CallError {
+    #[error(transparent)]
+    Invalid(#[from] InvalidRequest),
+    #[error("this host is not ready: {0}")]
+    NotReady(String),
+    #[error("this host has no shard map yet")]
+    NoShardMap,
+    #[error(
+        "request ids need cluster version {required}, and the cluster is at {active}: finish the upgrade"
+    )]
+    ClusterVersion { active: u32, required: u32 },
+    #[error("cannot read the cluster version: {0}")]
+    UnknownVersion(#[from] AdminError),
+    #[error(
+        "transactions over several shards are not supported: this one crosses the shard boundary at {}",
+        quoted(.boundary)
+    )]
+    SeveralShards { boundary: Bytes },
+    #[error("the results have {bytes} bytes, and the limit is {limit}: read fewer keys")]
+    ResultsTooLarge { bytes: usize, limit: usize },
+    #[error("lease {id} has expired, or was not granted for the prefix {}", quoted(.prefix))]
+    NoLease { id: u64, prefix: Bytes },
+    #[error("the shard returned the result of another operation")]
+    UnexpectedResult,
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Read(#[from] ReadError),
+    #[error(transparent)]
+    Write(#[from] MutationError),
+    #[error(transparent)]
+    Watch(#[from] WatchError),
+}
+
+/// What is wrong with a request.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InvalidRequest {
+    #[error("{0} is required")]
+    Missing(&'static str),
+    #[error("{0} is not allowed in an operation of a transaction")]
+    InTransaction(&'static str),
+    #[error("request_id has {bytes} bytes, and the limit is {limit}")]
+    LongRequestId { bytes: usize, limit: usize },
+    #[error("start is after end")]
+    ReversedRange,
+    #[error("prefix, start and end select no key")]
+    EmptyRange,
+    #[error("key cannot be combined with prefix, start or end")]
+    KeyAndRange,
+    #[error("resume_token is not one that a watch returned")]
+    ResumeToken,
+    #[error("relation {0} is unknown")]
+    Relation(i32),
+    #[error("ttl_ms is {ttl_ms}, and must be from 1 to {limit}")]
+    Ttl { ttl_ms: u64, limit: u64 },
+}
+
+impl CallError {
+    /// Whether time ran out, and the operation certainly had no effect.
+    pub(crate) fn is_clean_timeout(&self) -> bool {
+        matches!(
+            self,
+            Self::Read(ReadError::Deadline { .. })
+                | Self::Write(MutationError::Deadline { .. })
+                | Self::Watch(WatchError::Deadline { .. })
+        )
+    }
+
+    fn code(&self) -> Code {
+        use {MutationError as Write, ReadError as Read};
+        match self {
+            _ if self.is_clean_timeout() => Code::DeadlineExceeded,
+            Self::Write(Write::UnknownOutcome { .. }) => Code::DeadlineExceeded,
+            Self::Write(Write::SessionExpired { .. }) => Code::Unknown,
+            Self::Invalid(_)
+            | Self::Read(Read::Invalid { .. } | Read::TooLarge { .. })
+            | Self::Write(Write::Invalid { .. } | Write::TooLarge { .. })
+            | Self::Watch(WatchError::Invalid { .. }) => Code::InvalidArgument,
+            Self::NotReady(_)
+            | Self::NoShardMap
+            | Self::UnknownVersion(_)
+            | Self::Connect(_)
+            | Self::Read(Read::Unavailable { .. })
+            | Self::Write(Write::Unavailable { .. }) => Code::Unavailable,
+            Self::ClusterVersion { .. } | Self::SeveralShards { .. } => Code::FailedPrecondition,
+            Self::NoLease { .. } | Self::Write(Write::NoLease { .. }) => Code::NotFound,
+            Self::ResultsTooLarge { .. } | Self::Write(Write::NoSpace { .. }) => Code::ResourceExhausted,
+            Self::Read(Read::Compacted { .. } | Read::FutureRevision { .. })
+            | Self::Watch(WatchError::Compacted { .. }) => Code::OutOfRange,
+            Self::UnexpectedResult | Self::Read(_) | Self::Write(_) | Self::Watch(_) => Code::Internal,
+        }
+    }
+}
+
+impl From<CallError> for Status {
+    fn from(error: CallError) -> Self {
+        let mut message = error.to_string();
+        message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
+        Self::new(error.code(), message)
+    }
+}
+
+fn quoted(key: &[u8]) -> String {
+    let (shown, rest) = key.split_at(key.len().min(QUOTED_KEY_BYTES_MAX));
+    format!(
+        "\"{}\"{}",
+        shown.escape_ascii(),
+        if rest.is_empty() { "" } else { "..." }
+    )
+}

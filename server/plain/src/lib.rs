@@ -1,0 +1,30 @@
+//! The store for clients without an SDK: `godwit.store.v1.Store` over gRPC and JSON, reflection and health.
+//!
+//! The service is a stateless proxy. It runs each call through one SDK client per host, which supplies
+//! routing, batching, sessions and retries. What must outlive a host is in the shards (request ids, leases) or
+//! with the caller (scan positions, resume tokens), so consecutive calls may go to different hosts.
+//!
+//! This crate knows nothing of a host but its [`Backend`].
+
+mod backend;
+mod error;
+mod health;
+mod json;
+mod kv;
+mod lease;
+mod range;
+mod request_id;
+mod service;
+mod txn;
+mod watch;
+
+pub use backend::Backend;
+pub use service::routes;
+
+#[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
+pub mod proto {
+    //! Generated from `godwit/store/v1/store.proto`.
+    tonic::include_proto!("godwit.store.v1");
+
+    pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("store");
+}

@@ -1,0 +1,50 @@
+//! The keys that a request selects.
+
+use bytes::Bytes;
+use client::KeyRange;
+
+use crate::error::InvalidRequest;
+
+/// Rejects the empty key.
+pub(crate) fn key(key: &Bytes) -> Result<Bytes, InvalidRequest> {
+    match key.is_empty() {
+        true => Err(InvalidRequest::Missing("key")),
+        false => Ok(key.clone()),
+    }
+}
+
+/// The keys that begin with `prefix` and lie in `[start, end)`. An empty argument restricts nothing.
+pub(crate) fn select(prefix: &Bytes, start: &Bytes, end: &Bytes) -> Result<KeyRange, InvalidRequest> {
+    if !end.is_empty() && start > end {
+        return Err(InvalidRequest::ReversedRange);
+    }
+    let mut range = KeyRange::prefix(prefix.clone());
+    range.start = range.start.max(start.clone());
+    if range.end.is_empty() || !end.is_empty() && *end < range.end {
+        range.end = end.clone();
+    }
+    match range.contains(&range.start) {
+        true => Ok(range),
+        false => Err(InvalidRequest::EmptyRange),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn bytes() -> impl Strategy<Value = Bytes> {
+        prop::collection::vec(prop::sample::select(vec![0_u8, 1, 255]), 0..3).prop_map(Bytes::from)
+    }
+
+    proptest! {
+        #[test]
+        fn all_three_conditions_apply(prefix in bytes(), start in bytes(), end in bytes(), key in bytes()) {
+            let expected = key.starts_with(&prefix) && key >= start && (end.is_empty() || key < end);
+            let selected = select(&prefix, &start, &end).is_ok_and(|range| range.contains(&key));
+            prop_assert_eq!(selected, expected);
+        }
+    }
+}

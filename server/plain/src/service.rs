@@ -1,0 +1,100 @@
+//! The services that this crate adds to a host's port.
+
+use std::sync::LazyLock;
+
+use prost_reflect::DescriptorPool;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::health_server::HealthServer;
+use tonic_reflection::server::Builder;
+
+use crate::backend::{Backend, Proxy};
+use crate::proto::store_server::{Store, StoreServer};
+use crate::{json, kv, lease, proto, txn, watch};
+
+/// The public protocols. Those between hosts are not listed.
+const DESCRIPTOR_SETS: [&[u8]; 3] = [
+    proto::FILE_DESCRIPTOR_SET,
+    client::proto::FILE_DESCRIPTOR_SET,
+    tonic_health::pb::FILE_DESCRIPTOR_SET,
+];
+const COMPILED_IN: &str = "the build produces valid descriptors";
+
+pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
+    let mut pool = DescriptorPool::new();
+    for set in DESCRIPTOR_SETS {
+        pool.decode_file_descriptor_set(set).expect(COMPILED_IN);
+    }
+    pool
+});
+
+/// The store over gRPC and JSON, health checks, and both versions of server reflection.
+pub fn routes(backend: Backend) -> Routes {
+    let proxy = Proxy::new(backend);
+    let store = StoreServer::new(proxy.clone()).max_decoding_message_size(proxy.backend.request_bytes_max);
+    let reflection = || {
+        DESCRIPTOR_SETS.into_iter().fold(
+            Builder::configure(),
+            Builder::register_encoded_file_descriptor_set,
+        )
+    };
+    let grpc = Routes::new(store)
+        .add_service(HealthServer::new(proxy.clone()))
+        .add_service(reflection().build_v1().expect(COMPILED_IN))
+        .add_service(reflection().build_v1alpha().expect(COMPILED_IN));
+    let gateway = axum::routing::any(json::serve).with_state(proxy);
+    grpc.into_axum_router()
+        .route("/v1/", gateway.clone())
+        .route("/v1/{*method}", gateway)
+        .into()
+}
+
+type Reply<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Store for Proxy {
+    type WatchStream = watch::Responses;
+
+    async fn get(&self, request: Request<proto::GetRequest>) -> Reply<proto::GetResponse> {
+        self.serve(request, kv::get).await
+    }
+
+    async fn put(&self, request: Request<proto::PutRequest>) -> Reply<proto::PutResponse> {
+        self.serve(request, kv::put).await
+    }
+
+    async fn delete(&self, request: Request<proto::DeleteRequest>) -> Reply<proto::DeleteResponse> {
+        self.serve(request, kv::delete).await
+    }
+
+    async fn scan(&self, request: Request<proto::ScanRequest>) -> Reply<proto::ScanResponse> {
+        self.serve(request, kv::scan).await
+    }
+
+    async fn txn(&self, request: Request<proto::TxnRequest>) -> Reply<proto::TxnResponse> {
+        self.serve(request, txn::txn).await
+    }
+
+    async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<watch::Responses> {
+        self.serve(request, watch::watch).await
+    }
+
+    async fn lease_grant(&self, request: Request<proto::LeaseGrantRequest>) -> Reply<proto::Lease> {
+        self.serve(request, lease::grant).await
+    }
+
+    async fn lease_keep_alive(&self, request: Request<proto::Lease>) -> Reply<proto::LeaseKeepAliveResponse> {
+        self.serve(request, lease::keep_alive).await
+    }
+
+    async fn lease_revoke(&self, request: Request<proto::Lease>) -> Reply<proto::LeaseRevokeResponse> {
+        self.serve(request, lease::revoke).await
+    }
+
+    async fn lease_time_to_live(
+        &self,
+        request: Request<proto::Lease>,
+    ) -> Reply<proto::LeaseTimeToLiveResponse> {
+        self.serve(request, lease::time_to_live).await
+    }
+}

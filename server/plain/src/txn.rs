@@ -1,0 +1,194 @@
+//! Transactions within one shard.
+
+use bytes::Bytes;
+use client::grpc::{MESSAGE_BYTES_MAX, fit_message};
+use client::proto::action::Act;
+use client::proto::action_result::Result as Acted;
+use client::proto::compare::Operand;
+use client::proto::{self as wire, mutation, reply};
+use client::{Client, KeyRange, MutationError};
+use prost::Message;
+
+use crate::backend::Call;
+use crate::error::{CallError, InvalidRequest};
+use crate::proto::compare::{Relation, Target};
+use crate::proto::operation::Kind;
+use crate::proto::operation_result::Kind as ResultKind;
+use crate::proto::{
+    Compare, DeleteRangeResponse, DeleteResponse, GetResponse, Operation, OperationResult, PutResponse,
+    ScanResponse, TxnRequest, TxnResponse,
+};
+use crate::{range, request_id};
+
+pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, CallError> {
+    let transaction = wire::Transaction {
+        compares: request.compare.iter().map(compare).collect::<Result<_, _>>()?,
+        then: request.success.iter().map(action).collect::<Result<_, _>>()?,
+        otherwise: request.failure.iter().map(action).collect::<Result<_, _>>()?,
+    };
+    if transaction.keys().next().is_none() {
+        return Err(InvalidRequest::Missing("a comparison or an operation").into());
+    }
+    let id = request_id::of(&call, &request.request_id, &request).await?;
+    loop {
+        let (revision, result) = execute(&call.client(), &transaction, id.clone()).await?;
+        let list = if result.succeeded {
+            &request.success
+        } else {
+            &request.failure
+        };
+        let is_read_only = list
+            .iter()
+            .all(|op| matches!(op.kind, Some(Kind::Get(_) | Kind::Scan(_))));
+        let results_omitted = result.replayed && !list.is_empty();
+        // The SDK's own retry lost the results. Nothing was changed, so the transaction can run again.
+        if results_omitted && is_read_only && id.is_empty() {
+            continue;
+        }
+        let results = list
+            .iter()
+            .zip(result.results)
+            .map(|(op, acted)| result_of(op, acted, revision));
+        let response = TxnResponse {
+            succeeded: result.succeeded,
+            revision,
+            results: results.collect(),
+            results_omitted,
+        };
+        return match response.encoded_len() {
+            ..=MESSAGE_BYTES_MAX => Ok(response),
+            bytes if is_read_only => Err(CallError::ResultsTooLarge {
+                bytes,
+                limit: MESSAGE_BYTES_MAX,
+            }),
+            _ => Ok(TxnResponse {
+                results: Vec::new(),
+                results_omitted: true,
+                ..response
+            }),
+        };
+    }
+}
+
+async fn execute(
+    client: &Client,
+    transaction: &wire::Transaction,
+    id: Bytes,
+) -> Result<(u64, wire::TransactionResult), CallError> {
+    let executed = client
+        .execute(mutation::Op::Transaction(transaction.clone()), id)
+        .await;
+    // The SDK refreshes its map before it refuses a transaction for this.
+    if let Err(MutationError::Invalid { .. }) = executed
+        && let Some(boundary) = crossed_boundary(client, transaction)
+    {
+        return Err(CallError::SeveralShards { boundary });
+    }
+    let (revision, mut result) = executed?;
+    fit_message(&mut result);
+    match result {
+        reply::Result::Transaction(result) => Ok((revision, result)),
+        _ => Err(CallError::UnexpectedResult),
+    }
+}
+
+fn crossed_boundary(client: &Client, transaction: &wire::Transaction) -> Option<Bytes> {
+    let boundary = client.locate(transaction.keys().min()?).range.end;
+    let crosses = transaction.keys().any(|key| *key >= boundary)
+        || transaction
+            .range_ends()
+            .any(|end| end.is_empty() || *end > boundary);
+    (crosses && !boundary.is_empty()).then_some(boundary)
+}
+
+fn compare(compare: &Compare) -> Result<wire::Compare, InvalidRequest> {
+    let relation = match Relation::try_from(compare.relation) {
+        Ok(Relation::Equal) => wire::Relation::Equal,
+        Ok(Relation::NotEqual) => wire::Relation::NotEqual,
+        Ok(Relation::Greater) => wire::Relation::Greater,
+        Ok(Relation::Less) => wire::Relation::Less,
+        Err(_) => return Err(InvalidRequest::Relation(compare.relation)),
+    };
+    let operand = match compare.target.clone() {
+        Some(Target::Value(value)) => Operand::Value(value),
+        Some(Target::Version(version)) => Operand::Version(version),
+        Some(Target::CreateRevision(revision)) => Operand::CreateRevision(revision),
+        Some(Target::ModRevision(revision)) => Operand::ModRevision(revision),
+        Some(Target::Exists(exists)) => Operand::Exists(exists),
+        Some(Target::Lease(lease)) => Operand::Lease(lease),
+        None => return Err(InvalidRequest::Missing("the target of a comparison")),
+    };
+    Ok(wire::Compare {
+        key: range::key(&compare.key)?,
+        relation: relation.into(),
+        operand: Some(operand),
+    })
+}
+
+fn action(operation: &Operation) -> Result<wire::Action, InvalidRequest> {
+    use InvalidRequest::{InTransaction, Missing};
+    let act = match operation
+        .kind
+        .as_ref()
+        .ok_or(Missing("the kind of an operation"))?
+    {
+        Kind::Get(get) if get.revision > 0 => return Err(InTransaction("revision")),
+        Kind::Put(put) if !put.request_id.is_empty() => return Err(InTransaction("request_id")),
+        Kind::Delete(delete) if !delete.request_id.is_empty() => return Err(InTransaction("request_id")),
+        Kind::Get(get) => Act::Get(wire::Get {
+            key: range::key(&get.key)?,
+            revision: 0,
+        }),
+        Kind::Put(put) => Act::Put(put.to_wire()?),
+        Kind::Delete(delete) => Act::Delete(delete.to_wire()?),
+        Kind::Scan(scan) => {
+            let KeyRange { start, end } = range::select(&scan.prefix, &scan.start, &scan.end)?;
+            Act::Scan(wire::Scan {
+                start,
+                end,
+                limit: scan.limit,
+                ..wire::Scan::default()
+            })
+        }
+        Kind::DeleteRange(keys) => match range::select(&keys.prefix, &keys.start, &keys.end)? {
+            all if all == KeyRange::all() => return Err(Missing("prefix, start or end of delete_range")),
+            KeyRange { start, end } => Act::DeleteRange(wire::DeleteRange { start, end }),
+        },
+    };
+    Ok(wire::Action { act: Some(act) })
+}
+
+fn result_of(operation: &Operation, acted: wire::ActionResult, revision: u64) -> OperationResult {
+    let kind = acted.result.map(|acted| match acted {
+        Acted::Get(found) => ResultKind::Get(GetResponse {
+            pair: found.pair.map(Into::into),
+            revision,
+        }),
+        Acted::Change(change) => {
+            let (existed, previous) = (change.existed, change.previous.map(Into::into));
+            match operation.kind {
+                Some(Kind::Delete(_)) => ResultKind::Delete(DeleteResponse {
+                    revision,
+                    existed,
+                    previous,
+                }),
+                _ => ResultKind::Put(PutResponse {
+                    revision,
+                    existed,
+                    previous,
+                }),
+            }
+        }
+        Acted::Scan(mut page) => {
+            if let Some(Kind::Scan(scan)) = &operation.kind {
+                scan.project(&mut page);
+            }
+            ResultKind::Scan(ScanResponse {
+                pairs: page.pairs.into_iter().map(Into::into).collect(),
+                next: page.next,
+            })
+        }
+        Acted::DeleteRange(range) => ResultKind::DeleteRange(DeleteRangeResponse { deleted: range.keys }),
+    });
+    OperationResult { kind }
+}
