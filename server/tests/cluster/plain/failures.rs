@@ -4,6 +4,7 @@ use client::proto::MergeShardRequest;
 use futures_util::future::join_all;
 use godwit_plain::proto::operation::Kind;
 use godwit_plain::proto::{PutRequest, TxnRequest, WatchRequest};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use tonic::Code;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -19,6 +20,21 @@ fn once(key: &str) -> PutRequest {
         return_previous: true,
         ..put(key, "once")
     }
+}
+
+/// Sends an empty request with a short deadline, which only the server enforces.
+async fn status_at_deadline(address: &str, method: &str) -> Option<Code> {
+    let stream = TokioIo::new(tokio::net::TcpStream::connect(address).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    let request = hyper::Request::post(format!("http://{address}/{method}")).header("grpc-timeout", "100m");
+    let response = sender
+        .send_request(request.body("\0".repeat(5)).unwrap())
+        .await
+        .unwrap();
+    tonic::Status::from_header_map(response.headers()).map(|status| status.code())
 }
 
 #[tokio::test]
@@ -92,6 +108,8 @@ async fn a_request_runs_once_at_any_host_through_a_split_a_merge_and_kills() {
     )
     .await;
     assert_eq!(late.0, 504, "{late:?}");
+    let status = status_at_deadline(&cluster.hosts[survivor].address, "godwit.v1.Admin/Hosts").await;
+    assert_eq!(status, Some(Code::DeadlineExceeded));
     cluster.hosts[home].start("");
     let mut client = store(&cluster, home).await;
     client.put(once("u")).await.unwrap();
