@@ -3,33 +3,39 @@
 import { amount, badge, bytes, count, el, note, percent, shardLink, shares, show, styled, sum, table }
   from "./dom.js";
 
-const REGION_COLORS = ["#2f7ed8", "#17a589", "#9b59d0", "#d6568f", "#8a9a1b", "#3fb2d6", "#a9744f"];
-const NO_REGION_COLOR = "#8b95a5";
+const PLACE_COLORS = ["#2f7ed8", "#17a589", "#9b59d0", "#d6568f", "#8a9a1b", "#3fb2d6", "#a9744f"];
+const NO_PLACE_COLOR = "#8b95a5";
 
-/** Looks up hosts and zones, and gives each region one color throughout the page. */
+/** Groups hosts into places: regions, or zones if there is one region. A place has one color on the page. */
 export class Topology {
   constructor(hosts) {
+    const distinct = (field) => [...new Set(hosts.map((host) => host[field]))].sort();
     this.hosts = new Map(hosts.map((host) => [host.host_id, host]));
     this.zones = new Map(hosts.map((host) => [host.zone, host.region]));
-    this.regions = [...new Set(hosts.map((host) => host.region))].sort();
+    this.regions = distinct("region");
+    this.level = this.regions.length > 1 ? "region" : "zone";
+    this.places = distinct(this.level);
   }
 
-  color(region) {
-    return REGION_COLORS[this.regions.indexOf(region) % REGION_COLORS.length] ?? NO_REGION_COLOR;
+  color(place) {
+    return PLACE_COLORS[this.places.indexOf(place) % PLACE_COLORS.length] ?? NO_PLACE_COLOR;
   }
 
-  regionOf(hostId) {
-    return this.hosts.get(hostId)?.region;
+  placeOf(hostId) {
+    return this.hosts.get(hostId)?.[this.level];
   }
 
-  label(region, text = region) {
-    return el("span.name", styled("span.dot", { background: this.color(region) }), el("bdi", text));
+  /** A zone without hosts is a place of its own. */
+  placeOfZone(zone) {
+    return (this.level === "region" && this.zones.get(zone)) || zone;
+  }
+
+  label(place, text = place) {
+    return el("span.name", styled("span.dot", { background: this.color(place) }), el("bdi", text));
   }
 
   hostLabel(id) {
-    const host = this.hosts.get(id);
-    if (!id) return "none";
-    return this.label(host?.region, [`Host ${id} `, el("small", host?.zone)]);
+    return this.label(this.placeOf(id), [`Host ${id} `, el("small", this.hosts.get(id)?.zone)]);
   }
 }
 
@@ -57,7 +63,7 @@ function summary({ hosts, shards, flows, status, alarm_count }, topology) {
   const total = sum(flows, "rate");
   const share = (isLocal) => (total ? percent(sum(flows.filter(isLocal), "rate") / total) : "–");
   const inZone = share((flow) => flow.zone === topology.hosts.get(flow.host)?.zone);
-  const inRegion = share((flow) => topology.zones.get(flow.zone) === topology.regionOf(flow.host));
+  const inRegion = share((flow) => topology.zones.get(flow.zone) === topology.hosts.get(flow.host)?.region);
   return [
     tile("Hosts up", `${up} of ${hosts.length}`, `in ${count(topology.regions.length, "region")}`,
       up < hosts.length ? "bad" : ""),
@@ -93,23 +99,21 @@ function region(name, { hosts, flows, status }, topology) {
       ["Accesses from here", sent / sum(flows, "rate"), topology.color(name)],
       ["Homes here", sum(members, "homes") / sum(hosts, "homes"), topology.color(name)],
     ]),
-    members.map((host) => el("div.host",
-      el("div.toolbar", el("span", el("strong", `Host ${host.host_id}`), ` ${host.zone}`), health(host)),
+    el("div.members", members.map((host) => el("div.host",
+      el("div.toolbar", el("strong", topology.hostLabel(host.host_id)), health(host)),
       el("div.muted", host.address, host.host_id === status.placement_leader && " · controller"),
       el("div.muted", `${count(host.homes, "home")} · ${count(host.replicas, "replica")}`,
         host.reachable && ` · ${bytes(host.used_bytes)}`),
-      host.reachable && !host.counted && el("div.warn", "Reports no access counts"))));
+      host.reachable && !host.counted && el("div.warn", "Reports no access counts")))));
 }
 
-/** By region, or by zone if there is one region. A zone without hosts gets a row of its own. */
 function matrix({ flows }, topology) {
   if (!flows.length) return note("No recent accesses.");
-  const level = topology.regions.length > 1 ? "region" : "zone";
-  const from = (flow) => (level === "region" && topology.zones.get(flow.zone)) || flow.zone;
-  const to = (flow) => topology.hosts.get(flow.host)?.[level];
-  const columns = level === "region" ? topology.regions : [...topology.zones.keys()].sort();
+  const { level, places: columns } = topology;
+  const from = (flow) => topology.placeOfZone(flow.zone);
+  const to = (flow) => topology.placeOf(flow.host);
   const rows = [...new Set(flows.map(from))].sort().map((origin) => [
-    topology.label(level === "region" ? origin : topology.zones.get(origin), origin),
+    topology.label(origin),
     ...columns.map((place) => {
       const rate = sum(flows.filter((flow) => from(flow) === origin && to(flow) === place), "rate");
       return rate < 0.05 ? el("td.muted", "–") : el(origin === place ? "td.good" : "td.warn", amount(rate));

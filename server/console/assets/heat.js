@@ -1,4 +1,4 @@
-// The heat map: keys from top to bottom, time from left to right, and the homes' regions at the right edge.
+// The heat map: keys from top to bottom, time from left to right, and the homes at the right edge.
 
 import { amount, byId, count, duration, keyRange, show, styled } from "./dom.js";
 
@@ -67,7 +67,7 @@ export class HeatMap {
       let left = LABELS_PX + width + 8;
       for (const [host, homes] of Object.entries(band.homes)) {
         const length = (HOMES_PX - 8) * homes / band.count;
-        pen.fillStyle = topology.color(topology.regionOf(Number(host)));
+        pen.fillStyle = topology.color(topology.placeOf(Number(host)));
         pen.fillRect(left, y(row), length, thickness);
         left += length;
       }

@@ -10,7 +10,7 @@ export function showBusiest({ busiest }, topology) {
   show("busiest", table(["Shard", "First key", "Home", "Per s"], busiest.map((shard) => [
     shardLink(shard.shard_id),
     el("code", shard.start || "(first key)"),
-    topology.label(topology.regionOf(shard.home), shard.home ? `Host ${shard.home}` : "none"),
+    topology.label(topology.placeOf(shard.home), shard.home ? `Host ${shard.home}` : "none"),
     amount(shard.rate),
   ])));
 }
@@ -44,14 +44,14 @@ function origins({ origins }, topology) {
   return shares(origins.map(({ zone, rate }) => [
     [el("bdi", zone), el("small", ` ${amount(rate)}/s`)],
     rate / sum(origins, "rate"),
-    topology.color(topology.zones.get(zone)),
+    topology.color(topology.placeOfZone(zone)),
   ]));
 }
 
 function affinities(scores, topology) {
   if (!scores.length) return note("No scores yet. They follow a window with accesses.");
   return shares(scores.map(({ host_id, score_ppm }) =>
-    [topology.hostLabel(host_id), score_ppm / 1e6, topology.color(topology.regionOf(host_id))]));
+    [topology.hostLabel(host_id), score_ppm / 1e6, topology.color(topology.placeOf(host_id))]));
 }
 
 function forecast(plan) {

@@ -20,7 +20,7 @@ const FLAGS: [&str; 10] = [
     "--disable-component-update",
     "--disable-sync",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
-    "--window-size=1360,1500",
+    "--window-size=1360,1700",
 ];
 
 pub(super) struct Browser {

@@ -8,7 +8,7 @@ use client::proto::{
     AccessCount, AccessCountsReply, AccessCountsRequest, MigrationProgress, MigrationStep, ModelsRequest,
     PlacementViewReply, PlacementViewRequest, StatusRequest,
 };
-use placement::{Migration, Placement};
+use placement::{KeyRange, Migration, Placement};
 use tonic::{Request, Response, Status};
 
 use super::rpc::{AdminService, migration_status, shard_status};
@@ -39,6 +39,7 @@ impl Overview for AdminService {
             hosts: hosts::hosts(state, false),
             shards: state
                 .data_shards()
+                .filter(|shard| shard.range != KeyRange::empty())
                 .map(|shard| shard_status(state, shard))
                 .collect(),
             migrations: migrations(state),
