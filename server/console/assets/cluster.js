@@ -68,7 +68,7 @@ function summary({ hosts, shards, flows, status, alarm_count }, topology) {
     tile("Hosts up", `${up} of ${hosts.length}`, `in ${count(topology.regions.length, "region")}`,
       up < hosts.length ? "bad" : ""),
     tile("Shards", shards.total.toLocaleString("en"),
-      shards.degraded ? `${shards.degraded} with a voter missing` : "no voter missing",
+      shards.degraded ? `${shards.degraded} with a voter missing` : "all voters reachable",
       shards.degraded ? "warn" : ""),
     tile("Accesses", amount(total), "per second"),
     tile("Served in the client's region", inRegion, total ? `${inZone} in its zone` : "no accesses"),

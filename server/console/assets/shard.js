@@ -67,7 +67,7 @@ function explanation(plan, topology) {
   const options = [
     ...plan.homes.map((place) => ({ ...place, what: "Home" })),
     ...plan.replicas.map((place) => ({ ...place, what: "Replica" })),
-  ].sort((a, b) => b.gain_micros - a.gain_micros).slice(0, ALTERNATIVES_MAX);
+  ].slice(0, ALTERNATIVES_MAX);
   const last = plan.trials[0] ?? plan.verdicts[0];
   return [
     plan.moves.map((move) => el("p", `Proposes: ${kindName(move.kind)}`, target(move), `. ${move.reason}`)),
