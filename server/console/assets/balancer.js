@@ -53,15 +53,18 @@ function forecaster(balancer) {
 
 function trackRecord(records) {
   const rows = records.map((record) => [
-    [record.policy, el("div.muted", record.origin), record.distrusted_since_ms > 0 && badge("bad", "suspended")],
+    [record.policy, el("div.muted", record.origin),
+      record.distrusted_since_ms > 0 && badge("bad", "suspended")],
     [record.moves, record.shadows > 0 && el("div.muted", `${record.shadows} simulated`)],
     duration(record.predicted_micros),
     [duration(record.measured_micros),
-      record.predicted_micros > 0 && el("div.muted", percent(record.measured_micros / record.predicted_micros))],
+      record.predicted_micros > 0 &&
+        el("div.muted", percent(record.measured_micros / record.predicted_micros))],
   ]);
   return [
     el("h3", "Latency saved ", el("small", "summed over accesses")),
-    rows.length ? table(["Policy", "Moves", "Predicted", "Measured"], rows) : note("No move was measured yet."),
+    rows.length ? table(["Policy", "Moves", "Predicted", "Measured"], rows)
+      : note("No move was measured yet."),
   ];
 }
 

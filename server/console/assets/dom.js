@@ -4,7 +4,7 @@ export const byId = (id) => document.getElementById(id);
 
 const present = (children) => children.flat(Infinity).filter((child) => child !== false && child != null);
 
-/** `selector` is a tag with optional classes, as in "span.badge.good". False and null children are skipped. */
+/** `selector` is a tag with optional classes, as in "span.badge.good". Skips false and null children. */
 export function el(selector, ...children) {
   const [tag, ...classes] = selector.split(".");
   const element = document.createElement(tag);

@@ -11,7 +11,8 @@ const HINT = "Click a row to open it. Gray columns were not observed.";
 function color(fraction) {
   const position = Math.sqrt(fraction) * (RAMP.length - 1);
   const low = Math.min(Math.floor(position), RAMP.length - 2);
-  return `rgb(${RAMP[low].map((from, i) => Math.round(from + (RAMP[low + 1][i] - from) * (position - low)))})`;
+  const mix = (from, i) => Math.round(from + (RAMP[low + 1][i] - from) * (position - low));
+  return `rgb(${RAMP[low].map(mix)})`;
 }
 
 export class HeatMap {

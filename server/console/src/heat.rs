@@ -1,7 +1,7 @@
 //! Access rates by shard over time, at several resolutions, in bounded memory.
 //!
-//! Every column has one cell for each current shard. When boundaries change, history is redistributed: a merge
-//! adds cells, and a split divides one equally.
+//! Every column has one cell for each current shard. When boundaries change, history is redistributed:
+//! a merge adds cells, and a split divides one equally.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -85,8 +85,8 @@ impl Console {
         format!("http://{}/", self.address)
     }
 
-    /// Serves the cluster that `hosts` belong to, until the future is dropped. Browsers may address the console
-    /// by IP address, as `localhost`, or by one of `allowed_names`.
+    /// Serves the cluster that `hosts` belong to, until the future is dropped. Browsers may address the
+    /// console by IP address, as `localhost`, or by one of `allowed_names`.
     pub async fn serve(self, hosts: Vec<String>, allowed_names: Vec<String>) {
         let site = Arc::new(Site {
             access: Access::new(&allowed_names),

@@ -42,7 +42,7 @@ pub(crate) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<Leas
             prefix: request.prefix,
         },
     );
-    // Each shard is offered the whole prefix: it executes a request id once, even if it was merged from two parts.
+    // Each shard is offered the whole prefix: it executes a request id once, even after a merge.
     let KeyRange { start, end } = KeyRange::prefix(lease.prefix.clone());
     let keys = &KeyRun { start, end };
     on_each_shard(call, &lease, |part| async move {

@@ -102,7 +102,7 @@ async fn forwarded_calls(kv: KvClient<Channel>, shard_id: u64) {
     )
     .await;
     assert!(matches!(opened, reply::Result::Mutation(_)), "{opened:?}");
-    // Gets cannot be cut short, so this client raises its limit. The forwarding host must not have a lower one.
+    // Gets cannot be cut short, so this client raises its limit. The forwarding host must do so too.
     let get = |key: &&'static str| wire::Action {
         act: Some(wire::action::Act::Get(wire::Get {
             key: (*key).into(),
