@@ -113,7 +113,7 @@ impl Placement {
     }
 
     fn check_ranges(&self) -> Check {
-        let mut ranges: Vec<_> = self.data_shards().map(|shard| &shard.range).collect();
+        let mut ranges: Vec<_> = self.native_shards().map(|shard| &shard.range).collect();
         ranges.sort();
         let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else {
             return Ok(());

@@ -321,6 +321,13 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Creates, changes or drops a keyspace.
+    ChangeKeyspace {
+        /// What changes.
+        change: crate::KeyspaceChange,
+        /// Mechanism time.
+        now_ms: u64,
+    },
     /// Several commands in one entry, applied in order. Each is accepted or refused by itself.
     Batch(Vec<Command>),
     /// Pauses or resumes origins, or changes single limits. What is under way goes on.
@@ -348,6 +355,7 @@ impl Command {
             RaiseVersion { now_ms, .. }
             | RewindClock { now_ms, .. }
             | ChangeRules { now_ms, .. }
+            | ChangeKeyspace { now_ms, .. }
             | JoinHost { now_ms, .. }
             | SetHostState { now_ms, .. }
             | SetAdmission { now_ms, .. }

@@ -85,13 +85,19 @@ impl Placement {
     }
 
     /// The rule of a shard. The placement group is spread over regions under any goal.
-    pub fn rule_of(&self, shard: &Shard) -> ShardRule<'_> {
+    pub fn rule_of<'a>(&'a self, shard: &'a Shard) -> ShardRule<'a> {
         match shard.id.is_placement() {
             true => ShardRule {
                 survive: Some(Survival::Region),
                 ..ShardRule::default()
             },
-            false => self.intent.rule_at(&shard.range.start),
+            false => {
+                let rule = self.intent.rule_at(&shard.range.start);
+                shard
+                    .keyspace
+                    .as_ref()
+                    .map_or(rule, |keyspace| keyspace.rule(rule))
+            }
         }
     }
 

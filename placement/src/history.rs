@@ -99,6 +99,8 @@ pub enum EventKind {
     VersionRaised,
     /// The log's time was set back.
     ClockRewound,
+    /// A keyspace was created, changed or dropped.
+    KeyspaceChanged,
 }
 
 /// One event.

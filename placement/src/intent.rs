@@ -201,7 +201,7 @@ impl RulesChange {
 }
 
 impl PrefixRule {
-    fn validate(&self) -> Result<(), RulesError> {
+    pub(crate) fn validate(&self) -> Result<(), RulesError> {
         let mut names = self.regions.iter().chain(&self.home);
         if self.prefix.len() > PREFIX_BYTES_MAX {
             Err(RulesError::PrefixLength(self.prefix.len()))

@@ -34,6 +34,7 @@ mod history;
 mod hours;
 mod ids;
 mod intent;
+mod keyspace;
 mod migration;
 mod model;
 mod models;
@@ -57,6 +58,7 @@ pub use history::{Dropped, EVENTS_MAX, EventKind, History, HistoryEvent, History
 pub use hours::{DAY_MINUTES, HOURS_MAX, Hours, HoursChange, Weekday};
 pub use ids::{ControllerTerm, HostId, MigrationId, Region, ReplicaId, ShardId, WindowId, Zone};
 pub use intent::{Intent, PrefixRule, RulesChange, RulesError, Survival};
+pub use keyspace::{Keyspace, KeyspaceChange, KeyspaceError};
 pub use migration::{
     AbortReason, Evidence, LagSample, MergePlan, Migration, MigrationKind, MigrationState, Placed, Proposal,
     ProposalKind, Reasons, STEPS_MAX, SplitPlan, Step,

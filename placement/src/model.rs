@@ -220,6 +220,9 @@ pub struct Shard {
     /// By replica that a split made: what it comes from. A host that was lost then may be back without it at any time.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub predecessors: BTreeMap<ReplicaId, Predecessor>,
+    /// The keyspace that it is, if it is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keyspace: Option<Box<crate::Keyspace>>,
 }
 
 /// The range that a shard's log began with: a replica that is sent the log from its beginning must begin with it, too, or

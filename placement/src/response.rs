@@ -309,6 +309,9 @@ pub enum Refusal {
     /// The change of rules is invalid.
     #[error("{0}")]
     InvalidRules(RulesError),
+    /// The change of a keyspace is invalid.
+    #[error("{0}")]
+    Keyspace(crate::KeyspaceError),
     /// A prefix rule excludes the host.
     #[error("a prefix rule does not allow the shard in the region of host {0}")]
     RegionForbidden(HostId),

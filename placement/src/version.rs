@@ -23,8 +23,10 @@ impl ClusterVersion {
     pub const STANDBYS: Self = Self(2);
     /// Session eviction, logged lease ages, skipped revisions, a rewindable clock and pruned tombstones.
     pub const SHARD_RULES: Self = Self(3);
+    /// Keyspaces.
+    pub const KEYSPACES: Self = Self(4);
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self::SHARD_RULES;
+    pub const LATEST: Self = Self::KEYSPACES;
 }
 
 impl Default for ClusterVersion {
@@ -64,6 +66,7 @@ impl Command {
                 ClusterVersion::STANDBYS
             }
             Command::RewindClock { .. } => ClusterVersion::SHARD_RULES,
+            Command::ChangeKeyspace { .. } => ClusterVersion::KEYSPACES,
             _ => ClusterVersion::FIRST,
         }
     }

@@ -101,6 +101,7 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
             Ok(verbs::kv(&cli.connect, args, &mut io::stdout()).await?)
         }
         Command::Kv(args) => Ok(verbs::kv(&cli.connect, args, &mut out).await?),
+        Command::Keyspace(args) => Ok(verbs::keyspace(&cli.connect, args, &mut out).await?),
         Command::Admin(args) => Ok(verbs::admin(&cli.connect, args, &mut out).await?),
         Command::Top(args) => Ok(verbs::top(&cli.connect, &args, &mut out).await?),
         Command::Backup(args) => Ok(verbs::backup(&cli.connect, args, &mut out).await?),

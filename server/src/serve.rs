@@ -21,11 +21,12 @@ pub async fn serve(args: ServeArgs) -> Result<(), ServeError> {
             });
     }
     let console = front_ends::bind_console(&config).await?;
-    godwit_node::serve::run_with(config, |host| {
+    let listeners = godwit_etcd::Listeners::bind(&config.etcd).await?;
+    Box::pin(godwit_node::serve::run(config, |host| {
         if let Some(console) = console {
             front_ends::start_console(host, console);
         }
-        godwit_plain::routes(front_ends::plain_backend(host))
-    })
+        listeners.start(host, godwit_plain::routes(front_ends::plain_backend(host)))
+    }))
     .await
 }

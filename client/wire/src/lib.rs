@@ -19,3 +19,5 @@ pub use pulse::{Pulse, silence};
 pub const PEER_STREAM: u8 = 1;
 /// The first byte of a client's stream.
 pub const CLIENT_STREAM: u8 = 2;
+/// The first byte of a stream on which a host forwards requests for keyspaces.
+pub const KEYSPACE_STREAM: u8 = 4;

@@ -24,6 +24,9 @@ impl Placement {
         if shard.id.is_placement() || next.is_placement() {
             return Err(Refusal::Invalid("the placement group has no range".to_owned()));
         }
+        if shard.keyspace.is_some() || other.keyspace.is_some() {
+            return Err(crate::KeyspaceError::Indivisible.into());
+        }
         if shard.range.end.as_ref() != Some(&other.range.start) {
             let text = format!("{next} does not begin where {} ends", shard.id);
             return Err(Refusal::Invalid(text));

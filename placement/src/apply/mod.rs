@@ -9,6 +9,7 @@ mod clock;
 mod effects;
 mod hosts;
 mod intent;
+mod keyspaces;
 mod merges;
 mod models;
 mod propose;
@@ -89,6 +90,7 @@ impl Placement {
                 let origin = Origin::Manual;
                 self.change_rules(stamp, &change, &Cause { origin, reason })
             }
+            Command::ChangeKeyspace { change, .. } => self.change_keyspace(stamp, change),
             Command::Bootstrap(bootstrap) => self.bootstrap(stamp, bootstrap),
             Command::JoinHost { host_id, host, .. } => self.join_host(stamp, host_id, host),
             Command::SetHostState { host, state, .. } => self.set_host_state(stamp, host, state),

@@ -38,6 +38,7 @@ impl Shard {
             changes_total: 0,
             first: None,
             predecessors: BTreeMap::new(),
+            keyspace: None,
         }
     }
 }

@@ -16,6 +16,9 @@ impl Placement {
         if shard.id.is_placement() {
             return Err(Refusal::Invalid("the placement group has no range".to_owned()));
         }
+        if shard.keyspace.is_some() {
+            return Err(crate::KeyspaceError::Indivisible.into());
+        }
         if at <= shard.range.start.as_slice() || !shard.range.contains(at) {
             return Err(Refusal::Invalid(
                 "a split key lies within the shard's range, and is not its first key".to_owned(),

@@ -27,11 +27,11 @@ pub enum Unmet {
 /// The shards by the rule that they cannot meet. Empty until an operator has set a rule.
 pub fn unmet_rules(placement: &Placement) -> BTreeMap<Unmet, Vec<ShardId>> {
     let mut unmet: BTreeMap<Unmet, Vec<ShardId>> = BTreeMap::new();
-    if placement.intent().changed_ms().is_none() {
-        return unmet;
-    }
+    let has_rule = |shard: &&Shard| {
+        placement.intent().changed_ms().is_some() || placement.rule_of(shard) != crate::ShardRule::default()
+    };
     let loads = placement.replica_counts();
-    for shard in placement.data_shards() {
+    for shard in placement.data_shards().filter(has_rule) {
         let active = shard.active.and_then(|id| placement.migration(id));
         let is_mended = active.is_some_and(|active| !active.origin.is_speculative())
             || need(placement, shard, &loads)

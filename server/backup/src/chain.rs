@@ -65,6 +65,11 @@ impl Backup {
 }
 
 impl Chain {
+    /// Its last backup.
+    pub fn latest(&self) -> &Backup {
+        self.backups().last().expect("a chain is not empty")
+    }
+
     /// Reads the folders' manifests, and makes sure that each goes on from the one before it.
     pub fn open(folders: &[PathBuf]) -> Result<Self, ChainError> {
         let backups = folders.iter().map(|folder| Backup::open(folder));

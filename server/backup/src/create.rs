@@ -148,6 +148,16 @@ pub enum CreateError {
 
 /// Makes a backup: when this ends without an error, all of it is durable.
 pub async fn create(source: &Source, order: Order, progress: Progress<'_>) -> Result<Manifest, CreateError> {
+    create_with(source, order, progress, std::future::ready(Ok(Vec::new()))).await
+}
+
+/// Like [`create`]. `keyspaces` runs after the shards, and writes and syncs its files in the same directory.
+pub async fn create_with<E: From<CreateError>>(
+    source: &Source,
+    order: Order,
+    progress: Progress<'_>,
+    keyspaces: impl Future<Output = Result<Vec<crate::KeyspaceFile>, E>>,
+) -> Result<Manifest, E> {
     let base = order.base.as_ref().map(|base| &base.manifest);
     if let Some(base) = base {
         check_base(source, base)?;
@@ -171,6 +181,7 @@ pub async fn create(source: &Source, order: Order, progress: Progress<'_>) -> Re
     let base = base.map(Manifest::as_base);
     let mut manifest = Manifest::new(order.id, source.cluster_id.clone(), order.begun_ms, base);
     manifest.shards = shards.concat();
+    manifest.keyspaces = keyspaces.await?;
     let written = manifest.write(&order.folder);
     let written = written.map_err(|source| failed(&order.folder, source))?;
     let parent = order

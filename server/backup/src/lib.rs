@@ -15,6 +15,7 @@ mod chain;
 mod changes;
 mod create;
 mod format;
+mod keyspace;
 mod manifest;
 mod merge;
 mod restore;
@@ -22,8 +23,9 @@ mod revisions;
 mod verify;
 
 pub use chain::{Backup, Chain, ChainError};
-pub use create::{CreateError, Order, Source, create};
+pub use create::{CreateError, Order, Source, create, create_with};
 pub use format::FormatError;
+pub use keyspace::KeyspaceFile;
 pub use manifest::{Base, Manifest, ManifestError, Run, Shard};
 pub use merge::{Merged, ReadRunError};
 pub use restore::{RestoreError, RestoreOptions, Restored, restore};

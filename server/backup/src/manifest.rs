@@ -39,6 +39,9 @@ pub struct Manifest {
     pub base: Option<Base>,
     /// In key order, covering all keys.
     pub shards: Vec<Shard>,
+    /// Each complete, also in an incremental backup.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub keyspaces: Vec<crate::KeyspaceFile>,
     /// CRC-32C of this document with 0 here.
     pub checksum: u32,
 }
@@ -142,6 +145,7 @@ impl Manifest {
             begun_ms,
             base,
             shards: Vec::new(),
+            keyspaces: Vec::new(),
             checksum: 0,
         }
     }
@@ -208,6 +212,7 @@ impl Manifest {
         [NAME]
             .into_iter()
             .chain(self.shards.iter().map(|shard| &*shard.file))
+            .chain(self.keyspaces.iter().map(|keyspace| &*keyspace.file))
     }
 
     /// Whether the shards are in key order and cover all keys.

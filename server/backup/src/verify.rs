@@ -118,8 +118,13 @@ fn check_folder(backup: &Backup, found: &mut Found) {
             found.add(format!("{} {fault}", path.display()));
         }
     }
+    for keyspace in &manifest.keyspaces {
+        if let Err(fault) = keyspace.check(&backup.folder) {
+            found.add(format!("{folder}: {}: {fault}", keyspace.file));
+        }
+    }
     let expected: BTreeSet<&str> = manifest.names().collect();
-    if expected.len() != manifest.shards.len() + 1 {
+    if expected.len() != manifest.names().count() {
         found.add(format!("{folder}: two shards have one file"));
     }
     for name in found.note(names(&backup.folder)).unwrap_or_default() {

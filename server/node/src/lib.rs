@@ -11,6 +11,7 @@ mod background;
 pub mod config;
 pub mod controller;
 pub mod host;
+pub mod keyspace;
 mod log_filter;
 mod log_writer;
 pub mod machine;

@@ -18,7 +18,6 @@ use storage::failpoint::{Action, Failpoints, Firing, HostFailpoints};
 use storage::seeded_bug;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -85,14 +84,9 @@ pub enum ServeError {
 }
 
 /// Runs a host until SIGTERM or SIGINT.
-pub async fn run(config: HostConfig) -> Result<(), ServeError> {
-    run_with(config, |_| Routes::default()).await
-}
-
-/// Like [`run`], and also serves `services` on the host's port.
-pub async fn run_with(
+pub async fn run(
     config: HostConfig,
-    services: impl FnOnce(&host::Host) -> Routes,
+    front_end: impl FnOnce(&host::Host) -> crate::keyspace::FrontEnd,
 ) -> Result<(), ServeError> {
     let _flush = start_tracing(&config)?;
     if let Err(error) = process::raise_open_files_limit() {
@@ -138,20 +132,13 @@ pub async fn run_with(
     let shutdown = CancellationToken::new();
     let env = real_env(&config, &shutdown)?;
     stop_on_signals(shutdown.clone())?;
-    let ran = host::run_with(
-        config,
-        address.clone(),
-        listener,
-        env,
-        shutdown,
-        services,
-        |host| {
-            print_address(&address);
-            if let Some(listener) = monitored {
-                host.spawn(monitor::serve(host.clone(), listener));
-            }
-        },
-    )
+    let ran = host::run_with(config, address.clone(), listener, env, shutdown, |host| {
+        print_address(&address);
+        if let Some(listener) = monitored {
+            host.spawn(monitor::serve(host.clone(), listener));
+        }
+        front_end(host)
+    })
     .await;
     trace::stop().await;
     Ok(ran?)
@@ -184,7 +171,8 @@ fn check_balancer_files(config: &HostConfig) -> Result<(), ServeError> {
     Ok(())
 }
 
-async fn listen(address: &str) -> Result<TcpListener, ServeError> {
+/// Binds a listener.
+pub async fn listen(address: &str) -> Result<TcpListener, ServeError> {
     let bound = TcpListener::bind(address).await;
     bound.map_err(|source| ServeError::Listen {
         address: address.to_owned(),

@@ -53,7 +53,8 @@ pub struct BackupVerifyArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "Revisions, versions and leases are not restored. Keys that were attached to a lease \
-                  become permanent, unless --skip-leased omits them."
+                  become permanent, unless --skip-leased omits them. Keyspaces keep all three, continue at a higher \
+                  revision, and are replaced as a whole."
 )]
 pub struct BackupRestoreArgs {
     /// A full backup, followed by its incremental backups in order

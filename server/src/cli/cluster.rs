@@ -50,6 +50,8 @@ pub enum Command {
     Kv(KvArgs),
     /// Run a command while holding a cluster-wide lock
     Lock(super::LockArgs),
+    /// Manage keyspaces: independent stores for etcd's clients
+    Keyspace(super::KeyspaceArgs),
     /// Inspect a cluster and move shards
     Admin(AdminArgs),
     /// Show a live view of hosts, load by zone, homes, migrations and latency

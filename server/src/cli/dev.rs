@@ -22,6 +22,10 @@ pub struct DevArgs {
     /// First of the consecutive ports of a new cluster; 0 picks free ones [default: 7420]
     #[arg(long)]
     pub port: Option<u16>,
+    /// Serve etcd's v3 API here, for the keyspace NAME or else `default`; further hosts take the next ports;
+    /// may be repeated
+    #[arg(long, value_name = "[NAME=]ADDR", value_delimiter = ',')]
+    pub listen_etcd: Vec<String>,
     /// Change a setting on every host, as with `godwit serve`; may be repeated
     #[arg(long = "set", value_name = "FIELD=VALUE", value_parser = parse_assignment)]
     pub assignments: Vec<(String, String)>,

@@ -10,6 +10,7 @@ mod demo;
 mod dev;
 mod encoding;
 mod host_names;
+mod keyspace;
 mod kv;
 mod model;
 mod moment;
@@ -33,6 +34,7 @@ pub use dev::DevArgs;
 pub(crate) use encoding::from_hex;
 pub use encoding::{Encoding, EncodingError};
 pub(crate) use host_names::HostNames;
+pub use keyspace::{KeyspaceArgs, KeyspaceImportArgs, KeyspaceSettings, KeyspaceVerb};
 pub use kv::{
     CasArgs, CasExpect, CompactArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs, LeaseOf,
     LeaseVerb, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,

@@ -53,6 +53,9 @@ pub struct ServeArgs {
     /// Address of the HTTP endpoint with /metrics, /healthz and /readyz [default: none]
     #[arg(long, value_name = "ADDR")]
     pub listen_metrics: Option<String>,
+    /// Serve etcd's v3 API here, for the keyspace NAME or else `default`; may be repeated
+    #[arg(long, value_name = "[NAME=]ADDR", value_delimiter = ',')]
+    pub listen_etcd: Vec<String>,
     /// Log format
     #[arg(long, value_name = "FORMAT", value_enum)]
     pub log_format: Option<TracingFormat>,
@@ -74,6 +77,7 @@ impl ServeArgs {
             TracingFormat::Text => "text".to_owned(),
             TracingFormat::Json => "json".to_owned(),
         });
+        let listen_etcd = (!self.listen_etcd.is_empty()).then(|| self.listen_etcd.join(","));
         let named = [
             ("--data-dir", "data_dir", &self.data_dir),
             ("--listen", "listen", &self.listen),
@@ -86,6 +90,7 @@ impl ServeArgs {
             ("--rtt-addresses", "emulation.addresses", &self.rtt_addresses),
             ("--listen-console", "console.listen", &self.listen_console),
             ("--listen-metrics", "monitoring.listen", &self.listen_metrics),
+            ("--listen-etcd", "etcd.listen", &listen_etcd),
             ("--log-format", "tracing.format", &format),
             ("--log-filter", "tracing.filter", &self.log_filter),
         ];

@@ -9,6 +9,8 @@ use crate::serve::ServeError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevError {
+    #[error("cannot listen on {address}: {source}. Choose another address with --listen-etcd")]
+    EtcdListen { address: String, source: std::io::Error },
     #[error("{}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
     #[error("{} is not empty and was not created by `godwit dev`; choose another --data-dir", .0.display())]

@@ -1,6 +1,7 @@
 //! `godwit dev`: a local cluster for development, which keeps its data between runs.
 
 mod error;
+mod etcd;
 mod layout;
 mod run;
 

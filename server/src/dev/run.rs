@@ -10,6 +10,7 @@ use godwit_localcluster::{ClusterError, HostSpec, LocalCluster};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::DevError;
+use super::etcd::EtcdListeners;
 use super::layout;
 use crate::cli::{DevArgs, ServeArgs};
 use crate::process;
@@ -23,9 +24,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) async fn run(args: &DevArgs, out: &mut dyn Write) -> Result<(), DevError> {
     check_settings(args)?;
     let addresses = layout::open_or_create(args)?;
+    let etcd = EtcdListeners::choose(&args.listen_etcd, &addresses)?;
     let hosts: Vec<HostSpec> = (1..)
         .zip(addresses)
-        .map(|(number, address)| host(args, number, address))
+        .map(|(number, address)| HostSpec {
+            flags: etcd.flags(number - 1),
+            ..host(args, number, address)
+        })
         .collect();
     // Handlers first: a signal that arrived without them would orphan the hosts.
     let terminated = process::told_to_end()?;
@@ -36,7 +41,7 @@ pub(crate) async fn run(args: &DevArgs, out: &mut dyn Write) -> Result<(), DevEr
         biased;
         _ = terminated => Ok(()),
         _ = hangup.recv() => Ok(()),
-        outcome = serve(&cluster, args, out) => outcome,
+        outcome = serve(&cluster, args, &etcd, out) => outcome,
     };
     cluster.stop().await;
     outcome
@@ -49,6 +54,7 @@ fn check_settings(args: &DevArgs) -> Result<(), DevError> {
     }
     let flags = ServeArgs {
         assignments: args.assignments.clone(),
+        listen_etcd: args.listen_etcd.clone(),
         ..ServeArgs::default()
     };
     godwit_node::serve::load(None, &flags.settings())?;
@@ -77,7 +83,12 @@ fn host(args: &DevArgs, number: usize, address: String) -> HostSpec {
 }
 
 /// Keeps going while any host runs, so that a developer can kill one to try a failover.
-async fn serve(cluster: &LocalCluster, args: &DevArgs, out: &mut dyn Write) -> Result<(), DevError> {
+async fn serve(
+    cluster: &LocalCluster,
+    args: &DevArgs,
+    etcd: &EtcdListeners,
+    out: &mut dyn Write,
+) -> Result<(), DevError> {
     make_ready(cluster).await?;
     // In this process, so that it outlives any one host.
     let (console_url, _console) = Console::start_local(cluster.addresses()).await?;
@@ -88,7 +99,7 @@ async fn serve(cluster: &LocalCluster, args: &DevArgs, out: &mut dyn Write) -> R
         args.data_dir.display(),
         cluster.addresses().join(",")
     );
-    out.write_all(banner.as_bytes())?;
+    out.write_all((banner + &etcd.banner()).as_bytes())?;
     let mut running: Vec<usize> = (0..cluster.addresses().len()).collect();
     while !running.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;

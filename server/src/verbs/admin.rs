@@ -179,7 +179,10 @@ impl Operator<'_> {
             shard_id: id_or_all("shard", args.shard)?,
             placement_group: false,
         };
-        let shards = self.calls.shards(request).await.map_err(self.failed())?.shards;
+        let mut shards = self.calls.shards(request).await.map_err(self.failed())?.shards;
+        if args.shard.is_none() {
+            shards.extend(super::keyspace::shards(self.connect).await?);
+        }
         if let Some(shard) = args.shard.filter(|_| shards.is_empty()) {
             return Err(VerbError::NoShard(shard));
         }

@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use super::{
     Exit, VerbError,
     connect::{client_of, failed, responsive_operator},
+    keyspace::{self, backup as keyspaces},
     text::counted,
 };
 use crate::backup::{self, Backup, Manifest, Order, RestoreOptions, Restored, Source, Verified};
@@ -28,7 +29,7 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
     let (document, text) = match args.verb {
         BackupVerb::Create(create) => created(&make(connect, create).await?),
         BackupVerb::Verify(verify) => verified(&backup::verify(&verify.folders)?),
-        BackupVerb::Restore(restore) => restored(&bring_back(connect, restore).await?),
+        BackupVerb::Restore(restore) => bring_back(connect, restore).await?,
     };
     match args.json {
         true => writeln!(out, "{document}")?,
@@ -47,7 +48,9 @@ async fn make(connect: &ConnectArgs, create: BackupCreateArgs) -> Result<Manifes
         piece: Duration::from_millis(create.piece_ms),
     };
     let source = source(connect).await?;
-    Ok(backup::create(&source, order, &tell).await?)
+    let (admin, directory) = (keyspace::connect(connect).await?, order.folder.clone());
+    let saved = async { Ok(Box::pin(keyspaces::save_all(&admin, &directory)).await?) };
+    backup::create_with(&source, order, &tell, saved).await
 }
 
 /// The cluster that answers, and no other afterwards.
@@ -76,14 +79,20 @@ async fn source(connect: &ConnectArgs) -> Result<Source, VerbError> {
     })
 }
 
-async fn bring_back(connect: &ConnectArgs, restore: BackupRestoreArgs) -> Result<Restored, VerbError> {
+async fn bring_back(connect: &ConnectArgs, restore: BackupRestoreArgs) -> Result<(Value, String), VerbError> {
     let Verified { chain, .. } = backup::verify(&restore.folders)?;
     let client = client_of(connect, None, CALL).await?;
     let options = RestoreOptions {
         into_non_empty: restore.into_non_empty,
         skip_leased: restore.skip_leased,
     };
-    Ok(backup::restore(&client, &chain, options, &tell).await?)
+    let admin = keyspace::connect(connect).await?;
+    keyspaces::check_targets(&admin, chain.latest(), options).await?;
+    let native = restored(&backup::restore(&client, &chain, options, &tell).await?);
+    Ok(keyspaces::report(
+        native,
+        &Box::pin(keyspaces::restore_all(&admin, chain.latest(), options)).await?,
+    ))
 }
 
 fn tell(line: String) {
@@ -133,7 +142,7 @@ fn created(manifest: &Manifest) -> (Value, String) {
         counted(manifest.shards.len() as u64, "shard"),
         counted(versions, "key version")
     );
-    (document, text)
+    keyspaces::report((document, text), &manifest.keyspaces)
 }
 
 fn verified(verified: &Verified) -> (Value, String) {
@@ -150,7 +159,7 @@ fn verified(verified: &Verified) -> (Value, String) {
         counted(verified.keys.len() as u64, "shard"),
         counted(ids.len() as u64, "backup")
     );
-    (document, text)
+    keyspaces::report((document, text), &verified.chain.latest().manifest.keyspaces)
 }
 
 fn restored(restored: &Restored) -> (Value, String) {

@@ -191,6 +191,9 @@ pub enum VerbError {
     /// A backup was not restored, or not all of it.
     #[error(transparent)]
     BackupRestore(#[from] RestoreError),
+    /// A keyspace was not listed, changed or copied.
+    #[error(transparent)]
+    Keyspace(#[from] super::KeyspaceError),
     /// The call was answered, and the answer could not be printed.
     #[error("the request succeeded, but its output cannot be written: {0}")]
     Print(#[from] io::Error),

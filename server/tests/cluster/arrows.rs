@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// By folder, the crates that one may depend on.
 fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
     BTreeMap::from([
-        ("storage", BTreeSet::new()),
+        ("storage/etcdpb", BTreeSet::new()),
+        ("storage", BTreeSet::from(["etcdpb"])),
         ("placement", BTreeSet::new()),
         ("server/commit", BTreeSet::new()),
         ("client/wire", BTreeSet::new()),
@@ -18,6 +19,10 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         (
             "server/node",
             BTreeSet::from(["storage", "placement", "raft", "ml", "client", "wire"]),
+        ),
+        (
+            "server/etcd",
+            BTreeSet::from(["etcdpb", "storage", "placement", "raft", "client", "wire", "node"]),
         ),
         ("server/backup", BTreeSet::from(["client"])),
         ("server/console", BTreeSet::from(["client"])),
@@ -48,6 +53,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "commit",
                 "console",
                 "plain",
+                "etcd",
                 "plansim",
                 "demo",
                 "localcluster",
@@ -55,11 +61,19 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ),
         (
             "jepsen",
-            BTreeSet::from(["storage", "placement", "raft", "client", "server", "localcluster"]),
+            BTreeSet::from([
+                "storage",
+                "placement",
+                "raft",
+                "client",
+                "server",
+                "localcluster",
+                "etcd",
+            ]),
         ),
         (
             "bench",
-            BTreeSet::from(["client", "server", "ml", "placement", "localcluster"]),
+            BTreeSet::from(["client", "server", "ml", "placement", "localcluster", "etcd"]),
         ),
     ])
 }

@@ -501,7 +501,7 @@ pub fn encoded_mutations(payload: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
 }
 
 impl Batch {
-    fn empty(stamped_ms: u64) -> Batch {
+    pub(super) fn empty(stamped_ms: u64) -> Batch {
         Batch {
             stamped_ms,
             mutations: Vec::new(),

@@ -192,6 +192,7 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         leases: state.leases.bodies(),
         lease_count_floor: state.leases.count_floor(),
         is_frozen: state.is_frozen,
+        compacted: state.compacted,
         strains: state.retention.strains(),
         dead_rows: state.keys.dead_at(state.retention.floor()),
     }
@@ -219,6 +220,8 @@ impl CheckpointBody {
         (self.r#gen, &self.start, &self.end) == (earlier.r#gen, &earlier.start, &earlier.end)
             && self.revision > earlier.revision
             && self.floor <= earlier.revision
+            // A keyspace that is being loaded gains rows of old revisions.
+            && (earlier.compacted == 0 || earlier.floor < earlier.revision)
             && (self.strains.is_empty() || self.dead_rows == 0)
     }
 }
@@ -282,6 +285,7 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
             &checkpoint.strains,
         ),
         is_frozen: checkpoint.is_frozen,
+        compacted: checkpoint.compacted,
         revision: checkpoint.revision,
         clock_ms: checkpoint.clock_ms,
         applied: checkpoint.applied.as_ref().map(position),

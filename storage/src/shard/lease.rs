@@ -126,6 +126,15 @@ impl Leases {
         !lives
     }
 
+    /// Creates a lease on the whole shard, or restarts it with another TTL.
+    pub(crate) fn set(&mut self, id: u64, ttl_ms: u64) {
+        self.make_counts_unique();
+        let lease = self.by_id.entry(id).or_insert_with(Lease::nowhere);
+        (lease.ttl_ms, lease.extent) = (ttl_ms, Extent::Whole);
+        lease.renewals = lease.renewals.max(self.count_floor);
+        lease.renew();
+    }
+
     /// Whether a grant makes sense, and has room.
     pub(crate) fn check_grant(&self, grant: &GrantLease, limits: &Limits) -> Result<(), Refusal> {
         if grant.lease == 0 || grant.ttl_ms == 0 || grant.ttl_ms > TTL_MS_MAX {

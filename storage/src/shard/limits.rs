@@ -63,6 +63,23 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// The limits of a keyspace, which admit no native key and no session.
+    pub fn of_keyspace(retention_ms: Option<u64>) -> Limits {
+        Limits {
+            key_bytes_max: 0,
+            value_bytes_max: 0,
+            sessions_max: 0,
+            retention_ms: retention_ms.unwrap_or(u64::MAX),
+            leases_max: 100_000,
+            ..Limits::default()
+        }
+    }
+
+    /// Whether these are the limits of a keyspace.
+    pub fn is_keyspace(&self) -> bool {
+        self.key_bytes_max == 0 && self.sessions_max == 0
+    }
+
     /// Every limit by its name.
     pub fn by_name(mut self) -> BTreeMap<String, u64> {
         let named = self.named_mut().into_iter();

@@ -177,6 +177,8 @@ pub(crate) struct State {
     pub(crate) retention: Retention,
     /// Rows since the last checkpoint was captured.
     pub(crate) fresh: FreshRows,
+    /// The revision of a keyspace's last compaction or load.
+    pub(crate) compacted: u64,
     pub(crate) revision: u64,
     /// The greatest stamp so far.
     pub(crate) clock_ms: u64,
@@ -271,7 +273,8 @@ impl State {
             leases: Leases::default(),
             retention: Retention::new(limits.retention_ms),
             fresh: FreshRows::default(),
-            revision: 0,
+            compacted: 0,
+            revision: u64::from(limits.is_keyspace()),
             clock_ms: 0,
             applied: None,
             is_frozen: false,
@@ -486,6 +489,7 @@ impl State {
             version: 1,
             value,
             lease,
+            ordinal: 0,
         };
         let (key, before) = self.keys.succeed(key, |before| {
             if let Some(before) = before.filter(|head| head.is_live()) {
@@ -586,7 +590,7 @@ impl State {
     }
 
     /// Ends a lease: all keys that hang on it go at one revision. False if it goes on.
-    fn end_lease(&mut self, id: u64, renewals: Option<u64>) -> bool {
+    pub(super) fn end_lease(&mut self, id: u64, renewals: Option<u64>) -> bool {
         let Some(keys) = self.leases.end(id, renewals) else {
             return false;
         };

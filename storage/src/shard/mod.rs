@@ -8,6 +8,7 @@
 //! - [`command`]: what an entry of a shard's log carries, as bytes.
 //! - [`machine`]: `apply`, pure: mutations, revisions, range checks. Sessions make a retried
 //!   mutation apply once.
+//! - [`keyspace`]: etcd's requests, for a shard that is a store of its own.
 //! - [`store`]: [`ShardStore`], the machine over a file: open, apply, read.
 //! - [`checkpoint`]: writing the state down while entries are still applied.
 //! - `rows`: how rows lie in the file, in blocks.
@@ -33,6 +34,7 @@ mod file;
 mod fingerprint;
 mod folder;
 mod idle;
+pub mod keyspace;
 mod lease;
 mod limits;
 pub mod machine;

@@ -54,6 +54,8 @@ pub(crate) enum Kind {
     Merge = 18,
     /// A log payload: [`Upkeep`](super::Upkeep).
     Upkeep = 19,
+    /// A log payload: [`godwit_etcdpb::Entry`].
+    Keyspace = 40,
 }
 
 /// Why a sealed record was not accepted.
@@ -255,6 +257,9 @@ pub(crate) struct CheckpointBody {
     /// New leases count their renewals from here; 0 before the first upkeep entry.
     #[prost(uint64, tag = "17")]
     pub(crate) lease_count_floor: u64,
+    /// The revision of a keyspace's last compaction or load.
+    #[prost(uint64, tag = "40")]
+    pub(crate) compacted: u64,
 }
 
 /// A part of the range that was another shard's: from `start` to the next one's.
@@ -346,6 +351,9 @@ pub(crate) struct Row {
     /// The lease that the key hangs on from here; 0: on none.
     #[prost(uint64, tag = "4")]
     pub(crate) lease: u64,
+    /// In a keyspace, the place of its operation in the transaction: events come in that order.
+    #[prost(uint32, tag = "40")]
+    pub(crate) ordinal: u32,
 }
 
 /// One open session.
@@ -383,6 +391,7 @@ mod tests {
             version: 2,
             value: Bytes::from_static(b"value"),
             lease: 0,
+            ordinal: 0,
         }
     }
 

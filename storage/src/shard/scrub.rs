@@ -154,6 +154,7 @@ impl ShardStore {
             version: pair.version,
             value: [&pair.value[..], b"?"].concat().into(),
             lease: pair.lease,
+            ordinal: 0,
         };
         inner.state.fresh.remove(pair.mod_revision, key);
         let spoilt = super::mvcc::fresh::FreshRow { key: own, row };

@@ -349,11 +349,7 @@ impl ShardStore {
         answer: impl FnOnce(&mut [Outcome], Vec<Located>) -> Result<(), ReadError>,
     ) -> Result<Vec<Outcome>, ApplyError> {
         let _turn = self.shared.turn();
-        if let Some(applied) = self.applied()
-            && (at.index <= applied.index || at.term < applied.term)
-        {
-            return Err(ApplyError::OutOfOrder { at, applied });
-        }
+        self.check_order(at)?;
         let Some(payload) = payload else {
             self.shared.write().state.applied = Some(at);
             return Ok(Vec::new());
@@ -367,6 +363,15 @@ impl ShardStore {
             return Err(error.into());
         }
         Ok(outcomes)
+    }
+
+    pub(super) fn check_order(&self, at: Position) -> Result<(), ApplyError> {
+        match self.applied() {
+            Some(applied) if at.index <= applied.index || at.term < applied.term => {
+                Err(ApplyError::OutOfOrder { at, applied })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Does to the state in memory what an entry says. The outcomes' pairs lack their values, and come with where those lie.
@@ -456,6 +461,8 @@ impl ShardStore {
     /// The position applied last and the fingerprint of the state there, of one moment: no entry is applied between.
     /// Walks over all keys, so entries wait meanwhile.
     pub fn state_hash_at(&self) -> (Option<Position>, u64) {
+        // A keyspace releases the state between the commands of an entry.
+        let _turn = self.limits().is_keyspace().then(|| self.shared.turn());
         let inner = self.shared.read();
         (inner.state.applied, inner.state.fingerprint())
     }

@@ -51,9 +51,10 @@ impl<'a> Goals<'a> {
     }
 
     pub(super) fn rule(&self, shard: ShardId) -> ShardRule<'a> {
+        let own = self.rules.get(&shard).copied().unwrap_or_default();
         ShardRule {
-            survive: self.survive,
-            ..self.rules.get(&shard).copied().unwrap_or_default()
+            survive: own.survive.or(self.survive),
+            ..own
         }
     }
 }

@@ -10,8 +10,8 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use storage::shard::SweepLimits;
 
-use super::PolicyName;
 use super::console::ConsoleConfig;
+use super::{EtcdConfig, PolicyName};
 use crate::memory;
 
 const KIB: u64 = 1024;
@@ -76,6 +76,8 @@ pub struct HostConfig {
     pub tracing: TracingConfig,
     /// What monitoring systems are told.
     pub monitoring: MonitoringConfig,
+    /// Where etcd's API is served.
+    pub etcd: EtcdConfig,
 }
 
 impl Default for HostConfig {
@@ -106,6 +108,7 @@ impl Default for HostConfig {
             console: ConsoleConfig::default(),
             tracing: TracingConfig::default(),
             monitoring: MonitoringConfig::default(),
+            etcd: EtcdConfig::default(),
         }
     }
 }
@@ -420,7 +423,7 @@ pub struct ProfilerConfig {
 
 impl ProfilerConfig {
     /// The workload time at a time of the wall clock.
-    pub(crate) fn workload_ms(&self, real_ms: u64) -> u64 {
+    pub fn workload_ms(&self, real_ms: u64) -> u64 {
         real_ms.saturating_mul(self.clock_speed)
     }
 

@@ -6,12 +6,14 @@
 //! and every error names the field and where its value came from.
 
 mod console;
+mod etcd;
 mod host;
 mod load;
 mod policy;
 mod validate;
 
 pub use console::ConsoleConfig;
+pub use etcd::EtcdConfig;
 pub use host::{
     BalancerConfig, CheckpointConfig, EmulationConfig, HostConfig, Limits, LogConfig, MonitoringConfig,
     ProfilerConfig, RaftTimings, ScrubConfig, ShardsConfig, SnapshotConfig, StorageConfig, TracingConfig,

@@ -42,6 +42,7 @@ impl HostConfig {
         self.check_profiling(&mut checks);
         self.check_emulation(&mut checks);
         self.check_monitoring(&mut checks);
+        self.check_etcd(&mut checks);
         checks
     }
 
@@ -380,6 +381,27 @@ impl HostConfig {
             "must name the trained model when balancer.policy is burn-model and none is trained from the windows kept"
                 .to_owned()
         });
+    }
+
+    fn check_etcd(&self, checks: &mut Checks) {
+        let etcd = &self.etcd;
+        for (field, entries, port_min) in [
+            ("etcd.listen", &etcd.listen, 0),
+            ("etcd.advertise", &etcd.advertise, 1),
+        ] {
+            for (name, at) in entries.iter().map(|entry| super::EtcdConfig::split(entry)) {
+                address(checks, field, at, port_min);
+                if let Err(error) = placement::Keyspace::check_name(name) {
+                    require(checks, field, false, || format!("names {name:?}, but {error}"));
+                }
+            }
+        }
+        within(
+            checks,
+            "etcd.progress_interval_ms",
+            etcd.progress_interval_ms,
+            100..=86_400_000,
+        );
     }
 
     fn check_monitoring(&self, checks: &mut Checks) {

@@ -262,6 +262,13 @@ impl Controller {
             let state = self.local.machine.state();
             let known = state.shard(shard).ok_or_else(|| format!("no shard {shard}"))?;
             let FirstRange { range, generation } = known.first_range();
+            let (range, limits) = match &known.keyspace {
+                Some(keyspace) => (
+                    placement::KeyRange::full(),
+                    storage::shard::Limits::of_keyspace(keyspace.retention_ms).by_name(),
+                ),
+                None => (range, state.shard_limits().clone()),
+            };
             CreateReplicaOrder {
                 order: self.order(host),
                 shard_id: shard.0,
@@ -274,7 +281,7 @@ impl Controller {
                     replica_id: of.replica.0,
                     r#gen: of.generation,
                 }),
-                limits: state.shard_limits().clone().into_iter().collect(),
+                limits: limits.into_iter().collect(),
             }
         };
         let reply = self.control(host)?.create_replica(order).await;

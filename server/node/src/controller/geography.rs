@@ -23,7 +23,7 @@ impl Controller {
     /// The shards' ranges.
     pub(super) fn ranges(&self) -> KeyRanges {
         let state = self.local.machine.state();
-        let shards = state.data_shards();
+        let shards = state.native_shards();
         KeyRanges::of_shards(
             shards
                 .map(|shard| (shard.range.start.clone(), shard.id))

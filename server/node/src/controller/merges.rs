@@ -76,7 +76,7 @@ fn smallest(
             .values()
             .all(|replica| !state.host_is_lost(replica.host))
     };
-    let mut ordered: Vec<&Shard> = state.data_shards().collect();
+    let mut ordered: Vec<&Shard> = state.native_shards().collect();
     ordered.sort_by(|a, b| a.range.start.cmp(&b.range.start));
     let pairs = ordered.windows(2).filter_map(|pair| {
         let [shard, next] = [pair[0], pair[1]];

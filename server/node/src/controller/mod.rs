@@ -18,6 +18,7 @@ mod explain;
 mod forecast;
 mod gains;
 mod geography;
+mod keyspaces;
 mod learning;
 mod loads;
 mod merges;

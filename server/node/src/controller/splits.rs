@@ -69,7 +69,7 @@ impl Controller {
         let state = self.local.machine.state();
         let too_large = |bytes: &u64| config.bytes_max > 0 && *bytes > config.bytes_max;
         let large = state
-            .data_shards()
+            .native_shards()
             .filter(|shard| is_idle(shard))
             .filter_map(|shard| {
                 let home = shard.home_host()?;
@@ -82,7 +82,7 @@ impl Controller {
             });
         let mut large: Vec<Large> = large.collect();
         large.sort_by_key(|large| std::cmp::Reverse(large.bytes));
-        large.truncate(self.splits_left(state.data_shards().count()));
+        large.truncate(self.splits_left(state.native_shards().count()));
         large
     }
 
@@ -123,7 +123,7 @@ impl Controller {
         let config = &self.host.config().shards;
         let state = self.local.machine.state();
         let loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
-        let idle = state.data_shards().filter(|shard| is_idle(shard));
+        let idle = state.native_shards().filter(|shard| is_idle(shard));
         let due = idle.filter_map(|shard| {
             let cut = loads.due(shard.id, config)?;
             let at = cut.halves.at.as_slice();
@@ -132,7 +132,7 @@ impl Controller {
         });
         let mut due: Vec<(ShardId, DueCut)> = due.collect();
         due.sort_by(|(_, a), (_, b)| b.per_second.total_cmp(&a.per_second));
-        due.truncate(self.splits_left(state.data_shards().count()));
+        due.truncate(self.splits_left(state.native_shards().count()));
         due
     }
 

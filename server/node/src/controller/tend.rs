@@ -42,6 +42,7 @@ impl Controller {
         loop {
             tokio::time::sleep(SHARDS_PAUSE).await;
             self.clear_strays().await;
+            self.destroy_dropped().await;
             self.shed_standbys().await;
             self.split_large().await;
             self.split_by_access().await;

@@ -20,6 +20,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The same for all of them: peers that hang must not keep a host from stopping.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time for other hosts to stop forwarding here. A keyspace's write cannot be retried once its connection breaks.
+const FORWARDING_GRACE: Duration = Duration::from_millis(500);
 /// Reports in flight at once. They share appends and fsyncs of the placement log.
 const REPORTS_MAX: usize = 64;
 /// Changes within this time share one pass over the shards.
@@ -111,6 +113,9 @@ impl Host {
         drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, resigning).await);
         if let Some(local) = self.placement().filter(|local| local.group.is_leader()) {
             drop(tokio::time::timeout(SHUTDOWN_TIMEOUT, local.group.resign(HANDOVER_TIMEOUT)).await);
+        }
+        if !self.map().keyspaces.is_empty() {
+            tokio::time::sleep(FORWARDING_GRACE).await;
         }
     }
 

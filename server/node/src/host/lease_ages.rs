@@ -83,11 +83,10 @@ impl Ages {
     }
 
     /// The leases that are older than their TTL, an eighth of it for clocks of different rates, and `grace_ms`.
-    pub(super) fn expired(&self, now: Duration, grace_ms: u64) -> Vec<EndedLease> {
-        let expired = self
-            .0
-            .iter()
-            .filter(|(_, timed)| timed.age_ms(now) > timed.timer.ttl_ms + timed.timer.ttl_ms / 8 + grace_ms);
+    pub(super) fn expired(&self, now: Duration, grace_ms: u64, margin_max_ms: u64) -> Vec<EndedLease> {
+        let expired = self.0.iter().filter(|(_, timed)| {
+            timed.age_ms(now) > timed.timer.ttl_ms + (timed.timer.ttl_ms / 8).min(margin_max_ms) + grace_ms
+        });
         expired
             .take(ENDED_MAX)
             .map(|(id, timed)| EndedLease {
@@ -146,7 +145,7 @@ mod tests {
 
     fn expired(ages: &mut Ages, ms: u64, leases: &[LeaseTimer]) -> Vec<(u64, u64)> {
         ages.update(leases.to_vec(), at(ms));
-        ages.expired(at(ms), 0)
+        ages.expired(at(ms), 0, u64::MAX)
             .iter()
             .map(|ended| (ended.id, ended.renewals))
             .collect()

@@ -23,6 +23,8 @@ const NEW_LEADER: Duration = Duration::from_secs(1);
 const NEW_LEADER_GRACE_MS: u64 = 3_000;
 /// Holders get this long to renew after their shard had no quorum.
 const OUTAGE_GRACE: Duration = Duration::from_secs(3);
+/// Caps the margin for clock drift in keyspaces: etcd's clients expect a lease to end at its TTL.
+const KEYSPACE_MARGIN_MS: u64 = 250;
 /// How long a handover waits for ages to be logged.
 const LOG_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -126,7 +128,12 @@ impl Host {
         } else {
             0
         };
-        let expired = state.ages.expired(now, grace_ms);
+        let margin_max_ms = if local.store.limits().is_keyspace() {
+            KEYSPACE_MARGIN_MS
+        } else {
+            u64::MAX
+        };
+        let expired = state.ages.expired(now, grace_ms, margin_max_ms);
         if !expired.is_empty() {
             return Some(encode_ended_leases(local.next_timestamp_ms(self), expired));
         }

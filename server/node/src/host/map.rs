@@ -16,6 +16,7 @@ use prost::Message;
 use super::channels::ControlError;
 use super::state::{Host, HostFailure};
 use crate::control::{MapUpdate, PlacementMember, WatchMapRequest};
+use crate::keyspace::KeyspaceRoute;
 use crate::machine::PlacementMachine;
 
 /// A placement replica that says nothing for this long is given up.
@@ -41,6 +42,8 @@ pub struct ShardMap {
     pub cluster_id: String,
     /// In key order.
     pub shards: Vec<ShardRoute>,
+    /// The keyspaces. The SDK does not get them.
+    pub keyspaces: BTreeMap<ShardId, KeyspaceRoute>,
     /// Every host that was not removed.
     pub hosts: BTreeMap<HostId, MapHost>,
     /// The voters and learners of the placement group.
@@ -60,7 +63,8 @@ impl ShardMap {
         Self {
             version: placement.version(),
             cluster_id: placement.cluster_id().unwrap_or_default().to_owned(),
-            shards: placement.data_shards().map(route).collect(),
+            shards: placement.native_shards().map(route).collect(),
+            keyspaces: placement.keyspaces().map(keyspace_route).collect(),
             decommissioned: gone.into_iter().map(|host| host.id).collect(),
             hosts: hosts
                 .into_iter()
@@ -99,11 +103,19 @@ impl ShardMap {
 
     /// A shard's route.
     pub fn route(&self, shard: ShardId) -> Option<&ShardRoute> {
-        self.shards.iter().find(|route| route.shard_id == shard.0)
+        let keyspace = self.keyspaces.get(&shard).map(|keyspace| &keyspace.route);
+        keyspace.or_else(|| self.shards.iter().find(|route| route.shard_id == shard.0))
+    }
+
+    /// The routes of all shards, keyspaces included.
+    pub(crate) fn routes(&self) -> impl Iterator<Item = &ShardRoute> {
+        self.shards
+            .iter()
+            .chain(self.keyspaces.values().map(|keyspace| &keyspace.route))
     }
 
     /// Whether a majority of a shard's voters is in the region of `host`.
-    pub(crate) fn has_quorum_near(&self, shard: ShardId, host: HostId) -> bool {
+    pub fn has_quorum_near(&self, shard: ShardId, host: HostId) -> bool {
         let (Some(route), Some(here)) = (self.route(shard), self.hosts.get(&host)) else {
             return false;
         };
@@ -148,6 +160,7 @@ impl ShardMap {
         MapUpdate {
             map: self.reply(u64::MAX).encode_to_vec().into(),
             placement: self.placement.iter().map(member).collect(),
+            keyspaces: self.keyspaces.values().map(KeyspaceRoute::update).collect(),
             decommissioned: self.decommissioned.iter().map(|host| host.0).collect(),
         }
     }
@@ -169,6 +182,11 @@ impl ShardMap {
             version: map.version,
             cluster_id: map.cluster_id,
             shards: map.shards,
+            keyspaces: update
+                .keyspaces
+                .into_iter()
+                .filter_map(KeyspaceRoute::from_update)
+                .collect(),
             hosts: map.hosts.into_iter().map(host).collect(),
             placement: update
                 .placement
@@ -179,6 +197,11 @@ impl ShardMap {
         }
         .in_key_order())
     }
+}
+
+fn keyspace_route((shard, settings): (&placement::Shard, &placement::Keyspace)) -> (ShardId, KeyspaceRoute) {
+    let (settings, route) = (settings.clone(), route(shard));
+    (shard.id, KeyspaceRoute { settings, route })
 }
 
 fn route(shard: &placement::Shard) -> ShardRoute {
@@ -219,6 +242,13 @@ impl ShardMap {
         self.hosts == other.hosts
             && self.placement == other.placement
             && self.decommissioned == other.decommissioned
+            && self.keyspace_names().eq(other.keyspace_names())
+    }
+
+    fn keyspace_names(&self) -> impl Iterator<Item = (&ShardId, &String)> {
+        self.keyspaces
+            .iter()
+            .map(|(shard, keyspace)| (shard, &keyspace.settings.name))
     }
 }
 
@@ -376,6 +406,13 @@ mod tests {
             version: 3,
             cluster_id: "c".into(),
             shards: vec![route(2, "", "m"), route(1, "m", "")],
+            keyspaces: BTreeMap::from([(
+                ShardId(3),
+                KeyspaceRoute {
+                    settings: placement::Keyspace::named("k"),
+                    route: route(3, "", ""),
+                },
+            )]),
             hosts: BTreeMap::from([(HostId(1), host)]),
             placement: BTreeMap::from([(ReplicaId(1), HostId(1))]),
             decommissioned: BTreeSet::from([HostId(2)]),

@@ -168,7 +168,10 @@ impl Host {
     pub(super) async fn outlive_merged(&self, start: &[u8]) -> Result<(), ReplicaError> {
         for local in self.shards() {
             let range = local.store.range();
-            if range.start < start && range.end.is_none_or(|end| end >= start) {
+            if !local.store.limits().is_keyspace()
+                && range.start < start
+                && range.end.is_none_or(|end| end >= start)
+            {
                 let caught_up = local.group.read_index_here().await;
                 caught_up.map_err(|_| ReplicaError::InUse(local.group.replica()))?;
                 leave_merge_behind(&local.group).await?;

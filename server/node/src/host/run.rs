@@ -14,10 +14,9 @@ use storage::seeded_bug;
 use storage::shard::RowCache;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
-use wire::{CLIENT_STREAM, PEER_STREAM};
+use wire::{CLIENT_STREAM, KEYSPACE_STREAM, PEER_STREAM};
 
 use super::channels::Channels;
 use super::folder::{DataFolder, FORMAT, FolderError, Identity};
@@ -30,6 +29,7 @@ use super::space::Space;
 use super::state::{Host, HostEnv, HostFailure, Shared};
 use super::windows::KeptWindows;
 use crate::config::HostConfig;
+use crate::keyspace::FrontEnd;
 use crate::monitor::{MeasuredDisk, Metrics};
 use crate::net::{AcceptOptions, Listener, Rank, incoming, without_marked};
 use crate::service::KvService;
@@ -76,33 +76,25 @@ pub async fn run<L: Listener>(
     shutdown: CancellationToken,
     ready: impl FnOnce(&Host),
 ) -> Result<(), RunError> {
-    run_with(
-        config,
-        address,
-        listener,
-        env,
-        shutdown,
-        |_| Routes::default(),
-        ready,
-    )
-    .await
+    let start = |host: &Host| {
+        ready(host);
+        FrontEnd::default()
+    };
+    run_with(config, address, listener, env, shutdown, start).await
 }
 
-/// Like [`run`], and also serves `services` on the host's port.
+/// Like [`run`], with the front ends that `ready` starts.
 pub async fn run_with<L: Listener>(
     config: HostConfig,
     address: String,
     listener: L,
     env: HostEnv,
     shutdown: CancellationToken,
-    services: impl FnOnce(&Host) -> Routes,
-    ready: impl FnOnce(&Host),
+    ready: impl FnOnce(&Host) -> FrontEnd,
 ) -> Result<(), RunError> {
     let context = env.raft.context.clone();
     context
-        .scope(run_in_context(
-            config, address, listener, env, shutdown, services, ready,
-        ))
+        .scope(run_in_context(config, address, listener, env, shutdown, ready))
         .await
 }
 
@@ -112,8 +104,7 @@ async fn run_in_context<L: Listener>(
     listener: L,
     env: HostEnv,
     shutdown: CancellationToken,
-    services: impl FnOnce(&Host) -> Routes,
-    ready: impl FnOnce(&Host),
+    ready: impl FnOnce(&Host) -> FrontEnd,
 ) -> Result<(), RunError> {
     let (host, log_outcome) = open(config, address, env)?;
     // Asked before anyone is served: `init` makes a member, too, and starts what it needs by itself.
@@ -121,8 +112,7 @@ async fn run_in_context<L: Listener>(
         Some(_) => Past::Member,
         None => Past::New,
     };
-    let serving = serve(&host, listener, services(&host));
-    ready(&host);
+    let serving = serve(&host, listener, ready(&host));
     let outcome = tokio::select! {
         started = Box::pin(live(&host, past)) => started,
         Ok(Err(fault)) = log_outcome => Err(fault.into()),
@@ -254,24 +244,28 @@ fn new_identity(folder: &DataFolder, address: &str, env: &HostEnv) -> Result<Ide
 fn serve<L: Listener>(
     host: &Host,
     listener: L,
-    services: Routes,
+    FrontEnd { routes, accept }: FrontEnd,
 ) -> tokio::task::JoinHandle<Result<(), tonic::transport::Error>> {
     let options = AcceptOptions::UNLIMITED;
     host.limit_connections();
     host.spawn(host.clone().budget_descriptors());
     let listener = host.connections().apply(listener);
     let kv = KvService::new(host.clone());
-    let router = service::router(Server::builder(), host, kv.clone(), services);
+    let router = service::router(Server::builder(), host, kv.clone(), routes);
     let accepting = host.clone();
     let connections = without_marked(
         incoming(listener, options),
-        &[PEER_STREAM, CLIENT_STREAM],
+        &[PEER_STREAM, CLIENT_STREAM, KEYSPACE_STREAM],
         options.connections_max,
         move |mark, stream| match mark {
             PEER_STREAM => {
                 accepting.connections().raise(stream.connect_info(), Rank::Peer);
                 let raft = accepting.shared.raft.clone();
                 accepting.spawn(async move { raft::serve_peer(&raft, stream).await });
+            }
+            KEYSPACE_STREAM => {
+                accepting.connections().raise(stream.connect_info(), Rank::Peer);
+                accept(Box::new(stream));
             }
             _ => accepting.spawn(service::serve_client(kv.clone(), stream.connect_info(), stream)),
         },

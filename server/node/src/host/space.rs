@@ -190,7 +190,7 @@ pub(crate) fn adds_data(encoded: &Bytes) -> bool {
 
 impl Host {
     /// A host on which a shard, which has a replica here, has no space left.
-    pub(crate) fn short_of_space(&self, shard: ShardId) -> Option<HostId> {
+    pub fn short_of_space(&self, shard: ShardId) -> Option<HostId> {
         self.first_short_of(&self.shared.space, shard)
     }
 
@@ -292,7 +292,7 @@ impl Host {
     /// Tells every host that has a voter of some shard that has one here.
     pub(super) async fn tell_neighbours(&self, resource: Resource, is_short: bool) {
         let (map, here) = (self.map(), self.id());
-        let shared = map.shards.iter().filter(|route| route.hosts.contains(&here.0));
+        let shared = map.routes().filter(|route| route.hosts.contains(&here.0));
         let neighbours: BTreeSet<u64> = shared.flat_map(|route| route.hosts.iter().copied()).collect();
         let telling = neighbours.into_iter().filter(|host| *host != here.0);
         let telling = telling.filter_map(|host| {

@@ -210,6 +210,12 @@ impl Host {
             .cloned()
     }
 
+    /// The same for the native protocol, which does not reach keyspaces.
+    pub(crate) fn native_shard(&self, shard: ShardId) -> Option<LocalShard> {
+        self.shard(shard)
+            .filter(|local| !local.store.limits().is_keyspace())
+    }
+
     /// Every shard with a replica here.
     pub fn shards(&self) -> Vec<LocalShard> {
         self.shared
@@ -248,7 +254,7 @@ impl Host {
     }
 
     /// Whether the host belongs to a cluster and has opened its replicas.
-    pub(crate) fn is_member(&self) -> bool {
+    pub fn is_member(&self) -> bool {
         self.shared.is_member.load(Ordering::Acquire)
     }
 

@@ -12,7 +12,7 @@ use raft::{
 };
 use storage::shard::{
     ApplyError, Capture, CaptureError, CheckpointError, Export, ExportError, Import, ImportError,
-    ImportedFile, OpenShardError, Outcome, OutcomeKind, ReadError, ShardStore,
+    ImportedFile, OpenShardError, Outcome, OutcomeKind, ReadError, ShardStore, keyspace,
 };
 
 use crate::host::{Neighbours, Successions};
@@ -55,6 +55,17 @@ impl KvMachine {
 }
 
 impl KvMachine {
+    fn apply_to_keyspace<T>(
+        &self,
+        Position { term, index }: Position,
+        apply: impl FnOnce(storage::shard::Position) -> Result<T, ApplyError>,
+    ) -> Result<T, MachineFault> {
+        let outcomes = apply(storage::shard::Position { term, index }).map_err(apply_fault)?;
+        self.applied.inc();
+        self.feed.advance(self.store.revision());
+        Ok(outcomes)
+    }
+
     /// Applies an entry with `apply`, and tells those whom it concerns.
     fn apply_with(
         &self,
@@ -93,13 +104,21 @@ impl Machine for KvMachine {
         Some(self.neighbours.preparation(&self.store, &self.env, absorb))
     }
 
-    /// Answers with the batch's `Vec<Outcome>`.
+    /// Answers with the batch's `Vec<Outcome>`, or a keyspace's `Outcomes`.
     fn apply(&self, at: Position, command: Option<&Bytes>) -> Result<Response, MachineFault> {
+        if let Some(entry) = command.filter(|command| keyspace::is_entry(command)) {
+            return self
+                .apply_to_keyspace(at, |at| self.store.apply_commands(at, entry))
+                .map(|applied| Response::new(crate::keyspace::Outcomes::new(applied.into())));
+        }
         let outcomes = self.apply_with(at, command, |at| self.store.apply(at, command))?;
         Ok(Response::new(outcomes))
     }
 
     fn apply_unheard(&self, at: Position, command: Option<&Bytes>) -> Result<(), MachineFault> {
+        if let Some(entry) = command.filter(|command| keyspace::is_entry(command)) {
+            return self.apply_to_keyspace(at, |at| self.store.replay_commands(at, entry));
+        }
         let outcomes = self.apply_with(at, command, |at| self.store.apply_unheard(at, command));
         outcomes.map(drop)
     }

@@ -7,7 +7,8 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 /// What a request asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+#[allow(missing_docs, reason = "named after the requests")]
+pub enum Kind {
     Get,
     Scan,
     History,

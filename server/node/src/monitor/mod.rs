@@ -22,5 +22,6 @@ mod trust;
 pub(crate) use disk::MeasuredDisk;
 pub(crate) use endpoint::serve;
 pub(crate) use health::checks;
+pub use kinds::Kind as RequestKind;
 pub(crate) use metrics::{Metrics, text as metrics_text};
 pub(crate) use requests::{RequestLoad, RequestMetrics};

@@ -88,8 +88,11 @@ impl RequestMetrics {
 
     /// Counts an answer, which took so long.
     pub(crate) fn note(&self, request: &Request, reply: &Reply, took: Duration) {
-        let kind = Kind::of(request);
-        self.count(kind, outcome_of(reply), 1);
+        self.observe(Kind::of(request), outcome_of(reply), took);
+    }
+
+    pub(crate) fn observe(&self, kind: Kind, outcome: usize, took: Duration) {
+        self.count(kind, outcome, 1);
         self.kinds[kind as usize].duration.observe(took.as_secs_f64());
     }
 

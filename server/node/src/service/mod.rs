@@ -13,6 +13,7 @@ mod usage;
 pub(crate) use data::exchange::serve as serve_client;
 pub(crate) use data::execute::{Lanes, home_in_map};
 pub(crate) use data::kv::KvService;
+pub use data::lane::{Lane, Turn};
 pub(crate) use data::reply::{key_value, led_elsewhere, problem, unreadable};
 pub use gate::{Gate, GateLayer};
 use middleware::MiddlewareLayer;

@@ -87,7 +87,7 @@ impl Feed {
     }
 
     /// The shard's revision, whenever it changes.
-    pub(super) fn revisions(&self) -> watch::Receiver<u64> {
+    pub(crate) fn revisions(&self) -> watch::Receiver<u64> {
         self.shared.revision.subscribe()
     }
 

@@ -21,5 +21,6 @@ mod start;
 
 pub(crate) use feed::Feed;
 pub(crate) use outbox::{Outbox, replies};
+pub use ranges::Ranges;
 pub use slots::{TooManyWatches, WatchSlot};
 pub(crate) use start::{NotStarted, Started, start};

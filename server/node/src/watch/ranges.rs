@@ -10,7 +10,7 @@ use client::KeyRange;
 
 /// A set of ranges, each with a number.
 #[derive(Debug, Default)]
-pub(super) struct Ranges {
+pub struct Ranges {
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
     /// How many prefixes there are of each length.
@@ -39,7 +39,8 @@ impl Form {
 }
 
 impl Ranges {
-    pub(super) fn insert(&mut self, number: u64, range: &KeyRange) {
+    /// Adds a range.
+    pub fn insert(&mut self, number: u64, range: &KeyRange) {
         match Form::of(range) {
             Form::Key => drop(self.keys.entry(range.start.clone()).or_default().insert(number)),
             Form::Prefix => {
@@ -53,7 +54,8 @@ impl Ranges {
         }
     }
 
-    pub(super) fn remove(&mut self, number: u64, range: &KeyRange) {
+    /// Removes a range.
+    pub fn remove(&mut self, number: u64, range: &KeyRange) {
         match Form::of(range) {
             Form::Key => drop(take(&mut self.keys, &range.start, number)),
             Form::Prefix => {
@@ -73,7 +75,7 @@ impl Ranges {
     }
 
     /// The numbers of the ranges that hold a key.
-    pub(super) fn holding<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = u64> + 'a {
+    pub fn holding<'a>(&'a self, key: &'a [u8]) -> impl Iterator<Item = u64> + 'a {
         let lens = self.prefix_lens.range(..=key.len()).map(|(len, _)| *len);
         let prefixes = lens.filter_map(|len| self.prefixes.get(&key[..len]));
         let others = self.others.iter().filter(|(_, range)| range.contains(key));

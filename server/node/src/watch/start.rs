@@ -50,7 +50,7 @@ pub(crate) fn start(host: &Host, outbox: &Outbox, id: u64, call: StartWatch) -> 
     let shard = shard_of(host, &call)?;
     let not_led = |home| NotStarted::new(led_elsewhere(home));
     let local = host
-        .shard(shard)
+        .native_shard(shard)
         .ok_or_else(|| not_led(home_in_map(host, shard)))?;
     if let Some(error) = obstacle(host, &local) {
         return Err(NotStarted::new(error));

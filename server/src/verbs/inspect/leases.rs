@@ -44,6 +44,8 @@ impl Operator<'_> {
                     notice(format!("host {}: {}", host.host_id, host.cause));
                 }
             }
+            // A keyspace's leases belong to etcd's API.
+            found.retain(|id, _| shards.iter().any(|shard| shard.shard_id == *id));
             return Ok(report(&found, &missing));
         }
     }

@@ -82,6 +82,8 @@ const COMMON: &[&str] = &[
     "tracing.format",
     "tracing.filter",
     "monitoring.listen",
+    "etcd.listen",
+    "etcd.advertise",
 ];
 
 struct Setting {

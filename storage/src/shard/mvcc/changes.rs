@@ -137,7 +137,8 @@ impl Inner {
 struct Page<'a> {
     query: ChangeQuery<'a>,
     range: ShardRange,
-    changes: Vec<KeyValue>,
+    /// Each with its row's ordinal.
+    changes: Vec<(u32, KeyValue)>,
     rows: usize,
     bytes: usize,
     /// The revision of the row looked at last.
@@ -193,23 +194,24 @@ impl<'a> Page<'a> {
 
     fn push(&mut self, revision: u64, key: &[u8], row: Row) {
         self.bytes += key.len() + row.value.len();
-        self.changes.push(KeyValue {
+        let change = KeyValue {
             key: Bytes::copy_from_slice(key),
             value: row.value,
             create_revision: row.create_revision,
             mod_revision: revision,
             version: row.version,
             lease: row.lease,
-        });
+        };
+        self.changes.push((row.ordinal, change));
     }
 
     /// `end`: the revision up to which the rows reach that the page was filled from.
     fn end(mut self, end: u64, newest: u64) -> ChangePage {
         // Of one revision, memory has them as they were made, and the file by their keys.
         self.changes
-            .sort_by(|a, b| (a.mod_revision, &a.key).cmp(&(b.mod_revision, &b.key)));
+            .sort_by(|(i, a), (j, b)| (a.mod_revision, i, &a.key).cmp(&(b.mod_revision, j, &b.key)));
         ChangePage {
-            changes: self.changes,
+            changes: self.changes.into_iter().map(|(_, change)| change).collect(),
             through: if self.is_cut { self.at } else { end },
             newest,
             range: self.range,

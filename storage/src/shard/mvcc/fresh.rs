@@ -33,7 +33,7 @@ pub(crate) struct FreshRows {
     /// One row of each revision.
     first: BTreeMap<u64, FreshRow>,
     /// The others.
-    further: BTreeMap<u64, Vec<FreshRow>>,
+    further: BTreeMap<u64, BTreeMap<Key, FreshRow>>,
     count: u64,
     bytes: u64,
 }
@@ -47,13 +47,18 @@ impl FreshRows {
             Entry::Vacant(free) => {
                 free.insert(row);
             }
-            Entry::Occupied(_) => self.further.entry(revision).or_default().push(row),
+            Entry::Occupied(_) => {
+                self.further
+                    .entry(revision)
+                    .or_default()
+                    .insert(row.key.clone(), row);
+            }
         }
     }
 
     pub(crate) fn get(&self, revision: u64, key: &[u8]) -> Option<&Row> {
         let first = self.first.get(&revision)?;
-        let further = || self.further.get(&revision)?.iter().find(|row| *row.key == *key);
+        let further = || self.further.get(&revision)?.get(key);
         let found = match *first.key == *key {
             true => Some(first),
             false => further(),
@@ -81,11 +86,10 @@ impl FreshRows {
             };
         };
         let row = if is_first {
-            let next = further.get_mut().pop()?;
+            let (_, next) = further.get_mut().pop_last()?;
             self.first.insert(revision, next)
         } else {
-            let at = further.get().iter().position(|row| *row.key == *key)?;
-            Some(further.get_mut().swap_remove(at))
+            further.get_mut().remove(key)
         };
         if further.get().is_empty() {
             further.remove();
@@ -99,7 +103,7 @@ impl FreshRows {
         let FreshRows { first, further, .. } = std::mem::take(self);
         let further = further
             .into_iter()
-            .flat_map(|(revision, rows)| rows.into_iter().map(move |row| (revision, row)));
+            .flat_map(|(revision, rows)| rows.into_values().map(move |row| (revision, row)));
         for (revision, row) in first.into_iter().chain(further) {
             match *row.key < *key {
                 true => lower.insert(revision, row),
@@ -130,7 +134,7 @@ impl FreshRows {
     fn from(&self, start: Bound<u64>) -> impl DoubleEndedIterator<Item = (u64, &FreshRow)> {
         let first = self.first.range((start, Bound::Unbounded));
         first.flat_map(|(revision, first)| {
-            let further = self.further.get(revision).into_iter().flatten();
+            let further = self.further.get(revision).into_iter().flat_map(BTreeMap::values);
             std::iter::once(first).chain(further).map(|row| (*revision, row))
         })
     }
@@ -161,6 +165,7 @@ mod tests {
                 version,
                 value: bytes::Bytes::from_static(b"v"),
                 lease: 0,
+                ordinal: 0,
             },
         }
     }

@@ -55,25 +55,49 @@ impl Head {
 struct Versions {
     head: Head,
     /// Superseded revisions, ascending.
-    older: Vec<u64>,
+    older: Vec<Stamp>,
+}
+
+/// A version's revision, and in the lowest bit whether it is live: counting keys in the past reads no rows.
+#[derive(Debug, Clone, Copy)]
+struct Stamp(u64);
+
+impl Stamp {
+    fn of(head: &Head) -> Stamp {
+        Stamp(head.mod_revision << 1 | u64::from(head.is_live()))
+    }
+
+    fn revision(self) -> u64 {
+        self.0 >> 1
+    }
+
+    fn is_live(self) -> bool {
+        self.0 & 1 == 1
+    }
 }
 
 impl Versions {
     /// The revision of the version that was the newest at `revision`.
     fn at(&self, revision: u64) -> Option<u64> {
+        self.stamp_at(revision).map(Stamp::revision)
+    }
+
+    fn stamp_at(&self, revision: u64) -> Option<Stamp> {
         if self.head.mod_revision <= revision {
-            return Some(self.head.mod_revision);
+            return Some(Stamp::of(&self.head));
         }
-        let after = self.older.partition_point(|candidate| *candidate <= revision);
+        let after = self
+            .older
+            .partition_point(|candidate| candidate.revision() <= revision);
         after.checked_sub(1).map(|at| self.older[at])
     }
 
     /// Notes that a version is not the newest any more. Most keys have few older ones, so little room is kept for more.
-    fn supersede(&mut self, revision: u64) {
+    fn supersede(&mut self, head: &Head) {
         if self.older.len() == self.older.capacity() {
             self.older.reserve_exact(2 + self.older.len() / 2);
         }
-        self.older.push(revision);
+        self.older.push(Stamp::of(head));
     }
 }
 
@@ -139,7 +163,7 @@ impl KeyIndex {
                 let versions = there.get_mut();
                 let head = next(Some(&versions.head));
                 let superseded = std::mem::replace(&mut versions.head, head);
-                versions.supersede(superseded.mod_revision);
+                versions.supersede(&superseded);
                 (own, head, Some(superseded))
             }
             Entry::Vacant(free) => {
@@ -162,7 +186,7 @@ impl KeyIndex {
         let Some(versions) = self.versions_of(key) else {
             return false;
         };
-        versions.head.mod_revision == revision || versions.older.binary_search(&revision).is_ok()
+        versions.at(revision) == Some(revision)
     }
 
     /// Takes out the keys from `key` on. Visits each of them.
@@ -236,12 +260,12 @@ impl KeyIndex {
         };
         let mut seen = vec![head.mod_revision];
         let mut superseded_at = head.mod_revision;
-        for revision in older.iter().rev() {
+        for stamp in older.iter().rev() {
             if superseded_at <= floor {
                 break;
             }
-            seen.push(*revision);
-            superseded_at = *revision;
+            superseded_at = stamp.revision();
+            seen.push(superseded_at);
         }
         seen
     }
@@ -268,11 +292,24 @@ impl KeyIndex {
         keys.filter_map(move |(key, versions)| Some((key, versions.at(revision)?)))
     }
 
+    /// The keys of `[start, end)` that existed at `revision`, each with the revision of its version then.
+    pub(crate) fn live_range_at<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+        revision: u64,
+    ) -> impl DoubleEndedIterator<Item = (&'a [u8], u64)> {
+        self.range(start, end).filter_map(move |(key, versions)| {
+            let stamp = versions.stamp_at(revision).filter(|stamp| stamp.is_live())?;
+            Some((&key[..], stamp.revision()))
+        })
+    }
+
     fn range<'a>(
         &'a self,
         start: &'a [u8],
         end: Option<&'a [u8]>,
-    ) -> impl Iterator<Item = (&'a Key, &'a Versions)> {
+    ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Versions)> {
         let empty = end.is_some_and(|end| end <= start);
         let end = end.map_or(Bound::Unbounded, Bound::Excluded);
         let bounds = if empty {
@@ -362,15 +399,15 @@ impl KeyIndex {
         let Some(Versions { head, older }) = self.keys.get_mut(&dead.key) else {
             return;
         };
-        let end = older.partition_point(|revision| *revision <= dead.revision);
+        let end = older.partition_point(|stamp| stamp.revision() <= dead.revision);
         let start = match dead.is_deletion() {
             true => 0,
-            false => older.partition_point(|revision| *revision < dead.revision),
+            false => older.partition_point(|stamp| stamp.revision() < dead.revision),
         };
         gone.extend(
             older
                 .drain(start..end)
-                .map(|revision| (revision, dead.key.clone())),
+                .map(|stamp| (stamp.revision(), dead.key.clone())),
         );
         if head.mod_revision == dead.revision {
             gone.push((dead.revision, dead.key.clone()));
@@ -437,6 +474,7 @@ mod tests {
             version,
             value: bytes::Bytes::from_static(b"val"),
             lease: 0,
+            ordinal: 0,
         };
         Head::new(revision, &row)
     }

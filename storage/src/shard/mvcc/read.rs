@@ -400,7 +400,7 @@ impl Located {
     }
 
     /// The version, a deletion included.
-    fn version(self, shared: &Shared) -> Result<KeyValue, ReadError> {
+    pub(crate) fn version(self, shared: &Shared) -> Result<KeyValue, ReadError> {
         let (key, mod_revision) = (self.key.clone(), self.revision);
         let row = self.read(shared)?;
         Ok(KeyValue {

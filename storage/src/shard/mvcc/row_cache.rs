@@ -193,6 +193,7 @@ mod tests {
             version: 1,
             value: Bytes::from(vec![7; 1000]),
             lease: 0,
+            ordinal: 0,
         }
     }
 
@@ -228,6 +229,7 @@ mod tests {
                 version,
                 value: received.slice(..100),
                 lease: 0,
+                ordinal: 0,
             };
             let key = Key::from(key.as_bytes());
             rows.insert(revision, FreshRow { key, row });

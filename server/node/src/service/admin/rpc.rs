@@ -329,7 +329,8 @@ impl Admin for AdminService {
         let shards = self.look(|state| {
             let shards = state.shards().values().filter(|shard| match request.shard_id {
                 _ if request.placement_group => shard.id == ShardId::PLACEMENT,
-                0 => shard.id != ShardId::PLACEMENT,
+                // Callers rely on this list to divide the key space.
+                0 => shard.id != ShardId::PLACEMENT && shard.keyspace.is_none(),
                 id => shard.id.0 == id,
             });
             shards.map(|shard| shard_status(state, shard)).collect()

@@ -70,7 +70,7 @@ impl Lanes {
 
 /// Has a part executed; the answers go where the part says.
 pub(crate) fn submit(host: &Host, mut part: Part) {
-    let Some(local) = host.shard(part.shard) else {
+    let Some(local) = host.native_shard(part.shard) else {
         let home = home_in_map(host, part.shard);
         part.answer(|request| reply::not_home(request.id, home.clone()));
         return;

@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 /// A queue and the turns that work it off.
 #[derive(Debug)]
-pub(crate) struct Lane<T>(Mutex<State<T>>);
+pub struct Lane<T>(Mutex<State<T>>);
 
 #[derive(Debug)]
 struct State<T> {
@@ -29,7 +29,7 @@ impl<T> Default for Lane<T> {
 
 impl<T> Lane<T> {
     /// Adds work; a turn to be taken by the caller, unless `turns_max` are under way.
-    pub(crate) fn push(self: &Arc<Self>, work: T, turns_max: usize) -> Option<Turn<T>> {
+    pub fn push(self: &Arc<Self>, work: T, turns_max: usize) -> Option<Turn<T>> {
         let mut state = self.lock();
         state.waiting.push(work);
         if state.turns >= turns_max {
@@ -46,12 +46,12 @@ impl<T> Lane<T> {
 
 /// The right to work.
 #[derive(Debug)]
-pub(crate) struct Turn<T>(Option<Arc<Lane<T>>>);
+pub struct Turn<T>(Option<Arc<Lane<T>>>);
 
 impl<T> Turn<T> {
     /// What has waited, in the order of its coming: as much as weighs no more than `weight_max`, but one at least.
     /// `None` when nothing waits; the turn has ended then.
-    pub(crate) fn take(&mut self, weight_max: u64, weight: impl Fn(&T) -> u64) -> Option<Vec<T>> {
+    pub fn take(&mut self, weight_max: u64, weight: impl Fn(&T) -> u64) -> Option<Vec<T>> {
         let lane = self.0.as_ref()?;
         let mut state = lane.lock();
         if state.waiting.is_empty() {

@@ -1,0 +1,40 @@
+//! A keyspace's entry in the manifest. The caller writes and restores its file; this crate only checks it.
+
+use std::fs::File;
+use std::io;
+use std::path::Path;
+
+use serde::{Deserialize, Serialize};
+
+/// One keyspace and its snapshot.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeyspaceFile {
+    /// The keyspace.
+    pub name: String,
+    /// The revision of the snapshot.
+    pub revision: i64,
+    /// How many keys it holds.
+    pub keys: u64,
+    /// The file's name in the backup's directory.
+    pub file: String,
+    /// The file's length.
+    pub file_bytes: u64,
+    /// The file's checksum.
+    pub crc32c: u32,
+}
+
+impl KeyspaceFile {
+    /// The length and the checksum of a file.
+    pub fn measure(path: &Path) -> io::Result<(u64, u32)> {
+        let mut reader = crc32c::Crc32cReader::new(File::open(path)?);
+        Ok((io::copy(&mut reader, &mut io::sink())?, reader.crc32c()))
+    }
+
+    pub(super) fn check(&self, directory: &Path) -> io::Result<()> {
+        match Self::measure(&directory.join(&self.file))? == (self.file_bytes, self.crc32c) {
+            true => Ok(()),
+            false => Err(io::Error::other("it does not match the manifest")),
+        }
+    }
+}

@@ -1,0 +1,24 @@
+//! Compiles the protocols that Godwit adds around etcd's.
+
+use std::error::Error;
+
+const ETCD_PROTOS: &str = "../../storage/etcdpb/proto";
+
+fn main() -> Result<(), Box<dyn Error>> {
+    println!("cargo:rerun-if-changed=proto");
+    println!("cargo:rerun-if-changed={ETCD_PROTOS}");
+    let mut files = protox::compile(["forward.proto", "keyspaces.proto"], ["proto", ETCD_PROTOS])?;
+    for file in files
+        .file
+        .iter_mut()
+        .filter(|file| file.package() != "godwit.keyspace")
+    {
+        file.service.clear();
+    }
+    tonic_prost_build::configure()
+        .bytes(".")
+        .extern_path(".etcdserverpb", "::godwit_etcdpb")
+        .extern_path(".keyspacepb", "::godwit_etcdpb")
+        .compile_fds(files)?;
+    Ok(())
+}

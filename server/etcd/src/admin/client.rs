@@ -1,0 +1,151 @@
+//! The operator's side.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use placement::{Keyspace, KeyspaceChange, ShardId};
+use tokio::time::timeout;
+use tonic::transport::Channel;
+use tonic::{Code, Status};
+
+use crate::endpoint::channel;
+use crate::error::Error;
+use crate::proto::keyspaces_client::KeyspacesClient;
+use crate::proto::{ChangeRequest, Empty, ExecuteRequest, Listed, LoadRequest};
+use crate::{Endpoint, Method, pb};
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A connection to one host. Its calls see each other's changes.
+#[derive(Clone)]
+pub struct Admin(KeyspacesClient<Channel>);
+
+/// A keyspace and where it is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyspaceInfo {
+    /// Its shard, as `godwit admin` names it.
+    pub shard: ShardId,
+    /// Its settings.
+    pub settings: Keyspace,
+    /// The host that leads it.
+    pub home: u64,
+    /// The hosts that vote.
+    pub voters: Vec<u64>,
+}
+
+/// A keyspace, reached through an [`Admin`].
+#[derive(Clone)]
+pub struct Remote {
+    admin: Admin,
+    shard: ShardId,
+}
+
+impl Admin {
+    /// Connects to the first host that answers.
+    pub async fn connect(addresses: &[String]) -> Result<Self, Status> {
+        let mut last = Status::invalid_argument("no address was given");
+        for address in addresses {
+            let channel = channel(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let admin = Self(KeyspacesClient::new(channel).max_decoding_message_size(usize::MAX));
+            last = match timeout(PROBE_TIMEOUT, admin.list()).await {
+                Ok(Ok(_)) => return Ok(admin),
+                Ok(Err(status)) => status,
+                Err(_) => Status::unavailable(format!("timed out after {PROBE_TIMEOUT:?}")),
+            };
+        }
+        Err(last)
+    }
+
+    /// All keyspaces, by name. A cluster with a host that does not know the call has none.
+    pub async fn list(&self) -> Result<Vec<KeyspaceInfo>, Status> {
+        let listed = match self.0.clone().list(Empty {}).await {
+            Err(status) if status.code() == Code::Unimplemented => Vec::new(),
+            reply => reply?.into_inner().keyspaces,
+        };
+        let info = |Listed {
+                        shard,
+                        settings,
+                        home,
+                        voters,
+                    }| {
+            Ok(KeyspaceInfo {
+                shard: ShardId(shard),
+                settings: serde_json::from_str(&settings)?,
+                home,
+                voters,
+            })
+        };
+        let mut keyspaces: Vec<_> = listed.into_iter().map(info).collect::<Result<_, Error>>()?;
+        keyspaces.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));
+        Ok(keyspaces)
+    }
+
+    /// The keyspace with a name.
+    pub async fn find(&self, name: &str) -> Result<Option<KeyspaceInfo>, Status> {
+        Ok(self
+            .list()
+            .await?
+            .into_iter()
+            .find(|keyspace| keyspace.settings.name == name))
+    }
+
+    /// Commits a change.
+    pub async fn change(&self, change: &KeyspaceChange) -> Result<(), Status> {
+        let change = serde_json::to_string(change).map_err(Error::from)?;
+        match self.0.clone().change(ChangeRequest { change }).await {
+            Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
+                "the host has no keyspaces: upgrade all hosts first",
+            )),
+            reply => reply.map(drop),
+        }
+    }
+
+    /// Creates a keyspace, and waits until it serves.
+    pub async fn create(&self, settings: &Keyspace) -> Result<KeyspaceInfo, Status> {
+        self.change(&KeyspaceChange::Create(settings.clone())).await?;
+        let created = self.find(&settings.name).await?.ok_or(Error::Dropped)?;
+        self.open(created.shard)
+            .call(pb::AlarmRequest::default())
+            .await
+            .map_err(|status| {
+                Status::unavailable(format!(
+                    "the keyspace was created, but does not serve yet: {}",
+                    status.message()
+                ))
+            })?;
+        Ok(created)
+    }
+
+    /// The keyspace of a shard.
+    pub fn open(&self, shard: ShardId) -> Remote {
+        Remote {
+            admin: self.clone(),
+            shard,
+        }
+    }
+}
+
+impl Remote {
+    pub(crate) async fn load(&self, load: pb::Load) -> Result<(), Status> {
+        self.admin
+            .0
+            .clone()
+            .load(LoadRequest {
+                shard: self.shard.0,
+                load: Some(load),
+            })
+            .await
+            .map(drop)
+    }
+}
+
+impl Endpoint for Remote {
+    async fn unary(&self, method: Method, request: Bytes) -> Result<Bytes, Status> {
+        let request = ExecuteRequest {
+            shard: self.shard.0,
+            path: method.path().to_owned(),
+            request,
+        };
+        Ok(self.admin.0.clone().execute(request).await?.into_inner().response)
+    }
+}

@@ -1,0 +1,7 @@
+//! Managing keyspaces, through the own address of any host.
+
+mod client;
+mod service;
+
+pub use self::client::{Admin, KeyspaceInfo, Remote};
+pub(crate) use service::add_to;

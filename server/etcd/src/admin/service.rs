@@ -1,0 +1,77 @@
+//! The host's side.
+
+use std::sync::Arc;
+
+use placement::{Keyspace, ShardId};
+use storage::shard::keyspace;
+use tonic::service::Routes;
+use tonic::{Request, Response, Status};
+
+use crate::api::Caller;
+use crate::error::Error;
+use crate::front::Front;
+use crate::link::CALL_BYTES_MAX;
+use crate::pb::command::Write;
+use crate::proto::keyspaces_server::{Keyspaces, KeyspacesServer};
+use crate::proto::{
+    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ListReply, Listed, LoadRequest, forwarded::Call,
+};
+use crate::store::Store;
+use crate::{Endpoint, Method};
+
+pub(crate) fn add_to(routes: Routes, front: Arc<Front>) -> Routes {
+    routes.add_service(KeyspacesServer::new(Service(front)).max_decoding_message_size(CALL_BYTES_MAX / 2))
+}
+
+struct Service(Arc<Front>);
+
+impl Service {
+    fn store(&self, shard: u64) -> Result<Arc<Store>, Error> {
+        let exists = self.0.host.map().keyspaces.contains_key(&ShardId(shard));
+        exists.then(|| self.0.store(ShardId(shard))).ok_or(Error::Dropped)
+    }
+}
+
+#[tonic::async_trait]
+impl Keyspaces for Service {
+    async fn list(&self, _: Request<Empty>) -> Result<Response<ListReply>, Status> {
+        self.0.check_member()?;
+        let mut keyspaces = Vec::new();
+        for keyspace in self.0.host.map().keyspaces.values() {
+            keyspaces.push(Listed {
+                shard: keyspace.route.shard_id,
+                settings: serde_json::to_string(&keyspace.settings).map_err(Error::from)?,
+                home: keyspace.route.home,
+                voters: keyspace.route.hosts.clone(),
+            });
+        }
+        Ok(Response::new(ListReply { keyspaces }))
+    }
+
+    async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Empty>, Status> {
+        let change = serde_json::from_str(&request.into_inner().change).map_err(Error::from)?;
+        self.0.change(change).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteReply>, Status> {
+        let ExecuteRequest { shard, path, request } = request.into_inner();
+        let method = Method::at_path(&path).ok_or(Error::Unsupported(path))?;
+        let response = Caller::operator(self.store(shard)?)
+            .unary(method, request)
+            .await?;
+        Ok(Response::new(ExecuteReply { response }))
+    }
+
+    async fn load(&self, request: Request<LoadRequest>) -> Result<Response<Empty>, Status> {
+        let LoadRequest { shard, load } = request.into_inner();
+        let store = self.store(shard)?;
+        if !store.in_map(|keyspace| keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX))? {
+            return Err(Error::from(keyspace::Error::NotLoadable).into());
+        }
+        store
+            .call(&Call::write(Write::Load(load.unwrap_or_default())))
+            .await?;
+        Ok(Response::new(Empty {}))
+    }
+}

@@ -1,0 +1,177 @@
+//! Admission, and the unary calls.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use http::HeaderMap;
+use prost::Message;
+use storage::shard::keyspace::{leaves, validate};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::codec::{decode, encode};
+use crate::error::Error;
+use crate::front::Binding;
+use crate::pb::{self, command::Write, request_op::Request as Op};
+use crate::proto::{Answer, Empty, StaleRead, forwarded::Call};
+use crate::rpc::Request;
+use crate::store::Store;
+use crate::{Endpoint, Method, home};
+
+/// etcd's default.
+const WRITE_BYTES_MAX: usize = 3 << 19;
+/// How long a call that requires a leader waits to learn whether an outage is over.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A client of one keyspace, for the duration of a call.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(super) store: Arc<Store>,
+    pub(super) requires_leader: bool,
+}
+
+impl Caller {
+    /// A client of a listener, by its request's headers.
+    pub(crate) async fn identify(binding: &Binding, headers: &HeaderMap) -> Result<Self, Error> {
+        let required = headers
+            .get("hasleader")
+            .or_else(|| headers.get("grpc-metadata-hasleader"));
+        let caller = Self {
+            store: binding.store().await?,
+            requires_leader: required.is_some_and(|value| value == "true"),
+        };
+        if caller.requires_leader && *caller.store.is_leaderless.borrow() {
+            // In a task, so that a slow success still ends the outage for later calls.
+            let store = caller.store.clone();
+            let probe = tokio::spawn(async move { store.call(&Call::Bounds(Empty {})).await });
+            timeout(PROBE_TIMEOUT, probe)
+                .await
+                .ok()
+                .and_then(Result::ok)
+                .ok_or(Error::NoLeader)??;
+        }
+        Ok(caller)
+    }
+
+    /// A client of the admin service.
+    pub(crate) fn operator(store: Arc<Store>) -> Self {
+        Self {
+            store,
+            requires_leader: false,
+        }
+    }
+
+    /// The only way from a message to a [`Request`], and so the place for authorization. Every message of every
+    /// protocol and stream passes it, as do the requests that locks, elections and snapshots make for a caller.
+    pub(super) fn admit(&self, method: Method, message: Bytes) -> Result<Request, Error> {
+        Ok(method.decode(message)?)
+    }
+
+    /// Answers one message with one.
+    pub(crate) async fn answer(&self, method: Method, message: Bytes) -> Result<Bytes, Error> {
+        let call = match self.admit(method, message)? {
+            Request::Range(range) => self.route(Op::RequestRange(range))?,
+            Request::Put(put) => self.route(Op::RequestPut(put))?,
+            Request::DeleteRange(delete) => self.route(Op::RequestDeleteRange(delete))?,
+            Request::Txn(txn) => self.route(Op::RequestTxn(txn))?,
+            Request::Compact(compact) => Call::write(Write::Compact(compact)),
+            Request::LeaseGrant(grant) => Call::write(Write::Grant(self.with_id(grant))),
+            Request::LeaseRevoke(revoke) => Call::write(Write::Revoke(revoke)),
+            Request::LeaseKeepAlive(renew) => Call::write(Write::Renew(renew)),
+            Request::LeaseTimeToLive(request) => Call::TimeToLive(request),
+            Request::LeaseLeases(_) => Call::Leases(Empty {}),
+            Request::HashKV(request) => Call::Hash(request),
+            composite => return self.compose(method, composite).await,
+        };
+        Ok(self.with_header(self.store.call(&call).await?))
+    }
+
+    /// Answers what is more than one call to the home. Boxed, because it calls [`Self::answer`] in turn.
+    fn compose(&self, method: Method, request: Request) -> BoxFuture<'_, Result<Bytes, Error>> {
+        let composed = async move {
+            Ok(match request {
+                Request::Lock(request) => encode(&self.lock(request).await?),
+                Request::Unlock(request) => encode(&self.unlock(request).await?),
+                Request::Campaign(request) => encode(&self.campaign(request).await?),
+                Request::Proclaim(request) => encode(&self.proclaim(request).await?),
+                Request::Leader(request) => encode(&self.leader(request).await?),
+                Request::Resign(request) => encode(&self.resign(request).await?),
+                Request::MemberList(_) => encode(&self.members().await?),
+                Request::Status(_) => encode(&self.status().await?),
+                Request::Alarm(request) => encode(&self.alarm(request).await?),
+                Request::MoveLeader(request) => encode(&self.move_leader(request).await?),
+                Request::Defragment(_) => home::defragment(&self.store).await.map(|()| Bytes::new())?,
+                Request::Hash(_) => encode(
+                    &self
+                        .ask::<pb::HashResponse>(Call::Hash(Default::default()))
+                        .await?,
+                ),
+                Request::AuthStatus(_) => {
+                    let header = self
+                        .store
+                        .header(self.store.call(&Call::Bounds(Empty {})).await?.revision);
+                    encode(&pb::AuthStatusResponse {
+                        header,
+                        enabled: false,
+                        auth_revision: 1,
+                    })
+                }
+                Request::Authenticate(_) => return Err(Error::AuthDisabled),
+                _ => return Err(Error::Unsupported(format!("a unary call of {method:?}"))),
+            })
+        };
+        composed.boxed()
+    }
+
+    /// Only a request that may write goes through the log.
+    fn route(&self, request: Op) -> Result<Call, Error> {
+        let op = pb::RequestOp {
+            request: Some(request),
+        };
+        validate(&op)?;
+        if leaves(&op).any(|leaf| !matches!(leaf, Op::RequestRange(_))) {
+            return match op.encoded_len() <= WRITE_BYTES_MAX {
+                true => Ok(Call::write(Write::Op(op))),
+                false => Err(Error::TooLarge),
+            };
+        }
+        let is_serializable = |leaf: &Op| matches!(leaf, Op::RequestRange(range) if range.serializable);
+        let may_be_stale = leaves(&op).next().is_some() && leaves(&op).all(is_serializable);
+        Ok(match may_be_stale {
+            true => Call::StaleRead(StaleRead {
+                op: Some(op),
+                revision_min: self.store.seen_revision(),
+            }),
+            false => Call::Read(op),
+        })
+    }
+
+    /// A chosen id is positive and has 16 hexadecimal digits, so that clients all print it alike.
+    fn with_id(&self, mut grant: pb::LeaseGrantRequest) -> pb::LeaseGrantRequest {
+        if grant.id == 0 {
+            grant.id = (self.store.front.host.env().context.next_u64() >> 2 | 1 << 62).cast_signed();
+        }
+        grant
+    }
+
+    /// The header is field 1 of every response, and concatenated protobuf messages merge.
+    fn with_header(&self, answer: Answer) -> Bytes {
+        let header = pb::CompactionResponse {
+            header: self.store.header(answer.revision),
+        };
+        [&header.encode_to_vec()[..], &answer.body].concat().into()
+    }
+
+    pub(super) async fn ask<M: Message + Default>(&self, call: Call) -> Result<M, Error> {
+        decode(self.with_header(self.store.call(&call).await?))
+    }
+}
+
+impl Endpoint for Caller {
+    async fn unary(&self, method: Method, request: Bytes) -> Result<Bytes, Status> {
+        Ok(Box::pin(self.answer(method, request)).await?)
+    }
+}

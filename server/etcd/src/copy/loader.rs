@@ -1,0 +1,192 @@
+//! Makes a keyspace from the chunks of an export.
+//!
+//! They go into a staging keyspace, which is read back and compared, and then takes the target's name in one
+//! placement entry. Clients never see part of a copy, and a failure leaves the target as it was.
+
+use std::collections::BTreeSet;
+
+use placement::{Keyspace, KeyspaceChange, ShardId};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use storage::shard::keyspace::LEASE_TTL_MAX;
+use tonic::Status;
+
+use super::{Export, Summary, summarize};
+use crate::admin::Admin;
+use crate::pb;
+
+const COMMAND_BYTES: usize = 1 << 20;
+
+/// What becomes of a target that has keys. One without is always replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Existing {
+    /// The load fails.
+    Refuse,
+    /// It is dropped.
+    Replace,
+}
+
+/// Why a keyspace was not loaded.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum LoadError {
+    #[error("keyspace {name} is not empty (keys: {keys})")]
+    NotEmpty { name: String, keys: u64 },
+    #[error("keyspace {0} was written to during the copy; stop its clients and try again")]
+    Overtaken(String),
+    #[error("the copy differs from its source, and was discarded")]
+    Differs,
+    #[error("{}", .0.message())]
+    Cluster(#[from] Status),
+}
+
+/// A load in progress.
+pub struct Loader {
+    admin: Admin,
+    settings: Keyspace,
+    existing: Existing,
+    staging: ShardId,
+    revision: i64,
+    leases: Vec<pb::LoadedLease>,
+    digest: Sha256,
+}
+
+impl Existing {
+    /// The keyspace that a load under `name` would replace, and its revision.
+    pub async fn check(self, admin: &Admin, name: &str) -> Result<Option<(ShardId, i64)>, LoadError> {
+        let Some(target) = admin.find(name).await? else {
+            return Ok(None);
+        };
+        match summarize(&admin.open(target.shard)).await? {
+            Summary { keys: keys @ 1.., .. } if self == Self::Refuse => Err(LoadError::NotEmpty {
+                name: name.to_owned(),
+                keys,
+            }),
+            Summary { revision, .. } => Ok(Some((target.shard, revision))),
+        }
+    }
+}
+
+impl Loader {
+    /// Begins a keyspace at `revision`, or beyond the one that it replaces if that is further.
+    pub async fn begin(
+        admin: &Admin,
+        settings: Keyspace,
+        revision: i64,
+        existing: Existing,
+    ) -> Result<Self, LoadError> {
+        let revision = match existing.check(admin, &settings.name).await? {
+            Some((_, written @ 2..)) => revision.max(written + 1),
+            _ => revision,
+        };
+        let name = format!("{}{}", settings.name, Keyspace::STAGING_SUFFIX);
+        if let Some(interrupted) = admin.find(&name).await? {
+            admin.change(&KeyspaceChange::Drop(interrupted.shard)).await?;
+        }
+        let staging = admin
+            .create(&Keyspace {
+                name,
+                ..settings.clone()
+            })
+            .await?
+            .shard;
+        Ok(Self {
+            admin: admin.clone(),
+            settings,
+            existing,
+            staging,
+            revision,
+            leases: Vec::new(),
+            digest: Sha256::new(),
+        })
+    }
+
+    /// Adds a chunk. Its leases cannot expire before [`Self::publish`].
+    pub async fn push(&mut self, chunk: pb::Load) -> Result<(), LoadError> {
+        if !chunk.leases.is_empty() {
+            let pinned = chunk.leases.iter().map(|lease| pb::LoadedLease {
+                id: lease.id,
+                ttl: LEASE_TTL_MAX,
+            });
+            self.load(pinned.collect(), Vec::new()).await?;
+            self.leases.extend(chunk.leases);
+        }
+        add_to(&mut self.digest, &chunk.pairs);
+        let (mut pairs, mut bytes) = (Vec::new(), 0);
+        for pair in chunk.pairs {
+            if bytes >= COMMAND_BYTES {
+                self.load(Vec::new(), std::mem::take(&mut pairs)).await?;
+                bytes = 0;
+            }
+            bytes += pair.encoded_len();
+            pairs.push(pair);
+        }
+        Ok(self.load(Vec::new(), pairs).await?)
+    }
+
+    async fn load(&self, leases: Vec<pb::LoadedLease>, pairs: Vec<pb::KeyValue>) -> Result<(), Status> {
+        self.admin
+            .open(self.staging)
+            .load(pb::Load {
+                revision: self.revision,
+                leases,
+                pairs,
+            })
+            .await
+    }
+
+    /// How many leases were added.
+    pub fn leases(&self) -> usize {
+        self.leases.len()
+    }
+
+    /// Reads the copy back and compares it with what was added. `progress` gets the keys of each page.
+    pub async fn verify(&self, mut progress: impl FnMut(u64)) -> Result<Summary, LoadError> {
+        let mut copy = Export::begin(self.admin.open(self.staging)).await?;
+        let (mut digest, mut leases) = (Sha256::new(), BTreeSet::new());
+        while let Some(chunk) = copy.next().await? {
+            add_to(&mut digest, &chunk.pairs);
+            leases.extend(
+                chunk
+                    .leases
+                    .iter()
+                    .filter(|lease| lease.ttl > 0)
+                    .map(|lease| lease.id),
+            );
+            progress(chunk.pairs.len() as u64);
+        }
+        let is_equal = digest.finalize() == self.digest.clone().finalize()
+            && leases == self.leases.iter().map(|lease| lease.id).collect()
+            && copy.summary().revision == self.revision;
+        is_equal.then(|| copy.summary()).ok_or(LoadError::Differs)
+    }
+
+    /// Starts the leases with their full TTLs, and gives the copy the target's name.
+    pub async fn publish(&self) -> Result<(), LoadError> {
+        self.load(self.leases.clone(), Vec::new()).await?;
+        let replaced = self.existing.check(&self.admin, &self.settings.name).await?;
+        if replaced.is_some_and(|(_, revision)| revision >= self.revision.max(2)) {
+            return Err(LoadError::Overtaken(self.settings.name.clone()));
+        }
+        let replaces = replaced.map(|(shard, _)| shard);
+        Ok(self
+            .admin
+            .change(&KeyspaceChange::Update {
+                shard: self.staging,
+                keyspace: self.settings.clone(),
+                replaces,
+            })
+            .await?)
+    }
+
+    /// Drops the staging keyspace. Not after a failed [`Self::publish`], which may still take effect.
+    pub async fn discard(self) -> Result<(), Status> {
+        self.admin.change(&KeyspaceChange::Drop(self.staging)).await
+    }
+}
+
+fn add_to(digest: &mut Sha256, pairs: &[pb::KeyValue]) {
+    pairs
+        .iter()
+        .for_each(|pair| digest.update(pair.encode_length_delimited_to_vec()));
+}

@@ -1,0 +1,108 @@
+//! Why a call failed, and its gRPC status. Clients match the code and the text of etcd's errors.
+
+use storage::shard::keyspace;
+use tonic::{Code, Status};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Refused(#[from] keyspace::Error),
+    /// The call was not executed.
+    #[error("etcdserver: no leader")]
+    NoLeader,
+    /// A write may or may not take effect.
+    #[error("etcdserver: request timed out")]
+    TimedOut,
+    #[error("etcdserver: request is too large")]
+    TooLarge,
+    #[error("etcdserver: too many requests")]
+    Overloaded,
+    #[error("etcdserver: mvcc: database space exceeded")]
+    NoSpace,
+    #[error("etcdserver: authentication is not enabled")]
+    AuthDisabled,
+    #[error("etcdserver: bad leader transferee")]
+    BadTransferee,
+    #[error("election: no leader")]
+    NobodyElected,
+    #[error("election: not leader")]
+    NotElected,
+    #[error("\"leader\" field must be provided")]
+    NoLeaderKey,
+    #[error("mutex: session is expired")]
+    SessionExpired,
+    #[error("godwit: keyspace {0} does not exist; create it with `godwit keyspace create {0}`")]
+    NoKeyspace(String),
+    #[error("godwit: the keyspace was dropped or replaced")]
+    Dropped,
+    #[error("godwit: this host is starting, or waits for `godwit init`")]
+    NoCluster,
+    #[error(transparent)]
+    Placement(#[from] placement::Refusal),
+    #[error(transparent)]
+    Propose(#[from] godwit_node::host::ProposeFailure),
+    #[error("godwit: {0} is not supported")]
+    Unsupported(String),
+    #[error("godwit: {0}")]
+    TooManyConnections(#[from] godwit_node::net::TooManyConnections),
+    #[error("godwit: the call has no request message")]
+    NoMessage,
+    #[error("godwit: the message is malformed or nested too deeply")]
+    Malformed(#[from] prost::DecodeError),
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    /// From the transport, or from another host.
+    #[error("{}", .0.message())]
+    Status(#[from] Status),
+}
+
+impl Error {
+    pub(crate) fn code(&self) -> Code {
+        match self {
+            Self::Refused(refusal) => code_of(refusal),
+            Self::NoLeader | Self::TimedOut | Self::Dropped | Self::NoCluster | Self::Propose(_) => {
+                Code::Unavailable
+            }
+            Self::TooLarge | Self::NoMessage | Self::Malformed(_) | Self::Json(_) => Code::InvalidArgument,
+            Self::Overloaded | Self::NoSpace | Self::TooManyConnections(_) => Code::ResourceExhausted,
+            Self::AuthDisabled | Self::BadTransferee | Self::NoKeyspace(_) | Self::Placement(_) => {
+                Code::FailedPrecondition
+            }
+            Self::NobodyElected | Self::NotElected | Self::NoLeaderKey | Self::SessionExpired => {
+                Code::Unknown
+            }
+            Self::Unsupported(_) => Code::Unimplemented,
+            Self::Status(status) => status.code(),
+        }
+    }
+}
+
+fn code_of(refusal: &keyspace::Error) -> Code {
+    use keyspace::Error::*;
+    match refusal {
+        EmptyKey | KeyNotFound | ValueProvided | LeaseProvided | TooManyOperations | DuplicateKey
+        | TooDeep(_) | Malformed => Code::InvalidArgument,
+        Compacted | FutureRevision | LeaseTtlTooLarge => Code::OutOfRange,
+        LeaseNotFound => Code::NotFound,
+        LeaseExists | NotLoadable => Code::FailedPrecondition,
+        TooManyLeases(_) | ResponseTooLarge => Code::ResourceExhausted,
+        Read(_) => Code::DataLoss,
+    }
+}
+
+impl From<Error> for Status {
+    fn from(error: Error) -> Self {
+        Status::new(error.code(), error.to_string())
+    }
+}
+
+/// Why a watch was not created. Its stream goes on.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum WatchRefusal {
+    #[error("mvcc: watcher range is empty")]
+    EmptyRange,
+    #[error("mvcc: duplicate watch ID provided on the WatchStream")]
+    DuplicateId,
+    #[error("godwit: {0}")]
+    TooMany(#[from] godwit_node::TooManyWatches),
+}

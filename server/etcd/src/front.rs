@@ -1,0 +1,221 @@
+//! The front end of one host: its keyspaces by name and by shard.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use godwit_node::host::{Host, ShardMap};
+use placement::{ClusterVersion, Command, Keyspace, KeyspaceChange, KeyspaceError, Refusal, ShardId};
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tonic::Status;
+use tonic::transport::Channel;
+
+use crate::error::Error;
+use crate::link::Links;
+use crate::pb;
+use crate::store::Store;
+
+/// How long a change that another host made may take to reach this host's map.
+const MAP_LAG: Duration = Duration::from_millis(500);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Long reads that run at once. Each takes a thread, and memory for its response.
+const LONG_READS_MAX: usize = 16;
+
+pub(crate) struct Front {
+    pub(crate) host: Host,
+    pub(crate) links: Links,
+    /// Bytes of writes that may wait for this host's logs.
+    pub(crate) write_bytes: Semaphore,
+    long_reads: Arc<Semaphore>,
+    /// The client URLs of this host, by keyspace.
+    urls: BTreeMap<String, Vec<String>>,
+    stores: Mutex<BTreeMap<ShardId, Arc<Store>>>,
+    creating_default: tokio::sync::Mutex<()>,
+}
+
+/// The keyspace of a listener. Its shard changes when it is dropped or replaced.
+pub(crate) struct Binding {
+    pub(crate) front: Arc<Front>,
+    name: String,
+    last_shard: AtomicU64,
+}
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
+}
+
+impl Front {
+    pub(crate) fn start(host: &Host, urls: BTreeMap<String, Vec<String>>) -> Arc<Self> {
+        let write_bytes = usize::try_from(host.config().limits.in_flight_bytes_max).unwrap_or(usize::MAX);
+        let front = Arc::new(Self {
+            host: host.clone(),
+            links: Links::default(),
+            write_bytes: Semaphore::new(write_bytes.min(Semaphore::MAX_PERMITS)),
+            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
+            urls,
+            stores: Mutex::default(),
+            creating_default: tokio::sync::Mutex::default(),
+        });
+        host.spawn(front.clone().release_dropped());
+        front
+    }
+
+    async fn release_dropped(self: Arc<Self>) {
+        let mut maps = self.host.maps();
+        while maps.changed().await.is_ok() {
+            let map = self.host.map();
+            lock(&self.stores).retain(|shard, _| map.keyspaces.contains_key(shard));
+        }
+    }
+
+    pub(crate) fn store(self: &Arc<Self>, shard: ShardId) -> Arc<Store> {
+        lock(&self.stores)
+            .entry(shard)
+            .or_insert_with(|| Arc::new(Store::new(self.clone(), shard)))
+            .clone()
+    }
+
+    /// This host as a member of a keyspace; without client URLs if it has no listener for it.
+    pub(crate) fn member(&self, keyspace: &str) -> pb::Member {
+        pb::Member {
+            id: self.host.id().0,
+            name: format!("host{}", self.host.id().0),
+            peer_ur_ls: vec![format!("http://{}", self.host.address())],
+            client_ur_ls: self.urls.get(keyspace).cloned().unwrap_or_default(),
+        }
+    }
+
+    /// Runs a read that may take long, off the threads that serve requests.
+    pub(crate) async fn long_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
+        let permit = self.long_reads.clone().acquire_owned().await;
+        let job = move || {
+            let _permit = permit;
+            read()
+        };
+        self.host.env().blocking(job).await
+    }
+
+    /// To this host's admin services, which find the controller.
+    pub(crate) fn own_channel(&self) -> Result<Channel, Status> {
+        self.host
+            .channels()
+            .channel(self.host.address())
+            .map_err(|error| Status::internal(error.to_string()))
+    }
+
+    pub(crate) fn check_member(&self) -> Result<(), Error> {
+        self.host.is_member().then_some(()).ok_or(Error::NoCluster)
+    }
+
+    /// Commits a change, and waits until this host's map shows it.
+    pub(crate) async fn change(&self, change: KeyspaceChange) -> Result<(), Error> {
+        self.check_member()?;
+        if self.check_version().is_err() {
+            // A host that has just started learns the version from the controller's next poll.
+            tokio::time::sleep(2 * MAP_LAG).await;
+            self.check_version()?;
+        }
+        let command = Command::ChangeKeyspace {
+            change: change.clone(),
+            now_ms: self.host.now_ms(),
+        };
+        self.host.propose(&command).await?.into_result()?;
+        self.wait_for_map(|map| match &change {
+            KeyspaceChange::Create(keyspace) => shard_named(map, &keyspace.name).is_some(),
+            KeyspaceChange::Update { shard, keyspace, .. } => map
+                .keyspaces
+                .get(shard)
+                .is_some_and(|known| known.settings == *keyspace),
+            KeyspaceChange::Drop(shard) => !map.keyspaces.contains_key(shard),
+        })
+        .await
+    }
+
+    /// An older host would stop at the entry, so the state machine's own refusal comes too late.
+    fn check_version(&self) -> Result<(), Refusal> {
+        let (required, active) = (ClusterVersion::KEYSPACES, self.host.cluster_version());
+        (active >= required)
+            .then_some(())
+            .ok_or(Refusal::VersionTooLow { required, active })
+    }
+
+    pub(crate) async fn wait_for_map(&self, holds: impl Fn(&ShardMap) -> bool) -> Result<(), Error> {
+        let mut maps = self.host.maps();
+        timeout(CHANGE_TIMEOUT, maps.wait_for(|map| holds(map)))
+            .await
+            .map(drop)
+            .map_err(|_| Error::TimedOut)
+    }
+
+    async fn create_default(&self) -> Result<(), Error> {
+        let exists = |map: &ShardMap| shard_named(map, Keyspace::DEFAULT).is_some();
+        let _alone = self.creating_default.lock().await;
+        if exists(&self.host.map()) {
+            return Ok(());
+        }
+        match self
+            .change(KeyspaceChange::Create(Keyspace::named(Keyspace::DEFAULT)))
+            .await
+        {
+            Err(Error::Placement(Refusal::Keyspace(KeyspaceError::Exists(_)))) => {
+                self.wait_for_map(exists).await
+            }
+            // Clients retry on this code, and the cluster may be complete or upgraded by then.
+            Err(Error::Placement(refusal)) => Err(Status::unavailable(format!("godwit: {refusal}")).into()),
+            created => created,
+        }
+    }
+}
+
+fn shard_named(map: &ShardMap, name: &str) -> Option<ShardId> {
+    map.keyspaces
+        .iter()
+        .find(|(_, keyspace)| keyspace.settings.name == name)
+        .map(|(shard, _)| *shard)
+}
+
+impl Binding {
+    pub(crate) fn new(front: Arc<Front>, name: String) -> Self {
+        Self {
+            front,
+            name,
+            last_shard: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) async fn store(&self) -> Result<Arc<Store>, Error> {
+        let mut shard = ShardId(self.last_shard.load(Ordering::Relaxed));
+        if self
+            .front
+            .host
+            .map()
+            .keyspaces
+            .get(&shard)
+            .is_none_or(|known| known.settings.name != self.name)
+        {
+            shard = Box::pin(self.resolve()).await?;
+            self.last_shard.store(shard.0, Ordering::Relaxed);
+        }
+        Ok(self.front.store(shard))
+    }
+
+    async fn resolve(&self) -> Result<ShardId, Error> {
+        let Self { front, name, .. } = self;
+        front.check_member()?;
+        if name == Keyspace::DEFAULT {
+            timeout(CHANGE_TIMEOUT, front.create_default())
+                .await
+                .map_err(|_| Error::NoLeader)??;
+        }
+        drop(
+            timeout(
+                MAP_LAG,
+                front.wait_for_map(|map| shard_named(map, name).is_some()),
+            )
+            .await,
+        );
+        shard_named(&front.host.map(), name).ok_or_else(|| Error::NoKeyspace(name.clone()))
+    }
+}

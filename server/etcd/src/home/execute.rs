@@ -1,0 +1,283 @@
+//! What each call does at a replica.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use godwit_node::host::LocalShard;
+use placement::HostId;
+use storage::shard::ShardStore;
+use storage::shard::keyspace::{self, Applied, Effect, Interval, Previous, Selection, leaves};
+use tokio::time::{Instant, timeout};
+
+use super::{accesses, maintenance};
+use crate::codec::encode;
+use crate::error::Error;
+use crate::pb::{self, command::Write, request_op::Request, response_op::Response};
+use crate::proto::{Answer, Bounds, Events, EventsRequest, StaleRead, forwarded::Call};
+use crate::store::{AttemptError, Store};
+
+/// How long a poll for events waits. An empty response confirms that the home still leads.
+const POLL_WAIT: Duration = Duration::from_secs(1);
+
+/// A revision, and an encoded response without its header.
+type Outcome = Result<(u64, Bytes), AttemptError>;
+
+/// `origin` is the zone of the host that the client is connected to.
+pub(crate) async fn execute(store: &Store, origin: &str, call: &Call) -> Result<Answer, AttemptError> {
+    if let Call::Member(keyspace) = call {
+        return Ok(Answer {
+            body: encode(&store.front.member(keyspace)),
+            ..Answer::default()
+        });
+    }
+    let (host, started) = (&store.front.host, Instant::now());
+    let home = store
+        .in_map(|keyspace| HostId(keyspace.route.home))
+        .map_err(|_| AttemptError::NotHome(None))?;
+    let other_home = Some(home).filter(|home| *home != host.id());
+    let replica = Replica {
+        store,
+        local: host.shard(store.shard).ok_or(AttemptError::NotHome(other_home))?,
+    };
+    let outcome = match call {
+        Call::Write(command) => replica.write(command).await,
+        Call::Read(op) => replica.linearizable_read(op).await,
+        Call::StaleRead(StaleRead {
+            op: Some(op),
+            revision_min,
+        }) if replica.is_fresh(*revision_min) => replica.read(op).await,
+        Call::StaleRead(_) => Err(AttemptError::NotHome(other_home)),
+        Call::Events(request) => Box::pin(replica.events(request)).await,
+        _ => Box::pin(replica.inspect(call)).await,
+    };
+    let answer = outcome.map(|(revision, body)| Answer {
+        revision,
+        term: replica.local.store.applied().map_or(0, |at| at.term),
+        body,
+    });
+    accesses::record(store, origin, call, &answer, started.elapsed());
+    answer
+}
+
+struct Replica<'a> {
+    store: &'a Store,
+    local: LocalShard,
+}
+
+impl Replica<'_> {
+    async fn long_read<T: Send + 'static>(&self, read: impl FnOnce(&ShardStore) -> T + Send + 'static) -> T {
+        let shard = self.local.store.clone();
+        self.store.front.long_read(move || read(&shard)).await
+    }
+
+    async fn write(&self, command: &pb::Command) -> Outcome {
+        let write = command.write.as_ref().ok_or(Error::NoMessage)?;
+        if self.lacks_space_for(write) && self.local.group.is_leader() {
+            return Err(Error::NoSpace.into());
+        }
+        let Applied { revision, effect } = self.store.commit(encode(command)).await?;
+        let body = match effect? {
+            Effect::Executed(selection) if selection.is_small() => respond(&self.local.store, selection)?,
+            Effect::Executed(selection) => self.long_read(|shard| respond(shard, selection)).await?,
+            // A keep-alive's response has the same fields.
+            Effect::Leased { id, ttl } => encode(&pb::LeaseGrantResponse {
+                header: None,
+                id,
+                ttl,
+            }),
+            Effect::Done => Bytes::new(),
+        };
+        if matches!(write, Write::Compact(compact) if compact.physical || self.is_full()) {
+            Box::pin(maintenance::reclaim(self.store, &self.local)).await;
+        }
+        Ok((revision, body))
+    }
+
+    fn is_full(&self) -> bool {
+        maintenance::full_host(self.store, &self.local).is_some()
+    }
+
+    fn lacks_space_for(&self, write: &Write) -> bool {
+        let is_full = match write {
+            Write::Op(op) if leaves(op).any(|leaf| matches!(leaf, Request::RequestPut(_))) => self.is_full(),
+            Write::Grant(_) => self.is_full(),
+            // The backup of a keyspace that is over its quota must be restorable.
+            Write::Load(_) => maintenance::exhausted_host(self.store).is_some(),
+            Write::Op(_) | Write::Compact(_) | Write::Renew(_) | Write::Revoke(_) => return false,
+        };
+        is_full
+            || self
+                .store
+                .front
+                .host
+                .charge_memory(self.store.shard, write.encoded_len())
+                .is_some()
+    }
+
+    /// A learner may still be empty, so only voters serve stale reads.
+    fn is_fresh(&self, revision_min: u64) -> bool {
+        let here = self.store.front.host.id().0;
+        self.local.store.revision() >= revision_min
+            && self
+                .store
+                .in_map(|keyspace| keyspace.route.hosts.contains(&here))
+                .unwrap_or(false)
+    }
+
+    async fn linearizable_read(&self, op: &pb::RequestOp) -> Outcome {
+        self.store.confirm().await?;
+        self.read(op).await
+    }
+
+    async fn read(&self, op: &pb::RequestOp) -> Outcome {
+        let read = |shard: &ShardStore, op: &pb::RequestOp| {
+            let (revision, selection) = shard.select(op)?;
+            Ok((revision, respond(shard, selection)?))
+        };
+        if matches!(&op.request, Some(Request::RequestRange(range)) if range.range_end.is_empty()) {
+            return read(&self.local.store, op);
+        }
+        let op = op.clone();
+        self.long_read(move |shard| read(shard, &op)).await
+    }
+
+    async fn events(&self, request: &EventsRequest) -> Outcome {
+        let has_news = || self.local.store.revision() > request.after;
+        let mut revisions = self.local.revisions();
+        if self.local.group.is_leader() && !has_news() {
+            drop(
+                timeout(
+                    POLL_WAIT,
+                    revisions.wait_for(|revision| *revision > request.after),
+                )
+                .await,
+            );
+        }
+        if !(self.local.group.is_leader() && has_news()) {
+            self.store.confirm().await?;
+        }
+        let (shard, request) = (self.local.store.clone(), request.clone());
+        // Feeds must not queue behind lists; catching up from far back may.
+        match shard.revision().saturating_sub(request.after) < 1_024 {
+            true => {
+                self.store
+                    .front
+                    .host
+                    .env()
+                    .blocking(move || read_events(&shard, &request))
+                    .await
+            }
+            false => self.long_read(move |shard| read_events(shard, &request)).await,
+        }
+    }
+
+    async fn inspect(&self, call: &Call) -> Outcome {
+        self.store.confirm().await?;
+        let revisions = self.local.store.revisions();
+        let body = match *call {
+            Call::Bounds(_) => encode(&Bounds {
+                current: revisions.current,
+                floor: revisions.floor,
+            }),
+            Call::TimeToLive(request) => encode(&self.time_to_live(request)),
+            Call::Leases(_) => {
+                let leases = self.local.store.leases().into_iter();
+                let leases = leases
+                    .map(|lease| pb::LeaseStatus {
+                        id: lease.id.cast_signed(),
+                    })
+                    .collect();
+                encode(&pb::LeaseLeasesResponse { header: None, leases })
+            }
+            Call::Status(_) => encode(&maintenance::status(self.store, &self.local)),
+            Call::Alarms(_) => encode(&pb::AlarmResponse {
+                header: None,
+                alarms: maintenance::alarms(self.store, &self.local),
+            }),
+            Call::Hash(pb::HashKvRequest { revision }) => {
+                let at = if revision > 0 {
+                    revision
+                } else {
+                    revisions.current.cast_signed()
+                };
+                let hash = self.long_read(move |shard| shard.hash_at(at)).await?;
+                let compacted = Some(revisions.compacted.cast_signed()).filter(|revision| *revision > 0);
+                encode(&pb::HashKvResponse {
+                    header: None,
+                    hash,
+                    compact_revision: compacted.unwrap_or(-1),
+                })
+            }
+            _ => return Err(Error::NoMessage.into()),
+        };
+        Ok((revisions.current, body))
+    }
+
+    fn time_to_live(&self, request: pb::LeaseTimeToLiveRequest) -> pb::LeaseTimeToLiveResponse {
+        let unknown = pb::LeaseTimeToLiveResponse {
+            id: request.id,
+            ttl: -1,
+            ..Default::default()
+        };
+        let keys_max = if request.keys { usize::MAX } else { 0 };
+        let (Some((lease, keys)), _) = self.local.store.lease(request.id.cast_unsigned(), &[], keys_max)
+        else {
+            return unknown;
+        };
+        // Some time has always passed, and etcd rounds down.
+        let left_ms = self
+            .local
+            .lease_left_ms(&self.store.front.host, &lease)
+            .saturating_sub(1);
+        pb::LeaseTimeToLiveResponse {
+            ttl: (left_ms / 1_000).cast_signed(),
+            granted_ttl: (lease.ttl_ms / 1_000).cast_signed(),
+            keys,
+            ..unknown
+        }
+    }
+}
+
+fn respond(shard: &ShardStore, selection: Selection) -> Result<Bytes, keyspace::Error> {
+    Ok(match shard.respond(selection)? {
+        Response::ResponseRange(range) => encode(&pb::RangeResponse {
+            header: None,
+            ..range
+        }),
+        Response::ResponsePut(put) => encode(&pb::PutResponse { header: None, ..put }),
+        Response::ResponseDeleteRange(delete) => encode(&pb::DeleteRangeResponse {
+            header: None,
+            ..delete
+        }),
+        Response::ResponseTxn(txn) => encode(&pb::TxnResponse { header: None, ..txn }),
+    })
+}
+
+fn read_events(shard: &ShardStore, request: &EventsRequest) -> Outcome {
+    let previous = if request.with_previous {
+        Previous::Included
+    } else {
+        Previous::Omitted
+    };
+    let page = shard.events(
+        &Interval::new(&request.key, &request.range_end),
+        request.after,
+        previous,
+    );
+    let keyspace::Revisions { current, floor, .. } = shard.revisions();
+    let events = match page {
+        Ok(page) => Events {
+            events: page.events,
+            through: page.through,
+            current,
+            compact_revision: 0,
+        },
+        Err(keyspace::Error::Compacted) => Events {
+            current,
+            compact_revision: floor + 1,
+            ..Events::default()
+        },
+        Err(error) => return Err(error.into()),
+    };
+    Ok((current, encode(&events)))
+}

@@ -1,0 +1,131 @@
+//! A replica's size, alarms and garbage collection.
+//!
+//! The home checks the quota before it proposes, against its own replica. Replicas collect garbage at
+//! different times, so the state machine could not. Alarms are derived, and clear with their cause.
+
+use std::time::Duration;
+
+use godwit_node::host::LocalShard;
+use placement::HostId;
+use raft::Urgency;
+use storage::shard::{RewriteError, RewriteLimits};
+use tonic::Status;
+
+use crate::error::Error;
+use crate::pb::{AlarmMember, AlarmType, StatusResponse};
+use crate::store::Store;
+
+/// Kubernetes sends progress requests only to 3.5.13 or later, and some clients accept no suffix.
+pub(crate) const ETCD_VERSION: &str = "3.5.16";
+/// Time for the feeds of other hosts to fetch the events that are about to be removed.
+const FEED_GRACE: Duration = Duration::from_millis(250);
+const DEFRAGMENT: RewriteLimits = RewriteLimits {
+    file_bytes_min: 0,
+    live_percent_min: 90,
+};
+
+/// The host on which the keyspace is over its quota, or which is exhausted.
+pub(super) fn full_host(store: &Store, local: &LocalShard) -> Option<HostId> {
+    let host = &store.front.host;
+    let quota = store.in_map(|keyspace| keyspace.settings.quota_bytes).ok()?;
+    (local.store.used_bytes() >= quota)
+        .then(|| host.id())
+        .or_else(|| exhausted_host(store))
+}
+
+/// A voter's host that is short of disk space or memory.
+pub(super) fn exhausted_host(store: &Store) -> Option<HostId> {
+    let host = &store.front.host;
+    host.short_of_space(store.shard)
+        .or_else(|| host.short_of_memory(store.shard))
+}
+
+pub(super) fn alarms(store: &Store, local: &LocalShard) -> Vec<AlarmMember> {
+    let alarm = |alarm: AlarmType| {
+        move |host: HostId| AlarmMember {
+            member_id: host.0,
+            alarm: alarm.into(),
+        }
+    };
+    let corrupt = store
+        .front
+        .host
+        .corrupt_hosts(local)
+        .into_iter()
+        .map(alarm(AlarmType::Corrupt));
+    corrupt
+        .chain(full_host(store, local).map(alarm(AlarmType::Nospace)))
+        .collect()
+}
+
+pub(crate) fn status(store: &Store, local: &LocalShard) -> StatusResponse {
+    let (group, used) = (local.group.status(), local.store.used_bytes());
+    let applied = group.applied.map_or(0, |at| at.index);
+    let describe = |alarm: &AlarmMember| {
+        format!(
+            "memberID:{} alarm:{} ",
+            alarm.member_id,
+            alarm.alarm().as_str_name()
+        )
+    };
+    StatusResponse {
+        header: None,
+        version: ETCD_VERSION.to_owned(),
+        db_size: local
+            .store
+            .file_size()
+            .map_or(0, |size| size.taken_bytes)
+            .max(used)
+            .cast_signed(),
+        db_size_in_use: used.cast_signed(),
+        leader: store.front.host.id().0,
+        raft_index: group.last_index.unwrap_or(0).max(applied),
+        raft_term: group.term,
+        raft_applied_index: applied,
+        errors: alarms(store, local).iter().map(describe).collect(),
+    }
+}
+
+/// Removes compacted versions now, as far as concurrent writes allow. Later checkpoints do the rest.
+pub(super) async fn reclaim(store: &Store, local: &LocalShard) {
+    if !local.store.has_forgotten_rows() {
+        return;
+    }
+    tokio::time::sleep(FEED_GRACE).await;
+    // Garbage stays while the memtable has rows, so the first round only empties that.
+    for _ in 0..2 {
+        let shard = local.store.clone();
+        store
+            .front
+            .host
+            .env()
+            .background(move || while shard.sweep_ahead() {})
+            .await;
+        if let Err(error) = local.group.checkpoint(Urgency::Awaited).await {
+            tracing::debug!(shard = %store.shard, %error, "compacted versions stay until the next checkpoint");
+        }
+    }
+}
+
+/// Rewrites this host's file of the keyspace, if it has one.
+pub(crate) async fn defragment(store: &Store) -> Result<(), Error> {
+    let host = &store.front.host;
+    let Some(local) = host.shard(store.shard) else {
+        return Ok(());
+    };
+    reclaim(store, &local).await;
+    loop {
+        let shard = local.store.clone();
+        match host
+            .env()
+            .background(move || shard.rewrite_if_sparser(DEFRAGMENT))
+            .await
+        {
+            Ok(_) => return Ok(()),
+            Err(RewriteError::Busy(storage::shard::CaptureError::InProgress)) => {
+                tokio::time::sleep(FEED_GRACE).await
+            }
+            Err(error) => return Err(Status::internal(error.to_string()).into()),
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Executes calls on this host's replica of a keyspace, whichever host received them.
+
+mod accesses;
+mod execute;
+mod maintenance;
+mod queues;
+
+pub(crate) use execute::execute;
+pub(crate) use maintenance::{ETCD_VERSION, defragment, status};
+pub(crate) use queues::Queues;

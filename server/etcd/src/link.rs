@@ -1,0 +1,260 @@
+//! Forwarding between hosts: one framed stream to each peer, shared by all keyspaces.
+//!
+//! A call that was never written to the stream is reported as not executed. Once written, it has an unknown
+//! outcome until its reply comes.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use client::ByteStream;
+use godwit_node::host::Host;
+use placement::{HostId, ShardId};
+use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot};
+use tokio::time::timeout;
+use tonic::Status;
+
+use crate::error::Error;
+use crate::front::{Front, lock};
+use crate::home;
+use crate::proto::{Answer, Failure, Forwarded, Hello, Reply, forwarded::Call, reply::Outcome};
+use crate::store::AttemptError;
+
+/// The largest forwarded call. Loads carry the values of an etcd whose limit was raised.
+pub(crate) const CALL_BYTES_MAX: usize = 32 << 20;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const KEEPALIVE: Duration = Duration::from_secs(1);
+const SILENCE_MAX: Duration = Duration::from_secs(5);
+/// Senders wait when a queue is full.
+const QUEUE: usize = 1_024;
+/// Calls of one stream in progress. Further ones are refused.
+const CALLS_MAX: usize = 65_536;
+
+type Reader = wire::Reader<ReadHalf<Box<dyn ByteStream>>>;
+type Writer = wire::Writer<WriteHalf<Box<dyn ByteStream>>>;
+type Responder = oneshot::Sender<Option<Outcome>>;
+type Pending = Mutex<HashMap<u64, Responder>>;
+
+#[derive(Default)]
+pub(crate) struct Links(Mutex<HashMap<HostId, mpsc::Sender<Queued>>>);
+
+struct Queued {
+    shard: ShardId,
+    call: Call,
+    responder: Responder,
+}
+
+impl Links {
+    pub(crate) async fn call(
+        &self,
+        host: &Host,
+        peer: HostId,
+        shard: ShardId,
+        call: Call,
+    ) -> Result<Answer, AttemptError> {
+        let (responder, reply) = oneshot::channel();
+        let queued = self
+            .queue(host, peer)
+            .send(Queued {
+                shard,
+                call,
+                responder,
+            })
+            .await;
+        queued.map_err(|_| AttemptError::NotHome(None))?;
+        match reply.await.ok().flatten().ok_or(AttemptError::Unknown)? {
+            Outcome::Answer(answer) => Ok(answer),
+            Outcome::Failure(failure) => Err(Status::new(failure.code.into(), failure.message).into()),
+            Outcome::NotHome(home) => Err(AttemptError::NotHome((home != 0).then_some(HostId(home)))),
+        }
+    }
+
+    fn queue(&self, host: &Host, peer: HostId) -> mpsc::Sender<Queued> {
+        let mut links = lock(&self.0);
+        if let Some(open) = links.get(&peer).filter(|queue| !queue.is_closed()) {
+            return open.clone();
+        }
+        let (sender, queue) = mpsc::channel(QUEUE);
+        host.spawn(run(host.clone(), peer, queue));
+        links.insert(peer, sender.clone());
+        sender
+    }
+}
+
+async fn run(host: Host, peer: HostId, mut queue: mpsc::Receiver<Queued>) {
+    if let Err(error) = exchange(&host, peer, &mut queue).await {
+        tracing::debug!(%peer, %error, "a forwarding stream failed");
+    }
+    queue.close();
+    while let Some(unsent) = queue.recv().await {
+        drop(unsent.responder.send(Some(Outcome::NotHome(0))));
+    }
+}
+
+async fn exchange(host: &Host, peer: HostId, queue: &mut mpsc::Receiver<Queued>) -> io::Result<()> {
+    let (reader, writer) = timeout(CONNECT_TIMEOUT, connect(host, peer)).await??;
+    let (pending, ping, pulse) = (Pending::default(), Notify::new(), reader.pulse());
+    tokio::select! {
+        // Reading first notices a closed stream before more is written to it.
+        biased;
+        ended = receive_replies(reader, &pending) => ended,
+        ended = send_calls(writer, queue, &pending, &ping) => ended,
+        () = wire::silence(&pulse, KEEPALIVE, SILENCE_MAX, |_| ping.notify_one()) => {
+            Err(io::ErrorKind::TimedOut.into())
+        }
+    }
+}
+
+async fn connect(host: &Host, peer: HostId) -> io::Result<(Reader, Writer)> {
+    let address = host.map().address(peer).ok_or(io::ErrorKind::NotFound)?.address;
+    let (source, mut sink) = split(host.connector().connect(&address).await?);
+    sink.write_u8(wire::KEYSPACE_STREAM).await?;
+    let (mut reader, mut writer) = (
+        Reader::new(source, u32::MAX as usize),
+        Writer::new(sink, usize::MAX),
+    );
+    let hello = Hello {
+        cluster_id: host.cluster_id().unwrap_or_default(),
+        to_host: peer.0,
+        zone: host.config().zone.clone(),
+    };
+    writer.push(&hello).await?;
+    writer.send().await?;
+    reader
+        .next::<Reply>()
+        .await?
+        .ok_or(io::ErrorKind::ConnectionRefused)?;
+    Ok((reader, writer))
+}
+
+async fn send_calls(
+    mut writer: Writer,
+    queue: &mut mpsc::Receiver<Queued>,
+    pending: &Pending,
+    ping: &Notify,
+) -> io::Result<()> {
+    let (mut batch, mut id) = (Vec::new(), 0);
+    loop {
+        tokio::select! {
+            count = queue.recv_many(&mut batch, QUEUE) => if count == 0 { return Ok(()) },
+            () = ping.notified() => writer.push(&Forwarded::default()).await?,
+        }
+        if !lock(pending).is_empty() {
+            gather(queue, &mut batch).await;
+        }
+        for Queued {
+            shard,
+            call,
+            responder,
+        } in batch.drain(..)
+        {
+            if !responder.is_closed() {
+                id += 1;
+                lock(pending).insert(id, responder);
+                writer
+                    .push(&Forwarded {
+                        id,
+                        shard: shard.0,
+                        call: Some(call),
+                    })
+                    .await?;
+            }
+        }
+        writer.send().await?;
+    }
+}
+
+/// Lets the tasks that are ready add to a batch. tokio runs a woken task next, which would mean a system call
+/// for each message.
+async fn gather<T>(queue: &mut mpsc::Receiver<T>, batch: &mut Vec<T>) {
+    tokio::task::yield_now().await;
+    batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(QUEUE));
+}
+
+async fn receive_replies(mut reader: Reader, pending: &Pending) -> io::Result<()> {
+    while let Some(reply) = reader.next::<Reply>().await? {
+        if let Some(responder) = lock(pending).remove(&reply.id) {
+            drop(responder.send(reply.outcome));
+        }
+    }
+    Ok(())
+}
+
+/// Serves a peer's stream, whose first byte has been read.
+pub(crate) async fn serve(front: Arc<Front>, stream: Box<dyn ByteStream>) {
+    let (source, sink) = split(stream);
+    let (reader, writer) = (Reader::new(source, CALL_BYTES_MAX), Writer::new(sink, usize::MAX));
+    let (replies, queue) = mpsc::channel(QUEUE);
+    let pulse = reader.pulse();
+    let keepalive = |heard: bool| {
+        if heard {
+            drop(replies.try_send(Reply::default()));
+        }
+    };
+    let ended = tokio::select! {
+        ended = receive_calls(&front, reader, &replies) => ended,
+        ended = send_replies(writer, queue) => ended,
+        () = wire::silence(&pulse, KEEPALIVE, 2 * SILENCE_MAX, keepalive) => Ok(()),
+    };
+    if let Err(error) = ended {
+        tracing::debug!(%error, "a peer's forwarding stream failed");
+    }
+}
+
+async fn receive_calls(
+    front: &Arc<Front>,
+    mut reader: Reader,
+    replies: &mpsc::Sender<Reply>,
+) -> io::Result<()> {
+    let hello: Hello = reader.next().await?.unwrap_or_default();
+    if Some(hello.cluster_id) != front.host.cluster_id() || hello.to_host != front.host.id().0 {
+        return Err(io::Error::other("it is meant for another host"));
+    }
+    drop(replies.send(Reply::default()).await);
+    let (origin, room) = (Arc::<str>::from(hello.zone), Arc::new(Semaphore::new(CALLS_MAX)));
+    while let Some(Forwarded { id, shard, call }) = reader.next().await? {
+        if id == 0 {
+            continue;
+        }
+        let (call, permit) = match (call, room.clone().try_acquire_owned()) {
+            (Some(call), Ok(permit)) => (call, permit),
+            (call, _) => {
+                let error = call.map_or(Error::NoMessage, |_| Error::Overloaded);
+                drop(replies.send(reply(id, Err(error.into()))).await);
+                continue;
+            }
+        };
+        let (store, origin, replies) = (front.store(ShardId(shard)), origin.clone(), replies.clone());
+        // Every call ends by itself, so it needs no stop signal.
+        drop(front.host.env().spawn(async move {
+            let outcome = home::execute(&store, &origin, &call).await;
+            drop(replies.send(reply(id, outcome)).await);
+            drop(permit);
+        }));
+    }
+    Ok(())
+}
+
+fn reply(id: u64, outcome: Result<Answer, AttemptError>) -> Reply {
+    let outcome = match outcome {
+        Ok(answer) => Some(Outcome::Answer(answer)),
+        Err(AttemptError::NotHome(home)) => Some(Outcome::NotHome(home.map_or(0, |home| home.0))),
+        Err(AttemptError::Failed(error)) => Some(Outcome::Failure(Failure {
+            code: error.code().into(),
+            message: error.to_string(),
+        })),
+        Err(AttemptError::Unknown) => None,
+    };
+    Reply { id, outcome }
+}
+
+async fn send_replies(mut writer: Writer, mut queue: mpsc::Receiver<Reply>) -> io::Result<()> {
+    let mut batch = Vec::new();
+    while queue.recv_many(&mut batch, QUEUE).await > 0 {
+        gather(&mut queue, &mut batch).await;
+        writer.send_all(batch.drain(..)).await?;
+    }
+    Ok(())
+}

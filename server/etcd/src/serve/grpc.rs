@@ -1,0 +1,84 @@
+//! gRPC.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use hyper::body::Incoming;
+use tonic::body::Body;
+use tonic::server::{Grpc, StreamingService};
+use tonic::{Code, Status, Streaming};
+use tower::ServiceExt;
+
+use crate::Method;
+use crate::api::Caller;
+use crate::codec::Raw;
+use crate::error::Error;
+use crate::front::Binding;
+
+/// As in etcd: the largest write and 512 KiB.
+pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
+
+pub(super) async fn serve(binding: Arc<Binding>, request: http::Request<Incoming>) -> http::Response<Body> {
+    let path = request.uri().path();
+    if let Some(method) = Method::at_path(path) {
+        let mut grpc = Grpc::new(Raw).max_decoding_message_size(MESSAGE_BYTES_MAX);
+        return grpc.streaming(Service { binding, method }, request).await;
+    }
+    if path.starts_with("/grpc.health.v1.Health/") {
+        let Ok(response) = HEALTH.clone().oneshot(request).await;
+        return response;
+    }
+    Status::from(Error::Unsupported(path.to_owned())).into_http()
+}
+
+/// Reports liveness only, as etcd's does.
+static HEALTH: std::sync::LazyLock<tonic::service::Routes> =
+    std::sync::LazyLock::new(|| tonic::service::Routes::new(tonic_health::server::health_reporter().1));
+
+/// On the wire, a unary call is a stream of one message each way.
+struct Service {
+    binding: Arc<Binding>,
+    method: Method,
+}
+
+impl StreamingService<Bytes> for Service {
+    type Response = Bytes;
+    type ResponseStream = BoxStream<'static, Result<Bytes, Status>>;
+    type Future = BoxFuture<'static, Result<tonic::Response<Self::ResponseStream>, Status>>;
+
+    fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
+        let (binding, method) = (self.binding.clone(), self.method);
+        let (metadata, _, requests) = request.into_parts();
+        let requests = requests.map_err(as_in_grpc_go).boxed();
+        Box::pin(async move {
+            let caller = Caller::identify(&binding, &metadata.into_headers()).await?;
+            Ok(tonic::Response::new(
+                caller.open(method, requests).await?.err_into().boxed(),
+            ))
+        })
+    }
+}
+
+/// tonic refuses a long message with `OutOfRange`, which etcd's clients take for a compaction.
+fn as_in_grpc_go(status: Status) -> Error {
+    if status.code() != Code::OutOfRange {
+        return status.into();
+    }
+    too_large(
+        status
+            .message()
+            .split(' ')
+            .find_map(|word| word.parse().ok())
+            .unwrap_or(0),
+        MESSAGE_BYTES_MAX,
+    )
+}
+
+pub(super) fn too_large(bytes: usize, limit: usize) -> Error {
+    Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({bytes} vs. {limit})"
+    ))
+    .into()
+}

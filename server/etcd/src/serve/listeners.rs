@@ -1,0 +1,183 @@
+//! Binding, accepting and bounding connections.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::{FutureExt, StreamExt};
+use godwit_node::config::EtcdConfig;
+use godwit_node::host::Host;
+use godwit_node::keyspace::FrontEnd;
+use godwit_node::net::{AcceptOptions, AcceptedIo, incoming};
+use godwit_node::serve::{ServeError, listen};
+use http::header::CONTENT_TYPE;
+use hyper::body::Incoming;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::time::timeout;
+use tonic::body::Body;
+use tonic::service::Routes;
+use tonic::transport::server::Connected;
+
+use super::{gateway, grpc};
+use crate::error::Error;
+use crate::front::{Binding, Front};
+use crate::{admin, link};
+
+const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long an HTTP/1 connection may be idle, or take over its headers.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+/// Clients that are stopped in a debugger or a long collection must not lose their connection.
+const KEEPALIVE: Duration = Duration::from_secs(120);
+const STREAMS_MAX: u32 = 16_384;
+
+/// A host's etcd listeners, bound before it starts so that a taken port fails early.
+pub struct Listeners(Vec<Listener>);
+
+struct Listener {
+    keyspace: String,
+    socket: TcpListener,
+    address: SocketAddr,
+}
+
+impl Listeners {
+    /// Binds the configured addresses.
+    pub async fn bind(config: &EtcdConfig) -> Result<Self, ServeError> {
+        let mut listeners = Vec::new();
+        for entry in &config.listen {
+            let (keyspace, address) = EtcdConfig::split(entry);
+            let socket = listen(address).await?;
+            let address = socket.local_addr().map_err(|source| ServeError::System {
+                what: "listen address",
+                source,
+            })?;
+            listeners.push(Listener {
+                keyspace: keyspace.to_owned(),
+                socket,
+                address,
+            });
+        }
+        Ok(Self(listeners))
+    }
+
+    fn addresses(&self) -> impl Iterator<Item = (&str, SocketAddr)> {
+        self.0
+            .iter()
+            .map(|listener| (listener.keyspace.as_str(), listener.address))
+    }
+
+    /// Starts the front end beside `routes`. A host without listeners needs it too, as a keyspace's home.
+    pub fn start(self, host: &Host, routes: Routes) -> FrontEnd {
+        let front = Front::start(host, self.urls(host));
+        for Listener {
+            keyspace,
+            socket,
+            address,
+        } in self.0
+        {
+            tracing::info!(keyspace, %address, "serving etcd's API");
+            host.spawn(accept(
+                host.clone(),
+                socket,
+                Arc::new(Binding::new(front.clone(), keyspace)),
+            ));
+        }
+        FrontEnd {
+            routes: admin::add_to(routes, front.clone()),
+            accept: Box::new(move |stream| front.host.spawn(link::serve(front.clone(), stream))),
+        }
+    }
+
+    fn urls(&self, host: &Host) -> BTreeMap<String, Vec<String>> {
+        let advertised = Vec::from_iter(
+            host.config()
+                .etcd
+                .advertise
+                .iter()
+                .map(|entry| EtcdConfig::split(entry)),
+        );
+        let hostname = host.address().rsplit_once(':').map_or("", |(name, _)| name);
+        let mut urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (keyspace, address) in self.addresses() {
+            let urls = urls.entry(keyspace.to_owned()).or_default();
+            let mut given = advertised.iter().filter(|(name, _)| *name == keyspace).peekable();
+            match given.peek() {
+                Some(_) => *urls = given.map(|(_, address)| format!("http://{address}")).collect(),
+                None if address.ip().is_unspecified() => {
+                    urls.push(format!("http://{hostname}:{}", address.port()))
+                }
+                None => urls.push(format!("http://{address}")),
+            }
+        }
+        urls
+    }
+}
+
+/// The connections count against the limit that all of the host's listeners share.
+async fn accept(host: Host, socket: TcpListener, binding: Arc<Binding>) {
+    let mut connections = incoming(host.connections().apply(socket), AcceptOptions::UNLIMITED).boxed();
+    while let Some(Ok(stream)) = connections.next().await {
+        let served = serve(stream, binding.clone());
+        host.spawn(async move {
+            if let Err(error) = served.await {
+                tracing::debug!(%error, "an etcd client's connection failed");
+            }
+        });
+    }
+}
+
+async fn serve(
+    mut stream: AcceptedIo<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
+    binding: Arc<Binding>,
+) -> std::io::Result<()> {
+    timeout(GREETING_TIMEOUT, stream.begins_with(&[])).await??;
+    let peer = stream.connect_info();
+    let mut builder = Builder::new(TokioExecutor::new());
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(IDLE_TIMEOUT);
+    builder
+        .http2()
+        .timer(TokioTimer::new())
+        .keep_alive_interval(KEEPALIVE)
+        .keep_alive_timeout(KEEPALIVE)
+        .max_concurrent_streams(STREAMS_MAX)
+        // Clients cancel many calls at once when a deadline passes.
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .initial_stream_window_size(2 << 20)
+        .initial_connection_window_size(8 << 20);
+    let service = service_fn(move |request| route(binding.clone(), peer, request).boxed());
+    builder
+        .serve_connection(TokioIo::new(stream), service)
+        .await
+        .map_err(std::io::Error::other)
+}
+
+async fn route(
+    binding: Arc<Binding>,
+    peer: SocketAddr,
+    request: http::Request<Incoming>,
+) -> Result<http::Response<Body>, Infallible> {
+    let content_type = request.headers().get(CONTENT_TYPE);
+    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
+    Ok(
+        match binding
+            .front
+            .host
+            .connections()
+            .admit_client(peer)
+            .map_err(Error::from)
+        {
+            Ok(()) if is_grpc => grpc::serve(binding, request).await,
+            Ok(()) => Box::pin(gateway::serve(&binding, request)).await,
+            Err(full) if is_grpc => tonic::Status::from(full).into_http(),
+            Err(full) => gateway::failure(&full),
+        },
+    )
+}

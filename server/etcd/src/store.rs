@@ -1,0 +1,227 @@
+//! One keyspace as a host reaches it: finds the home, and retries.
+//!
+//! There are no sessions to deduplicate writes. So a write is sent again only after a host has said that it
+//! did not execute it, which is all that a planned move causes. An unknown outcome goes to the client.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use godwit_node::keyspace::KeyspaceRoute;
+use placement::{HostId, ShardId};
+use prost::Message;
+use sha2::{Digest, Sha256};
+use storage::seeded_bug;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::codec::decode;
+use crate::error::Error;
+use crate::front::{Front, lock};
+use crate::home::{self, Queues};
+use crate::pb::{self, command::Write};
+use crate::proto::{Answer, forwarded::Call};
+use crate::watch::Feed;
+
+/// How long a call looks for a home, and a write waits for its commit. etcd's default.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// Longer than an election takes.
+const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
+const BACKOFF_MAX: Duration = Duration::from_millis(100);
+const REROUTE_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(crate) struct Store {
+    pub(crate) front: Arc<Front>,
+    pub(crate) shard: ShardId,
+    pub(crate) queues: Queues,
+    pub(crate) feed: Feed,
+    /// What each host last reported, so that one that is down stays a member.
+    pub(crate) members: Mutex<BTreeMap<HostId, pb::Member>>,
+    pub(crate) is_leaderless: watch::Sender<bool>,
+    cluster_id: u64,
+    redirect: Mutex<Option<Redirect>>,
+    /// The highest revision and term that this host has answered with.
+    revision: AtomicU64,
+    term: AtomicU64,
+}
+
+/// The home that answered, for as long as the map names the same other one.
+#[derive(Clone, Copy)]
+struct Redirect {
+    mapped: HostId,
+    actual: HostId,
+}
+
+/// Why one attempt at one host brought no answer.
+pub(crate) enum AttemptError {
+    /// It was not executed; the host to try next, if one is known.
+    NotHome(Option<HostId>),
+    /// It may or may not take effect.
+    Unknown,
+    /// Another attempt would fare no better.
+    Failed(Error),
+}
+
+impl<E: Into<Error>> From<E> for AttemptError {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+impl Store {
+    pub(crate) fn new(front: Arc<Front>, shard: ShardId) -> Self {
+        let digest = Sha256::digest(format!(
+            "{}/{}",
+            front.host.cluster_id().unwrap_or_default(),
+            shard.0
+        ));
+        Self {
+            front,
+            shard,
+            queues: Queues::default(),
+            feed: Feed::default(),
+            members: Mutex::default(),
+            is_leaderless: watch::Sender::new(false),
+            cluster_id: digest[..8].iter().fold(0, |id, byte| id << 8 | u64::from(*byte)),
+            redirect: Mutex::default(),
+            revision: AtomicU64::new(0),
+            term: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn in_map<T>(&self, read: impl FnOnce(&KeyspaceRoute) -> T) -> Result<T, Error> {
+        self.front
+            .host
+            .map()
+            .keyspaces
+            .get(&self.shard)
+            .map(read)
+            .ok_or(Error::Dropped)
+    }
+
+    pub(crate) fn seen_revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn header(&self, revision: u64) -> Option<pb::ResponseHeader> {
+        Some(pb::ResponseHeader {
+            cluster_id: self.cluster_id,
+            member_id: self.front.host.id().0,
+            revision: revision.cast_signed(),
+            raft_term: self.term.load(Ordering::Relaxed).max(1),
+        })
+    }
+
+    /// Makes a call that only reads, and waits through any outage.
+    pub(crate) async fn insist<M: Message + Default>(&self, call: Call) -> Result<M, Error> {
+        loop {
+            match self.call(&call).await {
+                Err(Error::NoLeader | Error::TimedOut) => {}
+                answer => return decode(answer?.body),
+            }
+        }
+    }
+
+    pub(crate) async fn call(&self, call: &Call) -> Result<Answer, Error> {
+        let mut target = self.first_target(call)?;
+        let (mut failing_since, mut backoff) = (None, Duration::ZERO);
+        let mut voters_tried = 0;
+        loop {
+            let named = match self.attempt(target, call).await {
+                Ok(answer) => {
+                    self.answered(call, &answer, failing_since.map(|_| target));
+                    return Ok(answer);
+                }
+                Err(AttemptError::Failed(error)) => return Err(error),
+                Err(AttemptError::NotHome(named)) => named,
+                // Seeded bug B41: a write of unknown outcome is sent again.
+                Err(AttemptError::Unknown) if call.is_idempotent() || seeded_bug::is_on("B41") => None,
+                Err(AttemptError::Unknown) => return Err(Error::TimedOut),
+            };
+            self.check_patience(*failing_since.get_or_insert_with(Instant::now))?;
+            if !backoff.is_zero() {
+                sleep(backoff).await;
+            }
+            backoff = (backoff * 2).clamp(Duration::from_millis(1), BACKOFF_MAX);
+            // Asking the other voters also wakes a hibernating group whose leader has died.
+            let voters = self.in_map(|keyspace| keyspace.route.hosts.clone())?;
+            voters_tried += usize::from(named.is_none());
+            target = named
+                .or(voters.into_iter().map(HostId).cycle().nth(voters_tried))
+                .unwrap_or(target);
+        }
+    }
+
+    fn check_patience(&self, failing_since: Instant) -> Result<(), Error> {
+        if failing_since.elapsed() >= LEADERLESS_AFTER {
+            self.is_leaderless.send_replace(true);
+        }
+        (failing_since.elapsed() < REQUEST_TIMEOUT)
+            .then_some(())
+            .ok_or(Error::NoLeader)
+    }
+
+    fn mapped_home(&self) -> Result<HostId, Error> {
+        self.in_map(|keyspace| HostId(keyspace.route.home))
+    }
+
+    fn first_target(&self, call: &Call) -> Result<HostId, Error> {
+        if let Call::StaleRead(_) = call {
+            return Ok(self.front.host.id());
+        }
+        let (mapped, mut redirect) = (self.mapped_home()?, lock(&self.redirect));
+        redirect.take_if(|redirect| redirect.mapped != mapped);
+        Ok(redirect.map_or(mapped, |redirect| redirect.actual))
+    }
+
+    async fn attempt(&self, target: HostId, call: &Call) -> Result<Answer, AttemptError> {
+        let host = &self.front.host;
+        if target == host.id() {
+            return home::execute(self, &host.config().zone, call).await;
+        }
+        let mut reply = pin!(self.front.links.call(host, target, self.shard, call.clone()));
+        if !call.is_idempotent() {
+            return reply.await;
+        }
+        // A read need not wait until the link to a lost home times out.
+        let mapped = self.mapped_home()?;
+        loop {
+            if let Ok(outcome) = timeout(REROUTE_INTERVAL, &mut reply).await {
+                return outcome;
+            }
+            let home = self.mapped_home()?;
+            if home != mapped && home != target {
+                return Err(AttemptError::NotHome(Some(home)));
+            }
+        }
+    }
+
+    fn answered(&self, call: &Call, answer: &Answer, redirected_to: Option<HostId>) {
+        self.revision.fetch_max(answer.revision, Ordering::AcqRel);
+        self.term.fetch_max(answer.term, Ordering::Relaxed);
+        if let Call::StaleRead(_) = call {
+            return;
+        }
+        if *self.is_leaderless.borrow() {
+            self.is_leaderless.send_replace(false);
+        }
+        if let Some(actual) = redirected_to {
+            *lock(&self.redirect) = self.mapped_home().ok().map(|mapped| Redirect { mapped, actual });
+        }
+    }
+}
+
+impl Call {
+    pub(crate) fn write(write: Write) -> Self {
+        Self::Write(pb::Command { write: Some(write) })
+    }
+
+    fn is_idempotent(&self) -> bool {
+        match self {
+            Self::Write(command) => matches!(command.write, Some(Write::Renew(_) | Write::Load(_))),
+            _ => true,
+        }
+    }
+}

@@ -1,0 +1,35 @@
+//! The settings of etcd's API.
+
+use placement::Keyspace;
+use serde::{Deserialize, Serialize};
+
+/// Where keyspaces are served through etcd's v3 API, to anyone who can reach the address.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct EtcdConfig {
+    /// Addresses that serve etcd's API: `ADDR` for the keyspace `default`, `NAME=ADDR` for another.
+    pub listen: Vec<String>,
+    /// The addresses that the member list gives to clients, in the same form. Unset: the listen address, with
+    /// the host of `advertise` in place of 0.0.0.0.
+    pub advertise: Vec<String>,
+    /// How often an idle watch that asked for progress notifications gets one.
+    pub progress_interval_ms: u64,
+}
+
+impl Default for EtcdConfig {
+    fn default() -> Self {
+        Self {
+            listen: Vec::new(),
+            advertise: Vec::new(),
+            progress_interval_ms: 600_000,
+        }
+    }
+}
+
+impl EtcdConfig {
+    /// The keyspace and the address in an entry of `listen` or `advertise`, which may have `http://` as in etcd.
+    pub fn split(entry: &str) -> (&str, &str) {
+        let (name, address) = entry.split_once('=').unwrap_or((Keyspace::DEFAULT, entry));
+        (name, address.strip_prefix("http://").unwrap_or(address))
+    }
+}

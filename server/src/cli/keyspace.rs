@@ -1,0 +1,124 @@
+//! `godwit keyspace`.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args, Subcommand};
+use placement::{Keyspace, KeyspaceError};
+
+use super::SurviveArg;
+
+/// Flags of `godwit keyspace`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct KeyspaceArgs {
+    /// Print JSON, for scripts
+    #[arg(long, global = true)]
+    pub json: bool,
+    /// The subcommand.
+    #[command(subcommand)]
+    pub verb: KeyspaceVerb,
+}
+
+/// The subcommands of `godwit keyspace`.
+#[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
+pub enum KeyspaceVerb {
+    /// Create an empty keyspace; `godwit serve --listen-etcd NAME=ADDR` serves it
+    Create {
+        /// Up to 63 letters, digits, '-' and '_'
+        #[arg(value_parser = parse_name)]
+        name: String,
+        /// Its settings.
+        #[command(flatten)]
+        settings: KeyspaceSettings,
+    },
+    /// List the keyspaces with their sizes and hosts
+    List,
+    /// Change a keyspace's quota or placement rules
+    #[command(mut_arg("retention_ms", |arg| arg.hide(true)))]
+    Update {
+        /// The keyspace
+        name: String,
+        /// What changes.
+        #[command(flatten)]
+        settings: KeyspaceSettings,
+        /// Return to the cluster's placement rules, except for those given here
+        #[arg(long)]
+        reset_rules: bool,
+    },
+    /// Delete a keyspace and all its data
+    Drop {
+        /// The keyspace
+        name: String,
+        /// Do not ask for confirmation if it has keys
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// Copy a running etcd, or a keyspace's snapshot, into a keyspace, and verify the copy
+    Import(KeyspaceImportArgs),
+}
+
+/// The settings of a keyspace.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct KeyspaceSettings {
+    /// Size of all versions at which puts are refused [default: 2 GiB]
+    #[arg(long, value_name = "BYTES")]
+    pub quota_bytes: Option<u64>,
+    /// Compact history of this age; cannot be changed later [default: only clients compact]
+    #[arg(long, value_name = "MS")]
+    pub retention_ms: Option<u64>,
+    /// The failure that it must stay available through [default: the cluster's goal]
+    #[arg(long, value_name = "GOAL")]
+    pub survive: Option<SurviveArg>,
+    /// The only regions that may hold its replicas
+    #[arg(long, value_name = "REGION,REGION", value_delimiter = ',')]
+    pub regions: Vec<String>,
+    /// The region that holds its home whenever it can
+    #[arg(long, value_name = "REGION")]
+    pub home: Option<String>,
+}
+
+/// Flags of `godwit keyspace import`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(
+    group = ArgGroup::new("source").required(true),
+    after_help = "Keys keep their revisions, versions and leases. Stop etcd's writers first: what they write \
+                  during the import is not copied."
+)]
+pub struct KeyspaceImportArgs {
+    /// The keyspace to create, or to replace if it has no keys
+    #[arg(value_parser = parse_name, default_value = Keyspace::DEFAULT)]
+    pub name: String,
+    /// Client addresses of the etcd, tried in order
+    #[arg(long, alias = "endpoints", group = "source", value_name = "ADDR,ADDR")]
+    #[arg(value_delimiter = ',', value_parser = parse_endpoint)]
+    pub from: Vec<String>,
+    /// A file from `etcdctl snapshot save` on a keyspace, or from a backup
+    #[arg(long, group = "source", value_name = "FILE")]
+    pub snapshot: Option<PathBuf>,
+    /// The etcd user to read as
+    #[arg(
+        long,
+        value_name = "NAME:PASSWORD",
+        env = "ETCDCTL_USER",
+        hide_env_values = true
+    )]
+    pub user: Option<String>,
+    /// Replace the keyspace even if it has keys
+    #[arg(long)]
+    pub replace: bool,
+    /// Its settings.
+    #[command(flatten)]
+    pub settings: KeyspaceSettings,
+}
+
+fn parse_name(text: &str) -> Result<String, KeyspaceError> {
+    Keyspace::check_name(text).map(|()| text.to_owned())
+}
+
+fn parse_endpoint(text: &str) -> Result<String, String> {
+    if text.starts_with("https://") {
+        return Err(
+            "TLS is not supported: run `etcd grpc-proxy` on loopback and import from that".to_owned(),
+        );
+    }
+    super::cluster::parse_address(text.trim_start_matches("http://").trim_end_matches('/'))
+}

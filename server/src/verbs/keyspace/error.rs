@@ -1,0 +1,62 @@
+//! Why a subcommand failed on a keyspace.
+
+use std::io;
+use std::path::PathBuf;
+
+use godwit_etcd::copy::{LoadError, snapshot};
+use godwit_etcd::{Code, Status};
+
+/// Why a keyspace was not listed, changed or copied.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum KeyspaceError {
+    #[error("cannot reach the cluster at {addresses}: {}. Name a running host with --connect", cause(.status))]
+    Unreachable { addresses: String, status: Status },
+    #[error("{}", cause(.0))]
+    Cluster(#[from] Status),
+    #[error("there is no keyspace {0:?}; `godwit keyspace list` shows them")]
+    Unknown(String),
+    #[error("keyspace {name} {contents}, and was not dropped; confirm with --yes")]
+    Unconfirmed { name: String, contents: String },
+    #[error("cannot read {what}: {}", cause(.status))]
+    Source { what: String, status: Status },
+    #[error("{}: {source}", path.display())]
+    Snapshot {
+        path: PathBuf,
+        source: snapshot::ReadError,
+    },
+    #[error("{source}; {flag} replaces it")]
+    Occupied { source: LoadError, flag: &'static str },
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
+impl KeyspaceError {
+    /// Names the flag that overrides a refusal to replace a keyspace.
+    pub(super) fn suggesting(flag: &'static str) -> impl Fn(LoadError) -> Self {
+        move |source| match source {
+            LoadError::NotEmpty { .. } => Self::Occupied { source, flag },
+            _ => source.into(),
+        }
+    }
+}
+
+fn cause(status: &Status) -> String {
+    let innermost = std::iter::successors(std::error::Error::source(status), |error| error.source()).last();
+    match (innermost, status.code()) {
+        (Some(error), _) => error.to_string(),
+        (None, Code::OutOfRange) => {
+            "it was compacted during the copy; pause compaction and try again".to_owned()
+        }
+        (None, Code::Unimplemented) if status.message().is_empty() => {
+            "it does not serve etcd's v3 API".to_owned()
+        }
+        (None, _) => status
+            .message()
+            .trim_start_matches("godwit: ")
+            .replace(char::is_control, " "),
+    }
+}

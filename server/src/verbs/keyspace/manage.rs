@@ -1,0 +1,136 @@
+//! Creating, updating and dropping.
+
+use std::io::{self, IsTerminal, Write};
+
+use godwit_etcd::admin::{Admin, KeyspaceInfo};
+use godwit_etcd::copy::summarize;
+use placement::{Keyspace, KeyspaceChange, Region, Survival};
+use serde_json::{Value, json};
+
+use super::{KeyspaceError, import, list};
+use crate::cli::{ConnectArgs, KeyspaceArgs, KeyspaceSettings, KeyspaceVerb, SurviveArg};
+use crate::verbs::{Exit, VerbError};
+
+/// A result for scripts, and for people.
+pub(super) type Output = (Value, String);
+
+/// Runs a subcommand of `godwit keyspace` and prints its result.
+pub async fn keyspace(
+    hosts: &ConnectArgs,
+    args: KeyspaceArgs,
+    out: &mut dyn Write,
+) -> Result<Exit, VerbError> {
+    let (document, text) = Box::pin(run(&connect(hosts).await?, args.verb)).await?;
+    match args.json {
+        true => writeln!(out, "{document}")?,
+        false => writeln!(out, "{}", text.trim_end())?,
+    }
+    Ok(Exit::Ok)
+}
+
+pub(in crate::verbs) async fn connect(hosts: &ConnectArgs) -> Result<Admin, KeyspaceError> {
+    let connected = Admin::connect(&hosts.connect).await;
+    connected.map_err(|status| KeyspaceError::Unreachable {
+        addresses: hosts.connect.join(", "),
+        status,
+    })
+}
+
+async fn run(admin: &Admin, verb: KeyspaceVerb) -> Result<Output, KeyspaceError> {
+    match verb {
+        KeyspaceVerb::Create { name, settings } => {
+            let created = admin.create(&settings.over(Keyspace::named(&name))).await?;
+            Ok((
+                list::document(&created),
+                format!("created keyspace {name} as shard {}", created.shard.0),
+            ))
+        }
+        KeyspaceVerb::List => list::list(admin).await,
+        KeyspaceVerb::Update {
+            name,
+            settings,
+            reset_rules,
+        } => {
+            let KeyspaceInfo {
+                shard,
+                settings: mut before,
+                ..
+            } = find(admin, &name).await?;
+            if reset_rules {
+                (before.survive, before.regions, before.home) = Default::default();
+            }
+            admin
+                .change(&KeyspaceChange::Update {
+                    shard,
+                    keyspace: settings.over(before),
+                    replaces: None,
+                })
+                .await?;
+            Ok((
+                list::document(&find(admin, &name).await?),
+                format!("updated keyspace {name}"),
+            ))
+        }
+        KeyspaceVerb::Drop { name, yes } => {
+            let doomed = find(admin, &name).await?;
+            if !yes {
+                confirm_drop(admin, &doomed).await?;
+            }
+            admin.change(&KeyspaceChange::Drop(doomed.shard)).await?;
+            Ok((
+                json!({ "name": name, "shard_id": doomed.shard.0 }),
+                format!("dropped keyspace {name}"),
+            ))
+        }
+        KeyspaceVerb::Import(args) => import::import(admin, &args).await,
+    }
+}
+
+async fn find(admin: &Admin, name: &str) -> Result<KeyspaceInfo, KeyspaceError> {
+    admin
+        .find(name)
+        .await?
+        .ok_or_else(|| KeyspaceError::Unknown(name.to_owned()))
+}
+
+async fn confirm_drop(admin: &Admin, doomed: &KeyspaceInfo) -> Result<(), KeyspaceError> {
+    let name = doomed.settings.name.clone();
+    let contents = match summarize(&admin.open(doomed.shard))
+        .await
+        .map(|summary| summary.keys)
+    {
+        Ok(0) => return Ok(()),
+        Ok(1) => "has 1 key".to_owned(),
+        Ok(keys) => format!("has {keys} keys"),
+        Err(_) => "does not answer and may have keys".to_owned(),
+    };
+    let mut typed = String::new();
+    if io::stdin().is_terminal() {
+        eprint!("Keyspace {name} {contents}. Type its name to delete it permanently: ");
+        io::stdin().read_line(&mut typed)?;
+    }
+    (typed.trim() == name)
+        .then_some(())
+        .ok_or(KeyspaceError::Unconfirmed { name, contents })
+}
+
+impl KeyspaceSettings {
+    /// `base`, with what the flags set.
+    pub(super) fn over(&self, base: Keyspace) -> Keyspace {
+        let survive = self.survive.map(|goal| match goal {
+            SurviveArg::Zone => Survival::Zone,
+            SurviveArg::Region => Survival::Region,
+        });
+        Keyspace {
+            name: base.name,
+            quota_bytes: self.quota_bytes.unwrap_or(base.quota_bytes),
+            retention_ms: self.retention_ms.or(base.retention_ms),
+            survive: survive.or(base.survive),
+            regions: match self.regions.is_empty() {
+                true => base.regions,
+                false => self.regions.iter().cloned().map(Region).collect(),
+            },
+            home: self.home.clone().map(Region).or(base.home),
+        }
+    }
+}

@@ -1,0 +1,13 @@
+//! `godwit keyspace`, and the part of `godwit backup` that concerns keyspaces.
+
+pub(super) mod backup;
+mod error;
+mod import;
+mod list;
+mod manage;
+mod progress;
+
+pub use error::KeyspaceError;
+pub(super) use list::shards;
+pub(super) use manage::connect;
+pub use manage::keyspace;

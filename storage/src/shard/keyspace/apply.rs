@@ -1,0 +1,333 @@
+//! Applies the entries of a keyspace's log.
+//!
+//! Each command is atomic, but readers may see the state between two commands of an entry. A failed read in
+//! the middle of an entry therefore stops checkpoints, and the replica restarts from the last one.
+
+use bytes::Bytes;
+use godwit_etcdpb::command::Write;
+use godwit_etcdpb::{Command, Entry, KeyValue, LeaseGrantRequest, Load, RequestOp};
+use prost::Message;
+
+use super::plan::{Plan, plan};
+use super::select::{Budget, Selected, select_range};
+use super::{Error, Interval, Selection, validate};
+use crate::shard::machine::{State, apply_batch};
+use crate::shard::mvcc::fresh::FreshRow;
+use crate::shard::mvcc::index::Head;
+use crate::shard::mvcc::key::Key;
+use crate::shard::mvcc::values::StoredValues;
+use crate::shard::record::{Kind, Row, kind_of, seal, unseal};
+use crate::shard::store::{Activity, Inner};
+use crate::shard::{ApplyError, Batch, DecodeError, Position, ShardStore};
+
+/// The longest TTL of a lease, in seconds.
+pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
+const LEASE_TTL_MIN: i64 = 2;
+/// Leaves room to count on.
+const LOADED_REVISION_MAX: i64 = 1 << 60;
+
+/// The outcome of one command.
+pub struct Applied {
+    /// The keyspace's revision after it.
+    pub revision: u64,
+    /// What it did, or why it changed nothing.
+    pub effect: Result<Effect, Error>,
+}
+
+/// What a command did.
+pub enum Effect {
+    /// A put, deletion or transaction; see [`ShardStore::respond`].
+    Executed(Selection),
+    /// A lease was granted or renewed.
+    Leased {
+        /// The lease.
+        id: i64,
+        /// Its TTL in seconds; 0 if there was no such lease to renew.
+        ttl: i64,
+    },
+    /// A compaction, revocation or load.
+    Done,
+}
+
+/// A log payload of encoded [`Command`]s. `stamped_ms` is the leader's time.
+pub fn encode_entry(stamped_ms: u64, commands: Vec<Bytes>) -> Bytes {
+    seal(Kind::Keyspace, b"", &Entry { stamped_ms, commands })
+}
+
+/// Whether a log payload came from [`encode_entry`].
+pub fn is_entry(payload: &[u8]) -> bool {
+    kind_of(payload) == Some(Kind::Keyspace as u8)
+}
+
+impl ShardStore {
+    /// Applies a keyspace's entry, and returns the outcome of each command.
+    pub fn apply_commands(&self, at: Position, payload: &Bytes) -> Result<Vec<Applied>, ApplyError> {
+        self.apply_entry(at, payload, Budget::FULL)
+    }
+
+    /// Applies a keyspace's entry without preparing responses, as a follower does.
+    pub fn replay_commands(&self, at: Position, payload: &Bytes) -> Result<(), ApplyError> {
+        self.apply_entry(at, payload, Budget::NONE).map(drop)
+    }
+
+    fn apply_entry(&self, at: Position, payload: &Bytes, budget: Budget) -> Result<Vec<Applied>, ApplyError> {
+        let _turn = self.shared.turn();
+        self.check_order(at)?;
+        let entry: Entry = unseal(Kind::Keyspace, b"", payload.clone()).map_err(DecodeError::from)?;
+        let rows_before = self.shared.read().state.fresh.count();
+        let mut outcomes = Vec::with_capacity(entry.commands.len());
+        for command in entry.commands {
+            let effect = self.apply_command(command, budget);
+            if let Err(Error::Read(error)) = effect {
+                self.shared.write().activity = Activity::Stopped;
+                return Err(error.into());
+            }
+            outcomes.push(Applied {
+                revision: self.revision(),
+                effect,
+            });
+        }
+        let mut inner = self.shared.write();
+        // Advances the clock, the retention and the applied position.
+        apply_batch(
+            &mut inner.state,
+            at,
+            &Batch::empty(entry.stamped_ms),
+            &StoredValues::new(),
+        );
+        let written = inner.state.fresh.count().saturating_sub(rows_before);
+        inner.sweep_behind_entry(&self.shared.sweep, written);
+        Ok(outcomes)
+    }
+
+    fn apply_command(&self, command: Bytes, budget: Budget) -> Result<Effect, Error> {
+        let write = Command::decode(command).ok().and_then(|command| command.write);
+        match write.ok_or(Error::Malformed)? {
+            Write::Op(op) => self.execute(&op, budget).map(Effect::Executed),
+            Write::Compact(compact) => self.shared.write().state.compact(compact.revision),
+            Write::Grant(grant) => self.shared.write().state.grant(grant),
+            Write::Renew(renew) => Ok(self.shared.write().state.renew(renew.id)),
+            Write::Revoke(revoke) => self.shared.write().state.revoke(revoke.id),
+            Write::Load(load) => self.shared.write().state.load(load),
+        }
+    }
+
+    fn execute(&self, op: &RequestOp, budget: Budget) -> Result<Selection, Error> {
+        validate(op)?;
+        let plan = plan(&self.shared, &self.shared.read(), op)?;
+        let mut inner = self.shared.write();
+        let mut writer = Writer {
+            revision: inner.state.revision + 1,
+            inner: &mut inner,
+            ordinal: 0,
+            budget,
+        };
+        let root = writer.run(plan);
+        Ok(Selection {
+            root,
+            budget: writer.budget,
+        })
+    }
+}
+
+/// Makes the changes of one request, all at one revision.
+struct Writer<'a> {
+    inner: &'a mut Inner,
+    revision: u64,
+    ordinal: u32,
+    budget: Budget,
+}
+
+impl Writer<'_> {
+    fn run(&mut self, plan: Plan<'_>) -> Selected {
+        match plan {
+            Plan::Range(request) => select_range(self.inner, request, &mut self.budget),
+            Plan::Put {
+                request,
+                value,
+                lease,
+            } => {
+                let row = Row {
+                    create_revision: self.revision,
+                    version: 1,
+                    value,
+                    lease,
+                    ordinal: self.next_ordinal(),
+                };
+                let replaced = self.inner.state.insert(self.revision, &request.key, row);
+                let previous = replaced
+                    .filter(|_| request.prev_kv)
+                    .and_then(|at| self.budget.locate(self.inner, &request.key, at));
+                Selected::Put {
+                    previous,
+                    revision: self.revision,
+                }
+            }
+            Plan::Delete(request) => {
+                let deleted = self.delete(&Interval::new(&request.key, &request.range_end));
+                let wanted = deleted.iter().filter(|_| request.prev_kv);
+                let previous = wanted
+                    .map_while(|(key, at)| self.budget.locate(self.inner, key, *at))
+                    .collect();
+                Selected::Delete {
+                    previous,
+                    count: deleted.len(),
+                    revision: self.inner.state.revision,
+                }
+            }
+            Plan::Txn { succeeded, steps } => Selected::Txn {
+                succeeded,
+                steps: steps.into_iter().map(|step| self.run(step)).collect(),
+            },
+        }
+    }
+
+    /// Returns the deleted keys with their last revisions.
+    fn delete(&mut self, keys: &Interval<'_>) -> Vec<(Key, u64)> {
+        let tombstone = Row {
+            ordinal: self.next_ordinal(),
+            ..Row::default()
+        };
+        let live = self.inner.state.keys.live_range(keys.start, keys.end());
+        let deleted: Vec<_> = live.map(|(key, head)| (key.clone(), head.mod_revision)).collect();
+        for (key, _) in &deleted {
+            self.inner.state.insert(self.revision, key, tombstone.clone());
+        }
+        deleted
+    }
+
+    fn next_ordinal(&mut self) -> u32 {
+        self.ordinal += 1;
+        self.ordinal - 1
+    }
+}
+
+impl State {
+    pub(super) fn has_lease(&self, id: i64) -> bool {
+        self.leases.lives_at(id.cast_unsigned(), &[])
+    }
+
+    /// Adds a version, and returns the revision of the live one that it replaces.
+    fn insert(&mut self, revision: u64, key: &[u8], mut row: Row) -> Option<u64> {
+        self.revision = self.revision.max(revision);
+        let (key, before) = self.keys.succeed(key, |before| {
+            if let Some(before) = before.filter(|before| before.is_live() && row.version > 0) {
+                (row.create_revision, row.version) = (before.create_revision, before.version + 1);
+            }
+            Head::new(revision, &row)
+        });
+        self.leases.attach(&key, row.lease);
+        self.fresh.insert(revision, FreshRow { key, row });
+        before.filter(Head::is_live).map(|head| head.mod_revision)
+    }
+
+    fn compact(&mut self, revision: i64) -> Result<Effect, Error> {
+        let revision = u64::try_from(revision).map_err(|_| Error::Compacted)?;
+        if revision > self.revision {
+            return Err(Error::FutureRevision);
+        }
+        if revision.max(1) <= self.revisions().compacted {
+            return Err(Error::Compacted);
+        }
+        self.compacted = revision;
+        self.retention.forget(revision.saturating_sub(1));
+        Ok(Effect::Done)
+    }
+
+    fn grant(&mut self, LeaseGrantRequest { id, ttl }: LeaseGrantRequest) -> Result<Effect, Error> {
+        if id == 0 {
+            return Err(Error::Malformed);
+        }
+        if ttl > LEASE_TTL_MAX {
+            return Err(Error::LeaseTtlTooLarge);
+        }
+        if self.has_lease(id) {
+            return Err(Error::LeaseExists);
+        }
+        self.check_room_for_leases(1)?;
+        self.leases.set(id.cast_unsigned(), ttl_ms(ttl));
+        Ok(Effect::Leased {
+            id,
+            ttl: ttl.max(LEASE_TTL_MIN),
+        })
+    }
+
+    fn check_room_for_leases(&self, more: usize) -> Result<(), Error> {
+        match self.leases.count() + more as u64 <= self.limits.leases_max {
+            true => Ok(()),
+            false => Err(Error::TooManyLeases(self.limits.leases_max)),
+        }
+    }
+
+    fn renew(&mut self, id: i64) -> Effect {
+        self.leases.renew(id.cast_unsigned());
+        let lease = self.leases.find(id.cast_unsigned(), &[]);
+        Effect::Leased {
+            id,
+            ttl: lease.map_or(0, |(lease, _)| (lease.ttl_ms / 1_000).cast_signed()),
+        }
+    }
+
+    fn revoke(&mut self, id: i64) -> Result<Effect, Error> {
+        self.end_lease(id.cast_unsigned(), None)
+            .then_some(Effect::Done)
+            .ok_or(Error::LeaseNotFound)
+    }
+
+    /// Loaded rows arrive out of revision order. That is sound because each is the only version of its key,
+    /// and lies at or below the floor, where nobody asks for events.
+    fn load(&mut self, load: Load) -> Result<Effect, Error> {
+        self.check_load(&load)?;
+        if self.revision == 1 && load.revision > 1 {
+            self.revision = load.revision.cast_unsigned();
+            self.compacted = self.revision;
+            self.retention.forget(self.revision);
+        }
+        for lease in load.leases {
+            self.leases.set(lease.id.cast_unsigned(), ttl_ms(lease.ttl));
+        }
+        for pair in load.pairs {
+            let row = Row {
+                create_revision: pair.create_revision.cast_unsigned(),
+                version: pair.version.cast_unsigned(),
+                value: pair.value,
+                lease: pair.lease.cast_unsigned(),
+                ordinal: 0,
+            };
+            if self.keys.live(&pair.key).is_none() {
+                self.insert(pair.mod_revision.cast_unsigned(), &pair.key, row);
+            }
+        }
+        Ok(Effect::Done)
+    }
+
+    fn check_load(&self, load: &Load) -> Result<(), Error> {
+        let is_sound = |pair: &KeyValue| {
+            !pair.key.is_empty()
+                && pair.version > 0
+                && (2..=load.revision).contains(&pair.mod_revision)
+                && (pair.lease == 0 || self.has_lease(pair.lease))
+        };
+        if load.revision > LOADED_REVISION_MAX
+            || load.leases.iter().any(|lease| lease.id == 0)
+            || !load.pairs.iter().all(is_sound)
+        {
+            return Err(Error::Malformed);
+        }
+        let is_loading =
+            [self.revision, self.compacted, self.retention.floor()] == [load.revision.cast_unsigned(); 3];
+        if !(load.pairs.is_empty() || self.revision == 1 || is_loading) {
+            return Err(Error::NotLoadable);
+        }
+        self.check_room_for_leases(
+            load.leases
+                .iter()
+                .filter(|lease| !self.has_lease(lease.id))
+                .count(),
+        )
+    }
+}
+
+fn ttl_ms(seconds: i64) -> u64 {
+    seconds.clamp(LEASE_TTL_MIN, LEASE_TTL_MAX).cast_unsigned() * 1_000
+}

@@ -1,0 +1,150 @@
+//! A keyspace's past: which revisions can be read, and their events.
+//!
+//! Compaction at R puts the retention floor at R - 1, because a watch from R still needs R's deletions.
+//! Retention by age, a load and a forced recovery raise the floor themselves.
+
+use godwit_etcdpb::event::EventType;
+use godwit_etcdpb::{Event, KeyValue};
+use prost::Message;
+
+use super::{Error, Interval};
+use crate::shard::machine::State;
+use crate::shard::{ChangeQuery, ReadError, ShardStore};
+
+const PAGE_ROWS: usize = 8_192;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The bounds of a keyspace's history.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Revisions {
+    /// The newest revision.
+    pub current: u64,
+    /// The oldest readable revision; 0 before the first compaction.
+    pub compacted: u64,
+    /// All events after this revision are known.
+    pub floor: u64,
+}
+
+/// Whether events carry the version that they replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Previous {
+    /// They do, at the cost of a read each.
+    Included,
+    /// They do not.
+    Omitted,
+}
+
+/// The events of whole revisions, in the order in which they happened.
+#[derive(Debug, Clone, PartialEq)]
+pub struct EventPage {
+    /// The events.
+    pub events: Vec<Event>,
+    /// The last revision that the page covers.
+    pub through: u64,
+}
+
+impl Revisions {
+    pub(super) fn readable(self, requested: i64) -> Result<u64, Error> {
+        match u64::try_from(requested) {
+            Err(_) | Ok(0) => Ok(self.current),
+            Ok(revision) if revision > self.current => Err(Error::FutureRevision),
+            Ok(revision) if revision < self.compacted => Err(Error::Compacted),
+            Ok(revision) => Ok(revision),
+        }
+    }
+}
+
+impl State {
+    pub(super) fn revisions(&self) -> Revisions {
+        let floor = self.retention.floor();
+        Revisions {
+            current: self.revision,
+            compacted: self.compacted.max(floor),
+            floor,
+        }
+    }
+}
+
+impl ShardStore {
+    /// The bounds of the keyspace's history.
+    pub fn revisions(&self) -> Revisions {
+        self.shared.read().state.revisions()
+    }
+
+    /// Bytes of all versions that this replica holds, obsolete ones included until a checkpoint removes them.
+    pub fn used_bytes(&self) -> u64 {
+        let inner = self.shared.read();
+        inner.live_bytes + inner.state.fresh.bytes() + inner.frozen.as_ref().map_or(0, |rows| rows.bytes())
+    }
+
+    /// The next events of `keys` after a revision.
+    ///
+    /// # Errors
+    /// [`Error::Compacted`] if some are gone. Those below a client's compaction are served while they last.
+    pub fn events(&self, keys: &Interval<'_>, after: u64, previous: Previous) -> Result<EventPage, Error> {
+        let page = self.read_events(keys, after, previous);
+        let Revisions { compacted, floor, .. } = self.revisions();
+        match page {
+            // After a load or a recovery, the rows below the floor are not the whole history.
+            _ if after < floor && floor == compacted => Err(Error::Compacted),
+            Err(ReadError::Compacted { .. }) => Err(Error::Compacted),
+            page => Ok(page?),
+        }
+    }
+
+    fn read_events(
+        &self,
+        keys: &Interval<'_>,
+        after: u64,
+        previous: Previous,
+    ) -> Result<EventPage, ReadError> {
+        let page = self.changes(ChangeQuery {
+            after,
+            start: keys.start,
+            end: keys.end(),
+            rows_max: PAGE_ROWS,
+            bytes_max: PAGE_BYTES,
+        })?;
+        let (mut events, mut bytes, mut through) = (Vec::new(), 0, after);
+        for change in page.changes {
+            if change.mod_revision > through && bytes >= PAGE_BYTES {
+                return Ok(EventPage { events, through });
+            }
+            through = change.mod_revision;
+            let replaced = match previous == Previous::Included && change.version != 1 {
+                true => self.version_before(&change.key, through)?,
+                false => None,
+            };
+            let kind = if change.version == 0 {
+                EventType::Delete
+            } else {
+                EventType::Put
+            };
+            let event = Event {
+                r#type: kind.into(),
+                kv: Some(change.into()),
+                prev_kv: replaced.map(Into::into),
+            };
+            bytes += event.encoded_len();
+            events.push(event);
+        }
+        Ok(EventPage {
+            events,
+            through: page.through,
+        })
+    }
+
+    /// A CRC-32C of the pairs that exist at a revision, or now if that is not positive. Reads them all.
+    pub fn hash_at(&self, revision: i64) -> Result<u32, Error> {
+        let versions: Vec<_> = {
+            let inner = self.shared.read();
+            let at = inner.state.revisions().readable(revision)?;
+            let keys = inner.state.keys.live_range_at(&[], None, at);
+            keys.map(|(key, revision)| inner.locate(key, revision)).collect()
+        };
+        versions.into_iter().try_fold(0, |hash, version| {
+            let pair = KeyValue::from(version.version(&self.shared)?);
+            Ok(crc32c::crc32c_append(hash, &pair.encode_to_vec()))
+        })
+    }
+}

@@ -1,0 +1,25 @@
+//! Keyspaces: shards whose log holds etcd's requests, executed with etcd's semantics.
+//!
+//! A keyspace shares the MVCC index, leases, checkpoints and snapshots with other shards, but has no sessions.
+//! A request passes through four steps:
+//!
+//! 1. `validate` checks its form, without any state.
+//! 2. `plan` evaluates all comparisons and checks the branches taken. Nothing can refuse it afterwards.
+//! 3. `apply` changes the state, and `select` picks the versions that the response needs.
+//! 4. `respond` reads their rows, outside the lock and on the answering host only.
+
+mod apply;
+mod error;
+mod history;
+mod interval;
+mod plan;
+mod respond;
+mod select;
+mod validate;
+
+pub use apply::{Applied, Effect, LEASE_TTL_MAX, encode_entry, is_entry};
+pub use error::Error;
+pub use history::{EventPage, Previous, Revisions};
+pub use interval::Interval;
+pub use select::Selection;
+pub use validate::{leaves, validate};
