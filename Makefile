@@ -1,6 +1,6 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify fix reference dist fuzz
+.PHONY: verify fix reference dist fuzz etcd-checks
 
 CARGO_TARGET_DIR ?= target
 
@@ -29,3 +29,7 @@ endif
 # Fuzzes each parser for ten minutes, or those in TARGETS. See jepsen/fuzz/README.md.
 fuzz:
 	jepsen/fuzz/run $(TARGETS)
+
+# Compares etcd's API with a real etcd, and runs Kubernetes and Patroni on it.
+etcd-checks:
+	server/etcd/checks/run

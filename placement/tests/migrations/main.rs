@@ -15,6 +15,7 @@ mod following;
 mod geo;
 mod group;
 mod interleavings;
+mod keyspaces;
 mod merges;
 mod observations;
 mod rules;

@@ -17,6 +17,7 @@ mod daily_pattern;
 mod demo;
 mod dev;
 mod distances;
+mod etcd;
 mod examples;
 mod exhaustion;
 mod explains;

@@ -1,0 +1,160 @@
+//! The JSON gateway, and the limits of a listener.
+
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
+use godwit_etcd::pb::{self, request_op::Request};
+use godwit_etcd::{Code, Endpoint};
+use serde_json::{Value, json};
+
+use super::support::{Served, contents, op, put, wait_until_served};
+use crate::harness::PATIENCE;
+
+/// The status and the JSON lines of the response, unless the connection is refused.
+fn http(address: &str, request: &str, body: &str) -> Option<(u16, Vec<Value>)> {
+    let (mut stream, mut response) = (TcpStream::connect(address).unwrap(), String::new());
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    write!(
+        stream,
+        "{request} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    )
+    .ok()?;
+    drop(stream.read_to_string(&mut response));
+    let (head, body) = response.split_once("\r\n\r\n")?;
+    Some((
+        head[9..12].parse().unwrap(),
+        body.lines().flat_map(serde_json::from_str).collect(),
+    ))
+}
+
+#[tokio::test]
+async fn json_is_transcoded_as_by_etcd() {
+    let served = Served::start(1, &[]).await;
+    let address = &served.addresses[0];
+    let pair =
+        json!({ "key": "YQ==", "create_revision": "2", "mod_revision": "2", "version": "1", "lease": "7" });
+    for (request, body, status, pointer, expected) in [
+        ("GET /version", "", 200, "/0/etcdcluster", json!("3.5.0")),
+        ("GET /health", "", 200, "/0/health", json!("true")),
+        (
+            "POST /v3/lease/grant",
+            r#"{"ID":7,"TTL":"600"}"#,
+            200,
+            "/0/TTL",
+            json!("600"),
+        ),
+        (
+            "POST /v3/kv/put",
+            r#"{"key":"YQ==","lease":7,"x":1}"#,
+            200,
+            "/0/header/revision",
+            json!("2"),
+        ),
+        (
+            "POST /v3beta/kv/put",
+            r#"{"key":"YQ==","prevKv":true}"#,
+            200,
+            "/0/prev_kv",
+            pair,
+        ),
+        (
+            "POST /v3/lease/keepalive",
+            r#"{"ID":8} {"ID":7}"#,
+            200,
+            "/1/result/TTL",
+            json!("600"),
+        ),
+        (
+            "POST /v3/cluster/member/list",
+            "",
+            200,
+            "/0/members/0/clientURLs/0",
+            json!(format!("http://{address}")),
+        ),
+        ("POST /v3/maintenance/status", "{}", 200, "/0/leader", json!("1")),
+        (
+            "POST /v3/maintenance/hashkv",
+            "{}",
+            200,
+            "/0/compact_revision",
+            json!("-1"),
+        ),
+        ("POST /v3/maintenance/defragment", "{}", 200, "/0", json!({})),
+        (
+            "POST /v3/kv/range",
+            "{}",
+            400,
+            "/0/message",
+            json!("etcdserver: key is not provided"),
+        ),
+        ("POST /v3/kv/range", r#"{"key":"#, 400, "/0/code", json!(3)),
+        ("POST /v3/kv/range", r#"{"key":"?"}"#, 400, "/0/code", json!(3)),
+        (
+            "POST /v3/kv/txn",
+            &r#"{"success":[{"request_txn":"#.repeat(200),
+            400,
+            "/0/code",
+            json!(3),
+        ),
+        ("POST /v3/auth/enable", "{}", 501, "/0/code", json!(12)),
+        ("GET /v3/kv/put", "", 405, "", json!([])),
+        ("GET /v2/keys", "", 404, "", json!([])),
+    ] {
+        let (actual, lines) = http(address, request, body).unwrap();
+        assert_eq!(
+            (actual, json!(lines).pointer(pointer)),
+            (status, Some(&expected)),
+            "{request}: {lines:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn sizes_nesting_and_connections_are_bounded() {
+    let served = Served::start(1, &["limits.connections_max=16"]).await;
+    let client = served.client(0);
+    for (bytes, code) in [
+        (1_600_000, Code::InvalidArgument),
+        (2_200_000, Code::ResourceExhausted),
+    ] {
+        assert_eq!(
+            client
+                .call(put("a", &"v".repeat(bytes)))
+                .await
+                .unwrap_err()
+                .code(),
+            code
+        );
+    }
+    let holding = |success| pb::TxnRequest {
+        success,
+        ..Default::default()
+    };
+    let puts = |count| {
+        holding(
+            (0..count)
+                .map(|key: u32| op(Request::RequestPut(put(&key.to_string(), ""))))
+                .collect(),
+        )
+    };
+    let nested = |depth| (1..depth).fold(puts(1), |inner, _| holding(vec![op(Request::RequestTxn(inner))]));
+    for (txn, cause) in [
+        (puts(129), "too many operations"),
+        (nested(33), "at most 32"),
+        (nested(200), "too deeply"),
+    ] {
+        assert!(
+            client.call(txn).await.unwrap_err().message().contains(cause),
+            "{cause}"
+        );
+    }
+    assert_eq!(contents(&client).await.0, 1);
+    tokio::try_join!(client.call(puts(128)), client.call(nested(32))).unwrap();
+
+    let held = [(); 20].map(|()| TcpStream::connect(&served.addresses[0]).unwrap());
+    assert_eq!(http(&served.addresses[0], "GET /version", "").unwrap().0, 429);
+    assert_eq!(contents(&client).await.0, 3);
+    drop(held);
+    wait_until_served(&served.client(0)).await;
+}

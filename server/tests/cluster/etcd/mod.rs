@@ -1,0 +1,11 @@
+//! Keyspaces and etcd's API, through running hosts. Only one test needs an etcd.
+
+mod copies;
+mod differential;
+mod gateway;
+mod keyspaces;
+mod moves;
+mod random;
+mod recipes;
+mod support;
+mod watches;
