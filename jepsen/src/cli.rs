@@ -46,6 +46,9 @@ pub(crate) struct RunArgs {
     /// Workloads, with commas between: register, append, set, counter, scan, bank, lease [default: all]
     #[arg(long, value_delimiter = ',', value_parser = str::parse::<WorkloadName>)]
     pub(crate) workload: Vec<WorkloadName>,
+    /// Use a keyspace through etcd's API instead of the SDK, with any workload but bank
+    #[arg(long, conflicts_with = "shards")]
+    pub(crate) etcd: bool,
     /// Nemeses, with commas between; `none` alone for a run without faults [default: the default mix]
     #[arg(long, value_delimiter = ',')]
     pub(crate) nemesis: Vec<String>,

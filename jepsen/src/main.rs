@@ -250,6 +250,15 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         [] => WorkloadName::ALL.to_vec(),
         named => named.to_vec(),
     };
+    anyhow::ensure!(
+        !(args.etcd && args.workload.contains(&WorkloadName::Bank)),
+        "the bank workload needs the SDK"
+    );
+    let workloads = Vec::from_iter(
+        workloads
+            .into_iter()
+            .filter(|name| !args.etcd || *name != WorkloadName::Bank),
+    );
     let nemeses = (args.nemesis != ["none"]).then(|| args.nemesis.clone());
     Ok(RunOptions {
         workloads,
@@ -258,7 +267,9 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         seed,
         folder,
         hosts: args.hosts,
-        shards: args.shards,
+        // Faults pick among the shards, and should often pick the keyspace.
+        shards: if args.etcd { 1 } else { args.shards },
+        etcd: args.etcd,
         clients: args.clients,
         operations_per_s: args.rate,
         program,

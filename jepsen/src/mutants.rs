@@ -30,6 +30,8 @@ enum Recipe {
     },
     /// A run against real processes.
     Run {
+        /// Further flags of `jepsen run`.
+        flags: &'static [&'static str],
         workload: &'static str,
         nemesis: &'static str,
         seconds: u64,
@@ -58,6 +60,7 @@ const fn only(faults: &'static [FaultClass]) -> Recipe {
 
 const fn run(nemesis: &'static str, seconds: u64) -> Recipe {
     Recipe::Run {
+        flags: &[],
         workload: "register,append,set,counter",
         nemesis,
         seconds,
@@ -65,8 +68,18 @@ const fn run(nemesis: &'static str, seconds: u64) -> Recipe {
     }
 }
 
+const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
+    Recipe::Run {
+        flags: &["--etcd", "--network=proxy", "--hosts=3"],
+        workload: "register,append,lease",
+        nemesis,
+        seconds,
+        seed: 7,
+    }
+}
+
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 35] = [
+const MUTANTS: [Mutant; 37] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -148,6 +161,11 @@ const MUTANTS: [Mutant; 35] = [
         ])],
     ),
     of("B36", &[SIMULATED]),
+    of("B40", &[through_etcd("none", 3), through_etcd("move-home", 30)]),
+    of(
+        "B41",
+        &[through_etcd("reset", 20), through_etcd("reset,kill-leader", 90)],
+    ),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {
@@ -309,6 +327,7 @@ impl Hunting {
 
     fn run_once(&self, bug: Option<&str>, recipe: Recipe) -> anyhow::Result<Found> {
         let Recipe::Run {
+            flags,
             workload,
             nemesis,
             seconds,
@@ -324,6 +343,7 @@ impl Hunting {
         let status = Command::new(&self.program)
             .args(["run", "--workload", workload, "--nemesis", nemesis])
             .args(["--seconds", &seconds.to_string(), "--seed", &seed.to_string()])
+            .args(flags)
             .arg("--out")
             .arg(&folder)
             .envs(environment(bug))

@@ -55,6 +55,8 @@ pub struct RunOptions {
     pub hosts: usize,
     /// How many shards.
     pub shards: u32,
+    /// Whether clients use a keyspace through etcd's API.
+    pub etcd: bool,
     /// Logical clients.
     pub clients: usize,
     /// Operations a second of all clients together.
@@ -147,6 +149,7 @@ fn cluster_options(options: &RunOptions, preload: Option<PathBuf>) -> ClusterOpt
     ClusterOptions {
         hosts: options.hosts,
         shards: options.shards,
+        etcd: options.etcd,
         split_at: cuts(options.shards),
         seed: options.seed,
         environment: options.environment.clone(),
@@ -174,6 +177,7 @@ async fn attend(
         names: options.workloads.clone(),
         seed: options.seed,
         clients: options.clients,
+        etcd: cluster.etcd_addresses(),
         operations_per_s: options.operations_per_s,
         ..WorkloadPlan::default()
     };
@@ -184,7 +188,10 @@ async fn attend(
     let recovery = recover(options, cluster, recorder).await;
     tokio::time::sleep(CALM).await;
     let used = running.finish().await;
-    let read_all = look(&used, &connect, recorder).await;
+    let read_all = match options.etcd {
+        true => workload::read_all_etcd(&used, &cluster.etcd_addresses(), recorder).await,
+        false => look(&used, &connect, recorder).await,
+    };
     let replica_differences = match cluster.compare_replicas().await {
         Ok(differences) => differences,
         Err(e) => vec![format!("replicas cannot be compared: {e:#}")],

@@ -42,6 +42,11 @@ pub enum WatchStep {
     Resumed,
     /// A change was told.
     Event(Change),
+    /// The store promised that no event up to a revision is still to come.
+    Progress {
+        /// The revision.
+        version: u64,
+    },
     /// It ended by itself; what it was not told it never will be.
     Broken {
         /// What it was told instead.
@@ -165,6 +170,8 @@ struct Watcher {
     about: String,
     /// Since when it is told everything.
     made_ns: Option<u64>,
+    /// The highest revision of a progress notice.
+    progress: Option<u64>,
     /// The last revision of each part.
     revisions: BTreeMap<String, u64>,
     /// What each key holds, as far as it was told: the version, none after a deletion.
@@ -179,6 +186,7 @@ impl Watcher {
         Self {
             about: format!("watcher {number}"),
             made_ns: None,
+            progress: None,
             revisions: BTreeMap::new(),
             held: BTreeMap::new(),
             told: BTreeSet::new(),
@@ -191,6 +199,7 @@ impl Watcher {
         match &line.step {
             WatchStep::Made => self.made_ns = Some(line.at_ns),
             WatchStep::Resumed => {}
+            WatchStep::Progress { version } => self.progress = self.progress.max(Some(*version)),
             WatchStep::Event(change) => self.event(change, line.at_ns, writes),
             WatchStep::Broken { why } => self.find(Anomaly::WatchGap, format!("it broke: {why}"), line.at_ns),
             WatchStep::Ended { complete } => self.ended = Some(*complete),
@@ -209,6 +218,10 @@ impl Watcher {
         if !self.told.insert((key.clone(), *version)) {
             let what = format!("version {version} of {key} was told twice");
             return self.find(Anomaly::WatchDuplicate, what, at_ns);
+        }
+        if let Some(progress) = self.progress.filter(|progress| progress >= version) {
+            let what = format!("a progress notice for {progress} overtook version {version} of {key}");
+            self.find(Anomaly::WatchOutOfOrder, what, at_ns);
         }
         let last = self.revisions.entry(part.clone()).or_default();
         if *version < *last {
@@ -344,6 +357,15 @@ mod tests {
         assert!(judge(&all()).is_ok());
         let [first, second, third] = all();
         assert!(judge(&[event("a", 1, None), first.clone(), second.clone(), third.clone()]).is_ok());
+        let with_progress = |version| {
+            judge(&[
+                first.clone(),
+                WatchStep::Progress { version },
+                second.clone(),
+                third.clone(),
+            ])
+        };
+        assert!(with_progress(0).is_ok() && !with_progress(u64::MAX).is_ok());
         assert!(judge(&[first, WatchStep::Resumed, second, third]).is_ok());
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use client::proto::{InitRequest, ShardsRequest};
 use client::{AdminClient, ClientConfig};
+use placement::Keyspace;
 use tokio::time::Instant;
 
 use super::host::{Host, Launch, Signal};
@@ -83,6 +84,8 @@ pub struct Cluster {
     network: Network,
     hosts: Mutex<Vec<Host>>,
     ends: Mutex<Vec<String>>,
+    /// The keyspace's shard.
+    keyspace: Option<u64>,
 }
 
 impl Cluster {
@@ -91,12 +94,16 @@ impl Cluster {
     /// # Errors
     /// When a host does not start or the cluster does not settle.
     pub async fn start(options: ClusterOptions) -> anyhow::Result<Self> {
-        let cluster = Self::prepare(options)?;
+        let mut cluster = Self::prepare(options)?;
         for _ in 0..cluster.options.hosts {
             cluster.add_host().await?;
         }
         cluster.make().await?;
         cluster.recover(START_LIMIT, START_LIMIT).await?;
+        if cluster.options.etcd {
+            let admin = godwit_etcd::admin::Admin::connect(&cluster.addresses()).await?;
+            cluster.keyspace = Some(admin.create(&Keyspace::named(Keyspace::DEFAULT)).await?.shard.0);
+        }
         Ok(cluster)
     }
 
@@ -121,6 +128,7 @@ impl Cluster {
             network,
             hosts: Mutex::default(),
             ends: Mutex::default(),
+            keyspace: None,
         })
     }
 
@@ -165,8 +173,14 @@ impl Cluster {
             Some(_) => Some(Arc::new(FaultControl::open(&folder.join(CONTROL_FILE))?)),
             None => None,
         };
+        let etcd = match self.network.kind() {
+            _ if !self.options.etcd => None,
+            NetworkKind::Namespaces => place.address.rsplit_once(':').map(|(ip, _)| format!("{ip}:2379")),
+            NetworkKind::Proxy => Some(godwit_localcluster::free_address()?),
+        };
         let host = Host {
             number,
+            etcd,
             join: self.addresses(),
             address: place.address,
             listen: place.listen,
@@ -206,6 +220,11 @@ impl Cluster {
     /// Where clients reach the hosts.
     pub fn addresses(&self) -> Vec<String> {
         self.hosts().iter().map(|host| host.address.clone()).collect()
+    }
+
+    /// Where the hosts serve etcd's API, if they do.
+    pub fn etcd_addresses(&self) -> Vec<String> {
+        self.hosts().iter().filter_map(|host| host.etcd.clone()).collect()
     }
 
     /// The addresses of all hosts but one.
@@ -281,9 +300,21 @@ impl Cluster {
         };
         let mut placement = admin.shards(shards(true)).await?.shards;
         let addresses = self.addresses();
+        let mut listed = admin.shards(shards(false)).await?.shards;
+        if let Some(shard_id) = self.keyspace {
+            listed.extend(
+                admin
+                    .shards(ShardsRequest {
+                        shard_id,
+                        ..shards(false)
+                    })
+                    .await?
+                    .shards,
+            );
+        }
         Ok(Layout {
             hosts: admin.hosts().await?.hosts,
-            shards: admin.shards(shards(false)).await?.shards,
+            shards: listed,
             placement: placement.pop().context("no placement group")?,
             controller: self.controller().await.unwrap_or(0),
             numbers: addresses.into_iter().zip(1..).collect(),

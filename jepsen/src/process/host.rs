@@ -40,6 +40,8 @@ pub(super) struct Host {
     pub(super) address: String,
     /// What it binds.
     pub(super) listen: String,
+    /// Where it serves etcd's API. No proxy lies before this address.
+    pub(super) etcd: Option<String>,
     pub(super) zone: String,
     pub(super) region: String,
     /// Holds `data`, `host.log` and `faults`.
@@ -134,6 +136,7 @@ impl Host {
             format!("--zone={}", self.zone),
             format!("--region={}", self.region),
         ]);
+        line.extend(self.etcd.iter().map(|address| format!("--listen-etcd={address}")));
         if !self.join.is_empty() {
             line.push(format!("--join={}", self.join.join(",")));
         }

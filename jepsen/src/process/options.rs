@@ -11,6 +11,8 @@ pub struct ClusterOptions {
     pub hosts: usize,
     /// How many shards, equal slices of the key space.
     pub shards: u32,
+    /// Whether there is a keyspace too, which every host serves through etcd's API.
+    pub etcd: bool,
     /// The first keys of the 2nd, 3rd, ... shard; when there are any, they say how many shards there are.
     pub split_at: Vec<Vec<u8>>,
     /// The program that runs a host, with the arguments that come before `serve`.
@@ -36,6 +38,7 @@ impl ClusterOptions {
         Self {
             hosts: 5,
             shards: 8,
+            etcd: false,
             split_at: Vec::new(),
             program,
             folder,

@@ -110,7 +110,13 @@ impl RecordingClient {
         let call_ns = self.now_ns();
         let look = Transaction::new().then(Action::scan(KeyRange::prefix(name.to_owned()), 0));
         // A look that may or may not have been made has no effect either way.
-        let answer = self.client().transact(look).await.ok();
+        let answer = self
+            .client()
+            .sdk()
+            .ok_or(Missed::Failed)?
+            .transact(look)
+            .await
+            .ok();
         let results = answer.and_then(|answer| answer.results);
         let Some([ActionResult::Scanned { pairs, .. }]) = results.as_deref() else {
             let first = accounts(name).next().unwrap_or_default();
@@ -131,7 +137,12 @@ impl RecordingClient {
 
     async fn change_bank(&mut self, change: Change) -> Result<(), Missed> {
         let call_ns = self.now_ns();
-        let reply = self.client().transact(change.transaction()).await;
+        let reply = self
+            .client()
+            .sdk()
+            .ok_or(Missed::Failed)?
+            .transact(change.transaction())
+            .await;
         let outcome = outcome_of(reply, |answer| (answer.succeeded, answer.revision));
         if matches!(outcome, Outcome::Ok((false, _))) {
             return Ok(());

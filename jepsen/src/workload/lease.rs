@@ -76,18 +76,12 @@ impl RecordingClient {
     }
 
     async fn take(&mut self, key: &str, value: String) -> Result<(), Missed> {
-        let lease = self.client().lease(TTL).id();
-        let held = Held {
-            lease,
-            kept_ns: self.now_ns(),
-        };
-        if !matches!(
-            self.client().grant_lease(key.to_owned(), lease, TTL).await,
-            Ok(true)
-        ) {
+        let kept_ns = self.now_ns();
+        let Some(lease) = self.client().grant_lease(key.to_owned(), TTL).await else {
             // Nothing hangs on it, whether there is one or not.
             return Err(Missed::Failed);
-        }
+        };
+        let held = Held { lease, kept_ns };
         let call_ns = self.now_ns();
         let taking =
             self.client()

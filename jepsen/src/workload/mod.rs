@@ -15,6 +15,8 @@
 //! - `used`: what was touched. `read_all`: the last look at all of it.
 
 mod bank;
+mod etcd;
+mod etcd_watcher;
 mod keys;
 mod lease;
 mod name;
@@ -22,6 +24,7 @@ mod plan;
 mod read_all;
 mod recording;
 mod running;
+mod store;
 #[cfg(test)]
 mod tests;
 mod used;
@@ -30,6 +33,6 @@ mod worker;
 
 pub use name::{UnknownWorkload, WorkloadName};
 pub use plan::{Connect, WorkloadPlan};
-pub use read_all::{ReadAll, read_all};
+pub use read_all::{ReadAll, read_all, read_all_etcd};
 pub use running::{Running, start};
 pub use used::{Outcomes, Used, UsedRange};

@@ -31,6 +31,8 @@ pub struct WorkloadPlan {
     pub keys_live: usize,
     /// How reads are made linearizable.
     pub read_mode: ReadMode,
+    /// Addresses of etcd's API. If there are any, clients use it instead of the SDK.
+    pub etcd: Vec<String>,
 }
 
 impl Default for WorkloadPlan {
@@ -45,6 +47,7 @@ impl Default for WorkloadPlan {
             key_unknown_max: 20,
             keys_live: 8,
             read_mode: ReadMode::default(),
+            etcd: Vec::new(),
         }
     }
 }

@@ -16,6 +16,7 @@ use super::bank::accounts;
 use super::name::WorkloadName;
 use super::recording::RecordingClient;
 use super::used::Used;
+use super::{etcd::EtcdClient, store::Store};
 use crate::record::Recorder;
 
 const READERS: u64 = 8;
@@ -53,6 +54,15 @@ enum Look {
 /// Reads every key of `used` that is read alone, and scans its ranges: every set, and those of the scan workload that
 /// were last in use; keys of other ranges are read one by one. All of it is recorded.
 pub async fn read_all(used: &Used, client: &Client, recorder: &Recorder) -> ReadAll {
+    read_all_from(used, &Store::Sdk(client.clone()), recorder).await
+}
+
+/// The same through etcd's API at these addresses.
+pub async fn read_all_etcd(used: &Used, addresses: &[String], recorder: &Recorder) -> ReadAll {
+    read_all_from(used, &Store::Etcd(EtcdClient::new(addresses, 0)), recorder).await
+}
+
+async fn read_all_from(used: &Used, client: &Store, recorder: &Recorder) -> ReadAll {
     let left = Mutex::new(looks(used).into_iter());
     let result = Mutex::new(ReadAll::default());
     let reader = |_| async {

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::{Client, Expect, KeyRange, KeyValue, MutationError, Previous, ReadError, Written};
+use client::{Expect, KeyRange, KeyValue, MutationError, Previous, ReadError, Written};
 
 use super::lease::Held;
 use super::name::WorkloadName;
+use super::store::Store;
 use super::used::Outcomes;
 use crate::history::{Action, Deleted, Operation, OperationKind, Outcome, Read, Swapped, Wrote};
 use crate::record::Recorder;
@@ -28,7 +29,7 @@ pub(super) enum Missed {
 
 /// A client that takes down what it does.
 pub(super) struct RecordingClient {
-    client: Client,
+    client: Store,
     recorder: Recorder,
     process: u64,
     /// How operations ended, by kind.
@@ -46,7 +47,7 @@ pub(super) struct RecordingClient {
 }
 
 impl RecordingClient {
-    pub(super) fn new(client: Client, recorder: Recorder) -> Self {
+    pub(super) fn new(client: Store, recorder: Recorder) -> Self {
         let process = recorder.next_process();
         Self {
             client,
@@ -63,7 +64,7 @@ impl RecordingClient {
 
     /// Where the shard of `key` ends, as far as the client knows, if that is text.
     pub(super) fn end_of(&self, key: &str) -> Option<String> {
-        let end = self.client.locate(key.as_bytes()).range.end;
+        let end = self.client.sdk()?.locate(key.as_bytes()).range.end;
         String::from_utf8(end.to_vec()).ok().filter(|end| !end.is_empty())
     }
 
@@ -219,7 +220,7 @@ impl RecordingClient {
         known: &[String],
     ) -> Result<(), Missed> {
         let call_ns = self.recorder.now_ns();
-        let Ok(pairs) = self.client.scan(range, SCAN_PAIRS_MAX).collect().await else {
+        let Ok(pairs) = self.client.scan(range, SCAN_PAIRS_MAX).await else {
             if let Some(key) = known.first() {
                 self.record(key, call_ns, Action::Get(Outcome::Fail))?;
             }
@@ -266,7 +267,7 @@ impl RecordingClient {
         }
     }
 
-    pub(super) fn client(&self) -> &Client {
+    pub(super) fn client(&self) -> &Store {
         &self.client
     }
 

@@ -11,6 +11,7 @@ use client::{Client, KeyRange, Watch, WatchError, WatchFrom, WatchOptions, Watch
 use tokio_util::sync::CancellationToken;
 
 use super::keys::letters;
+use super::store::Store;
 use super::worker::{Shared, connected};
 use crate::generate::Chance;
 use crate::watch::{Change, WatchLine, WatchStep};
@@ -31,8 +32,12 @@ struct Watcher {
 
 /// Watches as client `number` until it was told of everything, once `over` says that there is no more.
 pub(super) async fn watch_all(shared: Arc<Shared>, number: u64, over: CancellationToken) {
-    let Some(client) = connected(&shared, number).await else {
-        return;
+    let client = match connected(&shared, number).await {
+        Some(Store::Sdk(client)) => client,
+        Some(Store::Etcd(client)) => {
+            return super::etcd_watcher::watch_all(shared, number, client, over).await;
+        }
+        None => return,
     };
     let mut watcher = Watcher {
         chance: Chance::new(shared.plan.seed ^ number.wrapping_mul(0xd1b5_4a32_d192_ed03)),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::{Client, Previous};
+use client::Previous;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -13,6 +13,7 @@ use super::name::WorkloadName;
 use super::plan::{Connect, WorkloadPlan};
 use super::recording::{Missed, RecordingClient};
 use super::used::Used;
+use super::{etcd::EtcdClient, store::Store};
 use crate::generate::Chance;
 use crate::record::Recorder;
 
@@ -106,7 +107,10 @@ async fn rests(stop: &CancellationToken, until: Instant) -> bool {
     }
 }
 
-pub(super) async fn connected(shared: &Shared, number: u64) -> Option<Client> {
+pub(super) async fn connected(shared: &Shared, number: u64) -> Option<Store> {
+    if !shared.plan.etcd.is_empty() {
+        return Some(Store::Etcd(EtcdClient::new(&shared.plan.etcd, number)));
+    }
     loop {
         let attempt = tokio::select! {
             biased;
@@ -114,7 +118,7 @@ pub(super) async fn connected(shared: &Shared, number: u64) -> Option<Client> {
             attempt = (shared.connect)(number) => attempt,
         };
         match attempt {
-            Ok(client) => return Some(client.with_read_mode(shared.plan.read_mode)),
+            Ok(client) => return Some(Store::Sdk(client.with_read_mode(shared.plan.read_mode))),
             Err(e) => tracing::debug!("client {number} cannot connect: {e}"),
         }
         if rests(&shared.stop, Instant::now() + REST).await {
