@@ -5,6 +5,7 @@ mod matrix;
 mod page;
 mod rounds;
 mod row;
+mod scenarios;
 mod table;
 mod turns;
 
@@ -19,10 +20,11 @@ pub use matrix::{Cell, Matrix};
 pub use page::render_page;
 use rounds::Rounds;
 pub use row::{Figures, Outcome, Report, Row};
+pub use scenarios::Scenario;
 use turns::{Side, Turns};
 
 use crate::load::{Load, Measured, Pace};
-use crate::peer::{Etcd, Godwit, Peer, Route};
+use crate::peer::{Etcd, Godwit, Keyspace, Peer, Route};
 use crate::process::Usage;
 use crate::workload::{Keys, Kind, Workload};
 
@@ -76,6 +78,13 @@ pub async fn compare(
             stage.measure(report, &mut told).await?;
         }
     }
+    if options.matrix.routes.contains(&Route::Etcd) && options.matrix.limit.is_none() {
+        let own = Godwit {
+            settings: options.settings.clone(),
+            ..Godwit::own(1, Route::Etcd)?
+        };
+        report.scenarios = scenarios::measure(options, &Keyspace(own), &etcd).await?;
+    }
     Ok(())
 }
 
@@ -102,7 +111,11 @@ impl<'a> Stage<'a> {
         let end = matrix.limit.map(|limit| Instant::now() + limit);
         std::fs::create_dir_all(&options.folder)?;
         let folder = tempfile::tempdir_in(&options.folder).context("a folder for the clusters")?;
-        let own = godwit.start(&in_folder(folder.path(), "godwit")?, HOSTS).await?;
+        let directory = in_folder(folder.path(), "godwit")?;
+        let own = match matrix.routes.contains(&Route::Etcd) {
+            true => Keyspace(godwit.clone()).start(&directory, HOSTS).await?,
+            false => godwit.start(&directory, HOSTS).await?,
+        };
         let peer = etcd.start(&in_folder(folder.path(), "etcd")?, HOSTS).await?;
         let mut contenders = Vec::new();
         for route in &matrix.routes {
@@ -110,7 +123,11 @@ impl<'a> Stage<'a> {
                 route: *route,
                 ..godwit.clone()
             };
-            contenders.push(Contender::new(Side::Godwit, *route, Box::new(godwit)));
+            let godwit: Box<dyn Peer> = match route {
+                Route::Etcd => Box::new(Keyspace(godwit)),
+                Route::Stream | Route::Unary => Box::new(godwit),
+            };
+            contenders.push(Contender::new(Side::Godwit, *route, godwit));
         }
         contenders.push(Contender::new(Side::Peer, Route::Etcd, Box::new(etcd)));
         let mut stage = Self {
@@ -170,7 +187,10 @@ impl<'a> Stage<'a> {
             place: 1,
             connections: FILL_CONNECTIONS,
         };
-        for place in [0, self.contenders.len() - 1] {
+        // The native routes share their keys; a keyspace and etcd each have their own.
+        let (etcd, native): (Vec<_>, Vec<_>) =
+            (0..self.contenders.len()).partition(|place| self.contenders[*place].route == Route::Etcd);
+        for place in native.into_iter().take(1).chain(etcd) {
             let filled = self.turn(place, way, &cell, 0.0, 0).await?.measured;
             if let Some(failure) = filled.first_failure {
                 anyhow::bail!(

@@ -26,7 +26,11 @@ pub fn render_page(report: &Report) -> String {
         escape(&report.version),
         escape(&report.peer_version),
         section("Failures, and what was left out", &list(&report.remarks())),
-        section("All figures", &table(&COLUMNS, &rows))
+        section(
+            "All figures",
+            &(table(&COLUMNS, &rows)
+                + &list(&Vec::from_iter(report.scenarios.iter().map(ToString::to_string))))
+        )
     );
     document("godwit beside etcd", &content)
 }

@@ -17,6 +17,9 @@ pub struct Report {
     pub peer_version: String,
     /// A row a cell and route.
     pub rows: Vec<Row>,
+    /// Lists, watchers and memory, through etcd's API.
+    #[serde(default)]
+    pub scenarios: Vec<super::Scenario>,
     /// What there was no time for.
     pub left_out: Vec<String>,
 }

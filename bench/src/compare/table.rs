@@ -35,6 +35,9 @@ impl fmt::Display for Report {
         }
         writeln!(f, "{table}")?;
         writeln!(f, "latencies, processor time, failures: godwit's / the peer's")?;
+        for scenario in &self.scenarios {
+            writeln!(f, "{scenario}")?;
+        }
         for remark in self.remarks() {
             writeln!(f, "{remark}")?;
         }

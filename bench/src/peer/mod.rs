@@ -5,6 +5,7 @@
 
 pub(crate) mod etcd;
 mod godwit;
+mod keyspace;
 mod unary;
 mod watched;
 
@@ -17,6 +18,7 @@ use serde::{Deserialize, Serialize};
 
 pub use etcd::Etcd;
 pub use godwit::Godwit;
+pub use keyspace::Keyspace;
 
 use crate::process::{Process, Usage};
 use crate::workload::Operation;
