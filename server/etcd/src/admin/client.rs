@@ -15,6 +15,8 @@ use crate::proto::{ChangeRequest, Empty, ExecuteRequest, Listed, LoadRequest};
 use crate::{Endpoint, Method, pb};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Each waits up to seven seconds for a leader. A busy controller can take longer to start a group.
+const START_ATTEMPTS: u32 = 5;
 
 /// A connection to one host. Its calls see each other's changes.
 #[derive(Clone)]
@@ -105,7 +107,7 @@ impl Admin {
         self.change(&KeyspaceChange::Create(settings.clone())).await?;
         let created = self.find(&settings.name).await?.ok_or(Error::Dropped)?;
         self.open(created.shard)
-            .call(pb::AlarmRequest::default())
+            .wait_until_served()
             .await
             .map_err(|status| {
                 Status::unavailable(format!(
@@ -126,6 +128,15 @@ impl Admin {
 }
 
 impl Remote {
+    async fn wait_until_served(&self) -> Result<(), Status> {
+        for _ in 1..START_ATTEMPTS {
+            if self.call(pb::AlarmRequest::default()).await.is_ok() {
+                return Ok(());
+            }
+        }
+        self.call(pb::AlarmRequest::default()).await.map(drop)
+    }
+
     pub(crate) async fn load(&self, load: pb::Load) -> Result<(), Status> {
         self.admin
             .0
