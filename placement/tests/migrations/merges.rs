@@ -115,3 +115,18 @@ fn a_shard_that_was_not_merged_begins_as_before() {
     assert!(known.epoch.generation > first.generation);
     assert_eq!(known.first_range(), first);
 }
+
+/// A host that missed the freeze could never apply the entry that absorbs.
+#[test]
+fn a_merge_thaws_if_a_host_is_lost_before_it_has_frozen() {
+    let (mut cluster, next) = neighbours();
+    cluster.order(&cluster.first_shard(), ProposalKind::Merge { next });
+    while !cluster.is_in(MigrationKind::Merge, MigrationState::Freezing) {
+        cluster.tick();
+    }
+    cluster.crash(placement::HostId(3));
+    while cluster.is_in(MigrationKind::Merge, MigrationState::Freezing) {
+        cluster.tick();
+    }
+    assert!(cluster.is_in(MigrationKind::Merge, MigrationState::Thawing));
+}
