@@ -32,18 +32,21 @@ fn within(regions: [&str; 2]) -> Keyspace {
 
 fn with_keyspace() -> Cluster {
     let mut cluster = Cluster::geo(6, 1, 1);
-    change(&mut cluster, KeyspaceChange::Create(within(["g3", "g2"]))).unwrap();
+    change(&mut cluster, KeyspaceChange::Create(within(["g3", "g2"]))).expect("the keyspace exists");
     cluster.initialise_groups();
     cluster
 }
 
 fn assert_placed(cluster: &Cluster, hosts: [u64; 4]) {
-    let shard = cluster.placement.shard(SHARD).unwrap();
+    let shard = cluster.placement.shard(SHARD).expect("the keyspace exists");
     assert!(
         voters(shard).len() == 3 && voters(shard).is_subset(&BTreeSet::from(hosts)),
         "{shard:?}"
     );
-    assert!(hosts[..2].contains(&shard.home_host().unwrap().0), "{shard:?}");
+    assert!(
+        hosts[..2].contains(&shard.home_host().expect("the keyspace exists").0),
+        "{shard:?}"
+    );
 }
 
 #[test]

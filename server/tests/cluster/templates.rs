@@ -79,13 +79,13 @@ async fn a_cluster_forms_again_at_new_and_at_swapped_addresses() {
             host.start("");
         }
         eventually("the new addresses are recorded", || async {
-            for index in 0..3 {
+            for (index, address) in addresses.iter().enumerate() {
                 let admin = cluster.admin_of(&[index]);
                 let id = admin.status().await.map_err(|e| e.to_string())?.host_id;
                 let hosts = admin.hosts().await.map_err(|e| e.to_string())?.hosts;
                 if !hosts
                     .iter()
-                    .any(|host| host.host_id == id && host.address == addresses[index])
+                    .any(|host| host.host_id == id && host.address == *address)
                 {
                     return Err(format!("{hosts:?}"));
                 }
