@@ -106,6 +106,7 @@ impl Matrix {
     /// What tells most, within five minutes.
     pub fn quick() -> Self {
         Self {
+            routes: vec![Route::Stream, Route::Unary],
             kinds: vec![Kind::Put, Kind::Get, Kind::LeaseGet, Kind::Mix],
             keys: vec![Keys::Uniform],
             value_bytes: vec![256],
