@@ -91,10 +91,8 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
     let mut out = Stdout;
     let exit: Result<Exit, Box<dyn std::error::Error>> = match cli.command {
         Command::Dev(args) => Ok(crate::dev::run(&args, &mut out).await.map(|()| Exit::Ok)?),
-        Command::Serve(args) => crate::serve::serve(*args)
-            .await
-            .map(|()| Exit::Ok)
-            .map_err(Into::into),
+        // Without the flush below, which would wait for a reader that hangs.
+        Command::Serve(args) => return Ok(crate::serve::serve(*args).await.map(|()| 0)?),
         Command::Init(args) => Ok(verbs::init(&cli.connect, args, &mut out).await?),
         Command::Lock(args) => return Ok(verbs::lock(&cli.connect, args, &mut out).await?),
         Command::Kv(args) if matches!(args.verb, KvVerb::Scan(_) | KvVerb::Export(_) | KvVerb::Watch(_)) => {
