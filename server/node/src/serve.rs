@@ -164,8 +164,8 @@ fn check_balancer_files(config: &HostConfig) -> Result<(), ServeError> {
         if let Some(path) = path
             && let Err(error) = std::fs::metadata(path)
         {
-            let source = io::Error::other(format!("cannot read {}: {error}", path.display()));
-            return Err(ServeError::System { what, source });
+            // It may be delivered later; the balancer waits for it.
+            tracing::warn!(path = %path.display(), %error, "cannot read {what}");
         }
     }
     Ok(())
