@@ -62,7 +62,7 @@ impl Host {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = self.uptime();
             let is_silent =
-                |group: &raft::Group| !group.is_in_contact() && (group.is_voter() || group.is_leader());
+                |group: &raft::Group| !group.is_in_contact() && (group.is_leader() || is_known_voter(group));
             let shards = self
                 .shards_where(|local| is_silent(&local.group))
                 .into_iter()
@@ -98,4 +98,13 @@ impl Host {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
+}
+
+/// A new replica knows no membership yet, and has no quorum to lose.
+fn is_known_voter(group: &raft::Group) -> bool {
+    group
+        .status()
+        .voters
+        .iter()
+        .any(|voters| voters.contains(&group.replica()))
 }
