@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
 
 use super::condition::End;
 
@@ -42,9 +43,23 @@ fn holds(pid: u32, target: &str) -> bool {
         .any(|entry| std::fs::read_link(entry.path()).is_ok_and(|link| link.as_os_str() == target))
 }
 
+/// The kernel's table as of this call or later. A read takes milliseconds of CPU time, so callers share one.
+fn socket_table() -> Option<Arc<str>> {
+    static LAST: Mutex<Option<(Instant, Arc<str>)>> = Mutex::new(None);
+    let asked = Instant::now();
+    let mut last = LAST.lock().expect("no panic with the lock held");
+    if last.as_ref().is_none_or(|(began, _)| *began <= asked) {
+        *last = Some((
+            Instant::now(),
+            std::fs::read_to_string("/proc/net/tcp").ok()?.into(),
+        ));
+    }
+    last.as_ref().map(|(_, table)| table.clone())
+}
+
 /// The socket whose local address is `local` and whose peer is `remote`.
 fn inode_of(local: SocketAddr, remote: SocketAddr) -> Option<u64> {
-    let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
+    let table = socket_table()?;
     let (local, remote) = (as_in_table(local)?, as_in_table(remote)?);
     table.lines().skip(1).find_map(|line| {
         let mut fields = line.split_ascii_whitespace().skip(1);
