@@ -68,6 +68,17 @@ const fn run(nemesis: &'static str, seconds: u64) -> Recipe {
     }
 }
 
+/// On three hosts all neighbors can merge.
+const fn reshaping(workload: &'static str, nemesis: &'static str) -> Recipe {
+    Recipe::Run {
+        flags: &["--hosts=3"],
+        workload,
+        nemesis,
+        seconds: 30,
+        seed: 7,
+    }
+}
+
 const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
     Recipe::Run {
         flags: &["--etcd", "--network=proxy", "--hosts=3"],
@@ -150,8 +161,8 @@ const MUTANTS: [Mutant; 37] = [
     of("B30", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
     of("B31", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
     of("B32", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
-    of("B33", &[SIMULATED]),
-    of("B34", &[SIMULATED]),
+    of("B33", &[reshaping("lease", "split"), SIMULATED]),
+    of("B34", &[reshaping("register", "merge"), SIMULATED]),
     of(
         "B35",
         &[only(&[
