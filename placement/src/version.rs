@@ -25,8 +25,12 @@ impl ClusterVersion {
     pub const SHARD_RULES: Self = Self(3);
     /// Keyspaces.
     pub const KEYSPACES: Self = Self(4);
+    /// TLS modes, users and roles.
+    pub const SECURITY: Self = Self(5);
+    /// Transactions over shards.
+    pub const TRANSACTIONS: Self = Self(5);
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self::KEYSPACES;
+    pub const LATEST: Self = Self::TRANSACTIONS;
 }
 
 impl Default for ClusterVersion {
