@@ -328,6 +328,22 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Changes users, roles, revoked certificates or the security mode.
+    ChangeAuth {
+        /// What changes.
+        change: crate::auth::AuthChange,
+        /// Becomes the token key if the change needs a new one.
+        fresh_key: crate::auth::Secret,
+        /// Mechanism time.
+        now_ms: u64,
+    },
+    /// A command that an authenticated caller asked for.
+    By {
+        /// The caller, for the history.
+        principal: String,
+        /// The command.
+        command: Box<Command>,
+    },
     /// Several commands in one entry, applied in order. Each is accepted or refused by itself.
     Batch(Vec<Command>),
     /// Pauses or resumes origins, or changes single limits. What is under way goes on.
@@ -352,7 +368,9 @@ impl Command {
             Propose(proposal) => proposal.now_ms,
             Advance(advance) => advance.now_ms,
             Batch(commands) => commands.iter().map(Command::now_ms).max().unwrap_or(0),
+            By { command, .. } => command.now_ms(),
             RaiseVersion { now_ms, .. }
+            | ChangeAuth { now_ms, .. }
             | RewindClock { now_ms, .. }
             | ChangeRules { now_ms, .. }
             | ChangeKeyspace { now_ms, .. }

@@ -101,6 +101,8 @@ pub enum EventKind {
     ClockRewound,
     /// A keyspace was created, changed or dropped.
     KeyspaceChanged,
+    /// Users, roles, certificates or the security mode changed.
+    AuthChanged,
 }
 
 /// One event.
@@ -184,6 +186,18 @@ impl History {
         *self.totals.events.entry(event.what).or_default() += 1;
         self.events.push_back(event);
         self.compact(now_ms, limits);
+    }
+
+    /// Names who caused the events of the entry at `index`.
+    pub(crate) fn attribute(&mut self, index: u64, principal: &str) {
+        for event in self
+            .events
+            .iter_mut()
+            .rev()
+            .take_while(|event| event.index == index)
+        {
+            event.detail = format!("{} (by {principal})", event.detail);
+        }
     }
 
     /// Drops what is too old at `now_ms`, or too much.

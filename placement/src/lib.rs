@@ -25,6 +25,7 @@
 //! Start reading at `migration`, then `apply/advance`, then a script in `testscripts/migration`.
 
 mod apply;
+pub mod auth;
 mod check;
 mod codec;
 mod command;

@@ -26,6 +26,8 @@ pub struct Tombstone {
 /// What an accepted command did.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Accepted {
+    /// The auth state is now at this revision.
+    AuthChanged(u64),
     /// The state already was as asked; nothing changed.
     Unchanged,
     /// The state changed.
@@ -312,6 +314,9 @@ pub enum Refusal {
     /// The change of a keyspace is invalid.
     #[error("{0}")]
     Keyspace(crate::KeyspaceError),
+    /// The change of users, roles or the security mode is invalid.
+    #[error("{0}")]
+    Auth(crate::auth::AuthError),
     /// A prefix rule excludes the host.
     #[error("a prefix rule does not allow the shard in the region of host {0}")]
     RegionForbidden(HostId),

@@ -105,6 +105,8 @@ pub struct Placement {
     pub(crate) versions: Versions,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) intent: Intent,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) auth: crate::auth::Auth,
     /// Those whose tombstones may still be owed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) dropped_keyspaces: BTreeSet<ShardId>,

@@ -51,7 +51,7 @@ impl Placement {
             .ok_or(Refusal::UnknownShard(id))
     }
 
-    fn shard_named(&self, name: &str) -> Option<ShardId> {
+    pub(super) fn shard_named(&self, name: &str) -> Option<ShardId> {
         self.keyspaces()
             .find(|(_, keyspace)| keyspace.name == name)
             .map(|(shard, _)| shard.id)
@@ -91,6 +91,7 @@ impl Placement {
         let home = *replicas.keys().next().ok_or(KeyspaceError::NoHosts)?;
         self.last.shard += 1;
         let id = ShardId(self.last.shard);
+        self.set_realm(&keyspace.name, None);
         let detail = format!("keyspace {} created", keyspace.name);
         let shard = Shard {
             keyspace: Some(Box::new(keyspace)),
@@ -138,11 +139,17 @@ impl Placement {
         if before.retention_ms != keyspace.retention_ms {
             return Err(KeyspaceError::Retention.into());
         }
+        let (old_name, mut inherited) = (before.name.clone(), None);
         if let Some(other) = self.shard_named(&keyspace.name).filter(|other| *other != id) {
             if replaces != Some(other) {
                 return Err(KeyspaceError::Exists(keyspace.name).into());
             }
+            inherited = self.auth.keyspaces.get(&keyspace.name).cloned();
             self.drop_keyspace(stamp, other)?;
+        }
+        if old_name != keyspace.name {
+            let own = self.lock_realm(&old_name);
+            self.set_realm(&keyspace.name, inherited.or(own));
         }
         let detail = format!("keyspace {} updated", keyspace.name);
         if let Some(shard) = self.shards.get_mut(&id) {
@@ -153,7 +160,8 @@ impl Placement {
 
     fn drop_keyspace(&mut self, stamp: Stamp, id: ShardId) -> Outcome {
         let (shard, keyspace) = self.keyspace(id)?;
-        let detail = format!("keyspace {} dropped", keyspace.name);
+        let name = keyspace.name.clone();
+        let detail = format!("keyspace {name} dropped");
         let members = shard.replicas.iter();
         let mut doomed = Vec::from_iter(members.map(|(&replica, at)| Placed {
             replica,
@@ -171,6 +179,7 @@ impl Placement {
             self.enter_state(stamp, migration.id, MigrationState::Superseded, None, evidence);
         }
         self.shards.remove(&id);
+        self.lock_realm(&name);
         self.affinities.remove(&id);
         for replica in doomed {
             self.owe(replica, id);

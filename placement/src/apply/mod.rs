@@ -5,6 +5,7 @@
 //! an entry changes nothing.
 
 mod advance;
+mod auth;
 mod clock;
 mod effects;
 mod hosts;
@@ -91,6 +92,12 @@ impl Placement {
                 self.change_rules(stamp, &change, &Cause { origin, reason })
             }
             Command::ChangeKeyspace { change, .. } => self.change_keyspace(stamp, change),
+            Command::ChangeAuth {
+                change, fresh_key, ..
+            } => self.change_auth(stamp, change, fresh_key),
+            Command::By { principal, command } => self
+                .dispatch(stamp, *command)
+                .inspect(|_| self.history.attribute(stamp.index, &principal)),
             Command::Bootstrap(bootstrap) => self.bootstrap(stamp, bootstrap),
             Command::JoinHost { host_id, host, .. } => self.join_host(stamp, host_id, host),
             Command::SetHostState { host, state, .. } => self.set_host_state(stamp, host, state),
@@ -128,7 +135,9 @@ impl Placement {
             } => self.change_admission(stamp, host, admission, &Cause { origin, reason }),
             Command::RemoveHost {
                 host, origin, reason, ..
-            } => self.remove_host(stamp, host, &Cause { origin, reason }),
+            } => self
+                .remove_host(stamp, host, &Cause { origin, reason })
+                .inspect(|_| self.retire_certificate(stamp, host)),
             Command::RecoverShard {
                 shard,
                 origin,
