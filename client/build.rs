@@ -14,12 +14,16 @@ fn main() -> Result<(), Box<dyn Error>> {
             "godwit/v1/admin.proto",
             "godwit/v1/inspect.proto",
             "godwit/v1/placement.proto",
+            "godwit/v1/security.proto",
         ],
         ["proto"],
     )?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("godwit.v1.bin"), files.encode_to_vec())?;
     // Keys and values are slices of the received frame instead of copies.
-    tonic_prost_build::configure().bytes(".").compile_fds(files)?;
+    tonic_prost_build::configure()
+        .bytes(".")
+        .skip_debug([".godwit.v1.Secret"])
+        .compile_fds(files)?;
     Ok(())
 }

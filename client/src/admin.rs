@@ -25,7 +25,7 @@ use crate::{
         admin_client,
     },
     seam::within,
-    setback::Kind,
+    setback::{Kind, Refusal},
     shared::Shared,
     transport::{connected, describe, ping},
 };
@@ -54,6 +54,8 @@ pub(crate) enum Effect {
 impl AdminClient {
     /// Response metadata that marks an answer from a host without a quorum of the placement group.
     pub const STALE_METADATA: &str = "godwit-stale";
+    /// Metadata that marks an error as a failure of authentication or authorization.
+    pub const DENIED_METADATA: &str = "godwit-denied";
 
     /// A client that will use the configuration's endpoints in their order, and its deadline for each endpoint.
     pub fn new(config: ClientConfig) -> Result<Self, AdminError> {
@@ -449,6 +451,10 @@ impl AdminClient {
                     self.wait_for_answer(endpoint, limit, effect, ask(channel, request.clone()))
                         .await
                 }
+                // The fault may lie with this host's certificate.
+                Err(AdminError::PermissionDenied { message }) if !endpoints.is_empty() => {
+                    Err(AdminError::Unreachable { cause: message })
+                }
                 Err(error) => Err(error),
             };
             match answer {
@@ -493,6 +499,9 @@ impl AdminClient {
         connected(endpoint, &self.shared)
             .await
             .map_err(|setback| match setback.kind {
+                Kind::Refused(Refusal::Denied) => AdminError::PermissionDenied {
+                    message: setback.cause,
+                },
                 Kind::Refused(_) => AdminError::Invalid {
                     message: setback.cause,
                 },
@@ -536,6 +545,9 @@ fn failure_of(endpoint: &str, effect: Effect, status: &Status) -> AdminError {
     match status.code() {
         _ if status.source().is_some() => lost(effect, cause),
         Code::Unavailable => AdminError::Unreachable { cause },
+        _ if status.metadata().contains_key(AdminClient::DENIED_METADATA) => AdminError::PermissionDenied {
+            message: status.message().to_owned(),
+        },
         Code::Unimplemented => AdminError::Incompatible { message: cause },
         Code::Unknown | Code::Cancelled | Code::DeadlineExceeded | Code::Internal => lost(effect, cause),
         _ => AdminError::Refused {

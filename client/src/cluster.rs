@@ -82,6 +82,9 @@ impl Cluster {
                 Kind::Refused(Refusal::Incompatible) => {
                     return Err(ConnectError::Incompatible { message: cause });
                 }
+                Kind::Refused(Refusal::Denied) => {
+                    return Err(ConnectError::Unauthenticated { message: cause });
+                }
                 Kind::Refused(_) => return Err(ConnectError::Invalid { message: cause }),
                 _ => {}
             }
@@ -201,6 +204,12 @@ impl Cluster {
         let asking = host.shard_map(ShardMapRequest { known_version: 0 });
         match within(&config.clock, config.retry.attempt_timeout, asking).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => {
+                Err(Setback::refused(Refusal::Denied, status.message()))
+            }
+            Ok(Err(status)) if crate::tls::Rejection::find(&status).is_some() => {
+                Err(Setback::refused(Refusal::Denied, describe(&status)))
+            }
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Err(Setback::refused(
                 Refusal::Incompatible,
                 format!("{address}: {}", describe(&status)),

@@ -32,6 +32,12 @@ pub enum ConnectError {
         /// Both clusters' ids.
         message: String,
     },
+    /// TLS or the login failed, or the cluster requires them.
+    #[error("{message}")]
+    Unauthenticated {
+        /// Why.
+        message: String,
+    },
     /// The endpoint speaks another protocol, or another version of it.
     #[error("incompatible host: {message}")]
     Incompatible {
@@ -70,6 +76,12 @@ pub enum ReadError {
     #[error("invalid request: {message}")]
     Invalid {
         /// What is wrong with it.
+        message: String,
+    },
+    /// The user may not read these keys, or its credentials are no longer accepted.
+    #[error("{message}")]
+    PermissionDenied {
+        /// Which right is missing.
         message: String,
     },
     /// Versions that old were forgotten: the revision lies below the oldest that can be read.
@@ -149,6 +161,12 @@ pub enum MutationError {
         /// What is wrong with it.
         message: String,
     },
+    /// The user lacks a right, or its credentials are no longer accepted. The mutation did not take effect.
+    #[error("{message}")]
+    PermissionDenied {
+        /// Which right is missing.
+        message: String,
+    },
     /// The shard has no such lease, or it has ended. The mutation did not take effect. From
     /// [`Lease::keep_alive`](crate::Lease::keep_alive): it has ended, or may have.
     #[error("no lease: {message}")]
@@ -220,6 +238,12 @@ pub enum AdminError {
         /// Why.
         message: String,
     },
+    /// The caller is not authenticated, or lacks the role for the call. It had no effect.
+    #[error("{message}")]
+    PermissionDenied {
+        /// What is missing.
+        message: String,
+    },
     /// The host does not know the call.
     #[error("incompatible host: {message}")]
     Incompatible {
@@ -255,6 +279,7 @@ impl From<Failure> for ReadError {
             End::Attempts => Self::Unavailable { attempts, cause },
             End::Refused(Refusal::TooLarge) => Self::TooLarge { message: cause },
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
+            End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
             End::Refused(Refusal::WrongCluster) => Self::WrongCluster { message: cause },
             End::Refused(Refusal::Incompatible) => Self::Incompatible { message: cause },
             End::Refused(Refusal::Compacted) => Self::Compacted { message: cause },
@@ -277,6 +302,7 @@ impl From<Failure> for MutationError {
             End::SessionExpired => Self::SessionExpired { attempts, cause },
             End::Refused(Refusal::TooLarge) => Self::TooLarge { message: cause },
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
+            End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
             End::Refused(Refusal::WrongCluster) => Self::WrongCluster { message: cause },
             End::Refused(Refusal::Incompatible) => Self::Incompatible { message: cause },
             // No mutation reads the past.

@@ -1,9 +1,13 @@
 //! gRPC conventions that all of Godwit's services follow: the deadline header and the default message limit.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use hyper_util::rt::TokioIo;
 use prost::Message;
+use tonic::transport::{Channel, Endpoint, Uri};
 
+use crate::Connector;
 use crate::proto::{ScanResult, action_result, reply};
 
 /// The header that carries a call's deadline.
@@ -14,6 +18,14 @@ pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 pub const PAGE_BYTES_MAX: usize = 3 << 20;
 /// The tag and length of a nested message, at most.
 const FRAMING_BYTES: usize = 6;
+
+/// A channel to `endpoint` that connects through `connector` when it is first used.
+pub fn lazy_channel(endpoint: &Endpoint, connector: Arc<dyn Connector>) -> Channel {
+    endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: Uri| {
+        let connecting = connector.connect(uri.authority().map_or("", |authority| authority.as_str()));
+        async move { connecting.await.map(TokioIo::new) }
+    }))
+}
 
 /// Parses the value of [`TIMEOUT_HEADER`]: up to eight digits and a unit.
 #[must_use]

@@ -18,6 +18,7 @@
 
 pub mod grpc;
 pub mod proto;
+pub mod tls;
 
 mod admin;
 mod client;
@@ -40,6 +41,7 @@ mod retry;
 mod routes;
 mod scan;
 mod seam;
+mod security_admin;
 mod seeded_bug;
 mod session;
 mod setback;

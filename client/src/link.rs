@@ -32,6 +32,7 @@ use crate::{
     seam::within,
     setback::{Kind, Refusal, Setback},
     shared::Shared,
+    tls::Rejection,
     transport::{channel, dial},
 };
 
@@ -195,6 +196,12 @@ impl Link {
     async fn exchange(&self) -> Closed {
         let stream = match dial(&self.address, &self.shared).await {
             Ok(stream) => stream,
+            Err(error) if matches!(Rejection::find(&error), Some(Rejection::Credentials(_))) => {
+                return Closed {
+                    sent: Kind::Refused(Refusal::Denied),
+                    cause: error.to_string(),
+                };
+            }
             Err(error) => return Closed::lost(format!("{}: {error}", self.address)),
         };
         let (source, sink) = split(stream);

@@ -45,6 +45,7 @@ pub(crate) enum Refusal {
     FutureRevision,
     NoLease,
     NoSpace,
+    Denied,
 }
 
 impl Setback {
@@ -102,6 +103,7 @@ fn kind_of(code: Code, home: Option<HostAddress>) -> Kind {
         Code::FutureRevision => Kind::Refused(Refusal::FutureRevision),
         Code::NoLease => Kind::Refused(Refusal::NoLease),
         Code::NoSpace => Kind::Refused(Refusal::NoSpace),
+        Code::PermissionDenied => Kind::Refused(Refusal::Denied),
         Code::Unimplemented => Kind::Refused(Refusal::Incompatible),
     }
 }

@@ -26,7 +26,10 @@ pub(crate) async fn connected(address: &str, shared: &Arc<Shared>) -> Result<Cha
     let connecting = endpoint.connect_with_connector(tower::service_fn(dialer(address, shared)));
     connecting
         .await
-        .map_err(|error| Setback::host_failed(format!("{address}: {}", root_cause(&error))))
+        .map_err(|error| match crate::tls::Rejection::find(&error) {
+            Some(rejection) => Setback::refused(Refusal::Denied, rejection.to_string()),
+            None => Setback::host_failed(format!("{address}: {}", root_cause(&error))),
+        })
 }
 
 /// Completes when the host answers a health check in any way, or the connection fails.

@@ -76,6 +76,7 @@ mod tests {
                 sequence,
                 low_water: 0,
                 request_id: Default::default(),
+                unwritable: Vec::new(),
                 r#gen: 0,
                 operation: Some(operation),
             };

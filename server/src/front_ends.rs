@@ -1,12 +1,19 @@
 //! Attaches the plain gRPC service and the web console to a host.
 
-use client::ClientConfig;
-use godwit_console::Console;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use client::{BoxFuture, ByteStream, ClientConfig, Connector};
+use godwit_console::{Check, Console, Gate, Opened};
 use godwit_node::config::HostConfig;
 use godwit_node::host::Host;
+use godwit_node::security::{Actor, Port};
 use godwit_node::serve::ServeError;
 use godwit_plain::Backend;
 use placement::ClusterVersion;
+use placement::auth::ClusterRole;
+use tokio::net::TcpStream;
 
 /// Calls count as accesses from the host's zone, since that is where they enter the cluster.
 pub(crate) fn plain_backend(host: &Host) -> Backend {
@@ -15,9 +22,10 @@ pub(crate) fn plain_backend(host: &Host) -> Backend {
     client.origin = host.config().zone.clone();
     client.connector = host.connector();
     client.limits.request_bytes_max = request_bytes_max;
-    let host = host.clone();
+    let (host, delegating) = (host.clone(), host.clone());
     Backend {
         client,
+        delegate: Box::new(move |extensions| delegating.connector_for(&Actor::of(extensions))),
         request_bytes_max,
         request_ids_version: ClusterVersion::SHARD_RULES.0,
         unready_reason: Box::new(move || host.unready_reason()),
@@ -44,6 +52,38 @@ pub(crate) fn start_console(host: &Host, console: Console) {
         .chain([&address])
         .cloned()
         .collect();
-    tracing::info!(url = console.url(), "serving the web console");
-    host.spawn(console.serve(vec![address], names));
+    let scheme = if host.config().security.ca().is_some() {
+        "https"
+    } else {
+        "http"
+    };
+    let url = console.url().replacen("http", scheme, 1);
+    tracing::info!(url, "serving the web console");
+    host.spawn(console.serve(vec![address], names, Box::new(ViewersOnly(host.clone()))));
+}
+
+struct ViewersOnly(Host);
+
+impl Gate for ViewersOnly {
+    fn open(&self, stream: TcpStream, remote: SocketAddr) -> BoxFuture<io::Result<Opened>> {
+        let host = self.0.clone();
+        Box::pin(async move {
+            let stream = host.accept(Box::new(stream), remote, Port::Web).await?;
+            let connection = stream.connection();
+            let check: Check = Box::new(move |headers| {
+                let (host, connection) = (host.clone(), connection.clone());
+                Box::pin(async move {
+                    let admitted = host
+                        .admit_http(&connection, &headers, "console", Some(ClusterRole::Viewer))
+                        .await;
+                    admitted.map_err(|denied| (denied.http_status(), denied.to_string()))
+                })
+            });
+            Ok((Box::new(stream) as Box<dyn ByteStream>, check))
+        })
+    }
+
+    fn connector(&self) -> Arc<dyn Connector> {
+        self.0.connector()
+    }
 }

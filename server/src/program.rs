@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::{Cli, Command, HostNames, KvVerb};
 use crate::output::{Stdout, ignore_closed_pipe, notice};
-use crate::verbs::{self, Exit, VerbError};
+use crate::verbs::{self, Exit, VerbError, security};
 
 /// What the shell hears when the arguments make no sense (`EX_USAGE` of sysexits.h): 2 means that a key is absent.
 const USAGE: u8 = 64;
@@ -45,6 +45,7 @@ async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box
         Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
     };
     let cli = parse()?;
+    security::use_credentials(&cli)?;
     let addresses: Vec<String> = names.ids().keys().cloned().collect();
     if addresses.is_empty() {
         return Ok(cli);
@@ -90,9 +91,28 @@ fn runtime() -> std::io::Result<Runtime> {
 async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> {
     let mut out = Stdout;
     let exit: Result<Exit, Box<dyn std::error::Error>> = match cli.command {
-        Command::Dev(args) => Ok(crate::dev::run(&args, &mut out).await.map(|()| Exit::Ok)?),
+        Command::Dev(args) => Ok(
+            crate::dev::run(&args, cli.credentials.certs_dir.as_deref(), &mut out)
+                .await
+                .map(|()| Exit::Ok)?,
+        ),
         // Without the flush below, which would wait for a reader that hangs.
-        Command::Serve(args) => return Ok(crate::serve::serve(*args).await.map(|()| 0)?),
+        Command::Serve(mut args) => {
+            args.assignments.splice(..0, cli.credentials.assignments());
+            return Ok(crate::serve::serve(*args).await.map(|()| 0)?);
+        }
+        Command::Cert(args) => Ok(security::cert(&cli.connect, &cli.credentials, &args)
+            .await?
+            .print(args.json, &mut out)?),
+        Command::User(args) => Ok(security::user(&cli.connect, &args)
+            .await?
+            .print(args.json, &mut out)?),
+        Command::Role(args) => Ok(security::role(&cli.connect, &args)
+            .await?
+            .print(args.json, &mut out)?),
+        Command::Security(args) => Ok(security::security(&cli.connect, &cli.credentials, args.verb)
+            .await?
+            .print(args.json, &mut out)?),
         Command::Init(args) => Ok(verbs::init(&cli.connect, args, &mut out).await?),
         Command::Lock(args) => return Ok(verbs::lock(&cli.connect, args, &mut out).await?),
         Command::Kv(args) if matches!(args.verb, KvVerb::Scan(_) | KvVerb::Export(_) | KvVerb::Watch(_)) => {

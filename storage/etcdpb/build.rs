@@ -10,6 +10,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     compiler.include_imports(true).open_files([
         "watch.proto",
         "cluster.proto",
+        "auth.proto",
         "lock.proto",
         "election.proto",
         "command.proto",

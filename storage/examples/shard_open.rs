@@ -236,6 +236,7 @@ fn mutation(sequence: u64, operation: Operation) -> Bytes {
         sequence,
         low_water: sequence,
         request_id: Default::default(),
+        unwritable: Vec::new(),
         r#gen: 0,
         operation: Some(operation),
     };

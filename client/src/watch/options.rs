@@ -157,6 +157,12 @@ pub enum WatchError {
         /// What the last attempt came to.
         cause: String,
     },
+    /// The user may not read the range, or no longer.
+    #[error("{message}")]
+    PermissionDenied {
+        /// Which right is missing.
+        message: String,
+    },
     /// What was asked for makes no sense.
     #[error("invalid watch: {message}")]
     Invalid {
@@ -181,6 +187,7 @@ impl WatchError {
     pub(super) fn refused(refusal: Refusal, message: String, oldest: u64) -> Self {
         match refusal {
             Refusal::Compacted => Self::Compacted { message, oldest },
+            Refusal::Denied => Self::PermissionDenied { message },
             Refusal::WrongCluster => Self::WrongCluster { message },
             Refusal::Incompatible => Self::Incompatible { message },
             Refusal::Invalid

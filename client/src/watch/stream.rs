@@ -21,6 +21,7 @@ use crate::{
     seam::within,
     setback::{Refusal, Setback},
     shared::Shared,
+    tls::Rejection,
     transport::describe,
 };
 
@@ -207,6 +208,10 @@ async fn exchange(
 fn setback_of(status: &tonic::Status) -> Setback {
     let cause = describe(status);
     match status.code() {
+        StatusCode::Unauthenticated => Setback::refused(Refusal::Denied, status.message()),
+        _ if matches!(Rejection::find(status), Some(Rejection::Credentials(_))) => {
+            Setback::refused(Refusal::Denied, cause)
+        }
         StatusCode::Unimplemented => Setback::refused(Refusal::Incompatible, cause),
         // One of another cluster at a host's address (`PermissionDenied`) is no reason to give up: the host may be
         // elsewhere, or come back.

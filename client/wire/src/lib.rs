@@ -21,3 +21,5 @@ pub const PEER_STREAM: u8 = 1;
 pub const CLIENT_STREAM: u8 = 2;
 /// The first byte of a stream on which a host forwards requests for keyspaces.
 pub const KEYSPACE_STREAM: u8 = 4;
+/// The first byte of a greeting inside TLS. After its reply, the connection begins anew with any other byte.
+pub const GREETING: u8 = 5;

@@ -1,4 +1,4 @@
-//! Access control. [`Access::check`] runs before every response, and is the place to require a role.
+//! Keeps other web sites out. [`Access::check`] runs before every response, and before the host's gate.
 
 use std::net::IpAddr;
 

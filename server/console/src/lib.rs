@@ -9,9 +9,11 @@
 
 mod access;
 mod api;
+mod gate;
 mod heat;
 mod poll;
 mod server;
 mod state;
 
+pub use gate::{Check, Gate, Opened};
 pub use server::Console;

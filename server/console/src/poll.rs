@@ -1,9 +1,10 @@
 //! The console's calls to the cluster.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use client::Connector;
 use client::proto::admin_client::AdminClient;
 use client::proto::kv_client::KvClient;
 use client::proto::overview_client::OverviewClient;
@@ -34,6 +35,7 @@ type Explanation = Result<ExplainReply, Status>;
 
 pub(crate) struct Poller {
     seeds: Vec<String>,
+    connector: Arc<dyn Connector>,
     started: Instant,
     state: Mutex<State>,
     channels: Mutex<BTreeMap<String, Channel>>,
@@ -42,9 +44,10 @@ pub(crate) struct Poller {
 }
 
 impl Poller {
-    pub(crate) fn new(seeds: Vec<String>) -> Self {
+    pub(crate) fn new(seeds: Vec<String>, connector: Arc<dyn Connector>) -> Self {
         Self {
             seeds,
+            connector,
             started: Instant::now(),
             state: Mutex::default(),
             channels: Mutex::default(),
@@ -180,7 +183,7 @@ impl Poller {
         let mut channels = self.channels.lock().unwrap_or_else(PoisonError::into_inner);
         Ok(channels
             .entry(address.to_owned())
-            .or_insert_with(|| endpoint.connect_lazy())
+            .or_insert_with(|| client::grpc::lazy_channel(&endpoint, self.connector.clone()))
             .clone())
     }
 }

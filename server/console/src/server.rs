@@ -19,6 +19,7 @@ use tokio::task::JoinSet;
 
 use crate::access::Access;
 use crate::api;
+use crate::gate::{Check, Gate, OpenGate};
 use crate::poll::Poller;
 
 /// Further connections wait in the kernel's backlog.
@@ -31,6 +32,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Nothing from other origins, nothing inline, and no string is ever parsed as markup.
 const CONTENT_POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; \
                               frame-ancestors 'none'; require-trusted-types-for 'script'";
+const CHALLENGE: &str = "Basic realm=\"Godwit\", charset=\"UTF-8\"";
 const TEXT: &str = "text/plain; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Path, content type and content.
@@ -58,6 +60,7 @@ pub struct Console {
 
 struct Site {
     access: Access,
+    gate: Box<dyn Gate>,
     poller: Poller,
 }
 
@@ -76,7 +79,7 @@ impl Console {
     pub async fn start_local(hosts: &[String]) -> io::Result<(String, JoinSet<()>)> {
         let console = Self::bind("127.0.0.1:0").await?;
         let (url, mut task) = (console.url(), JoinSet::new());
-        task.spawn(console.serve(hosts.to_vec(), Vec::new()));
+        task.spawn(console.serve(hosts.to_vec(), Vec::new(), Box::new(OpenGate)));
         Ok((url, task))
     }
 
@@ -87,10 +90,11 @@ impl Console {
 
     /// Serves the cluster that `hosts` belong to, until the future is dropped. Browsers may address the
     /// console by IP address, as `localhost`, or by one of `allowed_names`.
-    pub async fn serve(self, hosts: Vec<String>, allowed_names: Vec<String>) {
+    pub async fn serve(self, hosts: Vec<String>, allowed_names: Vec<String>, gate: Box<dyn Gate>) {
         let site = Arc::new(Site {
             access: Access::new(&allowed_names),
-            poller: Poller::new(hosts),
+            poller: Poller::new(hosts, gate.connector()),
+            gate,
         });
         tokio::join!(site.poller.run(), self.accept(&site));
     }
@@ -102,7 +106,9 @@ impl Console {
                 connections.join_next().await;
             }
             match self.listener.accept().await {
-                Ok((stream, _)) => drop(connections.spawn(site.clone().serve_connection(stream))),
+                Ok((stream, remote)) => {
+                    drop(connections.spawn(site.clone().serve_connection(stream, remote)))
+                }
                 Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
             }
         }
@@ -110,8 +116,14 @@ impl Console {
 }
 
 impl Site {
-    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
-        let service = service_fn(|request| async { Ok::<_, Infallible>(self.respond(request).await) });
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream, remote: SocketAddr) {
+        let Ok(Ok((stream, check))) =
+            tokio::time::timeout(HEAD_TIMEOUT, self.gate.open(stream, remote)).await
+        else {
+            return;
+        };
+        let service =
+            service_fn(|request| async { Ok::<_, Infallible>(self.respond(request, &check).await) });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEAD_TIMEOUT)
@@ -121,9 +133,16 @@ impl Site {
         drop(tokio::time::timeout(CONNECTION_TIMEOUT, connection).await);
     }
 
-    async fn respond(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn respond(&self, request: Request<Incoming>, check: &Check) -> Response<Full<Bytes>> {
         if let Err(denied) = self.access.check(&request) {
             return response(denied.status(), TEXT, denied.to_string());
+        }
+        if let Err((status, text)) = check(request.headers().clone()).await {
+            let mut refusal = response(status, TEXT, text);
+            refusal
+                .headers_mut()
+                .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(CHALLENGE));
+            return refusal;
         }
         let path = request.uri().path();
         if let Some((_, kind, content)) = ASSETS.iter().find(|asset| asset.0 == path) {

@@ -1,8 +1,10 @@
 //! The calling side of the API.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::{Connector, TcpConnector};
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 use http::uri::PathAndQuery;
 use tonic::client::Grpc;
@@ -35,19 +37,24 @@ pub struct Client {
     metadata: MetadataMap,
 }
 
-pub(crate) fn channel(address: &str) -> Result<Channel, transport::Error> {
+pub(crate) fn channel(address: &str, connector: Arc<dyn Connector>) -> Result<Channel, transport::Error> {
     let endpoint = transport::Endpoint::try_from(format!("http://{address}"))?
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE);
-    Ok(endpoint.connect_lazy())
+    Ok(client::grpc::lazy_channel(&endpoint, connector))
 }
 
 impl Client {
     /// A client of `host:port`. It connects at the first call, and again after a failure.
     pub fn new(address: &str) -> Result<Self, transport::Error> {
+        Self::with_connector(address, Arc::new(TcpConnector))
+    }
+
+    /// The same through a connector, such as [`client::tls::TlsConnector::for_grpc`].
+    pub fn with_connector(address: &str, connector: Arc<dyn Connector>) -> Result<Self, transport::Error> {
         Ok(Self {
-            channel: channel(address)?,
+            channel: channel(address, connector)?,
             metadata: MetadataMap::new(),
         })
     }

@@ -21,6 +21,19 @@ pub(crate) enum Error {
     NoSpace,
     #[error("etcdserver: authentication is not enabled")]
     AuthDisabled,
+    #[error("etcdserver: user name is empty")]
+    UserEmpty,
+    #[error("etcdserver: invalid auth token")]
+    InvalidToken,
+    #[error(
+        "godwit: permission denied: while its Auth is off, keyspace {0} needs an admin's client \
+         certificate, or one from `godwit cert create-client --keyspace {0}`"
+    )]
+    NoKeyspaceCertificate(String),
+    #[error("godwit: {0}")]
+    Denied(#[from] godwit_node::security::Denied),
+    #[error("godwit: unknown host name; use an IP address or localhost, or add the name to etcd.advertise")]
+    HostName,
     #[error("etcdserver: bad leader transferee")]
     BadTransferee,
     #[error("election: no leader")]
@@ -71,6 +84,10 @@ impl Error {
             Self::NobodyElected | Self::NotElected | Self::NoLeaderKey | Self::SessionExpired => {
                 Code::Unknown
             }
+            Self::UserEmpty => Code::InvalidArgument,
+            Self::InvalidToken => Code::Unauthenticated,
+            Self::NoKeyspaceCertificate(_) | Self::HostName => Code::PermissionDenied,
+            Self::Denied(denied) => denied.code(),
             Self::Unsupported(_) => Code::Unimplemented,
             Self::Status(status) => status.code(),
         }
@@ -83,6 +100,7 @@ fn code_of(refusal: &keyspace::Error) -> Code {
         EmptyKey | KeyNotFound | ValueProvided | LeaseProvided | TooManyOperations | DuplicateKey
         | TooDeep(_) | Malformed => Code::InvalidArgument,
         Compacted | FutureRevision | LeaseTtlTooLarge => Code::OutOfRange,
+        PermissionDenied => Code::PermissionDenied,
         LeaseNotFound => Code::NotFound,
         LeaseExists | NotLoadable => Code::FailedPrecondition,
         TooManyLeases(_) | ResponseTooLarge => Code::ResourceExhausted,
@@ -103,6 +121,9 @@ pub(crate) enum WatchRefusal {
     EmptyRange,
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
+    /// Go clients compare this text with that of a gRPC error.
+    #[error("rpc error: code = {:?} desc = {}", .0.code(), .0)]
+    Unauthorized(#[from] Error),
     #[error("godwit: {0}")]
     TooMany(#[from] godwit_node::TooManyWatches),
 }

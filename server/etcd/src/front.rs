@@ -38,7 +38,7 @@ pub(crate) struct Front {
 /// The keyspace of a listener. Its shard changes when it is dropped or replaced.
 pub(crate) struct Binding {
     pub(crate) front: Arc<Front>,
-    name: String,
+    pub(crate) name: String,
     last_shard: AtomicU64,
 }
 
@@ -83,7 +83,16 @@ impl Front {
             id: self.host.id().0,
             name: format!("host{}", self.host.id().0),
             peer_ur_ls: vec![format!("http://{}", self.host.address())],
-            client_ur_ls: self.urls.get(keyspace).cloned().unwrap_or_default(),
+            client_ur_ls: self.urls.get(keyspace).cloned().unwrap_or_else(|| {
+                let shared = self
+                    .urls
+                    .get(godwit_node::config::EtcdConfig::SHARED)
+                    .into_iter()
+                    .flatten();
+                shared
+                    .filter_map(|url| crate::serve::url_on_shared(url, keyspace))
+                    .collect()
+            }),
         }
     }
 

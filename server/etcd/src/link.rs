@@ -37,8 +37,9 @@ type Writer = wire::Writer<WriteHalf<Box<dyn ByteStream>>>;
 type Responder = oneshot::Sender<Option<Outcome>>;
 type Pending = Mutex<HashMap<u64, Responder>>;
 
+/// Each with the dial epoch in which it was opened.
 #[derive(Default)]
-pub(crate) struct Links(Mutex<HashMap<HostId, mpsc::Sender<Queued>>>);
+pub(crate) struct Links(Mutex<HashMap<HostId, (u64, mpsc::Sender<Queued>)>>);
 
 struct Queued {
     shard: ShardId,
@@ -73,12 +74,16 @@ impl Links {
 
     fn queue(&self, host: &Host, peer: HostId) -> mpsc::Sender<Queued> {
         let mut links = lock(&self.0);
-        if let Some(open) = links.get(&peer).filter(|queue| !queue.is_closed()) {
+        let epoch = host.security().dial_epoch();
+        if let Some((_, open)) = links
+            .get(&peer)
+            .filter(|(opened, queue)| *opened == epoch && !queue.is_closed())
+        {
             return open.clone();
         }
         let (sender, queue) = mpsc::channel(QUEUE);
         host.spawn(run(host.clone(), peer, queue));
-        links.insert(peer, sender.clone());
+        links.insert(peer, (epoch, sender.clone()));
         sender
     }
 }
@@ -138,7 +143,7 @@ async fn send_calls(
     let (mut batch, mut id) = (Vec::new(), 0);
     loop {
         tokio::select! {
-            count = queue.recv_many(&mut batch, QUEUE) => if count == 0 { return Ok(()) },
+            count = queue.recv_many(&mut batch, QUEUE) => if count == 0 { break },
             () = ping.notified() => writer.push(&Forwarded::default()).await?,
         }
         if !lock(pending).is_empty() {
@@ -164,6 +169,12 @@ async fn send_calls(
         }
         writer.send().await?;
     }
+    // A newer link has replaced this one, which stays until its calls are answered.
+    while !lock(pending).is_empty() {
+        writer.send_all([Forwarded::default()].into_iter()).await?;
+        tokio::time::sleep(KEEPALIVE).await;
+    }
+    Ok(())
 }
 
 /// Lets the tasks that are ready add to a batch. tokio runs a woken task next, which would mean a system call

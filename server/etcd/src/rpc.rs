@@ -25,13 +25,16 @@ macro_rules! calls {
         pub(crate) enum Request { $($name(pb::$request),)* }
 
         impl Method {
+            /// Every call.
+            pub const ALL: &[Self] = &[$(Self::$name,)*];
+
             /// Its gRPC path.
             pub fn path(self) -> &'static str {
                 match self { $(Self::$name => concat!("/", $service, "/", stringify!($name)),)* }
             }
 
             pub(crate) fn at_path(path: &str) -> Option<Self> {
-                [$(Self::$name,)*].into_iter().find(|method| method.path() == path)
+                Self::ALL.iter().copied().find(|method| method.path() == path)
             }
 
             /// The call at a gateway path, given without its version.
@@ -83,6 +86,24 @@ calls! {
         at "maintenance/transfer-leadership";
     "etcdserverpb.Auth" AuthStatus(AuthStatusRequest) -> AuthStatusResponse at "auth/status";
     "etcdserverpb.Auth" Authenticate(AuthenticateRequest) -> AuthenticateResponse at "auth/authenticate";
+    "etcdserverpb.Auth" AuthEnable(AuthEnableRequest) -> AuthChangeResponse at "auth/enable";
+    "etcdserverpb.Auth" AuthDisable(AuthDisableRequest) -> AuthChangeResponse at "auth/disable";
+    "etcdserverpb.Auth" UserAdd(UserAddRequest) -> AuthChangeResponse at "auth/user/add";
+    "etcdserverpb.Auth" UserGet(UserGetRequest) -> RolesResponse at "auth/user/get";
+    "etcdserverpb.Auth" UserList(UserListRequest) -> UserListResponse at "auth/user/list";
+    "etcdserverpb.Auth" UserDelete(UserDeleteRequest) -> AuthChangeResponse at "auth/user/delete";
+    "etcdserverpb.Auth" UserChangePassword(UserChangePasswordRequest) -> AuthChangeResponse
+        at "auth/user/changepw";
+    "etcdserverpb.Auth" UserGrantRole(UserGrantRoleRequest) -> AuthChangeResponse at "auth/user/grant";
+    "etcdserverpb.Auth" UserRevokeRole(UserRevokeRoleRequest) -> AuthChangeResponse at "auth/user/revoke";
+    "etcdserverpb.Auth" RoleAdd(RoleAddRequest) -> AuthChangeResponse at "auth/role/add";
+    "etcdserverpb.Auth" RoleGet(RoleGetRequest) -> RoleGetResponse at "auth/role/get";
+    "etcdserverpb.Auth" RoleList(RoleListRequest) -> RolesResponse at "auth/role/list";
+    "etcdserverpb.Auth" RoleDelete(RoleDeleteRequest) -> AuthChangeResponse at "auth/role/delete";
+    "etcdserverpb.Auth" RoleGrantPermission(RoleGrantPermissionRequest) -> AuthChangeResponse
+        at "auth/role/grant";
+    "etcdserverpb.Auth" RoleRevokePermission(RoleRevokePermissionRequest) -> AuthChangeResponse
+        at "auth/role/revoke";
     "v3lockpb.Lock" Lock(LockRequest) -> LockResponse at "lock/lock";
     "v3lockpb.Lock" Unlock(UnlockRequest) -> UnlockResponse at "lock/unlock";
     "v3electionpb.Election" Campaign(CampaignRequest) -> CampaignResponse at "election/campaign";

@@ -215,7 +215,10 @@ impl Store {
 
 impl Call {
     pub(crate) fn write(write: Write) -> Self {
-        Self::Write(pb::Command { write: Some(write) })
+        Self::Write(pb::Command {
+            write: Some(write),
+            unwritable: Vec::new(),
+        })
     }
 
     fn is_idempotent(&self) -> bool {

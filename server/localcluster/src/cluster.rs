@@ -10,7 +10,7 @@ use client::proto::{InitRequest, ShardsRequest};
 use client::{AdminClient, AdminError, ClientConfig};
 use tokio::time::{Instant, sleep};
 
-use crate::{HostSpec, Process, ProcessError};
+use crate::{Certificates, HostSpec, Process, ProcessError};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,6 +22,9 @@ pub enum ClusterError {
     /// A host could not be started, or has exited.
     #[error(transparent)]
     Process(#[from] ProcessError),
+    /// A certificate could not be made or read.
+    #[error(transparent)]
+    Certificate(#[from] godwit_certs::Error),
     /// An admin call kept failing.
     #[error(transparent)]
     Admin(#[from] AdminError),
@@ -33,7 +36,7 @@ pub enum ClusterError {
 /// Running hosts, numbered from 0 in the order of their specs. Dropping the cluster kills them.
 #[derive(Debug)]
 pub struct LocalCluster {
-    addresses: Vec<String>,
+    config: ClientConfig,
     processes: Mutex<Vec<Process>>,
 }
 
@@ -49,19 +52,50 @@ impl LocalCluster {
             host.start(program)
         };
         Ok(Self {
-            addresses: hosts.iter().map(|host| host.address.clone()).collect(),
+            config: ClientConfig::new(hosts.iter().map(|host| &host.address)),
             processes: Mutex::new(hosts.iter().enumerate().map(start).collect::<Result<_, _>>()?),
         })
     }
 
+    /// Like [`Self::start`], with TLS and rights if there are certificates.
+    pub fn start_with(
+        program: &[impl AsRef<OsStr>],
+        hosts: &[HostSpec],
+        certificates: Option<&Certificates>,
+    ) -> Result<Self, ClusterError> {
+        let Some(certificates) = certificates else {
+            return Ok(Self::start(program, hosts)?);
+        };
+        let mut hosts = hosts.to_vec();
+        for (number, host) in (1..).zip(&mut hosts) {
+            host.flags
+                .extend(certificates.host_flags(&format!("local{number}"), &host.address)?);
+        }
+        let cluster = Self::start(program, &hosts)?;
+        Ok(Self {
+            config: cluster
+                .config
+                .with_tls(certificates.connector(Certificates::ROOT)?),
+            ..cluster
+        })
+    }
+
+    /// How to reach some of the hosts, as root if the cluster is secure.
+    pub fn config(&self, addresses: &[String]) -> ClientConfig {
+        ClientConfig {
+            endpoints: addresses.to_vec(),
+            ..self.config.clone()
+        }
+    }
+
     /// The hosts' addresses.
     pub fn addresses(&self) -> &[String] {
-        &self.addresses
+        &self.config.endpoints
     }
 
     /// Initializes the cluster on its first host, unless that host's data already belongs to one.
     pub async fn init(&self, request: &InitRequest) -> Result<(), ClusterError> {
-        let first = AdminClient::new(ClientConfig::new(self.addresses.first().cloned()))?;
+        let first = AdminClient::new(self.config(self.addresses().get(..1).unwrap_or_default()))?;
         self.wait_until("the cluster is initialized", || async {
             if first.status().await?.cluster_id.is_empty() {
                 first.init(request.clone()).await?;
@@ -73,7 +107,7 @@ impl LocalCluster {
 
     /// Waits until there are at least `shards` shards, and each has a home.
     pub async fn wait_until_served(&self, shards: usize) -> Result<(), ClusterError> {
-        let admin = AdminClient::new(ClientConfig::new(self.addresses.clone()))?;
+        let admin = AdminClient::new(self.config.clone())?;
         self.wait_until("every shard has a home", || async {
             let known = admin.shards(ShardsRequest::default()).await?.shards;
             Ok((known.len() >= shards && known.iter().all(|shard| shard.home != 0)).then_some(()))

@@ -44,6 +44,8 @@ impl HostSpec {
             .args(self.join.iter().map(|address| format!("--join={address}")))
             .args(self.settings.iter().map(|setting| format!("--set={setting}")))
             .args(&self.flags)
+            // The caller's own credentials are for another cluster.
+            .env_remove("GODWIT_CERTS_DIR")
             .envs(self.environment.iter().cloned());
         Process::start(command, &self.log())
     }

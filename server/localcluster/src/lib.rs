@@ -5,11 +5,13 @@
 //! serve. This crate knows a host only by its command line and its admin service.
 
 mod address;
+mod certificates;
 mod cluster;
 mod host;
 mod process;
 
 pub use address::{NoFreePort, free_address};
+pub use certificates::Certificates;
 pub use cluster::{ClusterError, LocalCluster};
 pub use host::HostSpec;
 pub use process::{Process, ProcessError};

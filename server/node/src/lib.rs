@@ -22,6 +22,7 @@ mod patient_disk;
 pub mod process;
 pub mod profiler;
 mod reminder;
+pub mod security;
 pub mod serve;
 mod service;
 pub mod steps;

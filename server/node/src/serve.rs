@@ -3,6 +3,7 @@
 //! The composition root: the real disk, clock, network and operating-system entropy are chosen here and nowhere else.
 
 use std::io;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -36,8 +37,12 @@ use crate::steps::StepLayer;
 use crate::trace;
 
 const ABORT_AT: &str = "GODWIT_ABORT_AT";
-const NOT_CONFIGURATION: [&str; 5] = [
+const NOT_CONFIGURATION: [&str; 9] = [
     ABORT_AT,
+    "GODWIT_CERTS_DIR",
+    "GODWIT_LOGIN",
+    "GODWIT_PASSWORD",
+    "GODWIT_PASSWORD_FILE",
     "GODWIT_CONFIG",
     "GODWIT_CONNECT",
     "GODWIT_LOCK_KEY",
@@ -134,6 +139,7 @@ pub async fn run(
     stop_on_signals(shutdown.clone())?;
     let ran = host::run_with(config, address.clone(), listener, env, shutdown, |host| {
         print_address(&address);
+        start_security(host);
         if let Some(listener) = monitored {
             host.spawn(monitor::serve(host.clone(), listener));
         }
@@ -142,6 +148,20 @@ pub async fn run(
     .await;
     trace::stop().await;
     Ok(ran?)
+}
+
+fn start_security(host: &host::Host) {
+    let directory = &host.config().data_dir;
+    host.security().audit.start(&directory.join("audit"));
+    if let Some(warning) = host.exposure_warning() {
+        tracing::warn!("{warning}");
+    }
+    // It holds the data, password hashes and the token key.
+    if host.security().certificates.is_some()
+        && let Err(error) = std::fs::set_permissions(directory, PermissionsExt::from_mode(0o700))
+    {
+        tracing::warn!(%error, "cannot make the data directory private");
+    }
 }
 
 /// Prints from another thread, since standard output may be a pipe that is full or closed.

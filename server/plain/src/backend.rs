@@ -1,13 +1,15 @@
 //! The connection to the cluster, and the deadline of one call.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::grpc::{TIMEOUT_HEADER, parse_timeout};
-use client::{AdminClient, Client, ClientConfig};
+use client::{AdminClient, Client, ClientConfig, Connector};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 
 use crate::error::CallError;
 
@@ -19,10 +21,19 @@ const REPLY_MARGIN_MAX: Duration = Duration::from_millis(50);
 /// Names the application's user, for access statistics.
 const USER_HEADER: &str = "godwit-user";
 
+/// Callers whose clients are kept. Each has connections to the hosts that it uses.
+const CLIENTS_MAX: usize = 64;
+
+type Delegation = (Bytes, Arc<dyn Connector>);
+/// By caller: when it last called, and its client.
+type Clients = BTreeMap<Bytes, (Instant, Arc<OnceCell<Client>>)>;
+
 /// What the services need of the host that they run on.
 pub struct Backend {
-    /// Settings of the SDK client that carries the calls. It connects at the first one.
+    /// Settings of the SDK clients. Its own connector is used only to read the cluster version.
     pub client: ClientConfig,
+    /// A key for a request's caller, and a connector that has only that caller's rights.
+    pub delegate: Box<dyn Fn(&Extensions) -> Delegation + Send + Sync>,
     /// The largest request, encoded as protobuf.
     pub request_bytes_max: usize,
     /// The cluster version from which shards honor request ids.
@@ -35,7 +46,7 @@ pub struct Backend {
 #[derive(Clone)]
 pub(crate) struct Proxy {
     pub(crate) backend: Arc<Backend>,
-    client: Arc<OnceCell<Client>>,
+    clients: Arc<Mutex<Clients>>,
     has_request_ids: Arc<OnceCell<()>>,
 }
 
@@ -50,7 +61,7 @@ impl Proxy {
     pub(crate) fn new(backend: Backend) -> Self {
         Self {
             backend: Arc::new(backend),
-            client: Arc::default(),
+            clients: Arc::default(),
             has_request_ids: Arc::default(),
         }
     }
@@ -61,16 +72,18 @@ impl Proxy {
         request: Request<Q>,
         method: impl FnOnce(Call, Q) -> F,
     ) -> Result<Response<R>, Status> {
-        let (metadata, _, message) = request.into_parts();
+        let (metadata, extensions, message) = request.into_parts();
         let asked = metadata
             .get(TIMEOUT_HEADER)
             .and_then(|value| parse_timeout(value.as_bytes()));
         let timeout = asked.unwrap_or(DEADLINE_DEFAULT).min(DEADLINE_MAX);
         let deadline = Instant::now() + timeout - (timeout / 20).min(REPLY_MARGIN_MAX);
-        let client = self.connect(deadline).await?;
+        let client = self
+            .connect((self.backend.delegate)(&extensions), deadline)
+            .await?;
         let client = match metadata.get(USER_HEADER).and_then(|user| user.to_str().ok()) {
             Some(user) => client.with_user(user),
-            None => client.clone(),
+            None => client,
         };
         let call = Call {
             proxy: self.clone(),
@@ -87,16 +100,34 @@ impl Proxy {
         }
     }
 
-    async fn connect(&self, deadline: Instant) -> Result<&Client, CallError> {
-        let connecting = self.client.get_or_try_init(|| async {
+    fn client_of(&self, caller: Bytes) -> Arc<OnceCell<Client>> {
+        let mut clients = self.clients.lock().expect("no panic under this lock");
+        if clients.len() > CLIENTS_MAX {
+            let oldest = clients.values().map(|(used, _)| *used).min();
+            clients.retain(|_, (used, _)| Some(*used) != oldest);
+        }
+        let now = Instant::now();
+        let (used, client) = clients.entry(caller).or_insert_with(|| (now, Arc::default()));
+        *used = now;
+        client.clone()
+    }
+
+    async fn connect(&self, (caller, connector): Delegation, deadline: Instant) -> Result<Client, CallError> {
+        let client = self.client_of(caller);
+        let connecting = client.get_or_try_init(|| async {
             match (self.backend.unready_reason)() {
                 Some(reason) => Err(CallError::NotReady(reason)),
-                None => Ok(Client::connect(self.backend.client.clone()).await?),
+                None => Ok(Client::connect(ClientConfig {
+                    connector,
+                    ..self.backend.client.clone()
+                })
+                .await?),
             }
         });
         timeout_at(deadline, connecting)
             .await
             .map_err(|_| CallError::NoShardMap)?
+            .cloned()
     }
 }
 

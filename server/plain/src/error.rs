@@ -85,6 +85,9 @@ impl CallError {
             _ if self.is_clean_timeout() => Code::DeadlineExceeded,
             Self::Write(Write::UnknownOutcome { .. }) => Code::DeadlineExceeded,
             Self::Write(Write::SessionExpired { .. }) => Code::Unknown,
+            Self::Read(Read::PermissionDenied { .. })
+            | Self::Write(Write::PermissionDenied { .. })
+            | Self::Watch(WatchError::PermissionDenied { .. }) => Code::PermissionDenied,
             Self::Invalid(_)
             | Self::Read(Read::Invalid { .. } | Read::TooLarge { .. })
             | Self::Write(Write::Invalid { .. } | Write::TooLarge { .. })

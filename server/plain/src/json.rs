@@ -57,6 +57,7 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
 struct JsonCall {
     method: MethodDescriptor,
     headers: HeaderMap,
+    extensions: tonic::Extensions,
     message: DynamicMessage,
 }
 
@@ -86,12 +87,14 @@ impl JsonCall {
         Ok(Self {
             method,
             headers: head.headers,
+            extensions: head.extensions,
             message,
         })
     }
 
     fn request<Q: Message + Default>(&self) -> Result<tonic::Request<Q>, Status> {
         let mut request = tonic::Request::new(self.message.transcode_to().map_err(internal)?);
+        *request.extensions_mut() = self.extensions.clone();
         *request.metadata_mut() = MetadataMap::from_headers(self.headers.clone());
         Ok(request)
     }

@@ -1,6 +1,6 @@
 //! The store for clients without an SDK: `godwit.store.v1.Store` over gRPC and JSON, reflection and health.
 //!
-//! The service is a stateless proxy. It runs each call through one SDK client per host, which supplies
+//! The service is a stateless proxy. It runs each call through one SDK client per user, which supplies
 //! routing, batching, sessions and retries. What must outlive a host is in the shards (request ids, leases)
 //! or with the caller (scan positions, resume tokens), so consecutive calls may go to different hosts.
 //!

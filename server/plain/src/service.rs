@@ -18,6 +18,8 @@ const DESCRIPTOR_SETS: [&[u8]; 3] = [
     client::proto::FILE_DESCRIPTOR_SET,
     tonic_health::pb::FILE_DESCRIPTOR_SET,
 ];
+/// Anybody may send a health check.
+const HEALTH_BYTES_MAX: usize = 8 << 10;
 const COMPILED_IN: &str = "the build produces valid descriptors";
 
 pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
@@ -39,7 +41,7 @@ pub fn routes(backend: Backend) -> Routes {
         )
     };
     let grpc = Routes::new(store)
-        .add_service(HealthServer::new(proxy.clone()))
+        .add_service(HealthServer::new(proxy.clone()).max_decoding_message_size(HEALTH_BYTES_MAX))
         .add_service(reflection().build_v1().expect(COMPILED_IN))
         .add_service(reflection().build_v1alpha().expect(COMPILED_IN));
     let gateway = axum::routing::any(json::serve).with_state(proxy);

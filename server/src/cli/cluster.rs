@@ -19,6 +19,9 @@ pub struct Cli {
     /// What to do.
     #[command(subcommand)]
     pub command: Command,
+    /// As whom.
+    #[command(flatten)]
+    pub credentials: super::CredentialArgs,
 }
 
 /// Where a cluster can be found.
@@ -54,6 +57,14 @@ pub enum Command {
     Keyspace(super::KeyspaceArgs),
     /// Inspect a cluster and move shards
     Admin(AdminArgs),
+    /// Create, list and revoke TLS certificates
+    Cert(super::CertArgs),
+    /// Manage users and their passwords
+    User(super::RealmArgs<super::UserVerb>),
+    /// Manage roles and their grants on keys
+    Role(super::RealmArgs<super::RoleVerb>),
+    /// Show or change what the cluster enforces
+    Security(super::SecurityArgs),
     /// Show a live view of hosts, load by zone, homes, migrations and latency
     Top(TopArgs),
     /// Create, verify and restore backups
@@ -127,7 +138,11 @@ pub(super) fn parse_address(text: &str) -> Result<String, String> {
     let text = match text.split_once("://") {
         None => text,
         Some(("http", rest)) => rest.trim_end_matches('/'),
-        Some((scheme, _)) => return Err(format!("{scheme}:// is not supported; write host:port")),
+        Some((scheme, _)) => {
+            return Err(format!(
+                "{scheme}:// is not supported; write host:port, and --certs-dir for TLS"
+            ));
+        }
     };
     let port = text
         .rsplit_once(':')

@@ -10,7 +10,8 @@ use super::serve::parse_assignment;
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "Each host is a process on 127.0.0.1, in its own zone. Ctrl-C stops them and keeps the \
-                  data. The next start in the same directory resumes with the same hosts and ports."
+                  data. The next start in the same directory resumes with the same hosts and ports. With \
+                  --certs-dir the cluster is secure, and missing certificates are created there."
 )]
 pub struct DevArgs {
     /// Number of hosts in a new cluster [default: 1]

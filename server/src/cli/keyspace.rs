@@ -102,6 +102,15 @@ pub struct KeyspaceImportArgs {
         hide_env_values = true
     )]
     pub user: Option<String>,
+    /// Read the etcd over TLS, and trust the CAs in this file
+    #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT")]
+    pub cacert: Option<PathBuf>,
+    /// The client certificate for the etcd
+    #[arg(long, value_name = "FILE", env = "ETCDCTL_CERT", requires_all = ["cacert", "key"])]
+    pub cert: Option<PathBuf>,
+    /// The key of --cert
+    #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY", requires = "cert")]
+    pub key: Option<PathBuf>,
     /// Replace the keyspace even if it has keys
     #[arg(long)]
     pub replace: bool,
@@ -110,15 +119,13 @@ pub struct KeyspaceImportArgs {
     pub settings: KeyspaceSettings,
 }
 
-fn parse_name(text: &str) -> Result<String, KeyspaceError> {
+pub(super) fn parse_name(text: &str) -> Result<String, KeyspaceError> {
     Keyspace::check_name(text).map(|()| text.to_owned())
 }
 
 fn parse_endpoint(text: &str) -> Result<String, String> {
-    if text.starts_with("https://") {
-        return Err(
-            "TLS is not supported: run `etcd grpc-proxy` on loopback and import from that".to_owned(),
-        );
+    if let Some(rest) = text.strip_prefix("https://") {
+        return parse_endpoint(rest).map(|address| format!("https://{address}"));
     }
     super::cluster::parse_address(text.trim_start_matches("http://").trim_end_matches('/'))
 }

@@ -17,6 +17,7 @@ mod moment;
 mod partition;
 mod plan;
 mod rules;
+mod security;
 mod serve;
 mod tools;
 mod top;
@@ -47,6 +48,10 @@ pub use moment::Moment;
 pub use partition::{PartitionArgs, PartitionSources};
 pub use plan::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
 pub use rules::{RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
+pub use security::{
+    AccessArg, CertArgs, CertVerb, CredentialArgs, GrantKeysArgs, IssueArgs, ModeArg, NewPasswordArgs,
+    RealmArgs, RoleVerb, SecurityArgs, SecurityVerb, UserVerb,
+};
 pub use serve::ServeArgs;
 pub use tools::{BundleArgs, HotArgs, ImportArgs, LockArgs, RangeArgs, VersionArgs};
 pub use top::TopArgs;

@@ -53,9 +53,12 @@ pub struct ServeArgs {
     /// Address of the HTTP endpoint with /metrics, /healthz and /readyz [default: none]
     #[arg(long, value_name = "ADDR")]
     pub listen_metrics: Option<String>,
-    /// Serve etcd's v3 API here, for the keyspace NAME or else `default`; may be repeated
+    /// Serve etcd's v3 API here, for the keyspace NAME or else `default`, or with `*` for all; may be repeated
     #[arg(long, value_name = "[NAME=]ADDR", value_delimiter = ',')]
     pub listen_etcd: Vec<String>,
+    /// Serve plaintext beyond loopback without a warning
+    #[arg(long)]
+    pub insecure: bool,
     /// Log format
     #[arg(long, value_name = "FORMAT", value_enum)]
     pub log_format: Option<TracingFormat>,
@@ -78,7 +81,9 @@ impl ServeArgs {
             TracingFormat::Json => "json".to_owned(),
         });
         let listen_etcd = (!self.listen_etcd.is_empty()).then(|| self.listen_etcd.join(","));
+        let insecure = self.insecure.then(|| "true".to_owned());
         let named = [
+            ("--insecure", "security.insecure", &insecure),
             ("--data-dir", "data_dir", &self.data_dir),
             ("--listen", "listen", &self.listen),
             ("--advertise", "advertise", &self.advertise),

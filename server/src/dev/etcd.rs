@@ -46,15 +46,21 @@ impl EtcdListeners {
             .collect()
     }
 
-    pub(super) fn banner(&self) -> String {
+    pub(super) fn banner(&self, certs_dir: Option<&std::path::Path>) -> String {
+        let tls = certs_dir.map_or(String::new(), |directory| {
+            format!(
+                " --cacert={0}/ca.crt --cert={0}/client.root.crt --key={0}/client.root.key",
+                directory.display()
+            )
+        });
         let mut banner = String::new();
         for (keyspace, addresses) in &self.0 {
             banner += &format!("To use keyspace {keyspace} with etcd's clients:\n");
-            if keyspace != placement::Keyspace::DEFAULT {
+            if keyspace != placement::Keyspace::DEFAULT && keyspace != EtcdConfig::SHARED {
                 banner += &format!("  godwit keyspace create {keyspace}\n");
             }
             let endpoints = Vec::from_iter(addresses.iter().map(ToString::to_string)).join(",");
-            banner += &format!("  etcdctl --endpoints={endpoints} put greeting hello\n");
+            banner += &format!("  etcdctl --endpoints={endpoints}{tls} put greeting hello\n");
         }
         banner
     }

@@ -1,12 +1,13 @@
 //! Starts the hosts, waits until they serve, and stops them on a signal or an error.
 
 use std::io::Write;
+use std::path::Path;
 use std::time::Duration;
 
 use client::proto::{InitRequest, ShardsRequest};
 use client::{AdminClient, Client, ClientConfig};
 use godwit_console::Console;
-use godwit_localcluster::{ClusterError, HostSpec, LocalCluster};
+use godwit_localcluster::{Certificates, ClusterError, HostSpec, LocalCluster};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::DevError;
@@ -21,7 +22,11 @@ const ROW_CACHE: &str = "checkpoint.row_cache_bytes=268435456";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Runs the cluster until SIGINT, SIGTERM or SIGHUP.
-pub(crate) async fn run(args: &DevArgs, out: &mut dyn Write) -> Result<(), DevError> {
+pub(crate) async fn run(
+    args: &DevArgs,
+    certs_dir: Option<&Path>,
+    out: &mut dyn Write,
+) -> Result<(), DevError> {
     check_settings(args)?;
     let addresses = layout::open_or_create(args)?;
     let etcd = EtcdListeners::choose(&args.listen_etcd, &addresses)?;
@@ -35,13 +40,14 @@ pub(crate) async fn run(args: &DevArgs, out: &mut dyn Write) -> Result<(), DevEr
     // Handlers first: a signal that arrived without them would orphan the hosts.
     let terminated = process::told_to_end()?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let cluster = LocalCluster::start(&process::own_command()?, &hosts)?;
+    let certificates = certs_dir.map(Certificates::create).transpose()?;
+    let cluster = LocalCluster::start_with(&process::own_command()?, &hosts, certificates.as_ref())?;
     let outcome = tokio::select! {
         // Ctrl-C reaches the hosts too, and their exit is then no error.
         biased;
         _ = terminated => Ok(()),
         _ = hangup.recv() => Ok(()),
-        outcome = serve(&cluster, args, &etcd, out) => outcome,
+        outcome = serve(&cluster, args, certs_dir, &etcd, out) => outcome,
     };
     cluster.stop().await;
     outcome
@@ -86,20 +92,26 @@ fn host(args: &DevArgs, number: usize, address: String) -> HostSpec {
 async fn serve(
     cluster: &LocalCluster,
     args: &DevArgs,
+    certs_dir: Option<&Path>,
     etcd: &EtcdListeners,
     out: &mut dyn Write,
 ) -> Result<(), DevError> {
     make_ready(cluster).await?;
     // In this process, so that it outlives any one host.
-    let (console_url, _console) = Console::start_local(cluster.addresses()).await?;
+    let (console_url, _console) = match certs_dir {
+        None => Console::start_local(cluster.addresses()).await?,
+        // It would show the cluster to anybody on this machine.
+        Some(_) => ("off with --certs-dir".to_owned(), Default::default()),
+    };
+    let credentials = certs_dir.map(|directory| format!(" GODWIT_CERTS_DIR={}", directory.display()));
     let banner = format!(
         "Godwit is ready. Data and logs are in {}. Press Ctrl-C to stop.\n\
          Console: {console_url}\n\
          To connect from another terminal:\n  export GODWIT_CONNECT={}\n  godwit kv put greeting hello\n",
         args.data_dir.display(),
-        cluster.addresses().join(",")
+        cluster.addresses().join(",") + &credentials.unwrap_or_default()
     );
-    out.write_all((banner + &etcd.banner()).as_bytes())?;
+    out.write_all((banner + &etcd.banner(certs_dir)).as_bytes())?;
     let mut running: Vec<usize> = (0..cluster.addresses().len()).collect();
     while !running.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -126,7 +138,7 @@ async fn make_ready(cluster: &LocalCluster) -> Result<(), ClusterError> {
         .await?;
     cluster.wait_until_served(1).await?;
 
-    let admin = AdminClient::new(ClientConfig::new(cluster.addresses().to_vec()))?;
+    let admin = AdminClient::new(cluster.config(cluster.addresses()))?;
     let is_replicated = || async {
         let groups = admin
             .shards(ShardsRequest {
@@ -145,13 +157,13 @@ async fn make_ready(cluster: &LocalCluster) -> Result<(), ClusterError> {
 
     // After a restart the shard map names homes before they have been elected again.
     for address in cluster.addresses() {
-        let serves = || async { Ok(read_through(address).await) };
+        let serves = || async { Ok(read_through(cluster.config(std::slice::from_ref(address))).await) };
         cluster.wait_until("a read succeeds", serves).await?;
     }
     Ok(())
 }
 
-async fn read_through(address: &str) -> Option<()> {
-    let client = Client::connect(ClientConfig::new([address])).await.ok()?;
+async fn read_through(config: ClientConfig) -> Option<()> {
+    let client = Client::connect(config).await.ok()?;
     client.get("ready").await.ok().map(drop)
 }

@@ -115,7 +115,13 @@ impl Operator<'_> {
     async fn status(&self) -> Result<Listing, VerbError> {
         let status = self.calls.status().await.map_err(self.failed())?;
         // A host without a cluster has a status, too.
-        let (limits, rules) = tokio::join!(self.calls.limits(), self.calls.rules());
+        let (limits, rules, security) =
+            tokio::join!(self.calls.limits(), self.calls.rules(), self.calls.who_am_i());
+        if let Ok(security) = security
+            && !security.warning.is_empty()
+        {
+            crate::output::notice(format!("warning: {}", security.warning));
+        }
         let status = Listing::Status(status, limits.ok().and_then(|reply| reply.limits));
         Ok(match rules {
             Ok(rules) => Listing::WithRules(Box::new(status), rules),

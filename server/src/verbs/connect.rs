@@ -63,7 +63,7 @@ impl Connected {
 
 /// What all verbs' clients begin with.
 fn config_of(connect: &ConnectArgs) -> ClientConfig {
-    let mut config = ClientConfig::new(&connect.connect);
+    let mut config = super::security::client_config(&connect.connect);
     config.limits.request_bytes_max = REQUEST_BYTES_MAX;
     config
 }
@@ -114,8 +114,8 @@ pub(super) fn failed(connect: &ConnectArgs, look: &'static str) -> impl FnOnce(A
     }
 }
 
-fn operator_of(addresses: &[String]) -> Result<AdminClient, VerbError> {
-    AdminClient::new(ClientConfig::new(addresses))
+pub(super) fn operator_of(addresses: &[String]) -> Result<AdminClient, VerbError> {
+    AdminClient::new(super::security::client_config(addresses))
         .map(|calls| calls.on_stale(warn_stale))
         .map_err(|source| VerbError::Admin {
             addresses: addresses.join(", "),

@@ -39,6 +39,7 @@ mod probe;
 mod recover;
 mod rules;
 mod scan;
+pub(crate) mod security;
 mod simulate;
 mod text;
 mod top;

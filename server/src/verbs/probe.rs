@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::proto::{HostStatus, StatusReply};
-use client::{AdminClient, AdminError, ClientConfig};
+use client::{AdminClient, AdminError};
 use futures_util::future::{join_all, select_ok};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
@@ -23,7 +23,7 @@ const JOIN_GRACE: Duration = Duration::from_secs(3);
 
 /// The status of exactly this host.
 pub(super) async fn status_of(address: &str) -> Result<StatusReply, AdminError> {
-    let calls = AdminClient::new(ClientConfig::new([address]))?;
+    let calls = AdminClient::new(super::security::client_config(&[address.to_owned()]))?;
     timeout(STATUS_TIMEOUT, Box::pin(calls.status()))
         .await
         .map_err(|_| AdminError::Unreachable {

@@ -39,6 +39,9 @@ pub struct Mutation {
     /// Deduplicates across sessions: 16 bytes that name the request and 8 that digest it. Empty: none.
     #[prost(bytes = "bytes", tag = "60")]
     pub request_id: Bytes,
+    /// Added by the host: the mutation is refused if it uses a lease with a key in one of these ranges.
+    #[prost(message, repeated, tag = "70")]
+    pub unwritable: Vec<KeyRun>,
     /// What to do. `None`: an operation that this program does not know.
     #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
     pub operation: Option<Operation>,
@@ -525,6 +528,7 @@ mod tests {
             sequence: 2,
             low_water: 1,
             request_id: Default::default(),
+            unwritable: Vec::new(),
             r#gen: 7,
             operation: Some(operation),
         }

@@ -208,6 +208,16 @@ impl Leases {
         if is_full { Err(Refusal::TooLarge) } else { Ok(()) }
     }
 
+    /// Whether a key of `[start, end)` is attached to a lease. An empty end is unbounded.
+    pub(crate) fn holds_any(&self, id: u64, start: &[u8], end: &[u8]) -> bool {
+        let from = (std::ops::Bound::Included(start), std::ops::Bound::Unbounded);
+        let first = self
+            .by_id
+            .get(&id)
+            .and_then(|lease| lease.keys.range::<[u8], _>(from).next());
+        first.is_some_and(|key| bounds::contains(start, bounds::end(end), key))
+    }
+
     /// Whether a lease lives at a key.
     pub(crate) fn lives_at(&self, id: u64, key: &[u8]) -> bool {
         self.at(id, key).is_some()

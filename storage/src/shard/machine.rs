@@ -158,6 +158,8 @@ pub enum Refusal {
     TooManyRequestIds,
     /// There is no such lease, or it has ended.
     NoLease,
+    /// A key that the caller may not write is attached to the lease.
+    Forbidden,
     /// There are as many leases as there may be.
     TooManyLeases,
     /// The mutation makes no sense: undecodable, no operation known here, no key, no expectation,
@@ -347,7 +349,9 @@ impl State {
                     return Ok(Admission::Replay(remembered));
                 }
                 self.check_range_version(mutation)?;
-                self.check_change(operation).map(Admission::Execute)
+                let change = self.check_change(operation)?;
+                self.check_confinement(mutation)?;
+                Ok(Admission::Execute(change))
             }
         }
     }

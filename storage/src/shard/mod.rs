@@ -27,6 +27,7 @@
 mod bounds;
 pub mod checkpoint;
 pub mod command;
+mod confine;
 mod copy;
 mod evicted;
 mod extent;

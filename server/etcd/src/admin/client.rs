@@ -1,8 +1,10 @@
 //! The operator's side.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use client::{Connector, TcpConnector};
 use placement::{Keyspace, KeyspaceChange, ShardId};
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -45,9 +47,15 @@ pub struct Remote {
 impl Admin {
     /// Connects to the first host that answers.
     pub async fn connect(addresses: &[String]) -> Result<Self, Status> {
+        Self::connect_with(addresses, Arc::new(TcpConnector)).await
+    }
+
+    /// The same through a connector, such as the SDK's for TLS.
+    pub async fn connect_with(addresses: &[String], connector: Arc<dyn Connector>) -> Result<Self, Status> {
         let mut last = Status::invalid_argument("no address was given");
         for address in addresses {
-            let channel = channel(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
+            let channel = channel(address, connector.clone())
+                .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let admin = Self(KeyspacesClient::new(channel).max_decoding_message_size(usize::MAX));
             last = match timeout(PROBE_TIMEOUT, admin.list()).await {
                 Ok(Ok(_)) => return Ok(admin),

@@ -55,9 +55,10 @@ impl Keyspaces for Service {
     }
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteReply>, Status> {
+        let actor = godwit_node::security::Actor::of(request.extensions());
         let ExecuteRequest { shard, path, request } = request.into_inner();
         let method = Method::at_path(&path).ok_or(Error::Unsupported(path))?;
-        let response = Caller::operator(self.store(shard)?)
+        let response = Caller::operator(self.store(shard)?, actor)?
             .unary(method, request)
             .await?;
         Ok(Response::new(ExecuteReply { response }))

@@ -6,12 +6,15 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use godwit_node::security::Actor;
 use http::HeaderMap;
+use placement::auth::Mode;
 use prost::Message;
 use storage::shard::keyspace::{leaves, validate};
 use tokio::time::timeout;
 use tonic::Status;
 
+use super::Access;
 use crate::codec::{decode, encode};
 use crate::error::Error;
 use crate::front::Binding;
@@ -30,17 +33,31 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(super) store: Arc<Store>,
+    pub(super) access: Arc<Access>,
     pub(super) requires_leader: bool,
 }
 
 impl Caller {
     /// A client of a listener, by its request's headers.
-    pub(crate) async fn identify(binding: &Binding, headers: &HeaderMap) -> Result<Self, Error> {
+    pub(crate) async fn identify(
+        binding: &Binding,
+        access: Access,
+        method: Method,
+        headers: &HeaderMap,
+    ) -> Result<Self, Error> {
+        // Before any message is read. etcd's clients expect each watch to be refused by itself, which is too
+        // much work for a stranger in a secure cluster.
+        let is_open = method == Method::Authenticate
+            || method == Method::Watch && access.host.security().mode() < Mode::Require;
+        if !is_open {
+            access.require_user(method.names().1)?;
+        }
         let required = headers
             .get("hasleader")
             .or_else(|| headers.get("grpc-metadata-hasleader"));
         let caller = Self {
             store: binding.store().await?,
+            access: Arc::new(access),
             requires_leader: required.is_some_and(|value| value == "true"),
         };
         if caller.requires_leader && *caller.store.is_leaderless.borrow() {
@@ -57,22 +74,26 @@ impl Caller {
     }
 
     /// A client of the admin service.
-    pub(crate) fn operator(store: Arc<Store>) -> Self {
-        Self {
+    pub(crate) fn operator(store: Arc<Store>, actor: Actor) -> Result<Self, Error> {
+        let name = store.in_map(|keyspace| keyspace.settings.name.clone())?;
+        Ok(Self {
+            access: Arc::new(Access::of_operator(&store.front.host, name, actor)),
             store,
             requires_leader: false,
-        }
+        })
     }
 
     /// The only way from a message to a [`Request`], and so the place for authorization. Every message of every
     /// protocol and stream passes it, as do the requests that locks, elections and snapshots make for a caller.
     pub(super) fn admit(&self, method: Method, message: Bytes) -> Result<Request, Error> {
-        Ok(method.decode(message)?)
+        let request = method.decode(message)?;
+        self.access.authorize(method.names().1, &request)?;
+        Ok(request)
     }
 
     /// Answers one message with one.
     pub(crate) async fn answer(&self, method: Method, message: Bytes) -> Result<Bytes, Error> {
-        let call = match self.admit(method, message)? {
+        let mut call = match self.admit(method, message)? {
             Request::Range(range) => self.route(Op::RequestRange(range))?,
             Request::Put(put) => self.route(Op::RequestPut(put))?,
             Request::DeleteRange(delete) => self.route(Op::RequestDeleteRange(delete))?,
@@ -84,13 +105,24 @@ impl Caller {
             Request::LeaseTimeToLive(request) => Call::TimeToLive(request),
             Request::LeaseLeases(_) => Call::Leases(Empty {}),
             Request::HashKV(request) => Call::Hash(request),
-            composite => return self.compose(method, composite).await,
+            composite => return self.compose(composite).await,
         };
-        Ok(self.with_header(self.store.call(&call).await?))
+        if let Call::Write(command) = &mut call {
+            self.access.confine(command)?;
+        }
+        let answer = self.store.call(&call).await.inspect_err(|error| {
+            if error.code() == tonic::Code::PermissionDenied {
+                self.access.record_refusal(method.names().1, error);
+            }
+        })?;
+        if let Call::TimeToLive(_) = call {
+            self.access.authorize_listing(&decode(answer.body.clone())?)?;
+        }
+        Ok(self.with_header(answer))
     }
 
     /// Answers what is more than one call to the home. Boxed, because it calls [`Self::answer`] in turn.
-    fn compose(&self, method: Method, request: Request) -> BoxFuture<'_, Result<Bytes, Error>> {
+    fn compose(&self, request: Request) -> BoxFuture<'_, Result<Bytes, Error>> {
         let composed = async move {
             Ok(match request {
                 Request::Lock(request) => encode(&self.lock(request).await?),
@@ -109,18 +141,7 @@ impl Caller {
                         .ask::<pb::HashResponse>(Call::Hash(Default::default()))
                         .await?,
                 ),
-                Request::AuthStatus(_) => {
-                    let header = self
-                        .store
-                        .header(self.store.call(&Call::Bounds(Empty {})).await?.revision);
-                    encode(&pb::AuthStatusResponse {
-                        header,
-                        enabled: false,
-                        auth_revision: 1,
-                    })
-                }
-                Request::Authenticate(_) => return Err(Error::AuthDisabled),
-                _ => return Err(Error::Unsupported(format!("a unary call of {method:?}"))),
+                other => self.auth(other).await?,
             })
         };
         composed.boxed()

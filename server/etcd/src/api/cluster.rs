@@ -40,9 +40,23 @@ impl Caller {
                 .map(|member| (HostId(member.id), member)),
         );
         known.retain(|host, member| map.hosts.contains_key(host) && !member.client_ur_ls.is_empty());
+        let mut members = Vec::from_iter(known.values().cloned());
+        if self
+            .access
+            .connection
+            .as_ref()
+            .is_some_and(|connection| connection.is_tls())
+        {
+            for url in members
+                .iter_mut()
+                .flat_map(|member| member.client_ur_ls.iter_mut().chain(&mut member.peer_ur_ls))
+            {
+                *url = url.replacen("http://", "https://", 1);
+            }
+        }
         Ok(pb::MemberListResponse {
             header: self.store.header(0),
-            members: known.values().cloned().collect(),
+            members,
         })
     }
 
@@ -106,7 +120,7 @@ impl Caller {
             let request = MoveHomeRequest {
                 shard_id: shard.0,
                 to_host,
-                reason: "etcd MoveLeader".to_owned(),
+                reason: format!("etcd MoveLeader by {}", self.access.actor().principal),
             };
             let refused = AdminClient::new(front.own_channel()?)
                 .move_home(request)

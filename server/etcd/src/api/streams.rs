@@ -50,7 +50,7 @@ impl Caller {
                 _ => None,
             }))
         });
-        watch::open(self.store.clone(), requests.boxed()).boxed()
+        watch::open(self.store.clone(), self.access.clone(), requests.boxed()).boxed()
     }
 
     fn keep_alive(self, requests: Messages) -> Messages {

@@ -19,7 +19,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::{grpc, health};
-use crate::api::{Caller, Messages};
+use crate::api::{Access, Caller, Messages};
 use crate::codec::encode;
 use crate::error::Error;
 use crate::front::Binding;
@@ -31,20 +31,18 @@ const DOCUMENT_BYTES_MAX: usize = 2 * grpc::MESSAGE_BYTES_MAX;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);
 const VERSIONS: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
-pub(super) async fn serve(binding: &Binding, request: Request<Incoming>) -> Response<Body> {
+pub(super) async fn serve(binding: &Binding, access: Access, request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().path();
     let Some(route) = VERSIONS.iter().find_map(|version| path.strip_prefix(version)) else {
         return health::serve(binding, &request.into_parts().0).await;
     };
     let outcome = match Method::at_route(route) {
-        None if route.starts_with("auth/") || route.starts_with("cluster/member/") => {
-            Err(Error::Unsupported(path.to_owned()))
-        }
+        None if route.starts_with("cluster/member/") => Err(Error::Unsupported(path.to_owned())),
         None => return plain(StatusCode::NOT_FOUND, "Not Found\n"),
         Some(_) if request.method() != http::Method::POST => {
             return plain(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
         }
-        Some(method) => call(binding, method, request).await,
+        Some(method) => call(binding, access, method, request).await,
     };
     outcome.unwrap_or_else(|error| failure(&error))
 }
@@ -59,10 +57,12 @@ pub(super) fn failure(error: &Error) -> Response<Body> {
 
 async fn call(
     binding: &Binding,
+    access: Access,
     method: Method,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = request.into_parts();
+    let caller = Caller::identify(binding, access, method, &head.headers).await?;
     let descriptor = descriptor(method);
     let mut documents = Documents {
         body,
@@ -75,10 +75,7 @@ async fn call(
         Ok(documents.next().await?.map(|next| (next, documents)))
     });
     let requests = stream::once(ready(Ok(first))).chain(rest).boxed();
-    let mut responses = Caller::identify(binding, &head.headers)
-        .await?
-        .open(method, requests)
-        .await?;
+    let mut responses = caller.open(method, requests).await?;
     let body = match method.is_streaming() {
         true => lines(descriptor.output(), responses),
         false => {
@@ -203,6 +200,8 @@ fn last_line(error: &Error) -> String {
 fn http_status(code: Code) -> StatusCode {
     match code {
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition => StatusCode::BAD_REQUEST,
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
         Code::NotFound => StatusCode::NOT_FOUND,
         Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
         Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,

@@ -1,7 +1,5 @@
 //! gRPC.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
@@ -12,19 +10,33 @@ use tonic::{Code, Status, Streaming};
 use tower::ServiceExt;
 
 use crate::Method;
-use crate::api::Caller;
+use crate::api::{Access, Caller};
 use crate::codec::Raw;
 use crate::error::Error;
 use crate::front::Binding;
 
 /// As in etcd: the largest write and 512 KiB.
 pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
+/// Of the calls that anybody may make.
+const OPEN_BYTES_MAX: usize = 8 << 10;
 
-pub(super) async fn serve(binding: Arc<Binding>, request: http::Request<Incoming>) -> http::Response<Body> {
+pub(super) async fn serve(
+    binding: &Binding,
+    access: Access,
+    request: http::Request<Incoming>,
+) -> http::Response<Body> {
     let path = request.uri().path();
     if let Some(method) = Method::at_path(path) {
-        let mut grpc = Grpc::new(Raw).max_decoding_message_size(MESSAGE_BYTES_MAX);
-        return grpc.streaming(Service { binding, method }, request).await;
+        let bytes_max = if method == Method::Authenticate {
+            OPEN_BYTES_MAX
+        } else {
+            MESSAGE_BYTES_MAX
+        };
+        let mut grpc = Grpc::new(Raw).max_decoding_message_size(bytes_max);
+        return match Caller::identify(binding, access, method, request.headers()).await {
+            Ok(caller) => grpc.streaming(Service { caller, method }, request).await,
+            Err(error) => Status::from(error).into_http(),
+        };
     }
     if path.starts_with("/grpc.health.v1.Health/") {
         let Ok(response) = HEALTH.clone().oneshot(request).await;
@@ -34,12 +46,17 @@ pub(super) async fn serve(binding: Arc<Binding>, request: http::Request<Incoming
 }
 
 /// Reports liveness only, as etcd's does.
-static HEALTH: std::sync::LazyLock<tonic::service::Routes> =
-    std::sync::LazyLock::new(|| tonic::service::Routes::new(tonic_health::server::health_reporter().1));
+static HEALTH: std::sync::LazyLock<tonic::service::Routes> = std::sync::LazyLock::new(|| {
+    tonic::service::Routes::new(
+        tonic_health::server::health_reporter()
+            .1
+            .max_decoding_message_size(OPEN_BYTES_MAX),
+    )
+});
 
 /// On the wire, a unary call is a stream of one message each way.
 struct Service {
-    binding: Arc<Binding>,
+    caller: Caller,
     method: Method,
 }
 
@@ -49,11 +66,9 @@ impl StreamingService<Bytes> for Service {
     type Future = BoxFuture<'static, Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let (binding, method) = (self.binding.clone(), self.method);
-        let (metadata, _, requests) = request.into_parts();
-        let requests = requests.map_err(as_in_grpc_go).boxed();
+        let (caller, method) = (self.caller.clone(), self.method);
+        let requests = request.into_inner().map_err(as_in_grpc_go).boxed();
         Box::pin(async move {
-            let caller = Caller::identify(&binding, &metadata.into_headers()).await?;
             Ok(tonic::Response::new(
                 caller.open(method, requests).await?.err_into().boxed(),
             ))

@@ -6,30 +6,31 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use client::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use godwit_node::config::EtcdConfig;
 use godwit_node::host::Host;
 use godwit_node::keyspace::FrontEnd;
-use godwit_node::net::{AcceptOptions, AcceptedIo, incoming};
+use godwit_node::net::{AcceptOptions, incoming};
+use godwit_node::security::{Port, Secured};
 use godwit_node::serve::{ServeError, listen};
 use http::header::CONTENT_TYPE;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
-use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::service::Routes;
 use tonic::transport::server::Connected;
 
+use super::select::Selector;
 use super::{gateway, grpc};
+use crate::api::Access;
 use crate::error::Error;
 use crate::front::{Binding, Front};
 use crate::{admin, link};
 
-const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long an HTTP/1 connection may be idle, or take over its headers.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Clients that are stopped in a debugger or a long collection must not lose their connection.
@@ -84,6 +85,7 @@ impl Listeners {
             host.spawn(accept(
                 host.clone(),
                 socket,
+                address,
                 Arc::new(Binding::new(front.clone(), keyspace)),
             ));
         }
@@ -119,10 +121,16 @@ impl Listeners {
 }
 
 /// The connections count against the limit that all of the host's listeners share.
-async fn accept(host: Host, socket: TcpListener, binding: Arc<Binding>) {
+async fn accept(host: Host, socket: TcpListener, bound: SocketAddr, binding: Arc<Binding>) {
     let mut connections = incoming(host.connections().apply(socket), AcceptOptions::UNLIMITED).boxed();
     while let Some(Ok(stream)) = connections.next().await {
-        let served = serve(stream, binding.clone());
+        let peer = stream.connect_info();
+        let served = serve(
+            host.accept(Box::new(stream), peer, Port::Etcd),
+            peer,
+            bound,
+            binding.clone(),
+        );
         host.spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%error, "an etcd client's connection failed");
@@ -132,11 +140,13 @@ async fn accept(host: Host, socket: TcpListener, binding: Arc<Binding>) {
 }
 
 async fn serve(
-    mut stream: AcceptedIo<impl AsyncRead + AsyncWrite + Unpin + Send + 'static>,
+    opening: BoxFuture<std::io::Result<Secured>>,
+    peer: SocketAddr,
+    bound: SocketAddr,
     binding: Arc<Binding>,
 ) -> std::io::Result<()> {
-    timeout(GREETING_TIMEOUT, stream.begins_with(&[])).await??;
-    let peer = stream.connect_info();
+    let stream = opening.await?;
+    let selector = Selector::new(binding, bound, stream.connection());
     let mut builder = Builder::new(TokioExecutor::new());
     builder
         .http1()
@@ -152,7 +162,7 @@ async fn serve(
         .max_pending_accept_reset_streams(STREAMS_MAX as usize)
         .initial_stream_window_size(2 << 20)
         .initial_connection_window_size(8 << 20);
-    let service = service_fn(move |request| route(binding.clone(), peer, request).boxed());
+    let service = service_fn(move |request| route(selector.admit(&request, peer), request).boxed());
     builder
         .serve_connection(TokioIo::new(stream), service)
         .await
@@ -160,24 +170,15 @@ async fn serve(
 }
 
 async fn route(
-    binding: Arc<Binding>,
-    peer: SocketAddr,
+    admitted: Result<(Arc<Binding>, Access), Error>,
     request: http::Request<Incoming>,
 ) -> Result<http::Response<Body>, Infallible> {
     let content_type = request.headers().get(CONTENT_TYPE);
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    Ok(
-        match binding
-            .front
-            .host
-            .connections()
-            .admit_client(peer)
-            .map_err(Error::from)
-        {
-            Ok(()) if is_grpc => grpc::serve(binding, request).await,
-            Ok(()) => Box::pin(gateway::serve(&binding, request)).await,
-            Err(full) if is_grpc => tonic::Status::from(full).into_http(),
-            Err(full) => gateway::failure(&full),
-        },
-    )
+    Ok(match admitted {
+        Ok((binding, access)) if is_grpc => grpc::serve(&binding, access, request).await,
+        Ok((binding, access)) => Box::pin(gateway::serve(&binding, access, request)).await,
+        Err(error) if is_grpc => tonic::Status::from(error).into_http(),
+        Err(error) => gateway::failure(&error),
+    })
 }

@@ -8,14 +8,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, StreamExt};
+use godwit_node::security::Rights;
 use storage::seeded_bug;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::feed::{Delivery, Feed, Inbox};
 use super::watcher::{Watcher, revision_of};
+use crate::api::Access;
 use crate::error::{Error, WatchRefusal};
 use crate::pb::watch_request::RequestUnion;
 use crate::pb::{Event, WatchCreateRequest, WatchResponse};
@@ -33,12 +35,15 @@ const FETCHES_MAX: usize = 8;
 /// Serves a stream until its responses are dropped. The end of the requests does not end it.
 pub(crate) fn open(
     store: Arc<Store>,
+    access: Arc<Access>,
     requests: BoxStream<'static, Result<RequestUnion, Error>>,
 ) -> ReceiverStream<Result<WatchResponse, Error>> {
     let (out, responses) = mpsc::channel(RESPONSES_QUEUED);
     let host = store.front.host.clone();
     let stream = WatchStream {
         store,
+        access,
+        rights: host.security().changes(),
         out: out.clone(),
         inbox: Arc::default(),
         watchers: BTreeMap::new(),
@@ -61,6 +66,9 @@ pub(crate) fn open(
 
 struct WatchStream {
     store: Arc<Store>,
+    access: Arc<Access>,
+    /// Changed if the watches have yet to be checked against new rights.
+    rights: watch::Receiver<Arc<Rights>>,
     out: mpsc::Sender<Result<WatchResponse, Error>>,
     inbox: Arc<Inbox>,
     watchers: BTreeMap<u64, Watcher>,
@@ -85,6 +93,7 @@ impl WatchStream {
         loop {
             tokio::select! {
                 () = self.inbox.filled.notified() => {}
+                Ok(()) = self.rights.changed() => self.rights.mark_changed(),
                 _ = positions.changed(), if self.progress_wanted.is_some() => {}
                 Some(batch) = requests.next() => Box::pin(self.serve(batch)).await?,
                 Some(fetched) = self.fetches.join_next() => {
@@ -162,6 +171,7 @@ impl WatchStream {
 
     fn new_watcher(&self, request: WatchCreateRequest, current: u64) -> Result<Watcher, WatchRefusal> {
         let watcher = Watcher::new(request, current, self.store.front.host.watch_slot()?);
+        self.access.authorize_watch(&watcher.request)?;
         match watcher.request.watch_id {
             _ if !watcher.has_keys() => Err(WatchRefusal::EmptyRange),
             id if id != 0 && self.numbers.contains_key(&id) => Err(WatchRefusal::DuplicateId),
@@ -183,6 +193,27 @@ impl WatchStream {
             self.send(WatchResponse {
                 canceled: true,
                 ..self.response(id, current)
+            })
+            .await;
+        }
+    }
+
+    /// To be called between reading events and sending them.
+    async fn cancel_forbidden(&mut self) {
+        if !self.rights.borrow_and_update().has_changed() {
+            return;
+        }
+        let requests = self.watchers.values().map(|watcher| &watcher.request);
+        let forbidden = Vec::from_iter(
+            requests
+                .filter_map(|request| Some((request.watch_id, self.access.authorize_watch(request).err()?))),
+        );
+        for (id, error) in forbidden {
+            self.remove(id);
+            self.send(WatchResponse {
+                canceled: true,
+                cancel_reason: WatchRefusal::from(error).to_string(),
+                ..self.response(id, self.store.seen_revision())
             })
             .await;
         }
@@ -233,6 +264,7 @@ impl WatchStream {
     }
 
     async fn catch_up(&mut self, number: u64, page: Events) {
+        self.cancel_forbidden().await;
         let Some(watcher) = self.watchers.get_mut(&number) else {
             return;
         };
@@ -253,6 +285,7 @@ impl WatchStream {
     /// Sends what the feed has delivered, and returns its position.
     async fn deliver(&mut self) -> u64 {
         let (position, deliveries) = self.store.feed.collect(&self.inbox);
+        self.cancel_forbidden().await;
         for (number, delivery) in deliveries {
             let Some(watcher) = self.watchers.get_mut(&number) else {
                 continue;

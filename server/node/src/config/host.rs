@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use storage::shard::SweepLimits;
 
 use super::console::ConsoleConfig;
-use super::{EtcdConfig, PolicyName};
+use super::{EtcdConfig, PolicyName, SecurityConfig};
 use crate::memory;
 
 const KIB: u64 = 1024;
@@ -78,6 +78,8 @@ pub struct HostConfig {
     pub monitoring: MonitoringConfig,
     /// Where etcd's API is served.
     pub etcd: EtcdConfig,
+    /// TLS, tokens and the audit log.
+    pub security: SecurityConfig,
 }
 
 impl Default for HostConfig {
@@ -109,6 +111,7 @@ impl Default for HostConfig {
             tracing: TracingConfig::default(),
             monitoring: MonitoringConfig::default(),
             etcd: EtcdConfig::default(),
+            security: SecurityConfig::default(),
         }
     }
 }

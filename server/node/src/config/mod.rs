@@ -10,6 +10,7 @@ mod etcd;
 mod host;
 mod load;
 mod policy;
+mod security;
 mod validate;
 
 pub use console::ConsoleConfig;
@@ -21,3 +22,4 @@ pub use host::{
 };
 pub use load::{ConfigError, Fault, Setting, load};
 pub use policy::{PolicyName, UnknownPolicy};
+pub use security::SecurityConfig;

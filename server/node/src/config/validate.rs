@@ -43,6 +43,7 @@ impl HostConfig {
         self.check_emulation(&mut checks);
         self.check_monitoring(&mut checks);
         self.check_etcd(&mut checks);
+        self.check_security(&mut checks);
         checks
     }
 
@@ -383,6 +384,47 @@ impl HostConfig {
         });
     }
 
+    fn check_security(&self, checks: &mut Checks) {
+        let security = &self.security;
+        let (has_ca, has_file) = (security.ca().is_some(), security.cert_file.is_some());
+        let wants_tls = has_file || self.etcd.listen.iter().any(|entry| entry.contains("https://"));
+        for (field, holds, problem) in [
+            (
+                "security.key_file",
+                has_file == security.key_file.is_some(),
+                "must be set together with security.cert_file",
+            ),
+            (
+                "security.certs_dir",
+                has_ca || !wants_tls,
+                "or security.ca_file is needed for TLS",
+            ),
+            (
+                "security.cert_file",
+                !has_ca || has_file || security.certs_dir.is_some(),
+                "or security.certs_dir is needed for TLS",
+            ),
+            (
+                "security.insecure",
+                !(has_ca && security.insecure),
+                "cannot be combined with certificates",
+            ),
+            (
+                "security.stale_max_ms",
+                !(1..5_000).contains(&security.stale_max_ms),
+                "must be 0, or at least 5000",
+            ),
+        ] {
+            require(checks, field, holds, || problem.to_owned());
+        }
+        within(
+            checks,
+            "security.token_ttl_ms",
+            security.token_ttl_ms,
+            1_000..=366 * 86_400_000,
+        );
+    }
+
     fn check_etcd(&self, checks: &mut Checks) {
         let etcd = &self.etcd;
         for (field, entries, port_min) in [
@@ -391,7 +433,9 @@ impl HostConfig {
         ] {
             for (name, at) in entries.iter().map(|entry| super::EtcdConfig::split(entry)) {
                 address(checks, field, at, port_min);
-                if let Err(error) = placement::Keyspace::check_name(name) {
+                if let Err(error) = placement::Keyspace::check_name(name)
+                    && name != super::EtcdConfig::SHARED
+                {
                     require(checks, field, false, || format!("names {name:?}, but {error}"));
                 }
             }

@@ -5,8 +5,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::Connector;
-use hyper_util::rt::TokioIo;
-use tonic::transport::{Channel, Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint};
 
 use crate::control::control_client::ControlClient;
 
@@ -89,6 +88,10 @@ impl Channels {
             .remove(address);
     }
 
+    pub(crate) fn forget_all(&self) {
+        self.open.lock().expect("no panic under this lock").clear();
+    }
+
     /// A channel that is not shared or kept.
     pub(super) fn connect(&self, address: &str) -> Result<Channel, ControlError> {
         let endpoint = Endpoint::try_from(format!("http://{address}"))
@@ -100,12 +103,6 @@ impl Channels {
             .http2_keep_alive_interval(Duration::from_secs(2))
             .keep_alive_timeout(Duration::from_secs(2))
             .keep_alive_while_idle(false);
-        let connector = self.connector.clone();
-        let connect = tower::service_fn(move |uri: Uri| {
-            let address = uri.authority().map(ToString::to_string).unwrap_or_default();
-            let connecting = connector.connect(&address);
-            async move { connecting.await.map(TokioIo::new) }
-        });
-        Ok(endpoint.connect_with_connector_lazy(connect))
+        Ok(client::grpc::lazy_channel(&endpoint, self.connector.clone()))
     }
 }

@@ -6,6 +6,8 @@
 //! orders               the highest controller term obeyed, and the replicas destroyed or fenced here
 //! peers                the newest shard map seen: how to find the others after a restart
 //! lease                raft.election_max_ms of the last run, if it was ever changed
+//! auth                 users, roles and the security mode, once there are any
+//! audit/               who changed what, logins and refusals
 //! log/                 the Raft log of all groups
 //! replicas/s7-r21      the state of replica 21 of shard 7; s0-* is the placement group's
 //! access/              which keys were accessed lately, by whom and from where
@@ -21,6 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use placement::auth::{Auth, Mode};
 use placement::{ReplicaId, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -285,6 +288,27 @@ impl DataFolder {
     /// Remembers a map.
     pub fn write_peers(&self, map: &Vec<u8>) -> Result<(), FolderError> {
         self.write("peers", map)
+    }
+
+    /// The rights to start with. Until it has a cluster, a host with certificates requires TLS.
+    pub(super) fn auth(&self, identity: &Identity, has_certificates: bool) -> Result<Auth, FolderError> {
+        let stored: Auth = self.read("auth")?.unwrap_or_default();
+        let fresh = Auth {
+            mode: if has_certificates {
+                Mode::Require
+            } else {
+                Mode::Off
+            },
+            ..Auth::default()
+        };
+        match identity.cluster_id.is_some() || stored == fresh {
+            true => Ok(stored),
+            false => self.write_auth(&fresh).map(|()| fresh),
+        }
+    }
+
+    pub(crate) fn write_auth(&self, auth: &Auth) -> Result<(), FolderError> {
+        self.write("auth", auth)
     }
 
     /// The leader lease that this host's voters promised during the last run, unless it was the default.

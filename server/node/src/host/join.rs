@@ -109,6 +109,11 @@ impl Host {
         if let Some(cluster) = self.cluster_id() {
             return Err(InitError::AlreadyMember(cluster));
         }
+        if self.security().certificates.is_some() && self.supported_version() < ClusterVersion::SECURITY {
+            return Err(InitError::Invalid(
+                "a secure cluster needs version 5; remove cluster_version_max".to_owned(),
+            ));
+        }
         let random = &self.shared.env.raft.context;
         let cluster_id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
         let command = self.first_entry(self.bootstrap_command(&cluster_id, request)?);
@@ -284,6 +289,9 @@ impl Host {
             .await
             .map_err(|status| NotJoined::of(&status))?
             .into_inner();
+        self.adopt_auth(seed, reply.cluster_id.clone())
+            .await
+            .map_err(|status| NotJoined::of(&status))?;
         self.learn_peers(&reply.peers);
         Ok(Identity {
             format: format_for(ClusterVersion(reply.cluster_version)).max(FORMAT),
@@ -320,6 +328,12 @@ impl Host {
         let reply = kv
             .shard_map(client::proto::ShardMapRequest { known_version: 0 })
             .await
+            .inspect_err(|status| {
+                if status.code() == tonic::Code::Unauthenticated {
+                    self.security()
+                        .warn(format_args!("{seed} refuses this host: {}", status.message()));
+                }
+            })
             .ok()?;
         Some(reply.into_inner().cluster_id).filter(|id| !id.is_empty())
     }

@@ -15,6 +15,7 @@ mod join;
 mod lacking_windows;
 mod lease_ages;
 mod leases;
+mod listen;
 mod maintenance;
 mod map;
 mod memory_guard;

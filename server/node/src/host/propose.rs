@@ -31,6 +31,13 @@ impl Host {
     /// A command may be proposed more than once when an answer is lost on the way: every command is made so that a
     /// second application is refused or changes nothing. A refusal that may be due to the first is told as unknown.
     pub async fn propose(&self, command: &Command) -> Result<Response, ProposeFailure> {
+        match crate::security::Actor::current() {
+            Some(actor) => Box::pin(self.propose_for(actor, command)).await,
+            None => self.propose_to_leader(command).await,
+        }
+    }
+
+    pub(crate) async fn propose_to_leader(&self, command: &Command) -> Result<Response, ProposeFailure> {
         let encoded = placement::encode(command).map_err(|e| ProposeFailure::NoLeader(e.to_string()))?;
         let started = tokio::time::Instant::now();
         let mut last = "no placement host is known".to_owned();

@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
-use futures_util::TryFutureExt;
+use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use placement::auth::Mode;
 use storage::log::{LogFault, LogHub, LogOptions, OpenLogError};
 use storage::seeded_bug;
 use storage::shard::RowCache;
@@ -16,7 +17,6 @@ use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
-use wire::{CLIENT_STREAM, KEYSPACE_STREAM, PEER_STREAM};
 
 use super::channels::Channels;
 use super::folder::{DataFolder, FORMAT, FolderError, Identity};
@@ -31,7 +31,8 @@ use super::windows::KeptWindows;
 use crate::config::HostConfig;
 use crate::keyspace::FrontEnd;
 use crate::monitor::{MeasuredDisk, Metrics};
-use crate::net::{AcceptOptions, Listener, Rank, incoming, without_marked};
+use crate::net::{AcceptOptions, Listener, incoming};
+use crate::security::{Certificates, Security};
 use crate::service::KvService;
 use crate::{controller, service};
 
@@ -62,6 +63,12 @@ pub enum RunError {
     /// The interrupted creation of a cluster.
     #[error(transparent)]
     Init(#[from] InitError),
+    /// A certificate or key.
+    #[error(transparent)]
+    Certificate(#[from] godwit_tls::Error),
+    /// A member of a cluster that uses TLS was started without certificates.
+    #[error("this host's cluster uses TLS (security mode {}); start it with --certs-dir", .0.name())]
+    NoCertificates(Mode),
     /// The listener.
     #[error("serving: {0}")]
     Serve(#[from] tonic::transport::Error),
@@ -140,6 +147,7 @@ fn open(
     address: String,
     mut env: HostEnv,
 ) -> Result<(Host, oneshot::Receiver<Result<(), LogFault>>), RunError> {
+    let certificates = Certificates::open(&config.security, &address)?;
     let metrics = Metrics::new();
     let log = DataFolder::log_in(&config.data_dir);
     let measured = MeasuredDisk::new(env.disk, log, env.raft.context.clone(), &metrics);
@@ -151,6 +159,15 @@ fn open(
     };
     folder.check_log(&identity)?;
     let identity = folder.upgrade(identity)?;
+    let auth = folder.auth(&identity, certificates.is_some())?;
+    if auth.mode > Mode::Off && certificates.is_none() {
+        return Err(RunError::NoCertificates(auth.mode));
+    }
+    let (security, transport) = (
+        Security::new(config.security.clone(), certificates, auth),
+        env.connector.clone(),
+    );
+    security.wrap_connectors(&mut env);
     let map = folder
         .peers()?
         .and_then(|encoded| ShardMap::decode(&encoded))
@@ -171,6 +188,8 @@ fn open(
     env.raft.executor.write_log(writer, ended);
     let shared = Shared {
         address,
+        security,
+        transport,
         channels: Channels::new(env.connector.clone()),
         orders: Mutex::new(folder.orders()?),
         folder,
@@ -252,29 +271,28 @@ fn serve<L: Listener>(
     let listener = host.connections().apply(listener);
     let kv = KvService::new(host.clone());
     let router = service::router(Server::builder(), host, kv.clone(), routes);
-    let accepting = host.clone();
-    let connections = without_marked(
-        incoming(listener, options),
-        &[PEER_STREAM, CLIENT_STREAM, KEYSPACE_STREAM],
-        options.connections_max,
-        move |mark, stream| match mark {
-            PEER_STREAM => {
-                accepting.connections().raise(stream.connect_info(), Rank::Peer);
-                let raft = accepting.shared.raft.clone();
-                accepting.spawn(async move { raft::serve_peer(&raft, stream).await });
-            }
-            KEYSPACE_STREAM => {
-                accepting.connections().raise(stream.connect_info(), Rank::Peer);
-                accept(Box::new(stream));
-            }
-            _ => accepting.spawn(service::serve_client(kv.clone(), stream.connect_info(), stream)),
-        },
-    );
+    let (http, mut opened) = tokio::sync::mpsc::channel(1);
+    let dispatcher = Arc::new(super::listen::Dispatcher {
+        host: host.clone(),
+        kv,
+        keyspaces: accept,
+        http,
+    });
+    let accepting = incoming(listener, options).try_for_each(move |stream| {
+        let remote = stream.connect_info();
+        dispatcher.take(Box::new(stream), remote);
+        std::future::ready(Ok(()))
+    });
+    let connections = stream::poll_fn(move |context| opened.poll_recv(context)).map(std::io::Result::Ok);
+    if host.security().certificates.is_some() {
+        host.spawn(host.clone().watch_certificates());
+    }
     let stop = host.stop().clone().cancelled_owned();
     // Streams of clients never end by themselves: the server is stopped with the host, not drained.
     host.shared.env.raft.spawn(async move {
         tokio::select! {
             served = router.serve_with_incoming(connections) => served,
+            _ = accepting => Ok(()),
             () = stop => Ok(()),
         }
     })
@@ -319,6 +337,7 @@ async fn live(host: &Host, past: Past) -> Result<(), RunError> {
     host.shared.is_member.store(true, Ordering::Release);
     tracing::info!(host = %host.id(), cluster = host.cluster_id(), "member of a cluster");
     host.spawn(host.clone().follow_map());
+    host.spawn(host.clone().follow_auth());
     host.spawn(host.clone().make_successors());
     host.spawn(host.clone().keep_frozen());
     host.spawn(host.clone().keep_checkpoints());

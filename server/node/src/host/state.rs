@@ -72,6 +72,9 @@ pub(crate) struct Shared {
     pub(crate) config: HostConfig,
     pub(crate) address: String,
     pub(crate) env: HostEnv,
+    pub(crate) security: Arc<crate::security::Security>,
+    /// The connector below TLS.
+    pub(crate) transport: Arc<dyn Connector>,
     pub(crate) folder: DataFolder,
     pub(crate) identity: watch::Sender<Identity>,
     pub(crate) orders: Mutex<Orders>,

@@ -3,6 +3,7 @@
 //! The format follows the announced cluster version, not the build. So a host can return to the previous build
 //! until the whole cluster has moved on, and that build refuses the directory afterwards.
 
+use placement::auth::{AuthChange, Mode};
 use placement::{Bootstrap, ClusterVersion, Command, Versions};
 use tonic::{Request, Status};
 
@@ -82,13 +83,20 @@ impl Host {
             announced: version,
             active: version,
         };
-        Command::Batch(vec![
+        let mut commands = vec![
             Command::Bootstrap(bootstrap),
             Command::RaiseVersion {
                 to,
                 polled_index: u64::MAX,
                 now_ms,
             },
-        ])
+        ];
+        if self.security().mode() == Mode::Require {
+            commands.push(self.auth_command(AuthChange::SetMode {
+                from: Mode::Off,
+                to: Mode::Require,
+            }));
+        }
+        Command::Batch(commands)
     }
 }

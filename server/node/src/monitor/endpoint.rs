@@ -15,6 +15,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
+use placement::auth::ClusterRole;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::health::{Check, checks};
 use super::metrics;
 use crate::host::Host;
+use crate::security::Port;
 
 /// How long a request may take to be read.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -47,7 +49,7 @@ pub(crate) async fn serve(host: Host, listener: TcpListener) {
     let mut open: VecDeque<CancellationToken> = VecDeque::new();
     loop {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, remote)) => {
                 open.retain(|closed| !closed.is_cancelled());
                 if open.len() >= most.saturating_add(WAITING_MAX)
                     && let Some(oldest) = open.pop_front()
@@ -56,7 +58,7 @@ pub(crate) async fn serve(host: Host, listener: TcpListener) {
                 }
                 let (closed, answering) = (
                     CancellationToken::new(),
-                    answer_one(host.clone(), stream, room.clone()),
+                    answer_one(host.clone(), stream, remote, room.clone()),
                 );
                 open.push_back(closed.clone());
                 host.spawn(async move {
@@ -74,10 +76,20 @@ pub(crate) async fn serve(host: Host, listener: TcpListener) {
     }
 }
 
-async fn answer_one(host: Host, stream: TcpStream, room: Arc<Semaphore>) {
+async fn answer_one(host: Host, stream: TcpStream, remote: std::net::SocketAddr, room: Arc<Semaphore>) {
+    let opening = tokio::time::timeout(HEADER_TIMEOUT, host.accept(Box::new(stream), remote, Port::Web));
+    let Ok(Ok(stream)) = opening.await else { return };
+    let caller = stream.connection();
     let service = service_fn(move |request: Request<Incoming>| {
-        let (host, room) = (host.clone(), room.clone());
+        let (host, room, caller) = (host.clone(), room.clone(), caller.clone());
         async move {
+            let path = request.uri().path();
+            let role = (!["/healthz", "/readyz"].contains(&path)).then_some(ClusterRole::Monitor);
+            if !host.config().security.open_metrics
+                && let Err(denied) = host.admit_http(&caller, request.headers(), path, role).await
+            {
+                return Ok(plain(denied.http_status(), format!("{denied}\n")));
+            }
             let _permit = room.acquire().await;
             Ok::<_, Infallible>(answer(&host, &request).await)
         }

@@ -9,7 +9,7 @@ use prometheus::{
 use super::disk::DiskMetrics;
 use super::families::Families;
 use super::requests::RequestMetrics;
-use super::{health, placement, raft, resources, shards, storage};
+use super::{health, placement, raft, resources, security, shards, storage};
 use crate::host::Host;
 
 /// From a read in memory to a write that waited for an election, in seconds.
@@ -64,6 +64,7 @@ pub(crate) fn text(host: &Host) -> prometheus::Result<Vec<u8>> {
     let mut families = Families::default();
     health::collect(host, &mut families);
     resources::collect(host, &mut families);
+    security::collect(host, &mut families);
     raft::collect(host, &mut families);
     storage::collect(host, &mut families);
     shards::collect(host, &mut families);

@@ -15,6 +15,7 @@ mod placement;
 mod raft;
 mod requests;
 mod resources;
+mod security;
 mod shards;
 mod storage;
 mod trust;

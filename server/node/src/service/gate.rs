@@ -13,13 +13,14 @@ use crate::host::Host;
 use crate::net::{Rank, TooManyConnections};
 
 /// Path prefixes that are served beyond the connection limit.
-const EXEMPT: [(&str, Rank); 10] = [
+const EXEMPT: [(&str, Rank); 11] = [
     ("/godwit.peer.", Rank::Peer),
     ("/godwit.control.", Rank::Peer),
     ("/godwit.v1.Admin/", Rank::Operator),
     ("/godwit.v1.PlacementAdmin/", Rank::Operator),
     ("/godwit.v1.Overview/", Rank::Operator),
     ("/godwit.v1.Inspect/", Rank::Operator),
+    ("/godwit.v1.Security/", Rank::Operator),
     ("/godwit.keyspace.", Rank::Operator),
     ("/grpc.health.", Rank::Operator),
     ("/grpc.reflection.", Rank::Client),

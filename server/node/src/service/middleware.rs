@@ -4,6 +4,7 @@
 //! confines HTTP/1 to the JSON gateway: tonic ignores the content type, so a web page could otherwise make a
 //! browser call any gRPC method.
 
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use client::BoxFuture;
@@ -12,6 +13,8 @@ use http::{Request, Response, StatusCode, Version};
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
+
+use crate::security::{Connection, Denied};
 
 const GATEWAY_PREFIX: &str = "/v1/";
 
@@ -45,6 +48,16 @@ where
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let is_gateway = request.uri().path().starts_with(GATEWAY_PREFIX);
         if request.version() != Version::HTTP_2 && !is_gateway {
+            if let Some(connection) = request.extensions().get::<Arc<Connection>>()
+                && connection.is_forbidden_plaintext()
+            {
+                return Box::pin(async {
+                    Ok(text_response(
+                        StatusCode::BAD_REQUEST,
+                        format!("{}\n", Denied::Plaintext),
+                    ))
+                });
+            }
             let text = format!("This port serves gRPC over HTTP/2, and JSON under {GATEWAY_PREFIX}\n");
             return Box::pin(async { Ok(text_response(StatusCode::NOT_FOUND, text)) });
         }

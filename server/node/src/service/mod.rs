@@ -8,6 +8,7 @@ mod inspect;
 mod load;
 mod middleware;
 mod reshape;
+mod security;
 mod usage;
 
 pub(crate) use data::exchange::serve as serve_client;
@@ -25,6 +26,7 @@ use tonic::transport::server::Router;
 use tower::layer::util::{Identity, Stack};
 
 use crate::host::Host;
+use crate::security::{AuthLayer, sync_server};
 
 /// HTTP/2 windows of a connection: enough for large batches to flow without waiting.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -46,13 +48,10 @@ async fn carry_out<T: Send + 'static>(
     done.map_err(|e| Status::internal(e.to_string()))
 }
 
+type Layers = Stack<GateLayer, Stack<AuthLayer, Stack<MiddlewareLayer, Identity>>>;
+
 /// All services of a host.
-pub(crate) fn router(
-    server: Server,
-    host: &Host,
-    kv: KvService,
-    extra: Routes,
-) -> Router<Stack<GateLayer, Stack<MiddlewareLayer, Identity>>> {
+pub(crate) fn router(server: Server, host: &Host, kv: KvService, extra: Routes) -> Router<Layers> {
     server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -62,6 +61,7 @@ pub(crate) fn router(
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
         .accept_http1(true)
         .layer(MiddlewareLayer)
+        .layer(AuthLayer(host.clone()))
         .layer(GateLayer(host.clone()))
         .add_routes(extra)
         .add_service(PeerService::server(host.shared.raft.clone()))
@@ -69,6 +69,8 @@ pub(crate) fn router(
         .add_service(inspect::server(host.clone()))
         .add_service(admin::overview::server(host.clone()))
         .add_service(admin::rules::server(host.clone()))
+        .add_service(security::server(host.clone()))
+        .add_service(sync_server(host.clone()))
         .add_service(kv.server())
         .add_service(data::watch::WatchService::server(host.clone()))
         .add_service(admin::rpc::AdminService::server(host.clone()))

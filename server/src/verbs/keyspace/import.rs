@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
+use client::tls::{Files, KeyPairFiles, TlsConnector};
 use godwit_etcd::admin::Admin;
 use godwit_etcd::copy::{Existing, Export, Loader, Summary, snapshot, summarize};
 use godwit_etcd::{Client, Endpoint, Status, pb};
@@ -106,13 +107,33 @@ async fn from_etcd(admin: &Admin, args: &KeyspaceImportArgs) -> Result<(Copied, 
     ))
 }
 
+fn source(args: &KeyspaceImportArgs, address: &str) -> Result<Client, Box<dyn std::error::Error>> {
+    let secure = address.strip_prefix("https://");
+    match args.cacert.clone() {
+        None if secure.is_some() => Err("TLS needs --cacert".into()),
+        None => Ok(Client::new(address)?),
+        Some(ca) => {
+            let own = args
+                .cert
+                .clone()
+                .zip(args.key.clone())
+                .map(|(certificate, key)| KeyPairFiles { certificate, key });
+            let tls = TlsConnector::new(Files { ca, own })?.for_grpc();
+            Ok(Client::with_connector(
+                secure.unwrap_or(address),
+                std::sync::Arc::new(tls),
+            )?)
+        }
+    }
+}
+
 async fn connect_to_etcd(args: &KeyspaceImportArgs) -> Result<Client, Status> {
     let timed_out = || Status::unavailable(format!("no answer within {CONNECT_TIMEOUT:?}"));
     let mut last = timed_out();
     for address in &args.from {
         let connecting = async {
             let mut etcd =
-                Client::new(address).map_err(|error| Status::invalid_argument(error.to_string()))?;
+                source(args, address).map_err(|error| Status::invalid_argument(error.to_string()))?;
             if let Some(user) = &args.user {
                 let (name, password) = user.split_once(':').unwrap_or((user, ""));
                 etcd.log_in(name, password).await?;

@@ -29,10 +29,22 @@ pub async fn keyspace(
 }
 
 pub(in crate::verbs) async fn connect(hosts: &ConnectArgs) -> Result<Admin, KeyspaceError> {
-    let connected = Admin::connect(&hosts.connect).await;
-    connected.map_err(|status| KeyspaceError::Unreachable {
-        addresses: hosts.connect.join(", "),
-        status,
+    let connected = Admin::connect_with(
+        &hosts.connect,
+        crate::verbs::security::client_config(&hosts.connect).connector,
+    )
+    .await;
+    connected.map_err(|status| {
+        match status
+            .metadata()
+            .contains_key(client::AdminClient::DENIED_METADATA)
+        {
+            true => status.into(),
+            false => KeyspaceError::Unreachable {
+                addresses: hosts.connect.join(", "),
+                status,
+            },
+        }
     })
 }
 

@@ -97,7 +97,7 @@ async fn json_is_transcoded_as_by_etcd() {
             "/0/code",
             json!(3),
         ),
-        ("POST /v3/auth/enable", "{}", 501, "/0/code", json!(12)),
+        ("POST /v3/cluster/member/add", "{}", 501, "/0/code", json!(12)),
         ("GET /v3/kv/put", "", 405, "", json!([])),
         ("GET /v2/keys", "", 404, "", json!([])),
     ] {

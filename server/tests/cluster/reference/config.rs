@@ -84,6 +84,9 @@ const COMMON: &[&str] = &[
     "monitoring.listen",
     "etcd.listen",
     "etcd.advertise",
+    "security.certs_dir",
+    "security.insecure",
+    "security.open_metrics",
 ];
 
 struct Setting {

@@ -5,12 +5,13 @@
 
 use bytes::Bytes;
 use godwit_etcdpb::command::Write;
+use godwit_etcdpb::request_op::Request;
 use godwit_etcdpb::{Command, Entry, KeyValue, LeaseGrantRequest, Load, RequestOp};
 use prost::Message;
 
 use super::plan::{Plan, plan};
 use super::select::{Budget, Selected, select_range};
-use super::{Error, Interval, Selection, validate};
+use super::{Error, Interval, Selection, leaves, validate};
 use crate::shard::machine::{State, apply_batch};
 use crate::shard::mvcc::fresh::FreshRow;
 use crate::shard::mvcc::index::Head;
@@ -52,6 +53,19 @@ pub enum Effect {
 /// A log payload of encoded [`Command`]s. `stamped_ms` is the leader's time.
 pub fn encode_entry(stamped_ms: u64, commands: Vec<Bytes>) -> Bytes {
     seal(Kind::Keyspace, b"", &Entry { stamped_ms, commands })
+}
+
+/// The existing leases that a write may renew, revoke or attach a key to.
+pub fn leases_of(write: &Write) -> Vec<i64> {
+    match write {
+        Write::Op(op) => Vec::from_iter(leaves(op).filter_map(|leaf| match leaf {
+            Request::RequestPut(put) if put.lease != 0 => Some(put.lease),
+            _ => None,
+        })),
+        Write::Renew(renew) => vec![renew.id],
+        Write::Revoke(revoke) => vec![revoke.id],
+        Write::Compact(_) | Write::Grant(_) | Write::Load(_) => Vec::new(),
+    }
 }
 
 /// Whether a log payload came from [`encode_entry`].
@@ -101,8 +115,21 @@ impl ShardStore {
     }
 
     fn apply_command(&self, command: Bytes, budget: Budget) -> Result<Effect, Error> {
-        let write = Command::decode(command).ok().and_then(|command| command.write);
-        match write.ok_or(Error::Malformed)? {
+        let Command { write, unwritable } = Command::decode(command).map_err(|_| Error::Malformed)?;
+        let write = write.ok_or(Error::Malformed)?;
+        let is_foreign = |id: i64| {
+            let inner = self.shared.read();
+            unwritable.iter().any(|keys| {
+                inner
+                    .state
+                    .leases
+                    .holds_any(id.cast_unsigned(), &keys.start, &keys.end)
+            })
+        };
+        if !unwritable.is_empty() && leases_of(&write).into_iter().any(is_foreign) {
+            return Err(Error::PermissionDenied);
+        }
+        match write {
             Write::Op(op) => self.execute(&op, budget).map(Effect::Executed),
             Write::Compact(compact) => self.shared.write().state.compact(compact.revision),
             Write::Grant(grant) => self.shared.write().state.grant(grant),

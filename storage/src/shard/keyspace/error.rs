@@ -28,6 +28,8 @@ pub enum Error {
     LeaseNotFound,
     #[error("etcdserver: lease already exists")]
     LeaseExists,
+    #[error("etcdserver: permission denied")]
+    PermissionDenied,
     #[error("godwit: transactions can be nested at most {0} deep")]
     TooDeep(usize),
     #[error("godwit: a keyspace can have at most {0} leases")]

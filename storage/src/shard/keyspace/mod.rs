@@ -17,7 +17,7 @@ mod respond;
 mod select;
 mod validate;
 
-pub use apply::{Applied, Effect, LEASE_TTL_MAX, encode_entry, is_entry};
+pub use apply::{Applied, Effect, LEASE_TTL_MAX, encode_entry, is_entry, leases_of};
 pub use error::Error;
 pub use history::{EventPage, Previous, Revisions};
 pub use interval::Interval;

@@ -134,6 +134,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
             sequence: if opens { sequence / 6 } else { sequence },
             low_water,
             request_id: Default::default(),
+            unwritable: Vec::new(),
             r#gen: range_version,
             operation: Some(operation),
         }

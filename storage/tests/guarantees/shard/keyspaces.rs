@@ -103,7 +103,11 @@ fn command(rng: &mut ChaCha8Rng, index: u64, revision: u64) -> Bytes {
         4 => Write::Revoke(pb::LeaseRevokeRequest { id: 1 }),
         _ => Write::Op(op(rng)),
     };
-    let mut encoded = pb::Command { write: Some(write) }.encode_to_vec();
+    let mut encoded = pb::Command {
+        write: Some(write),
+        unwritable: Vec::new(),
+    }
+    .encode_to_vec();
     if index >= 4 && rng.random_ratio(1, 10) {
         let at = rng.random_range(0..encoded.len());
         encoded[at] = rng.random();

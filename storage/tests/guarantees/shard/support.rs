@@ -74,6 +74,7 @@ pub(crate) fn mutation(session: u64, sequence: u64, operation: Operation) -> Mut
         sequence,
         low_water: 0,
         request_id: Default::default(),
+        unwritable: Vec::new(),
         r#gen: 3,
         operation: Some(operation),
     }
@@ -222,6 +223,7 @@ fn describe_refusal(refusal: Refusal) -> &'static str {
         Refusal::FutureRevision => "the revision is yet to come",
         Refusal::RequestIdReused => "the request id is reused",
         Refusal::TooManyRequestIds => "too many request ids",
+        Refusal::Forbidden => "forbidden",
         Refusal::NoLease => "no such lease",
         Refusal::TooManyLeases => "too many leases",
         Refusal::Invalid => "makes no sense",

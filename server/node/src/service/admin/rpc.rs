@@ -747,6 +747,7 @@ pub(super) fn passed_on<T>(request: Request<T>) -> Request<T> {
     passed
         .metadata_mut()
         .insert(FORWARDED, MetadataValue::from(times));
+    crate::security::pass_actor_on(passed.metadata_mut());
     passed
 }
 

@@ -18,6 +18,7 @@ use super::kv::KvService;
 use super::replies::{Answers, Replies};
 use super::spread::{Caller, spread};
 use crate::host::Host;
+use crate::security::{Actor, Denied};
 
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often each side says something, unless the client says how often.
@@ -33,12 +34,17 @@ const ACTIVE: Duration = Duration::from_secs(30);
 const ANNOUNCE_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves a client's stream, of which the first byte ([`wire::CLIENT_STREAM`]) was read, until it or the host ends.
-pub(crate) async fn serve(kv: KvService, remote: SocketAddr, stream: impl AsyncRead + AsyncWrite) {
+pub(crate) async fn serve(
+    kv: KvService,
+    remote: SocketAddr,
+    actor: Result<Actor, Denied>,
+    stream: impl AsyncRead + AsyncWrite,
+) {
     let (source, sink) = split(stream);
     let reader = Reader::new(source, kv.frame_bytes_max());
     let stop = kv.host.stop().clone();
     tokio::select! {
-        ended = exchange(kv, remote, reader, Writer::new(sink, usize::MAX)) => {
+        ended = exchange(kv, remote, actor, reader, Writer::new(sink, usize::MAX)) => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "a client's stream broke");
             }
@@ -50,6 +56,7 @@ pub(crate) async fn serve(kv: KvService, remote: SocketAddr, stream: impl AsyncR
 async fn exchange(
     kv: KvService,
     remote: SocketAddr,
+    actor: Result<Actor, Denied>,
     mut reader: Reader<impl AsyncRead + Unpin>,
     mut writer: Writer<impl AsyncWrite + Unpin>,
 ) -> io::Result<()> {
@@ -60,7 +67,9 @@ async fn exchange(
     let hello = first.hello.unwrap_or_default();
     let every = sign_of_life(&hello);
     let admitted = match kv.host.connections().admit_client(remote) {
-        Ok(()) => kv.admit(hello),
+        Ok(()) => actor
+            .map_err(tonic::Status::from)
+            .and_then(|actor| kv.admit(hello, actor)),
         Err(full) => Err(tonic::Status::resource_exhausted(full.to_string())),
     };
     let refused = admitted.as_ref().err().map(|status| status.message().to_owned());
@@ -154,7 +163,11 @@ impl Incoming {
         while let Some(frame) = reader.next::<ClientFrame>().await? {
             self.replies.unread().room().await;
             if let Some(hello) = frame.hello {
-                self.caller = Arc::new(self.kv.admit(hello).map_err(io::Error::other)?);
+                self.caller = Arc::new(
+                    self.kv
+                        .admit(hello, self.caller.actor.clone())
+                        .map_err(io::Error::other)?,
+                );
             }
             match frame.requests.is_empty() {
                 true => self.replies.sign_of_life(),

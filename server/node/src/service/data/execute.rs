@@ -15,6 +15,7 @@ use raft::{Position, ProposeError, ReadError, Response};
 use storage::seeded_bug;
 use storage::shard::{Outcome, encode_batch};
 
+use super::authorize::Guard;
 use super::fresh::Freshness;
 use super::lane::{Lane, Turn};
 use super::record::{record, record_mutation};
@@ -362,7 +363,9 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
         },
         Some(Op::Scan(scan)) => serve_scan(host, local, caller, request, scan),
         Some(Op::History(history)) => serve_history(host, local, caller, request, history),
-        Some(Op::LeaseStatus(asked)) => serve_lease(host, local, request, asked),
+        Some(Op::LeaseStatus(asked)) => {
+            Guard::new(host, &caller.actor).screen(serve_lease(host, local, request, asked))
+        }
         _ => reply::error(request.id, Code::Unimplemented, "not a read"),
     }
 }

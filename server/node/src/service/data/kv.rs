@@ -9,6 +9,7 @@ use super::reply;
 use super::spread::{Caller, InFlight, deadline_of};
 use super::unary;
 use crate::host::Host;
+use crate::security::Actor;
 
 /// Serves keys and values.
 #[derive(Clone)]
@@ -38,13 +39,14 @@ impl KvService {
     }
 
     /// Who calls, if this is the cluster that is meant.
-    pub(in crate::service) fn admit(&self, hello: Hello) -> Result<Caller, Status> {
+    pub(in crate::service) fn admit(&self, hello: Hello, actor: Actor) -> Result<Caller, Status> {
         check_cluster(&self.host, &hello)?;
         let origin = match hello.origin.is_empty() {
             true => self.host.config().zone.clone(),
             false => hello.origin,
         };
         Ok(Caller {
+            actor,
             origin_id: self.host.profiler().map(|profiler| profiler.origin(&origin)),
             origin,
             user: hello.user_id,
@@ -69,12 +71,13 @@ impl Kv for KvService {
     async fn call(&self, request: Request<UnaryRequest>) -> Result<Response<Reply>, Status> {
         let timeout = request.metadata().get(TIMEOUT_HEADER);
         let timeout = timeout.and_then(|value| parse_timeout(value.as_bytes()));
+        let actor = Actor::of(request.extensions());
         let request = request.into_inner();
         let hello = request.hello.unwrap_or_default();
         let Some(mut request) = request.request else {
             return Ok(Response::new(reply::error(0, Code::Invalid, "no request")));
         };
-        let caller = match self.admit(hello) {
+        let caller = match self.admit(hello, actor) {
             Err(refused) if refused.code() == tonic::Code::PermissionDenied => {
                 let reply = reply::error(request.id, Code::WrongCluster, refused.message());
                 return Ok(Response::new(reply));

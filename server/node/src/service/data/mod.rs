@@ -1,5 +1,6 @@
 //! The data path: client streams, unary calls and watches, batched and executed per shard.
 
+mod authorize;
 pub(super) mod exchange;
 pub(super) mod execute;
 pub(super) mod fresh;
@@ -15,3 +16,4 @@ pub(super) mod spread;
 pub(super) mod unary;
 pub(super) mod watch;
 mod watch_frames;
+mod watch_rights;

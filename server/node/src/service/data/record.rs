@@ -4,11 +4,12 @@ use bytes::Bytes;
 use client::proto::request::Op;
 use client::proto::{ReadMode, Request};
 use prost::Message;
-use storage::shard::{Outcome, OutcomeKind};
+use storage::shard::{Outcome, OutcomeKind, Refusal};
 
 use super::spread::Caller;
 use crate::host::{AccessOf, Host, LocalShard};
 use crate::profiler;
+use crate::security::{Denied, Verb};
 
 /// Counts what a mutation touched.
 pub(in crate::service) fn record_mutation(
@@ -19,6 +20,10 @@ pub(in crate::service) fn record_mutation(
     outcome: &Outcome,
 ) {
     use client::proto::mutation::Op as Change;
+    if outcome.kind == OutcomeKind::Refused(Refusal::Forbidden) {
+        host.security()
+            .refuse(&caller.actor, "write", Denied::Lease(Verb::Write));
+    }
     let Some(Op::Mutation(encoded)) = &request.op else {
         return;
     };

@@ -7,6 +7,8 @@ use client::proto::{
 use placement::HostId;
 use storage::shard::{Acted, History, Outcome, OutcomeKind, ReadError, Refusal, ScanPage};
 
+use crate::security::{Denied, Verb};
+
 pub(crate) fn error(id: u64, code: Code, message: impl Into<String>) -> Reply {
     failure(id, problem(code, message))
 }
@@ -43,7 +45,7 @@ pub(crate) fn led_elsewhere(home: Option<HostAddress>) -> Error {
     }
 }
 
-fn failure(id: u64, error: Error) -> Reply {
+pub(super) fn failure(id: u64, error: Error) -> Reply {
     Reply {
         id,
         revision: 0,
@@ -188,6 +190,9 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
             );
         }
         Refusal::NoLease => (Code::NoLease, "the shard has no such lease, or it has ended"),
+        Refusal::Forbidden => {
+            return error(id, Code::PermissionDenied, Denied::Lease(Verb::Write).to_string());
+        }
         Refusal::TooManyLeases => (Code::Overloaded, "the shard has as many leases as it may"),
         Refusal::Invalid => (Code::Invalid, "the mutation has a missing or invalid field"),
     };

@@ -40,9 +40,11 @@ impl InFlight {
     }
 }
 
-/// Who sends a request, as far as statistics are concerned.
+/// Who sends a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Caller {
+    /// Whose rights count. The other fields are statistics.
+    pub(crate) actor: crate::security::Actor,
     /// The zone nearest to the client.
     pub(crate) origin: String,
     /// Its number, if this host counts already.
@@ -155,8 +157,9 @@ pub(crate) fn spread(
     let measured = &host.metrics().requests;
     let mut by_shard: BTreeMap<u64, (u64, Vec<Request>)> = BTreeMap::new();
     let mut refused = Vec::new();
-    for request in requests {
-        if let Some(refusal) = refusal(host, &request) {
+    let guard = super::authorize::Guard::new(host, &caller.actor);
+    for mut request in requests {
+        if let Some(refusal) = refusal(host, &request).or_else(|| guard.refusal(&mut request)) {
             measured.note(&request, &refusal, received.elapsed());
             refused.push(refusal);
             continue;
@@ -233,6 +236,7 @@ mod tests {
             ..Request::default()
         };
         let caller = Caller {
+            actor: Default::default(),
             origin: String::new(),
             origin_id: None,
             user: String::new(),

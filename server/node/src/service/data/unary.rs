@@ -8,6 +8,7 @@ use client::proto::{Code, Reply, Request, UnaryRequest};
 use placement::ShardId;
 use prost::Message;
 
+use super::authorize::Guard;
 use super::execute::submit;
 use super::replies::Replies;
 use super::reply;
@@ -83,7 +84,12 @@ fn forward_to(reply: &Reply) -> Option<String> {
 }
 
 /// Asks the shard's home, once: the request now names its shard, so it is not passed on again.
-async fn forward(host: &Host, caller: &Caller, request: Request, address: &str) -> Option<Reply> {
+async fn forward(host: &Host, caller: &Caller, mut request: Request, address: &str) -> Option<Reply> {
+    // The home trusts this host, so the caller's rights are applied here.
+    let guard = Guard::new(host, &caller.actor);
+    if let Some(refusal) = guard.refusal(&mut request) {
+        return Some(refusal);
+    }
     let hello = client::proto::Hello {
         cluster_id: host.cluster_id().unwrap_or_default(),
         user_id: caller.user.clone(),
@@ -101,7 +107,7 @@ async fn forward(host: &Host, caller: &Caller, request: Request, address: &str) 
         request: Some(request),
     });
     match tokio::time::timeout(timeout, call).await {
-        Ok(Ok(reply)) => Some(reply.into_inner()),
+        Ok(Ok(reply)) => Some(guard.screen(reply.into_inner())),
         _ if is_read => Some(reply::error(
             id,
             Code::Unavailable,

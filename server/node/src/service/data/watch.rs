@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::proto::watch_call::Call;
@@ -13,7 +14,9 @@ use tonic::{Request, Response, Status, Streaming};
 use super::kv::check_cluster;
 use super::reply::problem;
 use super::watch_frames::split;
+use super::watch_rights::WatchRights;
 use crate::host::Host;
+use crate::security::Actor;
 use crate::watch::{NotStarted, Outbox, Started, replies, start};
 
 /// Tells clients what changes.
@@ -36,6 +39,7 @@ impl Watch for WatchService {
         &self,
         request: Request<Streaming<WatchFrame>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        let rights = WatchRights::new(self.host.clone(), Actor::of(request.extensions()));
         let mut frames = request.into_inner();
         let first = frames.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("an empty stream"))?;
@@ -47,12 +51,13 @@ impl Watch for WatchService {
         let watches = Watches {
             host: self.host.clone(),
             outbox,
+            rights: rights.clone(),
             running: BTreeMap::new(),
             look_at: LOOK_AT_MIN,
         };
         self.host.spawn(watches.run(first.calls, frames));
         let stop = self.host.stop().clone().cancelled_owned();
-        let frames = replies(outgoing).take_until(stop);
+        let frames = rights.guard(replies(outgoing).take_until(stop).boxed());
         // Every release of the SDK sets this. It accepts large frames, and relies on whole revisions.
         if hello.sign_of_life_ms > 0 {
             return Ok(Response::new(frames.boxed()));
@@ -71,6 +76,7 @@ const HALF_CLOSED_POLL: Duration = Duration::from_millis(500);
 struct Watches {
     host: Host,
     outbox: Outbox,
+    rights: Arc<WatchRights>,
     /// By the client's numbers; some may have ended.
     running: BTreeMap<u64, Started>,
     look_at: usize,
@@ -133,6 +139,7 @@ impl Watches {
             let message = format!("watch {id} runs already");
             return Err(NotStarted::new(problem(Code::Invalid, message)));
         }
+        self.rights.admit(&call).map_err(NotStarted::new)?;
         let started = start(&self.host, &self.outbox, id, call)?;
         self.running.insert(id, started);
         Ok(())

@@ -1,0 +1,111 @@
+//! How a host with certificates connects to hosts. Once the mode says TLS, it never falls back.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::proto::Greeting;
+use client::tls::{Rejection, handshake};
+use client::{BoxFuture, ByteStream, Connector};
+use placement::auth::Mode;
+
+use super::connection::Presented;
+use super::{Actor, Connection, Principal, Secured, Security};
+use crate::host::{Host, HostEnv};
+use crate::serve::PeerConnector;
+
+#[derive(Clone)]
+struct HostConnector {
+    security: Arc<Security>,
+    transport: Arc<dyn Connector>,
+    tls_from: Mode,
+    /// An encoded [`Principal`]; empty for the host's own rights.
+    on_behalf_of: Bytes,
+}
+
+impl Security {
+    /// Makes both of a host's connectors follow the mode.
+    pub(crate) fn wrap_connectors(self: &Arc<Self>, env: &mut HostEnv) {
+        if self.certificates.is_some() {
+            env.connector = Arc::new(self.connector(&env.connector));
+            env.raft.connector = Arc::new(PeerConnector(env.connector.clone()));
+        }
+    }
+
+    fn connector(self: &Arc<Self>, transport: &Arc<dyn Connector>) -> HostConnector {
+        HostConnector {
+            security: self.clone(),
+            transport: transport.clone(),
+            tls_from: Mode::Prefer,
+            on_behalf_of: Bytes::new(),
+        }
+    }
+}
+
+impl Host {
+    /// A connector with a caller's rights in place of this host's, and a key that is equal for callers who
+    /// may share its connections.
+    pub fn connector_for(&self, actor: &Actor) -> (Bytes, Arc<dyn Connector>) {
+        let mut connector = self.security().connector(&self.shared.transport);
+        let mut principal = &Principal::Anonymous;
+        // Sessions are bound to their user, so a connector must not change its principal between retries.
+        if self.security().mode() > Mode::Off && *actor.principal != Principal::Anonymous {
+            (principal, connector.tls_from) = (&actor.principal, Mode::Off);
+        }
+        connector.on_behalf_of = serde_json::to_vec(principal)
+            .expect("plain fields make a document")
+            .into();
+        (connector.on_behalf_of.clone(), Arc::new(connector))
+    }
+
+    /// Fails unless a host accepts this one's certificate and has a good one itself, whatever the mode.
+    pub(super) async fn probe_tls(&self, address: &str) -> io::Result<()> {
+        let connector = HostConnector {
+            tls_from: Mode::Off,
+            ..self.security().connector(&self.shared.transport)
+        };
+        connector.connect(address).await.map(drop)
+    }
+}
+
+impl Connector for HostConnector {
+    fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
+        let (security, connecting) = (self.security.clone(), self.transport.connect(address));
+        let Some(certificates) = security
+            .certificates
+            .as_ref()
+            .filter(|_| security.mode() >= self.tls_from)
+        else {
+            return connecting;
+        };
+        let (tls, address) = (certificates.current(), address.to_owned());
+        let greeting = Greeting {
+            login: None,
+            on_behalf_of: self.on_behalf_of.clone(),
+        };
+        Box::pin(async move {
+            let established = handshake(
+                connecting.await?,
+                address.clone(),
+                tls.client.clone(),
+                Some(greeting),
+            )
+            .await;
+            let (stream, chain) = established.inspect_err(|error| {
+                if let Some(rejection) = Rejection::find(error) {
+                    security.warn(format_args!("cannot connect to {address}: {rejection}"));
+                }
+            })?;
+            let presented =
+                Presented::verify(chain, &tls, &security.rights().auth).map_err(io::Error::other)?;
+            let connection = Connection::new(None);
+            connection.presented.get_or_init(|| presented);
+            security.connections.add(&connection);
+            Ok(Box::new(Secured::new(stream, None, connection)) as Box<dyn ByteStream>)
+        })
+    }
+
+    fn resolve_all(&self, address: &str) -> BoxFuture<Vec<String>> {
+        self.transport.resolve_all(address)
+    }
+}

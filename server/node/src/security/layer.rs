@@ -1,0 +1,198 @@
+//! Authenticates each request at the host's port, and applies the method table before its body is read.
+
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine};
+use client::BoxFuture;
+use http::{HeaderMap, HeaderValue, Request, Response, header};
+use placement::auth::{ClusterRole, Mode};
+use tonic::Status;
+use tonic::body::Body;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tower::{Layer, Service, ServiceExt};
+
+use super::methods::{self, Need};
+use super::{Actor, Connection, Denied, Event, Security};
+use crate::host::Host;
+
+/// Whose admin call a host forwards. It counts only from a host, and only for attribution.
+const ACTOR_HEADER: &str = "godwit-actor-bin";
+
+pub(crate) fn pass_actor_on(metadata: &mut MetadataMap) {
+    if let Some(actor) = Actor::current() {
+        metadata.insert_bin(ACTOR_HEADER, MetadataValue::from_bytes(&actor.encode()));
+    }
+}
+
+fn passed_actor(headers: &HeaderMap) -> Option<Actor> {
+    serde_json::from_slice(&BASE64_STANDARD_NO_PAD.decode(headers.get(ACTOR_HEADER)?).ok()?).ok()
+}
+
+impl Security {
+    /// Checks a call or stream against its row of the method table.
+    pub(crate) fn admit(
+        &self,
+        connection: &Connection,
+        actor: &Actor,
+        action: &str,
+        need: Option<Need>,
+    ) -> Result<(), Denied> {
+        if need == Some(Need::Host) {
+            connection.mark_peer();
+        }
+        let rights = self.rights();
+        let checked = connection
+            .require_tls()
+            .and_then(|()| rights.check(actor, need.ok_or(Denied::Unknown)?));
+        match need.is_some_and(|need| rights.auth.mode >= need.enforced_from()) {
+            true => checked.map_err(|denied| self.refuse(actor, action, denied)),
+            false => self.enforce(actor, action, checked),
+        }
+    }
+}
+
+impl Host {
+    /// Checks a request to the console or for metrics. `None` needs only TLS.
+    pub async fn admit_http(
+        &self,
+        connection: &Connection,
+        headers: &HeaderMap,
+        action: &str,
+        role: Option<ClusterRole>,
+    ) -> Result<(), Denied> {
+        let actor = self.authenticate(connection, headers, action).await?;
+        self.security().admit(
+            connection,
+            &actor,
+            action,
+            Some(role.map_or(Need::Nothing, Need::Role)),
+        )
+    }
+
+    /// The user of the `authorization` header, or else the connection's principal. Bad credentials never
+    /// fall back on the certificate, and those in plaintext are ignored.
+    async fn authenticate(
+        &self,
+        connection: &Connection,
+        headers: &HeaderMap,
+        action: &str,
+    ) -> Result<Actor, Denied> {
+        let actor = connection
+            .begin_request()
+            .map_err(|denied| self.security().refuse(&connection.anonymous(), action, denied))?;
+        let Some(value) = headers.get(header::AUTHORIZATION).filter(|_| connection.is_tls()) else {
+            return Ok(actor);
+        };
+        let text = value.to_str().unwrap_or_default();
+        let (scheme, credentials) = text.rsplit_once(' ').unwrap_or(("", text));
+        let user = if scheme.trim().eq_ignore_ascii_case("basic") {
+            let pair = BASE64_STANDARD.decode(credentials).unwrap_or_default();
+            let (name, password) = str::from_utf8(&pair)
+                .ok()
+                .and_then(|pair| pair.split_once(':'))
+                .unwrap_or_default();
+            self.log_in(&actor, None, name, password).await?
+        } else {
+            self.verify_token(credentials, None)
+                .map_err(|denied| self.security().refuse(&actor, action, denied))?
+        };
+        connection.mark_authenticated();
+        Ok(actor.as_user(user))
+    }
+
+    /// Returns whom to attribute the call to, if it is an audited one.
+    async fn admit_call(&self, head: &mut http::request::Parts) -> Result<Option<Actor>, Denied> {
+        let connection: Arc<Connection> = head.extensions.get().cloned().ok_or(Denied::Anonymous)?;
+        let (security, path) = (self.security(), head.uri.path());
+        let (actor, need) = (
+            self.authenticate(&connection, &head.headers, path).await?,
+            methods::of_path(path),
+        );
+        // Browsers speak HTTP/2 over TLS, and present their certificates for any page that asks.
+        if head.headers.contains_key(header::ORIGIN) && connection.is_tls() {
+            return Err(security.refuse(&actor, path, Denied::WebPage));
+        }
+        security.admit(&connection, &actor, path, need)?;
+        let audited = need.is_some_and(Need::is_audited).then(|| {
+            passed_actor(&head.headers)
+                .filter(|_| actor.is_host())
+                .unwrap_or_else(|| actor.clone())
+        });
+        if let Some(actor) = audited.as_ref().filter(|_| security.mode() > Mode::Off) {
+            security.record(Event::AdminCall, actor, path, &"permitted");
+        }
+        head.headers.remove(header::AUTHORIZATION);
+        if let Some(remote) = connection.remote() {
+            head.extensions.insert(remote);
+        }
+        head.extensions.insert(actor);
+        Ok(audited)
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct AuthLayer(pub(crate) Host);
+
+impl<S> Layer<S> for AuthLayer {
+    type Service = Authorized<S>;
+
+    fn layer(&self, inner: S) -> Authorized<S> {
+        Authorized {
+            host: self.0.clone(),
+            inner,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Authorized<S> {
+    host: Host,
+    inner: S,
+}
+
+impl<S> Service<Request<Body>> for Authorized<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
+    S::Future: Send,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let Self { host, inner } = self.clone();
+        Box::pin(async move {
+            let (mut head, body) = request.into_parts();
+            match host.admit_call(&mut head).await {
+                Ok(Some(actor)) => {
+                    actor
+                        .attribute(inner.oneshot(Request::from_parts(head, body)))
+                        .await
+                }
+                Ok(None) => inner.oneshot(Request::from_parts(head, body)).await,
+                Err(denied) => Ok(refusal(&head.headers, denied)),
+            }
+        })
+    }
+}
+
+fn refusal(headers: &HeaderMap, denied: Denied) -> Response<Body> {
+    if headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+    {
+        return Status::from(denied).into_http();
+    }
+    let error = serde_json::json!({"error": {"code": denied.code() as i32, "message": denied.to_string()}});
+    let mut response = Response::new(Body::new(format!("{error}\n")));
+    *response.status_mut() = denied.http_status();
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}

@@ -1,0 +1,170 @@
+//! Who is calling, and what they may do.
+//!
+//! ```text
+//! accept, dial       TLS below every protocol; a connection yields one principal
+//! connection         ends connections that are no longer good, and bounds those that never were
+//! passwords, tokens  logins, whose user replaces the connection's principal
+//! methods, layer     the table of what each call needs, applied before any message is read
+//! rights, replicate  this host's copy of the placement group's users, roles and mode
+//! audit              the record of changes, logins and refusals
+//! ```
+//!
+//! Key ranges are checked where requests are decoded: `service::data::authorize`, and the etcd front end.
+
+mod accept;
+mod audit;
+mod certificates;
+mod connection;
+mod dial;
+mod layer;
+pub mod methods;
+mod passwords;
+mod principal;
+mod replicate;
+mod rights;
+mod tokens;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use placement::auth::{Auth, Mode};
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+pub use accept::Port;
+pub use audit::Event;
+pub(crate) use certificates::Certificates;
+pub use connection::{Connection, Secured};
+pub(crate) use layer::{AuthLayer, pass_actor_on};
+pub use passwords::PasswordError;
+pub use principal::{Actor, Denied, Principal, User};
+pub(crate) use replicate::sync_server;
+pub use replicate::{ChangeError, Changed};
+pub use rights::{Rights, Verb};
+
+use crate::config::SecurityConfig;
+use crate::host::Host;
+
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// A host's certificates, rights and audit log.
+pub struct Security {
+    config: SecurityConfig,
+    pub(crate) certificates: Option<Certificates>,
+    pub(crate) connections: connection::Registry,
+    pub(crate) audit: audit::Audit,
+    rights: watch::Sender<Arc<Rights>>,
+    /// Held while new rights are stored and published.
+    installing: Mutex<()>,
+    passwords: passwords::Passwords,
+    dial_epoch: AtomicU64,
+    warned: Mutex<Option<Instant>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
+}
+
+impl Security {
+    pub(crate) fn new(config: SecurityConfig, certificates: Option<Certificates>, auth: Auth) -> Arc<Self> {
+        Arc::new(Self {
+            rights: watch::Sender::new(Rights::new(Arc::new(auth), config.stale_max_ms > 0)),
+            config,
+            certificates,
+            connections: Default::default(),
+            audit: Default::default(),
+            installing: Mutex::default(),
+            passwords: Default::default(),
+            dial_epoch: AtomicU64::new(0),
+            warned: Mutex::default(),
+        })
+    }
+
+    /// The rights in force.
+    pub fn rights(&self) -> Arc<Rights> {
+        self.rights.borrow().clone()
+    }
+
+    /// Signals each change of the rights.
+    pub fn changes(&self) -> watch::Receiver<Arc<Rights>> {
+        self.rights.subscribe()
+    }
+
+    /// The mode in force.
+    pub fn mode(&self) -> Mode {
+        self.rights.borrow().auth.mode
+    }
+
+    /// Grows with each new mode or certificate. Connections of an earlier epoch should be drained, since the
+    /// other side may soon end them.
+    pub fn dial_epoch(&self) -> u64 {
+        self.dial_epoch.load(Ordering::Acquire)
+    }
+
+    /// Applies the mode to the outcome of a client's check: a denial is ignored, logged or returned.
+    pub fn enforce(&self, actor: &Actor, action: &str, checked: Result<(), Denied>) -> Result<(), Denied> {
+        let Err(denied) = checked else { return Ok(()) };
+        match self.mode() {
+            Mode::Off | Mode::Prefer => {}
+            Mode::Observe => self.record(Event::WouldRefuse, actor, action, &denied),
+            Mode::Require => return Err(self.refuse(actor, action, denied)),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn refuse(&self, actor: &Actor, action: &str, denied: Denied) -> Denied {
+        self.record(Event::Refusal, actor, action, &denied);
+        denied
+    }
+
+    /// Logs a failure that repeats until an operator acts.
+    pub(crate) fn warn(&self, message: std::fmt::Arguments<'_>) {
+        let mut warned = lock(&self.warned);
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            *warned = Some(Instant::now());
+            tracing::warn!("{message}");
+        }
+    }
+}
+
+impl Host {
+    /// This host's certificates, rights and audit log.
+    pub fn security(&self) -> &Arc<Security> {
+        &self.shared.security
+    }
+
+    /// A warning if this host serves anyone beyond loopback, and its operator has not said that it should.
+    pub(crate) fn exposure_warning(&self) -> Option<String> {
+        let (config, security) = (self.config(), self.security());
+        if config.security.insecure || security.mode() == Mode::Require {
+            return None;
+        }
+        if security.certificates.is_some() {
+            return Some(
+                "this host has certificates, but still serves plaintext to anyone; finish with \
+                         `godwit security mode require`"
+                    .to_owned(),
+            );
+        }
+        let etcd = config
+            .etcd
+            .listen
+            .iter()
+            .map(|entry| crate::config::EtcdConfig::split(entry).1);
+        let others = [&config.listen]
+            .into_iter()
+            .chain(&config.console.listen)
+            .chain(&config.monitoring.listen);
+        let exposed = others.map(String::as_str).chain(etcd).find(|address| {
+            !address.starts_with("localhost:")
+                && !address
+                    .parse::<std::net::SocketAddr>()
+                    .is_ok_and(|at| at.ip().is_loopback())
+        })?;
+        Some(format!(
+            "{exposed} serves plaintext without authentication to anyone who can reach it; set up TLS \
+             with --certs-dir, or start the host with --insecure"
+        ))
+    }
+}

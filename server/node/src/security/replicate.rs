@@ -1,0 +1,343 @@
+//! Changing the rights, and bringing them to every host.
+//!
+//! A host copies them from its placement replica, or polls the one whose shard map it follows. It stores each
+//! revision, so that a restart cannot lower the mode, and keeps serving by it when it is cut off.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::BoxFuture;
+use futures_util::future::join_all;
+use placement::auth::{Auth, AuthChange, Mode};
+use placement::{Accepted, ClusterVersion, Command, HostId, Refusal};
+use tokio::time::{Instant, sleep, timeout};
+use tonic::transport::Channel;
+use tonic::{Code, Request, Response, Status};
+
+use super::tokens::fresh_key;
+use super::{Actor, Rights, lock};
+use crate::control::auth_sync_client::AuthSyncClient;
+use crate::control::auth_sync_server::{AuthSync, AuthSyncServer};
+use crate::control::{CatchUpReply, CatchUpRequest, FetchAuthReply, FetchAuthRequest};
+use crate::host::{FolderError, Host, ProposeFailure};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+/// Below the five seconds that etcdctl waits for a change.
+const HOST_TIMEOUT: Duration = Duration::from_secs(3);
+/// For calls on the connections that the next mode ends.
+const DRAIN_PAUSE: Duration = Duration::from_secs(2);
+
+/// A committed change.
+#[derive(Debug)]
+pub struct Changed {
+    /// The revision that it made.
+    pub revision: u64,
+    /// The hosts that have not confirmed it.
+    pub lagging: Vec<HostId>,
+}
+
+/// Why rights were not changed, as far as is known.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum ChangeError {
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    #[error(transparent)]
+    Propose(#[from] ProposeFailure),
+    #[error("the mode stays {}, since host {} does not confirm it: start or decommission it", .0.name(), .1.0)]
+    Lagging(Mode, HostId),
+    #[error("host {} at {} is not ready for TLS, which needs --certs-dir: {}", .0.0, .1, .2)]
+    NoTls(HostId, String, std::io::Error),
+}
+
+impl From<ChangeError> for Status {
+    fn from(error: ChangeError) -> Self {
+        let code = match error {
+            ChangeError::Propose(ProposeFailure::NoLeader(_)) => Code::Unavailable,
+            ChangeError::Propose(ProposeFailure::Unknown(_)) => Code::Unknown,
+            _ => Code::FailedPrecondition,
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+fn unavailable(error: impl ToString) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+impl Host {
+    /// Commits a change for a caller who may make it, and waits until the hosts enforce it.
+    pub fn change_auth(&self, actor: Actor, change: AuthChange) -> BoxFuture<Result<Changed, ChangeError>> {
+        let host = self.clone();
+        Box::pin(async move {
+            let required = ClusterVersion::SECURITY;
+            if host.cluster_version() < required {
+                // A host that has just started learns the version from the controller's next poll.
+                sleep(POLL_INTERVAL).await;
+            }
+            if host.cluster_version() < required {
+                return Err(Refusal::VersionTooLow {
+                    required,
+                    active: host.cluster_version(),
+                }
+                .into());
+            }
+            match host
+                .propose_for(actor, &host.auth_command(change))
+                .await?
+                .into_result()?
+            {
+                Accepted::AuthChanged(revision) => Ok(host.distribute(revision).await),
+                other => Err(ProposeFailure::Unknown(format!("an unexpected answer: {other:?}")).into()),
+            }
+        })
+    }
+
+    pub(crate) fn auth_command(&self, change: AuthChange) -> Command {
+        Command::ChangeAuth {
+            change,
+            fresh_key: fresh_key(),
+            now_ms: self.now_ms(),
+        }
+    }
+
+    /// Goes to `goal` one mode at a time, each once all hosts are in the one before.
+    pub(crate) async fn set_mode(&self, actor: Actor, goal: Mode) -> Result<Changed, ChangeError> {
+        let auth = self.security().rights().auth.clone();
+        let (mut from, mut changed) = (auth.mode, self.distribute(auth.revision).await);
+        while from != goal {
+            let to = from.toward(goal);
+            // Hosts treat each other alike in the two highest modes.
+            if let Some(host) = changed.lagging.first().filter(|_| from != Mode::Require) {
+                return Err(ChangeError::Lagging(from, *host));
+            }
+            match from {
+                Mode::Off => self.probe_members().await?,
+                Mode::Prefer => sleep(DRAIN_PAUSE).await,
+                Mode::Observe | Mode::Require => {}
+            }
+            changed = self
+                .change_auth(actor.clone(), AuthChange::SetMode { from, to })
+                .await?;
+            from = to;
+        }
+        Ok(changed)
+    }
+
+    async fn probe_members(&self) -> Result<(), ChangeError> {
+        let probes = self
+            .map()
+            .hosts
+            .clone()
+            .into_iter()
+            .map(|(id, member)| async move {
+                let probed = timeout(HOST_TIMEOUT, self.probe_tls(&member.address)).await;
+                probed
+                    .map_err(Into::into)
+                    .flatten()
+                    .map_err(|error| ChangeError::NoTls(id, member.address, error))
+            });
+        join_all(probes).await.into_iter().collect()
+    }
+
+    async fn distribute(&self, revision: u64) -> Changed {
+        let calls = self
+            .map()
+            .hosts
+            .clone()
+            .into_iter()
+            .map(|(id, member)| async move {
+                let call = async {
+                    if id == self.id() {
+                        return self.catch_up_auth(revision).await;
+                    }
+                    let request = CatchUpRequest {
+                        cluster_id: self.cluster_id().unwrap_or_default(),
+                        revision,
+                    };
+                    self.sync_client(&member.address)?
+                        .catch_up(request)
+                        .await
+                        .map(drop)
+                };
+                (!matches!(timeout(HOST_TIMEOUT, call).await, Ok(Ok(())))).then_some(id)
+            });
+        let lagging = Vec::from_iter(join_all(calls).await.into_iter().flatten());
+        if !lagging.is_empty() {
+            tracing::warn!(revision, ?lagging, "some hosts have not confirmed the rights");
+        }
+        Changed { revision, lagging }
+    }
+
+    async fn catch_up_auth(&self, revision: u64) -> Result<(), Status> {
+        let catching_up = async {
+            while self.refresh_auth(false).await.is_err() || self.security().rights().auth.revision < revision
+            {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        timeout(HOST_TIMEOUT, catching_up).await.map_err(unavailable)
+    }
+
+    pub(crate) async fn follow_auth(self) {
+        let (security, stale_max) = (
+            self.security(),
+            Duration::from_millis(self.config().security.stale_max_ms),
+        );
+        let mut confirmed: Option<Instant> = None;
+        loop {
+            let began = Instant::now();
+            if let Ok(Ok(())) = timeout(HOST_TIMEOUT, self.refresh_auth(!stale_max.is_zero())).await {
+                confirmed = Some(began);
+            }
+            let is_stale = !stale_max.is_zero() && confirmed.is_none_or(|at| at.elapsed() > stale_max);
+            if is_stale != security.rights().is_stale {
+                security
+                    .rights
+                    .send_modify(|rights| *rights = Rights::new(rights.auth.clone(), is_stale));
+            }
+            tokio::join!(sleep(POLL_INTERVAL), self.register_certificate());
+        }
+    }
+
+    /// Lets the placement group revoke this host's certificate when the host is decommissioned.
+    async fn register_certificate(&self) {
+        let auth = self.security().rights().auth.clone();
+        if let Some(tls) = self.security().certificates.as_ref().map(|files| files.current())
+            && auth.mode > Mode::Off
+            && auth.host_serials.get(&self.id()) != Some(tls.serial())
+        {
+            let command = self.auth_command(AuthChange::HostSerial(self.id(), tls.serial().clone()));
+            drop(timeout(POLL_INTERVAL, self.propose(&command)).await);
+        }
+    }
+
+    /// Copies newer rights. With `confirm` it fails unless they are the newest.
+    pub async fn refresh_auth(&self, confirm: bool) -> Result<(), Status> {
+        let known_revision = self.security().rights().auth.revision;
+        let newer = if let Some(local) = self.placement() {
+            if confirm {
+                local.group.read_index_here().await.map_err(unavailable)?;
+            }
+            Some(local.machine.state().auth())
+                .filter(|auth| auth.revision > known_revision)
+                .cloned()
+        } else {
+            let address = self
+                .channels()
+                .followed()
+                .ok_or_else(|| unavailable("no placement replica is in reach"))?;
+            let cluster_id = self.cluster_id().unwrap_or_default();
+            self.fetch_auth(
+                &address,
+                FetchAuthRequest {
+                    cluster_id,
+                    known_revision,
+                    confirm,
+                },
+            )
+            .await?
+        };
+        newer.map_or(Ok(()), |auth| self.install_auth(auth).map_err(unavailable))
+    }
+
+    /// Takes a cluster's rights before this host becomes its member, and so before it serves anything.
+    pub(crate) async fn adopt_auth(&self, seed: &str, cluster_id: String) -> Result<(), Status> {
+        let auth = self
+            .fetch_auth(
+                seed,
+                FetchAuthRequest {
+                    cluster_id,
+                    ..Default::default()
+                },
+            )
+            .await?;
+        self.install_auth(auth.unwrap_or_default()).map_err(unavailable)
+    }
+
+    async fn fetch_auth(&self, address: &str, request: FetchAuthRequest) -> Result<Option<Auth>, Status> {
+        let encoded = match self.sync_client(address)?.fetch(request).await {
+            // A cluster with a host of an older release has no rights.
+            Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+            reply => reply?.into_inner().auth,
+        };
+        let decoded = (!encoded.is_empty())
+            .then(|| serde_json::from_slice(&encoded))
+            .transpose();
+        decoded.map_err(|_| Status::internal("the rights cannot be decoded"))
+    }
+
+    fn sync_client(&self, address: &str) -> Result<AuthSyncClient<Channel>, Status> {
+        let channel = self.channels().channel(address).map_err(unavailable)?;
+        Ok(AuthSyncClient::new(channel).max_decoding_message_size(usize::MAX))
+    }
+
+    /// Enforces them even if they cannot be stored: a full disk must not hold up a revocation.
+    fn install_auth(&self, auth: Auth) -> Result<(), FolderError> {
+        let security = self.security();
+        let _installing = lock(&security.installing);
+        let (before, auth) = (security.rights().auth.clone(), Arc::new(auth));
+        if auth.revision < before.revision || auth == before {
+            return Ok(());
+        }
+        match self.shared.folder.write_auth(&auth) {
+            Err(error) if auth.mode != before.mode || !self.is_member() => return Err(error),
+            Err(error) => tracing::error!(%error, "cannot store the rights"),
+            Ok(()) => {}
+        }
+        security
+            .rights
+            .send_modify(|rights| *rights = Rights::new(auth.clone(), rights.is_stale));
+        security.connections.sweep(&auth);
+        if auth.mode != before.mode {
+            tracing::info!(mode = auth.mode.name(), "the security mode has changed");
+            self.redial();
+        }
+        Ok(())
+    }
+}
+
+pub(crate) struct SyncService(Host);
+
+pub(crate) fn sync_server(host: Host) -> AuthSyncServer<SyncService> {
+    AuthSyncServer::new(SyncService(host))
+}
+
+impl SyncService {
+    fn check_cluster(&self, cluster_id: &str) -> Result<(), Status> {
+        let is_ours = self.0.cluster_id().is_some_and(|ours| ours == cluster_id);
+        is_ours
+            .then_some(())
+            .ok_or_else(|| unavailable("this host is no member of that cluster"))
+    }
+}
+
+#[tonic::async_trait]
+impl AuthSync for SyncService {
+    async fn fetch(&self, request: Request<FetchAuthRequest>) -> Result<Response<FetchAuthReply>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        match self.0.placement() {
+            Some(_) => self.0.refresh_auth(request.confirm).await?,
+            None if request.confirm => return Err(unavailable("this host has no placement replica")),
+            None => {}
+        }
+        let auth = self.0.security().rights().auth.clone();
+        // A founder requires TLS before its first entry says so, and must not pass for a plaintext cluster.
+        let is_news = auth.revision > request.known_revision || auth.revision == 0 && auth.mode > Mode::Off;
+        let encoded = is_news
+            .then(|| serde_json::to_vec(&auth))
+            .transpose()
+            .map_err(unavailable)?;
+        Ok(Response::new(FetchAuthReply {
+            auth: encoded.unwrap_or_default().into(),
+        }))
+    }
+
+    async fn catch_up(&self, request: Request<CatchUpRequest>) -> Result<Response<CatchUpReply>, Status> {
+        self.check_cluster(&request.get_ref().cluster_id)?;
+        self.0.catch_up_auth(request.get_ref().revision).await?;
+        Ok(Response::new(CatchUpReply {}))
+    }
+}

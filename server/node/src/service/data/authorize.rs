@@ -1,0 +1,230 @@
+//! Checks native requests against their caller's grants.
+//!
+//! Mutations are decoded with the state machine's own types, so that what is checked is what will be applied.
+//! No match here has a default case: a new operation does not compile until it says what it needs.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use client::proto::request::Op;
+use client::proto::{Code, Error, Reply, Request, reply::Result as Answer};
+use placement::auth::{KeySet, Mode, Permissions};
+use prost::Message;
+use ring::digest::{Context, Digest, SHA256};
+use storage::shard::command::{Act, KeyRun, Mutation, Operation, Transaction};
+
+use super::reply;
+use crate::host::Host;
+use crate::security::Verb::{self, Read, Write};
+use crate::security::{Actor, Denied, Security};
+
+/// The part of a request id that names the request.
+const REQUEST_NAME_BYTES: usize = 16;
+
+/// One caller's rights, looked up once for a frame of requests.
+pub(super) struct Guard<'a> {
+    security: &'a Security,
+    actor: &'a Actor,
+    mode: Mode,
+    permissions: Result<Arc<Permissions>, Denied>,
+}
+
+impl<'a> Guard<'a> {
+    pub(super) fn new(host: &'a Host, actor: &'a Actor) -> Self {
+        let rights = host.security().rights();
+        Self {
+            security: host.security(),
+            actor,
+            mode: rights.auth.mode,
+            permissions: rights.of(actor).cloned(),
+        }
+    }
+
+    /// The refusal of a request, if any. A permitted mutation is bound to its user.
+    pub(super) fn refusal(&self, request: &mut Request) -> Option<Reply> {
+        if self.actor.is_host() || self.mode < Mode::Observe && self.actor.user().is_none() {
+            return None;
+        }
+        let (action, checked) = match &mut request.op {
+            Some(Op::Get(get)) => ("get", self.key(Read, &get.key)),
+            Some(Op::History(history)) => ("history", self.key(Read, &history.key)),
+            Some(Op::Scan(scan)) => ("scan", self.range(Read, &scan.start, &scan.end)),
+            // Its keys are checked in the reply.
+            Some(Op::LeaseStatus(_)) => ("lease status", self.lease(Read)),
+            Some(Op::Mutation(encoded)) => ("write", self.mutation(encoded)),
+            None => ("unknown", Err(Denied::Unknown)),
+        };
+        Some(reply::failure(request.id, self.enforce(action, checked).err()?))
+    }
+
+    /// Withholds a lease's status if it names a key that the caller may not read.
+    pub(super) fn screen(&self, reply: Reply) -> Reply {
+        let Some(Answer::Lease(lease)) = &reply.result else {
+            return reply;
+        };
+        let is_readable = self
+            .permissions
+            .as_ref()
+            .is_ok_and(|granted| lease.keys.iter().all(|key| granted.read.contains(key)));
+        match self.enforce(
+            "lease status",
+            is_readable.then_some(()).ok_or(Denied::Lease(Read)),
+        ) {
+            Ok(()) => reply,
+            Err(error) => reply::failure(reply.id, error),
+        }
+    }
+
+    pub(super) fn admit_watch(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
+        self.enforce("watch", self.range(Read, start, end))
+    }
+
+    /// The keys that the caller can read in the present mode.
+    pub(super) fn readable(&self) -> KeySet {
+        match &self.permissions {
+            _ if self.mode < Mode::Require => KeySet::all(),
+            Ok(permissions) => permissions.read.clone(),
+            Err(_) => KeySet::default(),
+        }
+    }
+
+    fn enforce(&self, action: &str, checked: Result<(), Denied>) -> Result<(), Error> {
+        self.security
+            .enforce(self.actor, action, checked)
+            .map_err(|denied| {
+                let code = if denied == Denied::Stale {
+                    Code::Unavailable
+                } else {
+                    Code::PermissionDenied
+                };
+                reply::problem(code, denied.to_string())
+            })
+    }
+
+    fn permissions(&self) -> Result<&Permissions, Denied> {
+        self.permissions.as_deref().map_err(Denied::clone)
+    }
+
+    fn key(&self, verb: Verb, key: &[u8]) -> Result<(), Denied> {
+        self.security
+            .check_keys(self.actor, self.permissions()?, verb, key, Some(key))
+    }
+
+    /// An empty end means the shard's, which a merge can move. So it needs all later keys.
+    fn range(&self, verb: Verb, start: &[u8], end: &[u8]) -> Result<(), Denied> {
+        self.security.check_keys(
+            self.actor,
+            self.permissions()?,
+            verb,
+            start,
+            (!end.is_empty()).then_some(end),
+        )
+    }
+
+    /// The key in a lease's request only picks the shard. What counts is the keys that are attached.
+    fn lease(&self, verb: Verb) -> Result<(), Denied> {
+        let granted = self.permissions()?;
+        let keys = if verb == Read {
+            &granted.read
+        } else {
+            &granted.write
+        };
+        (!keys.is_empty()).then_some(()).ok_or(Denied::Lease(verb))
+    }
+
+    fn change(&self, key: &[u8], returns_previous: bool) -> Result<(), Denied> {
+        self.key(Write, key)?;
+        if returns_previous {
+            self.key(Read, key)
+        } else {
+            Ok(())
+        }
+    }
+
+    fn mutation(&self, encoded: &mut Bytes) -> Result<(), Denied> {
+        let mutation = Mutation::decode(encoded.clone()).map_err(|_| Denied::Unknown)?;
+        let operation = mutation.operation.as_ref().ok_or(Denied::Unknown)?;
+        // In every mode, since a retry must name the same session after the mode has changed.
+        if let Some(user) = self.actor.user() {
+            let overrides = Mutation {
+                unwritable: self.unwritable(operation),
+                ..bound_ids(&user.name, &mutation)
+            };
+            let mut amended = Vec::with_capacity(encoded.len() + overrides.encoded_len());
+            amended.extend_from_slice(encoded);
+            // In protobuf, the last value of a field wins.
+            overrides.encode(&mut amended).map_err(|_| Denied::Unknown)?;
+            *encoded = amended.into();
+        }
+        match operation {
+            Operation::Put(put) => self.change(&put.key, put.return_previous),
+            Operation::Delete(delete) => self.change(&delete.key, delete.return_previous),
+            Operation::CompareAndSet(swap) => self.change(&swap.key, true),
+            Operation::Transaction(transaction) => self.transaction(transaction),
+            Operation::Compact(_) | Operation::SkipRevisions(_) => self.range(Write, &[], &[]),
+            Operation::GrantLease(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
+                self.lease(Write)
+            }
+            Operation::OpenSession(_) => self.permissions().map(drop),
+        }
+    }
+
+    fn transaction(&self, transaction: &Transaction) -> Result<(), Denied> {
+        self.permissions()?;
+        transaction
+            .compares
+            .iter()
+            .try_for_each(|compare| self.key(Read, &compare.key))?;
+        transaction
+            .then
+            .iter()
+            .chain(&transaction.otherwise)
+            .try_for_each(|action| match &action.act {
+                Some(Act::Put(put)) => self.change(&put.key, put.return_previous),
+                Some(Act::Delete(delete)) => self.change(&delete.key, delete.return_previous),
+                Some(Act::Get(get)) => self.key(Read, &get.key),
+                Some(Act::Scan(scan)) => self.range(Read, &scan.start, &scan.end),
+                Some(Act::DeleteRange(range)) => self.range(Write, &range.start, &range.end),
+                None => Err(Denied::Unknown),
+            })
+    }
+
+    fn unwritable(&self, operation: &Operation) -> Vec<KeyRun> {
+        let confined = self
+            .permissions
+            .iter()
+            .filter(|_| self.mode == Mode::Require && !operation.leases().is_empty());
+        let gaps = confined.flat_map(|permissions| permissions.write.gaps());
+        gaps.map(|gap| KeyRun {
+            start: gap.start.into(),
+            end: gap.end.unwrap_or_default().into(),
+        })
+        .collect()
+    }
+}
+
+/// The session and request ids in a namespace of the user's own, so that nobody can replay or block another's.
+fn bound_ids(user: &str, mutation: &Mutation) -> Mutation {
+    let mut bound = Mutation::default();
+    if mutation.session != 0 {
+        let digest = digest(user, &mutation.session.to_be_bytes());
+        bound.session = digest
+            .as_ref()
+            .first_chunk()
+            .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+            .max(1);
+    }
+    if let Some((name, content)) = mutation.request_id.split_at_checked(REQUEST_NAME_BYTES) {
+        bound.request_id = [&digest(user, name).as_ref()[..REQUEST_NAME_BYTES], content]
+            .concat()
+            .into();
+    }
+    bound
+}
+
+fn digest(user: &str, id: &[u8]) -> Digest {
+    let mut context = Context::new(&SHA256);
+    context.update(id);
+    context.update(user.as_bytes());
+    context.finish()
+}

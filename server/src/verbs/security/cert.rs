@@ -1,0 +1,157 @@
+//! `godwit cert`.
+
+use std::path::Path;
+use std::time::Duration;
+
+use client::proto::change_rights_request::Change;
+use godwit_certs::{Authority, Existing, Subject};
+use godwit_tls::{
+    Certificate, CertsDir, Credentials, Files, Identity, KeyPairFiles, parse_serial, read_certificates,
+};
+use serde_json::json;
+
+use super::{Output, SecurityError, Target};
+use crate::cli::{CertArgs, CertVerb, ConnectArgs, CredentialArgs, IssueArgs};
+use crate::verbs::text::{escaped, table, utc, words};
+
+const DAY_S: u64 = 86_400;
+
+pub(crate) async fn cert(
+    hosts: &ConnectArgs,
+    credentials: &CredentialArgs,
+    args: &CertArgs,
+) -> Result<Output, SecurityError> {
+    let directory = CertsDir(credentials.certs_dir.clone().unwrap_or_else(|| "certs".into()));
+    let usual = directory.ca(None);
+    let ca = KeyPairFiles {
+        certificate: credentials.tls_ca.clone().unwrap_or(usual.certificate),
+        key: args.ca_key.clone().unwrap_or(usual.key),
+    };
+    let existing = |renews| if renews { Existing::Renew } else { Existing::Refuse };
+    let sign = |subject: Subject<'_>, issue: &IssueArgs| {
+        written(&Authority::open(&ca)?.issue(
+            &directory,
+            subject,
+            Duration::from_secs(issue.days * DAY_S),
+            existing(issue.renew),
+        )?)
+    };
+    match &args.verb {
+        CertVerb::CreateCa { days, rotate } => {
+            Authority::create(&ca, Duration::from_secs(days * DAY_S), existing(*rotate))?;
+            written(&ca)
+        }
+        CertVerb::RetireCa => {
+            Authority::open(&ca)?.retire_others()?;
+            written(&ca)
+        }
+        CertVerb::CreateHost {
+            name,
+            addresses,
+            issue,
+        } => sign(Subject::Host(name, addresses), issue),
+        CertVerb::CreateClient {
+            user,
+            keyspace,
+            issue,
+        } => sign(Subject::User(user, keyspace.as_deref()), issue),
+        CertVerb::List => list(&directory, &ca.certificate),
+        CertVerb::Revoke { certificate, undo } => {
+            let (target, serial) = (
+                Target::new(hosts, None, "godwit security status")?,
+                serial_of(certificate)?,
+            );
+            let (text, change) = match undo {
+                true => (
+                    format!("reinstated certificate {serial}"),
+                    Change::ReinstateCertificate(serial),
+                ),
+                false => (
+                    format!("revoked certificate {serial}"),
+                    Change::RevokeCertificate(serial),
+                ),
+            };
+            target.change(text, change).await
+        }
+    }
+}
+
+fn serial_of(text: &str) -> Result<String, SecurityError> {
+    if let Some(serial) = parse_serial(text).filter(|_| !Path::new(text).exists()) {
+        return Ok(serial);
+    }
+    let leaf = read_certificates(Path::new(text))?
+        .into_iter()
+        .find(|found| found.identity != Identity::Authority);
+    Ok(leaf.ok_or(SecurityError::RevokesAuthority)?.serial)
+}
+
+fn written(files: &KeyPairFiles) -> Result<Output, SecurityError> {
+    let made = read_certificates(&files.certificate)?.remove(0);
+    let (file, key, expires_ms) = (
+        files.certificate.to_string_lossy(),
+        files.key.to_string_lossy(),
+        made.expires_s() * 1_000,
+    );
+    Ok(Output(
+        json!({"file": file, "key": key, "serial": made.serial, "expires_ms": expires_ms}),
+        format!("wrote {file} for the key {key}; it expires {}", utc(expires_ms)),
+    ))
+}
+
+fn list(directory: &CertsDir, ca: &Path) -> Result<Output, SecurityError> {
+    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    for stem in directory.names("")? {
+        let (files, file) = (directory.pair(&stem), format!("{stem}.crt"));
+        let chain = read_certificates(&files.certificate)?;
+        for found in &chain {
+            let (subject, expires_ms) = (found.identity.to_string(), found.expires_s() * 1_000);
+            let problem = check(found, &chain, &files, ca)
+                .err()
+                .map(|error| error.problem.to_string());
+            documents.push(json!({
+                "file": file, "subject": subject, "addresses": found.addresses,
+                "serial": found.serial, "expires_ms": expires_ms, "problem": problem,
+            }));
+            let row = [
+                file.clone(),
+                subject,
+                found.addresses.join(","),
+                found.serial.clone(),
+                utc(expires_ms),
+                problem.unwrap_or_else(|| "ok".to_owned()),
+            ];
+            rows.push(row.map(|cell| escaped(cell.as_bytes())));
+        }
+    }
+    let columns = ["FILE", "SUBJECT", "ADDRESSES", "SERIAL", "EXPIRES", "STATUS"].map(words);
+    Ok(Output(
+        json!({"certificates": documents}),
+        table(columns, rows.into_iter()),
+    ))
+}
+
+fn check(
+    found: &Certificate,
+    chain: &[Certificate],
+    files: &KeyPairFiles,
+    ca: &Path,
+) -> Result<(), godwit_tls::Error> {
+    let checked = match found.identity {
+        Identity::Authority => found.check_dates(),
+        _ => {
+            let own = files.key.exists().then(|| files.clone());
+            let links = Vec::from_iter([found].into_iter().chain(chain).map(|link| link.der.clone()));
+            Credentials::read(
+                &Files {
+                    ca: ca.to_owned(),
+                    own,
+                },
+                None,
+            )?
+            .identify(&links)
+            .map(drop)
+        }
+    };
+    checked.map_err(|problem| problem.at(&files.certificate))
+}

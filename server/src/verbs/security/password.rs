@@ -1,0 +1,66 @@
+//! Reads passwords from a file, the environment, a pipe or the terminal.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, IsTerminal, Read};
+use std::path::Path;
+
+use client::proto::Secret;
+
+use super::SecurityError;
+use crate::cli::{CredentialArgs, NewPasswordArgs};
+use crate::verbs::VerbError;
+
+/// More than hosts accept, so that they can name the limit.
+const LINE_BYTES_MAX: u64 = 2_048;
+
+pub(super) fn supplied(args: &CredentialArgs) -> Result<Option<String>, SecurityError> {
+    match &args.password_file {
+        Some(path) => from_file(path).map(Some),
+        None => Ok(std::env::var("GODWIT_PASSWORD").ok()),
+    }
+}
+
+pub(super) fn prompt(user: &str) -> Result<String, SecurityError> {
+    match io::stderr().is_terminal() {
+        true => Ok(rpassword::prompt_password(format!(
+            "Password of {}: ",
+            user.escape_debug()
+        ))?),
+        false => Err(SecurityError::NoCredentials(user.to_owned())),
+    }
+}
+
+pub(super) fn new(args: &NewPasswordArgs) -> Result<Option<Secret>, SecurityError> {
+    let text = match &args.new_password_file {
+        _ if args.no_password => return Ok(None),
+        Some(path) => from_file(path)?,
+        None if !io::stdin().is_terminal() => first_line(io::stdin())?,
+        None => {
+            let text = rpassword::prompt_password("New password: ")?;
+            (rpassword::prompt_password("Again: ")? == text)
+                .then_some(text)
+                .ok_or(SecurityError::PasswordsDiffer)?
+        }
+    };
+    (!text.is_empty())
+        .then_some(Some(Secret { text }))
+        .ok_or(SecurityError::EmptyPassword)
+}
+
+fn from_file(path: &Path) -> Result<String, SecurityError> {
+    match path == "-" {
+        true => Ok(first_line(io::stdin())?),
+        false => Ok(File::open(path)
+            .and_then(first_line)
+            .map_err(VerbError::in_file(path))?),
+    }
+}
+
+fn first_line(source: impl Read) -> io::Result<String> {
+    let mut line = String::new();
+    BufReader::new(source.take(LINE_BYTES_MAX)).read_line(&mut line)?;
+    Ok(line
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches(['\r', '\n'])
+        .to_owned())
+}
