@@ -57,6 +57,13 @@ pub(crate) enum Measurement {
     Watch(WatchArgs),
     /// Shows where the time of an operation goes, and what many of them share.
     Profile(ProfileArgs),
+    /// Throughput with mutual TLS and rights, beside plaintext
+    Secure {
+        #[command(flatten)]
+        options: bench::compare::SecureOptions,
+        #[command(flatten)]
+        measurement: MeasurementArgs,
+    },
 }
 
 /// Stores to compare with.

@@ -146,6 +146,7 @@ async fn stores(peer: &dyn Peer, cluster: &Cluster, lost: usize) -> anyhow::Resu
         .enumerate()
         .filter(|(place, _)| *place != lost);
     let access = Access {
+        certs_dir: None,
         route,
         endpoints: staying.map(|(_, endpoint)| endpoint.clone()).collect(),
         connections: cluster.endpoints.len() - 1,

@@ -78,6 +78,14 @@ async fn unless_told_to_end(measured: impl Future<Output = anyhow::Result<()>>) 
 async fn measure(measurement: Measurement) -> anyhow::Result<()> {
     match measurement {
         Measurement::Compare(args) => compared(&args).await,
+        Measurement::Secure { options, measurement } => {
+            let rows =
+                bench::compare::compare_secure(&options, measurement.data, measurement.settings, |row| {
+                    println!("{row}")
+                })
+                .await?;
+            write_json(measurement.json.as_deref(), &rows)
+        }
         Measurement::Geo(args) => compare_across_regions(args).await,
         Measurement::Failover(args) => failed_over(&args).await,
         Measurement::Scale(args) => scaled(&args).await,

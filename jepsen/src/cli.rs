@@ -49,6 +49,9 @@ pub(crate) struct RunArgs {
     /// Use a keyspace through etcd's API instead of the SDK, with any workload but bank
     #[arg(long, conflicts_with = "shards")]
     pub(crate) etcd: bool,
+    /// Use mutual TLS, and run the SDK's workloads as a user with grants on key ranges
+    #[arg(long, alias = "tls")]
+    pub(crate) secure: bool,
     /// Nemeses, with commas between; `none` alone for a run without faults [default: the default mix]
     #[arg(long, value_delimiter = ',')]
     pub(crate) nemesis: Vec<String>,

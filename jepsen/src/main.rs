@@ -270,6 +270,7 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         // Faults pick among the shards, and should often pick the keyspace.
         shards: if args.etcd { 1 } else { args.shards },
         etcd: args.etcd,
+        secure: args.secure,
         clients: args.clients,
         operations_per_s: args.rate,
         program,

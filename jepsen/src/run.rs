@@ -57,6 +57,8 @@ pub struct RunOptions {
     pub shards: u32,
     /// Whether clients use a keyspace through etcd's API.
     pub etcd: bool,
+    /// Whether the cluster requires TLS and enforces rights.
+    pub secure: bool,
     /// Logical clients.
     pub clients: usize,
     /// Operations a second of all clients together.
@@ -150,6 +152,7 @@ fn cluster_options(options: &RunOptions, preload: Option<PathBuf>) -> ClusterOpt
         hosts: options.hosts,
         shards: options.shards,
         etcd: options.etcd,
+        secure: options.secure,
         split_at: cuts(options.shards),
         seed: options.seed,
         environment: options.environment.clone(),
@@ -178,18 +181,24 @@ async fn attend(
         seed: options.seed,
         clients: options.clients,
         etcd: cluster.etcd_addresses(),
+        etcd_tls: cluster.workload_tls(),
         operations_per_s: options.operations_per_s,
         ..WorkloadPlan::default()
     };
-    let connect = connect_to(cluster.addresses());
-    let running = workload::start(plan, recorder.clone(), connect.clone(), CancellationToken::new());
+    let connect = connect_to(cluster.addresses(), cluster.workload_tls());
+    let running = workload::start(
+        plan.clone(),
+        recorder.clone(),
+        connect.clone(),
+        CancellationToken::new(),
+    );
     tokio::time::sleep(CALM).await;
     let (tally, refusal) = torment(options, cluster, recorder, interruption).await;
     let recovery = recover(options, cluster, recorder).await;
     tokio::time::sleep(CALM).await;
     let used = running.finish().await;
     let read_all = match options.etcd {
-        true => workload::read_all_etcd(&used, &cluster.etcd_addresses(), recorder).await,
+        true => workload::read_all_etcd(&used, &plan, recorder).await,
         false => look(&used, &connect, recorder).await,
     };
     let replica_differences = match cluster.compare_replicas().await {
@@ -208,7 +217,7 @@ async fn attend(
     }
 }
 
-fn connect_to(addresses: Vec<String>) -> Connect {
+fn connect_to(addresses: Vec<String>, tls: Option<client::tls::TlsConnector>) -> Connect {
     Arc::new(move |number| {
         let mut addresses = addresses.clone();
         let first = usize::try_from(number).unwrap_or(0) % addresses.len().max(1);
@@ -218,7 +227,9 @@ fn connect_to(addresses: Vec<String>) -> Connect {
             ..ClientConfig::new(addresses)
         };
         config.limits.scan_page_pairs = SCAN_PAGE_PAIRS;
-        Box::pin(Client::connect(config))
+        Box::pin(Client::connect(
+            tls.iter().cloned().fold(config, ClientConfig::with_tls),
+        ))
     })
 }
 

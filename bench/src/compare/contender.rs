@@ -133,6 +133,7 @@ mod tests {
             let leader = cluster.endpoints[self.leader(cluster).await?].clone();
             let places = [cluster.endpoints.clone(), vec![leader]].into_iter();
             let access = |endpoints| Access {
+                certs_dir: None,
                 route: Route::Etcd,
                 endpoints,
                 connections,

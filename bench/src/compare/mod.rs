@@ -6,6 +6,7 @@ mod page;
 mod rounds;
 mod row;
 mod scenarios;
+mod secure;
 mod table;
 mod turns;
 
@@ -21,6 +22,7 @@ pub use page::render_page;
 use rounds::Rounds;
 pub use row::{Figures, Outcome, Report, Row};
 pub use scenarios::Scenario;
+pub use secure::{SecureOptions, SecureRow, compare_secure};
 use turns::{Side, Turns};
 
 use crate::load::{Load, Measured, Pace};

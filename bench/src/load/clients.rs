@@ -301,6 +301,7 @@ mod tests {
     ) -> Measured {
         let load = Load {
             access: Access {
+                certs_dir: None,
                 route: Route::Stream,
                 endpoints: Vec::new(),
                 connections: 1,

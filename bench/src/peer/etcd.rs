@@ -166,6 +166,7 @@ pub(super) async fn accesses(endpoints: &[String], connections: usize) -> anyhow
     Ok(places
         .into_iter()
         .map(|endpoints| Access {
+            certs_dir: None,
             route: Route::Etcd,
             endpoints,
             connections,

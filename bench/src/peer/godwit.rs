@@ -12,7 +12,7 @@ use client::{
     Action, AdminClient, Client, ClientConfig, Compare, KeyRange, ReadMode, Transaction, Watch, WatchOptions,
 };
 use futures_util::stream;
-use godwit_localcluster::{HostSpec, LocalCluster};
+use godwit_localcluster::{Certificates, HostSpec, LocalCluster};
 use rand::Rng;
 use tokio::sync::OnceCell;
 
@@ -59,6 +59,41 @@ impl Godwit {
         })
     }
 
+    pub(crate) async fn start_with(
+        &self,
+        folder: &Path,
+        hosts: usize,
+        certificates: Option<&Certificates>,
+    ) -> anyhow::Result<Cluster> {
+        let settings = [&FIXED_LAYOUT.map(str::to_owned), self.settings.as_slice()].concat();
+        let mut specs = Vec::new();
+        for number in 1..=hosts {
+            specs.push(HostSpec {
+                address: free_address()?,
+                directory: folder.join(format!("h{number}")),
+                zone: format!("z{number}"),
+                region: "bench".to_owned(),
+                settings: settings.clone(),
+                flags: vec!["--log-filter=warn,openraft=error".to_owned()],
+                ..HostSpec::default()
+            });
+        }
+        let cluster = LocalCluster::start_with(&self.program, &specs, certificates)?;
+        let hosts = u32::try_from(hosts)?;
+        let request = InitRequest {
+            shards: self.shards,
+            split_at: Vec::new(),
+            replication_factor: hosts.min(3),
+            hosts,
+        };
+        cluster.init(&request).await?;
+        cluster.wait_until_served(self.shards as usize).await?;
+        Ok(Cluster {
+            endpoints: cluster.addresses().to_vec(),
+            hosts: cluster.into_processes().into_iter().map(Process::from).collect(),
+        })
+    }
+
     fn command(&self) -> Command {
         let mut command = Command::new(&self.program[0]);
         command.args(&self.program[1..]);
@@ -94,33 +129,7 @@ impl Peer for Godwit {
     }
 
     async fn start(&self, folder: &Path, hosts: usize) -> anyhow::Result<Cluster> {
-        let settings = [&FIXED_LAYOUT.map(str::to_owned), self.settings.as_slice()].concat();
-        let mut specs = Vec::new();
-        for number in 1..=hosts {
-            specs.push(HostSpec {
-                address: free_address()?,
-                directory: folder.join(format!("h{number}")),
-                zone: format!("z{number}"),
-                region: "bench".to_owned(),
-                settings: settings.clone(),
-                flags: vec!["--log-filter=warn,openraft=error".to_owned()],
-                ..HostSpec::default()
-            });
-        }
-        let cluster = LocalCluster::start(&self.program, &specs)?;
-        let hosts = u32::try_from(hosts)?;
-        let request = InitRequest {
-            shards: self.shards,
-            split_at: Vec::new(),
-            replication_factor: hosts.min(3),
-            hosts,
-        };
-        cluster.init(&request).await?;
-        cluster.wait_until_served(self.shards as usize).await?;
-        Ok(Cluster {
-            endpoints: cluster.addresses().to_vec(),
-            hosts: cluster.into_processes().into_iter().map(Process::from).collect(),
-        })
+        self.start_with(folder, hosts, None).await
     }
 
     async fn leader(&self, cluster: &Cluster) -> anyhow::Result<usize> {
@@ -141,6 +150,7 @@ impl Peer for Godwit {
 
     async fn accesses(&self, cluster: &Cluster, connections: usize) -> anyhow::Result<Vec<Access>> {
         Ok(vec![Access {
+            certs_dir: None,
             route: self.route,
             endpoints: cluster.endpoints.clone(),
             connections,
@@ -166,8 +176,15 @@ pub(super) struct Stream {
 }
 
 impl Stream {
-    pub(super) async fn connect(endpoints: &[String]) -> anyhow::Result<Self> {
-        let client = Client::connect(ClientConfig::new(endpoints.iter().cloned())).await?;
+    pub(super) async fn connect(access: &Access) -> anyhow::Result<Self> {
+        let mut config = ClientConfig::new(&access.endpoints);
+        if let Some(directory) = &access.certs_dir {
+            config = config.with_tls(client::tls::TlsConnector::with_certificate(
+                directory,
+                Certificates::WORKER,
+            )?);
+        }
+        let client = Client::connect(config).await?;
         Ok(Self {
             by_lease: client.with_read_mode(ReadMode::Lease),
             client,

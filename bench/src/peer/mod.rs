@@ -45,6 +45,9 @@ pub struct Access {
     /// Connections, spread over the endpoints in turn. For [`Route::Stream`] these are clients of the SDK, each of which
     /// connects to all hosts that it needs.
     pub connections: usize,
+    /// For [`Route::Stream`] to a secure cluster: the directory with the certificate of the workload's user.
+    #[serde(default)]
+    pub certs_dir: Option<std::path::PathBuf>,
 }
 
 /// A client of some store.
@@ -121,7 +124,7 @@ pub async fn connect(access: &Access) -> anyhow::Result<Vec<Arc<dyn Store>>> {
     for number in 0..access.connections.max(1) {
         let endpoint = &access.endpoints[number % access.endpoints.len()];
         stores.push(match access.route {
-            Route::Stream => Arc::new(godwit::Stream::connect(&access.endpoints).await?),
+            Route::Stream => Arc::new(godwit::Stream::connect(access).await?),
             Route::Unary => Arc::new(unary::Unary::connect(&access.endpoints, endpoint).await?),
             Route::Etcd => Arc::new(etcd::Connection::open(endpoint)?),
         });

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use client::ByteStream;
 use client::proto::{
     ClientFrame, Hello, Mutation, OpenSession, Request, ServerFrame, ShardStatus, mutation, reply, request,
 };
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::fault::{Cure, Struck};
 use super::field::{Field, host_name};
@@ -34,7 +34,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     let address = field.cluster.address_of(host);
     let flood = async {
         match name {
-            "connection-flood" => hold_connections(&address, || field.count(name)).await,
+            "connection-flood" => hold_connections(&address, field, || field.count(name)).await,
             _ => open_sessions(&address, &shard, field, || field.count(name)).await,
         }
     };
@@ -47,9 +47,9 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     }))
 }
 
-async fn hold_connections(address: &str, happened: impl Fn()) -> anyhow::Result<()> {
+async fn hold_connections(address: &str, field: &Field<'_>, happened: impl Fn()) -> anyhow::Result<()> {
     let mut held = Vec::new();
-    while let Some(stream) = connect(address).await? {
+    while let Some(stream) = connect(address, field).await? {
         held.push(stream);
     }
     happened();
@@ -62,7 +62,7 @@ async fn open_sessions(
     field: &Field<'_>,
     happened: impl Fn(),
 ) -> anyhow::Result<()> {
-    let Some(mut stream) = connect(address).await? else {
+    let Some(mut stream) = connect(address, field).await? else {
         return Ok(());
     };
     loop {
@@ -97,21 +97,25 @@ async fn open_sessions(
 }
 
 /// `None` if the host refuses the client.
-async fn connect(address: &str) -> anyhow::Result<Option<TcpStream>> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.set_nodelay(true)?;
+async fn connect(address: &str, field: &Field<'_>) -> anyhow::Result<Option<Box<dyn ByteStream>>> {
+    let mut stream = field.cluster.client_config().connector.connect(address).await?;
     stream.write_u8(CLIENT_STREAM).await?;
     send(&mut stream, Some(Hello::default()), Vec::new()).await?;
     Ok(receive(&mut stream).await?.refused.is_empty().then_some(stream))
 }
 
-async fn send(stream: &mut TcpStream, hello: Option<Hello>, requests: Vec<Request>) -> anyhow::Result<()> {
+async fn send(
+    stream: &mut Box<dyn ByteStream>,
+    hello: Option<Hello>,
+    requests: Vec<Request>,
+) -> anyhow::Result<()> {
     let frame = ClientFrame { hello, requests }.encode_to_vec();
     stream.write_u32(frame.len().try_into()?).await?;
-    Ok(stream.write_all(&frame).await?)
+    stream.write_all(&frame).await?;
+    Ok(stream.flush().await?)
 }
 
-async fn receive(stream: &mut TcpStream) -> anyhow::Result<ServerFrame> {
+async fn receive(stream: &mut Box<dyn ByteStream>) -> anyhow::Result<ServerFrame> {
     let mut frame = vec![0; stream.read_u32().await? as usize];
     stream.read_exact(&mut frame).await?;
     Ok(ServerFrame::decode(&frame[..])?)

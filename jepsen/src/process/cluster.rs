@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use client::proto::{InitRequest, ShardsRequest};
+use client::tls::TlsConnector;
 use client::{AdminClient, ClientConfig};
+use godwit_localcluster::Certificates;
 use placement::Keyspace;
 use tokio::time::Instant;
 
@@ -86,6 +88,10 @@ pub struct Cluster {
     ends: Mutex<Vec<String>>,
     /// The keyspace's shard.
     keyspace: Option<u64>,
+    certificates: Option<Certificates>,
+    /// How the harness connects to a secure cluster, and how workloads do.
+    root: Option<TlsConnector>,
+    worker: Option<TlsConnector>,
 }
 
 impl Cluster {
@@ -100,8 +106,15 @@ impl Cluster {
         }
         cluster.make().await?;
         cluster.recover(START_LIMIT, START_LIMIT).await?;
+        if let Some(certificates) = &cluster.certificates {
+            cluster.worker = Some(certificates.add_worker(&cluster.addresses()).await?);
+        }
         if cluster.options.etcd {
-            let admin = godwit_etcd::admin::Admin::connect(&cluster.addresses()).await?;
+            let admin = godwit_etcd::admin::Admin::connect_with(
+                &cluster.addresses(),
+                cluster.client_config().connector,
+            )
+            .await?;
             cluster.keyspace = Some(admin.create(&Keyspace::named(Keyspace::DEFAULT)).await?.shard.0);
         }
         Ok(cluster)
@@ -122,7 +135,17 @@ impl Cluster {
             environment: options.environment.clone(),
             preload: options.preload.clone(),
         };
+        let certificates = options
+            .secure
+            .then(|| Certificates::create(&folder.join("certs")))
+            .transpose()?;
         Ok(Self {
+            root: certificates
+                .as_ref()
+                .map(|made| made.connector(Certificates::ROOT))
+                .transpose()?,
+            worker: None,
+            certificates,
             options: ClusterOptions { folder, ..options },
             launch,
             network,
@@ -178,9 +201,15 @@ impl Cluster {
             NetworkKind::Namespaces => place.address.rsplit_once(':').map(|(ip, _)| format!("{ip}:2379")),
             NetworkKind::Proxy => Some(godwit_localcluster::free_address()?),
         };
+
+        let tls_flags = self
+            .certificates
+            .as_ref()
+            .map(|made| made.host_flags(&format!("h{number}"), &place.address));
         let host = Host {
             number,
             etcd,
+            tls_flags: tls_flags.transpose()?.unwrap_or_default(),
             join: self.addresses(),
             address: place.address,
             listen: place.listen,
@@ -251,7 +280,15 @@ impl Cluster {
     /// How a client is to reach the cluster. Its operations end within seconds, so that a client that is cut off does
     /// not stand still for a whole fault.
     pub fn client_config(&self) -> ClientConfig {
-        config_for(&self.addresses())
+        config_for(&self.addresses(), self.root.clone())
+    }
+
+    /// The credentials of workloads, if the cluster is secure.
+    pub fn workload_tls(&self) -> Option<TlsConnector> {
+        match self.options.etcd {
+            true => self.root.clone(),
+            false => self.worker.clone(),
+        }
     }
 
     /// An operator's client, which asks hosts that can answer before others.
@@ -285,7 +322,7 @@ impl Cluster {
     }
 
     fn admin_of(&self, addresses: &[String]) -> anyhow::Result<AdminClient> {
-        Ok(AdminClient::new(config_for(addresses))?)
+        Ok(AdminClient::new(config_for(addresses, self.root.clone()))?)
     }
 
     /// What the cluster says of itself.
@@ -533,7 +570,7 @@ pub enum Expected {
     No,
 }
 
-fn config_for(addresses: &[String]) -> ClientConfig {
+fn config_for(addresses: &[String], tls: Option<TlsConnector>) -> ClientConfig {
     let mut config = ClientConfig {
         deadline: Duration::from_secs(3),
         ..ClientConfig::new(addresses)
@@ -542,7 +579,7 @@ fn config_for(addresses: &[String]) -> ClientConfig {
     config.transport.connect_timeout = Duration::from_millis(500);
     config.transport.keep_alive_interval = Duration::from_secs(1);
     config.transport.keep_alive_timeout = Duration::from_secs(1);
-    config
+    tls.into_iter().fold(config, ClientConfig::with_tls)
 }
 
 /// A loopback port that nobody listens on. Where the search begins differs from process to process.

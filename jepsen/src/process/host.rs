@@ -42,6 +42,8 @@ pub(super) struct Host {
     pub(super) listen: String,
     /// Where it serves etcd's API. No proxy lies before this address.
     pub(super) etcd: Option<String>,
+    /// The flags that name its certificate.
+    pub(super) tls_flags: Vec<String>,
     pub(super) zone: String,
     pub(super) region: String,
     /// Holds `data`, `host.log` and `faults`.
@@ -137,6 +139,7 @@ impl Host {
             format!("--region={}", self.region),
         ]);
         line.extend(self.etcd.iter().map(|address| format!("--listen-etcd={address}")));
+        line.extend(self.tls_flags.iter().cloned());
         if !self.join.is_empty() {
             line.push(format!("--join={}", self.join.join(",")));
         }

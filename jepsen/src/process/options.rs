@@ -13,6 +13,8 @@ pub struct ClusterOptions {
     pub shards: u32,
     /// Whether there is a keyspace too, which every host serves through etcd's API.
     pub etcd: bool,
+    /// Whether the cluster requires TLS and enforces rights.
+    pub secure: bool,
     /// The first keys of the 2nd, 3rd, ... shard; when there are any, they say how many shards there are.
     pub split_at: Vec<Vec<u8>>,
     /// The program that runs a host, with the arguments that come before `serve`.
@@ -39,6 +41,7 @@ impl ClusterOptions {
             hosts: 5,
             shards: 8,
             etcd: false,
+            secure: false,
             split_at: Vec::new(),
             program,
             folder,

@@ -21,10 +21,16 @@ pub(super) struct EtcdClient {
 
 impl EtcdClient {
     /// Client `number` begins at the host with that number.
-    pub(super) fn new(addresses: &[String], number: u64) -> Self {
-        let connect = |address: &String| Client::new(address).expect("a host's address").requiring_leader();
+    pub(super) fn new(plan: &super::WorkloadPlan, number: u64) -> Self {
+        let connect = |address: &String| {
+            let client = match plan.etcd_tls.clone() {
+                Some(tls) => Client::with_connector(address, Arc::new(tls.for_grpc())),
+                None => Client::new(address),
+            };
+            client.expect("a host's address").requiring_leader()
+        };
         Self {
-            hosts: addresses.iter().map(connect).collect(),
+            hosts: plan.etcd.iter().map(connect).collect(),
             current: Arc::new(AtomicUsize::new(number as usize)),
         }
     }

@@ -33,6 +33,8 @@ pub struct WorkloadPlan {
     pub read_mode: ReadMode,
     /// Addresses of etcd's API. If there are any, clients use it instead of the SDK.
     pub etcd: Vec<String>,
+    /// The credentials for those addresses, if they need TLS.
+    pub etcd_tls: Option<client::tls::TlsConnector>,
 }
 
 impl Default for WorkloadPlan {
@@ -48,6 +50,7 @@ impl Default for WorkloadPlan {
             keys_live: 8,
             read_mode: ReadMode::default(),
             etcd: Vec::new(),
+            etcd_tls: None,
         }
     }
 }

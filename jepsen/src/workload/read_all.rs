@@ -58,8 +58,8 @@ pub async fn read_all(used: &Used, client: &Client, recorder: &Recorder) -> Read
 }
 
 /// The same through etcd's API at these addresses.
-pub async fn read_all_etcd(used: &Used, addresses: &[String], recorder: &Recorder) -> ReadAll {
-    read_all_from(used, &Store::Etcd(EtcdClient::new(addresses, 0)), recorder).await
+pub async fn read_all_etcd(used: &Used, plan: &super::WorkloadPlan, recorder: &Recorder) -> ReadAll {
+    read_all_from(used, &Store::Etcd(EtcdClient::new(plan, 0)), recorder).await
 }
 
 async fn read_all_from(used: &Used, client: &Store, recorder: &Recorder) -> ReadAll {

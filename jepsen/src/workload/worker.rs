@@ -109,7 +109,7 @@ async fn rests(stop: &CancellationToken, until: Instant) -> bool {
 
 pub(super) async fn connected(shared: &Shared, number: u64) -> Option<Store> {
     if !shared.plan.etcd.is_empty() {
-        return Some(Store::Etcd(EtcdClient::new(&shared.plan.etcd, number)));
+        return Some(Store::Etcd(EtcdClient::new(&shared.plan, number)));
     }
     loop {
         let attempt = tokio::select! {
