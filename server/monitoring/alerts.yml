@@ -135,3 +135,25 @@ groups:
         annotations:
           summary: "A policy of origin {{ $labels.origin }} has lost its right to propose: its moves did not save what it predicted."
           description: "A slow average moves homes meanwhile. `godwit admin trust` shows what came of its moves."
+      - alert: GodwitCertificateExpiresSoon
+        expr: (godwit_certificate_expiry_timestamp_seconds > 0) - time() < 30 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 30 days."
+          description: "`godwit cert list` shows which. Renew it with --renew, or rotate the CA."
+      - alert: GodwitCertificateExpires
+        expr: (godwit_certificate_expiry_timestamp_seconds > 0) - time() < 3 * 86400
+        labels: {severity: critical}
+        annotations:
+          summary: "The {{ $labels.certificate }} certificate of {{ $labels.instance }} expires within 3 days."
+      - alert: GodwitCertificateReloadFails
+        expr: godwit_certificate_reload_failed == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use its certificate files, and would not start again. Its log says why."
+      - alert: GodwitAuditRecordsDropped
+        expr: increase(godwit_audit_dropped_total[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "The audit log of {{ $labels.instance }} is incomplete."
