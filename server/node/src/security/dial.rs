@@ -32,6 +32,11 @@ impl Security {
         }
     }
 
+    fn track(&self, stream: Box<dyn ByteStream>, connection: Arc<Connection>) -> Box<dyn ByteStream> {
+        self.connections.add(&connection);
+        Box::new(Secured::new(stream, None, connection))
+    }
+
     fn connector(self: &Arc<Self>, transport: &Arc<dyn Connector>) -> HostConnector {
         HostConnector {
             security: self.clone(),
@@ -71,13 +76,17 @@ impl Host {
 impl Connector for HostConnector {
     fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
         let (security, connecting) = (self.security.clone(), self.transport.connect(address));
-        let Some(certificates) = security
-            .certificates
-            .as_ref()
-            .filter(|_| security.mode() >= self.tls_from)
-        else {
+        let Some(certificates) = &security.certificates else {
             return connecting;
         };
+        if security.mode() < self.tls_from {
+            // Tracked so that it ends with the mode `prefer`, and is dialed again with TLS.
+            return Box::pin(async move {
+                let connection = Connection::new(None);
+                connection.mark_peer();
+                Ok(security.track(connecting.await?, connection))
+            });
+        }
         let (tls, address) = (certificates.current(), address.to_owned());
         let greeting = Greeting {
             login: None,
@@ -100,8 +109,7 @@ impl Connector for HostConnector {
                 Presented::verify(chain, &tls, &security.rights().auth).map_err(io::Error::other)?;
             let connection = Connection::new(None);
             connection.presented.get_or_init(|| presented);
-            security.connections.add(&connection);
-            Ok(Box::new(Secured::new(stream, None, connection)) as Box<dyn ByteStream>)
+            Ok(security.track(stream, connection))
         })
     }
 

@@ -120,6 +120,10 @@ impl Host {
             changed = self
                 .change_auth(actor.clone(), AuthChange::SetMode { from, to })
                 .await?;
+            if (from, to) == (Mode::Prefer, Mode::Observe) {
+                // Until now anybody could fetch the token key, as a host does.
+                changed = self.change_auth(actor.clone(), AuthChange::RevokeTokens).await?;
+            }
             from = to;
         }
         Ok(changed)

@@ -38,6 +38,7 @@ pub(in crate::verbs) async fn connect(hosts: &ConnectArgs) -> Result<Admin, Keys
         match status
             .metadata()
             .contains_key(client::AdminClient::DENIED_METADATA)
+            || client::tls::Rejection::find(&status).is_some()
         {
             true => status.into(),
             false => KeyspaceError::Unreachable {
