@@ -46,6 +46,7 @@ mod replica_states;
 mod reshaping;
 mod round_trips;
 mod scrub;
+mod security;
 mod simulated;
 mod snapshots;
 mod splits;

@@ -1,0 +1,10 @@
+//! TLS, users and roles, through the binary. Mistakes that other stores have published are named where a
+//! test guards against them.
+
+mod certificates;
+mod etcd;
+mod grants;
+mod logins;
+mod methods;
+mod support;
+mod upgrade;
