@@ -24,6 +24,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     tonic_prost_build::configure()
         .bytes(".")
         .skip_debug([".godwit.v1.Secret"])
+        .boxed(".godwit.v1.Mutation.op.step")
         .compile_fds(files)?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Concurrent transfers between two accounts, with optimistic transactions. Both keys must be in one shard.
+//! Concurrent transfers between two accounts, with optimistic transactions.
 //!
 //! Start `godwit dev`, then `cargo run -p client --example transfer`.
 

@@ -32,8 +32,8 @@ use crate::{
 /// An operation ends when its future is dropped; a mutation that was already sent may still take effect.
 #[derive(Clone)]
 pub struct Client {
-    cluster: Arc<Cluster>,
-    options: RequestOptions,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) options: RequestOptions,
     /// Aborted when the last handle is dropped.
     background: Arc<JoinSet<()>>,
 }
@@ -113,7 +113,7 @@ impl Client {
 
     async fn fetch(&self, key: Bytes, revision: u64) -> Result<Fetched, ReadError> {
         self.cluster.shared.counters.gets.add(1);
-        let answer = self.run(Operation::Get(Get { key, revision })).await?;
+        let answer = self.perform(Operation::Get(Get { key, revision })).await?;
         match answer.result {
             reply::Result::Get(found) => Ok(Fetched {
                 revision: answer.revision,
@@ -137,7 +137,7 @@ impl Client {
             limit,
             before: before.unwrap_or(0),
         };
-        let answer = self.run(Operation::History(history)).await?;
+        let answer = self.perform(Operation::History(history)).await?;
         match answer.result {
             reply::Result::History(found) => Ok(Versions {
                 revision: answer.revision,
@@ -255,12 +255,13 @@ impl Client {
         self.compare_and_set(key, Expect::Absent, value).await
     }
 
-    /// Makes a transaction: if all its comparisons hold the actions of one list, otherwise those of the other. Its keys
-    /// must lie in one shard.
+    /// Makes a transaction: if all its comparisons hold the actions of one list, otherwise those of the other. It is
+    /// strictly serializable, and takes effect once, wherever its keys lie.
     ///
     /// # Errors
-    /// [`MutationError::Invalid`] where the keys lie in two shards, where a list changes a key twice, or where there is no
-    /// key; [`MutationError::TooLarge`] where it has too many parts, or its gets would give too much.
+    /// [`MutationError::Invalid`] where a list changes a key twice, where there is no key, or where the keys lie in two
+    /// shards before cluster version 5; [`MutationError::TooLarge`] where it has too many parts, or its gets would give
+    /// too much.
     pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, MutationError> {
         self.cluster.shared.counters.transactions.add(1);
         let transaction = transaction.into_proto();
@@ -268,10 +269,17 @@ impl Client {
             let message = "a transaction without a key".to_owned();
             return Err(MutationError::Invalid { message });
         }
-        let op = mutation::Op::Transaction(transaction);
-        let answer = self.run(Operation::Mutation(op)).await?;
-        let transacted = match answer.result {
-            reply::Result::Transaction(result) => Transacted::of(answer.revision, result),
+        let executed = self
+            .execute(mutation::Op::Transaction(transaction), Bytes::new())
+            .await;
+        let (revision, result) = executed.map_err(|error| match error {
+            MutationError::Incompatible { .. } => MutationError::Invalid {
+                message: "a transaction must lie in one shard before cluster version 5".to_owned(),
+            },
+            other => other,
+        })?;
+        let transacted = match result {
+            reply::Result::Transaction(result) => Transacted::of(revision, result),
             _ => None,
         };
         transacted.ok_or_else(|| self.misanswered("a transaction").into())
@@ -389,7 +397,7 @@ impl Client {
     /// One page of a scan.
     pub(crate) async fn page(&self, scan: crate::proto::Scan) -> Result<Answer, Failure> {
         self.cluster.shared.counters.scan_pages.add(1);
-        self.run(Operation::Scan(scan)).await
+        self.perform(Operation::Scan(scan)).await
     }
 
     pub(crate) async fn write(&self, op: mutation::Op) -> Result<Written, MutationError> {
@@ -402,7 +410,7 @@ impl Client {
     }
 
     pub(crate) async fn mutate(&self, op: mutation::Op) -> Result<(u64, MutationResult), MutationError> {
-        let answer = self.run(Operation::Mutation(op)).await?;
+        let answer = self.perform(Operation::Mutation(op)).await?;
         match answer.result {
             reply::Result::Mutation(outcome) => Ok((answer.revision, outcome)),
             _ => Err(self.misanswered("a mutation").into()),
@@ -417,7 +425,7 @@ impl Client {
         })
     }
 
-    pub(crate) async fn run(&self, operation: Operation) -> Result<Answer, Failure> {
+    pub(crate) async fn perform(&self, operation: Operation) -> Result<Answer, Failure> {
         let call = self.call(operation);
         call.run().await.map_err(|failure| self.failed(failure))
     }

@@ -18,6 +18,7 @@ use crate::{
     setback::{Kind, Refusal, Setback},
     shared::Shared,
     transport::describe,
+    txn::Coordinator,
     watch::WatchStreams,
 };
 
@@ -33,6 +34,7 @@ pub(crate) struct Cluster {
     pub(crate) pool: Pool,
     pub(crate) routes: Routes,
     pub(crate) sessions: Sessions,
+    pub(crate) coordinator: Coordinator,
     pub(crate) watches: WatchStreams,
     /// Held by the operation that fetches the map.
     refreshing: tokio::sync::Mutex<()>,
@@ -51,6 +53,7 @@ impl Cluster {
             pool: Pool::new(Arc::clone(&shared)),
             routes: Routes::new(&shared.config.origin),
             sessions: Sessions::default(),
+            coordinator: Coordinator::default(),
             watches: WatchStreams::default(),
             refreshing: tokio::sync::Mutex::default(),
             shared,

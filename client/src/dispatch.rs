@@ -53,8 +53,6 @@ pub(crate) struct Call<'a> {
     avoid: Option<Arc<str>>,
     backoff: Option<Backoff>,
     last_pause: bool,
-    /// The map was fetched because a transaction seemed to lie in two shards.
-    rerouted: bool,
     sequence: Option<Sequence>,
     /// The outcome of an earlier attempt is open.
     possibly_executed: bool,
@@ -91,7 +89,6 @@ impl<'a> Call<'a> {
             avoid: None,
             backoff: None,
             last_pause: false,
-            rerouted: false,
             sequence: None,
             possibly_executed: false,
         }
@@ -106,9 +103,18 @@ impl<'a> Call<'a> {
         self.check_size()?;
         loop {
             let route = self.route();
-            if let Some(foreign) = self.operation.key_elsewhere(&route.shard) {
-                Box::pin(self.reroute(&route, foreign)).await?;
-                continue;
+            // A transaction over several shards conflicts as one mutation. If it was sent before a split, only the
+            // shard knows whether it was executed.
+            if self.operation.key_elsewhere(&route.shard).is_some() {
+                if !self.possibly_executed {
+                    let result = reply::Result::Step(proto::StepResult::default());
+                    return Ok(Answer {
+                        revision: 0,
+                        result,
+                        shard: route.shard,
+                    });
+                }
+                self.operation = crate::txn::cancel(self.operation.key());
             }
             let outcome = match self.identify(&route) {
                 true => self.attempt(&route).await,
@@ -158,24 +164,11 @@ impl<'a> Call<'a> {
     /// How the read is made linearizable. Only the home measures how much is left of a lease.
     fn read_mode(&self) -> ReadMode {
         match (&self.operation, self.options.read_mode) {
-            (Operation::LeaseStatus(_), ReadMode::Follower | ReadMode::Stale(_)) => ReadMode::Index,
+            (Operation::LeaseStatus(_) | Operation::Validate(_), ReadMode::Follower | ReadMode::Stale(_)) => {
+                ReadMode::Index
+            }
             (_, chosen) => chosen,
         }
-    }
-
-    /// A transaction whose keys lie in two shards, by this client's map, which is fetched anew before that counts.
-    async fn reroute(&mut self, route: &Route, foreign: Bytes) -> Result<(), Failure> {
-        if std::mem::replace(&mut self.rerouted, true) {
-            let key = self.operation.key();
-            let cause = format!(
-                "a transaction lies in one shard, and {:?} is in another than {:?}",
-                String::from_utf8_lossy(&foreign),
-                String::from_utf8_lossy(key)
-            );
-            return Err(self.failure(End::Refused(Refusal::Invalid), cause));
-        }
-        self.refresh(route).await;
-        Ok(())
     }
 
     fn check_size(&self) -> Result<(), Failure> {
@@ -265,7 +258,7 @@ impl<'a> Call<'a> {
     /// Gives a mutation its sequence on the shard; false: no session there has one to give. Once an attempt may have
     /// been executed it keeps the one it has: under another, the shard would execute it again.
     fn identify(&mut self, route: &Route) -> bool {
-        if self.possibly_executed || !self.operation.is_mutation() {
+        if self.possibly_executed || !self.operation.needs_session() {
             return true;
         }
         let sessions = self.cluster.sessions.on_shard(route.shard.id);

@@ -149,6 +149,14 @@ pub enum MutationError {
         /// What the last attempt came to.
         cause: String,
     },
+    /// Every attempt of a transaction conflicted with other clients. It did not take effect.
+    #[error("the transaction conflicted in {attempts} attempts, without effect: {cause}")]
+    Conflict {
+        /// Attempts made.
+        attempts: u32,
+        /// What the last attempt came to.
+        cause: String,
+    },
     /// Key or value is larger than the limit. The mutation did not take effect.
     #[error("too large: {message}")]
     TooLarge {
@@ -265,6 +273,7 @@ pub(crate) struct Failure {
 pub(crate) enum End {
     Deadline,
     Attempts,
+    Conflict,
     UnknownOutcome,
     SessionExpired,
     Refused(Refusal),
@@ -276,7 +285,7 @@ impl From<Failure> for ReadError {
         match end {
             // A read that was lost on the way is as good as one never sent.
             End::Deadline | End::UnknownOutcome | End::SessionExpired => Self::Deadline { attempts, cause },
-            End::Attempts => Self::Unavailable { attempts, cause },
+            End::Attempts | End::Conflict => Self::Unavailable { attempts, cause },
             End::Refused(Refusal::TooLarge) => Self::TooLarge { message: cause },
             End::Refused(Refusal::Invalid) => Self::Invalid { message: cause },
             End::Refused(Refusal::Denied) => Self::PermissionDenied { message: cause },
@@ -298,6 +307,7 @@ impl From<Failure> for MutationError {
         match end {
             End::Deadline => Self::Deadline { attempts, cause },
             End::Attempts => Self::Unavailable { attempts, cause },
+            End::Conflict => Self::Conflict { attempts, cause },
             End::UnknownOutcome => Self::UnknownOutcome { attempts, cause },
             End::SessionExpired => Self::SessionExpired { attempts, cause },
             End::Refused(Refusal::TooLarge) => Self::TooLarge { message: cause },

@@ -16,6 +16,10 @@ impl Client {
         op: mutation::Op,
         request_id: Bytes,
     ) -> Result<(u64, reply::Result), MutationError> {
+        if let mutation::Op::Transaction(transaction) = op {
+            let done = self.transact_anywhere(transaction, request_id).await;
+            return done.map_err(|failure| self.failed(failure).into());
+        }
         let call = self.call(Operation::Mutation(op)).with_request_id(request_id);
         let answer = call.run().await.map_err(|failure| self.failed(failure))?;
         Ok((answer.revision, answer.result))

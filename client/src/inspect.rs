@@ -5,7 +5,10 @@ use tonic::{Response, Status, transport::Channel};
 use crate::admin::{AdminClient, Effect};
 use crate::error::AdminError;
 use crate::proto::inspect_client::InspectClient;
-use crate::proto::{DiagnosticsReply, HostHealthReply, HostLeasesReply, InspectRequest, ShardLoadsReply};
+use crate::proto::{
+    DiagnosticsReply, HostHealthReply, HostLeasesReply, HostTransactionsReply, InspectRequest,
+    ShardLoadsReply,
+};
 
 type Stub = InspectClient<Channel>;
 
@@ -25,6 +28,12 @@ impl AdminClient {
     /// The leases of the shards led by the host at `address`.
     pub async fn leases_of(&self, address: &str) -> Result<HostLeasesReply, AdminError> {
         let ask = |mut stub: Stub| async move { stub.host_leases(InspectRequest {}).await };
+        self.inspect(address, ask).await
+    }
+
+    /// The unfinished transactions of the shards led by the host at `address`.
+    pub async fn transactions_of(&self, address: &str) -> Result<HostTransactionsReply, AdminError> {
+        let ask = |mut stub: Stub| async move { stub.host_transactions(InspectRequest {}).await };
         self.inspect(address, ask).await
     }
 

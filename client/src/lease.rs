@@ -117,7 +117,7 @@ impl Client {
     ) -> Result<Option<LeaseStatus>, ReadError> {
         let key = key.into();
         let asked = Operation::LeaseStatus(proto::LeaseStatus { key, lease });
-        match self.run(asked).await?.result {
+        match self.perform(asked).await?.result {
             reply::Result::Lease(found) => Ok(found.exists.then(|| LeaseStatus {
                 ttl: Duration::from_millis(found.ttl_ms),
                 left: Duration::from_millis(found.left_ms),

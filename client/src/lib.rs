@@ -7,7 +7,7 @@
 //!
 //! How an operation goes: [`dispatch`] drives it; [`routes`] says which shard and host; [`session`] gives a mutation
 //! its identity; [`link`] carries the request and its reply; [`setback`] classifies what goes wrong. [`watch`] has streams
-//! of its own.
+//! of its own, and [`txn`] coordinates transactions over shards.
 //!
 //! This crate knows nothing of Raft, of placement or of storage. It has no clock, no randomness and no sockets of its
 //! own: see [`Clock`], [`Connector`] and [`ClientConfig::seed`].
@@ -49,6 +49,7 @@ mod shared;
 mod stats;
 mod transaction;
 mod transport;
+mod txn;
 mod watch;
 
 pub use admin::AdminClient;
@@ -64,4 +65,5 @@ pub use seam::{
 };
 pub use stats::Stats;
 pub use transaction::{Action, ActionResult, Compare, Property, Relation, Transacted, Transaction};
+pub use txn::{Snapshot, Tx, TxError};
 pub use watch::{Event, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::{
-    proto::{self, Mutation, OpenSession, mutation, request},
+    proto::{self, Mutation, OpenSession, mutation, request, txn_step},
     routes::Shard,
     seam::TraceContext,
     session::Sequence,
@@ -18,6 +18,7 @@ pub(crate) enum Operation {
     Scan(proto::Scan),
     History(proto::History),
     LeaseStatus(proto::LeaseStatus),
+    Validate(proto::Validate),
     Mutation(mutation::Op),
 }
 
@@ -29,6 +30,8 @@ impl Operation {
             Self::Scan(scan) => &scan.start,
             Self::History(history) => &history.key,
             Self::LeaseStatus(status) => &status.key,
+            Self::Validate(validate) => validate.spans.first().map_or(&[], |span| &span.start),
+            Self::Mutation(mutation::Op::Step(step)) => &step.key,
             Self::Mutation(mutation::Op::Put(put)) => &put.key,
             Self::Mutation(mutation::Op::Delete(delete)) => &delete.key,
             Self::Mutation(mutation::Op::CompareAndSet(cas)) => &cas.key,
@@ -52,6 +55,7 @@ impl Operation {
             Self::Scan(scan) => scan.start.len() + scan.end.len(),
             Self::History(history) => history.key.len(),
             Self::LeaseStatus(status) => status.key.len(),
+            Self::Validate(validate) => validate.encoded_len(),
             Self::Mutation(op) => op.encoded_len(),
         }
     }
@@ -76,6 +80,17 @@ impl Operation {
         matches!(self, Self::Mutation(_))
     }
 
+    /// False for reads, and for the idempotent steps of a transaction.
+    pub(crate) fn needs_session(&self) -> bool {
+        use txn_step::Kind::{Decide, Forget, Resolve};
+        match self {
+            Self::Mutation(mutation::Op::Step(step)) => {
+                !matches!(step.kind, Some(Resolve(_) | Decide(_) | Forget(_)))
+            }
+            other => other.is_mutation(),
+        }
+    }
+
     /// What to send to the shard, under the identity that a mutation has there.
     pub(crate) fn encode(
         &self,
@@ -88,6 +103,12 @@ impl Operation {
             Self::Get(get) => request::Op::Get(get.clone()),
             Self::History(history) => request::Op::History(history.clone()),
             Self::LeaseStatus(status) => request::Op::LeaseStatus(status.clone()),
+            Self::Validate(validate) => request::Op::Validate(validate.clone()),
+            Self::Mutation(op) if !self.needs_session() => encode_mutation(Mutation {
+                r#gen: shard.generation,
+                op: Some(op.clone()),
+                ..Mutation::default()
+            }),
             Self::Scan(scan) => request::Op::Scan(proto::Scan {
                 end: nearer(&scan.end, &shard.end),
                 ..scan.clone()

@@ -8,7 +8,7 @@
 //! A scan at a revision is a snapshot, and stays within one shard: each shard counts its own revisions. Where the range
 //! goes on in another, the scan fails once it has given out what the first one has, if that is not enough.
 
-use std::collections::VecDeque;
+use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -19,6 +19,7 @@ use crate::{
     error::ReadError,
     operation::KeyRange,
     proto::{self, KeyValue, reply},
+    txn::Cut,
 };
 
 /// A scan under way.
@@ -33,6 +34,8 @@ pub struct Scan {
     revision: u64,
     /// The rest lies in another shard than what was read.
     has_left_shard: bool,
+    /// Of a snapshot: the revisions to read at.
+    cut: Option<Arc<Cut>>,
 }
 
 impl Scan {
@@ -45,6 +48,14 @@ impl Scan {
             limit,
             revision,
             has_left_shard: false,
+            cut: None,
+        }
+    }
+
+    pub(crate) fn at_cut(self, cut: Arc<Cut>) -> Self {
+        Self {
+            cut: Some(cut),
+            ..self
         }
     }
 
@@ -80,6 +91,11 @@ impl Scan {
     }
 
     async fn read_page(&mut self, rest: KeyRange) -> Result<(), ReadError> {
+        if let Some(cut) = &self.cut {
+            let (pairs, rest) = Box::pin(cut.page(&self.client, &rest, self.limit)).await?;
+            (self.page, self.rest) = (pairs.into(), rest);
+            return Ok(());
+        }
         if self.revision > 0 && self.has_left_shard {
             let message = "the range extends into another shard, but revisions are per shard".to_owned();
             return Err(ReadError::Invalid { message });

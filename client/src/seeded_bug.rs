@@ -1,4 +1,4 @@
-//! Seeded bug B23, off unless `GODWIT_BUG` names it: a mistake made on purpose, to show that the tests of consistency
+//! A seeded bug is off unless `GODWIT_BUG` names it: a mistake made on purpose, to show that the tests of consistency
 //! find it. Built with the feature `seeded-bugs` only; `jepsen/BUGS.md` has the table.
 
 #[cfg(all(feature = "seeded-bugs", not(debug_assertions)))]

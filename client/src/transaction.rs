@@ -1,11 +1,11 @@
-//! Transactions: comparisons of keys of one shard, then one list of actions or the other, at one revision.
+//! Transactions: comparisons of keys, then one list of actions or the other, atomically.
 
 use bytes::Bytes;
 
 use crate::operation::{KeyRange, Previous};
 use crate::proto::{self, KeyValue, action, action_result, compare};
 
-/// A transaction to be made. Its keys must lie in one shard: [`Client::locate`](crate::Client::locate) tells which do.
+/// A transaction to be made. Its keys may lie in any shards.
 ///
 /// ```
 /// # use client::{Action, Compare, Transaction};
@@ -213,6 +213,7 @@ impl Action {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transacted {
     /// The revision of its changes; of the shard, where it changed nothing.
+    /// Each shard has its own: over several shards this is one of them, so read a key to learn its revision.
     pub revision: u64,
     /// Whether all comparisons held.
     pub succeeded: bool,
@@ -273,6 +274,17 @@ impl ActionResult {
                 next: Some(found.next).filter(|next| !next.is_empty()),
             },
         })
+    }
+}
+
+impl proto::TxnStep {
+    /// The part that it prepares or commits.
+    pub fn part(&self) -> Option<&proto::TxnPart> {
+        match self.kind.as_ref()? {
+            proto::txn_step::Kind::Prepare(part) => Some(part),
+            proto::txn_step::Kind::Commit(commit) => commit.part.as_ref(),
+            _ => None,
+        }
     }
 }
 

@@ -25,7 +25,7 @@ pub(crate) enum CallError {
     #[error("cannot read the cluster version: {0}")]
     UnknownVersion(#[from] AdminError),
     #[error(
-        "transactions over several shards are not supported: this one crosses the shard boundary at {}",
+        "transactions over several shards need cluster version 5: this one crosses the boundary at {}",
         quoted(.boundary)
     )]
     SeveralShards { boundary: Bytes },
@@ -99,6 +99,7 @@ impl CallError {
             | Self::Read(Read::Unavailable { .. })
             | Self::Write(Write::Unavailable { .. }) => Code::Unavailable,
             Self::ClusterVersion { .. } | Self::SeveralShards { .. } => Code::FailedPrecondition,
+            Self::Write(Write::Conflict { .. }) => Code::Aborted,
             Self::NoLease { .. } | Self::Write(Write::NoLease { .. }) => Code::NotFound,
             Self::ResultsTooLarge { .. } | Self::Write(Write::NoSpace { .. }) => Code::ResourceExhausted,
             Self::Read(Read::Compacted { .. } | Read::FutureRevision { .. })

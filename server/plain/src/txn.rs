@@ -1,4 +1,4 @@
-//! Transactions within one shard.
+//! Transactions, which the SDK coordinates if they span shards.
 
 use bytes::Bytes;
 use client::grpc::{MESSAGE_BYTES_MAX, fit_message};
@@ -78,8 +78,7 @@ async fn execute(
     let executed = client
         .execute(mutation::Op::Transaction(transaction.clone()), id)
         .await;
-    // The SDK refreshes its map before it refuses a transaction for this.
-    if let Err(MutationError::Invalid { .. }) = executed
+    if let Err(MutationError::Incompatible { .. }) = executed
         && let Some(boundary) = crossed_boundary(client, transaction)
     {
         return Err(CallError::SeveralShards { boundary });

@@ -14,6 +14,7 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::intents::Step;
 use super::record::{
     BatchBody, EndedLeasesBody, Kind, MergeBody, ScrubBody, SplitBody, UnsealError, kind_of, seal, unseal,
 };
@@ -43,7 +44,7 @@ pub struct Mutation {
     #[prost(message, repeated, tag = "70")]
     pub unwritable: Vec<KeyRun>,
     /// What to do. `None`: an operation that this program does not know.
-    #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14")]
+    #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80")]
     pub operation: Option<Operation>,
 }
 
@@ -80,6 +81,9 @@ pub enum Operation {
     /// Raises the shard's revision to this one, and compacts there.
     #[prost(message, tag = "14")]
     SkipRevisions(Compact),
+    /// A step of a transaction over shards.
+    #[prost(message, tag = "80")]
+    Step(Box<Step>),
 }
 
 /// Sets a key's value.
@@ -174,7 +178,7 @@ pub struct GrantLease {
 }
 
 /// The keys of `[start, end)`; an empty end: to the last.
-#[derive(Clone, PartialEq, Eq, Message)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
 pub struct KeyRun {
     /// The first.
     #[prost(bytes = "bytes", tag = "1")]
@@ -362,6 +366,8 @@ pub struct Batch {
     pub scrub: Option<u64>,
     /// An upkeep entry has this alone.
     pub upkeep: Option<Upkeep>,
+    /// See [`encode_step_batch`].
+    pub enables_steps: bool,
 }
 
 /// The first entry of a group that was begun anew from what one replica had.
@@ -399,12 +405,27 @@ pub struct DecodeError(#[from] UnsealError);
 
 /// A log payload of clients' encoded mutations. `stamped_ms` is the leader's time.
 pub fn encode_batch(stamped_ms: u64, mutations: impl IntoIterator<Item = Bytes>) -> Bytes {
-    let mutations = mutations.into_iter().collect();
+    seal_batch(Kind::Batch, stamped_ms, mutations.into_iter().collect())
+}
+
+/// The same, once cluster version 5 is active. From a shard's first such entry on, [`Step`]s are valid, and what
+/// a transaction reads of its own writes counts against its limit.
+pub fn encode_step_batch(stamped_ms: u64, mutations: impl IntoIterator<Item = Bytes>) -> Bytes {
+    seal_batch(Kind::StepBatch, stamped_ms, mutations.into_iter().collect())
+}
+
+fn batch_kind(payload: &Bytes) -> Option<Kind> {
+    [Kind::Batch, Kind::StepBatch]
+        .into_iter()
+        .find(|kind| kind_of(payload) == Some(*kind as u8))
+}
+
+fn seal_batch(kind: Kind, stamped_ms: u64, mutations: Vec<Bytes>) -> Bytes {
     let body = BatchBody {
         stamped_ms,
         mutations,
     };
-    seal(Kind::Batch, b"", &body)
+    seal(kind, b"", &body)
 }
 
 /// A log payload that ends leases. `stamped_ms` is the leader's time.
@@ -484,10 +505,12 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
             ..Batch::empty(body.stamped_ms)
         });
     }
-    let body: BatchBody = unseal(Kind::Batch, b"", payload)?;
+    let kind = batch_kind(&payload).unwrap_or(Kind::Batch);
+    let body: BatchBody = unseal(kind, b"", payload)?;
     let decode = |encoded: Bytes| Mutation::decode(encoded).ok();
     Ok(Batch {
         mutations: body.mutations.into_iter().map(decode).collect(),
+        enables_steps: kind == Kind::StepBatch,
         ..Batch::empty(body.stamped_ms)
     })
 }
@@ -497,9 +520,9 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
 /// # Errors
 /// When the payload is not what was written.
 pub fn encoded_mutations(payload: &Bytes) -> Result<Vec<Bytes>, DecodeError> {
-    match kind_of(payload) == Some(Kind::Batch as u8) {
-        true => Ok(unseal::<BatchBody>(Kind::Batch, b"", payload.clone())?.mutations),
-        false => Ok(Vec::new()),
+    match batch_kind(payload) {
+        Some(kind) => Ok(unseal::<BatchBody>(kind, b"", payload.clone())?.mutations),
+        None => Ok(Vec::new()),
     }
 }
 
@@ -514,6 +537,7 @@ impl Batch {
             new_group: None,
             scrub: None,
             upkeep: None,
+            enables_steps: false,
         }
     }
 }

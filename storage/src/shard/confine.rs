@@ -4,6 +4,7 @@
 //! entry's turn, so the entry carries the caller's unwritable ranges and the machine decides.
 
 use super::command::{Act, Mutation, Operation};
+use super::intents::Part;
 use super::machine::{Refusal, State};
 
 impl Operation {
@@ -23,6 +24,7 @@ impl Operation {
                 });
                 return leases.collect();
             }
+            Self::Step(step) => return step.part().into_iter().flat_map(Part::leases).collect(),
             Self::Delete(_) | Self::OpenSession(_) | Self::Compact(_) | Self::SkipRevisions(_) => 0,
         };
         Vec::from_iter((lease != 0).then_some(lease))

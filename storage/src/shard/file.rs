@@ -20,6 +20,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::bounds;
+use super::intents::Intents;
 use super::lease::Leases;
 use super::limits::Limits;
 use super::machine::{Position, ShardRange, State};
@@ -193,6 +194,7 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         lease_count_floor: state.leases.count_floor(),
         is_frozen: state.is_frozen,
         compacted: state.compacted,
+        intents: state.intents.body(),
         strains: state.retention.strains(),
         dead_rows: state.keys.dead_at(state.retention.floor()),
     }
@@ -286,6 +288,11 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
         ),
         is_frozen: checkpoint.is_frozen,
         compacted: checkpoint.compacted,
+        intents: checkpoint
+            .intents
+            .clone()
+            .map(Intents::restore)
+            .unwrap_or_default(),
         revision: checkpoint.revision,
         clock_ms: checkpoint.clock_ms,
         applied: checkpoint.applied.as_ref().map(position),

@@ -233,6 +233,14 @@ impl Leases {
         self.of_key.get(key).copied().unwrap_or(0)
     }
 
+    pub(crate) fn keys_of(&self, id: u64) -> impl Iterator<Item = &Key> {
+        self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
+    }
+
+    pub(crate) fn renewals(&self, id: u64) -> Option<u64> {
+        self.by_id.get(&id).map(|lease| lease.renewals)
+    }
+
     pub(crate) fn count(&self) -> u64 {
         self.by_id.len() as u64
     }

@@ -22,6 +22,7 @@ use super::command::{
     NewGroup, Operation, Put, RevokeLease, Transaction,
 };
 use super::fingerprint::Fingerprint;
+use super::intents::{Intents, Step, StepOutcome};
 use super::lease::Leases;
 use super::limits::Limits;
 use super::mvcc::fresh::{FreshRow, FreshRows};
@@ -129,6 +130,8 @@ pub enum OutcomeKind {
     Split,
     /// A step of a merge was made.
     MergeStep,
+    /// A step of a transaction over shards. A successful prepare or commit is [`OutcomeKind::Transacted`].
+    Step(StepOutcome),
     /// It was not executed.
     Refused(Refusal),
 }
@@ -162,6 +165,8 @@ pub enum Refusal {
     Forbidden,
     /// There are as many leases as there may be.
     TooManyLeases,
+    /// A prepared transaction has locked one of the keys. Propose it again after the release.
+    Locked,
     /// The mutation makes no sense: undecodable, no operation known here, no key, no expectation,
     /// session 0, lease 0 or one without a length, or a sequence that contradicts the operation or the low-water mark.
     Invalid,
@@ -176,6 +181,7 @@ pub(crate) struct State {
     pub(crate) sessions: Sessions,
     pub(crate) request_ids: RequestIds,
     pub(crate) leases: Leases,
+    pub(crate) intents: Intents,
     pub(crate) retention: Retention,
     /// Rows since the last checkpoint was captured.
     pub(crate) fresh: FreshRows,
@@ -193,6 +199,8 @@ pub(crate) struct State {
 enum Admission<'m> {
     Open,
     Replay(Remembered),
+    /// A step whose request id belongs to another attempt. Its own parts must be aborted, unlike after a replay.
+    Duplicate(Remembered),
     Execute(Change<'m>),
 }
 
@@ -207,6 +215,7 @@ enum Change<'m> {
     GrantLease(&'m GrantLease),
     KeepLease(&'m KeepLease),
     RevokeLease(&'m RevokeLease),
+    Step(&'m Step),
 }
 
 /// Applies one entry: a batch, at its position in the log. The outcomes are the mutations', in order, or one for the leases
@@ -239,6 +248,7 @@ pub(crate) fn apply_batch(
         state.apply_upkeep(upkeep);
     }
     state.request_ids.expire(state.clock_ms);
+    state.intents.is_enabled |= batch.enables_steps;
     let apply = |mutation: &Option<Mutation>| match mutation {
         Some(mutation) => state.apply_mutation(mutation, stored),
         None => state.refused(Refusal::Invalid),
@@ -273,6 +283,7 @@ impl State {
             sessions: Sessions::default(),
             request_ids: RequestIds::default(),
             leases: Leases::default(),
+            intents: Intents::default(),
             retention: Retention::new(limits.retention_ms),
             fresh: FreshRows::default(),
             compacted: 0,
@@ -303,6 +314,7 @@ impl State {
         let print = print.bytes(&prost::Message::encode_to_vec(&limits));
         let print = self.sessions.fingerprint(self.keys.fingerprint(print));
         let print = self.request_ids.fingerprint(print);
+        let print = self.intents.fingerprint(print);
         self.leases.fingerprint(print).finish()
     }
 
@@ -310,6 +322,16 @@ impl State {
         match self.admit(mutation) {
             Err(refusal) => self.refused(refusal),
             Ok(Admission::Replay(remembered)) => replay(remembered),
+            Ok(Admission::Duplicate(Remembered { effect, revision })) => {
+                let succeeded = effect == Effect::Transacted { succeeded: true };
+                let kind = OutcomeKind::Step(StepOutcome::Duplicate { succeeded });
+                self.remember(mutation, &kind);
+                Outcome {
+                    revision,
+                    kind,
+                    replayed: true,
+                }
+            }
             Ok(Admission::Open) => self.open_session(mutation.session),
             Ok(Admission::Execute(change)) => {
                 let kind = self.execute(&change, stored);
@@ -323,6 +345,14 @@ impl State {
         let operation = mutation.operation.as_ref().ok_or(Refusal::Invalid)?;
         if matches!(operation, Operation::SkipRevisions(_)) && !self.is_upgraded() {
             return Err(Refusal::Invalid);
+        }
+        match operation {
+            Operation::Step(_) if !self.intents.is_enabled => return Err(Refusal::Invalid),
+            Operation::Step(step) if step.is_idempotent() => {
+                self.check_range_version(mutation)?;
+                return Ok(Admission::Execute(Change::Step(step)));
+            }
+            _ => {}
         }
         if mutation.session == 0 {
             return Err(Refusal::Invalid);
@@ -346,11 +376,18 @@ impl State {
             Standing::Executed(remembered) if !seeded_bug::is_on("B8") => Ok(Admission::Replay(remembered)),
             Standing::New | Standing::Executed(_) => {
                 if let Some(remembered) = self.request_ids.admit(self.request_id_of(mutation))? {
-                    return Ok(Admission::Replay(remembered));
+                    return Ok(match operation {
+                        Operation::Step(_) => Admission::Duplicate(remembered),
+                        _ => Admission::Replay(remembered),
+                    });
                 }
                 self.check_range_version(mutation)?;
                 let change = self.check_change(operation)?;
                 self.check_confinement(mutation)?;
+                // Steps conflict instead of waiting, which rules out deadlocks.
+                if !matches!(change, Change::Step(_)) && self.is_blocked(operation) {
+                    return Err(Refusal::Locked);
+                }
                 Ok(Admission::Execute(change))
             }
         }
@@ -407,6 +444,7 @@ impl State {
                 self.check_transaction(transaction)?;
                 return Ok(Change::Transaction(transaction));
             }
+            Operation::Step(step) => return Ok(Change::Step(step)),
             Operation::OpenSession(_) => return Err(Refusal::Invalid),
         };
         self.check_pair(key, value)?;
@@ -447,6 +485,7 @@ impl State {
                 OutcomeKind::Applied { existed, previous }
             }
             Change::Transaction(transaction) => self.transact(transaction, stored),
+            Change::Step(step) => self.apply_step(step).unwrap_or_else(OutcomeKind::Refused),
             Change::GrantLease(grant) => match self.leases.grant(grant, &self.range) {
                 true => done(false),
                 false => OutcomeKind::CasFailed {
@@ -573,7 +612,7 @@ impl State {
     fn end_leases(&mut self, ended: &[EndedLease]) -> Outcome {
         let mut any = false;
         for EndedLease { id, renewals } in ended {
-            any |= self.end_lease(*id, Some(*renewals));
+            any |= self.expire_lease(*id, *renewals);
         }
         self.executed(done(any))
     }
@@ -622,7 +661,11 @@ impl State {
             OutcomeKind::Transacted { succeeded, .. } => Effect::Transacted {
                 succeeded: *succeeded,
             },
+            OutcomeKind::Step(StepOutcome::Conflict { .. } | StepOutcome::Duplicate { .. }) => {
+                Effect::Conflict
+            }
             OutcomeKind::SessionOpened
+            | OutcomeKind::Step(_)
             | OutcomeKind::Split
             | OutcomeKind::MergeStep
             | OutcomeKind::Refused(_) => return,
@@ -631,8 +674,11 @@ impl State {
             effect,
             revision: self.revision,
         };
-        self.request_ids
-            .remember(self.request_id_of(mutation), self.clock_ms, remembered);
+        // The next attempt carries the same request id.
+        if effect != Effect::Conflict {
+            self.request_ids
+                .remember(self.request_id_of(mutation), self.clock_ms, remembered);
+        }
         let outcomes_max = self.limits.outcomes_max;
         self.sessions
             .remember(mutation.session, mutation.sequence, remembered, outcomes_max);
@@ -660,6 +706,7 @@ fn done(existed: bool) -> OutcomeKind {
 
 fn replay(remembered: Remembered) -> Outcome {
     let kind = match remembered.effect {
+        Effect::Conflict => OutcomeKind::Step(StepOutcome::Conflict { fence: 0 }),
         Effect::Applied { existed } => OutcomeKind::Applied {
             existed,
             previous: None,

@@ -9,6 +9,7 @@
 //! - [`machine`]: `apply`, pure: mutations, revisions, range checks. Sessions make a retried
 //!   mutation apply once.
 //! - [`keyspace`]: etcd's requests, for a shard that is a store of its own.
+//! - [`intents`]: locks and commit records of transactions over shards.
 //! - [`store`]: [`ShardStore`], the machine over a file: open, apply, read.
 //! - [`checkpoint`]: writing the state down while entries are still applied.
 //! - `rows`: how rows lie in the file, in blocks.
@@ -35,6 +36,7 @@ mod file;
 mod fingerprint;
 mod folder;
 mod idle;
+pub mod intents;
 pub mod keyspace;
 mod lease;
 mod limits;
@@ -55,7 +57,7 @@ mod validate;
 pub use checkpoint::{Capture, CaptureError, CheckpointError, CheckpointReport};
 pub use command::{
     Batch, DecodeError, EndedLease, NewGroup, decode_batch, encode_batch, encode_ended_leases,
-    encode_merge_step, encode_new_group, encode_scrub, encode_split, encoded_mutations,
+    encode_merge_step, encode_new_group, encode_scrub, encode_split, encode_step_batch, encoded_mutations,
 };
 pub use file::OpenShardError;
 pub use lease::LeaseState;

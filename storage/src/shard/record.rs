@@ -14,6 +14,7 @@
 
 use super::command::EndedLease;
 use super::extent::Span;
+use super::intents::IntentsBody;
 use super::reshard::merge::MergeStep;
 use super::reshard::split::Split;
 use crate::seeded_bug;
@@ -56,6 +57,8 @@ pub(crate) enum Kind {
     Upkeep = 19,
     /// A log payload: [`godwit_etcdpb::Entry`].
     Keyspace = 40,
+    /// A log payload of cluster version 5: [`BatchBody`].
+    StepBatch = 80,
 }
 
 /// Why a sealed record was not accepted.
@@ -260,6 +263,9 @@ pub(crate) struct CheckpointBody {
     /// The revision of a keyspace's last compaction or load.
     #[prost(uint64, tag = "40")]
     pub(crate) compacted: u64,
+    /// Absent before the shard's first batch of cluster version 5.
+    #[prost(message, optional, tag = "80")]
+    pub(crate) intents: Option<IntentsBody>,
 }
 
 /// A part of the range that was another shard's: from `start` to the next one's.

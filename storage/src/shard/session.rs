@@ -43,6 +43,8 @@ pub(crate) enum Effect {
     CasFailed { existed: bool },
     /// A transaction's comparisons held, or not.
     Transacted { succeeded: bool },
+    /// A step of a transaction over shards conflicted.
+    Conflict,
 }
 
 /// What a sequence means to its session.
@@ -354,6 +356,7 @@ pub(super) fn effect_code(effect: Effect) -> u32 {
         Effect::CasFailed { existed: false } => 4,
         Effect::Transacted { succeeded: true } => 5,
         Effect::Transacted { succeeded: false } => 6,
+        Effect::Conflict => 7,
     }
 }
 
@@ -365,6 +368,7 @@ pub(super) fn effect(code: u32) -> Option<Effect> {
         4 => Some(Effect::CasFailed { existed: false }),
         5 => Some(Effect::Transacted { succeeded: true }),
         6 => Some(Effect::Transacted { succeeded: false }),
+        7 => Some(Effect::Conflict),
         _ => None,
     }
 }

@@ -119,18 +119,20 @@ impl State {
             }
             self.check_pair(&compare.key, None)?;
         }
-        for list in [&transaction.then, &transaction.otherwise] {
-            let mut changed = BTreeSet::new();
-            for action in list {
-                let act = action.act.as_ref().ok_or(Refusal::Invalid)?;
-                let changes = self.check_act(act)?;
-                if changes.is_some_and(|key| !changed.insert(key)) {
-                    return Err(Refusal::Invalid);
-                }
+        self.check_actions(&transaction.then)?;
+        self.check_actions(&transaction.otherwise)
+    }
+
+    pub(super) fn check_actions(&self, list: &[Action]) -> Result<(), Refusal> {
+        let mut changed = BTreeSet::new();
+        for action in list {
+            let act = action.act.as_ref().ok_or(Refusal::Invalid)?;
+            let changes = self.check_act(act)?;
+            if changes.is_some_and(|key| !changed.insert(key)) {
+                return Err(Refusal::Invalid);
             }
-            check_ranges(list, &changed)?;
         }
-        Ok(())
+        check_ranges(list, &changed)
     }
 
     /// The key that an action changes.
@@ -180,12 +182,9 @@ impl State {
             true => &transaction.then,
             false => &transaction.otherwise,
         };
-        if self.range_keys(actions) > number(self.limits.transaction_pairs_max) {
-            return OutcomeKind::Refused(Refusal::TooLarge);
-        }
-        let bytes_max = self.limits.transaction_bytes_max;
-        let Some(mut scan_bytes) = bytes_max.checked_sub(self.bytes_given(actions)) else {
-            return OutcomeKind::Refused(Refusal::TooLarge);
+        let mut scan_bytes = match self.scan_budget(actions) {
+            Ok(bytes) => bytes,
+            Err(refusal) => return OutcomeKind::Refused(refusal),
         };
         // Of all its changes: none of them knows whether it is the first.
         let revision = self.revision + 1;
@@ -195,13 +194,31 @@ impl State {
         OutcomeKind::Transacted { succeeded, acted }
     }
 
-    /// Bytes of present values that a list's actions on single keys give.
+    /// The bytes that a list's scans may return, if the rest of it is within the limits.
+    pub(super) fn scan_budget(&self, actions: &[Action]) -> Result<u64, Refusal> {
+        if self.range_keys(actions) > number(self.limits.transaction_pairs_max) {
+            return Err(Refusal::TooLarge);
+        }
+        let bytes_max = self.limits.transaction_bytes_max;
+        bytes_max
+            .checked_sub(self.bytes_given(actions))
+            .ok_or(Refusal::TooLarge)
+    }
+
+    /// Bytes of the values that a list's actions on single keys give.
     fn bytes_given(&self, actions: &[Action]) -> u64 {
-        let keys = actions
-            .iter()
-            .filter_map(|action| value_given(action.act.as_ref()?));
-        let heads = keys.filter_map(|key| self.keys.live(key));
-        heads.map(|head| u64::from(head.value_len)).sum()
+        let given = actions.iter().enumerate().filter_map(|(at, action)| {
+            let key = value_given(action.act.as_ref()?)?;
+            let written = actions[..at].iter().find_map(|earlier| match &earlier.act {
+                // Older builds count the stored value, and their entries must replay alike.
+                Some(Act::Put(put)) if put.key == *key && self.intents.is_enabled => {
+                    Some(put.value.len() as u64)
+                }
+                _ => None,
+            });
+            written.or_else(|| self.keys.live(key).map(|head| u64::from(head.value_len)))
+        });
+        given.sum()
     }
 
     /// The keys in the ranges that a list deletes: no more than one above what it may delete is counted of each.
@@ -227,7 +244,7 @@ impl State {
         }
     }
 
-    fn act(&mut self, act: &Act, revision: u64, scan_bytes: &mut u64) -> Acted {
+    pub(super) fn act(&mut self, act: &Act, revision: u64, scan_bytes: &mut u64) -> Acted {
         match act {
             Act::Put(put) => {
                 let previous = self.pair_if(put.return_previous, &put.key);

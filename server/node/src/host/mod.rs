@@ -40,6 +40,7 @@ mod successors;
 pub(crate) mod testing;
 mod tombstone_floor;
 mod tombstones;
+mod transactions;
 mod version;
 mod windows;
 
@@ -60,4 +61,5 @@ pub(crate) use space::adds_data;
 pub(crate) use state::LocalPlacement;
 pub use state::{Host, HostEnv, HostFailure};
 pub(crate) use successors::Successions;
+pub(crate) use transactions::OpenTransactions;
 pub(crate) use version::version_of_joiner;

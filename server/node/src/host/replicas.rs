@@ -375,6 +375,8 @@ impl Host {
             .write()
             .expect("no panic under this lock")
             .insert(shard, local);
+        // Its file may hold unfinished transactions.
+        self.shared.transactions.signal(shard);
         // What it applied before it was listed may have split it.
         self.shared.successions.asked.notify_one();
         self.shared.neighbours.frozen();
@@ -391,6 +393,7 @@ impl Host {
             shared.neighbours.clone(),
             shared.env.raft.clone(),
             shared.metrics.applied_entries.clone(),
+            shared.transactions.clone(),
         )
     }
 

@@ -211,6 +211,7 @@ fn open(
         started_ms: env.clock.now_ms(),
         updating_map: Mutex::default(),
         scrubs: Scrubs::default(),
+        transactions: Arc::default(),
         round_trips: Default::default(),
         balancer_status: Default::default(),
         raft: Arc::new(OnceLock::new()),
@@ -349,6 +350,7 @@ async fn live(host: &Host, past: Past) -> Result<(), RunError> {
     host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().announce_homes());
     host.spawn(host.clone().end_leases());
+    host.spawn(host.clone().recover_transactions());
     host.spawn(host.clone().resign_where_unfit());
     host.spawn(host.clone().watch_memory());
     host.spawn(host.clone().watch_quorums());

@@ -175,6 +175,7 @@ pub(crate) fn adds_data(encoded: &Bytes) -> bool {
     };
     match mutation.op {
         Some(Change::Put(_) | Change::CompareAndSet(_) | Change::GrantLease(_)) => true,
+        Some(Change::Step(step)) => step.part().is_some_and(|part| puts(&part.writes)),
         Some(Change::Transaction(transaction)) => puts(&transaction.then) || puts(&transaction.otherwise),
         Some(
             Change::Delete(_)

@@ -94,6 +94,7 @@ pub(crate) struct Shared {
     pub(crate) incarnation: u64,
     pub(crate) started_ms: u64,
     pub(crate) scrubs: Scrubs,
+    pub(crate) transactions: Arc<super::OpenTransactions>,
     pub(crate) round_trips: RoundTrips,
     pub(crate) balancer_status: ReportedStatus,
     pub(crate) raft: Arc<OnceLock<RaftHost>>,

@@ -34,7 +34,7 @@ impl Host {
         }
     }
 
-    fn prepared_version(&self) -> ClusterVersion {
+    pub(crate) fn prepared_version(&self) -> ClusterVersion {
         ClusterVersion(self.shared.identity.borrow().format - 1)
     }
 

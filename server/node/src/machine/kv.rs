@@ -3,8 +3,10 @@
 //! A thin adapter: what a command means is [`storage::shard`]'s affair, when it is durable is `raft`'s.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
+use placement::ShardId;
 use prometheus::IntCounter;
 use raft::{
     Captured, Env, Imported, Machine, MachineFault, Position, Preparation, Release, Response, SnapshotSink,
@@ -15,7 +17,7 @@ use storage::shard::{
     ImportedFile, OpenShardError, Outcome, OutcomeKind, ReadError, ShardStore, keyspace,
 };
 
-use crate::host::{Neighbours, Successions};
+use crate::host::{Neighbours, OpenTransactions, Successions};
 use crate::watch::Feed;
 
 /// One shard replica's machine.
@@ -30,6 +32,8 @@ pub struct KvMachine {
     env: Env,
     /// Entries applied.
     applied: IntCounter,
+    transactions: Arc<OpenTransactions>,
+    had_intents: AtomicBool,
 }
 
 impl KvMachine {
@@ -42,8 +46,11 @@ impl KvMachine {
         neighbours: Neighbours,
         env: Env,
         applied: IntCounter,
+        transactions: Arc<OpenTransactions>,
     ) -> KvMachine {
         KvMachine {
+            had_intents: AtomicBool::new(store.has_intents()),
+            transactions,
             store,
             feed,
             successions,
@@ -55,6 +62,16 @@ impl KvMachine {
 }
 
 impl KvMachine {
+    /// Registers the replica for recovery, and wakes the requests that wait for its locks.
+    fn report_intents(&self) {
+        let has_intents = self.store.has_intents();
+        if self.had_intents.swap(has_intents, Ordering::Relaxed) || has_intents {
+            self.transactions
+                .signal(ShardId(self.store.shard_id()))
+                .notify_waiters();
+        }
+    }
+
     fn apply_to_keyspace<T>(
         &self,
         Position { term, index }: Position,
@@ -79,6 +96,7 @@ impl KvMachine {
         };
         let outcomes = crate::trace::applied(command, at.index, || apply(at)).map_err(apply_fault)?;
         self.applied.inc();
+        self.report_intents();
         // An outcome that is remembered has an older revision than those around it.
         if let Some(newest) = outcomes.iter().map(|outcome| outcome.revision).max() {
             self.feed.advance(newest);
@@ -164,6 +182,7 @@ impl Machine for KvMachine {
         let file = file.map_err(|_| MachineFault::Storage("the import is another machine's".into()))?;
         let installed = self.store.install(*file);
         installed.map_err(|e| MachineFault::Storage(e.to_string()))?;
+        self.report_intents();
         // Whoever is to absorb this replica may wait for what came with the state.
         self.neighbours.frozen();
         Ok(())

@@ -22,12 +22,14 @@ pub enum Kind {
     GrantLease,
     KeepLease,
     RevokeLease,
+    TransactionStep,
+    Validate,
     Unknown,
 }
 
 impl Kind {
     /// Every kind, at the place of its number.
-    pub(super) const ALL: [Kind; 14] = [
+    pub(super) const ALL: [Kind; 16] = [
         Kind::Get,
         Kind::Scan,
         Kind::History,
@@ -41,16 +43,19 @@ impl Kind {
         Kind::GrantLease,
         Kind::KeepLease,
         Kind::RevokeLease,
+        Kind::TransactionStep,
+        Kind::Validate,
         Kind::Unknown,
     ];
 
-    pub(super) fn of(request: &Request) -> Kind {
+    pub(crate) fn of(request: &Request) -> Kind {
         match &request.op {
             Some(Op::Get(_)) => Kind::Get,
             Some(Op::Scan(_)) => Kind::Scan,
             Some(Op::History(_)) => Kind::History,
             Some(Op::LeaseStatus(_)) => Kind::LeaseStatus,
             Some(Op::Mutation(encoded)) => of_mutation(encoded),
+            Some(Op::Validate(_)) => Kind::Validate,
             None => Kind::Unknown,
         }
     }
@@ -70,6 +75,8 @@ impl Kind {
             Kind::GrantLease => "grant_lease",
             Kind::KeepLease => "keep_lease",
             Kind::RevokeLease => "revoke_lease",
+            Kind::TransactionStep => "transaction_step",
+            Kind::Validate => "validate",
             Kind::Unknown => "unknown",
         }
     }
@@ -91,6 +98,7 @@ fn of_mutation(mut encoded: &[u8]) -> Kind {
             11 => Kind::GrantLease,
             12 => Kind::KeepLease,
             13 => Kind::RevokeLease,
+            80 => Kind::TransactionStep,
             _ => match skip_field(wire, field, &mut encoded, DecodeContext::default()) {
                 Ok(()) => continue,
                 Err(_) => return Kind::Unknown,

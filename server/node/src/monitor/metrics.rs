@@ -9,6 +9,7 @@ use prometheus::{
 use super::disk::DiskMetrics;
 use super::families::Families;
 use super::requests::RequestMetrics;
+use super::transactions::{self, TransactionMetrics};
 use super::{health, placement, raft, resources, security, shards, storage};
 use crate::host::Host;
 
@@ -27,6 +28,7 @@ pub(crate) struct Metrics {
     /// Terms in which this host has begun to lead a data shard.
     pub(crate) leaderships: IntCounter,
     pub(crate) refused_watches: IntCounter,
+    pub(crate) transactions: TransactionMetrics,
     pub(super) disk: DiskMetrics,
 }
 
@@ -53,6 +55,7 @@ impl Metrics {
                 "Watches refused because of watch.host_watches_max.",
             ),
             requests: std::sync::Arc::new(RequestMetrics::new(&registry)),
+            transactions: TransactionMetrics::new(&registry),
             disk: DiskMetrics::new(&registry),
             registry,
         }
@@ -67,6 +70,7 @@ pub(crate) fn text(host: &Host) -> prometheus::Result<Vec<u8>> {
     security::collect(host, &mut families);
     raft::collect(host, &mut families);
     storage::collect(host, &mut families);
+    transactions::collect(host, &mut families);
     shards::collect(host, &mut families);
     placement::collect(host, &mut families);
     let mut all = host.metrics().registry.gather();

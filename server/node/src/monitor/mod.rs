@@ -18,6 +18,7 @@ mod resources;
 mod security;
 mod shards;
 mod storage;
+mod transactions;
 mod trust;
 
 pub(crate) use disk::MeasuredDisk;

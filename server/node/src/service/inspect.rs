@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::proto::inspect_server::{Inspect, InspectServer};
 use client::proto::{
-    DiagnosticsReply, FailedCheck, HostHealthReply, HostLeasesReply, InspectRequest, ListedLease,
-    ShardCounters, ShardLeases, ShardLoadsReply,
+    DiagnosticsReply, FailedCheck, HostHealthReply, HostLeasesReply, HostTransactionsReply, InspectRequest,
+    ListedLease, ShardCounters, ShardLeases, ShardLoadsReply,
 };
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -19,6 +19,7 @@ use crate::{monitor, profiler};
 
 /// Longer than an election with the default settings.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
+const TRANSACTIONS_MAX: usize = 1_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The accesses that a replica has served. Unlike the profiler's counts, these outlive a window.
@@ -82,6 +83,22 @@ impl Inspect for InspectService {
         let shards = join_all(led.iter().map(|local| leases(&self.host, local))).await;
         Ok(Response::new(HostLeasesReply {
             shards: shards.into_iter().flatten().collect(),
+        }))
+    }
+
+    async fn host_transactions(
+        &self,
+        _: Request<InspectRequest>,
+    ) -> Result<Response<HostTransactionsReply>, Status> {
+        let (mut open, metrics) = (self.host.open_transactions(), &self.host.metrics().transactions);
+        open.truncate(TRANSACTIONS_MAX);
+        Ok(Response::new(HostTransactionsReply {
+            open,
+            waiting: metrics.waiting.get().unsigned_abs(),
+            commits: metrics.commits.get(),
+            conflicts: metrics.conflicts.get(),
+            lock_waits: metrics.lock_waits.get_sample_count(),
+            recoveries: metrics.recoveries.get(),
         }))
     }
 

@@ -10,6 +10,8 @@ use bytes::Bytes;
 
 use super::rows::RowTable;
 use crate::engine::ReadEngineError;
+use crate::shard::bounds;
+use crate::shard::command::KeyRun;
 use crate::shard::lease::LeaseState;
 use crate::shard::machine::KeyValue;
 use crate::shard::record::{Kind, Row, UnsealError, row_key, unseal};
@@ -242,6 +244,35 @@ impl ShardStore {
             let (located, next) = inner.locate_range(start, end, limit, bytes_max);
             (located, next, inner.state.revision)
         };
+        self.page_of(located, next, revision)
+    }
+
+    /// The same for a client; `None` while a write lock lies in the page.
+    pub fn scan_unlocked(
+        &self,
+        span: &KeyRun,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Option<Result<ScanPage, ReadError>> {
+        let inner = self.shared.read();
+        let (located, next) = inner.locate_range(&span.start, bounds::end(&span.end), limit, bytes_max);
+        if inner
+            .state
+            .blocks_read(|| KeyRun::new(&span.start, next.as_ref().unwrap_or(&span.end)))
+        {
+            return None;
+        }
+        let revision = inner.state.revision;
+        drop(inner);
+        Some(self.page_of(located, next, revision))
+    }
+
+    fn page_of(
+        &self,
+        located: Vec<Located>,
+        next: Option<Bytes>,
+        revision: u64,
+    ) -> Result<ScanPage, ReadError> {
         let mut pairs = Vec::with_capacity(located.len());
         for version in located {
             pairs.extend(version.pair(&self.shared)?);

@@ -77,6 +77,7 @@ impl Outcome {
             OutcomeKind::SessionOpened
             | OutcomeKind::Split
             | OutcomeKind::MergeStep
+            | OutcomeKind::Step(_)
             | OutcomeKind::Refused(_) => Vec::new(),
         }
     }
@@ -128,6 +129,7 @@ fn comparisons(operation: &Operation) -> Vec<(&Bytes, &Bytes)> {
         | Operation::OpenSession(_)
         | Operation::Compact(_)
         | Operation::SkipRevisions(_)
+        | Operation::Step(_)
         | Operation::GrantLease(_)
         | Operation::KeepLease(_)
         | Operation::RevokeLease(_) => Vec::new(),

@@ -320,6 +320,7 @@ impl State {
         self.keys.absorb(other.keys);
         self.request_ids.absorb(&other.request_ids);
         self.sessions.absorb(other.sessions);
+        self.intents.absorb(other.intents);
         self.leases.absorb(&self.range, other.leases, &other.range);
         // Seeded bug B34: the merged shard goes on from its own revision, even if the other's was higher.
         if !crate::seeded_bug::is_on("B34") {

@@ -292,6 +292,7 @@ impl State {
             sessions: self.sessions.clone(),
             request_ids: self.request_ids.clone(),
             leases: self.leases.split_off(&split.key),
+            intents: self.intents.split_off(&split.key),
             retention: self.retention.clone(),
             fresh: self.fresh.split_off(&split.key),
             revision: self.revision,

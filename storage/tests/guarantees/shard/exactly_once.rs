@@ -750,6 +750,7 @@ fn kind_name(outcome: &Outcome) -> String {
         }
         OutcomeKind::SessionOpened => "session opened".to_owned(),
         OutcomeKind::Split => "split".to_owned(),
+        OutcomeKind::Step(step) => format!("{step:?}"),
         OutcomeKind::MergeStep => "merge step".to_owned(),
         OutcomeKind::Refused(refusal) => format!("{refusal:?}"),
     }

@@ -204,6 +204,7 @@ pub(crate) fn describe(outcome: &Outcome) -> String {
             format!("comparisons held: {succeeded}{}", acted.collect::<String>())
         }
         OutcomeKind::SessionOpened => "session open".to_owned(),
+        OutcomeKind::Step(step) => format!("{step:?}"),
         OutcomeKind::MergeStep => "merge step".to_owned(),
         OutcomeKind::Split => "split".to_owned(),
         OutcomeKind::Refused(refusal) => format!("refused: {}", describe_refusal(*refusal)),
@@ -226,6 +227,7 @@ fn describe_refusal(refusal: Refusal) -> &'static str {
         Refusal::Forbidden => "forbidden",
         Refusal::NoLease => "no such lease",
         Refusal::TooManyLeases => "too many leases",
+        Refusal::Locked => "locked",
         Refusal::Invalid => "makes no sense",
     }
 }

@@ -7,11 +7,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::proto::request::Op;
-use client::proto::{Code, Error, Reply, Request, reply::Result as Answer};
+use client::proto::{Code, Error, Reply, Request, Validate, reply::Result as Answer};
 use placement::auth::{KeySet, Mode, Permissions};
 use prost::Message;
 use ring::digest::{Context, Digest, SHA256};
-use storage::shard::command::{Act, KeyRun, Mutation, Operation, Transaction};
+use storage::shard::command::{Act, Action, KeyRun, Mutation, Operation, Transaction};
+use storage::shard::intents::{Step, StepKind};
 
 use super::reply;
 use crate::host::Host;
@@ -49,6 +50,7 @@ impl<'a> Guard<'a> {
             Some(Op::Get(get)) => ("get", self.key(Read, &get.key)),
             Some(Op::History(history)) => ("history", self.key(Read, &history.key)),
             Some(Op::Scan(scan)) => ("scan", self.range(Read, &scan.start, &scan.end)),
+            Some(Op::Validate(validate)) => ("validate", self.validate(validate)),
             // Its keys are checked in the reply.
             Some(Op::LeaseStatus(_)) => ("lease status", self.lease(Read)),
             Some(Op::Mutation(encoded)) => ("write", self.mutation(encoded)),
@@ -165,6 +167,7 @@ impl<'a> Guard<'a> {
             Operation::GrantLease(_) | Operation::KeepLease(_) | Operation::RevokeLease(_) => {
                 self.lease(Write)
             }
+            Operation::Step(step) => self.step(step),
             Operation::OpenSession(_) => self.permissions().map(drop),
         }
     }
@@ -175,18 +178,46 @@ impl<'a> Guard<'a> {
             .compares
             .iter()
             .try_for_each(|compare| self.key(Read, &compare.key))?;
-        transaction
-            .then
+        self.actions(&transaction.then)?;
+        self.actions(&transaction.otherwise)
+    }
+
+    /// Its gate delays only writes to these spans.
+    fn validate(&self, validate: &Validate) -> Result<(), Denied> {
+        self.permissions()?;
+        validate
+            .spans
             .iter()
-            .chain(&transaction.otherwise)
-            .try_for_each(|action| match &action.act {
-                Some(Act::Put(put)) => self.change(&put.key, put.return_previous),
-                Some(Act::Delete(delete)) => self.change(&delete.key, delete.return_previous),
-                Some(Act::Get(get)) => self.key(Read, &get.key),
-                Some(Act::Scan(scan)) => self.range(Read, &scan.start, &scan.end),
-                Some(Act::DeleteRange(range)) => self.range(Write, &range.start, &range.end),
-                None => Err(Denied::Unknown),
-            })
+            .try_for_each(|span| self.range(Read, &span.start, &span.end))
+    }
+
+    /// A step's id is bound to its user, so it reaches only parts that passed this check. The anchor needs write
+    /// access because recovery fences it.
+    fn step(&self, step: &Step) -> Result<(), Denied> {
+        let part = match &step.kind {
+            Some(StepKind::Prepare(part)) => part,
+            Some(StepKind::Commit(commit)) => &commit.part,
+            Some(StepKind::Resolve(_) | StepKind::Forget(())) => return self.key(Write, &step.id.anchor),
+            Some(StepKind::Cancel(())) => return self.permissions().map(drop),
+            Some(StepKind::Decide(())) => return Err(Denied::NotHost),
+            None => return Err(Denied::Unknown),
+        };
+        self.key(Write, &step.id.anchor)?;
+        part.reads
+            .iter()
+            .try_for_each(|span| self.range(Read, &span.start, &span.end))?;
+        self.actions(&part.writes)
+    }
+
+    fn actions(&self, actions: &[Action]) -> Result<(), Denied> {
+        actions.iter().try_for_each(|action| match &action.act {
+            Some(Act::Put(put)) => self.change(&put.key, put.return_previous),
+            Some(Act::Delete(delete)) => self.change(&delete.key, delete.return_previous),
+            Some(Act::Get(get)) => self.key(Read, &get.key),
+            Some(Act::Scan(scan)) => self.range(Read, &scan.start, &scan.end),
+            Some(Act::DeleteRange(range)) => self.range(Write, &range.start, &range.end),
+            None => Err(Denied::Unknown),
+        })
     }
 
     fn unwritable(&self, operation: &Operation) -> Vec<KeyRun> {
@@ -203,16 +234,18 @@ impl<'a> Guard<'a> {
     }
 }
 
-/// The session and request ids in a namespace of the user's own, so that nobody can replay or block another's.
+/// The session, request and transaction ids in a namespace of the user's own, so that nobody
+/// can replay or block another's.
 fn bound_ids(user: &str, mutation: &Mutation) -> Mutation {
     let mut bound = Mutation::default();
     if mutation.session != 0 {
-        let digest = digest(user, &mutation.session.to_be_bytes());
-        bound.session = digest
-            .as_ref()
-            .first_chunk()
-            .map_or(0, |bytes| u64::from_be_bytes(*bytes))
-            .max(1);
+        bound.session = number(&digest(user, &mutation.session.to_be_bytes()));
+    }
+    if let Some(Operation::Step(_)) = mutation.operation {
+        // Protobuf merges this into the client's step.
+        let mut step = Box::<Step>::default();
+        step.id.owner = number(&digest(user, &[]));
+        bound.operation = Some(Operation::Step(step));
     }
     if let Some((name, content)) = mutation.request_id.split_at_checked(REQUEST_NAME_BYTES) {
         bound.request_id = [&digest(user, name).as_ref()[..REQUEST_NAME_BYTES], content]
@@ -220,6 +253,15 @@ fn bound_ids(user: &str, mutation: &Mutation) -> Mutation {
             .into();
     }
     bound
+}
+
+/// Never 0, which would not override the client's value.
+fn number(digest: &Digest) -> u64 {
+    digest
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_be_bytes(*bytes))
+        .max(1)
 }
 
 fn digest(user: &str, id: &[u8]) -> Digest {

@@ -13,16 +13,19 @@ use client::proto::{Code, LeaseResult, LeaseStatus, ReadMode, Reply, Request};
 use placement::{HostId, ReplicaId, ShardId};
 use raft::{Position, ProposeError, ReadError, Response};
 use storage::seeded_bug;
-use storage::shard::{Outcome, encode_batch};
+use storage::shard::command::KeyRun;
+use storage::shard::{Outcome, OutcomeKind, Refusal, encode_batch, encode_step_batch};
 
 use super::authorize::Guard;
 use super::fresh::Freshness;
+use super::gates::Gates;
 use super::lane::{Lane, Turn};
 use super::record::{record, record_mutation};
 use super::reply;
 use super::request_ids;
 use super::sessions::Timestamps;
 use super::spread::{Caller, Part};
+use super::{steps, waits};
 use crate::host::{Host, LocalShard, adds_data};
 use crate::profiler;
 
@@ -41,6 +44,7 @@ pub(crate) struct Lanes {
     reads_by_lease: Arc<Lane<Part>>,
     reads_anywhere: Arc<Lane<Part>>,
     freshness: Freshness,
+    pub(super) gates: Gates,
     pub(in crate::service) accesses: crate::service::inspect::AccessCounters,
     pub(super) timestamps: Timestamps,
     turns: Mutex<Turns>,
@@ -78,6 +82,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     };
     let (generation, is_frozen) = (local.store.generation(), local.store.is_frozen());
     let mut stale = Vec::new();
+    let (accepts_steps, mut premature) = (local.store.accepts_steps(), Vec::new());
     let mut mutations = Vec::new();
     let [mut by_index, mut by_lease, mut anywhere] = [Vec::new(), Vec::new(), Vec::new()];
     let mut fresh_enough = Vec::new();
@@ -86,6 +91,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     for request in std::mem::take(&mut part.requests) {
         let kind = match &request.op {
             _ if request.r#gen != generation || is_frozen => &mut stale,
+            _ if !accepts_steps && steps::is_premature(host, &request) => &mut premature,
             Some(Op::Mutation(_)) => &mut mutations,
             _ => match request.read_mode() {
                 ReadMode::Index => &mut by_index,
@@ -98,9 +104,11 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         kind.push(request);
     }
     part.of(stale).answer(|request| stale_route(request.id));
-    let caller = part.caller.clone();
-    part.of(fresh_enough)
-        .answer_reads(|request| serve_read(host, &local, &caller, request));
+    if !premature.is_empty() {
+        part.of(premature)
+            .answer(|request| steps::premature(host, request));
+    }
+    waits::serve_reads(host, &local, &part.of(fresh_enough));
     let turns_max = local.lanes.turns_max(host, part.shard);
     // A replica that does not lead refuses at once: there is nothing to wait for.
     let at_home = if local.group.is_leader() {
@@ -126,6 +134,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         part.of(adding)
             .answer(|request| reply::error(request.id, Code::Overloaded, message.clone()));
     }
+    waits::delay_at_gates(host, &local, &part, &mut mutations);
     let lanes = local.lanes.clone();
     if !mutations.is_empty()
         && let Some(turn) = lanes.mutations.push(part.of(mutations), at_home)
@@ -143,6 +152,14 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         {
             host.spawn(read_in_turn(host.clone(), local.clone(), turn));
         }
+    }
+}
+
+/// Queues mutations that have waited outside the lane.
+pub(super) fn queue_mutations(host: &Host, local: &LocalShard, part: Part) {
+    let turns_max = local.lanes.turns_max(host, part.shard);
+    if let Some(turn) = local.lanes.mutations.push(part, turns_max) {
+        host.spawn(mutate_in_turn(host.clone(), local.clone(), turn));
     }
 }
 
@@ -189,17 +206,24 @@ async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     };
     let mut outcomes = outcomes.into_iter();
     for part in parts {
-        part.answer(|request| match outcomes.next() {
+        let locked = part.answer_some(|request| match outcomes.next() {
+            Some(Outcome {
+                kind: OutcomeKind::Refused(Refusal::Locked),
+                ..
+            }) => None,
             Some(outcome) => {
                 record_mutation(host, local, &part.caller, request, &outcome);
-                super::refusal::explained(request, outcome, &local.store)
+                Some(super::refusal::explained(request, outcome, &local.store))
             }
-            None => reply::error(
+            None => Some(reply::error(
                 request.id,
                 Code::UnknownOutcome,
                 "proposed, and without an outcome",
-            ),
+            )),
         });
+        for part in locked {
+            host.spawn(waits::mutate_later(host.clone(), local.clone(), part));
+        }
     }
 }
 
@@ -214,13 +238,13 @@ async fn commit(
     }
     let timestamps = &local.lanes.timestamps;
     if requests(parts).all(|request| request.open_session_ms == 0) {
-        let batch = batch(local.next_timestamp_ms(host), Vec::new(), parts);
+        let batch = batch(host, local, local.next_timestamp_ms(host), Vec::new(), parts);
         return Ok(propose(local, batch).await?.1.take());
     }
     let term = Box::pin(established_term(host, local)).await?;
     let stamp_ms = local.next_timestamp_ms(host);
     let (openings, ceilings) = timestamps.openings(&local.store, stamp_ms, requests(parts));
-    let batch = batch(stamp_ms, openings, parts);
+    let batch = batch(host, local, stamp_ms, openings, parts);
     let (_, answer) = Box::pin(local.group.propose_in_term(batch, term)).await?;
     let outcomes = answer.take::<Vec<Outcome>>();
     Ok(outcomes.map(|outcomes| outcomes.into_iter().skip(ceilings.len()).collect()))
@@ -230,12 +254,16 @@ fn requests(parts: &[Part]) -> impl Iterator<Item = &Request> {
     parts.iter().flat_map(|part| &part.requests)
 }
 
-fn batch(stamp_ms: u64, openings: Vec<Bytes>, parts: &[Part]) -> Bytes {
+fn batch(host: &Host, local: &LocalShard, stamp_ms: u64, openings: Vec<Bytes>, parts: &[Part]) -> Bytes {
     let mutations = requests(parts).filter_map(|request| match &request.op {
         Some(Op::Mutation(mutation)) => Some(mutation.clone()),
         _ => None,
     });
-    encode_batch(stamp_ms, openings.into_iter().chain(mutations))
+    let mutations = openings.into_iter().chain(mutations);
+    match steps::are_enabled(host, local) {
+        true => encode_step_batch(stamp_ms, mutations),
+        false => encode_batch(stamp_ms, mutations),
+    }
 }
 
 /// The term in which this replica leads; a new leader first applies what its predecessors left.
@@ -325,7 +353,7 @@ async fn read(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     tracing::trace!(target: "godwit::steps", count = count as u64, "leadership confirmed");
     for part in parts {
         match &confirmed {
-            Ok(Ok(())) => part.answer_reads(|request| serve_read(host, local, &part.caller, request)),
+            Ok(Ok(())) => waits::serve_reads(host, local, &part),
             Ok(Err(ReadError::NotLeader { leader })) => {
                 part.answer(|request| reply::not_home(request.id, home(host, *leader)));
             }
@@ -338,11 +366,17 @@ async fn read(host: &Host, local: &LocalShard, parts: Vec<Part>) {
 }
 
 /// A read of a shard that is split or merged while it is served may have seen less than its client believes to have asked for.
-fn serve_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Request) -> Reply {
+/// `None`: it has to wait for a lock.
+pub(super) fn serve_read(
+    host: &Host,
+    local: &LocalShard,
+    caller: &Caller,
+    request: &Request,
+) -> Option<Reply> {
     let reply = answer_read(host, local, caller, request);
     match local.store.serves(request.r#gen) {
         true => reply,
-        false => stale_route(request.id),
+        false => Some(stale_route(request.id)),
     }
 }
 
@@ -350,8 +384,12 @@ fn stale_route(id: u64) -> Reply {
     reply::error(id, Code::StaleRoute, "the shard's range has another version")
 }
 
-fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Request) -> Reply {
-    match &request.op {
+fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Request) -> Option<Reply> {
+    Some(match &request.op {
+        Some(Op::Get(get)) if get.revision == 0 && local.store.is_write_locked(&get.key) => return None,
+        Some(Op::History(history)) if local.store.is_write_locked(&history.key) => return None,
+        Some(Op::LeaseStatus(asked)) if local.store.is_lease_write_locked(asked.lease) => return None,
+        Some(Op::Validate(validate)) => steps::validate(local, request.id, validate),
         Some(Op::Get(get)) => match local.store.get_in_range(&get.key, at(get.revision)) {
             Ok(Some(found)) => {
                 let bytes = found.pair.as_ref().map_or(0, |pair| pair.value.len()) + get.key.len();
@@ -361,13 +399,13 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
             Ok(None) => reply::error(request.id, Code::StaleRoute, "the key lies outside the shard"),
             Err(e) => reply::read_failed(request.id, &e),
         },
-        Some(Op::Scan(scan)) => serve_scan(host, local, caller, request, scan),
+        Some(Op::Scan(scan)) => serve_scan(host, local, caller, request, scan)?,
         Some(Op::History(history)) => serve_history(host, local, caller, request, history),
         Some(Op::LeaseStatus(asked)) => {
             Guard::new(host, &caller.actor).screen(serve_lease(host, local, request, asked))
         }
         _ => reply::error(request.id, Code::Unimplemented, "not a read"),
-    }
+    })
 }
 
 /// The revision to read at; `None`: the newest.
@@ -438,14 +476,16 @@ fn serve_scan(
     caller: &Caller,
     request: &Request,
     scan: &client::proto::Scan,
-) -> Reply {
+) -> Option<Reply> {
     let (pairs_max, bytes_max) = (pairs_max(host, scan.limit), bytes_max(host));
     let end = (!scan.end.is_empty()).then_some(&scan.end[..]);
     let page = match at(scan.revision) {
         Some(at) => local.store.scan_at(&scan.start, end, pairs_max, bytes_max, at),
-        None => local.store.scan(&scan.start, end, pairs_max, bytes_max),
+        None => local
+            .store
+            .scan_unlocked(&KeyRun::new(&scan.start, &scan.end), pairs_max, bytes_max)?,
     };
-    match page {
+    Some(match page {
         Ok(page) => {
             let bytes = page
                 .pairs
@@ -464,7 +504,7 @@ fn serve_scan(
             reply::scan(request.id, page)
         }
         Err(e) => reply::read_failed(request.id, &e),
-    }
+    })
 }
 
 /// Where a shard is led, as far as its group knows. While that elects somebody, the map would name whoever was lost.

@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use client::proto::request::Op;
-use client::proto::{ReadMode, Request};
+use client::proto::{Action, ReadMode, Request, TxnStep, txn_step};
 use prost::Message;
+use storage::shard::intents::StepOutcome;
 use storage::shard::{Outcome, OutcomeKind, Refusal};
 
 use super::spread::Caller;
@@ -37,6 +38,7 @@ pub(in crate::service) fn record_mutation(
         Some(Change::Transaction(transaction)) => {
             return record_transaction(host, local, caller, request, transaction, outcome);
         }
+        Some(Change::Step(step)) => return record_step(host, local, caller, request, step, outcome),
         // No accesses to keys.
         Some(
             Change::OpenSession(_)
@@ -60,7 +62,6 @@ fn record_transaction(
     transaction: &client::proto::Transaction,
     outcome: &Outcome,
 ) {
-    use client::proto::action::Act;
     let OutcomeKind::Transacted { succeeded, .. } = outcome.kind else {
         return;
     };
@@ -68,6 +69,36 @@ fn record_transaction(
         true => &transaction.then,
         false => &transaction.otherwise,
     };
+    record_actions(host, local, caller, request, actions);
+}
+
+/// The reads of a transaction over shards were counted when they were served.
+fn record_step(
+    host: &Host,
+    local: &LocalShard,
+    caller: &Caller,
+    request: &Request,
+    step: &TxnStep,
+    outcome: &Outcome,
+) {
+    let Some(part) = step.part().filter(|_| !outcome.replayed) else {
+        return;
+    };
+    let metrics = &host.metrics().transactions;
+    match outcome.kind {
+        OutcomeKind::Step(StepOutcome::Conflict { .. }) => metrics.conflicts.inc(),
+        OutcomeKind::Transacted { .. } => {
+            if matches!(&step.kind, Some(txn_step::Kind::Commit(commit)) if !commit.others.is_empty()) {
+                metrics.commits.inc();
+            }
+            record_actions(host, local, caller, request, &part.writes);
+        }
+        _ => {}
+    }
+}
+
+fn record_actions(host: &Host, local: &LocalShard, caller: &Caller, request: &Request, actions: &[Action]) {
+    use client::proto::action::Act;
     for act in actions.iter().filter_map(|action| action.act.as_ref()) {
         let (op, key, bytes) = match act {
             Act::Put(put) => (profiler::Op::Put, &put.key, put.key.len() + put.value.len()),

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use client::proto::{
-    Action, Code, Mutation, Reply, Request, Transaction, action::Act, mutation::Op, request,
+    Action, Code, Mutation, Reply, Request, Transaction, TxnStep, action::Act, mutation::Op, request,
 };
 use prost::Message;
 use storage::shard::{Limits, Outcome, OutcomeKind, Refusal, ShardStore};
@@ -21,6 +21,10 @@ enum Cause {
     Value(u64, u64),
     #[error("the transaction has {0} comparisons and actions; the limit is {1}")]
     Actions(u64, u64),
+    #[error("the transaction has {0} writes in one shard; the limit is {1}")]
+    Writes(u64, u64),
+    #[error("the transaction reads {0} keys and ranges in one shard; the limit is {1}")]
+    Reads(u64, u64),
     #[error("the transaction deletes more than {0} keys by range, or returns more than {1} bytes")]
     RangeOrResult(u64, u64),
     #[error("the transaction returns more than the limit of {0} bytes")]
@@ -83,9 +87,21 @@ fn too_large(op: &Op, store: &ShardStore) -> Option<Cause> {
         }
     }
     match op {
+        Op::Step(step) => large_step(step, &limits),
         Op::Transaction(transaction) => Some(large_transaction(transaction, &limits)),
         _ => None,
     }
+}
+
+fn large_step(step: &TxnStep, limits: &Limits) -> Option<Cause> {
+    let (writes, reads) = (step.part()?.writes.len() as u64, step.part()?.reads.len() as u64);
+    Some(if writes > limits.transaction_actions_max {
+        Cause::Writes(writes, limits.transaction_actions_max)
+    } else if reads > limits.transaction_pairs_max {
+        Cause::Reads(reads, limits.transaction_pairs_max)
+    } else {
+        Cause::RangeOrResult(limits.transaction_pairs_max, limits.transaction_bytes_max)
+    })
 }
 
 fn large_transaction(transaction: &Transaction, limits: &Limits) -> Cause {
@@ -143,15 +159,25 @@ fn operands(op: &Op) -> Vec<(&[u8], usize, u64)> {
                 .compares
                 .iter()
                 .map(|compare| (&compare.key[..], 0, 0));
-            let accessed = acts(transaction).filter_map(|act| match act {
-                Act::Put(put) => Some((&put.key[..], put.value.len(), put.lease)),
-                Act::Delete(delete) => Some((&delete.key[..], 0, 0)),
-                Act::Get(get) => Some((&get.key[..], 0, 0)),
-                _ => None,
-            });
-            compared.chain(accessed).collect()
+            compared.chain(acts(transaction).filter_map(operand)).collect()
+        }
+        Op::Step(step) => {
+            let anchor = step.id.iter().map(|id| (&id.anchor[..], 0, 0));
+            let writes = step.part().into_iter().flat_map(|part| &part.writes);
+            anchor
+                .chain(writes.filter_map(|action| operand(action.act.as_ref()?)))
+                .collect()
         }
         _ => Vec::new(),
+    }
+}
+
+fn operand(act: &Act) -> Option<(&[u8], usize, u64)> {
+    match act {
+        Act::Put(put) => Some((&put.key, put.value.len(), put.lease)),
+        Act::Delete(delete) => Some((&delete.key, 0, 0)),
+        Act::Get(get) => Some((&get.key, 0, 0)),
+        _ => None,
     }
 }
 

@@ -9,6 +9,9 @@ use storage::shard::{Acted, History, Outcome, OutcomeKind, ReadError, Refusal, S
 
 use crate::security::{Denied, Verb};
 
+pub(super) const LOCKED: &str =
+    "a key is locked by an unfinished transaction; see `godwit admin transactions`";
+
 pub(crate) fn error(id: u64, code: Code, message: impl Into<String>) -> Reply {
     failure(id, problem(code, message))
 }
@@ -129,6 +132,7 @@ pub(crate) fn mutation(id: u64, outcome: Outcome) -> Reply {
                 result: Some(reply::Result::Transaction(result)),
             };
         }
+        OutcomeKind::Step(step) => return super::steps::reply(id, outcome.revision, step),
         OutcomeKind::Refused(refusal) => return refused(id, refusal),
     };
     let result = MutationResult {
@@ -194,6 +198,7 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
             return error(id, Code::PermissionDenied, Denied::Lease(Verb::Write).to_string());
         }
         Refusal::TooManyLeases => (Code::Overloaded, "the shard has as many leases as it may"),
+        Refusal::Locked => (Code::Overloaded, LOCKED),
         Refusal::Invalid => (Code::Invalid, "the mutation has a missing or invalid field"),
     };
     error(id, code, message)

@@ -106,35 +106,61 @@ impl Part {
 
     /// Answers every request; what fills a frame leaves before the next answer is made.
     pub(in crate::service) fn answer(&self, mut answer: impl FnMut(&Request) -> Reply) {
-        let mut unanswered = self.requests.iter();
-        let mut send = |batch: Batch| {
+        self.answer_some(|request| Some(answer(request)));
+    }
+
+    /// The same, and returns a part of its own for each request that gets no answer now.
+    pub(in crate::service) fn answer_some(
+        &self,
+        mut answer: impl FnMut(&Request) -> Option<Reply>,
+    ) -> Vec<Self> {
+        let (mut unanswered, mut deferred) = (self.requests.iter().enumerate(), Vec::new());
+        let mut send = |batch: Batch, deferred: &[usize]| {
+            let answered = unanswered
+                .by_ref()
+                .filter(|(at, _)| deferred.binary_search(at).is_err());
             let took = self.received.elapsed();
-            for (reply, request) in batch.replies.iter().zip(unanswered.by_ref()) {
+            for (reply, (_, request)) in batch.replies.iter().zip(answered) {
                 self.measured.note(request, reply, took);
                 crate::trace::served(request, took);
             }
             self.replies.push(batch);
         };
         let mut batch = Batch::with_capacity(self.requests.len());
-        for request in &self.requests {
-            if let Some(full) = batch.add(answer(request)) {
-                send(full);
+        for (at, request) in self.requests.iter().enumerate() {
+            let Some(reply) = answer(request) else {
+                deferred.push(at);
+                continue;
+            };
+            if let Some(full) = batch.add(reply) {
+                send(full, &deferred);
             }
         }
-        send(batch);
+        send(batch, &deferred);
+        deferred
+            .into_iter()
+            .map(|at| self.of(vec![self.requests[at].clone()]))
+            .collect()
     }
 
     /// Answers reads, of which each may bring a page: nothing is read for a client that has gone, and no more for one that
     /// leaves too much unread.
-    pub(in crate::service) fn answer_reads(&self, mut read: impl FnMut(&Request) -> Reply) {
+    pub(in crate::service) fn answer_reads(
+        &self,
+        mut read: impl FnMut(&Request) -> Option<Reply>,
+    ) -> Vec<Self> {
         if self.replies.is_closed() {
-            return;
+            return Vec::new();
         }
         let unread = self.replies.unread();
-        self.answer(|request| match unread.is_long() {
-            true => reply::error(request.id, Code::Overloaded, "too many answers are unread"),
+        self.answer_some(|request| match unread.is_long() {
+            true => Some(reply::error(
+                request.id,
+                Code::Overloaded,
+                "too many answers are unread",
+            )),
             false => read(request),
-        });
+        })
     }
 }
 

@@ -134,6 +134,7 @@ fn routed_key(request: &Request) -> Option<Bytes> {
         Op::Get(get) => Some(get.key.clone()),
         Op::Scan(scan) => Some(scan.start.clone()),
         Op::History(history) => Some(history.key.clone()),
+        Op::Validate(validate) => validate.spans.first().map(|span| span.start.clone()),
         Op::LeaseStatus(status) => Some(status.key.clone()),
         Op::Mutation(mutation) => match client::proto::Mutation::decode(mutation.clone()).ok()?.op? {
             Change::Put(put) => Some(put.key),
@@ -144,6 +145,7 @@ fn routed_key(request: &Request) -> Option<Bytes> {
             Change::KeepLease(keep) => Some(keep.key),
             Change::RevokeLease(revoke) => Some(revoke.key),
             Change::Transaction(transaction) => transaction.keys().next().cloned(),
+            Change::Step(step) => Some(step.key),
             Change::OpenSession(_) => None,
         },
     }

@@ -1,0 +1,287 @@
+//! Two-phase commit: prepare at all shards but the anchor's, then commit there.
+//!
+//! What must hold: the commit is sent only after every prepare has succeeded, and the client aborts only while no
+//! copy of the commit can still succeed. After an unknown outcome it leaves the parts to the hosts.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+
+use super::budget::Budget;
+use super::cleanup::Prepared;
+use super::cut::pass;
+use super::spans::{RangeMap, between, pieces, reads_by_shard, single, written_by};
+use super::tx::Attempt;
+use crate::dispatch::Answer;
+use crate::error::{End, Failure};
+use crate::operation::KeyRange;
+use crate::proto::action::Act;
+use crate::proto::txn_step::Kind;
+use crate::proto::{
+    Action, ActionResult, DeleteRange, Hold, KeyRun, StepStatus, TransactionResult, TxnCommit, TxnId,
+    TxnPart, TxnStep, Unit, mutation, reply,
+};
+use crate::request::Operation;
+use crate::routes::{RoutingTable, Shard};
+use crate::seeded_bug;
+use crate::setback::Refusal;
+
+/// All prepares must finish before the hosts take the first for abandoned.
+const SHARDS_MAX: usize = 1_024;
+
+/// What a client's transactions share.
+#[derive(Default)]
+pub(crate) struct Coordinator {
+    /// By shard: the range version, and the fence that a conflict reported under it.
+    fences: Mutex<BTreeMap<u64, (u64, u64)>>,
+    /// Each task of cleanup holds a receiver.
+    pub(super) cleanups: watch::Sender<()>,
+}
+
+/// What the anchor's shard remembers of a transaction.
+#[derive(Default)]
+pub(super) struct Terms {
+    /// A request id, and the anchor that all attempts with that id use.
+    pub(super) request: Option<(Bytes, Bytes)>,
+    pub(super) succeeded: bool,
+}
+
+pub(super) struct Committed {
+    pub(super) revision: u64,
+    pub(super) succeeded: bool,
+    /// The result of each write, by its first key; `None` if a shard answered from memory.
+    pub(super) results: Option<BTreeMap<Bytes, ActionResult>>,
+}
+
+/// `None`: the attempt conflicts, and has no effect.
+pub(super) async fn commit(attempt: &Attempt, terms: Terms, gate: u64) -> Result<Option<Committed>, Failure> {
+    let (budget, reads, writes) = (&attempt.budget, attempt.reads(), attempt.writes());
+    let mut done = Committed {
+        revision: reads.iter().next().map_or(0, |(_, revision)| *revision),
+        succeeded: terms.succeeded,
+        results: Some(BTreeMap::new()),
+    };
+    let first_written = writes.first().map(|(range, _)| (Bytes::new(), anchor_in(range)));
+    let Some((request_id, anchor)) = terms.request.or(first_written) else {
+        return Ok(attempt.is_consistent().await?.then_some(done));
+    };
+    let cluster = &budget.client.cluster;
+    let table = cluster.routes.table();
+    let mut parts = divide(&table, &reads, writes)?;
+    let own = parts.remove(&table.shard_of(&anchor).id).unwrap_or_default();
+    let id = TxnId {
+        fence: cluster.coordinator.fence(table.shard_of(&anchor)),
+        nonce: [cluster.shared.random(), cluster.shared.random()]
+            .map(u64::to_be_bytes)
+            .concat()
+            .into(),
+        anchor,
+        owner: 0,
+    };
+    let ranges = Vec::from_iter(parts.values().map(hull));
+    let others = ranges
+        .iter()
+        .cloned()
+        .map(|KeyRange { start, end }| KeyRun { start, end })
+        .collect();
+    let mut prepared = Prepared::new(&budget.client, &id, ranges);
+    if !prepare(budget, &id, gate, parts.into_values().collect(), &mut done).await? || budget.left().is_zero()
+    {
+        prepared.abort();
+        return Ok(None);
+    }
+    let kind = Kind::Commit(TxnCommit {
+        part: Some(own.clone()),
+        others,
+        succeeded: terms.succeeded,
+    });
+    // Seeded bug B54: the client aborts while its commit is open.
+    prepared.may_abort = seeded_bug::is_on("B54");
+    let answer = match budget
+        .send_as(step(&id, &id.anchor, gate, kind), request_id)
+        .await
+    {
+        Ok(answer) => answer,
+        Err(failure) => {
+            prepared.may_abort |= !failure.is_outcome_unknown();
+            return Err(explain(budget, &id.anchor, failure).await);
+        }
+    };
+    done.revision = answer.revision;
+    match answer.result {
+        reply::Result::Transaction(result) => {
+            prepared.finish();
+            done.add(&own, result);
+            Ok(Some(done))
+        }
+        reply::Result::Step(result) => {
+            prepared.abort();
+            cluster.coordinator.learn(&answer.shard, result.fence);
+            (done.succeeded, done.results) = (result.succeeded, None);
+            Ok((result.status() == StepStatus::Duplicate).then_some(done))
+        }
+        _ => Err(Failure {
+            end: End::UnknownOutcome,
+            attempts: 1,
+            cause: "a commit was answered with another operation's result".to_owned(),
+        }),
+    }
+}
+
+/// Whether all parts are prepared.
+async fn prepare(
+    budget: &Budget,
+    id: &TxnId,
+    gate: u64,
+    parts: Vec<TxnPart>,
+    done: &mut Committed,
+) -> Result<bool, Failure> {
+    let calls = parts
+        .iter()
+        .map(|part| budget.send(step(id, &hull(part).start, gate, Kind::Prepare(part.clone()))));
+    let calls = Vec::from_iter(calls);
+    for (answer, part) in join_all(calls).await.into_iter().zip(parts) {
+        match answer {
+            Ok(Answer {
+                result: reply::Result::Transaction(result),
+                ..
+            }) => done.add(&part, result),
+            Err(failure) if !failure.is_outcome_unknown() => {
+                return Err(explain(budget, &hull(&part).start, failure).await);
+            }
+            // Whatever became of a prepare, nothing takes effect without the commit.
+            Err(failure) if budget.left().is_zero() => {
+                return Err(Failure {
+                    end: End::Deadline,
+                    ..failure
+                });
+            }
+            _ => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+/// Hosts of older releases call a step invalid, but say that they do not know a validation.
+async fn explain(budget: &Budget, key: &Bytes, failure: Failure) -> Failure {
+    if failure.end != End::Refused(Refusal::Invalid) {
+        return failure;
+    }
+    let probed = pass(budget, &RangeMap::from_iter([(single(key), 0)]), 0, Hold::Nothing).await;
+    probed
+        .err()
+        .filter(|probe| probe.end == End::Refused(Refusal::Incompatible))
+        .unwrap_or(failure)
+}
+
+fn divide(
+    table: &RoutingTable,
+    reads: &RangeMap<u64>,
+    writes: Vec<(KeyRange, Act)>,
+) -> Result<BTreeMap<u64, TxnPart>, Failure> {
+    let mut parts = reads_by_shard(table, reads);
+    for (range, act) in writes {
+        for (shard, KeyRange { start, end }) in pieces(table, &range) {
+            let act = match &act {
+                Act::DeleteRange(_) => Act::DeleteRange(DeleteRange { start, end }),
+                single => single.clone(),
+            };
+            parts
+                .entry(shard)
+                .or_default()
+                .writes
+                .push(Action { act: Some(act) });
+        }
+    }
+    if parts.len() > SHARDS_MAX {
+        let cause = format!(
+            "the transaction spans {} shards; the limit is {SHARDS_MAX}",
+            parts.len()
+        );
+        return Err(Failure::refused(Refusal::TooLarge, cause));
+    }
+    Ok(parts)
+}
+
+fn written(part: &TxnPart) -> impl Iterator<Item = KeyRange> {
+    part.writes
+        .iter()
+        .filter_map(|action| written_by(action.act.as_ref()?))
+}
+
+/// The smallest range that covers a part.
+fn hull(part: &TxnPart) -> KeyRange {
+    let ranges = part
+        .reads
+        .iter()
+        .map(|read| between(&read.start, &read.end))
+        .chain(written(part));
+    let widen = |a: KeyRange, b: KeyRange| KeyRange {
+        start: a.start.min(b.start),
+        end: if a.end.is_empty() || b.end.is_empty() {
+            Bytes::new()
+        } else {
+            a.end.max(b.end)
+        },
+    };
+    ranges.reduce(widen).unwrap_or_default()
+}
+
+/// The first key of a range. No key is empty.
+pub(super) fn anchor_in(range: &KeyRange) -> Bytes {
+    range.start.clone().max(Bytes::from_static(&[0]))
+}
+
+pub(super) fn step(id: &TxnId, key: &Bytes, gate: u64, kind: Kind) -> Operation {
+    let step = TxnStep {
+        id: Some(id.clone()),
+        key: key.clone(),
+        gate,
+        kind: Some(kind),
+    };
+    Operation::Mutation(mutation::Op::Step(Box::new(step)))
+}
+
+/// Returns the outcome that the shard of `key` remembers under the same sequence or request id, or else conflicts.
+pub(crate) fn cancel(key: &[u8]) -> Operation {
+    step(
+        &TxnId::default(),
+        &Bytes::copy_from_slice(key),
+        0,
+        Kind::Cancel(Unit {}),
+    )
+}
+
+impl Committed {
+    fn add(&mut self, part: &TxnPart, result: TransactionResult) {
+        match &mut self.results {
+            Some(results) if !result.replayed || part.writes.is_empty() => {
+                results.extend(written(part).map(|range| range.start).zip(result.results));
+            }
+            lost => *lost = None,
+        }
+    }
+}
+
+impl Coordinator {
+    /// A fence of another range version may be ahead of the shard that has the anchor, and so escape a decision.
+    fn fence(&self, shard: &Shard) -> u64 {
+        let known = self.fences().get(&shard.id).copied();
+        known
+            .filter(|(generation, _)| *generation == shard.generation)
+            .map_or(0, |(_, fence)| fence)
+    }
+
+    fn learn(&self, shard: &Shard, fence: u64) {
+        if fence > self.fence(shard) {
+            self.fences().insert(shard.id, (shard.generation, fence));
+        }
+    }
+
+    fn fences(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, u64)>> {
+        self.fences.lock().expect("no panic under this lock")
+    }
+}

@@ -1,0 +1,264 @@
+//! Conditional transactions over any keys.
+//!
+//! One that lies in one shard is a single mutation. Otherwise the client evaluates it as a shard would, and commits
+//! the result. Writes read nothing, since each shard reports their results.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, try_join_all};
+
+use super::budget::Budget;
+use super::commit::{Committed, Terms, anchor_in, cancel};
+use super::run::Retries;
+use super::spans::{RangeMap, between, has_keys, written_by};
+use super::tx::{Attempt, bytes_of};
+use crate::client::Client;
+use crate::dispatch::Answer;
+use crate::error::{End, Failure};
+use crate::proto::action::Act;
+use crate::proto::action_result::Result as Acted;
+use crate::proto::compare::Operand;
+use crate::proto::{
+    Action, ActionResult, Compare, DeleteRangeResult, GetResult, KeyValue, Relation, Scan, ScanResult,
+    StepStatus, Transaction, TransactionResult, mutation, reply,
+};
+use crate::request::Operation;
+use crate::setback::Refusal;
+
+/// The limits of a transaction's results, as within a shard.
+const RESULT_BYTES_MAX: usize = 4 << 20;
+const SCAN_PAIRS_MAX: usize = 1_000;
+/// Bounds the values in memory.
+const GETS_AT_ONCE: usize = 32;
+
+impl Client {
+    /// Returns the revision and the result.
+    pub(crate) fn transact_anywhere(
+        &self,
+        transaction: Transaction,
+        request_id: Bytes,
+    ) -> BoxFuture<'_, Result<(u64, reply::Result), Failure>> {
+        Box::pin(async move {
+            let budget = Budget::new(self);
+            let whole = Operation::Mutation(mutation::Op::Transaction(transaction.clone()));
+            let answer = budget.send_as(whole, request_id.clone()).await?;
+            if !matches!(answer.result, reply::Result::Step(_)) {
+                return Ok((answer.revision, answer.result));
+            }
+            let (revision, result) = Box::pin(over_shards(&budget, &transaction, request_id)).await?;
+            Ok((revision, reply::Result::Transaction(result)))
+        })
+    }
+}
+
+async fn over_shards(
+    budget: &Budget,
+    transaction: &Transaction,
+    request_id: Bytes,
+) -> Result<(u64, TransactionResult), Failure> {
+    let (then, otherwise) = (checked(&transaction.then)?, checked(&transaction.otherwise)?);
+    // A retry must find its request id whichever list it takes, and however the shards have changed.
+    let anchor = then
+        .iter()
+        .chain(&otherwise)
+        .find_map(written_by)
+        .as_ref()
+        .map(anchor_in);
+    let request = Some(request_id).filter(|id| !id.is_empty()).zip(anchor);
+    let mut retries = Retries::new(budget.clone());
+    loop {
+        let attempt = retries.begin().await?;
+        let succeeded = all_hold(&attempt, &transaction.compares).await?;
+        let acts = if succeeded { &then } else { &otherwise };
+        let read = evaluate(&attempt, acts).await?;
+        let done = match retries
+            .commit(
+                &attempt,
+                Terms {
+                    request: request.clone(),
+                    succeeded,
+                },
+            )
+            .await
+        {
+            Ok(None) => continue,
+            Ok(Some(done)) => done,
+            Err(failure) => earlier_outcome(budget, request, failure).await?,
+        };
+        let results = done.results.map(|written| {
+            let results = acts
+                .iter()
+                .zip(read)
+                .map(|(act, read)| read.or_else(|| result_of(act, &written)));
+            Vec::from_iter(results.map(|result| ActionResult { result }))
+        });
+        let result = TransactionResult {
+            succeeded: done.succeeded,
+            replayed: results.is_none(),
+            results: results.unwrap_or_default(),
+        };
+        return Ok((done.revision, result));
+    }
+}
+
+/// A prepare does not know the request id, and may refuse the retry of a request that was executed.
+async fn earlier_outcome(
+    budget: &Budget,
+    request: Option<(Bytes, Bytes)>,
+    failure: Failure,
+) -> Result<Committed, Failure> {
+    if let (Some((request_id, anchor)), End::Refused(_)) = (request, failure.end)
+        && let Ok(Answer {
+            revision,
+            result: reply::Result::Step(found),
+            ..
+        }) = budget.send_as(cancel(&anchor), request_id).await
+        && found.status() == StepStatus::Duplicate
+    {
+        return Ok(Committed {
+            revision,
+            succeeded: found.succeeded,
+            results: None,
+        });
+    }
+    Err(failure)
+}
+
+fn checked(list: &[Action]) -> Result<Vec<Act>, Failure> {
+    let invalid = |cause| Failure::refused(Refusal::Invalid, cause);
+    let acts: Option<Vec<Act>> = list.iter().map(|action| action.act.clone()).collect();
+    let acts = acts.ok_or_else(|| invalid("an action is empty"))?;
+    let mut changed = RangeMap::default();
+    for range in acts.iter().filter_map(written_by) {
+        if !has_keys(&range) {
+            return Err(invalid("a deleted range must end after its start"));
+        }
+        if changed.overlapping(&range).next().is_some() {
+            return Err(invalid("a branch of a transaction may change each key only once"));
+        }
+        changed.insert(range, ());
+    }
+    let reads_past = |act: &Act| match act {
+        Act::Get(get) => get.revision > 0,
+        Act::Scan(scan) => scan.revision > 0,
+        _ => false,
+    };
+    match acts.iter().any(reads_past) {
+        true => Err(invalid("a transaction cannot read at a past revision")),
+        false => Ok(acts),
+    }
+}
+
+async fn all_hold(attempt: &Attempt, compares: &[Compare]) -> Result<bool, Failure> {
+    for compares in compares.chunks(GETS_AT_ONCE) {
+        let reads = Vec::from_iter(compares.iter().map(|compare| attempt.stored(compare.key.clone())));
+        if !try_join_all(reads)
+            .await?
+            .into_iter()
+            .zip(compares)
+            .all(|(pair, compare)| holds(compare, pair))
+        {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn holds(compare: &Compare, pair: Option<KeyValue>) -> bool {
+    let (exists, pair) = (pair.is_some(), pair.unwrap_or_default());
+    let ordering = match &compare.operand {
+        Some(Operand::Version(version)) => pair.version.cmp(version),
+        Some(Operand::CreateRevision(revision)) => pair.create_revision.cmp(revision),
+        Some(Operand::ModRevision(revision)) => pair.mod_revision.cmp(revision),
+        Some(Operand::Exists(wanted)) => exists.cmp(wanted),
+        Some(Operand::Lease(lease)) => pair.lease.cmp(lease),
+        Some(Operand::Value(value)) if exists => pair.value.cmp(value),
+        Some(Operand::Value(_)) | None => return false,
+    };
+    match compare.relation() {
+        Relation::Equal => ordering.is_eq(),
+        Relation::NotEqual => ordering.is_ne(),
+        Relation::Greater => ordering.is_gt(),
+        Relation::Less => ordering.is_lt(),
+    }
+}
+
+/// Buffers a list's writes, and returns the results of its reads.
+async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>, Failure> {
+    let (mut results, mut get_bytes, mut scan_bytes) = (Vec::new(), 0, RESULT_BYTES_MAX);
+    for acts in acts.chunks(GETS_AT_ONCE) {
+        let gets = Vec::from_iter(acts.iter().filter_map(|act| match act {
+            Act::Get(get) => Some(attempt.stored(get.key.clone())),
+            _ => None,
+        }));
+        let mut stored = try_join_all(gets).await?.into_iter();
+        for act in acts {
+            results.push(match act {
+                Act::Get(get) => {
+                    let pair = attempt.visible(&get.key, stored.next().flatten());
+                    get_bytes += pair.as_ref().map_or(0, |pair| pair.value.len());
+                    Some(Acted::Get(GetResult { pair }))
+                }
+                Act::Scan(range) => Some(Acted::Scan(scan(attempt, range, &mut scan_bytes).await?)),
+                write => {
+                    attempt.write(write.clone());
+                    None
+                }
+            });
+        }
+        if get_bytes > RESULT_BYTES_MAX {
+            let cause = format!("the transaction returns more than the limit of {RESULT_BYTES_MAX} bytes");
+            return Err(Failure::refused(Refusal::TooLarge, cause));
+        }
+    }
+    // Scans get what the gets leave.
+    scan_bytes = RESULT_BYTES_MAX - get_bytes;
+    for result in &mut results {
+        if let Some(Acted::Scan(page)) = result {
+            truncate(page, SCAN_PAIRS_MAX, &mut scan_bytes);
+        }
+    }
+    Ok(results)
+}
+
+async fn scan(attempt: &Attempt, scan: &Scan, bytes_left: &mut usize) -> Result<ScanResult, Failure> {
+    let limit = match scan.limit {
+        0 => SCAN_PAIRS_MAX,
+        limit => SCAN_PAIRS_MAX.min(limit as usize),
+    };
+    let pairs = attempt
+        .scan(between(&scan.start, &scan.end), limit + 1, *bytes_left)
+        .await?;
+    let mut page = ScanResult {
+        pairs,
+        next: Bytes::new(),
+    };
+    truncate(&mut page, limit, bytes_left);
+    Ok(page)
+}
+
+fn truncate(page: &mut ScanResult, limit: usize, bytes_left: &mut usize) {
+    for (at, pair) in page.pairs.iter().enumerate() {
+        if at == limit || bytes_of(pair) > *bytes_left {
+            page.next = Bytes::copy_from_slice(&pair.key);
+            return page.pairs.truncate(at);
+        }
+        *bytes_left -= bytes_of(pair);
+    }
+}
+
+fn result_of(write: &Act, written: &BTreeMap<Bytes, ActionResult>) -> Option<Acted> {
+    let range = written_by(write)?;
+    let pieces = written
+        .range(range.start.clone()..)
+        .take_while(|(key, _)| range.contains(key));
+    pieces
+        .filter_map(|(_, piece)| piece.result.clone())
+        .reduce(|sum, piece| match (sum, piece) {
+            (Acted::DeleteRange(a), Acted::DeleteRange(b)) => Acted::DeleteRange(DeleteRangeResult {
+                keys: a.keys + b.keys,
+            }),
+            (first, _) => first,
+        })
+}

@@ -1,0 +1,22 @@
+//! Transactions and snapshots over shards. The client coordinates; see `docs/internals/transactions.md`.
+//!
+//! - [`tx`]: one attempt's reads and buffered writes. [`run`]: retries. [`conditional`]: `transact` on top of both.
+//! - [`commit`]: two-phase commit. [`cleanup`]: what follows the outcome.
+//! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them.
+
+mod budget;
+mod cleanup;
+mod commit;
+mod conditional;
+mod cut;
+mod error;
+mod run;
+mod snapshot;
+mod spans;
+mod tx;
+
+pub(crate) use commit::{Coordinator, cancel};
+pub(crate) use cut::Cut;
+pub use error::TxError;
+pub use snapshot::Snapshot;
+pub use tx::Tx;

@@ -1,0 +1,94 @@
+//! The requests of transactions over shards: the version that they need, validation, and replies.
+
+use client::proto::{
+    Code, Hold, Reply, Request, StepResult, StepStatus, Validate, ValidateResult, reply::Result,
+};
+use placement::ClusterVersion;
+use storage::shard::intents::{ReadSpan, StepOutcome, Validity};
+
+use super::reply::error;
+use crate::host::{Host, LocalShard};
+use crate::monitor::RequestKind;
+
+/// Whether the shard's log may hold steps. A restarted host may know that from the shard alone.
+pub(super) fn are_enabled(host: &Host, local: &LocalShard) -> bool {
+    local.store.accepts_steps() || host.cluster_version() >= ClusterVersion::TRANSACTIONS
+}
+
+/// For a shard that accepts no steps yet. A validation logs nothing, but while hosts may still return to an older
+/// release, backups must stay in its format.
+pub(super) fn is_premature(host: &Host, request: &Request) -> bool {
+    match RequestKind::of(request) {
+        RequestKind::TransactionStep => host.cluster_version() < ClusterVersion::TRANSACTIONS,
+        RequestKind::Validate => {
+            host.cluster_version().max(host.prepared_version()) < ClusterVersion::TRANSACTIONS
+        }
+        _ => false,
+    }
+}
+
+pub(super) fn premature(host: &Host, request: &Request) -> Reply {
+    let required = ClusterVersion::TRANSACTIONS;
+    // Once the version is announced, a retry will soon succeed.
+    let code = if host.prepared_version() >= required {
+        Code::Overloaded
+    } else {
+        Code::Unimplemented
+    };
+    let message =
+        format!("transactions and snapshots over shards need cluster version {required}: finish the upgrade");
+    error(request.id, code, message)
+}
+
+pub(super) fn validate(local: &LocalShard, id: u64, request: &Validate) -> Reply {
+    let spans = Vec::from_iter(request.spans.iter().map(|span| ReadSpan {
+        start: span.start.clone(),
+        end: span.end.clone(),
+        revision: span.revision,
+    }));
+    let (validity, revision) = local.store.validate(&spans);
+    if validity == Validity::Malformed {
+        return error(
+            id,
+            Code::Invalid,
+            "read spans must have keys, be in key order, and not overlap",
+        );
+    }
+    if request.gate != 0 {
+        // Each write is compared with every span of a gate.
+        let is_small = spans.len() as u64 <= local.store.limits().transaction_pairs_max;
+        let hold = if is_small { request.hold() } else { Hold::Nothing };
+        local
+            .lanes
+            .gates
+            .set(request.gate, hold, spans.iter().map(ReadSpan::keys).collect());
+    }
+    let result = ValidateResult {
+        current: validity == Validity::Current,
+        locked: validity == Validity::Locked,
+    };
+    Reply {
+        id,
+        revision,
+        result: Some(Result::Validate(result)),
+    }
+}
+
+pub(super) fn reply(id: u64, revision: u64, outcome: StepOutcome) -> Reply {
+    let (status, fence, succeeded) = match outcome {
+        StepOutcome::Conflict { fence } => (StepStatus::Conflict, fence, false),
+        StepOutcome::Duplicate { succeeded } => (StepStatus::Duplicate, 0, succeeded),
+        StepOutcome::Committed => (StepStatus::Committed, 0, false),
+        StepOutcome::Aborted => (StepStatus::Aborted, 0, false),
+        StepOutcome::Done => (StepStatus::Done, 0, false),
+    };
+    Reply {
+        id,
+        revision,
+        result: Some(Result::Step(StepResult {
+            status: status.into(),
+            fence,
+            succeeded,
+        })),
+    }
+}

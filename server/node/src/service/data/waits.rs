@@ -1,0 +1,139 @@
+//! Requests that wait for a transaction's lock or for a gate.
+//!
+//! They wait outside the lanes, so the release is never queued behind them. After half of its time a request that is
+//! still locked out gets `OVERLOADED`, which every SDK retries and which says that it was not executed.
+
+use std::time::Duration;
+
+use client::proto::request::Op;
+use client::proto::{Code, Reply, Request};
+use prost::Message;
+use storage::shard::command::{KeyRun, Mutation, Operation};
+use storage::shard::intents::StepOutcome;
+use tokio::time::{Instant, timeout_at};
+
+use super::execute::{home_in_map, queue_mutations, serve_read};
+use super::spread::{Part, deadline_of};
+use super::{reply, steps};
+use crate::host::{Host, LocalShard};
+
+/// From then on a waiting request goes before new prepares.
+const STARVING_AFTER: Duration = Duration::from_millis(10);
+/// Only the leader can delay prepares, so other replicas send a request there after this long.
+const FOLLOWER_WAIT: Duration = Duration::from_millis(250);
+
+/// Serves reads that were confirmed, at once or when their keys are released.
+pub(super) fn serve_reads(host: &Host, local: &LocalShard, part: &Part) {
+    for locked in part.answer_reads(|request| serve_read(host, local, &part.caller, request)) {
+        host.spawn(read_later(host.clone(), local.clone(), locked));
+    }
+}
+
+/// The confirmation still holds: any later state is one of the time of the request.
+async fn read_later(host: Host, local: LocalShard, part: Part) {
+    let spans = match &part.requests[0].op {
+        Some(Op::Get(get)) => vec![KeyRun::single(&get.key)],
+        Some(Op::History(history)) => vec![KeyRun::single(&history.key)],
+        Some(Op::Scan(scan)) => vec![KeyRun::new(&scan.start, &scan.end)],
+        _ => Vec::new(),
+    };
+    let serve = || {
+        part.answer_reads(|request| serve_read(&host, &local, &part.caller, request))
+            .is_empty()
+    };
+    wait(&host, &local, &part, spans, serve).await;
+}
+
+/// Proposes a single mutation again once its keys are released.
+pub(super) async fn mutate_later(host: Host, local: LocalShard, part: Part) {
+    let request = &part.requests[0];
+    let Some(operation) = operation_of(request) else {
+        return part.answer(locked);
+    };
+    let propose = || {
+        let is_free = !local.store.serves(request.r#gen) || !local.store.is_blocked(&operation);
+        if is_free {
+            queue_mutations(&host, &local, part.of(part.requests.clone()));
+        }
+        is_free
+    };
+    let spans = local.store.footprint(&operation).spans().cloned().collect();
+    wait(&host, &local, &part, spans, propose).await;
+}
+
+/// Takes out the mutations that a gate delays, and queues them when it opens.
+pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutations: &mut Vec<Request>) {
+    if mutations.is_empty() || local.lanes.gates.are_open() {
+        return;
+    }
+    mutations.retain(|request| {
+        let Some(operation) = operation_of(request) else {
+            return true;
+        };
+        let Some(arrival) = local
+            .lanes
+            .gates
+            .arrive(&operation, local.store.footprint(&operation))
+        else {
+            return true;
+        };
+        let part = part.of(vec![request.clone()]);
+        // It would wait for a lock while its transaction holds others.
+        if arrival.is_prepare && local.store.is_blocked(&operation) {
+            host.metrics().transactions.conflicts.inc();
+            part.answer(|request| steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 }));
+            return false;
+        }
+        let (owner, local) = (host.clone(), local.clone());
+        host.spawn(async move {
+            local.lanes.gates.pass(&arrival, give_up_at(&part)).await;
+            queue_mutations(&owner, &local, part);
+        });
+        false
+    });
+}
+
+/// Calls `proceed` after each change of the locks until it returns true, or else answers the request.
+async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, proceed: impl Fn() -> bool) {
+    let _counted = host.metrics().transactions.begin_wait();
+    let (starving_at, give_up_at) = (part.received + STARVING_AFTER, give_up_at(part));
+    let mut precedence = None;
+    loop {
+        let signal = host.shared.transactions.signal(part.shard);
+        let changed = signal.notified();
+        if proceed() {
+            return;
+        }
+        let now = Instant::now();
+        if now >= give_up_at {
+            return part.answer(locked);
+        }
+        if now >= part.received + FOLLOWER_WAIT && !local.group.is_leader() {
+            return part.answer(|request| reply::not_home(request.id, home_in_map(host, part.shard)));
+        }
+        if now >= starving_at {
+            precedence.get_or_insert_with(|| local.lanes.gates.claim(spans.clone()));
+        }
+        let wake_at = if now < starving_at {
+            starving_at
+        } else {
+            now + FOLLOWER_WAIT
+        };
+        let _ = timeout_at(wake_at.min(give_up_at), changed).await;
+    }
+}
+
+fn give_up_at(part: &Part) -> Instant {
+    part.received + deadline_of(&part.requests[0]) / 2
+}
+
+fn locked(request: &Request) -> Reply {
+    reply::error(request.id, Code::Overloaded, reply::LOCKED)
+}
+
+fn operation_of(request: &Request) -> Option<Operation> {
+    match &request.op {
+        Some(Op::Mutation(encoded)) => Mutation::decode(encoded.clone()).ok()?.operation,
+        _ => None,
+    }
+}

@@ -1,0 +1,172 @@
+//! What each step does to a shard's state, and how locks hold back other mutations.
+
+use super::read::Validity;
+use super::step::{Commit, Part, Step, StepKind, StepOutcome, TxnId};
+use crate::seeded_bug;
+use crate::shard::command::{Act, Operation};
+use crate::shard::machine::{OutcomeKind, Refusal, State};
+use crate::shard::transaction::Acted;
+
+const NONCE_BYTES: usize = 16;
+
+impl State {
+    pub(in crate::shard) fn apply_step(&mut self, step: &Step) -> Result<OutcomeKind, Refusal> {
+        let (id, kind) = (&step.id, step.kind.as_ref().ok_or(Refusal::Invalid)?);
+        if !self.range.contains(&step.key) {
+            return Err(Refusal::OutOfRange);
+        }
+        Ok(match kind {
+            StepKind::Commit(_) | StepKind::Decide(()) | StepKind::Forget(()) if step.key != id.anchor => {
+                return Err(Refusal::Invalid);
+            }
+            StepKind::Prepare(part) => self.prepare(id, part)?,
+            StepKind::Commit(commit) => self.commit(id, commit)?,
+            StepKind::Cancel(()) => self.conflict(),
+            StepKind::Resolve(is_committed) => {
+                if let Some(part) = self.intents.take_part(id).filter(|_| *is_committed) {
+                    self.write_part(&part);
+                }
+                for (lease, renewals) in std::mem::take(&mut self.intents.ending) {
+                    self.expire_lease(lease, renewals);
+                }
+                OutcomeKind::Step(StepOutcome::Done)
+            }
+            StepKind::Decide(()) if self.intents.records().contains_key(id) => {
+                OutcomeKind::Step(StepOutcome::Committed)
+            }
+            StepKind::Decide(()) => {
+                self.intents.fences.exclude(id);
+                OutcomeKind::Step(StepOutcome::Aborted)
+            }
+            StepKind::Forget(()) => {
+                self.intents.forget(id);
+                OutcomeKind::Step(StepOutcome::Done)
+            }
+        })
+    }
+
+    /// Whether a lock is in the way of the operation.
+    pub(in crate::shard) fn is_blocked(&self, operation: &Operation) -> bool {
+        self.intents.locks().is_some_and(|locks| match operation {
+            Operation::RevokeLease(revoke) => self.is_lease_locked(revoke.lease),
+            other => locks.block(&self.footprint(other)),
+        })
+    }
+
+    /// Ends a lease that was not renewed, at once or when its locks are released. True if it has ended now.
+    pub(in crate::shard) fn expire_lease(&mut self, lease: u64, renewals: u64) -> bool {
+        if !self.is_lease_locked(lease) {
+            return self.end_lease(lease, Some(renewals));
+        }
+        if self.leases.renewals(lease) == Some(renewals) {
+            self.intents.ending.insert(lease, renewals);
+        }
+        false
+    }
+
+    pub(super) fn is_lease_locked(&self, lease: u64) -> bool {
+        // Seeded bug B59: a lease ends through a lock.
+        let locks = self.intents.locks().filter(|_| !seeded_bug::is_on("B59"));
+        locks.is_some_and(|locks| {
+            locks.name_lease(lease) || self.attached(lease).any(|key| locks.block_write(&key))
+        })
+    }
+
+    fn prepare(&mut self, id: &TxnId, part: &Part) -> Result<OutcomeKind, Refusal> {
+        if !self.accepts(id, part)? || self.intents.is_full() || self.touches_ending_lease(part) {
+            return Ok(self.conflict());
+        }
+        self.intents.add_part(id.clone(), part.clone());
+        let acted = Some(part.acts().map(|act| self.foresee(act)).collect());
+        Ok(OutcomeKind::Transacted {
+            succeeded: true,
+            acted,
+        })
+    }
+
+    fn commit(&mut self, id: &TxnId, commit: &Commit) -> Result<OutcomeKind, Refusal> {
+        if !self.accepts(id, &commit.part)? {
+            return Ok(self.conflict());
+        }
+        if !commit.others.is_empty() {
+            if !self.intents.fences.admit(id) || self.intents.is_full() {
+                return Ok(self.conflict());
+            }
+            self.intents.add_record(id.clone(), commit.others.clone());
+        }
+        let acted = Some(self.write_part(&commit.part));
+        Ok(OutcomeKind::Transacted {
+            succeeded: commit.succeeded,
+            acted,
+        })
+    }
+
+    /// Checks everything that could keep a part from being applied. False: it conflicts.
+    fn accepts(&self, id: &TxnId, part: &Part) -> Result<bool, Refusal> {
+        let has_reading_action = part.acts().any(|act| matches!(act, Act::Get(_) | Act::Scan(_)));
+        if id.anchor.is_empty() || id.nonce.len() != NONCE_BYTES || has_reading_action {
+            return Err(Refusal::Invalid);
+        }
+        let footprint = part.footprint();
+        // The shard was split under the part. Unlike a refusal, a conflict is final for all copies of the step.
+        if !footprint
+            .spans()
+            .all(|span| self.range.covers(&span.start, span.limit()))
+        {
+            return Ok(false);
+        }
+        if id.anchor.len() as u64 > self.limits.key_bytes_max
+            || part.writes.len() as u64 > self.limits.transaction_actions_max
+            || part.reads.len() as u64 > self.limits.transaction_pairs_max
+        {
+            return Err(Refusal::TooLarge);
+        }
+        let is_locked = self.intents.locks().is_some_and(|locks| locks.block(&footprint));
+        match self.validity(&part.reads) {
+            Validity::Malformed => return Err(Refusal::Invalid),
+            Validity::Current if !is_locked => {}
+            _ => return Ok(false),
+        }
+        // After validation: writes that were computed from outdated reads deserve a retry, not an error.
+        self.check_actions(&part.writes)?;
+        self.scan_budget(&part.writes).map(|_| true)
+    }
+
+    /// Without this check, overlapping transactions could keep an expired lease locked forever.
+    fn touches_ending_lease(&self, part: &Part) -> bool {
+        self.intents.ending.keys().any(|&lease| {
+            let footprint = part.footprint();
+            part.leases().any(|named| named == lease)
+                || self
+                    .leases
+                    .keys_of(lease)
+                    .any(|key| footprint.spans().any(|span| span.contains(key)))
+        })
+    }
+
+    /// The result that a write will have. Its lock keeps that true.
+    fn foresee(&self, act: &Act) -> Acted {
+        let span = act.keys();
+        let keys = self.keys.live_range(&span.start, span.limit()).count() as u64;
+        let previous = match act {
+            Act::Put(put) => self.pair_if(put.return_previous, &put.key),
+            Act::Delete(delete) => self.pair_if(delete.return_previous, &delete.key),
+            _ => return Acted::RangeDeleted { keys },
+        };
+        Acted::Changed {
+            existed: keys > 0,
+            previous,
+        }
+    }
+
+    fn write_part(&mut self, part: &Part) -> Vec<Acted> {
+        let revision = self.revision + 1;
+        part.acts().map(|act| self.act(act, revision, &mut 0)).collect()
+    }
+
+    fn conflict(&self) -> OutcomeKind {
+        OutcomeKind::Step(StepOutcome::Conflict {
+            fence: self.intents.fences.newest(),
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! Read validation, and what a host needs to know of locks.
+
+use bytes::Bytes;
+
+use super::footprint::Footprint;
+use super::step::{ReadSpan, TxnId};
+use crate::seeded_bug;
+use crate::shard::command::{KeyRun, Operation};
+use crate::shard::machine::State;
+use crate::shard::store::ShardStore;
+
+/// Whether earlier reads still hold.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Validity {
+    /// No key has changed, and none is locked for writing.
+    Current,
+    /// A key has changed, or this shard cannot rule that out.
+    Changed,
+    /// A key is locked for writing.
+    Locked,
+    /// The spans are empty, out of order or overlapping.
+    Malformed,
+}
+
+/// What a shard holds of an unfinished transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Stage {
+    /// A prepared part.
+    Prepared,
+    /// The commit record.
+    Committed,
+}
+
+/// A prepared part or a commit record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Intent {
+    /// The transaction.
+    pub id: TxnId,
+    /// Which of the two.
+    pub stage: Stage,
+    /// The locks of a part; of a record, the ranges of the other parts.
+    pub spans: Vec<KeyRun>,
+}
+
+impl State {
+    pub(super) fn validity(&self, reads: &[ReadSpan]) -> Validity {
+        // Disjoint spans bound the work to one pass over the index.
+        let is_sorted = reads.is_sorted_by(|a, b| !a.end.is_empty() && a.end <= b.start);
+        if !is_sorted || reads.iter().any(|read| !read.keys().contains(&read.start)) {
+            return Validity::Malformed;
+        }
+        // Seeded bug B61: a cut ignores prepared writes.
+        let locks = self.intents.locks().filter(|_| !seeded_bug::is_on("B61"));
+        if locks.is_some_and(|locks| reads.iter().any(|read| locks.block_read(&read.keys()))) {
+            return Validity::Locked;
+        }
+        match reads.iter().all(|read| self.is_unchanged(read)) {
+            true => Validity::Current,
+            false => Validity::Changed,
+        }
+    }
+
+    fn is_unchanged(&self, read: &ReadSpan) -> bool {
+        let span = read.keys();
+        let (start, end) = (&span.start[..], span.limit());
+        // Below the floor, replicas differ in the deletions that they still know of.
+        let known = self.retention.floor_over(start, end)..=self.revision;
+        if !self.range.covers(start, end) || !known.contains(&read.revision) {
+            return false;
+        }
+        // Seeded bug B52: validation misses deletions.
+        let counts = |key: &[u8]| !seeded_bug::is_on("B52") || self.keys.live(key).is_some();
+        let mut newest = self.keys.range_at(start, end, self.revision);
+        read.revision == self.revision || !newest.any(|(key, changed)| changed > read.revision && counts(key))
+    }
+
+    /// Whether a read of the present has to wait. The span is built only if there are locks.
+    pub(in crate::shard) fn blocks_read(&self, span: impl FnOnce() -> KeyRun) -> bool {
+        // Seeded bug B50: a read passes a write lock.
+        self.intents
+            .locks()
+            .is_some_and(|locks| locks.block_read(&span()) && !seeded_bug::is_on("B50"))
+    }
+}
+
+impl ShardStore {
+    /// Whether earlier reads still hold, and the shard's revision at the same moment.
+    pub fn validate(&self, reads: &[ReadSpan]) -> (Validity, u64) {
+        let state = &self.shared.read().state;
+        (state.validity(reads), state.revision)
+    }
+
+    /// Whether a read of the key has to wait. Ask before reading it: if a lock is taken in between, the value is
+    /// still the one that the key had at that moment.
+    pub fn is_write_locked(&self, key: &Bytes) -> bool {
+        self.shared.read().state.blocks_read(|| KeyRun::single(key))
+    }
+
+    /// Whether a prepared part may change which keys are attached to the lease.
+    pub fn is_lease_write_locked(&self, lease: u64) -> bool {
+        let state = &self.shared.read().state;
+        let locks = state.intents.locks();
+        locks.is_some_and(|locks| {
+            locks.name_lease(lease) || state.attached(lease).any(|key| locks.block_read(&key))
+        })
+    }
+
+    /// Whether a lock is in the way of the operation.
+    pub fn is_blocked(&self, operation: &Operation) -> bool {
+        self.shared.read().state.is_blocked(operation)
+    }
+
+    /// The keys that the operation may read and write.
+    pub fn footprint(&self, operation: &Operation) -> Footprint {
+        self.shared.read().state.footprint(operation)
+    }
+
+    /// Whether the shard has applied a batch of cluster version 5.
+    pub fn accepts_steps(&self) -> bool {
+        self.shared.read().state.intents.is_enabled
+    }
+
+    /// Whether there is a prepared part or a commit record.
+    pub fn has_intents(&self) -> bool {
+        let intents = &self.shared.read().state.intents;
+        !intents.parts().is_empty() || !intents.records().is_empty()
+    }
+
+    /// All prepared parts and commit records.
+    pub fn intents(&self) -> Vec<Intent> {
+        let intents = &self.shared.read().state.intents;
+        let parts = intents.parts().iter().map(|(id, part)| Intent {
+            id: id.clone(),
+            stage: Stage::Prepared,
+            spans: part.footprint().spans().cloned().collect(),
+        });
+        let records = intents.records().iter().map(|(id, others)| Intent {
+            id: id.clone(),
+            stage: Stage::Committed,
+            spans: others.clone(),
+        });
+        parts.chain(records).collect()
+    }
+}

@@ -1,0 +1,204 @@
+//! A shard's prepared parts and commit records, through checkpoints, splits and merges.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use prost::Message;
+
+use super::fences::Fences;
+use super::locks::Locks;
+use super::step::{Part, TxnId};
+use crate::seeded_bug;
+use crate::shard::command::{EndedLease, KeyRun};
+use crate::shard::fingerprint::Fingerprint;
+
+/// Every checkpoint writes all parts and records, and a snapshot sends them in one frame.
+const BYTES_MAX: usize = 8 << 20;
+/// Counted for each part and record, which bounds their number.
+const OVERHEAD_BYTES: usize = 256;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Intents {
+    /// Set by the shard's first batch of cluster version 5. Until then it behaves as in older builds.
+    pub(in crate::shard) is_enabled: bool,
+    pub(super) fences: Fences,
+    /// Expired leases that wait for locks, with their renewal counts. Splits and merges drop them, and the
+    /// leader proposes their ends again.
+    pub(super) ending: BTreeMap<u64, u64>,
+    parts: BTreeMap<TxnId, Part>,
+    records: BTreeMap<TxnId, Vec<KeyRun>>,
+    /// Derived from the parts and records, as is `bytes`.
+    locks: Locks,
+    bytes: usize,
+}
+
+/// [`Intents`] in a checkpoint.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct IntentsBody {
+    #[prost(message, required, tag = "1")]
+    fences: Fences,
+    #[prost(message, repeated, tag = "2")]
+    parts: Vec<PartBody>,
+    #[prost(message, repeated, tag = "3")]
+    records: Vec<RecordBody>,
+    #[prost(message, repeated, tag = "4")]
+    ending: Vec<EndedLease>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PartBody {
+    #[prost(message, required, tag = "1")]
+    id: TxnId,
+    #[prost(message, required, tag = "2")]
+    part: Part,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct RecordBody {
+    #[prost(message, required, tag = "1")]
+    id: TxnId,
+    #[prost(message, repeated, tag = "2")]
+    others: Vec<KeyRun>,
+}
+
+impl Intents {
+    /// `None` while nothing is prepared, which is all that most operations need to know.
+    pub(super) fn locks(&self) -> Option<&Locks> {
+        (!self.parts.is_empty()).then_some(&self.locks)
+    }
+
+    pub(super) fn parts(&self) -> &BTreeMap<TxnId, Part> {
+        &self.parts
+    }
+
+    pub(super) fn records(&self) -> &BTreeMap<TxnId, Vec<KeyRun>> {
+        &self.records
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= BYTES_MAX
+    }
+
+    /// After a merge, two parts of one transaction can meet in a shard. They become one.
+    pub(super) fn add_part(&mut self, id: TxnId, mut part: Part) {
+        if let Some(earlier) = self.take_part(&id) {
+            part.reads.extend(earlier.reads);
+            part.writes.extend(earlier.writes);
+        }
+        if part != Part::default() {
+            self.bytes += weight(&id, std::slice::from_ref(&part));
+            self.locks.acquire(&part);
+            self.parts.insert(id, part);
+        }
+    }
+
+    pub(super) fn take_part(&mut self, id: &TxnId) -> Option<Part> {
+        let part = self.parts.remove(id)?;
+        self.bytes -= weight(id, std::slice::from_ref(&part));
+        self.locks.release(&part);
+        Some(part)
+    }
+
+    pub(super) fn add_record(&mut self, id: TxnId, others: Vec<KeyRun>) {
+        self.forget(&id);
+        self.bytes += weight(&id, &others);
+        self.records.insert(id, others);
+    }
+
+    pub(super) fn forget(&mut self, id: &TxnId) {
+        self.bytes -= self.records.remove(id).map_or(0, |others| weight(id, &others));
+    }
+
+    /// Parts are divided by key; records and fences go with their anchors.
+    pub(in crate::shard) fn split_off(&mut self, key: &Bytes) -> Intents {
+        let Intents {
+            is_enabled,
+            mut fences,
+            parts,
+            records,
+            ..
+        } = std::mem::take(self);
+        let mut upper = Intents {
+            is_enabled,
+            fences: fences.split_off(key),
+            ..Intents::default()
+        };
+        (self.is_enabled, self.fences) = (is_enabled, fences);
+        for (id, part) in parts {
+            // Seeded bug B56: a split drops the upper part's locks.
+            if !seeded_bug::is_on("B56") {
+                upper.add_part(id.clone(), part.within(&KeyRun::new(key, &Bytes::new())));
+            }
+            self.add_part(id, part.within(&KeyRun::new(&Bytes::new(), key)));
+        }
+        for (id, others) in records {
+            let half = if id.anchor < *key { &mut *self } else { &mut upper };
+            half.add_record(id, others);
+        }
+        upper
+    }
+
+    pub(in crate::shard) fn absorb(&mut self, other: Intents) {
+        self.is_enabled |= other.is_enabled;
+        self.fences.absorb(other.fences);
+        self.ending.clear();
+        other
+            .parts
+            .into_iter()
+            .for_each(|(id, part)| self.add_part(id, part));
+        other
+            .records
+            .into_iter()
+            .for_each(|(id, others)| self.add_record(id, others));
+    }
+
+    pub(in crate::shard) fn body(&self) -> Option<IntentsBody> {
+        // Seeded bug B58: a checkpoint omits prepared parts.
+        let parts = self
+            .parts
+            .clone()
+            .into_iter()
+            .filter(|_| !seeded_bug::is_on("B58"));
+        let records = self.records.clone().into_iter();
+        self.is_enabled.then(|| IntentsBody {
+            fences: self.fences.clone(),
+            parts: parts.map(|(id, part)| PartBody { id, part }).collect(),
+            records: records.map(|(id, others)| RecordBody { id, others }).collect(),
+            ending: self
+                .ending
+                .iter()
+                .map(|(&id, &renewals)| EndedLease { id, renewals })
+                .collect(),
+        })
+    }
+
+    pub(in crate::shard) fn restore(body: IntentsBody) -> Intents {
+        let mut intents = Intents {
+            is_enabled: true,
+            fences: body.fences,
+            ending: body
+                .ending
+                .iter()
+                .map(|lease| (lease.id, lease.renewals))
+                .collect(),
+            ..Intents::default()
+        };
+        body.parts
+            .into_iter()
+            .for_each(|body| intents.add_part(body.id, body.part));
+        body.records
+            .into_iter()
+            .for_each(|body| intents.add_record(body.id, body.others));
+        intents
+    }
+
+    /// Adds nothing before it is enabled, so that scrubs agree with older builds.
+    pub(in crate::shard) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
+        self.body()
+            .map_or(print, |body| print.bytes(&body.encode_to_vec()))
+    }
+}
+
+fn weight(id: &TxnId, contents: &[impl Message]) -> usize {
+    OVERHEAD_BYTES + id.encoded_len() + contents.iter().map(Message::encoded_len).sum::<usize>()
+}
