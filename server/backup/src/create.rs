@@ -12,6 +12,8 @@
 //!
 //! Shards are split while they are read. One that cannot be read to its end for that is begun again in a full backup, as the
 //! shards that it has become, so that incrementals can go on from them. An incremental is refused then.
+//!
+//! At the end, all files are brought to one instant (see `align`).
 
 use std::{
     io,
@@ -20,14 +22,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use client::{Client, KeyRange, Location, ReadError, WatchError};
-use futures_util::{StreamExt, TryStreamExt, stream};
+use client::{Client, KeyRange, Location, ReadError, Snapshot, WatchError};
 
 use super::{
-    Progress, SHARDS_AT_ONCE,
+    Progress,
+    align::{align, copy_all},
     chain::Backup,
     changes::{ChangesError, Span, write_changes},
-    format::{FrameWriter, Written},
+    format::FrameWriter,
     manifest::{Manifest, Shard, file_name, sync_folder},
 };
 
@@ -128,6 +130,15 @@ pub enum CreateError {
         /// What was forgotten.
         cause: String,
     },
+    /// No instant was found at which to capture all shards.
+    #[error("cannot take a consistent cut of the shards: {0}")]
+    Cut(#[source] ReadError),
+    /// Each cut was outdated before all files had reached it.
+    #[error("shards were split or compacted during each of {cuts} attempts to finish; try again later")]
+    Unsettled {
+        /// How many were tried.
+        cuts: u32,
+    },
     /// A shard cannot be read.
     #[error("cannot read shard {shard_id}: {source}")]
     Read {
@@ -176,11 +187,21 @@ pub async fn create_with<E: From<CreateError>>(
             piece: order.piece,
             progress,
         });
-    let shards = stream::iter(jobs).map(|job| async move { job.run().await });
-    let shards: Vec<Vec<Shard>> = shards.buffered(SHARDS_AT_ONCE).try_collect().await?;
+    let copies = Box::pin(copy_all(jobs.collect(), order.piece)).await?;
+    let (mut copies, consistent) = Box::pin(align(&source.client, copies)).await?;
+    if !consistent && copies.len() > 1 {
+        progress(
+            "warning: before cluster version 5, each shard is captured at a different moment".to_owned(),
+        );
+    }
+    copies.sort_by(|a, b| a.job.range.start.cmp(&b.job.range.start));
     let base = base.map(Manifest::as_base);
     let mut manifest = Manifest::new(order.id, source.cluster_id.clone(), order.begun_ms, base);
-    manifest.shards = shards.concat();
+    manifest.consistent = consistent;
+    manifest.shards = copies
+        .into_iter()
+        .map(ShardCopy::finish)
+        .collect::<Result<_, _>>()?;
     manifest.keyspaces = keyspaces.await?;
     let written = manifest.write(&order.folder);
     let written = written.map_err(|source| failed(&order.folder, source))?;
@@ -226,7 +247,7 @@ fn failed(path: &Path, source: io::Error) -> CreateError {
 }
 
 /// One shard's part.
-struct Job<'a> {
+pub(super) struct Job<'a> {
     client: &'a Client,
     shard_id: u64,
     range: KeyRange,
@@ -237,14 +258,82 @@ struct Job<'a> {
     progress: Progress<'a>,
 }
 
-impl Job<'_> {
+/// An unfinished file that leads to what its keys held at a revision.
+pub(super) struct ShardCopy<'a> {
+    job: Job<'a>,
+    revision: u64,
+    writer: FrameWriter,
+}
+
+impl ShardCopy<'_> {
+    /// Adds the changes up to now.
+    pub(super) async fn follow(self) -> Result<Vec<Self>, CreateError> {
+        let revision = self.job.revision().await.ok();
+        self.extend(revision).await
+    }
+
+    /// Adds the changes up to a cut. The result may be past it, if the copy had to be made again.
+    pub(super) async fn advance(self, cut: &Snapshot) -> Result<Vec<Self>, CreateError> {
+        let revision = cut
+            .revision_of(&self.job.range)
+            .filter(|_| self.job.split_off().is_none());
+        self.extend(revision).await
+    }
+
+    pub(super) fn is_at(&self, cut: &Snapshot) -> bool {
+        cut.revision_of(&self.job.range) == Some(self.revision)
+    }
+
+    async fn extend(mut self, through: Option<u64>) -> Result<Vec<Self>, CreateError> {
+        if let Some(through) = through {
+            match self
+                .job
+                .changes(self.job.range.clone(), (self.revision, through), &mut self.writer)
+                .await
+            {
+                Ok(()) => {
+                    self.job.written(self.writer.suspend())?;
+                    self.revision = self.revision.max(through);
+                    return Ok(vec![self]);
+                }
+                Err(error) => self.job.tell(format!("restarting: {error}")),
+            }
+        }
+        Box::pin(self.job.run()).await
+    }
+
+    fn finish(self) -> Result<Shard, CreateError> {
+        let Self {
+            job,
+            revision,
+            writer,
+        } = self;
+        let written = job.written(writer.finish(revision))?;
+        job.tell(format!(
+            "done at revision {revision} (versions: {}, bytes: {})",
+            written.versions, written.data_bytes
+        ));
+        Ok(Shard::new(
+            job.shard_id,
+            &job.range,
+            (job.after.unwrap_or(0), revision),
+            written,
+        ))
+    }
+}
+
+impl<'a> Job<'a> {
     /// The entries of these keys, in key order: one, or one for each shard that has them by now.
-    async fn run(self) -> Result<Vec<Shard>, CreateError> {
+    pub(super) async fn run(self) -> Result<Vec<ShardCopy<'a>>, CreateError> {
         let (mut jobs, mut shards) = (vec![self], Vec::new());
         while let Some(job) = jobs.pop() {
-            let read = job.read().await;
+            let read = Box::pin(job.read()).await;
             match (read, job.split_off()) {
-                (Ok(shard), _) => shards.push(shard),
+                (Ok((revision, writer)), _) => shards.push(ShardCopy {
+                    job,
+                    revision,
+                    writer,
+                }),
                 (Err(error), None) => return Err(error),
                 (Err(_), Some(_)) if job.after.is_some() => return Err(CreateError::OtherShards),
                 (Err(_), Some(next)) => {
@@ -293,20 +382,17 @@ impl Job<'_> {
         [lower, upper]
     }
 
-    async fn read(&self) -> Result<Shard, CreateError> {
-        let (revision, written) = match self.after {
+    async fn read(&self) -> Result<(u64, FrameWriter), CreateError> {
+        let (revision, mut writer) = match self.after {
             Some(after) => self.incremental(after).await?,
             None => self.full().await?,
         };
-        self.tell(format!(
-            "done at revision {revision} (versions: {}, bytes: {})",
-            written.versions, written.data_bytes
-        ));
-        let revisions = (self.after.unwrap_or(0), revision);
-        Ok(Shard::new(self.shard_id, &self.range, revisions, written))
+        self.written(writer.suspend())?;
+        self.tell(format!("copied at revision {revision}"));
+        Ok((revision, writer))
     }
 
-    async fn incremental(&self, after: u64) -> Result<(u64, Written), CreateError> {
+    async fn incremental(&self, after: u64) -> Result<(u64, FrameWriter), CreateError> {
         let mut writer = self.writer()?;
         let revision = self.revision().await?;
         if revision < after {
@@ -325,10 +411,10 @@ impl Job<'_> {
             },
             error => self.unchanged(error),
         })?;
-        Ok((revision, self.finish(writer, revision)?))
+        Ok((revision, writer))
     }
 
-    async fn full(&self) -> Result<(u64, Written), CreateError> {
+    async fn full(&self) -> Result<(u64, FrameWriter), CreateError> {
         let mut attempt = 1;
         loop {
             match self.pieces().await {
@@ -342,7 +428,7 @@ impl Job<'_> {
     }
 
     /// The shard in pieces, each at its own revision, with the changes between them.
-    async fn pieces(&self) -> Result<(u64, Written), CreateError> {
+    async fn pieces(&self) -> Result<(u64, FrameWriter), CreateError> {
         let mut writer = self.writer()?;
         let mut revision = self.revision().await?;
         let mut rest = self.range.clone();
@@ -367,7 +453,7 @@ impl Job<'_> {
                 end: self.range.end.clone(),
             };
         }
-        Ok((revision, self.finish(writer, revision)?))
+        Ok((revision, writer))
     }
 
     /// Writes pairs as of a revision until the piece is over, and answers with the key to go on from.
@@ -433,10 +519,6 @@ impl Job<'_> {
 
     fn writer(&self) -> Result<FrameWriter, CreateError> {
         self.written(FrameWriter::create(&self.path))
-    }
-
-    fn finish(&self, writer: FrameWriter, revision: u64) -> Result<Written, CreateError> {
-        self.written(writer.finish(revision))
     }
 
     fn written<T>(&self, outcome: io::Result<T>) -> Result<T, CreateError> {

@@ -100,7 +100,9 @@ pub(super) struct Written {
 
 /// A file that is being written.
 pub(super) struct FrameWriter {
-    file: File,
+    path: std::path::PathBuf,
+    /// `None` while it is suspended.
+    file: Option<File>,
     written: Written,
     pending: Vec<KeyValue>,
     pending_bytes: usize,
@@ -115,7 +117,8 @@ impl FrameWriter {
 
     fn with_frames_of(frame_bytes: usize, path: &Path) -> io::Result<Self> {
         let mut writer = Self {
-            file: File::create(path)?,
+            path: path.to_owned(),
+            file: Some(File::create(path)?),
             written: Written::default(),
             pending: Vec::new(),
             pending_bytes: 0,
@@ -170,8 +173,22 @@ impl FrameWriter {
             end: Some(end),
             ..Frame::default()
         })?;
-        self.file.sync_all()?;
+        self.file()?.sync_all()?;
         Ok(self.written)
+    }
+
+    /// Syncs and closes the file until more is written: a backup may have more shards than open files.
+    pub(super) fn suspend(&mut self) -> io::Result<()> {
+        self.close_frame()?;
+        self.file.take().map_or(Ok(()), |file| file.sync_data())
+    }
+
+    fn file(&mut self) -> io::Result<&mut File> {
+        let file = self
+            .file
+            .take()
+            .map_or_else(|| File::options().append(true).open(&self.path), Ok)?;
+        Ok(self.file.insert(file))
     }
 
     fn close_frame(&mut self) -> io::Result<()> {
@@ -197,7 +214,7 @@ impl FrameWriter {
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.file.write_all(bytes)?;
+        self.file()?.write_all(bytes)?;
         self.written.file_bytes += bytes.len() as u64;
         self.written.crc32c = crc32c::crc32c_append(self.written.crc32c, bytes);
         Ok(())

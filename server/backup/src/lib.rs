@@ -1,4 +1,4 @@
-//! Backups: what every shard held at one of its revisions, in a folder.
+//! Backups: what every shard held at one instant, in a folder.
 //!
 //! A folder has a [`Manifest`] and a file for each shard. A file is a list of runs (`format`), each with versions of keys in
 //! key order; where two runs have the same key the later one holds, and a version 0 is a deletion. So a shard that was read
@@ -11,6 +11,7 @@
 //! What must hold: the manifest is written last, and a folder without one is no backup. Files are read and written where
 //! they are needed, without a thread of their own: the program has nothing else to do.
 
+mod align;
 mod chain;
 mod changes;
 mod create;

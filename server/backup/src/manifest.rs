@@ -37,6 +37,9 @@ pub struct Manifest {
     pub begun_ms: u64,
     /// What it goes on from; `None`: it is a full one.
     pub base: Option<Base>,
+    /// The shards' revisions are a cut: they all held at one instant. False before cluster version 5.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub consistent: bool,
     /// In key order, covering all keys.
     pub shards: Vec<Shard>,
     /// Each complete, also in an incremental backup.
@@ -144,6 +147,7 @@ impl Manifest {
             program: env!("CARGO_PKG_VERSION").to_owned(),
             begun_ms,
             base,
+            consistent: false,
             shards: Vec::new(),
             keyspaces: Vec::new(),
             checksum: 0,

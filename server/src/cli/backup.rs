@@ -28,7 +28,7 @@ pub enum BackupVerb {
 
 /// Flags of `backup create`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
-#[command(after_help = "A backup is consistent within each shard, but not across shards.")]
+#[command(after_help = "A backup holds all shards as of one instant near its end.")]
 pub struct BackupCreateArgs {
     /// A new or empty directory
     pub folder: PathBuf,

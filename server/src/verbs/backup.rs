@@ -130,6 +130,7 @@ fn created(manifest: &Manifest) -> (Value, String) {
         "id": manifest.id,
         "cluster_id": manifest.cluster_id,
         "begun_ms": manifest.begun_ms,
+        "consistent": manifest.consistent,
         "base": manifest.base.as_ref().map(|base| &base.id),
         "versions": versions,
         "data_bytes": data_bytes,
@@ -152,7 +153,12 @@ fn verified(verified: &Verified) -> (Value, String) {
     let shards = verified.chain.shards().iter().zip(&verified.keys);
     let shards = shards
         .map(|(shard, keys)| json!({ "shard_id": shard.shard_id, "revision": shard.revision, "keys": keys }));
-    let document = json!({ "backups": ids, "keys": keys, "shards": shards.collect::<Vec<Value>>() });
+    let document = json!({
+        "backups": ids,
+        "consistent": verified.chain.latest().manifest.consistent,
+        "keys": keys,
+        "shards": shards.collect::<Vec<Value>>(),
+    });
     let text = format!(
         "intact: {} of {} in {}",
         counted(keys, "key"),
