@@ -26,6 +26,8 @@ pub enum AdminVerb {
     Health,
     /// List the shards with the most reads and writes right now
     Hot(super::HotArgs),
+    /// List unfinished transactions over shards, and count conflicts and lock waits
+    Transactions,
     /// Write the cluster's state, metrics and settings to a file, without keys, values or secrets
     SupportBundle(super::BundleArgs),
     /// List hosts with their location, state, load, disk space, alarms and highest-affinity shards

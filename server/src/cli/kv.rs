@@ -137,7 +137,7 @@ pub struct KeyHistoryArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct TxnArgs {
     /// The document, as {"if": [{"key": "a", "exists": true}], "then": [{"put": "a", "value": "1"}], "else":
-    /// [{"get": "a"}]}; - is standard input. All keys lie in one shard
+    /// [{"get": "a"}]}; - is standard input. The keys may lie in any shards
     pub file: PathBuf,
 }
 
@@ -223,8 +223,8 @@ pub struct CompactArgs {
 /// Flags of `kv delete`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "A prefix or range is deleted atomically if it lies in one shard and fits a transaction \
-                  (1,000 keys by default), and key by key otherwise."
+    after_help = "A prefix or range is deleted atomically if it has at most 1,000 keys in each shard, \
+                  and key by key otherwise."
 )]
 pub struct DeleteArgs {
     /// The key

@@ -76,6 +76,7 @@ impl Operator<'_> {
         match verb {
             AdminVerb::Status => self.status().await,
             AdminVerb::Health => Ok(Listing::Report(self.health().await)),
+            AdminVerb::Transactions => Box::pin(self.transactions()).await.map(Listing::Report),
             AdminVerb::Hot(args) => self.hot(&args).await.map(Listing::Report),
             AdminVerb::SupportBundle(args) => Box::pin(self.support_bundle(&args.file))
                 .await

@@ -79,22 +79,20 @@ pub(super) async fn export(client: &Client, range: &KeyRange, out: &mut dyn Writ
 /// Deletes a range, atomically if one transaction can. Returns the number of keys, which is unknown if the
 /// reply to that transaction was lost and the retry was answered from the session table.
 pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u64>, VerbError> {
-    // In a transaction an open end means the end of the shard.
-    if !range.end.is_empty() {
-        match client
-            .transact(Transaction::new().then(Action::delete_range(range.clone())))
-            .await
-        {
-            Ok(done) => {
-                return Ok(match done.results.as_deref() {
-                    Some([ActionResult::RangeDeleted { keys }]) => Some(*keys),
-                    _ => None,
-                });
-            }
-            // Too many keys, or several shards.
-            Err(MutationError::TooLarge { .. } | MutationError::Invalid { .. }) => {}
-            Err(error) => return Err(failed_write(text::range(&range.start, &range.end), error)),
+    let deleted = client
+        .transact(Transaction::new().then(Action::delete_range(range.clone())))
+        .await;
+    client.flush().await;
+    match deleted {
+        Ok(done) => {
+            return Ok(match done.results.as_deref() {
+                Some([ActionResult::RangeDeleted { keys }]) => Some(*keys),
+                _ => None,
+            });
         }
+        // Too many keys, or several shards before cluster version 5.
+        Err(MutationError::TooLarge { .. } | MutationError::Invalid { .. }) => {}
+        Err(error) => return Err(failed_write(text::range(&range.start, &range.end), error)),
     }
     let deletions = pairs(client, range).map_ok(|pair| {
         // A slice would keep the page's values in memory.

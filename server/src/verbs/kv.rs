@@ -266,6 +266,7 @@ impl Verb<'_> {
         })?;
         let client = self.open().await?.client;
         let transacted = client.transact(transaction).await;
+        client.flush().await;
         let transacted = transacted.map_err(|error| failed_write("the transaction".to_owned(), error))?;
         if self.json {
             self.print(&pairs::transacted_document(&transacted).to_string())?;

@@ -139,7 +139,8 @@ impl Survey {
             true => "no voter is on a dead host".to_owned(),
             false => format!(
                 "voters on dead hosts: {}. Acknowledged writes that only they had will be lost; \
-                 the survivors cannot determine how many",
+                 the survivors cannot determine how many. A recent transaction over this shard and others \
+                 may be left partly applied",
                 lost.join(", ")
             ),
         }

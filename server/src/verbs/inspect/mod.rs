@@ -4,3 +4,4 @@ mod bundle;
 mod host_health;
 mod hot;
 mod leases;
+mod transactions;
