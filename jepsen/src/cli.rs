@@ -25,6 +25,15 @@ pub(crate) enum Command {
     Run(Box<RunArgs>),
     /// Run whole clusters in one process each, on simulated time, network and disks; exit code 0 only if all are ok
     Simulate(SimulateArgs),
+    /// Search the commit protocol over the shards' state machines alone; exit code 0 only if its invariants hold
+    Search {
+        /// The first seed
+        #[arg(long, default_value_t = 1)]
+        from: u64,
+        /// How many seeds
+        #[arg(long, default_value_t = 1_000)]
+        seeds: u64,
+    },
     /// Turn on each seeded bug and see that something finds it; exit code 0 only if all are found
     Mutants(MutantsArgs),
     /// Judge what a run left in its folder once more, or a history of your own; exit code 0 only if it is ok
@@ -52,6 +61,9 @@ pub(crate) struct RunArgs {
     /// Use mutual TLS, and run the SDK's workloads as a user with grants on key ranges
     #[arg(long, alias = "tls")]
     pub(crate) secure: bool,
+    /// Run the workloads of transactions and snapshots over shards instead
+    #[arg(long, conflicts_with_all = ["workload", "etcd"])]
+    pub(crate) transactions: bool,
     /// Nemeses, with commas between; `none` alone for a run without faults [default: the default mix]
     #[arg(long, value_delimiter = ',')]
     pub(crate) nemesis: Vec<String>,
@@ -105,6 +117,9 @@ pub(crate) struct SimulateArgs {
     /// The one schedule to run, in this process
     #[arg(long, conflicts_with_all = ["schedules", "from", "seeds_file"])]
     pub(crate) seed: Option<u64>,
+    /// Run the workloads of transactions and snapshots over shards instead, in shorter schedules
+    #[arg(long)]
+    pub(crate) transactions: bool,
     /// Classes of fault, with commas between [default: those that the seed draws]
     #[arg(long, value_delimiter = ',', value_parser = FaultClass::named)]
     pub(crate) nemesis: Vec<FaultClass>,

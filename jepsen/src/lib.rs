@@ -32,9 +32,11 @@ mod ranges;
 pub mod record;
 pub mod revisions;
 pub mod run;
+pub mod search;
 pub mod set;
 pub mod simulate;
 pub mod timeline;
+pub mod transactions;
 pub mod watch;
 pub mod workload;
 

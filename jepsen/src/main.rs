@@ -34,6 +34,7 @@ fn main() -> ExitCode {
             Err(e) => Err(e),
         },
         Command::Simulate(args) => simulate(&args),
+        Command::Search { from, seeds } => Ok(search(from, seeds)),
         Command::Mutants(args) => mutants(&args),
         Command::Check { folder } => check(&folder),
         Command::Godwit { .. } => Err(anyhow::anyhow!("`godwit` must be the first argument")),
@@ -79,6 +80,24 @@ fn check(folder: &Path) -> anyhow::Result<bool> {
     Ok(judgement.is_ok())
 }
 
+/// Whether the invariants hold for all seeds. Stops at the first violation.
+fn search(from: u64, seeds: u64) -> bool {
+    let mut totals = std::collections::BTreeMap::<_, u64>::new();
+    for seed in (0..seeds).map(|number| from.wrapping_add(number)) {
+        match jepsen::search::search(seed) {
+            Ok(counts) => counts
+                .into_iter()
+                .for_each(|(name, count)| *totals.entry(name).or_default() += count),
+            Err(violation) => {
+                say!("seed {seed}: {violation:#}");
+                return false;
+            }
+        }
+    }
+    say!("{seeds} seeds ok: {totals:?}");
+    true
+}
+
 /// Simulates one schedule here, or several in processes of their own; whether all are ok.
 fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
     if let Some(seed) = args.seed {
@@ -90,7 +109,12 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
             .without_time()
             .init();
         end_if_it_hangs();
-        let plan = Plan::of(seed).with_faults(&args.nemesis);
+        let plan = if args.transactions {
+            Plan::of_transactions(seed)
+        } else {
+            Plan::of(seed)
+        };
+        let plan = plan.with_faults(&args.nemesis);
         let report = jepsen::simulate::simulate(&plan, args.out.as_deref())?;
         match args.json {
             true => say!("{}", serde_json::to_string(&report)?),
@@ -109,6 +133,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         program: std::env::current_exe()?,
         seeds,
         faults: args.nemesis.clone(),
+        transactions: args.transactions,
         jobs: args.jobs,
         environment: Vec::new(),
     };
@@ -220,6 +245,9 @@ fn command_line(args: &RunArgs, seed: u64) -> String {
         args.clients,
         args.rate
     );
+    if args.transactions {
+        line.push_str(" --transactions");
+    }
     let names: Vec<&str> = args.workload.iter().map(|workload| workload.name()).collect();
     for (option, value) in [
         ("--workload", names.join(",")),
@@ -247,6 +275,7 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         ],
     };
     let workloads = match args.workload.as_slice() {
+        [] if args.transactions => vec![WorkloadName::Append],
         [] => WorkloadName::ALL.to_vec(),
         named => named.to_vec(),
     };
@@ -271,6 +300,7 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         shards: if args.etcd { 1 } else { args.shards },
         etcd: args.etcd,
         secure: args.secure,
+        transactions: args.transactions,
         clients: args.clients,
         operations_per_s: args.rate,
         program,

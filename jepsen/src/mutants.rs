@@ -19,6 +19,9 @@ const VARIABLE: &str = "GODWIT_BUG";
 /// The profile of the build with bugs: release, with debug assertions.
 const PROFILE: &str = "mutant";
 
+/// Schedules of the transaction workloads in which a bug must show.
+const TRANSACTION_SCHEDULES: u64 = 100;
+
 /// A way to look for a bug.
 #[derive(Clone, Copy, Debug)]
 enum Recipe {
@@ -28,6 +31,10 @@ enum Recipe {
         /// The classes of fault; empty: those that the seeds draw.
         faults: &'static [FaultClass],
     },
+    /// Simulated schedules of the transaction workloads, likewise.
+    Transactions,
+    /// The search of the commit protocol.
+    Search,
     /// A run against real processes.
     Run {
         /// Further flags of `jepsen run`.
@@ -90,7 +97,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 37] = [
+const MUTANTS: [Mutant; 49] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -177,6 +184,18 @@ const MUTANTS: [Mutant; 37] = [
         "B41",
         &[through_etcd("reset", 20), through_etcd("reset,kill-leader", 90)],
     ),
+    of("B50", &[Recipe::Search]),
+    of("B51", &[Recipe::Search]),
+    of("B52", &[Recipe::Search]),
+    of("B53", &[Recipe::Search]),
+    of("B54", &[Recipe::Transactions]),
+    of("B55", &[Recipe::Transactions]),
+    of("B56", &[Recipe::Search]),
+    of("B57", &[Recipe::Search]),
+    of("B58", &[Recipe::Search]),
+    of("B59", &[Recipe::Search]),
+    of("B60", &[Recipe::Transactions]),
+    of("B61", &[Recipe::Search]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {
@@ -190,7 +209,7 @@ pub struct Hunt {
     pub bug: String,
     /// Whether something found it, and the same without the bug was ok.
     pub caught: bool,
-    /// "simulation" or "processes".
+    /// "search", "simulation" or "processes".
     pub layer: String,
     /// The workloads that ran.
     pub workload: String,
@@ -263,7 +282,17 @@ impl Hunting {
         };
         for recipe in mutant.recipes {
             match recipe {
-                Recipe::Simulate { schedules, faults } => self.simulate(&mut hunt, *schedules, faults)?,
+                Recipe::Simulate { schedules, faults } => {
+                    self.simulate(&mut hunt, *schedules, self.campaign(faults))?
+                }
+                Recipe::Transactions => {
+                    let campaign = Campaign {
+                        transactions: true,
+                        ..self.campaign(&[])
+                    };
+                    self.simulate(&mut hunt, TRANSACTION_SCHEDULES, campaign)?;
+                }
+                Recipe::Search => self.search(&mut hunt)?,
                 Recipe::Run { .. } => self.run(&mut hunt, *recipe)?,
             }
             if hunt.caught {
@@ -275,9 +304,11 @@ impl Hunting {
     }
 
     /// Schedules with the bug, some at a time, until one is not ok that is ok without it.
-    fn simulate(&self, hunt: &mut Hunt, schedules: u64, faults: &[FaultClass]) -> anyhow::Result<()> {
-        let with = self.campaign(Some(&hunt.bug), faults);
-        let without = self.campaign(None, faults);
+    fn simulate(&self, hunt: &mut Hunt, schedules: u64, without: Campaign) -> anyhow::Result<()> {
+        let with = Campaign {
+            environment: environment(Some(&hunt.bug)),
+            ..without.clone()
+        };
         let seeds: Vec<u64> = (1..=schedules).collect();
         for seeds in seeds.chunks(self.jobs.max(1)) {
             let mut suspects = Vec::new();
@@ -293,7 +324,7 @@ impl Hunting {
             for report in suspects {
                 let sound = without.one(report.seed)?;
                 hunt.layer = "simulation".to_owned();
-                hunt.workload = "all".to_owned();
+                hunt.workload = if with.transactions { "transactions" } else { "all" }.to_owned();
                 hunt.nemesis = report.faults.keys().cloned().collect::<Vec<_>>().join(",");
                 hunt.seed = report.seed;
                 hunt.check = first_words(report.broken.first().map_or("", String::as_str));
@@ -307,13 +338,39 @@ impl Hunting {
         Ok(())
     }
 
-    fn campaign(&self, bug: Option<&str>, faults: &[FaultClass]) -> Campaign {
+    fn search(&self, hunt: &mut Hunt) -> anyhow::Result<()> {
+        let search = |bug: Option<&str>, flags: &[&str]| {
+            let output = Command::new(&self.program)
+                .arg("search")
+                .args(flags)
+                .envs(environment(bug))
+                .output();
+            output.with_context(|| format!("cannot start {}", self.program.display()))
+        };
+        let printed = String::from_utf8(search(Some(&hunt.bug), &[])?.stdout)?;
+        let Some((seed, violation)) = printed
+            .strip_prefix("seed ")
+            .and_then(|rest| rest.split_once(": "))
+        else {
+            return Ok(());
+        };
+        hunt.layer = "search".to_owned();
+        hunt.workload = "transactions".to_owned();
+        hunt.seed = seed.parse()?;
+        hunt.check = first_words(violation);
+        hunt.caught = search(None, &["--seeds=1", "--from", seed])?.status.success();
+        hunt.without = if hunt.caught { "ok" } else { "violation" }.to_owned();
+        Ok(())
+    }
+
+    fn campaign(&self, faults: &[FaultClass]) -> Campaign {
         Campaign {
             program: self.program.clone(),
             seeds: Vec::new(),
             faults: faults.to_vec(),
             jobs: self.jobs,
-            environment: environment(bug),
+            transactions: false,
+            environment: Vec::new(),
         }
     }
 

@@ -25,6 +25,7 @@ use crate::native;
 use crate::nemesis;
 use crate::process::{Cluster, ClusterOptions, Interruption, NetworkKind};
 use crate::record::{MonotonicClock, Recorder};
+use crate::transactions;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
 
 /// How long clients work before the first fault, and after the last.
@@ -59,6 +60,8 @@ pub struct RunOptions {
     pub etcd: bool,
     /// Whether the cluster requires TLS and enforces rights.
     pub secure: bool,
+    /// Whether clients run the workloads of [`transactions`] instead.
+    pub transactions: bool,
     /// Logical clients.
     pub clients: usize,
     /// Operations a second of all clients together.
@@ -163,7 +166,7 @@ fn cluster_options(options: &RunOptions, preload: Option<PathBuf>) -> ClusterOpt
 }
 
 /// Cuts between shards that spread the keys of the workloads: these begin with a printable byte.
-fn cuts(shards: u32) -> Vec<Vec<u8>> {
+pub(crate) fn cuts(shards: u32) -> Vec<Vec<u8>> {
     let (first, count) = (u32::from(b'!'), u32::from(b'~' - b'!') + 1);
     let cut = |shard: u32| u8::try_from(first + shard * count / shards).ok();
     (1..shards).filter_map(|shard| Some(vec![cut(shard)?])).collect()
@@ -186,17 +189,34 @@ async fn attend(
         ..WorkloadPlan::default()
     };
     let connect = connect_to(cluster.addresses(), cluster.workload_tls());
-    let running = workload::start(
-        plan.clone(),
-        recorder.clone(),
-        connect.clone(),
-        CancellationToken::new(),
-    );
-    tokio::time::sleep(CALM).await;
-    let (tally, refusal) = torment(options, cluster, recorder, interruption).await;
-    let recovery = recover(options, cluster, recorder).await;
-    tokio::time::sleep(CALM).await;
-    let used = running.finish().await;
+    let stop = CancellationToken::new();
+    let clients = async {
+        if options.transactions {
+            return Box::pin(transactions::work(&plan, recorder, &connect, &stop)).await;
+        }
+        let running = workload::start(plan.clone(), recorder.clone(), connect.clone(), stop.clone());
+        stop.cancelled().await;
+        running.finish().await
+    };
+    let faults = async {
+        tokio::time::sleep(CALM).await;
+        let tormented = torment(options, cluster, recorder, interruption).await;
+        let recovery = recover(options, cluster, recorder).await;
+        tokio::time::sleep(CALM).await;
+        stop.cancel();
+        (tormented, recovery)
+    };
+    let (mut used, ((tally, refusal), recovery)) = tokio::join!(clients, Box::pin(faults));
+    let mut shortfalls = Vec::from_iter(refusal);
+    if options.transactions {
+        match cluster.admin() {
+            Ok(admin) => {
+                transactions::check_hosts(&admin, &cluster.addresses(), &mut used.transactions).await
+            }
+            Err(e) => shortfalls.push(format!("open transactions cannot be listed: {e:#}")),
+        }
+        shortfalls.extend(used.transactions.shortfalls());
+    }
     let read_all = match options.etcd {
         true => workload::read_all_etcd(&used, &plan, recorder).await,
         false => look(&used, &connect, recorder).await,
@@ -212,7 +232,7 @@ async fn attend(
         recovery: Some(recovery),
         replica_differences,
         // The machine or the request is to blame, not a host.
-        shortfalls: refusal.into_iter().collect(),
+        shortfalls,
         ..Facts::new(options.seed, &options.workloads, &used, &read_all)
     }
 }

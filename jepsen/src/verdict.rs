@@ -75,6 +75,8 @@ pub enum Anomaly {
     GSingle,
     /// A circle with several reads that missed writes.
     G2,
+    /// A circle in which one transaction ended before the next began: serializable perhaps, but not strictly.
+    RealTime,
     /// Two transactions read one version and both wrote on top of it.
     LostUpdate,
     /// Two reads of one list are not prefixes of one another.

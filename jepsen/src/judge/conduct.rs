@@ -13,6 +13,7 @@ pub(super) fn checks(facts: &Facts, watches: &[WatchLine]) -> Vec<Check> {
         violation("scan_order", &facts.disorder),
         violation("past", &facts.changed_past),
         violation("bank", &facts.unbalanced),
+        violation("transactions", &facts.transactions.violations),
         violation("leases", &facts.lingering),
         violation("replicas", &facts.replica_differences),
         violation("host_logs", &facts.complaints),

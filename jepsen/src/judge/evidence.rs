@@ -51,6 +51,9 @@ pub struct Facts {
     /// Clients that were to watch everything.
     #[serde(default)]
     pub watchers: usize,
+    /// Of the transaction workloads.
+    #[serde(default)]
+    pub transactions: crate::transactions::Findings,
     /// Differences between replicas of one shard.
     pub replica_differences: Vec<String>,
     /// Lines of hosts' logs that tell of a panic or a broken assertion.
@@ -85,6 +88,7 @@ impl Facts {
                 .collect(),
             lingering: read_all.lingering.clone(),
             watchers: used.watchers,
+            transactions: used.transactions.clone(),
             ..Self::default()
         }
     }

@@ -222,6 +222,9 @@ impl fmt::Display for Judgement {
         for (fault, times) in &self.counts.faults {
             writeln!(f, "  {times} x {fault}")?;
         }
+        for (what, count) in self.facts.iter().flat_map(|facts| &facts.transactions.counts) {
+            writeln!(f, "  {count} {what}")?;
+        }
         if self.counts.migration_steps > 0 {
             writeln!(f, "  {} steps of migrations", self.counts.migration_steps)?;
         }

@@ -27,8 +27,8 @@ type Circle = (Anomaly, Edge, fn(Edge) -> bool, &'static str);
 fn circles(lists: &Lists<'_>) -> Option<Violation> {
     let graph = Graph::new(lists);
     let writes: fn(Edge) -> bool = |edge| edge == Edge::WriteWrite;
-    let no_misses: fn(Edge) -> bool = |edge| edge != Edge::ReadWrite;
-    let kinds: [Circle; 4] = [
+    let no_misses: fn(Edge) -> bool = |edge| matches!(edge, Edge::WriteWrite | Edge::WriteRead);
+    let kinds: [Circle; 5] = [
         (
             Anomaly::G0,
             Edge::WriteWrite,
@@ -50,8 +50,14 @@ fn circles(lists: &Lists<'_>) -> Option<Violation> {
         (
             Anomaly::G2,
             Edge::ReadWrite,
-            |_| true,
+            |edge| edge != Edge::RealTime,
             "several reads missed writes in a circle",
+        ),
+        (
+            Anomaly::RealTime,
+            Edge::RealTime,
+            |_| true,
+            "these transactions took effect against the order of real time",
         ),
     ];
     kinds.into_iter().find_map(|(anomaly, first, rest, what)| {
@@ -228,6 +234,21 @@ mod tests {
             read_list("y", &["1"], 10, 11),
         ];
         assert_eq!(anomalies(&history), [Anomaly::G2]);
+    }
+
+    #[test]
+    fn a_reader_sees_a_later_write_without_an_earlier_one() {
+        let history = |y_called| {
+            [
+                append("x", "1", 1, 3),
+                append("y", "1", y_called, 6),
+                txn(1, read_list("x", &[], 0, 9)),
+                txn(1, read_list("y", &["1"], 0, 9)),
+                read_list("x", &["1"], 10, 11),
+            ]
+        };
+        assert_eq!(anomalies(&history(4)), [Anomaly::RealTime]);
+        assert_eq!(anomalies(&history(3)), []);
     }
 
     #[test]

@@ -17,6 +17,8 @@ pub(super) enum Edge {
     WriteRead,
     /// The other's element is the first that it did not read.
     ReadWrite,
+    /// It had committed before the other began.
+    RealTime,
 }
 
 /// Edges between transactions, by number.
@@ -32,6 +34,7 @@ impl Graph {
         for list in lists.by_key.values() {
             graph.add_list(list);
         }
+        graph.add_real_time(lists);
         let failed = |index: &usize| lists.transactions[*index].fate == Fate::Failed;
         graph.edges.retain(|from, _| !failed(from));
         graph
@@ -39,6 +42,43 @@ impl Graph {
             .values_mut()
             .for_each(|targets| targets.retain(|(to, _)| !failed(to)));
         graph
+    }
+
+    /// Only from the latest transactions to have ended: the earlier ones precede those.
+    fn add_real_time(&mut self, lists: &Lists<'_>) {
+        let mut events = Vec::new();
+        for (index, transaction) in lists.transactions.iter().enumerate() {
+            let operations = || transaction.operations.iter();
+            events.extend(
+                operations()
+                    .map(|operation| (operation.call_ns(), false, index))
+                    .min(),
+            );
+            if transaction.fate == Fate::Committed {
+                events.extend(
+                    operations()
+                        .filter_map(|operation| Some((operation.ended_ns()?, true, index)))
+                        .max(),
+                );
+            }
+        }
+        events.sort_unstable();
+        let mut latest: Vec<usize> = Vec::new();
+        for (_, is_end, index) in events {
+            if is_end {
+                latest.retain(|earlier| {
+                    !self
+                        .edges
+                        .get(earlier)
+                        .is_some_and(|to| to.contains(&(index, Edge::RealTime)))
+                });
+                latest.push(index);
+            } else {
+                latest
+                    .iter()
+                    .for_each(|earlier| self.add(*earlier, index, Edge::RealTime));
+            }
+        }
     }
 
     fn add_list(&mut self, list: &List<'_>) {

@@ -24,6 +24,8 @@ pub struct Campaign {
     pub seeds: Vec<u64>,
     /// The classes of fault of every schedule; empty: those that its seed draws.
     pub faults: Vec<FaultClass>,
+    /// Whether the schedules are those of the transaction workloads.
+    pub transactions: bool,
     /// Processes at a time.
     pub jobs: usize,
     /// More environment for each, as `GODWIT_BUG`.
@@ -58,6 +60,9 @@ pub struct Summary {
     pub migrations_done: u64,
     /// How often each fault struck.
     pub faults: BTreeMap<String, u64>,
+    /// What the transaction workloads did.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub transactions: BTreeMap<String, u64>,
     /// States of replicas that were checked.
     pub states_checked: u64,
     /// Those that were different from all others of their schedule.
@@ -122,6 +127,7 @@ impl Summary {
         self.unknown += other.unknown;
         self.migrations_done += other.migrations_done;
         add_counts(&mut self.faults, &other.faults);
+        add_counts(&mut self.transactions, &other.transactions);
         self.states_checked += other.states_checked;
         self.states_distinct += other.states_distinct;
         self
@@ -147,6 +153,7 @@ impl Summary {
             unknown: report.unknown,
             migrations_done: report.migrations_done,
             faults: report.faults.clone(),
+            transactions: report.transactions.clone(),
             states_checked: report.states_checked,
             states_distinct: report.states_distinct,
         };
@@ -183,8 +190,16 @@ impl fmt::Display for Summary {
             self.migrations_done, self.states_checked, self.states_distinct
         )?;
         writeln!(f, "faults: {:?}", self.faults)?;
+        let mut flag = "";
+        if !self.transactions.is_empty() {
+            writeln!(f, "transactions: {:?}", self.transactions)?;
+            flag = " --transactions";
+        }
         for (seed, verdict) in &self.failed {
-            write!(f, "{verdict}: REPRODUCE WITH: jepsen simulate --seed {seed}")?;
+            write!(
+                f,
+                "{verdict}: REPRODUCE WITH: jepsen simulate{flag} --seed {seed}"
+            )?;
             match self.nemesis.as_slice() {
                 [] => writeln!(f)?,
                 named => writeln!(f, " --nemesis {}", named.join(","))?,
@@ -258,6 +273,7 @@ impl Campaign {
         let output = Command::new(&self.program)
             .args(["simulate", "--json", "--seed", &seed.to_string()])
             .args(nemesis)
+            .args(self.transactions.then_some("--transactions"))
             .envs(self.environment.iter().cloned())
             .env("RUST_LOG", "error")
             .stdin(Stdio::null())

@@ -19,6 +19,7 @@ use crate::generate::Chance;
 use crate::placement_change::{PlacementChange, lift_prefix_rules};
 use crate::ranges::{first_bytes_within, first_gap, mergeable};
 use crate::record::Recorder;
+use crate::transactions;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
 
 const PAUSE: Duration = Duration::from_millis(100);
@@ -127,10 +128,23 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
         read_mode: plan.read_mode,
         ..WorkloadPlan::default()
     };
-    let running = workload::start(load, recorder.clone(), connect_one, stop.clone());
-    line.reached(Stage::Reading).await;
-    stop.cancel();
-    let used = running.finish().await;
+    let stopping = async {
+        line.reached(Stage::Reading).await;
+        stop.cancel();
+    };
+    let used = if plan.transactions {
+        let (mut used, ()) = tokio::join!(
+            Box::pin(transactions::work(&load, &recorder, &connect_one, &stop)),
+            stopping
+        );
+        let admin = AdminClient::new(reader.clone()).expect("there are endpoints");
+        transactions::check_hosts(&admin, &addresses(hosts), &mut used.transactions).await;
+        used
+    } else {
+        let running = workload::start(load, recorder.clone(), connect_one, stop.clone());
+        stopping.await;
+        running.finish().await
+    };
     let reader = loop {
         match Client::connect(reader.clone()).await {
             Ok(reader) => break reader.with_deadline(Duration::from_secs(10)),
@@ -207,9 +221,19 @@ async fn init(plan: &Plan, endpoints: Vec<String>, request: InitRequest) -> Opti
 impl Operator {
     /// The id of the cluster that was made.
     async fn form(&mut self, plan: &Plan) -> Option<String> {
+        let (shards, split_at) = match plan.transactions {
+            true => (
+                0,
+                crate::run::cuts(plan.shards)
+                    .into_iter()
+                    .map(Into::into)
+                    .collect(),
+            ),
+            false => (plan.shards, Vec::new()),
+        };
         let request = InitRequest {
-            shards: plan.shards,
-            split_at: Vec::new(),
+            shards,
+            split_at,
             replication_factor: 3,
             hosts: plan.hosts as u32,
         };
@@ -268,9 +292,14 @@ impl Operator {
         for _ in 0..if storm { 6 } else { 1 } {
             let shard = &shards[pick(&mut self.chance, shards.len())];
             let may_split = !storm && shards.len() < plan.shards as usize + SPLITS_MAX;
-            let kind = if may_split && self.chance.permille(150) {
-                self.split(shard).await.then_some("split")
-            } else if !storm && self.chance.permille(150) {
+            let kind = if plan.transactions && !storm && self.chance.permille(700) {
+                match shards.len() > plan.shards as usize - pick(&mut self.chance, 2) {
+                    true => self.merge(&shards).await.then_some("merge"),
+                    false => self.split(plan, shard).await.then_some("split"),
+                }
+            } else if may_split && self.chance.permille(150) {
+                self.split(plan, shard).await.then_some("split")
+            } else if !storm && !plan.transactions && self.chance.permille(150) {
                 self.merge(&shards).await.then_some("merge")
             } else if storm || self.chance.permille(400) {
                 self.move_home(shard).await.then_some("move-home")
@@ -303,8 +332,10 @@ impl Operator {
     }
 
     /// Whether the split was accepted. Keys that a transaction takes together begin with the same byte and stay together.
-    async fn split(&mut self, shard: &ShardStatus) -> bool {
-        let keys: Vec<u8> = first_bytes_within(shard).collect();
+    async fn split(&mut self, plan: &Plan, shard: &ShardStatus) -> bool {
+        let keys: Vec<u8> = first_bytes_within(shard)
+            .filter(|byte| !plan.transactions || byte.is_ascii_graphic())
+            .collect();
         if keys.is_empty() {
             return false;
         }

@@ -174,6 +174,10 @@ pub struct Plan {
     pub faults_for: Duration,
     /// How long after its last write a shard hibernates.
     pub hibernate_after_ms: u64,
+    /// Whether clients run the workloads of [`crate::transactions`] instead.
+    pub transactions: bool,
+    /// How long clients work before the first fault; part of `faults_for`.
+    pub calm_for: Duration,
 }
 
 impl Plan {
@@ -235,6 +239,28 @@ impl Plan {
             faults_for: Duration::from_secs(20 + chance.below(6)),
             // Often between two writes, or only while nothing comes through.
             hibernate_after_ms: 10 << chance.below(8),
+            transactions: false,
+            calm_for: Duration::ZERO,
+        }
+    }
+
+    /// A short plan for the transaction workloads, with frequent splits and merges.
+    pub fn of_transactions(seed: u64) -> Self {
+        let (mut plan, mut chance) = (Self::of(seed), Chance::new(seed ^ 0x0074_786e));
+        // Classes strike in this order, and there is no time for all.
+        plan.faults.sort_by_cached_key(|_| chance.draw());
+        Self {
+            transactions: true,
+            hosts: [3, 3, 3, 4][pick(&mut chance, 4)],
+            shards: 3,
+            clients: 4,
+            operations_per_s: 40,
+            latency_max: Duration::from_millis(2 + chance.below(20)),
+            fault_pause: Duration::from_millis(800 + chance.below(1_200)),
+            move_pause: Duration::from_millis(500 + chance.below(700)),
+            faults_for: Duration::from_secs(8),
+            calm_for: Duration::from_millis(1_500),
+            ..plan
         }
     }
 

@@ -35,6 +35,8 @@ const AGREE_MAX: Duration = Duration::from_secs(20);
 
 /// Acknowledged operations that a schedule must have.
 const ACKNOWLEDGED_MIN: u64 = 200;
+/// The same in the shorter schedules of transactions, whose history has only the lists.
+const ACKNOWLEDGED_OF_LISTS_MIN: u64 = 10;
 /// Classes of fault that must have struck, or all, if the plan has fewer.
 const CLASSES_MIN: usize = 2;
 
@@ -42,6 +44,7 @@ const CLASSES_MIN: usize = 2;
 pub(super) struct Ended {
     /// The classes of fault that were on.
     pub(super) planned: Vec<FaultClass>,
+    pub(super) transactions: bool,
     pub(super) recorded: Recorded,
     pub(super) placement: Vec<PlacementLine>,
     pub(super) closed: Option<(Used, ReadAll)>,
@@ -77,6 +80,9 @@ pub struct Report {
     pub migrations_done: u64,
     /// How often each fault struck, and each kind of migration was accepted.
     pub faults: BTreeMap<String, u64>,
+    /// What the transaction workloads did.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub transactions: BTreeMap<String, u64>,
     /// States of replicas that were checked.
     pub states_checked: u64,
     /// Different ones among them.
@@ -102,7 +108,7 @@ pub(super) fn run(plan: &Plan) -> Ended {
     let mut weather = None;
     if course.form(plan.shards as usize) {
         course.storm(plan, &mut weather);
-        course.recover();
+        course.recover(if plan.transactions { WORK_ON / 2 } else { WORK_ON });
         course.close();
     }
     course.end(plan, weather)
@@ -182,7 +188,7 @@ impl Course<'_> {
         self.recorder.event(Happening::Healed);
     }
 
-    fn recover(&mut self) {
+    fn recover(&mut self, work_on: Duration) {
         self.enter(Stage::Healed);
         let homes = self.until("every shard has a home after the heal", HOMES_MAX, |course| {
             course.line.told().homes_at.is_some()
@@ -194,7 +200,7 @@ impl Course<'_> {
             });
         }
         self.chronicle.settle();
-        let end = self.now() + WORK_ON;
+        let end = self.now() + work_on;
         while self.now() < end {
             self.step();
         }
@@ -206,6 +212,12 @@ impl Course<'_> {
         self.until("clients stop and every key is read", CLOSING_MAX, |course| {
             course.line.told().closed.is_some()
         });
+        self.until("no prepared part or commit record remains", AGREE_MAX, |course| {
+            let hosts = course.world.hosts.iter().filter_map(|host| host.host());
+            !hosts
+                .flat_map(|host| host.shards())
+                .any(|local| local.store.has_intents())
+        });
         self.until("replicas agree", AGREE_MAX, |course| {
             course.differences().is_empty()
         });
@@ -213,7 +225,8 @@ impl Course<'_> {
 
     /// Kills a whole zone or region, as the survival goal allows. Every group must stay available.
     fn lose_domain(&mut self, plan: &Plan) {
-        let is_due = plan.faults.contains(&FaultClass::Placement) && self.broken.is_empty();
+        let is_due =
+            plan.faults.contains(&FaultClass::Placement) && !plan.transactions && self.broken.is_empty();
         if !is_due
             || !self.until("placement comes to rest", MIGRATIONS_MAX, |course| {
                 survival::is_at_rest(&course.world)
@@ -293,12 +306,14 @@ impl Course<'_> {
             unknown: 0,
             migrations_done: self.chronicle.done.len() as u64,
             faults,
+            transactions: BTreeMap::new(),
             states_checked: self.checks.checked,
             states_distinct: self.checks.distinct.len() as u64,
             print: format!("{:016x}", self.checks.print),
         };
         Ended {
             planned: plan.faults.clone(),
+            transactions: plan.transactions,
             recorded: self.recorder.recorded(),
             placement: std::mem::take(&mut self.chronicle.lines),
             closed: told.closed.take(),
@@ -317,14 +332,27 @@ impl Ended {
     /// Judges the schedule like a run against real processes, and by what the observer saw.
     pub(super) fn judge(mut self) -> (Report, Evidence, Judgement) {
         let (used, read) = self.closed.take().unwrap_or_default();
+        let (workloads, ok_min, shortfalls) = match self.transactions {
+            true => (
+                &[WorkloadName::Append][..],
+                ACKNOWLEDGED_OF_LISTS_MIN,
+                used.transactions.shortfalls(),
+            ),
+            false => (
+                &WorkloadName::ALL[..],
+                ACKNOWLEDGED_MIN,
+                shortfalls(&self.report, &self.planned),
+            ),
+        };
+        self.report.transactions.clone_from(&used.transactions.counts);
         let mut facts = Facts {
             faults_wanted: true,
             tally: self.report.faults.clone(),
             recovery: Some(self.recovery),
             replica_differences: self.differences,
             invariants: std::mem::take(&mut self.report.broken),
-            shortfalls: shortfalls(&self.report, &self.planned),
-            ..Facts::new(self.report.seed, &WorkloadName::ALL, &used, &read)
+            shortfalls,
+            ..Facts::new(self.report.seed, workloads, &used, &read)
         };
         if used.keys.is_empty() && facts.invariants.is_empty() {
             facts.invariants.push("the clients never stopped".to_owned());
@@ -334,7 +362,7 @@ impl Ended {
             placement: self.placement,
             facts: Some(facts),
             demands: Demands {
-                ok_min: ACKNOWLEDGED_MIN,
+                ok_min,
                 homes_max: HOMES_MAX,
                 migrations_max: MIGRATIONS_MAX,
                 ..Demands::default()

@@ -98,7 +98,7 @@ impl Weather {
             classes: plan.faults.iter().copied().filter(driven).collect(),
             pause: plan.fault_pause,
             latency_max: plan.latency_max,
-            next: start,
+            next: start + plan.calm_for,
             active: Vec::new(),
             tally: BTreeMap::new(),
             turn: 0,

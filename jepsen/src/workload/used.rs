@@ -75,4 +75,6 @@ pub struct Used {
     pub unbalanced: Vec<String>,
     /// Clients that were to watch everything.
     pub watchers: usize,
+    /// Of the transaction workloads.
+    pub transactions: crate::transactions::Findings,
 }

@@ -6,13 +6,15 @@ use jepsen::mutants::Hunting;
 
 /// Bugs of reads, of sessions, of homes, of migrations and of quorums: each found by one of the first schedules.
 const SOME: [&str; 6] = ["B1", "B9", "B10", "B13", "B14", "B30"];
+/// Those that the search of the commit protocol finds, within seconds.
+const SEARCHED: [&str; 9] = ["B50", "B51", "B52", "B53", "B56", "B57", "B58", "B59", "B61"];
 
 #[test]
 fn some_seeded_bugs_are_found() {
     let folder = tempfile::tempdir().unwrap();
     let program = Some(env!("CARGO_BIN_EXE_jepsen").into());
     let hunting = Hunting::new(program, folder.path().to_owned(), 2).unwrap();
-    for bug in SOME {
+    for bug in SOME.into_iter().chain(SEARCHED) {
         let hunt = hunting.hunt(bug).unwrap();
         println!("{hunt}");
         assert!(hunt.caught, "{hunt}");

@@ -12,13 +12,21 @@ const JOBS: usize = 2;
 const FRESH: u64 = 4;
 
 fn campaign(seeds: Vec<u64>) -> Summary {
-    let campaign = Campaign {
+    all_hold(&schedules(seeds))
+}
+
+fn schedules(seeds: Vec<u64>) -> Campaign {
+    Campaign {
+        transactions: false,
         program: env!("CARGO_BIN_EXE_jepsen").into(),
         seeds,
         faults: Vec::new(),
         jobs: JOBS,
         environment: Vec::new(),
-    };
+    }
+}
+
+fn all_hold(campaign: &Campaign) -> Summary {
     let mut wrong = Vec::new();
     let summary = campaign
         .run(|report, _| {
@@ -47,6 +55,28 @@ fn fresh_schedules_hold() {
     println!("from seed {from}");
     let summary = campaign((0..FRESH).map(|number| from.wrapping_add(number)).collect());
     println!("{summary}");
+}
+
+#[test]
+fn schedules_of_transactions_hold() {
+    let summary = all_hold(&Campaign {
+        transactions: true,
+        ..schedules(vec![1, 2, 3, 4])
+    });
+    for work in ["commits-over-shards", "cuts", "full-backups", "recoveries"] {
+        assert!(summary.transactions[work] > 0, "{summary}");
+    }
+}
+
+#[test]
+fn the_commit_protocol_keeps_its_invariants() {
+    for seed in 1..=20 {
+        let counts = jepsen::search::search(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken:#}"));
+        assert!(
+            counts.contains_key("commits-over-shards"),
+            "seed {seed}: {counts:?}"
+        );
+    }
 }
 
 /// Everything that a schedule says, down to every state of every replica.

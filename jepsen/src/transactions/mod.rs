@@ -1,0 +1,16 @@
+//! The workloads of transactions and snapshots over shards, for `--transactions`.
+//!
+//! - `lists`: list-append, judged from the history by `list_append`.
+//! - `ledger`: banks, write skew, phantoms and ordered counters, judged by invariants of every consistent view.
+//! - `views`: those views, from transactions, snapshots and backups.
+//! - `dying`: clients that stop after any step of a commit, or commit late.
+//! - `clients`: who runs what, and the checks at the end.
+
+mod clients;
+mod dying;
+mod ledger;
+mod lists;
+mod views;
+
+pub use clients::Findings;
+pub(crate) use clients::{check_hosts, work};
