@@ -64,6 +64,23 @@ pub(crate) enum Measurement {
         #[command(flatten)]
         measurement: MeasurementArgs,
     },
+    /// Measures commits over shards, alone and under contention, and the CPU time of plain operations.
+    Transactions(TransactionsArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TransactionsArgs {
+    /// How often what is compared alternates.
+    #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub(crate) rounds: u32,
+    /// The length of each measurement in a round.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(100..))]
+    pub(crate) turn_ms: u32,
+    /// Another build of `godwit`, to compare the CPU time of plain puts and gets with.
+    #[arg(long, value_name = "PATH")]
+    pub(crate) baseline: Option<String>,
+    #[command(flatten)]
+    pub(crate) measurement: MeasurementArgs,
 }
 
 /// Stores to compare with.

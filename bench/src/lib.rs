@@ -19,5 +19,6 @@ pub mod restart;
 pub mod scale;
 mod steal;
 pub mod training;
+pub mod transactions;
 pub mod watch;
 pub mod workload;

@@ -16,6 +16,7 @@ use bench::profile::{ProfileOptions, profile, render};
 use bench::restart::{RestartOptions, restart};
 use bench::scale::{ScaleOptions, scale};
 use bench::training::{TrainingOptions, training};
+use bench::transactions::{TransactionOptions, transactions};
 use bench::watch::{WatchLoad, watch};
 use clap::Parser;
 use server::demo::{Source, Workload};
@@ -93,7 +94,21 @@ async fn measure(measurement: Measurement) -> anyhow::Result<()> {
         Measurement::Migrate(args) => migrated(&args).await,
         Measurement::Watch(args) => watched(&args).await,
         Measurement::Profile(args) => profiled(&args).await,
+        Measurement::Transactions(args) => measure_transactions(args).await,
     }
+}
+
+async fn measure_transactions(args: cli::TransactionsArgs) -> anyhow::Result<()> {
+    let options = TransactionOptions {
+        folder: args.measurement.data,
+        settings: args.measurement.settings,
+        rounds: args.rounds,
+        turn: Duration::from_millis(args.turn_ms.into()),
+        baseline: args.baseline,
+    };
+    let figures = Box::pin(transactions(&options)).await?;
+    print!("{figures}");
+    write_json(args.measurement.json.as_deref(), &figures)
 }
 
 async fn compared(args: &CompareArgs) -> anyhow::Result<()> {
