@@ -81,7 +81,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_key_set_is_the_union_of_its_ranges(ranges in prop::collection::vec(range(), 0..5), asked in range()) {
+    fn a_key_set_is_a_union_of_ranges(ranges in prop::collection::vec(range(), 0..5), asked in range()) {
         let set = KeySet::from_iter(ranges.clone());
         let holds = |key: u8| ranges.iter().any(|range| range.contains(&[key]));
         for key in 0..10 {

@@ -34,7 +34,7 @@ pub(crate) fn check_name(certificate: &Certificate, address: &str) -> Result<(),
 pub(crate) struct HostVerifier {
     pub(crate) roots: Arc<RootCertStore>,
     pub(crate) algorithms: WebPkiSupportedAlgorithms,
-    /// Off between hosts: all are trusted alike, and they dial the addresses that a `--join` name resolves to.
+    /// Off between hosts: all are trusted alike, and dial the addresses that a `--join` name resolves to.
     pub(crate) checks_name: bool,
 }
 

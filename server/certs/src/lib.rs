@@ -1,4 +1,4 @@
-//! Issues certificates for `godwit cert`. Keys are ECDSA P-256, private to their owner, and never overwritten.
+//! Issues certificates for `godwit cert`. Keys are ECDSA P-256, private, and never overwritten.
 
 mod authority;
 mod output;

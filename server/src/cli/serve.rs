@@ -53,7 +53,7 @@ pub struct ServeArgs {
     /// Address of the HTTP endpoint with /metrics, /healthz and /readyz [default: none]
     #[arg(long, value_name = "ADDR")]
     pub listen_metrics: Option<String>,
-    /// Serve etcd's v3 API here, for the keyspace NAME or else `default`, or with `*` for all; may be repeated
+    /// Serve etcd's v3 API here, for the keyspace NAME (`*`: all) or else `default`; may be repeated
     #[arg(long, value_name = "[NAME=]ADDR", value_delimiter = ',')]
     pub listen_etcd: Vec<String>,
     /// Serve plaintext beyond loopback without a warning

@@ -30,7 +30,7 @@ impl Default for EtcdConfig {
 impl EtcdConfig {
     /// In place of a keyspace's name: the listener is shared by all.
     pub const SHARED: &str = "*";
-    /// The keyspace and the address in an entry of `listen` or `advertise`, which may have a scheme as in etcd.
+    /// The keyspace and the address in an entry of `listen` or `advertise`, which may have a scheme.
     pub fn split(entry: &str) -> (&str, &str) {
         let (name, address) = entry.split_once('=').unwrap_or((Keyspace::DEFAULT, entry));
         (

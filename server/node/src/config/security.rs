@@ -22,8 +22,8 @@ pub struct SecurityConfig {
     pub open_metrics: bool,
     /// How long a token from a login is accepted.
     pub token_ttl_ms: u64,
-    /// Refuse all users but admins once this host has not confirmed its rights with the placement group for so
-    /// long. 0: keep serving with the last known rights.
+    /// Refuse all users but admins once this host has not confirmed its rights with the placement group for
+    /// so long. 0: keep serving with the last known rights.
     pub stale_max_ms: u64,
     /// Also write permitted accesses to keys to the audit log.
     pub audit_accesses: bool,

@@ -45,7 +45,7 @@ pub enum ChangeError {
     Refused(#[from] Refusal),
     #[error(transparent)]
     Propose(#[from] ProposeFailure),
-    #[error("the mode stays {}, since host {} does not confirm it: start or decommission it", .0.name(), .1.0)]
+    #[error("the mode stays {}, as host {} does not confirm it: start or decommission it", .0.name(), .1.0)]
     Lagging(Mode, HostId),
     #[error("host {} at {} is not ready for TLS, which needs --certs-dir: {}", .0.0, .1, .2)]
     NoTls(HostId, String, std::io::Error),
