@@ -66,6 +66,8 @@ pub struct Comparison {
 enum Commit {
     Puts,
     Transfer,
+    /// The same two accounts each time, so the reads wait for the locks of the transfer before.
+    RepeatedTransfer,
 }
 
 #[derive(Clone, Copy)]
@@ -114,6 +116,10 @@ pub async fn transactions(options: &TransactionOptions) -> anyhow::Result<Transa
     for (what, kind) in [
         ("two puts (ms), in one shard and in two", Commit::Puts),
         ("a transfer (ms), in one shard and in two", Commit::Transfer),
+        (
+            "a repeated transfer (ms), in one shard and in two",
+            Commit::RepeatedTransfer,
+        ),
     ] {
         let mut rounds = Vec::new();
         for _ in 0..options.rounds {
@@ -153,19 +159,22 @@ async fn cpu_us(cluster: &Cluster, kind: Plain, turn: Duration) -> anyhow::Resul
     Ok((cluster.usage()?.cpu_s - before) * 1e6 / f64::from(done))
 }
 
-/// The median of back-to-back commits on account 0 and `other`, so each includes the cleanup of the one before.
+/// The median of back-to-back commits in the shards of the accounts 0 and `other`.
 async fn latency_ms(client: &Client, kind: Commit, other: u8, turn: Duration) -> anyhow::Result<f64> {
     let (end, mut latencies) = (Instant::now() + turn, Vec::new());
     while Instant::now() < end {
+        let [first, second] =
+            [0, other].map(|number| [account(number), vec![latencies.len() as u8]].concat());
         let began = Instant::now();
         match kind {
             Commit::Puts => {
                 let puts = Transaction::new()
-                    .then(Action::put(account(0), "0"))
-                    .then(Action::put(account(other), "0"));
+                    .then(Action::put(first, "0"))
+                    .then(Action::put(second, "0"));
                 client.transact(puts).await?;
             }
-            Commit::Transfer => transfer(client, 0, other).await?,
+            Commit::Transfer => transfer(client, &first, &second).await?,
+            Commit::RepeatedTransfer => transfer(client, &account(0), &account(other)).await?,
         }
         latencies.push(began.elapsed().as_secs_f64() * 1e3);
     }
@@ -180,7 +189,8 @@ async fn contend(cluster: &Cluster, length: Duration) -> anyhow::Result<Transact
         let (mut done, mut failures, mut slowest) = (0, 0, Duration::ZERO);
         while began.elapsed() < length {
             let (from, called) = (rand::random_range(0..ACCOUNTS), Instant::now());
-            match transfer(client, from, (from + rand::random_range(1..ACCOUNTS)) % ACCOUNTS).await {
+            let to = (from + rand::random_range(1..ACCOUNTS)) % ACCOUNTS;
+            match transfer(client, &account(from), &account(to)).await {
                 Ok(()) => done += 1,
                 Err(_) => failures += 1,
             }
@@ -201,11 +211,11 @@ async fn contend(cluster: &Cluster, length: Duration) -> anyhow::Result<Transact
     Ok(figures)
 }
 
-async fn transfer(client: &Client, from: u8, to: u8) -> Result<(), TxError> {
+async fn transfer(client: &Client, from: &[u8], to: &[u8]) -> Result<(), TxError> {
     let transfer = client.run(async |tx| {
-        let (source, target) = try_join(tx.get(account(from)), tx.get(account(to))).await?;
-        tx.put(account(from), (balance(source) - 1).to_string());
-        tx.put(account(to), (balance(target) + 1).to_string());
+        let (source, target) = try_join(tx.get(from.to_vec()), tx.get(to.to_vec())).await?;
+        tx.put(from.to_vec(), (balance(source) - 1).to_string());
+        tx.put(to.to_vec(), (balance(target) + 1).to_string());
         Ok(())
     });
     transfer.await

@@ -121,10 +121,16 @@ impl Retries {
     async fn pause(&self, took: Duration) -> Result<(), Failure> {
         let shared = self.budget.client.shared();
         let retry = &shared.config.retry;
-        let longest = (took.max(Duration::from_millis(1)) * self.attempts).min(retry.backoff_max);
-        let pause = longest.mul_f64(shared.random_fraction());
+        let longest = (took.max(Duration::from_millis(1)) * self.attempts).min(
+            retry
+                .backoff_max
+                .saturating_mul(self.attempts.min(OPTIMISTIC_WRITES)),
+        );
+        let pause = longest
+            .min(self.budget.left() / 4)
+            .mul_f64(shared.random_fraction());
         // A commit that the deadline cuts off would turn a plain failure into an unknown outcome.
-        if self.budget.left() <= pause + longest || self.attempts >= retry.attempts_max {
+        if self.budget.left() <= pause + took.min(retry.backoff_max) || self.attempts >= retry.attempts_max {
             let cause = "other clients changed or locked its keys".to_owned();
             return Err(Failure {
                 end: End::Conflict,

@@ -17,6 +17,7 @@ use storage::shard::command::KeyRun;
 use storage::shard::{Outcome, OutcomeKind, Refusal, encode_batch, encode_step_batch};
 
 use super::authorize::Guard;
+use super::cleanups::{self, Cleanups};
 use super::fresh::Freshness;
 use super::gates::Gates;
 use super::lane::{Lane, Turn};
@@ -45,6 +46,7 @@ pub(crate) struct Lanes {
     reads_anywhere: Arc<Lane<Part>>,
     freshness: Freshness,
     pub(super) gates: Gates,
+    pub(super) cleanups: Cleanups,
     pub(in crate::service) accesses: crate::service::inspect::AccessCounters,
     pub(super) timestamps: Timestamps,
     turns: Mutex<Turns>,
@@ -134,6 +136,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         part.of(adding)
             .answer(|request| reply::error(request.id, Code::Overloaded, message.clone()));
     }
+    cleanups::defer(host, &local, &part, &mut mutations);
     waits::delay_at_gates(host, &local, &part, &mut mutations);
     let lanes = local.lanes.clone();
     if !mutations.is_empty()

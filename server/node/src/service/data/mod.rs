@@ -1,6 +1,7 @@
 //! The data path: client streams, unary calls and watches, batched and executed per shard.
 
 mod authorize;
+mod cleanups;
 pub(super) mod exchange;
 pub(super) mod execute;
 pub(super) mod fresh;

@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::execute::{home_in_map, queue_mutations, serve_read};
 use super::spread::{Part, deadline_of};
-use super::{reply, steps};
+use super::{cleanups, reply, steps};
 use crate::host::{Host, LocalShard};
 
 /// From then on a waiting request goes before new prepares.
@@ -96,6 +96,7 @@ pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutat
 /// Calls `proceed` after each change of the locks until it returns true, or else answers the request.
 async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, proceed: impl Fn() -> bool) {
     let _counted = host.metrics().transactions.begin_wait();
+    cleanups::flush(host, local);
     let (starving_at, give_up_at) = (part.received + STARVING_AFTER, give_up_at(part));
     let mut precedence = None;
     loop {
@@ -131,7 +132,7 @@ fn locked(request: &Request) -> Reply {
     reply::error(request.id, Code::Overloaded, reply::LOCKED)
 }
 
-fn operation_of(request: &Request) -> Option<Operation> {
+pub(super) fn operation_of(request: &Request) -> Option<Operation> {
     match &request.op {
         Some(Op::Mutation(encoded)) => Mutation::decode(encoded.clone()).ok()?.operation,
         _ => None,
