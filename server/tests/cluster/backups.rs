@@ -132,7 +132,10 @@ async fn each_shard_is_as_it_was_at_its_revision_while_it_is_written() {
     stop.store(true, Ordering::Relaxed);
     writer.await.unwrap();
 
-    assert_eq!(runs(&chain(&[&whole])), 1, "one piece");
+    assert!(
+        matches!(runs(&chain(&[&whole])), 1 | 2),
+        "one piece, and the changes up to the cut"
+    );
     assert!(runs(&chain(&[&pieces])) > 2, "pieces, and changes between them");
     assert!(check_against_shards(&client, &chain(&[&whole])).await > 500);
     check_against_shards(&client, &chain(&[&pieces])).await;

@@ -35,6 +35,7 @@ mod migrations;
 mod models;
 mod monitoring;
 mod outages;
+mod over_shards;
 mod plain;
 mod power_cut;
 mod programs;

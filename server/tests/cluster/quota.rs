@@ -144,6 +144,19 @@ async fn a_follower_without_space_refuses_what_adds_and_nothing_else() {
         matches!(refused, Err(MutationError::NoSpace { .. })),
         "{refused:?}"
     );
+    let refused = client
+        .run(async |tx| {
+            tx.put("key0", "new");
+            Ok(())
+        })
+        .await;
+    assert!(
+        matches!(
+            refused,
+            Err(client::TxError::Failed(MutationError::NoSpace { .. }))
+        ),
+        "{refused:?}"
+    );
     let read = client.get("key1").await.unwrap().pair.expect("it was written");
     assert_eq!(read.value.len(), VALUE_BYTES);
     assert!(client.get("key0").await.unwrap().pair.is_some());

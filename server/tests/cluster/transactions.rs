@@ -89,23 +89,13 @@ async fn money_is_neither_made_nor_lost_while_homes_die() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_transaction_over_two_shards_and_one_without_sense_are_refused() {
+async fn a_transaction_without_sense_is_refused() {
     let cluster = Cluster::start(1, 2).await;
     let client = cluster.client().await;
     let beyond = vec![0xf0_u8];
-    let across = Transaction::new()
-        .then(Action::put("k", "v"))
-        .then(Action::put(beyond.clone(), "v"));
-    let refused = client.transact(across).await.unwrap_err();
-    assert!(
-        matches!(&refused, MutationError::Invalid { message } if message.contains("one shard")),
-        "{refused}"
-    );
-    let across = Transaction::new().then(Action::scan(KeyRange::all(), 1));
-    let refused = client.transact(across).await.unwrap_err();
-    assert!(matches!(refused, MutationError::Invalid { .. }), "{refused}");
     let twice = Transaction::new()
         .then(Action::put("k", "v"))
+        .then(Action::put(beyond.clone(), "v"))
         .then(Action::delete("k"));
     let refused = client.transact(twice).await.unwrap_err();
     assert!(matches!(refused, MutationError::Invalid { .. }), "{refused}");
@@ -195,7 +185,7 @@ async fn a_range_that_hangs_on_a_lease_is_deleted_and_told_key_by_key() {
         assert_eq!(event.pair.mod_revision, cleared.revision);
         assert_eq!(event.previous.as_ref().unwrap().value, "1");
     }
-    // Not more than a transaction's scan may give, and across two shards none.
+    // Not more than a transaction's scan may give.
     for number in 0..1_001 {
         client.put(account(number), "1").await.unwrap();
     }

@@ -94,6 +94,51 @@ async fn transactions(store: &mut Store) {
         panic!("{second:?}")
     };
     assert_eq!(found.pair.as_ref().unwrap().value, "new");
+}
+
+#[tokio::test]
+async fn a_transaction_over_shards_runs_once_for_its_request_id() {
+    let cluster = Cluster::start(1, 1).await;
+    let store = &mut store(&cluster, 0).await;
+    let request = |id: &str, version| TxnRequest {
+        request_id: id.to_owned(),
+        compare: vec![Compare {
+            key: "z".into(),
+            relation: compare::Relation::Equal.into(),
+            target: Some(compare::Target::Version(version)),
+        }],
+        failure: txn([Kind::Put(put("x", id)), Kind::Put(put("b", id))]).success,
+        ..txn([Kind::Put(put("a", id)), Kind::Put(put("z", id))])
+    };
+    assert!(store.txn(request("before", 0)).await.unwrap().get_ref().succeeded);
+    split(&cluster, "m").await;
+    assert_eq!(
+        store
+            .txn(request("after", 1))
+            .await
+            .unwrap()
+            .get_ref()
+            .results
+            .len(),
+        2
+    );
+    for retry in [request("before", 0), request("after", 1)] {
+        let replayed = store.txn(retry).await.unwrap().into_inner();
+        assert!(replayed.succeeded && replayed.results_omitted);
+    }
+    assert_fails(
+        store.txn(request("after", 2)).await,
+        Code::InvalidArgument,
+        "already used",
+    );
+    assert_eq!(scan_keys(store, ScanRequest::default()).await, ["a", "z"]);
+    assert_eq!(read(store, "z").await.unwrap().version, 2);
+}
+
+#[tokio::test]
+async fn a_transaction_over_shards_needs_cluster_version_5() {
+    let cluster = Cluster::start_with(1, 8, &["cluster_version_max=4"]).await;
+    let store = &mut store(&cluster, 0).await;
     let open_ended = DeleteRangeRequest {
         start: "D".into(),
         ..Default::default()

@@ -7,4 +7,5 @@ mod grants;
 mod logins;
 mod methods;
 mod support;
+mod transactions;
 mod upgrade;

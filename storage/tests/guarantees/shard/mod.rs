@@ -6,6 +6,7 @@ mod changes;
 mod exactly_once;
 mod failed_sync;
 mod follow;
+mod intents;
 mod keyspaces;
 mod leases;
 mod malformed;

@@ -1,0 +1,197 @@
+//! Conflicts, errors, limits and snapshots, one request at a time.
+
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+use client::{Action, Client, KeyRange, MutationError, ReadError, Transaction, Tx, TxError};
+
+use super::support::value;
+use crate::harness::{Cluster, godwit};
+use crate::reshaping::{merge, split};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_transaction_sees_its_writes_and_no_phantom() {
+    let cluster = Cluster::start(1, 8).await;
+    let client = cluster.client().await;
+    let attempts = AtomicU32::new(0);
+    let counted = client.run(async |tx| {
+        let found = tx.scan(KeyRange::of("A"..), usize::MAX).await?.len();
+        if attempts.fetch_add(1, Relaxed) == 0 {
+            client.put("phantom", "").await.unwrap();
+        }
+        tx.put("1", found.to_string());
+        Ok(found)
+    });
+    assert_eq!((counted.await.unwrap(), attempts.swap(0, Relaxed)), (1, 2));
+
+    // An error that rests on outdated reads is not returned.
+    let aborted = client.run(async |tx| {
+        let first = tx.get("A").await?;
+        if attempts.fetch_add(1, Relaxed) == 0 {
+            client
+                .transact(
+                    Transaction::new()
+                        .then(Action::put("A", ""))
+                        .then(Action::put("a", "")),
+                )
+                .await
+                .unwrap();
+        }
+        tx.put("1", "aborted");
+        Err::<(), _>(TxError::abort(format!(
+            "{} {}",
+            first.is_some(),
+            tx.get("a").await?.is_some()
+        )))
+    });
+    assert_eq!(aborted.await.unwrap_err().to_string(), "true true");
+    assert_eq!(value(&client, "1").await.unwrap(), "1");
+
+    let replaced = client.run(async |tx| {
+        tx.put("b", "gone");
+        tx.delete_range(KeyRange::of("2"..));
+        tx.put("B", "kept");
+        tx.scan(KeyRange::all(), 10).await
+    });
+    for pairs in [
+        replaced.await.unwrap(),
+        client.scan(KeyRange::all(), 10).collect().await.unwrap(),
+    ] {
+        assert_eq!(Vec::from_iter(pairs.into_iter().map(|pair| pair.key)), ["1", "B"]);
+    }
+}
+
+/// The error of a transaction that also writes "0", which it must leave alone.
+async fn refusal(client: &Client, write: fn(&Tx)) -> String {
+    let refused = client.run(async |tx| {
+        tx.put("0", "");
+        write(&tx);
+        Ok(())
+    });
+    let error = refused.await.unwrap_err();
+    assert!(
+        !error.is_outcome_unknown() && value(client, "0").await.is_none(),
+        "{error}"
+    );
+    error.to_string()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn limits_refuse_the_whole_transaction_by_name() {
+    let cluster = Cluster::start(1, 8).await;
+    let client = cluster.client().await;
+    let errors = [
+        (
+            refusal(&client, |tx| (0..129).for_each(|n| tx.put(format!("a{n}"), ""))).await,
+            "129 writes in one shard",
+        ),
+        (
+            refusal(&client, |tx| tx.put("a", vec![0; 2 << 20])).await,
+            "limits.value_bytes_max",
+        ),
+        (
+            refusal(&client, |tx| tx.put(vec![b'a'; 5_000], "")).await,
+            "limits.key_bytes_max",
+        ),
+        (refusal(&client, |tx| tx.put("", "")).await, "must not be empty"),
+        (
+            refusal(&client, |tx| tx.put_leased("a", "", 9)).await,
+            "no such lease",
+        ),
+    ];
+    for (error, cause) in errors {
+        assert!(error.contains(cause), "{error}");
+    }
+    for other in ["a2", "A"] {
+        let writes = Transaction::new()
+            .then(Action::put("a", vec![0; 1 << 20]))
+            .then(Action::put(other, ""));
+        let own_reads = (0..5).fold(writes, |transaction, _| transaction.then(Action::get("a")));
+        let refused = client.transact(own_reads).await.map(drop);
+        assert!(
+            matches!(refused, Err(MutationError::TooLarge { .. })),
+            "{refused:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_stays_the_same_over_writes_splits_and_merges() {
+    let cluster = Cluster::start(1, 1).await;
+    let client = cluster.client().await;
+    let mut snapshots = vec![(client.snapshot(KeyRange::of("a"..)).await.unwrap(), Vec::new())];
+    for round in ["whole", "split", "merged"] {
+        match round {
+            "split" => assert_eq!(split(&cluster, 1, "m").await, ""),
+            "merged" => assert_eq!(merge(&cluster, 1).await, ""),
+            _ => drop(client.put("0", "outside").await.unwrap()),
+        }
+        client.put("z", "").await.unwrap();
+        client
+            .transact(
+                Transaction::new()
+                    .then(Action::put("a", round))
+                    .then(Action::put("z", round)),
+            )
+            .await
+            .unwrap();
+        snapshots.push((
+            client.snapshot(KeyRange::of("a"..)).await.unwrap(),
+            vec![round; 2],
+        ));
+        for (snapshot, expected) in &snapshots {
+            let pairs = snapshot.scan(KeyRange::all(), 10).collect().await.unwrap();
+            assert_eq!(snapshot.get("z").await.unwrap().pair.as_ref(), pairs.last());
+            assert_eq!(
+                Vec::from_iter(pairs.into_iter().map(|pair| pair.value)),
+                *expected,
+                "{round}"
+            );
+            assert!(matches!(snapshot.get("0").await, Err(ReadError::Invalid { .. })));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn before_cluster_version_5_transactions_and_backups_are_per_shard() {
+    let cluster = Cluster::start_with(1, 8, &["cluster_version_max=4"]).await;
+    let client = cluster.client().await;
+    let puts = |other| {
+        Transaction::new()
+            .then(Action::put("a", other))
+            .then(Action::put(other, other))
+    };
+    client.transact(puts("b")).await.unwrap();
+    for across in [
+        puts("A"),
+        Transaction::new().then(Action::scan(KeyRange::all(), 1)),
+    ] {
+        let refused = client.transact(across).await.unwrap_err();
+        assert!(
+            matches!(&refused, MutationError::Invalid { message } if message.contains("one shard")),
+            "{refused}"
+        );
+    }
+    assert_eq!(
+        (value(&client, "a").await, value(&client, "A").await),
+        (Some("b".into()), None)
+    );
+    assert!(refusal(&client, |_| ()).await.contains("cluster version 5"));
+    assert!(matches!(
+        client.snapshot(KeyRange::all()).await,
+        Err(ReadError::Incompatible { .. })
+    ));
+    let folder = tempfile::tempdir().unwrap();
+    let (code, _, said) = godwit(&[
+        "--connect",
+        &cluster.hosts[0].address,
+        "backup",
+        "create",
+        folder.path().to_str().unwrap(),
+    ]);
+    assert!(code == Some(0) && said.contains("different moment"), "{said}");
+    assert!(
+        !std::fs::read_to_string(folder.path().join("manifest.json"))
+            .unwrap()
+            .contains("consistent")
+    );
+}

@@ -1,0 +1,72 @@
+//! Transactions and snapshots over shards stay within their user's grants.
+
+use client::proto::txn_step::Kind;
+use client::proto::{ReadSpan, TxnPart, Unit};
+use client::{Action, KeyRange, Transaction};
+
+use super::support::{Secure, refused};
+use crate::over_shards::support::{commit, part, prepare, step, value};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_commits_aborts_and_locks_nothing_of_others() {
+    let secure = Secure::describe(1).start().await;
+    secure.add_user("ann", &["readwrite a/ a0", "read r", "write w"]);
+    let (ann, root) = (
+        secure.client(secure.tls("client.ann")).await,
+        secure.client(secure.tls("client.root")).await,
+    );
+    let puts = |other| {
+        Transaction::new()
+            .then(Action::put("a/a", other))
+            .then(Action::put(other, other))
+    };
+    ann.transact(puts("w")).await.unwrap();
+    refused(ann.transact(puts("r")).await, "no write access");
+    refused(
+        ann.transact(puts("a/z").then(Action::get("w"))).await,
+        "no read access",
+    );
+    let snapshot = ann.snapshot(KeyRange::prefix("a/")).await.unwrap();
+    assert_eq!(snapshot.get("a/a").await.unwrap().pair.unwrap().value, "w");
+    refused(ann.snapshot(KeyRange::of("a/"..)).await, "no read access");
+
+    let reads = vec![ReadSpan {
+        start: "x".into(),
+        end: "y".into(),
+        revision: 1,
+    }];
+    refused(
+        step(
+            &ann,
+            "a/a",
+            "x",
+            Kind::Prepare(TxnPart {
+                reads,
+                writes: Vec::new(),
+            }),
+        )
+        .await,
+        "no read access",
+    );
+    refused(
+        step(&ann, "r", "w", Kind::Prepare(part("w"))).await,
+        "no write access",
+    );
+    refused(
+        step(&ann, "a/a", "a/a", Kind::Decide(Unit {})).await,
+        "host certificate",
+    );
+
+    // She knows the ids of root's transactions and may write their anchors. The hosts finish them.
+    prepare(&root, "a/b", "x").await;
+    assert!(commit(&root, "a/b", "x").await);
+    step(&ann, "a/b", "x", Kind::Resolve(false)).await.unwrap();
+    step(&ann, "a/b", "a/b", Kind::Forget(Unit {})).await.unwrap();
+    prepare(&root, "a/c", "y").await;
+    commit(&ann, "a/c", "y").await;
+    step(&ann, "a/c", "y", Kind::Resolve(true)).await.unwrap();
+    assert_eq!(
+        (value(&root, "x").await, value(&root, "y").await),
+        (Some("new".into()), None)
+    );
+}
