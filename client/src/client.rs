@@ -255,13 +255,13 @@ impl Client {
         self.compare_and_set(key, Expect::Absent, value).await
     }
 
-    /// Makes a transaction: if all its comparisons hold the actions of one list, otherwise those of the other. It is
-    /// strictly serializable, and takes effect once, wherever its keys lie.
+    /// Makes a transaction: if all its comparisons hold the actions of one list, otherwise those of the
+    /// other. It is strictly serializable, and takes effect once, wherever its keys lie.
     ///
     /// # Errors
-    /// [`MutationError::Invalid`] where a list changes a key twice, where there is no key, or where the keys lie in two
-    /// shards before cluster version 5; [`MutationError::TooLarge`] where it has too many parts, or its gets would give
-    /// too much.
+    /// [`MutationError::Invalid`] where a list changes a key twice, where there is no key, or where the keys
+    /// lie in two shards before cluster version 5; [`MutationError::TooLarge`] where it has too many parts,
+    /// or its gets would give too much.
     pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, MutationError> {
         self.cluster.shared.counters.transactions.add(1);
         let transaction = transaction.into_proto();

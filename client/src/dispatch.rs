@@ -103,8 +103,8 @@ impl<'a> Call<'a> {
         self.check_size()?;
         loop {
             let route = self.route();
-            // A transaction over several shards conflicts as one mutation. If it was sent before a split, only the
-            // shard knows whether it was executed.
+            // A transaction over several shards conflicts as one mutation. If it was sent before a split,
+            // only the shard knows whether it was executed.
             if self.operation.key_elsewhere(&route.shard).is_some() {
                 if !self.possibly_executed {
                     let result = reply::Result::Step(proto::StepResult::default());

@@ -1,5 +1,5 @@
-//! A seeded bug is off unless `GODWIT_BUG` names it: a mistake made on purpose, to show that the tests of consistency
-//! find it. Built with the feature `seeded-bugs` only; `jepsen/BUGS.md` has the table.
+//! A seeded bug is off unless `GODWIT_BUG` names it: a mistake made on purpose, to show that the tests of
+//! consistency find it. Built with the feature `seeded-bugs` only; `jepsen/BUGS.md` has the table.
 
 #[cfg(all(feature = "seeded-bugs", not(debug_assertions)))]
 compile_error!(

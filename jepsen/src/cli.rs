@@ -25,7 +25,7 @@ pub(crate) enum Command {
     Run(Box<RunArgs>),
     /// Run whole clusters in one process each, on simulated time, network and disks; exit code 0 only if all are ok
     Simulate(SimulateArgs),
-    /// Search the commit protocol over the shards' state machines alone; exit code 0 only if its invariants hold
+    /// Search the commit protocol over the shards' state machines alone; exit code 0 only if all is ok
     Search {
         /// The first seed
         #[arg(long, default_value_t = 1)]

@@ -1,7 +1,7 @@
 //! What follows a transaction's outcome: resolving its parts, and forgetting its commit record.
 //!
-//! The client does this in the background, and hosts do it for clients that did not. A record must outlive all
-//! prepared parts that it stands for, or recovery would abort them.
+//! The client does this in the background, and hosts do it for clients that did not. A record must outlive
+//! all prepared parts that it stands for, or recovery would abort them.
 
 use std::time::Duration;
 

@@ -1,7 +1,7 @@
 //! Two-phase commit: prepare at all shards but the anchor's, then commit there.
 //!
-//! What must hold: the commit is sent only after every prepare has succeeded, and the client aborts only while no
-//! copy of the commit can still succeed. After an unknown outcome it leaves the parts to the hosts.
+//! What must hold: the commit is sent only after every prepare has succeeded, and the client aborts only
+//! while no copy of the commit can still succeed. After an unknown outcome it leaves the parts to the hosts.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -245,7 +245,8 @@ pub(super) fn step(id: &TxnId, key: &Bytes, gate: u64, kind: Kind) -> Operation 
     Operation::Mutation(mutation::Op::Step(Box::new(step)))
 }
 
-/// Returns the outcome that the shard of `key` remembers under the same sequence or request id, or else conflicts.
+/// Returns the outcome that the shard of `key` remembers under the same sequence or request id, or else
+/// conflicts.
 pub(crate) fn cancel(key: &[u8]) -> Operation {
     step(
         &TxnId::default(),
@@ -267,7 +268,8 @@ impl Committed {
 }
 
 impl Coordinator {
-    /// A fence of another range version may be ahead of the shard that has the anchor, and so escape a decision.
+    /// A fence of another range version may be ahead of the shard that has the anchor, and so escape a
+    /// decision.
     fn fence(&self, shard: &Shard) -> u64 {
         let known = self.fences().get(&shard.id).copied();
         known

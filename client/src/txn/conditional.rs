@@ -1,7 +1,7 @@
 //! Conditional transactions over any keys.
 //!
-//! One that lies in one shard is a single mutation. Otherwise the client evaluates it as a shard would, and commits
-//! the result. Writes read nothing, since each shard reports their results.
+//! One that lies in one shard is a single mutation. Otherwise the client evaluates it as a shard would, and
+//! commits the result. Writes read nothing, since each shard reports their results.
 
 use std::collections::BTreeMap;
 

@@ -1,8 +1,8 @@
 //! Consistent cuts: for each piece of some ranges a revision, all of which held at one instant.
 //!
-//! Each pass asks every shard whether its pieces are unchanged since the pass before and free of write locks. If all
-//! are, they had these contents between the two passes. A transaction that had committed by then was prepared
-//! everywhere, so it is either included whole or would have shown as a lock or a change.
+//! Each pass asks every shard whether its pieces are unchanged since the pass before and free of write locks.
+//! If all are, they had these contents between the two passes. A transaction that had committed by then was
+//! prepared everywhere, so it is either included whole or would have shown as a lock or a change.
 //!
 //! Gates make the passes agree under load: they delay prepares until the locks have drained, then all writes.
 //! No result depends on them.
@@ -23,7 +23,8 @@ use crate::watch::common;
 
 /// A revision that is never valid.
 const UNKNOWN: u64 = u64::MAX;
-/// Passes that wait for locks behind closed gates. Locks that outlast them wait for recovery, or for those gates.
+/// Passes that wait for locks behind closed gates. Locks that outlast them wait for recovery, or for those
+/// gates.
 const DRAINS_MAX: u32 = 7;
 
 /// Ranges with revisions.

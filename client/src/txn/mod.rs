@@ -1,6 +1,7 @@
 //! Transactions and snapshots over shards. The client coordinates; see `docs/internals/transactions.md`.
 //!
-//! - [`tx`]: one attempt's reads and buffered writes. [`run`]: retries. [`conditional`]: `transact` on top of both.
+//! - [`tx`]: one attempt's reads and buffered writes. [`run`]: retries.
+//! - [`conditional`]: `transact` on top of both.
 //! - [`commit`]: two-phase commit. [`cleanup`]: what follows the outcome.
 //! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them.
 

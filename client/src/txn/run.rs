@@ -1,8 +1,8 @@
 //! Retries of a transaction.
 //!
-//! Optimistic attempts can starve on busy keys. After a few conflicts an attempt therefore begins with a cut over
-//! the keys of the one before. If it only reads there, it cannot conflict; if it writes, the cut's gates stay closed
-//! until it has committed.
+//! Optimistic attempts can starve on busy keys. After a few conflicts an attempt therefore begins with a cut
+//! over the keys of the one before. If it only reads there, it cannot conflict; if it writes, the cut's gates
+//! stay closed until it has committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,8 +33,8 @@ pub(super) struct Retries {
 impl Client {
     /// Runs `body` as a strictly serializable transaction over any keys, and commits its writes exactly once.
     ///
-    /// After a conflict a clone of `body` runs again, until the deadline, so it should have no other effects. An
-    /// attempt that is going to conflict may read values of different moments; neither its result nor its
+    /// After a conflict a clone of `body` runs again, until the deadline, so it should have no other effects.
+    /// An attempt that is going to conflict may read values of different moments; neither its result nor its
     /// [`TxError::abort`] is returned. Needs cluster version 5.
     ///
     /// ```no_run

@@ -17,8 +17,8 @@ use crate::scan::Scan;
 use crate::setback::Refusal;
 use crate::watch::common;
 
-/// A range as it was at one instant, across shards. It holds nothing on the hosts, and can be read for as long as
-/// they retain old versions, also after splits and merges.
+/// A range as it was at one instant, across shards. It holds nothing on the hosts, and can be read for as
+/// long as they retain old versions, also after splits and merges.
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     client: Client,
@@ -35,8 +35,8 @@ pub(super) struct Page {
 }
 
 impl Client {
-    /// A consistent view of `range` as of one instant during this call. If the range is being written, those writes
-    /// pause for a few round trips.
+    /// A consistent view of `range` as of one instant during this call. If the range is being written, those
+    /// writes pause for a few round trips.
     ///
     /// # Errors
     /// [`ReadError::Incompatible`] before cluster version 5.
@@ -100,7 +100,8 @@ impl Cut {
     }
 }
 
-/// Reads at a revision or of the present. A shard is empty at revision 0, which on the wire means the present.
+/// Reads at a revision or of the present. A shard is empty at revision 0, which on the wire means the
+/// present.
 impl Budget {
     pub(super) async fn get(&self, key: Bytes, at: Option<u64>) -> Result<Fetched, Failure> {
         if at == Some(0) {

@@ -17,10 +17,11 @@ use crate::proto::action::Act;
 use crate::proto::{Delete, DeleteRange, Hold, KeyValue, Put};
 use crate::setback::Refusal;
 
-/// One attempt of a transaction, as [`Client::run`](crate::Client::run) passes it to the application. Writes are
-/// buffered until the commit, and reads see them. Reads may run concurrently.
+/// One attempt of a transaction, as [`Client::run`](crate::Client::run) passes it to the application. Writes
+/// are buffered until the commit, and reads see them. Reads may run concurrently.
 ///
-/// A pair that the attempt has written has the `mod_revision` 0; if the key is new, the `create_revision` too.
+/// A pair that the attempt has written has the `mod_revision` 0; if the key is new, the `create_revision`
+/// too.
 #[derive(Debug)]
 pub struct Tx(pub(super) Arc<Attempt>);
 

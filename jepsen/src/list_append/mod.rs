@@ -7,8 +7,8 @@
 //! - rw: whose element is the first that a read did not see.
 //!
 //! A transaction is the operations that share a `txn`, or one operation without. A circle of these edges means that no
-//! order of the transactions explains the reads. A transaction also comes before all that began after it had committed,
-//! so what passes is strictly serializable.
+//! order of the transactions explains the reads. A transaction also comes before all that began after it had
+//! committed, so what passes is strictly serializable.
 //!
 //! - `lists`: what every key's reads say of its order, and what is wrong with single reads.
 //! - `graph`: edges, circles.

@@ -100,8 +100,8 @@ impl Actor<'_> {
         }
     }
 
-    /// Adds a key in one place if no key with the prefix is in either, or else removes the one that is there. Two
-    /// such keys stay for a view to find.
+    /// Adds a key in one place if no key with the prefix is in either, or else removes the one that is there.
+    /// Two such keys stay for a view to find.
     async fn toggle(&mut self, prefix: &str, name: String) {
         let own = key(ENDS[self.chance.below(2) as usize], &name);
         let prefixes = ENDS.map(|place| key(place, prefix));

@@ -9,7 +9,8 @@ use futures_util::future::try_join_all;
 use super::clients::{Actor, PLACES};
 use crate::history::{Action, Operation, Outcome, Read, Wrote};
 
-/// Transactions after which fresh keys are used, which keeps checking cheap. An unknown outcome counts for many.
+/// Transactions after which fresh keys are used, which keeps checking cheap. An unknown outcome counts for
+/// many.
 const GENERATION: u64 = 200;
 const UNKNOWN_WEIGHT: u64 = 25;
 

@@ -1,7 +1,7 @@
 //! The workloads of transactions and snapshots over shards, for `--transactions`.
 //!
 //! - `lists`: list-append, judged from the history by `list_append`.
-//! - `ledger`: banks, write skew, phantoms and ordered counters, judged by invariants of every consistent view.
+//! - `ledger`: banks, write skew, phantoms and ordered counters, judged in every consistent view.
 //! - `views`: those views, from transactions, snapshots and backups.
 //! - `dying`: clients that stop after any step of a commit, or commit late.
 //! - `clients`: who runs what, and the checks at the end.

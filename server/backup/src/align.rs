@@ -1,7 +1,7 @@
 //! Brings the copies of all shards to one consistent cut.
 //!
-//! The cut is taken at the end, so nothing has to hold back garbage collection. Until then, finished copies follow
-//! their shards' changes. A copy whose shard was split or compacted meanwhile is made again.
+//! The cut is taken at the end, so nothing has to hold back garbage collection. Until then, finished copies
+//! follow their shards' changes. A copy whose shard was split or compacted meanwhile is made again.
 
 use std::time::Duration;
 

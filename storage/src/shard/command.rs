@@ -408,8 +408,8 @@ pub fn encode_batch(stamped_ms: u64, mutations: impl IntoIterator<Item = Bytes>)
     seal_batch(Kind::Batch, stamped_ms, mutations.into_iter().collect())
 }
 
-/// The same, once cluster version 5 is active. From a shard's first such entry on, [`Step`]s are valid, and what
-/// a transaction reads of its own writes counts against its limit.
+/// The same, once cluster version 5 is active. From a shard's first such entry on, [`Step`]s are valid, and
+/// what a transaction reads of its own writes counts against its limit.
 pub fn encode_step_batch(stamped_ms: u64, mutations: impl IntoIterator<Item = Bytes>) -> Bytes {
     seal_batch(Kind::StepBatch, stamped_ms, mutations.into_iter().collect())
 }

@@ -199,7 +199,8 @@ pub(crate) struct State {
 enum Admission<'m> {
     Open,
     Replay(Remembered),
-    /// A step whose request id belongs to another attempt. Its own parts must be aborted, unlike after a replay.
+    /// A step whose request id belongs to another attempt. Its own parts must be aborted, unlike after a
+    /// replay.
     Duplicate(Remembered),
     Execute(Change<'m>),
 }

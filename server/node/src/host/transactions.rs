@@ -1,8 +1,8 @@
 //! Recovery of transactions whose clients did not finish them.
 //!
-//! Replicas register here while they hold a prepared part or a commit record, so the cost does not grow with idle
-//! shards. What stays for too long is finished through the SDK, whose requests also wake hibernating shards. Any
-//! replica may do that at any time: timers decide when somebody gives up, never the outcome.
+//! Replicas register here while they hold a prepared part or a commit record, so the cost does not grow with
+//! idle shards. What stays for too long is finished through the SDK, whose requests also wake hibernating
+//! shards. Any replica may do that at any time: timers decide when somebody gives up, never the outcome.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};

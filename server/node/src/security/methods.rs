@@ -69,7 +69,8 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["ChangeRules", "ChangeReplicas"]),
     ("godwit.v1.PlacementAdmin", Need::Role(Viewer), &["Rules"]),
     ("godwit.v1.Overview", Need::Role(Viewer), &["PlacementView", "AccessCounts"]),
-    ("godwit.v1.Inspect", Need::Role(Viewer), &["HostHealth", "ShardLoads", "HostTransactions", "Diagnostics"]),
+    ("godwit.v1.Inspect", Need::Role(Viewer), &["HostHealth", "ShardLoads", "Diagnostics"]),
+    ("godwit.v1.Inspect", Need::Role(Viewer), &["HostTransactions"]),
     // It names keys.
     ("godwit.v1.Inspect", Need::Role(Backup), &["HostLeases"]),
     ("godwit.v1.Security", Need::Nothing, &["Login"]),

@@ -108,7 +108,8 @@ impl State {
             return Err(Refusal::Invalid);
         }
         let footprint = part.footprint();
-        // The shard was split under the part. Unlike a refusal, a conflict is final for all copies of the step.
+        // The shard was split under the part. Unlike a refusal, a conflict is final for all copies of the
+        // step.
         if !footprint
             .spans()
             .all(|span| self.range.covers(&span.start, span.limit()))

@@ -1,7 +1,7 @@
 //! Fences: what keeps an aborted transaction from committing late, without a tombstone for each.
 //!
-//! A transaction's id carries a fence that its anchor's shard once reported. An abort raises the fence over that
-//! anchor, so transactions on other keys go on. Old entries are folded into a floor for the whole shard.
+//! A transaction's id carries a fence that its anchor's shard once reported. An abort raises the fence over
+//! that anchor, so transactions on other keys go on. Old entries are folded into a floor for the whole shard.
 //!
 //! What must hold: the fence over a key never falls, and never exceeds `newest`.
 

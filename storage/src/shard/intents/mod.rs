@@ -1,9 +1,9 @@
 //! A shard's side of transactions over shards: optimistic two-phase commit.
 //!
-//! A transaction is divided into one [`Part`] for each shard. All parts but one are *prepared*: validated, stored
-//! and locked. The shard of the transaction's *anchor* key then *commits* its part and stores a commit record; the
-//! transaction takes effect at that entry. The other parts are *resolved*, and the record is *forgotten*. A host
-//! that finds an abandoned part has the anchor's shard *decide*.
+//! A transaction is divided into one [`Part`] for each shard. All parts but one are *prepared*: validated,
+//! stored and locked. The shard of the transaction's *anchor* key then *commits* its part and stores a commit
+//! record; the transaction takes effect at that entry. The other parts are *resolved*, and the record is
+//! *forgotten*. A host that finds an abandoned part has the anchor's shard *decide*.
 //!
 //! What must hold:
 //! - nothing changes a locked key but its own resolve, and no read of the present passes a write lock;

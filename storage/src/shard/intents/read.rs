@@ -90,8 +90,8 @@ impl ShardStore {
         (state.validity(reads), state.revision)
     }
 
-    /// Whether a read of the key has to wait. Ask before reading it: if a lock is taken in between, the value is
-    /// still the one that the key had at that moment.
+    /// Whether a read of the key has to wait. Ask before reading it: if a lock is taken in between, the value
+    /// is still the one that the key had at that moment.
     pub fn is_write_locked(&self, key: &Bytes) -> bool {
         self.shared.read().state.blocks_read(|| KeyRun::single(key))
     }

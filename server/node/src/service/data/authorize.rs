@@ -191,8 +191,8 @@ impl<'a> Guard<'a> {
             .try_for_each(|span| self.range(Read, &span.start, &span.end))
     }
 
-    /// A step's id is bound to its user, so it reaches only parts that passed this check. The anchor needs write
-    /// access because recovery fences it.
+    /// A step's id is bound to its user, so it reaches only parts that passed this check. The anchor needs
+    /// write access because recovery fences it.
     fn step(&self, step: &Step) -> Result<(), Denied> {
         let part = match &step.kind {
             Some(StepKind::Prepare(part)) => part,

@@ -1,7 +1,7 @@
 //! Resolves and forgets wait briefly to share the log entry of the shard's next write.
 //!
-//! No caller waits for them, and in an entry of their own they would delay that write by a whole round. They go at
-//! once if a request waits for a lock.
+//! No caller waits for them, and in an entry of their own they would delay that write by a whole round. They
+//! go at once if a request waits for a lock.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

@@ -1,8 +1,8 @@
 //! Gates: short delays of writes to some keys, in the leader's memory.
 //!
-//! They let a cut's passes agree, and keep a stream of prepares from starving a request that waits for a lock. No
-//! outcome depends on them. A write waits only for the gates that were closed when it arrived, and for
-//! [`CLOSED_MAX`] at most, so gates cannot starve writes either.
+//! They let a cut's passes agree, and keep a stream of prepares from starving a request that waits for a
+//! lock. No outcome depends on them. A write waits only for the gates that were closed when it arrived, and
+//! for [`CLOSED_MAX`] at most, so gates cannot starve writes either.
 
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;

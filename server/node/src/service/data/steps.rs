@@ -15,8 +15,8 @@ pub(super) fn are_enabled(host: &Host, local: &LocalShard) -> bool {
     local.store.accepts_steps() || host.cluster_version() >= ClusterVersion::TRANSACTIONS
 }
 
-/// For a shard that accepts no steps yet. A validation logs nothing, but while hosts may still return to an older
-/// release, backups must stay in its format.
+/// For a shard that accepts no steps yet. A validation logs nothing, but while hosts may still return to an
+/// older release, backups must stay in its format.
 pub(super) fn is_premature(host: &Host, request: &Request) -> bool {
     match RequestKind::of(request) {
         RequestKind::TransactionStep => host.cluster_version() < ClusterVersion::TRANSACTIONS,

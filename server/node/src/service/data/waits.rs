@@ -1,7 +1,8 @@
 //! Requests that wait for a transaction's lock or for a gate.
 //!
-//! They wait outside the lanes, so the release is never queued behind them. After half of its time a request that is
-//! still locked out gets `OVERLOADED`, which every SDK retries and which says that it was not executed.
+//! They wait outside the lanes, so the release is never queued behind them. After half of its time a request
+//! that is still locked out gets `OVERLOADED`, which every SDK retries and which says that it was not
+//! executed.
 
 use std::time::Duration;
 
