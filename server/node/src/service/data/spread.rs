@@ -289,11 +289,11 @@ mod tests {
                 ..KeyValue::default()
             };
             let found = GetResult { pair: Some(pair) };
-            Reply {
+            Some(Reply {
                 id: request.id,
                 revision: 1,
                 result: Some(Answer::Get(found)),
-            }
+            })
         });
         read
     }
