@@ -306,7 +306,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             store.write_late_vote();
             callback.io_completed(outcome.map_err(flush_error));
         });
-        self.log.append(records, done);
+        if self.log.append_deferred(records, done) {
+            let log = self.log.clone();
+            drop(self.env.spawn(async move {
+                // Groups that are ready to run append first, and share the fsync.
+                tokio::task::yield_now().await;
+                log.request_commit();
+            }));
+        }
         Ok(())
     }
 

@@ -53,6 +53,31 @@ impl GroupLog {
         self.submit(Some(done), |state, group| state.append(group, records));
     }
 
+    /// As [`Self::append`], but starts no commit, so that other groups' entries can join the batch.
+    /// Returns `true` to the first caller of a batch, which must then call [`Self::request_commit`].
+    #[must_use]
+    pub fn append_deferred(&self, records: Vec<LogRecord>, done: Done) -> bool {
+        let mut state = self.hub.lock();
+        match state.append_deferred(self.group, records) {
+            Ok(is_first) => {
+                state.defer_done(done);
+                is_first
+            }
+            Err(fault) => {
+                drop(state);
+                done(Err(fault));
+                false
+            }
+        }
+    }
+
+    /// Commits the deferred entries of all groups.
+    pub fn request_commit(&self) {
+        if self.hub.lock().request_commit() {
+            self.hub.wake();
+        }
+    }
+
     /// Replaces the vote. `done` fires after the guard, too, knows of it.
     pub fn save_vote(&self, vote: Bytes, done: Done) {
         self.submit(Some(done), |state, group| state.save_vote(group, vote));

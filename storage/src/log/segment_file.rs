@@ -181,11 +181,17 @@ impl SegmentFile {
         let records_end = begin + buffer.len() as u64;
         buffer.resize(buffer.len().next_multiple_of(ALIGNMENT), 0);
         let end = begin + buffer.len() as u64;
+        let cleared_before = self.written().cleared;
         self.write_frame(begin, buffer)?;
         match self.file.sync_data() {
             // Seeded bug B17: a sync that failed counts as done.
             Err(_) if seeded_bug::is_on("B17") => {}
             synced => synced?,
+        }
+        let cleared = self.written().cleared;
+        if cleared > cleared_before {
+            // Linux caches a long write in large folios, and each later frame would dirty a whole one.
+            self.file.uncache(end..cleared);
         }
         let mut written = self.written();
         written.offsets.extend(offsets);
@@ -210,7 +216,7 @@ impl SegmentFile {
     /// Writes a frame, and such zeros behind it as make commits cheaper.
     fn write_frame(&self, begin: u64, frame: &mut Vec<u8>) -> io::Result<()> {
         let end = begin + frame.len() as u64;
-        if self.salt != Salt::NONE {
+        if self.salt != Salt::NONE || end <= self.written().cleared {
             let padded_end = end.next_multiple_of(BLOCK_BYTES).min(self.length).max(end);
             frame.resize((padded_end - begin) as usize, 0);
             return self.file.write(begin, frame);
@@ -228,7 +234,7 @@ impl SegmentFile {
             return;
         }
         let left = usize::try_from(self.length - end).unwrap_or(CLEARED_BYTES);
-        let zeros = &ZEROS[..left.min(CLEARED_BYTES)];
+        let zeros = &ZEROS[..left.min(CLEARED_BYTES - (end % BLOCK_BYTES) as usize)];
         // Zeros are there already, so what cannot be written now costs a later frame its time, and nothing else.
         if self.file.write(end, zeros).is_ok() {
             self.written().cleared = end + zeros.len() as u64;

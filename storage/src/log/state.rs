@@ -232,6 +232,28 @@ impl LogState {
         self.queue.urgent = true;
     }
 
+    /// Queues entries without making a commit due. Returns whether the caller has to request one.
+    pub(super) fn append_deferred(
+        &mut self,
+        group: LogGroup,
+        records: Vec<LogRecord>,
+    ) -> Result<bool, LogFault> {
+        let was_due = self.queue.urgent;
+        self.check().and_then(|()| self.append(group, records))?;
+        self.queue.urgent = was_due;
+        Ok(!was_due && self.queue.dones.is_empty())
+    }
+
+    /// Queues the callback of [`Self::append_deferred`].
+    pub(super) fn defer_done(&mut self, done: Done) {
+        self.queue.dones.push(done);
+    }
+
+    /// Makes a commit due if a callback waits for one. Returns whether the writer must be woken.
+    pub(super) fn request_commit(&mut self) -> bool {
+        !self.queue.dones.is_empty() && !std::mem::replace(&mut self.queue.urgent, true)
+    }
+
     /// Marks a group as damaged. Its entries stay live, so the damaged record outlives a restart.
     pub(super) fn quarantine(&mut self, group: LogGroup) {
         if let Some(index) = self.groups.get_mut(&group) {
