@@ -15,7 +15,7 @@ pub struct RaftOptions {
     pub heartbeat: Duration,
     /// The shortest pause between two campaigns.
     pub election_min: Duration,
-    /// The longest; also the leader's lease, and so the silence after which voters campaign.
+    /// The longest silence after which voters campaign. The leader's lease is two thirds of it.
     pub election_max: Duration,
     /// A group that nobody has used for so long hibernates; zero: none does.
     pub hibernate_after: Duration,
@@ -56,12 +56,22 @@ impl Default for RaftOptions {
 pub struct RaftOptionsError(String);
 
 impl RaftOptions {
+    /// The leader's lease: for this long after hearing from its leader, a voter grants no vote.
+    pub(crate) fn lease(&self) -> Duration {
+        self.election_min.max(self.election_max * 2 / 3)
+    }
+
+    /// openraft takes its longest election timeout for the lease, and needs a shorter one beside it.
+    fn election_timeout_min(&self) -> Duration {
+        self.election_min.min(self.lease() * 15 / 16)
+    }
+
     /// How long the answer to a heartbeat is waited for: nearly as long as openraft allows.
     ///
     /// It is openraft's `heartbeat_interval`, which does not set the pace here (`pulse.rs` does). But a later answer counts for
     /// nothing, and a leader whose voters are all that far away, or that busy, loses its lease while they all answer.
     fn heartbeat_patience(&self) -> Duration {
-        let room = self.election_min.saturating_sub(self.heartbeat / 2);
+        let room = self.election_timeout_min().saturating_sub(self.heartbeat / 2);
         self.heartbeat.max(room * 3 / 4)
     }
 
@@ -73,8 +83,8 @@ impl RaftOptions {
             heartbeat_interval: millis(self.heartbeat_patience()),
             // An append that was acknowledged a moment ago is as good as a heartbeat.
             heartbeat_min_interval: Some(millis(self.heartbeat) / 2),
-            election_timeout_min: millis(self.election_min),
-            election_timeout_max: millis(self.election_max),
+            election_timeout_min: millis(self.election_timeout_min()),
+            election_timeout_max: millis(self.lease()),
             install_snapshot_timeout: millis(self.snapshot_timeout),
             max_payload_entries: self.append_entries_max,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(self.snapshot_entries),
@@ -89,8 +99,8 @@ impl RaftOptions {
             allow_log_reversion: Some(false),
             // Of times that are recorded for nobody.
             log_stage_capacity: Some(1),
-            // A leader without a quorum sends heartbeats only this often. It does not step down.
-            quorum_loss_probe_interval: Some(millis(self.election_max) * 2),
+            // `Cadence` mutes a leader without a quorum. openraft would take a coalesced one for such.
+            quorum_loss_probe_interval: None,
             ..Config::default()
         };
         let config = config.validate().map_err(|e| RaftOptionsError(e.to_string()))?;

@@ -21,7 +21,7 @@
 //! Rounds of questions of one host follow each other: what comes during one travels with the next. One that takes long
 //! is waited for [`ALONE`] at most, so that far voters hold nothing up.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -84,11 +84,22 @@ impl Claim {
         }
     }
 
-    fn voters(&self) -> BTreeSet<u64> {
-        self.membership.membership().voter_ids().collect()
+    /// The other voters, each with its host.
+    fn other_voters(&self) -> impl Iterator<Item = (u64, u64)> {
+        let membership = self.membership.membership();
+        let votes = |id: &u64| {
+            membership
+                .get_joint_config()
+                .iter()
+                .any(|voters| voters.contains(id))
+        };
+        let others = membership
+            .nodes()
+            .filter(move |(id, _)| **id != self.leader.node_id && votes(id));
+        others.map(|(id, member)| (*id, member.host))
     }
 
-    fn is_confirmed_by(&self, confirmed: &BTreeSet<u64>) -> bool {
+    fn is_confirmed_by(&self, confirmed: &[u64]) -> bool {
         is_quorum(self.membership.membership(), |replica| {
             *replica == self.leader.node_id || confirmed.contains(replica)
         })
@@ -96,7 +107,7 @@ impl Claim {
 }
 
 /// Whether those for whom `holds` are a majority of each configuration in force.
-fn is_quorum(membership: &Membership, holds: impl Fn(&u64) -> bool) -> bool {
+pub(crate) fn is_quorum(membership: &Membership, holds: impl Fn(&u64) -> bool) -> bool {
     let mut configs = membership.get_joint_config().iter();
     configs.all(|voters| voters.iter().filter(|voter| holds(voter)).count() > voters.len() / 2)
 }
@@ -117,7 +128,7 @@ struct State {
 
 struct Question {
     claim: Claim,
-    confirmed: BTreeSet<u64>,
+    confirmed: Vec<u64>,
     answer: oneshot::Sender<bool>,
 }
 
@@ -136,19 +147,16 @@ impl Confirmations {
         let (answer, answered) = oneshot::channel();
         let question = Question {
             claim,
-            confirmed: BTreeSet::new(),
+            confirmed: Vec::new(),
             answer,
         };
-        let round = {
+        let is_first = {
             let mut state = self.lock();
             state.waiting.push(question);
-            match std::mem::replace(&mut state.asking, true) {
-                true => None,
-                false => Some(std::mem::take(&mut state.waiting)),
-            }
+            !std::mem::replace(&mut state.asking, true)
         };
-        if let Some(questions) = round {
-            self.ask(questions);
+        if is_first {
+            self.ask();
         }
         answered.await.unwrap_or(false)
     }
@@ -157,12 +165,15 @@ impl Confirmations {
         self.state.lock().expect("no panic under this lock")
     }
 
-    fn ask(self: &Arc<Self>, questions: Vec<Question>) {
-        let round = Round::start(&self.peers, questions, self.timeout);
-        drop(self.peers.env().spawn(self.clone().follow(round)));
+    fn ask(self: &Arc<Self>) {
+        drop(self.peers.env().spawn(self.clone().follow()));
     }
 
-    async fn follow(self: Arc<Self>, mut round: Round) {
+    async fn follow(self: Arc<Self>) {
+        // Reads that are ready to run join the round.
+        tokio::task::yield_now().await;
+        let questions = std::mem::take(&mut self.lock().waiting);
+        let mut round = Round::start(&self.peers, questions, self.timeout);
         let decided = tokio::time::timeout(ALONE, round.decide()).await.is_ok();
         self.next();
         if !decided {
@@ -172,13 +183,11 @@ impl Confirmations {
 
     /// Begins the round behind one that ended or takes long.
     fn next(self: &Arc<Self>) {
-        let questions = {
-            let mut state = self.lock();
-            state.asking = !state.waiting.is_empty();
-            std::mem::take(&mut state.waiting)
-        };
-        if !questions.is_empty() {
-            self.ask(questions);
+        let mut state = self.lock();
+        state.asking = !state.waiting.is_empty();
+        if state.asking {
+            drop(state);
+            self.ask();
         }
     }
 }
@@ -198,20 +207,9 @@ impl Round {
     fn start(peers: &Peers, questions: Vec<Question>, timeout: Duration) -> Self {
         let mut by_host: BTreeMap<u64, (Vec<Asked>, Vec<proto::Claim>)> = BTreeMap::new();
         for (number, question) in questions.iter().enumerate() {
-            let Claim {
-                group,
-                leader,
-                membership,
-                ..
-            } = &question.claim;
-            for voter in question.claim.voters() {
-                let Some(member) = membership.membership().get_node(&voter) else {
-                    continue;
-                };
-                if voter == leader.node_id {
-                    continue;
-                }
-                let (asked, claims) = by_host.entry(member.host).or_default();
+            let Claim { group, leader, .. } = &question.claim;
+            for (voter, host) in question.claim.other_voters() {
+                let (asked, claims) = by_host.entry(host).or_default();
                 asked.push((number, voter));
                 claims.push(proto::Claim {
                     group: *group,
@@ -259,7 +257,7 @@ impl Round {
             };
             for ((number, voter), confirmed) in asked.into_iter().zip(confirmed) {
                 if let Some(question) = self.questions[number].as_mut().filter(|_| confirmed) {
-                    question.confirmed.insert(voter);
+                    question.confirmed.push(voter);
                     self.settle(number);
                 }
             }
@@ -299,6 +297,8 @@ pub(crate) fn check(host: &RaftHost, claims: &proto::Claims) -> proto::ClaimsRep
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use std::collections::BTreeMap;
 
     use super::*;

@@ -15,17 +15,19 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::{Config, Raft, RaftMetrics};
 use openraft_rt::Instant;
-use placement::{HostId, ReplicaId};
+use placement::{HostId, ReplicaId, ShardId};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::activity::Activity;
+use crate::cadence::Cadence;
 use crate::env::Env;
 use crate::log_store::LogStore;
 use crate::peer::NetworkFactory;
 use crate::probes::Probes;
 use crate::runtime::HostInstant;
 use crate::state_machine::StateMachine;
-use crate::types::{TypeConfig, Vote};
+use crate::types::{LeaderId, TypeConfig, Vote};
 
 pub(crate) type GodwitRaft = Raft<TypeConfig, StateMachine>;
 pub(crate) type Metrics = RaftMetrics<TypeConfig>;
@@ -41,8 +43,7 @@ pub(crate) struct CoreParts {
     pub(crate) network: NetworkFactory,
     pub(crate) log: LogStore,
     pub(crate) machine: StateMachine,
-    /// Rises with each change of leader, term or members.
-    pub(crate) leaderships: Arc<watch::Sender<u64>>,
+    pub(crate) activity: Arc<Activity>,
 }
 
 impl CoreParts {
@@ -63,19 +64,26 @@ impl CoreParts {
         let starting = Raft::new(self.replica, config, network, log, machine);
         let raft = self.env.context.scope(starting).await?;
         self.follow_leadership(&raft);
+        self.network.cadence.reset();
+        self.activity.note_start(self.group());
         Ok(Running {
-            raft,
+            raft: Arc::new(raft),
             ended: CancellationToken::new(),
             applying: Arc::new(applying),
         })
     }
 
+    fn group(&self) -> ShardId {
+        ShardId(self.network.group)
+    }
+
     fn follow_leadership(&self, raft: &GodwitRaft) {
         let mut changes = raft.server_metrics();
-        let leaderships = self.leaderships.clone();
+        let (activity, group) = (self.activity.clone(), self.group());
         drop(self.env.spawn(async move {
             while changes.changed().await.is_ok() {
-                leaderships.send_modify(|count| *count += 1);
+                activity.note_change(group);
+                activity.leaderships.send_modify(|count| *count += 1);
             }
         }));
     }
@@ -83,7 +91,7 @@ impl CoreParts {
 
 #[derive(Clone)]
 struct Running {
-    raft: GodwitRaft,
+    raft: Arc<GodwitRaft>,
     /// Cancelled when the core is stopped.
     ended: CancellationToken,
     /// Closed once nothing applies entries for this core any more, which may be after its end.
@@ -98,7 +106,14 @@ enum State {
 
 /// Whether a group has no other voter.
 fn is_alone(metrics: &Metrics) -> bool {
-    metrics.membership_config.membership().voter_ids().count() <= 1
+    let mut voters = metrics
+        .membership_config
+        .membership()
+        .get_joint_config()
+        .iter()
+        .flatten();
+    let first = voters.next();
+    voters.all(|voter| Some(voter) == first)
 }
 
 /// How a leader that is woken gets the quorum's answer without which openraft refuses proposals.
@@ -137,8 +152,6 @@ pub(crate) struct Core {
     /// The latest leader that has spoken since this core was started: its term and replica.
     speaker: watch::Sender<Option<(u64, u64)>>,
     is_quiet: AtomicBool,
-    /// Hosts of the learners that were unreachable when this leader hibernated.
-    absent: Mutex<Vec<u64>>,
 }
 
 /// As long as this is held, the core is not made to speak.
@@ -152,7 +165,7 @@ impl Drop for Quiet<'_> {
 
 /// A core that is not stopped for a while as long as this is held.
 pub(crate) struct InUse<'a> {
-    raft: GodwitRaft,
+    raft: Arc<GodwitRaft>,
     _turn: tokio::sync::RwLockReadGuard<'a, ()>,
 }
 
@@ -178,7 +191,6 @@ impl Core {
             times: Mutex::default(),
             speaker: watch::Sender::default(),
             is_quiet: AtomicBool::new(false),
-            absent: Mutex::default(),
             parts,
         });
         core.note_start();
@@ -249,6 +261,7 @@ impl Core {
 
     /// The same for what nobody has asked of the group: it does not count as a use.
     pub(crate) async fn for_upkeep(self: &Arc<Self>) -> Result<InUse<'_>, Fatal<TypeConfig>> {
+        self.cadence().go_direct();
         self.acquire(Wake::Heartbeat).await
     }
 
@@ -263,8 +276,48 @@ impl Core {
         &self.parts.network.probes
     }
 
-    pub(crate) fn absent_hosts(&self) -> MutexGuard<'_, Vec<u64>> {
-        self.absent.lock().expect("no panic under this lock")
+    pub(crate) fn cadence(&self) -> &Cadence {
+        &self.parts.network.cadence
+    }
+
+    /// On a leader: how long ago a quorum last acknowledged it, as openraft sees it.
+    pub(crate) fn acknowledged_ago(&self) -> Option<Duration> {
+        self.see(|metrics| self.acknowledged_ago_in(metrics))
+    }
+
+    fn acknowledged_ago_in(&self, metrics: &Metrics) -> Option<Duration> {
+        if is_alone(metrics) && metrics.state.is_leader() {
+            return Some(Duration::ZERO);
+        }
+        Some(
+            self.env()
+                .context
+                .now()
+                .saturating_duration_since(*metrics.last_quorum_acked?),
+        )
+    }
+
+    /// Whether openraft is about to refuse proposals for lack of acknowledgements.
+    fn is_lease_ending(&self, metrics: &Metrics) -> bool {
+        self.acknowledged_ago_in(metrics) > Some(self.cadence().lease / 2)
+    }
+
+    /// Makes up for the heartbeats that a coalesced group has left out.
+    async fn renew_lease(&self, raft: &GodwitRaft, wake: Wake) {
+        let cadence = self.cadence();
+        let _local = (wake == Wake::Proposal && cadence.is_coalesced()).then(|| cadence.renew_locally());
+        let before = self.see(|metrics| metrics.last_quorum_acked);
+        drop(raft.trigger().heartbeat().await);
+        let wait = raft.wait(Some(cadence.heartbeat * 2));
+        let is_renewed = |now: &Metrics| now.last_quorum_acked != before || !self.is_lease_ending(now);
+        if wait
+            .metrics(is_renewed, "a quorum's acknowledgement")
+            .await
+            .is_err()
+        {
+            // The core may be stuck on its disk, which keepalives must not hide.
+            cadence.go_direct();
+        }
     }
 
     /// Hands the match indexes of a hibernating leader to [`Probes`]; whether they cover every voter.
@@ -284,6 +337,14 @@ impl Core {
     }
 
     async fn acquire(self: &Arc<Self>, wake: Wake) -> Result<InUse<'_>, Fatal<TypeConfig>> {
+        let core = self.started(wake).await?;
+        if self.cadence().was_kept_alive() && self.see(|metrics| self.is_lease_ending(metrics)) {
+            Box::pin(self.renew_lease(&core, wake)).await;
+        }
+        Ok(core)
+    }
+
+    async fn started(self: &Arc<Self>, wake: Wake) -> Result<InUse<'_>, Fatal<TypeConfig>> {
         loop {
             let turn = self.users.read().await;
             match &*self.read() {
@@ -313,7 +374,6 @@ impl Core {
             return Err(Fatal::Stopped);
         }
         let leads_on = last.current_leader == Some(last.id);
-        self.absent_hosts().clear();
         let is_restored = leads_on && wake == Wake::Proposal && self.restore_progress(&last);
         let started = self.parts.start(leads_on).await;
         let running = started.inspect_err(|fatal| {
@@ -321,6 +381,7 @@ impl Core {
                 running_state: Err(fatal.clone()),
                 ..(*last).clone()
             })));
+            self.parts.activity.note_stop(self.parts.group());
         })?;
         self.note_start();
         let raft = &running.raft;
@@ -397,6 +458,7 @@ impl Core {
         times.heard_by_last = times.heard;
         // What a leader says from now on may be what starts the next core.
         self.speaker.send_replace(None);
+        self.parts.activity.note_stop(self.parts.group());
     }
 
     /// Stops the core for good.
@@ -404,6 +466,7 @@ impl Core {
         self.closing.cancel();
         // It may just be starting, or stopping.
         let _switch = self.switch.lock().await;
+        self.parts.activity.note_stop(self.parts.group());
         if let Some(raft) = self.if_running() {
             let stopped = raft.shutdown().await;
             // What feeds the core would hold this replica for as long as the stream from its leader's host lasts. Not
@@ -420,7 +483,7 @@ impl Core {
     }
 
     /// The core if it runs. It may be stopped at any moment.
-    pub(crate) fn if_running(&self) -> Option<GodwitRaft> {
+    pub(crate) fn if_running(&self) -> Option<Arc<GodwitRaft>> {
         match &*self.read() {
             State::Running(running) => Some(running.raft.clone()),
             State::Stopped(_) => None,
@@ -514,11 +577,28 @@ impl Core {
         });
     }
 
-    /// Whether a leader has spoken since this core was started: otherwise it may be gone.
+    /// Accepts a keepalive, if this core has had an append or a heartbeat from that leader.
+    pub(crate) fn keep_alive(&self, leader: LeaderId) -> bool {
+        let is_known = *self.speaker.borrow() == Some((leader.term, leader.node_id));
+        if is_known {
+            self.times().heard = Some(self.env().context.now());
+        }
+        is_known
+    }
+
+    /// Whether a leader was heard less than `length` ago.
+    pub(crate) fn has_heard_within(&self, length: Duration) -> bool {
+        self.last_heard()
+            .is_some_and(|heard| self.env().context.now() < heard + length)
+    }
+
+    /// Whether a leader has spoken lately, and since this core was started: otherwise it may be gone.
     fn has_spoken(&self, leader: u64) -> bool {
-        self.speaker
-            .borrow()
-            .is_some_and(|(_, speaker)| speaker == leader)
+        self.has_heard_within(self.cadence().heartbeat * 2)
+            && self
+                .speaker
+                .borrow()
+                .is_some_and(|(_, speaker)| speaker == leader)
     }
 
     /// Whether others may be sent to one that is said to lead; a leader knows to whom it hands over.
@@ -547,6 +627,7 @@ impl Core {
                 biased;
                 changed = metrics.changed() => changed.ok()?,
                 changed = speaker.changed() => changed.ok()?,
+                () = tokio::time::sleep(self.cadence().heartbeat) => {}
             }
         }
     }

@@ -5,48 +5,107 @@
 //! long, the groups it led start a pre-vote as soon as the lease has passed, spread over a short random time. A false
 //! alarm costs nothing: a replica that heard from its leader meanwhile stays quiet, and voters refuse a pre-vote while
 //! the lease holds.
+//!
+//! Thousands of simultaneous elections would all time out, so they queue. A group that a request waits for does not.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft_rt::Instant;
+use placement::ShardId;
+use tokio::sync::SemaphorePermit;
 
 use crate::group::Group;
+use crate::hibernation;
 use crate::host::RaftHost;
 use crate::runtime::HostInstant;
 
-/// Elections of the groups that one host led are spread over this time.
-const SPREAD_MS: u64 = 200;
+/// Elections that a host runs at a time, beside those that requests wait for.
+pub(crate) const QUEUED_ELECTIONS_MAX: usize = 16;
+
+/// Whether an election waits behind those of other groups.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Priority {
+    Queued,
+    Urgent,
+}
+
+/// The campaigns that are scheduled for a replica, by [`Priority`].
+#[derive(Default)]
+pub(crate) struct Campaigns([AtomicBool; 2]);
+
+impl Campaigns {
+    pub(crate) fn is_queued(&self) -> bool {
+        self.flag(Priority::Queued).load(Ordering::Relaxed)
+    }
+
+    fn flag(&self, priority: Priority) -> &AtomicBool {
+        &self.0[priority as usize]
+    }
+}
+
+impl Group {
+    /// A request needs a leader, and this replica, which runs, knows none that answers.
+    pub(crate) fn demand_leader(&self) {
+        if !hibernation::look_for_leader(self.raft_host(), self) && !self.is_leader() {
+            leader_silent(self.clone(), Priority::Urgent);
+        }
+    }
+}
 
 pub(crate) fn peer_lost(host: &RaftHost, lost: u64) {
     for group in host.groups() {
         if group.leader_host().is_some_and(|leader| leader.0 == lost) {
-            leader_silent(host, group);
+            leader_silent(group, Priority::Queued);
         }
     }
 }
 
 /// Has this replica stand for election if its leader says nothing more until the lease is over.
-pub(crate) fn leader_silent(host: &RaftHost, group: Group) {
-    drop(host.env().spawn(campaign_after_lease(host.clone(), group)));
+pub(crate) fn leader_silent(group: Group, priority: Priority) {
+    if group
+        .registered()
+        .campaigns
+        .flag(priority)
+        .swap(true, Ordering::Relaxed)
+    {
+        return;
+    }
+    drop(group.env().clone().spawn(async move {
+        let slot = campaign_after_lease(&group, priority).await;
+        group
+            .registered()
+            .campaigns
+            .flag(priority)
+            .store(false, Ordering::Relaxed);
+        if let Some(_slot) = slot {
+            // The slower elections are, the fewer begin.
+            drop(tokio::time::timeout(group.raft_host().lease(), group.registered().core.any_leader()).await);
+        }
+    }));
 }
 
-async fn campaign_after_lease(host: RaftHost, group: Group) {
-    let lost_leader = group.leader();
-    let Some(heard) = group.registered().core.last_heard() else {
-        return;
+/// Returns the queue's slot if it has begun an election in one.
+async fn campaign_after_lease(group: &Group, priority: Priority) -> Option<SemaphorePermit<'_>> {
+    let (host, core, lost_leader) = (group.raft_host(), &group.registered().core, group.leader());
+    let heard = core.last_heard()?;
+    let heartbeat = host.options().heartbeat;
+    let spread = heartbeat / 4 * host.env().context.random_below(100) as u32 / 100;
+    let lease_over = heard + host.lease();
+    tokio::time::sleep(lease_over.saturating_duration_since(HostInstant::now()) + spread).await;
+    let slot = match priority {
+        Priority::Queued if group.id() != ShardId::PLACEMENT => host.elections().acquire().await.ok(),
+        _ => None,
     };
-    let spread = Duration::from_millis(host.env().context.random_below(SPREAD_MS));
-    let lease_over = heard + host.options().election_max;
-    let wait = lease_over.saturating_duration_since(HostInstant::now()) + spread;
-    tokio::time::sleep(wait).await;
-    let silent = group.registered().core.last_heard() == Some(heard);
-    if silent
-        && group.registered().core.may_vote()
+    if core.last_heard() == Some(heard)
+        && core.may_vote()
         && group.leader() == lost_leader
         && group.is_voter()
-        && let Ok(core) = group.core().await
+        && let Ok(raft) = group.core().await
     {
         tracing::debug!(group = %group.id(), "the leader is silent: asking for an election");
-        drop(core.trigger().elect(true).await);
+        drop(raft.trigger().elect(true).await);
+        drop(tokio::time::timeout(heartbeat / 2, core.any_leader()).await);
+        return slot;
     }
+    None
 }

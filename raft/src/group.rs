@@ -13,7 +13,6 @@ use placement::{HostId, ReplicaId, ShardId};
 use crate::convert;
 use crate::core::{InUse, Metrics};
 use crate::env::Env;
-use crate::hibernation;
 use crate::host::{RaftHost, Registered};
 use crate::machine::{MachineFault, Response};
 use crate::peer::COMMAND_BYTES_MAX;
@@ -90,6 +89,13 @@ pub struct GroupStatus {
     pub stopped: Option<String>,
 }
 
+/// When followers learn that an entry is committed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Announce {
+    AtOnce,
+    Lazily,
+}
+
 /// A handle to a group's replica on this host.
 #[derive(Clone)]
 pub struct Group {
@@ -139,7 +145,7 @@ impl Group {
 
     /// Commits and applies a command, and returns the machine's answer.
     pub async fn propose(&self, command: Bytes) -> Result<(Position, Response), ProposeError> {
-        self.propose_fenced(command, None).await
+        self.propose_fenced(command, None, Announce::AtOnce).await
     }
 
     /// The same, but only if this replica still leads in `term`: a deposed leader's command is never proposed.
@@ -148,13 +154,24 @@ impl Group {
         command: Bytes,
         term: u64,
     ) -> Result<(Position, Response), ProposeError> {
-        self.propose_fenced(command, Some(term)).await
+        self.propose_fenced(command, Some(term), Announce::AtOnce).await
+    }
+
+    /// As [`Self::propose`], or with a `term` as [`Self::propose_in_term`], for a command that nothing but
+    /// reads waits for on followers. They may apply it up to a heartbeat later, which saves two messages each.
+    pub async fn propose_data(
+        &self,
+        command: Bytes,
+        term: Option<u64>,
+    ) -> Result<(Position, Response), ProposeError> {
+        self.propose_fenced(command, term, Announce::Lazily).await
     }
 
     async fn propose_fenced(
         &self,
         command: Bytes,
         term: Option<u64>,
+        announce: Announce,
     ) -> Result<(Position, Response), ProposeError> {
         // Once in the log it would be sent to the others again and again, and break their streams each time.
         if command.len() > COMMAND_BYTES_MAX {
@@ -164,6 +181,9 @@ impl Group {
         }
         let core = self.registered.core.for_proposal().await;
         let core = core.map_err(ProposeError::stopped)?;
+        if announce == Announce::AtOnce {
+            self.registered.core.cadence().go_direct();
+        }
         let (responder, result) =
             ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
         let mut request = core.write(Command(command)).responder(responder);
@@ -215,7 +235,7 @@ impl Group {
     /// Waits until this replica leads or has heard from who does; `None` if that takes longer than `timeout`.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Option<ReplicaId> {
         let _core = self.core().await.ok()?;
-        hibernation::look_for_leader(&self.host, self);
+        self.demand_leader();
         let core = self.registered.core.clone();
         let waiting = self.scoped(async move { core.any_leader().await });
         tokio::time::timeout(timeout, waiting).await.ok()?.map(ReplicaId)

@@ -11,6 +11,7 @@ use placement::ReplicaId;
 use crate::core::{GodwitRaft, Metrics};
 use crate::group::{Group, GroupStatus};
 use crate::proto::{self, message::Body};
+use crate::runtime::HostInstant;
 use crate::types::LogId;
 
 /// How many entries a target may lack at most.
@@ -78,6 +79,7 @@ impl Group {
         }
         self.check_target(&status, target)?;
         self.ask_whether_it_would(&status, target).await?;
+        self.registered().core.cadence().note_transfer(self.status().term);
         let asked = core.trigger().transfer_leader(target.0).await;
         asked.map_err(is_stopped)?;
         let led_by_target = |metrics: &Metrics| metrics.current_leader == Some(target.0);
@@ -92,6 +94,8 @@ impl Group {
     /// Waits a moment until this leader, whose group may have been hibernating, has heard from a member and found out what it
     /// has.
     pub(crate) async fn hear_from(&self, core: &GodwitRaft, member: ReplicaId) {
+        let fresh = self.raft_host().options().heartbeat * 3 / 2;
+        let is_fresh = |at: HostInstant| self.env().context.now() < at + fresh;
         let has_answered = |metrics: &Metrics| {
             let answers = metrics.heartbeat.as_ref();
             let answer = answers.and_then(|answers| answers.get(&member.0));
@@ -101,8 +105,11 @@ impl Group {
                 matched + TRANSFER_LAG_MAX > metrics.last_log_index.unwrap_or(0)
             };
             // Who is no member never answers.
-            answer.is_none_or(Option::is_some) && matched.is_none_or(has_most)
+            answer.is_none_or(|at| at.is_some_and(|at| is_fresh(*at))) && matched.is_none_or(has_most)
         };
+        if !self.registered().core.see(has_answered) {
+            drop(core.trigger().heartbeat().await);
+        }
         let wait = core.wait(Some(self.raft_host().options().heartbeat * 2));
         drop(self.scoped(wait.metrics(has_answered, "a member's answer")).await);
     }

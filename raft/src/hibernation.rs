@@ -13,7 +13,7 @@
 //!   hibernates with a few entries, and leaves a longer log behind first. With none at all it would send each the whole state.
 //! - A replica that runs and has heard of no leader since its core was started asks the last one to speak, before it campaigns
 //!   and before it votes for somebody else.
-//! - A learner on an unreachable host is left out. The leader then keeps its log, so that the learner needs no
+//! - A member on an unreachable host is left out. The leader then keeps its log, so that the member needs no
 //!   snapshot, and wakes the group when the stream to that host is established again.
 //! - When a host is lost, those that it led stand for election as ever (`failover.rs`). One that only falls silent is noticed
 //!   when the streams to it are given up, or by the first request that comes to another host.
@@ -23,9 +23,10 @@ use openraft_rt::Instant;
 use placement::{HostId, ShardId};
 use storage::log::LogGroup;
 
+use crate::confirm::is_quorum;
 use crate::convert::{self, Malformed};
 use crate::core::Metrics;
-use crate::failover;
+use crate::failover::{self, Priority};
 use crate::group::Group;
 use crate::host::{RaftHost, Registered};
 use crate::proto;
@@ -37,6 +38,34 @@ const PATIENCE_HEARTBEATS: u32 = 2;
 
 /// Entries that a leader which leads on sends at once to find out what another has: openraft's `MAX_ENTRIES_PER_PROBE`.
 const LOG_MAX: u64 = 8;
+
+/// Groups that begin to hibernate in one part of a heartbeat; of those that need a checkpoint first, one.
+const STOPS_MAX: usize = 16;
+/// Groups that are woken for a returned host in one part of a heartbeat.
+const WAKES_MAX: usize = 4;
+
+/// Spreads the hibernation of many groups over time.
+#[derive(Default)]
+pub(crate) struct Budget {
+    stops: usize,
+    has_purged: bool,
+}
+
+impl Budget {
+    /// Begins to hibernate a group that is led here, if it is due and there is room. Whether it has begun.
+    pub(crate) fn try_hibernate(&mut self, host: &RaftHost, group: &Group) -> bool {
+        let Some(order) = (self.stops < STOPS_MAX).then(|| due(host, group)).flatten() else {
+            return false;
+        };
+        let needs_purge = order.absent.is_empty() && !group.registered().core.see(has_short_log);
+        if needs_purge && std::mem::replace(&mut self.has_purged, true) {
+            return false;
+        }
+        self.stops += 1;
+        drop(host.env().spawn(lead(host.clone(), group.clone(), order)));
+        true
+    }
+}
 
 /// What all members have when they stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -77,27 +106,28 @@ pub(crate) fn due(host: &RaftHost, group: &Group) -> Option<HibernationOrder> {
         let membership = seen.membership_config.membership();
         let is_joint = membership.get_joint_config().len() > 1;
         let others = membership.nodes().filter(|(id, _)| **id != replica.replica);
-        let is_absent = |(id, on): &(u64, u64)| {
-            membership.learner_ids().any(|learner| learner == *id) && !host.reaches(*on)
-        };
+        let is_absent = |(_, on): &(u64, u64)| !host.reaches(*on);
         let (absent, members): (Vec<_>, Vec<_>) =
             others.map(|(id, member)| (*id, member.host)).partition(is_absent);
+        let has_quorum = is_quorum(membership, |voter| absent.iter().all(|(id, _)| id != voter));
         let absent: Vec<u64> = absent.into_iter().map(|(_, on)| on).collect();
         // Attempts to send a snapshot to an unreachable learner never end.
         if absent.is_empty() && is_bringing {
             return None;
         }
-        let are_there = members.iter().all(|(id, _)| has_all(host, seen, *id, end.last));
-        (!is_joint && are_there).then_some(HibernationOrder { end, members, absent })
+        let are_there = members
+            .iter()
+            .all(|(id, _)| has_all(host, replica, seen, *id, end.last));
+        (!is_joint && has_quorum && are_there).then_some(HibernationOrder { end, members, absent })
     })
 }
 
-/// Wakes a hibernating leader once it reaches a learner that it left out, so that the learner catches up.
-pub(crate) fn wake_for_returned(host: &RaftHost, group: &Group) {
-    let replica = group.registered();
-    if replica.core.absent_hosts().iter().any(|on| host.reaches(*on)) {
-        let replica = replica.clone();
-        drop(host.env().spawn(async move { speak(&replica).await }));
+/// Wakes hibernating leaders that reach a member which they left out, so that it catches up.
+pub(crate) fn wake_for_returned(host: &RaftHost) {
+    let returned = std::iter::from_fn(|| host.activity().take_returned(|on| host.reaches(on)));
+    let groups = returned.filter_map(|group| host.group(group));
+    for group in groups.filter(Group::hibernates).take(WAKES_MAX) {
+        drop(host.env().spawn(async move { speak(group.registered()).await }));
     }
 }
 
@@ -112,26 +142,27 @@ fn log_entries(seen: &Metrics) -> u64 {
 }
 
 /// Whether a member has everything and was there a moment ago.
-fn has_all(host: &RaftHost, seen: &Metrics, member: u64, last: LogId) -> bool {
+fn has_all(host: &RaftHost, replica: &Registered, seen: &Metrics, member: u64, last: LogId) -> bool {
     let matched = seen
         .replication
         .as_ref()
         .and_then(|all| all.get(&member).copied());
     let answered = seen.heartbeat.as_ref().and_then(|all| all.get(&member).copied());
     let patience = host.options().heartbeat * PATIENCE_HEARTBEATS;
-    matched == Some(Some(last)) && answered.flatten().is_some_and(|at| at.elapsed() <= patience)
+    let has_answered = answered.flatten().is_some_and(|at| at.elapsed() <= patience);
+    matched == Some(Some(last)) && (has_answered || replica.core.cadence().is_coalesced())
 }
 
 /// The members to be stopped, each with its host, and what they have.
 pub(crate) struct HibernationOrder {
     end: End,
     members: Vec<(u64, u64)>,
-    /// Hosts of the learners that are left out.
+    /// Hosts of the members that are left out.
     absent: Vec<u64>,
 }
 
 /// Stops the members' cores, then that of this leader. Where one refuses, heartbeats start the others again.
-pub(crate) async fn lead(host: RaftHost, group: Group, order: HibernationOrder) {
+async fn lead(host: RaftHost, group: Group, order: HibernationOrder) {
     let replica = group.registered();
     let HibernationOrder { end, members, absent } = order;
     let keeps_log = !absent.is_empty();
@@ -158,8 +189,10 @@ pub(crate) async fn lead(host: RaftHost, group: Group, order: HibernationOrder) 
     });
     let have_stopped = join_all(stops).await.into_iter().all(|stopped| stopped);
     let is_as_before = |seen: &Metrics| End::of(&host, replica, seen) == Some(end) && is_log_ready(seen);
-    *replica.core.absent_hosts() = absent;
     if have_stopped && stop(&host, replica, is_as_before).await {
+        for on in absent {
+            host.activity().note_absent(group.id(), on);
+        }
         tracing::debug!(group = %group.id(), "hibernates");
     } else {
         replica.core.note_use();
@@ -217,7 +250,7 @@ pub(crate) fn look_for_leader(host: &RaftHost, group: &Group) -> bool {
 /// For a replica that runs and does not lead: has the last leader speak, or a new one elected.
 async fn find_leader(host: RaftHost, group: Group) {
     if !rouse(&host, group.id().0, group.registered()).await {
-        failover::leader_silent(&host, group);
+        failover::leader_silent(group, Priority::Urgent);
     }
 }
 
@@ -229,6 +262,9 @@ async fn rouse(host: &RaftHost, group: u64, replica: &Registered) -> bool {
         return speak(replica).await;
     }
     let (question, patience) = (Body::Rouse(proto::Rouse {}), host.options().heartbeat);
+    if host.link(on).unanswered_for() > host.options().lease() {
+        return false;
+    }
     let answer = host
         .ask(group, replica.replica, (leader.0, on), question, patience)
         .await;
@@ -436,8 +472,8 @@ mod tests {
         let leader = cluster.leader().await;
         leader.read_index().await.expect("a quorum follows it");
         assert!(cluster.write(leader).await > lost.status().term);
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        assert!(!leader.hibernates(), "a member is away");
+        until("the quorum hibernates", || leader.hibernates().then_some(())).await;
+        cluster.write(leader).await;
         cluster.end().await;
     }
 

@@ -4,19 +4,22 @@
 //! for one of those is refused with a tombstone, so a replica that missed its own removal learns of it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
 use placement::{HostId, ReplicaId, ShardId};
 use storage::log::{LogGroup, LogHub};
 use storage::seeded_bug;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 
+use crate::activity::Activity;
+use crate::cadence::Cadence;
 use crate::config::{RaftOptions, RaftOptionsError};
 use crate::confirm::Confirmations;
 use crate::core::{Core, CoreParts};
 use crate::env::Env;
-use crate::failover;
+use crate::failover::{self, Campaigns, QUEUED_ELECTIONS_MAX};
 use crate::group::Group;
 use crate::log_store::{LogStore, Told};
 use crate::machine::Machine;
@@ -97,6 +100,7 @@ pub(crate) struct Registered {
     pub(crate) put_off: Arc<PutOff>,
     /// What its log was told last.
     pub(crate) told: Arc<Told>,
+    pub(crate) campaigns: Campaigns,
 }
 
 /// What the registry says about a replica.
@@ -116,7 +120,9 @@ pub(crate) struct Shared {
     confirmations: Arc<Confirmations>,
     groups: RwLock<BTreeMap<u64, Group>>,
     destroyed: RwLock<BTreeSet<u64>>,
-    leaderships: Arc<watch::Sender<u64>>,
+    activity: Arc<Activity>,
+    elections: Semaphore,
+    has_short_lease: AtomicBool,
 }
 
 /// Runs the groups of one host. A cheap handle.
@@ -140,7 +146,9 @@ impl RaftHost {
             transfers,
             groups: RwLock::default(),
             destroyed: RwLock::default(),
-            leaderships: Arc::default(),
+            activity: Arc::default(),
+            elections: Semaphore::new(QUEUED_ELECTIONS_MAX),
+            has_short_lease: AtomicBool::new(false),
         };
         let shared = Arc::new(shared);
         let beating = pulse::keep(Arc::downgrade(&shared), shared.options.heartbeat);
@@ -186,7 +194,12 @@ impl RaftHost {
         #[cfg(feature = "seeded-bugs")]
         let log = log.applying_to(cell.clone());
         let config = self.shared.options.to_openraft(group)?;
+        let cadence = Arc::new(Cadence::new(self.shared.env.context.clone(), self.options()));
+        if start.group == ShardId::PLACEMENT {
+            cadence.go_direct_for(Duration::MAX);
+        }
         let network = NetworkFactory {
+            cadence,
             peers: self.shared.peers.clone(),
             group,
             cell: cell.clone(),
@@ -219,7 +232,7 @@ impl RaftHost {
             network,
             log,
             machine,
-            leaderships: self.shared.leaderships.clone(),
+            activity: self.shared.activity.clone(),
         };
         let core = Core::start(parts).await.map_err(|e| failed(e.to_string()))?;
         let registered = Arc::new(Registered {
@@ -228,15 +241,54 @@ impl RaftHost {
             cell,
             put_off,
             told,
+            campaigns: Campaigns::default(),
         });
         let handle = Group::new(start.group, self.clone(), registered);
         self.write_groups().insert(group, handle.clone());
+        self.activity().note_change(start.group);
         Ok(handle)
     }
 
     /// Rises whenever some group has another leader, another term or other members, as far as its replica here knows.
     pub fn leaderships(&self) -> watch::Receiver<u64> {
-        self.shared.leaderships.subscribe()
+        self.activity().leaderships.subscribe()
+    }
+
+    pub(crate) fn activity(&self) -> &Activity {
+        &self.shared.activity
+    }
+
+    pub(crate) fn elections(&self) -> &Semaphore {
+        &self.shared.elections
+    }
+
+    /// Lets voters replace a silent leader after its lease, instead of after `election_max`. To be called
+    /// once no host of release 0.1 can lead: those serve lease reads for longer.
+    pub fn shorten_elections(&self) {
+        self.shared.has_short_lease.store(true, Ordering::Relaxed);
+    }
+
+    /// How long this host's voters grant no vote after they have heard a leader.
+    pub(crate) fn lease(&self) -> Duration {
+        match self.shared.has_short_lease.load(Ordering::Relaxed) {
+            true => self.options().lease(),
+            false => self.options().election_max,
+        }
+    }
+
+    /// The peers that are disconnected, or have stopped answering.
+    pub fn unresponsive_peers(&self) -> BTreeSet<HostId> {
+        self.shared.peers.unresponsive(self.response_timeout())
+    }
+
+    /// Longer than a lease: a leader that merely lags behind its replies must not fall silent.
+    pub(crate) fn response_timeout(&self) -> Duration {
+        self.options().election_max
+    }
+
+    /// Requests that this host has sent to its peers. Each gets one reply.
+    pub fn peer_requests(&self) -> u64 {
+        self.shared.peers.requests()
     }
 
     fn check_absent(&self, group: u64, replica: u64) -> Result<(), OpenGroupError> {
@@ -340,7 +392,7 @@ impl RaftHost {
     pub(crate) fn common_lease(&self) -> Duration {
         self.shared
             .options
-            .election_max
+            .lease()
             .min(self.shared.peers.shortest_lease().unwrap_or(Duration::MAX))
     }
 

@@ -11,7 +11,10 @@
 #[cfg(all(feature = "seeded-bugs", not(debug_assertions)))]
 compile_error!("seeded bugs are built with debug assertions only, never for release");
 
+mod activity;
+mod cadence;
 mod change;
+mod channel;
 mod config;
 mod confirm;
 #[cfg(test)]
@@ -26,6 +29,7 @@ mod handover;
 mod hibernation;
 mod host;
 mod inspect;
+mod keepalive;
 mod log_store;
 mod machine;
 mod peer;
@@ -48,6 +52,7 @@ pub mod proto {
     tonic::include_proto!("godwit.peer");
 }
 
+pub use activity::ChangeCursor;
 pub use change::{ChangeError, MemberChange};
 pub use config::{RaftOptions, RaftOptionsError};
 pub use env::{Connecting, Connector, Env, Executor, IoStream, LogEnded, TokioExecutor};

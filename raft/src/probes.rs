@@ -62,9 +62,16 @@ impl Probes {
         if last < matched {
             state.matched.insert(member, (leader, matched));
         }
+        drop(state);
+        self.note_local_answer();
+        true
+    }
+
+    /// Must be called before openraft gets any acknowledgement that no member sent.
+    pub(crate) fn note_local_answer(&self) {
+        let mut state = self.lock();
         state.answers += 1;
         state.answered_at = Some(self.context.uptime());
-        true
     }
 
     /// Runs `ask`, openraft's leadership check, so that it rests on real acknowledgements at most `age_max`

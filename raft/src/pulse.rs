@@ -5,63 +5,125 @@
 //! leaders speak, and lets the timer run only where it is of use: in a replica that has not heard from a leader for
 //! longer than a lease, since none may stand for election before.
 
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::FutureExt;
 use openraft_rt::Instant;
+use placement::ShardId;
 
+use crate::cadence::{Beat, Contact};
 use crate::config::RaftOptions;
-use crate::failover;
+use crate::core::GodwitRaft;
+use crate::failover::{self, Priority};
 use crate::group::Group;
 use crate::hibernation;
 use crate::host::{RaftHost, Shared};
+use crate::keepalive;
 use crate::runtime::HostInstant;
 use crate::snapshot::log_length::purge_behind_snapshot;
 
 /// A heartbeat has so many parts, over which the groups are spread.
 const PARTS: u32 = 4;
+/// Groups of one part that send real heartbeats; the others are coalesced.
+pub(crate) const HEARTBEATS_MAX: usize = 24;
+/// Leaderless groups of one part whose election timers run, drawn at random.
+const TIMERS_MAX: u64 = 8;
 
 /// Goes round the groups of a host for as long as there is one.
 pub(crate) async fn keep(host: Weak<Shared>, heartbeat: Duration) {
+    let mut deadline = tokio::time::Instant::now();
     for part in (0..PARTS).cycle() {
-        tokio::time::sleep(heartbeat / PARTS).await;
+        // A busy host makes up for lost time, up to one heartbeat: its delays must not add up to a lease.
+        deadline += deadline.elapsed().saturating_sub(heartbeat) + heartbeat / PARTS;
+        if deadline.elapsed().is_zero() {
+            tokio::time::sleep_until(deadline).await;
+        }
+        if part == 0 {
+            tokio::task::yield_now().await;
+        }
         let Some(shared) = host.upgrade() else { return };
         let host = RaftHost { shared };
         for lost in host.take_lost_peers() {
             failover::peer_lost(&host, lost);
         }
-        let groups = host.groups().into_iter();
-        for group in groups.filter(|group| group.id().0 % u64::from(PARTS) == u64::from(part)) {
-            beat(&host, group);
+        hibernation::wake_for_returned(&host);
+        let mut round = Round::default();
+        let awake = host.activity().awake().into_iter();
+        let due = awake.filter(|group| group.0 % u64::from(PARTS) == u64::from(part));
+        for group in due.filter_map(|group| host.group(group)) {
+            round.visit(&host, group);
         }
+        round.finish(&host);
     }
 }
 
-fn beat(host: &RaftHost, group: Group) {
-    let core = &group.registered().core;
-    let Some(raft) = core.if_running() else {
-        return hibernation::wake_for_returned(host, &group);
-    };
-    purge_behind_snapshot(&raft, host.options().keep_entries);
-    let run_timer = |on| raft.runtime_config().tick(on);
-    if group.is_leader() {
-        run_timer(false);
-        if core.is_quiet() {
+/// One part of a heartbeat.
+#[derive(Default)]
+struct Round {
+    keepalives: keepalive::Batch,
+    hibernations: hibernation::Budget,
+    heartbeats: usize,
+    leaderless: Vec<Arc<GodwitRaft>>,
+}
+
+impl Round {
+    fn visit(&mut self, host: &RaftHost, group: Group) {
+        let core = &group.registered().core;
+        let Some(raft) = core.if_running() else {
             return;
+        };
+        purge_behind_snapshot(&raft, host.options().keep_entries);
+        if let Some(term) = core.leading_term() {
+            raft.runtime_config().tick(false);
+            return self.lead(host, &group, &raft, term);
         }
-        if let Some(order) = hibernation::due(host, &group) {
-            drop(host.env().spawn(hibernation::lead(host.clone(), group, order)));
-            return;
+        core.cadence().reset();
+        let silence = Silence::of(
+            core.last_heard(),
+            HostInstant::now(),
+            host.lease(),
+            host.options(),
+        );
+        if !hibernation::look_for_leader(host, &group) && silence == Silence::New {
+            failover::leader_silent(group.clone(), Priority::Queued);
         }
-        // A queue without room is full of what makes this leader speak anyway; one that has stopped has nothing to say.
-        drop(raft.trigger().heartbeat().now_or_never());
-        return;
+        let is_queued = group.registered().campaigns.is_queued();
+        match silence == Silence::Lasting && !is_queued {
+            true if group.id() != ShardId::PLACEMENT => self.leaderless.push(raft),
+            needs_timer => raft.runtime_config().tick(needs_timer),
+        }
     }
-    let silence = Silence::of(core.last_heard(), HostInstant::now(), host.options());
-    run_timer(silence != Silence::WithinLease);
-    if !hibernation::look_for_leader(host, &group) && silence == Silence::New {
-        failover::leader_silent(host, group);
+
+    fn finish(self, host: &RaftHost) {
+        self.keepalives.send(host);
+        let count = self.leaderless.len() as u64;
+        for raft in self.leaderless {
+            raft.runtime_config()
+                .tick(host.env().context.random_below(count) < TIMERS_MAX);
+        }
+    }
+
+    fn lead(&mut self, host: &RaftHost, group: &Group, raft: &GodwitRaft, term: u64) {
+        let core = &group.registered().core;
+        if core.is_quiet() || self.hibernations.try_hibernate(host, group) {
+            return;
+        }
+        let contact = Contact {
+            term,
+            is_crowded: self.heartbeats >= HEARTBEATS_MAX,
+            acknowledged_ago: core.acknowledged_ago(),
+            hosts_respond: core.see(|metrics| group.hosts_of_quorum_respond(metrics)),
+        };
+        match core.cadence().next_beat(contact) {
+            // A queue without room is full of what makes this leader speak anyway; one that has stopped has nothing to say.
+            Beat::Heartbeat => {
+                self.heartbeats += 1;
+                drop(raft.trigger().heartbeat().now_or_never());
+            }
+            Beat::Keepalive => self.keepalives.add(group, term),
+            Beat::Nothing => {}
+        }
     }
 }
 
@@ -70,16 +132,16 @@ fn beat(host: &RaftHost, group: Group) {
 enum Silence {
     /// Not for so long that it may stand for election.
     WithinLease,
-    /// For a lease and not much more.
+    /// For about a lease: it ends before the next visit, or has just ended.
     New,
     /// For longer, or always.
     Lasting,
 }
 
 impl Silence {
-    fn of(heard: Option<HostInstant>, now: HostInstant, options: &RaftOptions) -> Self {
-        match heard.map(|heard| heard + options.election_max) {
-            Some(lease_over) if now < lease_over => Self::WithinLease,
+    fn of(heard: Option<HostInstant>, now: HostInstant, lease: Duration, options: &RaftOptions) -> Self {
+        match heard.map(|heard| heard + lease) {
+            Some(lease_over) if now + options.heartbeat < lease_over => Self::WithinLease,
             Some(lease_over) if now < lease_over + options.heartbeat * 2 => Self::New,
             _ => Self::Lasting,
         }
@@ -113,11 +175,14 @@ mod tests {
     fn a_leader_is_silent_once_its_lease_is_over() {
         let options = RaftOptions::default();
         let heard = HostInstant::now();
-        let after = |pause: Duration| Silence::of(Some(heard), heard + pause, &options);
-        let lease = options.election_max;
-        assert_eq!(after(lease - Duration::from_millis(1)), Silence::WithinLease);
+        let lease = options.lease();
+        let after = |pause: Duration| Silence::of(Some(heard), heard + pause, lease, &options);
+        assert_eq!(
+            after(lease - options.heartbeat - Duration::from_millis(1)),
+            Silence::WithinLease
+        );
         assert_eq!(after(lease), Silence::New);
         assert_eq!(after(lease + options.heartbeat * 2), Silence::Lasting);
-        assert_eq!(Silence::of(None, heard, &options), Silence::Lasting);
+        assert_eq!(Silence::of(None, heard, lease, &options), Silence::Lasting);
     }
 }

@@ -14,7 +14,10 @@ impl Group {
     pub fn is_in_contact(&self) -> bool {
         let core = &self.registered().core;
         if self.hibernates() {
-            return core.see(|metrics| self.is_connected_to_quorum(metrics));
+            return core.see(|metrics| self.hosts_of_quorum_respond(metrics));
+        }
+        if core.cadence().was_kept_alive() {
+            return true;
         }
         let (leads, is_alone, acknowledged) = core.see(|metrics| {
             let voters = metrics.membership_config.membership().voter_ids();
@@ -33,13 +36,15 @@ impl Group {
         leads && is_alone || contact.is_some_and(|at| self.env().context.now() < at + lease)
     }
 
-    fn is_connected_to_quorum(&self, metrics: &Metrics) -> bool {
+    pub(crate) fn hosts_of_quorum_respond(&self, metrics: &Metrics) -> bool {
         let membership = metrics.membership_config.membership();
         let is_connected = |voter: &&u64| {
             **voter == metrics.id
-                || membership
-                    .get_node(voter)
-                    .is_some_and(|member| self.raft_host().link(HostId(member.host)).is_connected())
+                || membership.get_node(voter).is_some_and(|member| {
+                    self.raft_host()
+                        .link(HostId(member.host))
+                        .responds_within(self.raft_host().response_timeout())
+                })
         };
         let mut configs = membership.get_joint_config().iter();
         configs.all(|voters| voters.iter().filter(is_connected).count() > voters.len() / 2)

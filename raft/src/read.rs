@@ -16,9 +16,11 @@ use crate::host::{RaftHost, Registered};
 use crate::proto;
 use crate::proto::message::Body;
 
-/// The part of the longest election timeout that a lease read relies on; the rest is for clocks that run apart.
+/// The part of the lease that a lease read relies on; the rest is for clocks that run apart.
 const LEASE_SHARE: f64 = 0.8;
 
+/// How long heartbeats keep the lease fresh after a lease read.
+const LEASE_UPKEEP: Duration = Duration::from_secs(10);
 /// How long the leader may take to say how far a read has to see, and this replica to come that far.
 const FOLLOWER_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -49,17 +51,18 @@ impl Group {
         }
         match index_by_voters(self.raft_host(), self.id().0, self.registered()).await {
             Some(index) => self.has_applied(index).await,
-            None => self.confirm(Duration::ZERO).await,
+            None => Box::pin(self.confirm(Duration::ZERO)).await,
         }
     }
 
-    /// The same on the strength of the leader's lease: a quorum's answer at most `LEASE_SHARE` of the longest election
-    /// timeout old, during which no voter grants a vote, restarted ones included. Linearizable as long as no two hosts'
+    /// The same on the strength of the leader's lease: a quorum's answer at most `LEASE_SHARE` of the
+    /// lease old, during which no voter grants a vote, restarted ones included. Linearizable as long as no two hosts'
     /// clocks run at rates more than 10 % apart. Falls back to asking the quorum.
     pub async fn read_lease(&self) -> Result<(), ReadError> {
         if seeded_bug::is_on("B3") && self.trusts_an_old_lease().await {
             return Ok(());
         }
+        self.registered().core.cadence().go_direct_for(LEASE_UPKEEP);
         let age = self.raft_host().common_lease().mul_f64(LEASE_SHARE);
         self.confirm(age.min(self.env().context.awake_for())).await
     }
@@ -120,6 +123,7 @@ impl Group {
         if !matches!(&answer, Ok(Body::ReadIndexReply(reply)) if reply.index.is_some()) {
             // Of a group that hibernates nobody else notices that the leader is gone.
             drop(self.core().await);
+            self.demand_leader();
         }
         let index = match answer {
             Ok(Body::ReadIndexReply(proto::ReadIndexReply { index: Some(index) })) => index,
@@ -144,6 +148,10 @@ impl Group {
         if applied.is_some_and(|applied| applied.index() >= index) {
             return Ok(());
         }
+        Box::pin(self.wait_until_applied(index)).await
+    }
+
+    async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
         let core = self.core().await.map_err(|e| ReadError::Stopped(e.to_string()))?;
         let wait = core.wait(Some(FOLLOWER_READ_TIMEOUT));
         let caught_up = wait.applied_index_at_least(Some(index), "what a read has to see");
@@ -167,6 +175,7 @@ pub(crate) async fn answer_read_index(
     group: u64,
     replica: &Registered,
 ) -> proto::ReadIndexReply {
+    replica.core.cadence().go_direct();
     if let index @ Some(_) = index_by_voters(host, group, replica).await {
         return proto::ReadIndexReply { index };
     }

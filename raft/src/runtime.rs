@@ -1,4 +1,4 @@
-//! openraft's runtime: tokio's tasks and channels, with this host's own clock and random numbers.
+//! openraft's runtime: tokio's tasks, with small channels and this host's own clock and random numbers.
 //!
 //! openraft asks its runtime for the time and for election jitter through static functions, so each host's
 //! [`HostContext`] travels with its tasks as a task-local and is inherited by every task they spawn. The clock may
@@ -109,6 +109,9 @@ impl HostContext {
 
     /// What this host's clock shows.
     pub(crate) fn now(&self) -> HostInstant {
+        if self.skew == ClockSkew::default() {
+            return HostInstant(tokio::time::Instant::now());
+        }
         let elapsed = shown(self.base.elapsed(), self.skew.rate_ppm);
         HostInstant(self.base + elapsed + self.skew.ahead)
     }
@@ -154,10 +157,9 @@ pub(crate) struct HostInstant(tokio::time::Instant);
 
 impl openraft_rt::Instant for HostInstant {
     fn now() -> Self {
-        match HostContext::current() {
-            Some(context) => context.now(),
-            None => Self(tokio::time::Instant::now()),
-        }
+        CONTEXT
+            .try_with(HostContext::now)
+            .unwrap_or_else(|_| Self(tokio::time::Instant::now()))
     }
 }
 
@@ -231,8 +233,8 @@ impl AsyncRuntime for HostRuntime {
     type TimeoutError = tokio::time::error::Elapsed;
     type Timeout<R, T: Future<Output = R> + OptionalSend> = tokio::time::Timeout<T>;
     type ThreadLocalRng = HostRng;
-    type Mpsc = openraft_rt_tokio::TokioMpsc;
-    type Watch = openraft_rt_tokio::TokioWatch;
+    type Mpsc = crate::channel::SmallMpsc;
+    type Watch = crate::channel::SmallWatch;
     type Oneshot = openraft_rt_tokio::TokioOneshot;
     type Mutex<T: OptionalSend + 'static> = openraft_rt_tokio::TokioMutex<T>;
 
@@ -310,6 +312,11 @@ impl AsyncRuntime for HostRuntime {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_runtime_passes_the_suite_of_openraft() {
+        openraft_rt::testing::Suite::<HostRuntime>::test_all();
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_sleeper_does_not_wake_before_its_clock_shows_the_time() {

@@ -19,15 +19,16 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use wire::{Reader, Writer};
 
-use super::MESSAGE_BYTES_MAX;
 use super::link::SIGN_OF_LIFE;
 use super::service::{absence, check, member};
+use super::{MESSAGE_BYTES_MAX, batch};
 use crate::confirm;
 use crate::convert::{self, Malformed};
 use crate::env::IoStream;
 use crate::handover::UNAPPLIED_MAX;
 use crate::hibernation;
 use crate::host::{Lookup, RaftHost, Registered};
+use crate::keepalive;
 use crate::proto;
 use crate::proto::message::Body;
 use crate::proto::refusal::Kind;
@@ -38,8 +39,6 @@ use crate::types::TypeConfig;
 const REPLIES_MAX: usize = 16 * 1024;
 /// Appends of one sender waiting in front of one replica; a sender keeps fewer in flight.
 const FEED_MAX: usize = 64;
-/// Replies taken off the queue at a time.
-const BATCH_MAX: usize = 1024;
 /// Longer commands stay slices of the read buffer.
 const DETACHED_BYTES_MAX: usize = 8 << 10;
 /// A peer is given up that has said nothing for this long.
@@ -80,7 +79,7 @@ async fn greet(
         refused: refused.unwrap_or_default(),
         lease_ms: host
             .get()
-            .map_or(0, |host| host.options().election_max.as_millis() as u64),
+            .map_or(0, |host| host.options().lease().as_millis() as u64),
     };
     writer.push(&reply).await?;
     writer.send().await?;
@@ -122,8 +121,8 @@ async fn send_replies(
 ) -> io::Error {
     let mut messages = Vec::new();
     loop {
-        let count = queue.recv_many(&mut messages, BATCH_MAX).await;
-        tracing::trace!(target: "godwit::steps", count = count as u64, "peer replies sent");
+        batch::collect(&mut queue, &mut messages).await;
+        tracing::trace!(target: "godwit::steps", count = messages.len() as u64, "peer replies sent");
         if let Err(error) = writer.send_all(messages.drain(..)).await {
             return error;
         }
@@ -158,6 +157,9 @@ impl Incoming {
         };
         if let Some(Body::Claims(claims)) = &message.body {
             return to.send(Body::ClaimsReply(confirm::check(&self.host, claims)));
+        }
+        if let Some(Body::Keepalives(batch)) = &message.body {
+            return to.send(Body::KeepalivesReply(keepalive::receive(&self.host, batch)));
         }
         let replica = match self.host.lookup(message.group, message.to_replica) {
             Lookup::Here(replica) => replica,
@@ -324,11 +326,11 @@ impl Feed {
 async fn answer(host: RaftHost, group: u64, replica: Arc<Registered>, body: Body, to: ReplyTo) {
     let reply = match body {
         Body::Heartbeat(append) => heartbeat(&replica, append).await,
-        Body::Vote(ballot) => vote(&host, group, &replica, ballot, false).await,
-        Body::PreVote(ballot) => vote(&host, group, &replica, ballot, true).await,
-        Body::Transfer(transfer) => accept_transfer(&replica, transfer).await,
+        Body::Vote(ballot) => Box::pin(vote(&host, group, &replica, ballot, false)).await,
+        Body::PreVote(ballot) => Box::pin(vote(&host, group, &replica, ballot, true)).await,
+        Body::Transfer(transfer) => Box::pin(accept_transfer(&replica, transfer)).await,
         Body::ReadIndex(proto::ReadIndex {}) => Ok(Body::ReadIndexReply(
-            answer_read_index(&host, group, &replica).await,
+            Box::pin(answer_read_index(&host, group, &replica)).await,
         )),
         Body::Hibernate(order) => hibernation::follow(&host, &replica, &order)
             .await
@@ -381,6 +383,11 @@ async fn vote(
     if !ballot.leadership_transfer && hibernation::has_leader_speak(host, group, replica).await {
         return Ok(refusal(Kind::Stopped, "its leader had no reason to speak"));
     }
+    // openraft's own lease knows nothing of keepalives, and is shorter than what release 0.1 relies on.
+    let is_leased = || !ballot.leadership_transfer && replica.core.has_heard_within(host.lease());
+    if is_leased() {
+        return Ok(refusal(Kind::Stopped, "its leader's lease holds"));
+    }
     let mut request = VoteRequest::new(
         convert::required_vote(ballot.vote).map_err(|e| e.to_string())?,
         ballot.last.as_ref().map(convert::log_id_from_proto),
@@ -391,6 +398,9 @@ async fn vote(
         false => core.vote(request).await,
     };
     let response = response.map_err(|e| e.to_string())?;
+    if host.lease() > host.options().lease() && is_leased() {
+        return Ok(refusal(Kind::Stopped, "its leader was heard meanwhile"));
+    }
     let flushed = host.log_of(LogGroup(replica.replica)).flushed_index();
     Ok(Body::BallotReply(proto::BallotReply {
         last_is_durable: flushed >= response.last_log_id.map(|id| id.index()),

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -15,15 +14,14 @@ use tokio::sync::{mpsc, oneshot};
 
 use wire::{PEER_STREAM, Reader, Writer};
 
-use super::{MESSAGE_BYTES_MAX, Peers};
+use super::health::Health;
+use super::{MESSAGE_BYTES_MAX, Peers, batch};
 use crate::env::IoStream;
 use crate::proto;
 use crate::proto::message::Body;
 
 /// Calls waiting to be sent to one peer.
 const QUEUE_MAX: usize = 16 * 1024;
-/// Calls taken off the queue at a time.
-const BATCH_MAX: usize = 1024;
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_PAUSE_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -55,30 +53,40 @@ struct Call {
 pub(crate) struct Link {
     host: u64,
     calls: mpsc::Sender<Call>,
-    connected: Arc<AtomicBool>,
+    health: Arc<Health>,
 }
 
 impl Link {
     pub(super) fn open(peers: Peers, host: u64) -> Self {
         let (calls, queue) = mpsc::channel(QUEUE_MAX);
-        let connected = Arc::new(AtomicBool::new(false));
+        let health = Arc::new(Health::default());
         let actor = LinkActor {
-            connected: connected.clone(),
+            health: health.clone(),
             host,
             peers: peers.clone(),
             calls: calls.downgrade(),
             pending: Mutex::default(),
         };
         drop(peers.env().spawn(actor.run(queue)));
-        Self {
-            host,
-            calls,
-            connected,
-        }
+        Self { host, calls, health }
     }
 
     pub(crate) fn is_connected(&self) -> bool {
-        self.connected.load(Ordering::Relaxed)
+        *self.health.connected.borrow()
+    }
+
+    /// Waits until the stream is established.
+    pub(crate) async fn connected(&self) {
+        drop(self.health.connected.subscribe().wait_for(|is| *is).await);
+    }
+
+    /// How long the peer has left every request unanswered.
+    pub(crate) fn unanswered_for(&self) -> Duration {
+        self.health.unanswered_for()
+    }
+
+    pub(crate) fn responds_within(&self, limit: Duration) -> bool {
+        self.is_connected() && self.unanswered_for() < limit
     }
 
     /// Queues a message; the reply arrives on the receiver. Calls are sent in the order of their queueing.
@@ -152,7 +160,7 @@ struct LinkActor {
     /// Its own queue, which it must not keep open.
     calls: mpsc::WeakSender<Call>,
     pending: Mutex<Pending>,
-    connected: Arc<AtomicBool>,
+    health: Arc<Health>,
 }
 
 impl LinkActor {
@@ -162,9 +170,10 @@ impl LinkActor {
             let reason = match self.connect().await {
                 Ok((reader, writer)) => {
                     pause = RECONNECT_PAUSE_MIN;
-                    self.connected.store(true, Ordering::Relaxed);
+                    self.health.note_reply();
+                    self.health.connected.send_replace(true);
                     let reason = self.converse(&mut queue, reader, writer).await;
-                    self.connected.store(false, Ordering::Relaxed);
+                    self.health.connected.send_replace(false);
                     self.peers.lose(self.host);
                     reason
                 }
@@ -221,7 +230,9 @@ impl LinkActor {
         mut writer: Writer<impl AsyncWrite + Unpin>,
     ) -> io::Result<()> {
         let mut calls = Vec::new();
-        while queue.recv_many(&mut calls, BATCH_MAX).await > 0 {
+        while batch::collect(queue, &mut calls).await {
+            self.health.note_request();
+            self.peers.note_requests(calls.len());
             tracing::trace!(target: "godwit::steps", count = calls.len() as u64, "peer frame sent");
             // Each when its turn comes: those before it may have taken long.
             let messages = calls.drain(..).filter_map(|call| self.pending().register(call));
@@ -233,6 +244,7 @@ impl LinkActor {
     async fn hear_replies(&self, mut reader: Reader<impl AsyncRead + Unpin>) -> io::Result<()> {
         while let Some(message) = reader.next().await? {
             tracing::trace!(target: "godwit::steps", count = 1_u64, "peer replies received");
+            self.health.note_reply();
             self.answer(message);
         }
         Ok(())
@@ -244,7 +256,7 @@ impl LinkActor {
             let link = Link {
                 host: self.host,
                 calls,
-                connected: self.connected.clone(),
+                health: self.health.clone(),
             };
             // If the queue is full, the peer is asked enough.
             drop(link.start(proto::Message {

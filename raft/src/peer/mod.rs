@@ -4,6 +4,8 @@
 //! `service` the gRPC endpoint of [`crate::snapshot`].
 //! A message lost with its connection is reported to the caller at once, never waited for.
 
+mod batch;
+mod health;
 mod incoming;
 pub(crate) mod link;
 pub(crate) mod network;
@@ -11,6 +13,7 @@ pub(crate) mod pipeline;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
@@ -45,6 +48,7 @@ struct PeersShared {
     lost: Mutex<BTreeSet<u64>>,
     /// The leader lease that each peer promised in its latest greeting, in milliseconds.
     leases_ms: RwLock<BTreeMap<u64, u64>>,
+    requests: AtomicU64,
 }
 
 impl Peers {
@@ -56,6 +60,7 @@ impl Peers {
             links: RwLock::default(),
             lost: Mutex::default(),
             leases_ms: RwLock::default(),
+            requests: AtomicU64::new(0),
         };
         Self {
             shared: Arc::new(shared),
@@ -112,6 +117,20 @@ impl Peers {
     pub(crate) fn is_connected(&self, host: u64) -> bool {
         let links = self.shared.links.read().expect("no panic under this lock");
         links.get(&host).is_some_and(Link::is_connected)
+    }
+
+    pub(crate) fn unresponsive(&self, limit: Duration) -> BTreeSet<placement::HostId> {
+        let links = self.shared.links.read().expect("no panic under this lock");
+        let silent = links.iter().filter(|(_, link)| !link.responds_within(limit));
+        silent.map(|(host, _)| placement::HostId(*host)).collect()
+    }
+
+    pub(crate) fn requests(&self) -> u64 {
+        self.shared.requests.load(Ordering::Relaxed)
+    }
+
+    fn note_requests(&self, count: usize) {
+        self.shared.requests.fetch_add(count as u64, Ordering::Relaxed);
     }
 
     fn note_lease(&self, host: u64, lease_ms: u64) {

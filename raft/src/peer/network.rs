@@ -27,6 +27,7 @@ use super::CallError;
 use super::Link;
 use super::Peers;
 use super::pipeline::{last_of, pipeline};
+use crate::cadence::Cadence;
 use crate::convert;
 use crate::log_store::Told;
 use crate::probes::Probes;
@@ -63,6 +64,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) cell: Arc<Cell>,
     pub(crate) told: Arc<Told>,
     pub(crate) probes: Arc<Probes>,
+    pub(crate) cadence: Arc<Cadence>,
     /// How long a reply may take before its stream is given up.
     pub(crate) reply_timeout: Duration,
     pub(crate) transfers: Transfers,
@@ -84,6 +86,7 @@ impl NetworkFactory {
             cell: self.cell.clone(),
             told: self.told.clone(),
             probes: self.probes.clone(),
+            cadence: self.cadence.clone(),
             reply_timeout: self.reply_timeout,
             transfers: self.transfers.clone(),
             log: self.log.clone(),
@@ -117,6 +120,7 @@ pub(crate) struct Sender {
     cell: Arc<Cell>,
     told: Arc<Told>,
     probes: Arc<Probes>,
+    cadence: Arc<Cadence>,
     reply_timeout: Duration,
     transfers: Transfers,
     log: LogHub,
@@ -139,7 +143,35 @@ impl Sender {
     async fn append_reply(&self, reply: StartedCall) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
         let reply = reply.map_err(rpc_error)?;
         let waiting = self.link.wait(reply, self.reply_timeout);
-        append_result(waiting.await.map_err(rpc_error)?)
+        let reply = waiting.await;
+        if self.lane == Lane::Append && matches!(reply, Err(CallError::Unreachable { .. })) {
+            // Otherwise every group that is led here would retry ten times a second while a host is down.
+            drop(Box::pin(tokio::time::timeout(self.reply_timeout, self.link.connected())).await);
+        }
+        append_result(reply.map_err(rpc_error)?)
+    }
+
+    /// Queues an append or a heartbeat; `None` if it is acknowledged locally instead.
+    fn start_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Option<StartedCall> {
+        let body = match self.lane {
+            Lane::Append if self.probes.answer(self.to, request) => return None,
+            Lane::Append => Body::Append(append_to_proto(request)),
+            Lane::Heartbeat
+                if self.cadence.is_renewing() && self.link.responds_within(self.cadence.lease) =>
+            {
+                self.probes.note_local_answer();
+                return None;
+            }
+            Lane::Heartbeat if self.cadence.is_muted(request.vote.leader_id().term) => {
+                let reason = "a leader without a quorum pauses its heartbeats".to_owned();
+                return Some(Err(CallError::Unreachable {
+                    host: self.host,
+                    reason,
+                }));
+            }
+            Lane::Heartbeat => Body::Heartbeat(append_to_proto(request)),
+        };
+        Some(self.link.start(self.message(body)))
     }
 
     async fn ballot(&self, body: Body, timeout: Duration) -> Result<proto::BallotReply, RpcError> {
@@ -211,14 +243,8 @@ impl NetStreamAppend<TypeConfig> for Sender {
             if let Some(commit) = &request.leader_commit {
                 sender.told.note_committed(commit.index());
             }
-            let is_sent = !sender.probes.answer(sender.to, &request);
-            let append = append_to_proto(&request);
-            let body = match sender.lane {
-                Lane::Append => Body::Append(append),
-                Lane::Heartbeat => Body::Heartbeat(append),
-            };
             // Queued here, in the order of the input; only the waiting is concurrent.
-            let reply = is_sent.then(|| sender.link.start(sender.message(body)));
+            let reply = sender.start_append(&request);
             async move {
                 let Some(reply) = reply else { return Ok(Ok(last)) };
                 let replied = sender.append_reply(reply).await;
@@ -231,7 +257,7 @@ impl NetStreamAppend<TypeConfig> for Sender {
         };
         let catch_up = CatchUp::new(self.transfers.clone(), self.group, self.to);
         let input = catch_up.held_back(input, self.lane, &*self);
-        let replies = pipeline(input, self.lane, IN_FLIGHT_MAX, start).boxed();
+        let replies = pipeline(input, self.lane, self.cadence.clone(), IN_FLIGHT_MAX, start).boxed();
         async move { Ok(replies) }.boxed()
     }
 }
@@ -353,6 +379,8 @@ impl NetSnapshot<TypeConfig> for Sender {
 
 impl NetBackoff<TypeConfig> for Sender {
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(Duration::from_millis(100))))
+        // A restarted host refuses for as long as it opens its replicas, which may be thousands.
+        let pauses_ms = std::iter::repeat_n(100, 10).chain(std::iter::repeat(500));
+        Some(Backoff::new(pauses_ms.map(Duration::from_millis)))
     }
 }

@@ -24,6 +24,7 @@ use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
 use tokio::sync::Notify;
 
 use super::network::Lane;
+use crate::cadence::Cadence;
 use crate::types::{LogId, TypeConfig};
 
 /// Bytes of commands in flight to one replica beyond which the next append waits. They must be answered within the time that
@@ -148,13 +149,14 @@ where
     })
 }
 
-/// How long an append that only tells of a new commit waits for entries that tell it too.
+/// How long an append that only tells of a new commit waits for entries that tell it too, in a direct group.
 const COMMIT_PAUSE: Duration = Duration::from_millis(1);
 
 /// The appends that are worth sending.
 fn without_idle_commits<'s, S>(
     input: S,
     lane: Lane,
+    cadence: Arc<Cadence>,
     in_flight: InFlight,
 ) -> impl Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 's
 where
@@ -162,15 +164,18 @@ where
 {
     // It may end while it is looked at for what follows, and is looked at again then.
     stream::unfold(Box::pin(input.fuse()), move |mut input| {
-        let in_flight = in_flight.clone();
+        let (in_flight, cadence) = (in_flight.clone(), cadence.clone());
         async move {
             let mut request = input.next().await?;
             // A heartbeat asks whether this leader still leads: its answer is waited for.
             while lane == Lane::Append && in_flight.lets_wait(&request) {
-                match tokio::time::timeout(COMMIT_PAUSE, input.next()).await {
-                    Ok(Some(next)) => request = next,
-                    Ok(None) | Err(_) => break,
-                }
+                let next = tokio::select! {
+                    biased;
+                    next = input.next() => next,
+                    () = cadence.commit_pause(COMMIT_PAUSE) => None,
+                };
+                let Some(next) = next else { break };
+                request = next;
             }
             Some((request, input))
         }
@@ -182,6 +187,7 @@ where
 pub(super) fn pipeline<'s, S, F, Reply, E>(
     input: S,
     lane: Lane,
+    cadence: Arc<Cadence>,
     in_flight_max: usize,
     mut start: F,
 ) -> impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>> + Send + 's
@@ -193,7 +199,7 @@ where
 {
     let in_flight = InFlight::default();
     let sent = in_flight.clone();
-    let input = without_idle_commits(input, lane, in_flight.clone());
+    let input = without_idle_commits(input, lane, cadence, in_flight.clone());
     let replies = within_bytes(input, in_flight.clone())
         .map(move |request| {
             sent.push(&request);
@@ -224,6 +230,7 @@ mod tests {
     use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
+    use crate::cadence::tests::cadence;
     use crate::types::{Command, LeaderId, Payload, Vote};
 
     type Replied = Result<StreamAppendResult<TypeConfig>, Infallible>;
@@ -265,7 +272,13 @@ mod tests {
             Self {
                 requests,
                 started,
-                heard: Box::pin(pipeline(ReceiverStream::new(queue), lane, 8, start)),
+                heard: Box::pin(pipeline(
+                    ReceiverStream::new(queue),
+                    lane,
+                    cadence().into(),
+                    8,
+                    start,
+                )),
             }
         }
 
@@ -412,7 +425,7 @@ mod tests {
             std::future::ready(left.pop().map(|append| (append, ())))
         });
         let answered = |_| std::future::ready(Ok::<_, Infallible>(Ok(Some(id(2)))));
-        let heard = pipeline(input, Lane::Append, 8, answered);
+        let heard = pipeline(input, Lane::Append, cadence().into(), 8, answered);
         assert_eq!(heard.collect::<Vec<_>>().await, [Ok(Ok(Some(id(2))))]);
     }
 
