@@ -9,10 +9,11 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use crate::{
     config::ClientConfig,
     error::ConnectError,
+    grpc::MAP_SINCE_HEADER,
     pool::Pool,
-    proto::{ShardMapReply, ShardMapRequest, kv_client::KvClient},
+    proto::{ShardMapRequest, kv_client::KvClient},
     retry::Backoff,
-    routes::{MapError, Routes},
+    routes::{Fetched, MapError, Routes},
     seam::within,
     session::Sessions,
     setback::{Kind, Refusal, Setback},
@@ -24,7 +25,7 @@ use crate::{
 
 /// Into so many parts the time for an attempt is divided; when one has passed without a map, the next host is asked as well.
 const MAP_HEDGES: u32 = 8;
-/// The pause after a fetch in the background, plus so much for each shard: it bounds the bytes a second.
+/// The pause after a fetch in the background, plus so much for each shard in it: it bounds the bytes a second.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 const FOLLOW_PAUSE_PER_SHARD: Duration = Duration::from_micros(200);
 
@@ -119,14 +120,16 @@ impl Cluster {
                 continue;
             }
             // After a failure the client goes by redirects until the next version.
-            if let Ok(reply) = self.ask_for_map(&address).await
-                && self.shared.belongs_to(&reply.cluster_id).is_ok()
-                && self.routes.advance(reply).is_ok()
+            let fetched = self.ask_for_map(&address).await;
+            let shards = fetched.as_ref().map_or(0, |fetched| fetched.reply().shards.len());
+            if let Ok(fetched) = fetched
+                && self.shared.belongs_to(&fetched.reply().cluster_id).is_ok()
+                && self.routes.advance(fetched).is_ok()
             {
                 self.shared.counters.refreshes.add(1);
                 self.sessions.keep_only(&self.routes.table());
             }
-            let shards = u32::try_from(self.routes.table().shard_ids().len()).unwrap_or(u32::MAX);
+            let shards = u32::try_from(shards).unwrap_or(u32::MAX);
             let pause = FOLLOW_PAUSE + FOLLOW_PAUSE_PER_SHARD * shards;
             self.shared.config.clock.sleep(pause).await;
         }
@@ -178,7 +181,8 @@ impl Cluster {
     }
 
     async fn fetch_from(&self, address: &str) -> Result<(), Setback> {
-        let reply = self.ask_for_map(address).await?;
+        let fetched = self.ask_for_map(address).await?;
+        let reply = fetched.reply();
         if reply.cluster_id.is_empty() {
             // A host that has just joined and was not sent the map yet: no word on which cluster this is.
             return Err(Setback::host_failed(format!("{address} has no shard map yet")));
@@ -191,7 +195,7 @@ impl Cluster {
             return Err(Setback::refused(Refusal::WrongCluster, cause));
         }
         self.shared.counters.refreshes.add(1);
-        self.routes.install(reply).map_err(|error| match error {
+        self.routes.install(fetched).map_err(|error| match error {
             MapError::Empty => Setback::host_failed(format!("{address}: {error}")),
             MapError::Gap { .. } => Setback::refused(Refusal::Incompatible, format!("{address}: {error}")),
         })?;
@@ -199,14 +203,30 @@ impl Cluster {
         Ok(())
     }
 
-    /// The whole map, whatever version is known: a new home alone may not have changed the version.
-    async fn ask_for_map(&self, address: &str) -> Result<ShardMapReply, Setback> {
+    /// The changes since the known map, or the whole one if they would not suffice.
+    async fn ask_for_map(&self, address: &str) -> Result<Fetched, Setback> {
+        match self.ask_since(address, self.routes.base_version()).await? {
+            Fetched::Changes(reply) if reply.hosts != self.routes.table().listed_hosts => {
+                self.ask_since(address, None).await
+            }
+            fetched => Ok(fetched),
+        }
+    }
+
+    async fn ask_since(&self, address: &str, since: Option<u64>) -> Result<Fetched, Setback> {
         let config = &self.shared.config;
         let mut host = KvClient::new(self.pool.link(address)?.channel())
             .max_decoding_message_size(config.limits.reply_bytes_max);
-        let asking = host.shard_map(ShardMapRequest { known_version: 0 });
+        let mut request = tonic::Request::new(ShardMapRequest { known_version: 0 });
+        if let Some(version) = since {
+            request.metadata_mut().insert(MAP_SINCE_HEADER, version.into());
+        }
+        let asking = host.shard_map(request);
         match within(&config.clock, config.retry.attempt_timeout, asking).await {
-            Ok(Ok(response)) => Ok(response.into_inner()),
+            Ok(Ok(response)) if response.metadata().contains_key(MAP_SINCE_HEADER) => {
+                Ok(Fetched::Changes(response.into_inner()))
+            }
+            Ok(Ok(response)) => Ok(Fetched::Whole(response.into_inner())),
             Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => {
                 Err(Setback::refused(Refusal::Denied, status.message()))
             }

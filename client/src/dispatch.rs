@@ -16,7 +16,7 @@ use crate::{
     cluster::Cluster,
     config::{ReadMode, RequestOptions},
     error::{End, Failure},
-    link::Link,
+    link::{Link, Ticket},
     proto::{self, HostAddress, Reply, Request, reply, request},
     request::{Operation, open_session},
     retry::Backoff,
@@ -314,7 +314,7 @@ impl<'a> Call<'a> {
         opened.inspect_err(|setback| {
             let now = config.clock.now();
             sessions.not_opened(&setback.cause);
-            if now.saturating_sub(asked) >= config.retry.attempt_timeout / 2 {
+            if now.saturating_sub(asked) >= config.retry.attempt_timeout / 3 {
                 sessions.met_silence(&route.address, now);
             }
         })?;
@@ -354,10 +354,32 @@ impl<'a> Call<'a> {
         let bytes = self.operation.bytes() + REQUEST_OVERHEAD_BYTES;
         let mut ticket = link.enqueue(place, self.request(route, op), bytes, deadline)?;
         let limit = deadline.saturating_sub(config.clock.now());
-        let Ok(delivery) = within(&config.clock, limit, ticket.reply()).await else {
-            return Err(ticket.give_up());
-        };
-        result_of(delivery?)
+        let usual = limit.min(config.retry.attempt_timeout / 8);
+        match within(&config.clock, usual, ticket.reply()).await {
+            Ok(delivery) => result_of(delivery?),
+            Err(_) => result_of(Box::pin(self.await_late(route, link, ticket, deadline)).await?),
+        }
+    }
+
+    /// Waits for a late reply. An operation leaves a host that hangs early, but only once: a slow link looks the same.
+    async fn await_late(
+        &self,
+        route: &Route,
+        link: &Link,
+        mut ticket: Ticket,
+        deadline: Duration,
+    ) -> Result<Reply, Setback> {
+        let config = &self.cluster.shared.config;
+        let may_leave = self.stumbles == 0
+            && route.shard.replicas.len() > 1
+            && self.attempts + 1 < config.retry.attempts_max;
+        tokio::select! {
+            biased;
+            delivery = ticket.reply() => return delivery,
+            () = config.clock.sleep(deadline.saturating_sub(config.clock.now())) => {}
+            () = link.hangs(config.retry.attempt_timeout / 4), if may_leave => {}
+        }
+        Err(ticket.give_up())
     }
 
     /// The request but for its id and the time left, which are set when it is queued and when it is sent.

@@ -10,6 +10,10 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use crate::Connector;
 use crate::proto::{ScanResult, action_result, reply};
 
+/// Metadata of `Kv.ShardMap`. In a request: the version that the caller has. A host that repeats it in its
+/// response lists only the shards that have changed since; each replaces what its range overlaps.
+pub const MAP_SINCE_HEADER: &str = "godwit-map-since";
+
 /// The header that carries a call's deadline.
 pub const TIMEOUT_HEADER: &str = "grpc-timeout";
 /// The largest message that gRPC libraries accept by default.

@@ -60,6 +60,8 @@ struct State {
     sender: Option<Waker>,
     /// The host is to be asked for a sign of life.
     asks: bool,
+    /// Frames received.
+    frames: u64,
     /// What a frame's requests may have, once the host has said so.
     requests_bytes_max: Option<usize>,
     closed: Option<Closed>,
@@ -267,6 +269,7 @@ impl Link {
             if !frame.refused.is_empty() {
                 return Closed::refused(frame.refused);
             }
+            self.state().frames += 1;
             let hints = &self.shared.hints;
             if frame.map_version > map_version {
                 map_version = frame.map_version;
@@ -304,6 +307,19 @@ impl Link {
         };
         if let Some(waker) = sender {
             waker.wake();
+        }
+    }
+
+    /// Ends once the host has left a request for a sign of life unanswered for `patience`.
+    pub(crate) async fn hangs(&self, patience: Duration) {
+        loop {
+            let before = self.state().frames;
+            self.ask();
+            self.shared.config.clock.sleep(patience).await;
+            // Connecting has a timeout of its own.
+            if self.state().frames == before && before > 0 {
+                return;
+            }
         }
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The map may be out of date at any moment; nothing depends on its being right. A host that is asked for a shard it
 //! does not lead, or by an old range version, refuses and says so, and the client corrects the one home it was told
-//! of ([`Routes::correct_home`]) or fetches the whole map anew. Maps only ever go forward in version.
+//! of ([`Routes::correct_home`]) or fetches what has changed. Maps only ever go forward in version.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -36,8 +36,25 @@ pub(crate) struct RoutingTable {
     pub(crate) hosts: Vec<Arc<str>>,
     /// The addresses of the hosts in each zone.
     pub(crate) zones: BTreeMap<String, Vec<Arc<str>>>,
+    /// The hosts and the client's zone from which the shards' addresses were derived.
+    pub(crate) listed_hosts: Vec<HostAddress>,
+    zone: String,
     /// By shard whose home was corrected: the home that the map had named, and the right one.
     corrections: BTreeMap<u64, (Option<Arc<str>>, Arc<str>)>,
+}
+
+/// A host's answer to a request for the map.
+pub(crate) enum Fetched {
+    Whole(ShardMapReply),
+    /// Only the shards that have changed, and the same hosts as before.
+    Changes(ShardMapReply),
+}
+
+impl Fetched {
+    pub(crate) fn reply(&self) -> &ShardMapReply {
+        let (Self::Whole(reply) | Self::Changes(reply)) = self;
+        reply
+    }
 }
 
 /// A shard's range and whereabouts.
@@ -80,6 +97,27 @@ impl Routes {
         self.zone.send_replace(zone.to_owned());
     }
 
+    /// The version that changes can be applied to; `None` if the whole map is needed.
+    pub(crate) fn base_version(&self) -> Option<u64> {
+        let table = self.table();
+        (!table.shards.is_empty() && table.zone == *self.zone.borrow()).then_some(table.version)
+    }
+
+    /// The table that an answer describes, without corrections.
+    fn resolve(&self, fetched: Fetched) -> Result<RoutingTable, MapError> {
+        let current = self.table();
+        match fetched {
+            Fetched::Whole(reply) => RoutingTable::parse(reply, &self.zone.borrow(), &[]),
+            // A concurrent fetch has overtaken it.
+            Fetched::Changes(reply)
+                if reply.version < current.version || reply.hosts != current.listed_hosts =>
+            {
+                Ok((*current).clone())
+            }
+            Fetched::Changes(reply) => RoutingTable::parse(reply, &current.zone, &current.uncorrected()),
+        }
+    }
+
     pub(crate) fn table(&self) -> Arc<RoutingTable> {
         Arc::clone(&self.current.borrow())
     }
@@ -91,8 +129,8 @@ impl Routes {
     }
 
     /// Takes over a map. An older one than the current counts as an answer, and changes nothing else.
-    pub(crate) fn install(&self, reply: ShardMapReply) -> Result<(), MapError> {
-        let fetched = RoutingTable::parse(reply, &self.zone.borrow())?;
+    pub(crate) fn install(&self, fetched: Fetched) -> Result<(), MapError> {
+        let fetched = self.resolve(fetched)?;
         self.current.send_modify(|current| {
             let count = current.fetched + 1;
             let newer = if fetched.version >= current.version {
@@ -110,8 +148,8 @@ impl Routes {
 
     /// Takes over a newer map that no operation has asked for. The map lags behind elections, so a home that
     /// was corrected stays so while the map repeats the wrong one.
-    pub(crate) fn advance(&self, reply: ShardMapReply) -> Result<(), MapError> {
-        let mut newer = RoutingTable::parse(reply, &self.zone.borrow())?;
+    pub(crate) fn advance(&self, fetched: Fetched) -> Result<(), MapError> {
+        let mut newer = self.resolve(fetched)?;
         self.current.send_modify(|current| {
             if newer.version <= current.version {
                 return;
@@ -158,7 +196,8 @@ impl Routes {
 
 impl RoutingTable {
     /// Checks that the shards cover all keys once, in order: everything after relies on it.
-    fn parse(reply: ShardMapReply, zone: &str) -> Result<Self, MapError> {
+    /// Shards of `base` fill the ranges that the reply leaves out.
+    fn parse(reply: ShardMapReply, zone: &str, base: &[Arc<Shard>]) -> Result<Self, MapError> {
         let hosts: BTreeMap<u64, Arc<str>> = reply
             .hosts
             .iter()
@@ -172,12 +211,13 @@ impl RoutingTable {
             .map(|host| host.host_id)
             .collect();
         let mut zones: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
-        for host in reply.hosts {
+        for host in reply.hosts.iter().cloned() {
             zones.entry(host.zone).or_default().push(host.address.into());
         }
         let mut next = Some(Bytes::new());
         let mut shards = Vec::with_capacity(reply.shards.len());
         for route in reply.shards {
+            keep_unchanged(base, Some(&route.start), &mut next, &mut shards);
             if next.as_ref() != Some(&route.start) || route.end == route.start && !route.end.is_empty() {
                 return Err(MapError::Gap {
                     shard_id: route.shard_id,
@@ -186,6 +226,7 @@ impl RoutingTable {
             next = Some(route.end.clone()).filter(|end| !end.is_empty());
             shards.push(Arc::new(Shard::locate(route, &hosts, &near)));
         }
+        keep_unchanged(base, None, &mut next, &mut shards);
         match (shards.last(), next) {
             (None, _) => Err(MapError::Empty),
             (Some(last), Some(_)) => Err(MapError::Gap { shard_id: last.id }),
@@ -195,9 +236,22 @@ impl RoutingTable {
                 shards,
                 hosts: hosts.into_values().collect(),
                 zones,
+                listed_hosts: reply.hosts,
+                zone: zone.to_owned(),
                 corrections: BTreeMap::new(),
             }),
         }
+    }
+
+    /// The shards as the map named them.
+    fn uncorrected(&self) -> Vec<Arc<Shard>> {
+        let mut shards = self.shards.clone();
+        for shard in &mut shards {
+            if let Some((named, _)) = self.corrections.get(&shard.id) {
+                Arc::make_mut(shard).home.clone_from(named);
+            }
+        }
+        shards
     }
 
     pub(crate) fn shard_of(&self, key: &[u8]) -> &Arc<Shard> {
@@ -212,6 +266,27 @@ impl RoutingTable {
     pub(crate) fn shard_ids(&self) -> impl ExactSizeIterator<Item = u64> {
         self.shards.iter().map(|shard| shard.id)
     }
+}
+
+/// Appends the shards of `base` from the one that starts at `next` up to the key `until`, and advances `next`.
+fn keep_unchanged(
+    base: &[Arc<Shard>],
+    until: Option<&Bytes>,
+    next: &mut Option<Bytes>,
+    shards: &mut Vec<Arc<Shard>>,
+) {
+    let Some(Ok(first)) = next
+        .as_ref()
+        .map(|next| base.binary_search_by(|shard| shard.start.cmp(next)))
+    else {
+        return;
+    };
+    let count = base[first..].partition_point(|shard| until.is_none_or(|until| shard.start < until));
+    let kept = &base[first..first + count];
+    if let Some(last) = kept.last() {
+        *next = Some(last.end.clone()).filter(|end| !end.is_empty());
+    }
+    shards.extend_from_slice(kept);
 }
 
 impl Shard {
@@ -249,19 +324,53 @@ mod tests {
         }
     }
 
-    fn map(version: u64, shards: Vec<ShardRoute>) -> ShardMapReply {
+    fn map(version: u64, shards: Vec<ShardRoute>) -> Fetched {
         let host = |host_id| HostAddress {
             host_id,
             address: format!("host{host_id}:1"),
             zone: format!("z{host_id}"),
             ..HostAddress::default()
         };
-        ShardMapReply {
+        Fetched::Whole(ShardMapReply {
             cluster_id: "c".into(),
             version,
             shards,
             hosts: vec![host(1), host(2)],
-        }
+        })
+    }
+
+    #[test]
+    fn changes_replace_the_ranges_that_they_overlap() {
+        let routes = Routes::new("z2");
+        let first = vec![route(1, "", "g", 1), route(2, "g", "p", 1), route(3, "p", "", 1)];
+        routes.install(map(1, first)).unwrap();
+        routes.correct_home(3, 1, "elsewhere:9");
+        let after = |version, shards| {
+            routes.install(Fetched::Changes(map(version, shards).reply().clone()))?;
+            Ok(routes.table().shard_ids().collect::<Vec<_>>())
+        };
+        assert_eq!(after(1, vec![]), Ok(vec![1, 2, 3]));
+        assert_eq!(home_of(&routes, "z").as_deref(), Some("host1:1"));
+        assert_eq!(
+            after(2, vec![route(2, "g", "k", 1), route(4, "k", "p", 2)]),
+            Ok(vec![1, 2, 4, 3])
+        );
+        assert_eq!(
+            after(4, vec![route(1, "", "g", 2), route(4, "k", "", 2)]),
+            Ok(vec![1, 2, 4])
+        );
+        assert_eq!(home_of(&routes, "a").as_deref(), Some("host2:1"));
+        assert_eq!(
+            after(3, vec![route(3, "p", "", 2)]),
+            Ok(vec![1, 2, 4]),
+            "overtaken"
+        );
+        assert_eq!(
+            after(5, vec![route(5, "h", "k", 2)]),
+            Err(MapError::Gap { shard_id: 5 })
+        );
+        routes.move_to("z1");
+        assert_eq!(routes.base_version(), None);
     }
 
     fn home_of(routes: &Routes, key: &str) -> Option<String> {
