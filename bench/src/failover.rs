@@ -123,6 +123,14 @@ pub async fn failover(
     Ok(Outages::of(peer.name(), loss, &outages))
 }
 
+/// Kills the first shard's leader for good, and returns how long that shard takes no writes.
+pub(crate) async fn kill_leader(peer: &dyn Peer, cluster: &mut Cluster) -> anyhow::Result<Duration> {
+    let lost = leader(peer, cluster).await?;
+    let stores = stores(peer, cluster, lost).await?;
+    cluster.hosts[lost].kill()?;
+    outage(&stores).await
+}
+
 async fn leader(peer: &dyn Peer, cluster: &Cluster) -> anyhow::Result<usize> {
     let ends = Instant::now() + OUTAGE_MAX;
     loop {

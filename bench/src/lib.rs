@@ -5,6 +5,7 @@
 //! as a [`peer::Store`]. Another peer is one more implementation of [`peer::Peer`].
 
 pub mod compare;
+pub mod counts;
 pub mod failover;
 pub mod geo;
 pub mod layout_change;

@@ -5,12 +5,14 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use comfy_table::Table;
 use serde::{Deserialize, Serialize};
 
+use crate::counts::{Counts, Sample};
+use crate::failover::kill_leader;
 use crate::load::{Load, Pace, run};
 use crate::peer::{Cluster, Godwit, Peer, Route};
 use crate::workload::{Keys, Kind, Workload};
@@ -76,6 +78,12 @@ pub struct ScalePoint {
     pub idle_cores: f64,
     /// Bytes that the hosts hold in memory together then.
     pub resident_bytes: u64,
+    /// Seconds from the hosts' start until every shard had a home.
+    #[serde(default)]
+    pub start_s: f64,
+    /// Seconds from the kill of a host until an idle shard that it led took a write. Needs three hosts.
+    #[serde(default)]
+    pub failover_s: Option<f64>,
 }
 
 /// What a load came to.
@@ -91,6 +99,12 @@ pub struct LoadFigures {
     pub cpu_s_per_op: f64,
     /// Operations that failed.
     pub failures: u64,
+    /// Bytes that all hosts wrote to disk, per operation.
+    #[serde(default)]
+    pub written_bytes_per_op: f64,
+    /// Events per operation.
+    #[serde(default)]
+    pub counts: Counts,
 }
 
 /// What one more replica takes while it is idle.
@@ -135,7 +149,9 @@ async fn measure(options: &ScaleOptions, shards: u32, keys: u64) -> anyhow::Resu
     let folder = tempfile::tempdir_in(&options.folder).context("a folder for the cluster")?;
     let mut godwit = Godwit::own(shards, Route::Stream)?;
     godwit.settings.clone_from(&options.settings);
-    let cluster = godwit.start(folder.path(), options.hosts).await?;
+    let began = Instant::now();
+    let mut cluster = godwit.start(folder.path(), options.hosts).await?;
+    let start_s = began.elapsed().as_secs_f64();
     let mut accesses = godwit.accesses(&cluster, CONNECTIONS).await?;
     let load = Load {
         access: accesses.pop().context("a peer without a way to reach it")?,
@@ -162,7 +178,13 @@ async fn measure(options: &ScaleOptions, shards: u32, keys: u64) -> anyhow::Resu
     let before = cluster.usage()?;
     tokio::time::sleep(Duration::from_secs_f64(options.seconds)).await;
     let idle = cluster.usage()? - before;
+    let failover_s = match options.hosts {
+        ..3 => None,
+        _ => Some(kill_leader(&godwit, &mut cluster).await?.as_secs_f64()),
+    };
     Ok(ScalePoint {
+        start_s,
+        failover_s,
         shards,
         keys,
         fill_s: filled.seconds,
@@ -182,6 +204,7 @@ async fn figures(cluster: &Cluster, fill: &Load, kind: Kind) -> anyhow::Result<L
         pace: Pace::Closed { clients: CLIENTS },
         ..fill.clone()
     };
+    let before = Sample::take(&cluster.endpoints).await?;
     let (measured, used) = run(&load, || cluster.usage()).await?;
     Ok(LoadFigures {
         ops_s: measured.operations as f64 / measured.seconds,
@@ -189,6 +212,8 @@ async fn figures(cluster: &Cluster, fill: &Load, kind: Kind) -> anyhow::Result<L
         p99_us: measured.latencies.quantile_us(0.99),
         cpu_s_per_op: used.cpu_s / measured.operations.max(1) as f64,
         failures: measured.failures,
+        written_bytes_per_op: used.written_bytes as f64 / measured.operations.max(1) as f64,
+        counts: Sample::take(&cluster.endpoints).await?.per_request_since(&before),
     })
 }
 
@@ -204,6 +229,34 @@ fn slope(points: &[ScalePoint], hosts: usize) -> Option<IdleReplica> {
         cores: (most.idle_cores - fewer.idle_cores) / replicas,
         resident_bytes: (most.resident_bytes as f64 - fewer.resident_bytes as f64) / replicas,
     })
+}
+
+fn counts_table(points: &[ScalePoint]) -> Table {
+    let mut table = Table::new();
+    table.load_style(comfy_table::presets::NOTHING);
+    table.set_header([
+        "shards",
+        "keys",
+        "",
+        "wake-ups",
+        "messages",
+        "syncs",
+        "bytes written",
+    ]);
+    for point in points {
+        for (name, load) in [("put", &point.put), ("get", &point.get)] {
+            table.add_row([
+                point.shards.to_string(),
+                point.keys.to_string(),
+                name.to_owned(),
+                format!("{:.2}", load.counts.wake_ups),
+                format!("{:.2}", load.counts.messages),
+                format!("{:.3}", load.counts.syncs),
+                format!("{:.0}", load.written_bytes_per_op),
+            ]);
+        }
+    }
+    table
 }
 
 impl fmt::Display for ScaleReport {
@@ -224,6 +277,8 @@ impl fmt::Display for ScaleReport {
             "cpu us",
             "idle cores",
             "MiB",
+            "start s",
+            "failover s",
         ]);
         for point in &self.points {
             let mut row = vec![
@@ -241,12 +296,23 @@ impl fmt::Display for ScaleReport {
             }
             row.push(format!("{:.3}", point.idle_cores));
             row.push((point.resident_bytes >> 20).to_string());
+            row.push(format!("{:.1}", point.start_s));
+            row.push(
+                point
+                    .failover_s
+                    .map_or_else(String::new, |seconds| format!("{seconds:.2}")),
+            );
             table.add_row(row);
         }
         writeln!(
             f,
             "{}, {} hosts, 256 clients, values of 256 bytes\n{table}",
             self.version, self.hosts
+        )?;
+        writeln!(
+            f,
+            "per operation, on all hosts together\n{}",
+            counts_table(&self.points)
         )?;
         match &self.idle_replica {
             Some(idle) => writeln!(
@@ -269,6 +335,8 @@ mod tests {
             shards,
             keys,
             fill_s: 0.0,
+            start_s: 0.0,
+            failover_s: None,
             put: LoadFigures::default(),
             get: LoadFigures::default(),
             idle_cores,

@@ -1,6 +1,7 @@
 //! Compiles the control protocol without a system `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    println!("cargo::rustc-check-cfg=cfg(tokio_unstable)");
     let descriptors = protox::compile(["proto/control.proto"], ["proto"])?;
     tonic_prost_build::configure()
         .bytes(".")

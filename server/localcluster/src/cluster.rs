@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Certificates, HostSpec, Process, ProcessError};
 
-const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -109,6 +109,8 @@ impl LocalCluster {
     pub async fn wait_until_served(&self, shards: usize) -> Result<(), ClusterError> {
         let admin = AdminClient::new(self.config.clone())?;
         self.wait_until("every shard has a home", || async {
+            // Listing thousands of shards would otherwise take more CPU time than starting them.
+            sleep(Duration::from_micros(250 * shards as u64)).await;
             let known = admin.shards(ShardsRequest::default()).await?.shards;
             Ok((known.len() >= shards && known.iter().all(|shard| shard.home != 0)).then_some(()))
         })

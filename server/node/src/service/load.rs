@@ -27,7 +27,24 @@ pub(super) fn load(host: &Host) -> LoadReply {
     LoadReply {
         host_id: host.id().0,
         at_ms: host.now_ms(),
+        task_polls: task_polls(),
+        peer_requests: host.raft().map_or(0, raft::RaftHost::peer_requests),
+        wal_syncs: host.shared.log.stats().commits,
         origins: origins.into_iter().flatten().map(origin).collect(),
         kinds: kinds.into_iter().map(kind).collect(),
     }
+}
+
+#[cfg(tokio_unstable)]
+fn task_polls() -> u64 {
+    let metrics = tokio::runtime::Handle::current().metrics();
+    (0..metrics.num_workers())
+        .map(|worker| metrics.worker_poll_count(worker))
+        .sum()
+}
+
+/// tokio does not count them in such a build.
+#[cfg(not(tokio_unstable))]
+fn task_polls() -> u64 {
+    0
 }

@@ -311,6 +311,9 @@ mod tests {
             accesses,
         };
         LoadReply {
+            task_polls: 0,
+            peer_requests: 0,
+            wal_syncs: 0,
             host_id: 1,
             at_ms,
             origins: vec![origin("a", from_a), origin("b", from_b)],
