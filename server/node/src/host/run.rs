@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, RwLock};
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt, stream};
 use placement::auth::Mode;
 use storage::log::{LogFault, LogHub, LogOptions, OpenLogError};
@@ -121,7 +122,7 @@ async fn run_in_context<L: Listener>(
     };
     let serving = serve(&host, listener, ready(&host));
     let outcome = tokio::select! {
-        started = Box::pin(live(&host, past)) => started,
+        started = live_boxed(&host, past) => started,
         Ok(Err(fault)) = log_outcome => Err(fault.into()),
         () = shutdown.cancelled() => Ok(()),
         () = host.stop().clone().cancelled_owned() => match host.shared.failure.get() {
@@ -306,6 +307,12 @@ enum Past {
     Member,
     /// It belongs to none yet.
     New,
+}
+
+/// An async function is compiled in each crate that polls it. This keeps the host's tasks in this one.
+#[inline(never)]
+fn live_boxed(host: &Host, past: Past) -> BoxFuture<'_, Result<(), RunError>> {
+    Box::pin(live(host, past))
 }
 
 /// Becomes and stays a member of a cluster.
