@@ -197,6 +197,18 @@ impl Controller {
     /// Works on one migration until it ends or this controller is deposed.
     async fn drive(self, migration: MigrationId) {
         let mut pacer = Pacer::default();
+        // Hosts report a shard only now and then while it does not migrate.
+        let shard = self
+            .local
+            .machine
+            .state()
+            .migration(migration)
+            .map(|known| known.shard);
+        if let Some(host) = shard.and_then(|shard| self.observer.outdated_leader(shard))
+            && let Ok(address) = self.address(host)
+        {
+            self.observer.look(host, address, shard).await;
+        }
         while self.in_control() {
             let Some(wait) = self.step(migration, &mut pacer).await else {
                 return self.log_end(migration);

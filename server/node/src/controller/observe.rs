@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::Controller;
 use super::clock::LogClock;
 use crate::control::{
-    FencedReplica, GroupView, ObserveReply, ObserveRequest, SnapshotOnItsWay, TombstoneFloor,
+    FencedReplica, GroupView, ObserveReply, ObserveRequest, ReportCursor, SnapshotOnItsWay, TombstoneFloor,
 };
 use crate::host::Host;
 
@@ -62,6 +62,7 @@ struct HostSeen {
     /// How far its wall clock is behind the controller's time.
     behind_ms: u64,
     tombstone_count: u64,
+    cursor: Option<ReportCursor>,
 }
 
 #[derive(Default)]
@@ -202,6 +203,14 @@ impl Observer {
         self.lock().leader(shard).map(|(host, _)| host)
     }
 
+    /// The host that leads a shard, if its last report is too old to act on.
+    pub(super) fn outdated_leader(&self, shard: ShardId) -> Option<HostId> {
+        let seen = self.lock();
+        let (host, _) = seen.leader(shard)?;
+        let (at_ms, _) = seen.hosts.get(&host)?.groups.get(&shard)?;
+        (self.clock.now_ms() > at_ms + CURRENT_MS - 2 * LOOK_PAUSE.as_millis() as u64).then_some(host)
+    }
+
     /// Forgets every host but these: what was seen of one that has left for good would be taken for debris.
     fn keep(&self, present: &[(HostId, String)]) {
         let is_present = |host: &HostId| present.iter().any(|(known, _)| known == host);
@@ -239,6 +248,11 @@ impl Observer {
                 snapshot_bytes_per_s: state.limits().snapshot_bytes_per_s,
                 move_bytes_per_s: state.limits().move_bytes_per_s,
                 repairs: replicas.collect(),
+                migrating: state
+                    .active_migrations()
+                    .flat_map(|migration| migration.other_shard().into_iter().chain([migration.shard]))
+                    .map(|shard| shard.0)
+                    .collect(),
                 cluster_version: state.versions().active.0,
                 prune: has_many_tombstones
                     .then(|| tombstone_floor(state, host))
@@ -248,7 +262,9 @@ impl Observer {
             }
         });
         let controller = self.host.controller();
+        let since = self.lock().hosts.get(&host).and_then(|seen| seen.cursor);
         let request = ObserveRequest {
+            since,
             balancer: controller
                 .as_ref()
                 .map(Controller::encoded_status)
@@ -300,7 +316,14 @@ impl Observer {
             groups.insert(shard, newer.unwrap_or((now_ms, view)));
         }
         let known = seen.hosts.entry(host).or_default();
-        known.groups = groups;
+        if reply.is_partial {
+            for shard in reply.absent {
+                before.remove(&ShardId(shard));
+            }
+            before.extend(groups);
+            groups = before;
+        }
+        (known.groups, known.cursor) = (groups, reply.next);
         known.tombstones = reply.tombstones.into_iter().map(ReplicaId).collect();
         known.fenced = reply.fenced;
         known.behind_ms = now_ms.saturating_sub(reply.clock_ms);

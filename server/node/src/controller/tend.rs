@@ -19,7 +19,18 @@ const SHARDS_PAUSE: Duration = Duration::from_secs(5);
 /// How long the start of a shard may take before it is tried again.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// Shards that are started at once.
-const STARTS_MAX: usize = 8;
+const STARTS_MAX: usize = 16;
+
+/// Shards that a round may scan on average, while the placement state changes and while it does not.
+const SCANNED_CHANGED: usize = 1_024;
+const SCANNED_IDLE: usize = 64;
+
+#[derive(Default)]
+struct ScanPacer {
+    /// Of the placement state at the last scan.
+    applied_index: u64,
+    credit: usize,
+}
 
 impl Controller {
     /// Tends the cluster for as long as this controller is in control.
@@ -30,12 +41,31 @@ impl Controller {
 
     /// Asks no host anything.
     async fn tend_hosts(&self) {
+        let mut scans = ScanPacer::default();
         loop {
             self.notice_hosts().await;
-            self.propose_repairs().await;
-            self.remove_emptied().await;
+            if self.is_scan_due(&mut scans) {
+                self.propose_repairs().await;
+                self.remove_emptied().await;
+            }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
+    }
+
+    /// Whether a pass over all shards is due: after a change, and otherwise at a pace that bounds its cost.
+    fn is_scan_due(&self, pacer: &mut ScanPacer) -> bool {
+        let state = self.local.machine.state();
+        let has_changed = pacer.applied_index != state.applied_index();
+        pacer.credit += if has_changed {
+            SCANNED_CHANGED
+        } else {
+            SCANNED_IDLE
+        };
+        let is_due = pacer.credit >= state.shards().len();
+        if is_due {
+            (pacer.credit, pacer.applied_index) = (0, state.applied_index());
+        }
+        is_due
     }
 
     async fn tend_shards(&self) {
@@ -52,8 +82,10 @@ impl Controller {
 
     async fn tend_starts(&self) {
         let mut reminder = Reminder::default();
+        let mut scans = ScanPacer::default();
         loop {
-            if let Some(reason) = self.start_shards().await
+            if self.is_scan_due(&mut scans)
+                && let Some(reason) = self.start_shards().await
                 && reminder.is_due(&reason, self.host.uptime())
             {
                 tracing::info!(reason, "a shard is not started yet");
@@ -137,7 +169,7 @@ impl Controller {
 
     async fn start_shard(&self, shard: &Shard) -> Result<(), String> {
         self.begin_group(shard).await?;
-        self.write(&Command::ShardReady {
+        self.write_batched(Command::ShardReady {
             shard: shard.id,
             now_ms: self.clock.now_ms(),
         })

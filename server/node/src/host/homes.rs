@@ -1,6 +1,6 @@
 //! Leadership of the shards on this host: telling the placement group, and handing over before a stop.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -8,6 +8,7 @@ use placement::{Command, Refusal, ReplicaId, Response, ShardId};
 use tokio::time::Instant;
 
 use super::state::Host;
+use super::worklist::Worklist;
 
 /// When what could not be told is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -36,6 +37,8 @@ struct Told {
     logged: BTreeMap<ShardId, u64>,
     /// Shards that it did not know, and when to try again.
     unknown_until: BTreeMap<ShardId, Instant>,
+    /// Shards whose leadership has changed, or whose report has failed.
+    pending: BTreeSet<ShardId>,
 }
 
 impl Host {
@@ -45,10 +48,12 @@ impl Host {
             return;
         };
         let mut changes = raft.leaderships();
-        let mut told = Told::default();
+        let (mut told, mut cursor) = (Told::default(), raft::ChangeCursor::default());
         loop {
             changes.mark_unchanged();
-            let pause = match self.announce_new(&mut told).await {
+            told.pending.extend(raft.changed_groups(&mut cursor));
+            told.pending.remove(&ShardId::PLACEMENT);
+            let pause = match self.announce_new(raft, &mut told).await {
                 true => LOOK_PAUSE,
                 false => RETRY_PAUSE,
             };
@@ -59,14 +64,16 @@ impl Host {
     }
 
     /// Reports what was not told yet; whether all of it is.
-    async fn announce_new(&self, told: &mut Told) -> bool {
-        let mut is_all = true;
+    async fn announce_new(&self, raft: &raft::RaftHost, told: &mut Told) -> bool {
         let mut reports = Vec::new();
-        for local in self.shards_where(|local| local.group.is_leader()) {
-            let Some(term) = local.group.leading_term() else {
+        for group in std::mem::take(&mut told.pending)
+            .into_iter()
+            .filter_map(|shard| raft.group(shard))
+        {
+            let Some(term) = group.leading_term() else {
                 continue;
             };
-            let (shard, replica) = (local.group.id(), local.group.replica());
+            let (shard, replica) = (group.id(), group.replica());
             if told.terms.get(&shard) == Some(&(replica, term)) {
                 continue;
             }
@@ -75,7 +82,7 @@ impl Host {
             }
             let unknown_until = told.unknown_until.get(&shard);
             if unknown_until.is_some_and(|until| Instant::now() < *until) {
-                is_all = false;
+                told.pending.insert(shard);
                 continue;
             }
             let observed = Command::ObserveHome {
@@ -91,16 +98,16 @@ impl Host {
             match response {
                 Ok(Response::Refused(Refusal::UnknownShard(_) | Refusal::UnknownReplica(_))) => {
                     told.unknown_until.insert(shard, Instant::now() + UNKNOWN_PAUSE);
-                    is_all = false;
+                    told.pending.insert(shard);
                 }
                 Ok(_) => {
                     told.terms.insert(shard, (replica, term));
                     self.metrics().leaderships.inc();
                 }
-                Err(_) => is_all = false,
+                Err(_) => drop(told.pending.insert(shard)),
             }
         }
-        is_all
+        told.pending.is_empty()
     }
 
     /// Hands every group that this host leads to another voter, the placement group last.
@@ -123,13 +130,14 @@ impl Host {
     ///
     /// openraft lets a demoted voter lead on, but routes and migrations count on a leader that votes.
     pub(crate) async fn resign_where_unfit(self) {
+        let mut worklist = Worklist::default();
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
             let stuck = self.shared.neighbours.stuck();
             let is_unfit = |group: &raft::Group| {
                 group.leads_without_vote() || stuck.contains_key(&group.id()) && group.is_leader()
             };
-            for local in self.shards_where(|local| is_unfit(&local.group)) {
+            for local in worklist.select(&self, |local| is_unfit(&local.group)) {
                 local.group.resign(HANDOVER_TIMEOUT).await;
             }
         }

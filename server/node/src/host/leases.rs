@@ -14,6 +14,7 @@ use storage::shard::{LeaseAge, LeaseState, Upkeep, encode_ended_leases};
 use super::lease_ages::Ages;
 use super::replicas::LocalShard;
 use super::state::Host;
+use super::worklist::Worklist;
 
 /// How often leases are looked at.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
@@ -60,6 +61,7 @@ impl LeaseClock {
 impl Host {
     /// Times the leases of all local replicas, and proposes what the shards that are led here need.
     pub(crate) async fn end_leases(self) {
+        let mut worklist = Worklist::default();
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
             let may_upgrade = self.cluster_version() >= ClusterVersion::SHARD_RULES;
@@ -68,7 +70,7 @@ impl Host {
                     || !local.lease_clock.state().ages.is_empty()
                     || may_upgrade && local.store.needs_upgrade() && !local.group.hibernates()
             };
-            for local in self.shards_where(has_work) {
+            for local in worklist.select(&self, has_work) {
                 let mut state = local.lease_clock.state();
                 self.time_leases(&local, &mut state);
                 if let (Some(term), false) = (state.term, state.is_proposing)

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use placement::ShardId;
-use raft::{Group, MachineFault, Urgency};
+use raft::{ChangeCursor, Group, MachineFault, Urgency};
 use storage::shard::{RewriteError, RewriteLimits, ShardStore};
 use tokio::time::Instant;
 
@@ -58,33 +58,37 @@ impl Host {
     pub(crate) async fn keep_checkpoints(self) {
         let config = self.config().checkpoint.clone();
         // Measured by the runtime's clock: after a jump back of the wall clock nothing would be due for as long.
-        let mut dirty_since: BTreeMap<ShardId, Instant> = BTreeMap::new();
+        let mut dirty: BTreeMap<ShardId, (Instant, u64)> = BTreeMap::new();
+        let mut cursor = ChangeCursor::default();
+        let Some(raft) = self.raft() else { return };
+        let mut saved = Vec::new();
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
-            let (now, before) = (Instant::now(), std::mem::take(&mut dirty_since));
-            let mut unsaved = Vec::new();
-            for group in self.groups() {
-                let (shard, bytes) = (group.id(), group.dirty_bytes());
-                if let Some(reason) = group.failure() {
+            let now = Instant::now();
+            for shard in raft.active_groups(&mut cursor).into_iter().chain(saved.drain(..)) {
+                let group = raft.group(shard);
+                if let Some(reason) = group.as_ref().and_then(Group::failure) {
                     return self.replica_failed(shard, reason);
                 }
-                if bytes > 0 {
-                    let since = before.get(&shard).copied().unwrap_or(now);
-                    dirty_since.insert(shard, since);
-                    unsaved.push(Unsaved {
-                        shard,
-                        bytes,
-                        age: now - since,
-                    });
+                match group.map_or(0, |group| group.dirty_bytes()) {
+                    0 => drop(dirty.remove(&shard)),
+                    bytes => dirty.entry(shard).or_insert((now, 0)).1 = bytes,
                 }
             }
+            let unsaved = dirty.iter().map(|(&shard, &(since, bytes))| Unsaved {
+                shard,
+                bytes,
+                age: now - since,
+            });
+            let unsaved: Vec<Unsaved> = unsaved.collect();
             let interval = match self.space().own().1 {
                 Some(_) => checkpoints::short_interval(&config),
                 None if self.is_memory_scarce() => checkpoints::short_interval(&config),
                 None => Duration::from_millis(config.interval_ms),
             };
             for replica in checkpoints::due(&config, interval, unsaved) {
-                dirty_since.insert(replica.shard, Instant::now());
+                dirty.insert(replica.shard, (Instant::now(), replica.bytes));
+                saved.push(replica.shard);
                 match self.checkpoint(replica.shard, now.elapsed()).await {
                     Err(e) if !e.is_harmless() => return self.replica_failed(replica.shard, e.to_string()),
                     Ok(()) | Err(_) => {}
@@ -173,6 +177,9 @@ impl Host {
                 true => self.shared.log.groups_in_full_segments(),
                 false => self.shared.log.pinning_groups(),
             };
+            if pinning.is_empty() {
+                continue;
+            }
             for group in self.groups() {
                 if !pinning.iter().any(|pin| pin.0 == group.replica().0) {
                     continue;

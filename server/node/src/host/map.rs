@@ -14,6 +14,7 @@ use placement::{HostId, Placement, ReplicaId, ShardId};
 use prost::Message;
 
 use super::channels::ControlError;
+use super::map_changes::{RouteIndex, apply_changes};
 use super::state::{Host, HostFailure};
 use crate::control::{MapUpdate, PlacementMember, WatchMapRequest};
 use crate::keyspace::KeyspaceRoute;
@@ -50,6 +51,8 @@ pub struct ShardMap {
     pub placement: BTreeMap<ReplicaId, HostId>,
     /// Hosts that were decommissioned and have left for good.
     pub decommissioned: BTreeSet<HostId>,
+    /// Empty until the map is published.
+    pub index: RouteIndex,
 }
 
 impl ShardMap {
@@ -62,6 +65,7 @@ impl ShardMap {
         let group = placement.shard(ShardId::PLACEMENT);
         Self {
             version: placement.version(),
+            index: RouteIndex::default(),
             cluster_id: placement.cluster_id().unwrap_or_default().to_owned(),
             shards: placement.native_shards().map(route).collect(),
             keyspaces: placement.keyspaces().map(keyspace_route).collect(),
@@ -104,7 +108,7 @@ impl ShardMap {
     /// A shard's route.
     pub fn route(&self, shard: ShardId) -> Option<&ShardRoute> {
         let keyspace = self.keyspaces.get(&shard).map(|keyspace| &keyspace.route);
-        keyspace.or_else(|| self.shards.iter().find(|route| route.shard_id == shard.0))
+        keyspace.or_else(|| self.native_route(shard))
     }
 
     /// The routes of all shards, keyspaces included.
@@ -153,12 +157,17 @@ impl ShardMap {
 
     /// The map as other hosts get it.
     pub fn update(&self) -> MapUpdate {
+        self.update_with(&self.reply(u64::MAX))
+    }
+
+    /// The same with only the routes of `reply`.
+    pub(crate) fn update_with(&self, reply: &ShardMapReply) -> MapUpdate {
         let member = |(replica, host): (&ReplicaId, &HostId)| PlacementMember {
             replica_id: replica.0,
             host_id: host.0,
         };
         MapUpdate {
-            map: self.reply(u64::MAX).encode_to_vec().into(),
+            map: reply.encode_to_vec().into(),
             placement: self.placement.iter().map(member).collect(),
             keyspaces: self.keyspaces.values().map(KeyspaceRoute::update).collect(),
             decommissioned: self.decommissioned.iter().map(|host| host.0).collect(),
@@ -180,6 +189,7 @@ impl ShardMap {
         };
         Ok(Self {
             version: map.version,
+            index: RouteIndex::default(),
             cluster_id: map.cluster_id,
             shards: map.shards,
             keyspaces: update
@@ -221,8 +231,9 @@ fn route(shard: &placement::Shard) -> ShardRoute {
     }
 }
 
-/// Changes within this time make one new map: each is built, and sent to hosts and clients, as a whole.
+/// Changes within this time, plus so much for each shard, make one new map: it is built as a whole.
 const COALESCE_PAUSE: Duration = Duration::from_millis(20);
+const COALESCE_PAUSE_PER_SHARD: Duration = Duration::from_micros(40);
 /// Pause before another placement replica is asked for the map.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 
@@ -263,8 +274,9 @@ impl Host {
     }
 
     /// The caller holds `updating_map`.
-    pub(super) fn publish_map(&self, map: ShardMap) {
+    pub(super) fn publish_map(&self, mut map: ShardMap) {
         let known = self.map();
+        map.index_after(&known);
         if let Some(raft) = self.raft() {
             for (host, at) in &map.hosts {
                 raft.set_address(*host, at.address.clone());
@@ -318,8 +330,9 @@ impl Host {
             let version = machine.state().version();
             if version > self.map().version {
                 let map = ShardMap::of(&machine.state());
+                let pause = COALESCE_PAUSE + COALESCE_PAUSE_PER_SHARD * map.shards.len() as u32;
                 self.set_map(map);
-                tokio::time::sleep(COALESCE_PAUSE).await;
+                tokio::time::sleep(pause).await;
             }
             let gone = async {
                 while self.placement().is_some() {
@@ -363,6 +376,7 @@ impl Host {
         let request = WatchMapRequest {
             cluster_id: self.cluster_id().unwrap_or_default(),
             known_version: self.map().version,
+            accepts_changes: true,
         };
         let watching = tokio::time::timeout(WATCH_TIMEOUT, control.watch_map(request)).await;
         let watching = watching.map_err(|_| failed("no answer".into()))?;
@@ -370,13 +384,19 @@ impl Host {
             .map_err(|status| failed(status.message().to_owned()))?
             .into_inner();
         self.channels().follow(Some(address));
+        let (mut routes, mut previous) = (Vec::new(), None);
         while self.placement().is_none() {
             // Updates come at least every few seconds, changed or not, so a silent peer is noticed.
             let update = tokio::time::timeout(WATCH_TIMEOUT, updates.message()).await;
             let update = update.map_err(|_| failed("silent".into()))?;
             match update.map_err(|status| failed(status.message().to_owned()))? {
-                Some(update) => match ShardMap::from_update(update) {
-                    Ok(map) => self.set_map(map),
+                Some(update) if previous.as_ref() == Some(&update) => {}
+                Some(update) => match ShardMap::from_update(previous.insert(update).clone()) {
+                    Ok(mut map) => {
+                        apply_changes(&mut routes, map.shards);
+                        map.shards = routes.clone();
+                        self.set_map(map);
+                    }
                     Err(e) => return Err(failed(e.to_string())),
                 },
                 None => return Ok(()),
@@ -404,6 +424,7 @@ mod tests {
         };
         ShardMap {
             version: 3,
+            index: RouteIndex::default(),
             cluster_id: "c".into(),
             shards: vec![route(2, "", "m"), route(1, "m", "")],
             keyspaces: BTreeMap::from([(

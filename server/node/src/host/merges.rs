@@ -26,7 +26,7 @@ pub(crate) struct Neighbours {
 #[derive(Default)]
 struct Inner {
     stores: Mutex<BTreeMap<ShardId, ShardStore>>,
-    /// One has come, was frozen, or was written down so.
+    /// One has come frozen, was frozen, or was written down so.
     changed: Notify,
     /// Replicas that have waited too long for the one they absorb, and since when.
     waiting: Mutex<BTreeMap<ShardId, Instant>>,
@@ -60,7 +60,9 @@ impl Neighbours {
 
     pub(super) fn come(&self, shard: ShardId, store: &ShardStore) {
         self.stores().insert(shard, store.clone());
-        self.inner.changed.notify_waiters();
+        if store.is_frozen() {
+            self.frozen();
+        }
     }
 
     pub(super) fn go(&self, shard: ShardId) {

@@ -18,6 +18,7 @@ mod leases;
 mod listen;
 mod maintenance;
 mod map;
+mod map_changes;
 mod memory_guard;
 mod merges;
 mod orders;
@@ -43,6 +44,7 @@ mod tombstones;
 mod transactions;
 mod version;
 mod windows;
+mod worklist;
 
 pub(crate) use accesses::AccessOf;
 pub(crate) use channels::MESSAGE_BYTES_MAX;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use placement::{ReplicaId, ShardId};
 
 use super::state::Host;
+use super::worklist::Worklist;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -58,13 +59,22 @@ impl Host {
     pub(super) async fn watch_quorums(self) {
         let patience = Duration::from_millis(self.config().raft.election_max_ms).max(2 * CHECK_INTERVAL);
         let mut silent_since: BTreeMap<ShardId, Duration> = BTreeMap::new();
+        let (mut worklist, mut unresponsive) = (Worklist::default(), BTreeSet::new());
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = self.uptime();
             let is_silent =
                 |group: &raft::Group| !group.is_in_contact() && (group.is_leader() || is_known_voter(group));
-            let shards = self
-                .shards_where(|local| is_silent(&local.group))
+            let peers = self
+                .raft()
+                .map(raft::RaftHost::unresponsive_peers)
+                .unwrap_or_default();
+            // A hibernating group loses its quorum only with a peer.
+            if peers != unresponsive {
+                (worklist, unresponsive) = (Worklist::default(), peers);
+            }
+            let shards = worklist
+                .select(&self, |local| is_silent(&local.group))
                 .into_iter()
                 .map(|local| local.group);
             let silent = shards.chain(self.placement().map(|local| local.group).filter(is_silent));

@@ -365,7 +365,7 @@ impl Host {
         let group = self.start_group(shard, replica, machine).await?;
         let local = LocalShard {
             group,
-            store,
+            store: store.clone(),
             lanes: Arc::default(),
             feed,
             lease_clock: Arc::default(),
@@ -378,8 +378,12 @@ impl Host {
         // Its file may hold unfinished transactions.
         self.shared.transactions.signal(shard);
         // What it applied before it was listed may have split it.
-        self.shared.successions.asked.notify_one();
-        self.shared.neighbours.frozen();
+        if !store.heirs().is_empty() {
+            self.shared.successions.asked.notify_one();
+        }
+        if store.is_frozen() {
+            self.shared.neighbours.frozen();
+        }
         Ok(())
     }
 

@@ -19,6 +19,7 @@ use tokio::time::Instant;
 
 use super::replicas::LocalShard;
 use super::state::Host;
+use super::worklist::Worklist;
 use crate::control::scrub_outcome::Outcome as Told;
 use crate::control::{Checksum, ScrubOutcome, ScrubQuery};
 
@@ -200,9 +201,10 @@ fn verdicts(findings: &[Finding]) -> Vec<Verdict> {
 impl Host {
     /// Carries out the scrubs that entries ask of the replicas here.
     pub(crate) async fn run_scrubs(self) {
+        let mut worklist = Worklist::default();
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
-            for local in self.shards() {
+            for local in worklist.select(&self, |local| local.store.pending_scrub().is_some()) {
                 let replica = local.group.replica();
                 // Noted before it is taken: who asks meanwhile is to find the one or the other.
                 if let Some(id) = local.store.pending_scrub() {

@@ -30,6 +30,8 @@ use crate::control::SpaceNotice;
 
 /// How often the host looks at its disk, and tells of having no space.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
+/// Files whose size is read in a round, on average, where there is no quota.
+const FILES_PER_ROUND: usize = 256;
 /// How often a shard's time is moved on while what adds data to it is refused.
 const TICK_PAUSE: Duration = Duration::from_secs(10);
 /// How long that may take.
@@ -216,6 +218,23 @@ impl Host {
         self.measure_disk()
     }
 
+    /// Adding up the files takes a system call each. While no alarm depends on the sum, most rounds reuse it.
+    fn look_in_round(&self, round: usize) -> io::Result<Look> {
+        let files = self.shared.shards.read().expect("no panic under this lock").len();
+        let config = &self.config().storage;
+        if config.quota_bytes == 0 && !round.is_multiple_of(1 + files / FILES_PER_ROUND) {
+            let free_bytes = self.shared.folder.free_bytes()?;
+            let look = Look {
+                free_bytes,
+                ..self.space().own().0
+            };
+            if !look.is_scarce(config) {
+                return Ok(look);
+            }
+        }
+        self.look_at_disk()
+    }
+
     fn measure_disk(&self) -> io::Result<Look> {
         let folder = &self.shared.folder;
         Ok(Look {
@@ -227,9 +246,9 @@ impl Host {
     /// Looks at the disk, and tells others when there is no space.
     pub(crate) async fn watch_space(self) {
         let mut ticked = self.uptime();
-        loop {
+        for round in 0.. {
             let looking = self.clone();
-            let looked = self.blocking(move || looking.look_at_disk()).await;
+            let looked = self.blocking(move || looking.look_in_round(round)).await;
             match looked {
                 Ok(look) => self.take_look(look).await,
                 Err(error) => tracing::warn!(%error, "the disk does not say how much space is left"),

@@ -309,6 +309,11 @@ impl Host {
 
     /// Spawns a task in this host's context; it ends when the host stops.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Boxed, since each wrapper would copy the task and multiply its size.
+    fn spawn_boxed(&self, task: client::BoxFuture<()>) {
         let stop = self.shared.stop.clone();
         drop(self.shared.env.raft.spawn(async move {
             stop.run_until_cancelled(task).await;

@@ -258,12 +258,16 @@ impl Control for ControlService {
             return Err(Status::unavailable("this host has no placement replica"));
         }
         let maps = self.host.shared.map.subscribe();
-        let updates = stream::unfold((maps, true), |(mut maps, first)| async move {
-            if !first {
+        let updates = stream::unfold((maps, None), move |(mut maps, sent)| async move {
+            if sent.is_some() {
                 drop(tokio::time::timeout(MAP_PERIOD, maps.changed()).await);
             }
-            let update = maps.borrow_and_update().update();
-            Some((Ok(update), (maps, false)))
+            let map = maps.borrow_and_update().clone();
+            let update = match sent {
+                Some(version) if request.accepts_changes => map.update_with(&map.changes_since(version)),
+                _ => map.update(),
+            };
+            Some((Ok(update), (maps, Some(map.version))))
         });
         let stop = self.host.stop().clone().cancelled_owned();
         Ok(Response::new(updates.take_until(stop).boxed()))
@@ -286,10 +290,7 @@ impl Control for ControlService {
         if request.declared_dead {
             self.host.shared.called_back.notify_one();
         }
-        let groups = match request.only_shard {
-            Some(shard) => Vec::from_iter(self.group(shard)),
-            None => self.host.groups(),
-        };
+        let selection = super::report::select(&self.host, &request);
         // All of them would be more with every replica that has ever been here.
         let asked = request.doomed.into_iter();
         let tombstones = asked.filter(|replica| self.host.has_tombstone(ReplicaId(*replica)));
@@ -299,7 +300,14 @@ impl Control for ControlService {
             wal_records: self.host.shared.log.stats().records,
             tombstone_count: self.host.tombstone_count(),
             round_trips: self.host.shared.round_trips.report(),
-            groups: groups.iter().map(|group| view(&self.host, group)).collect(),
+            next: selection.next,
+            is_partial: selection.is_partial,
+            absent: selection.absent,
+            groups: selection
+                .groups
+                .iter()
+                .map(|group| view(&self.host, group))
+                .collect(),
             tombstones: tombstones.collect(),
             fenced: self.host.fenced_replicas(),
         }))

@@ -7,6 +7,7 @@ mod gate;
 mod inspect;
 mod load;
 mod middleware;
+mod report;
 mod reshape;
 mod security;
 mod usage;

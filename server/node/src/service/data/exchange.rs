@@ -135,7 +135,7 @@ async fn send(
     mut answers: Answers,
     mut writer: Writer<impl AsyncWrite + Unpin>,
 ) -> io::Result<()> {
-    while let Some(mut frame) = answers.next().await {
+    while let Some(mut frame) = answers.next_batched().await {
         frame.map_version = host.shared.map.borrow().version;
         match frame.replies.is_empty() {
             true => frame.clock_ms = host.now_ms(),

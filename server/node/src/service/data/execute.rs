@@ -105,12 +105,16 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         };
         kind.push(request);
     }
-    part.of(stale).answer(|request| stale_route(request.id));
+    if !stale.is_empty() {
+        part.of(stale).answer(|request| stale_route(request.id));
+    }
     if !premature.is_empty() {
         part.of(premature)
             .answer(|request| steps::premature(host, request));
     }
-    waits::serve_reads(host, &local, &part.of(fresh_enough));
+    if !fresh_enough.is_empty() {
+        waits::serve_reads(host, &local, &part.of(fresh_enough));
+    }
     let turns_max = local.lanes.turns_max(host, part.shard);
     // A replica that does not lead refuses at once: there is nothing to wait for.
     let at_home = if local.group.is_leader() {
@@ -248,7 +252,7 @@ async fn commit(
     let stamp_ms = local.next_timestamp_ms(host);
     let (openings, ceilings) = timestamps.openings(&local.store, stamp_ms, requests(parts));
     let batch = batch(host, local, stamp_ms, openings, parts);
-    let (_, answer) = Box::pin(local.group.propose_in_term(batch, term)).await?;
+    let (_, answer) = Box::pin(local.group.propose_data(batch, Some(term))).await?;
     let outcomes = answer.take::<Vec<Outcome>>();
     Ok(outcomes.map(|outcomes| outcomes.into_iter().skip(ceilings.len()).collect()))
 }
@@ -287,10 +291,10 @@ async fn established_term(host: &Host, local: &LocalShard) -> Result<u64, Propos
 /// Proposes a batch; without a leader once more after the election, which this replica may have won: a client that was
 /// sent here during a transfer comes before the target leads.
 async fn propose(local: &LocalShard, batch: Bytes) -> Result<(Position, Response), ProposeError> {
-    match local.group.propose(batch.clone()).await {
+    match local.group.propose_data(batch.clone(), None).await {
         Err(ProposeError::NotLeader { leader: None }) => {
-            local.group.wait_for_leader(ELECTION_WAIT).await;
-            local.group.propose(batch).await
+            Box::pin(local.group.wait_for_leader(ELECTION_WAIT)).await;
+            local.group.propose_data(batch, None).await
         }
         proposed => proposed,
     }
@@ -298,9 +302,9 @@ async fn propose(local: &LocalShard, batch: Bytes) -> Result<(Position, Response
 
 async fn confirm(local: &LocalShard, mode: ReadMode) -> Result<(), ReadError> {
     match mode {
-        ReadMode::Lease => local.group.read_lease().await,
+        ReadMode::Lease => Box::pin(local.group.read_lease()).await,
         ReadMode::Index => local.group.read_index().await,
-        ReadMode::Follower | ReadMode::Stale => local.group.read_index_here().await,
+        ReadMode::Follower | ReadMode::Stale => Box::pin(local.group.read_index_here()).await,
     }
 }
 
@@ -319,7 +323,7 @@ async fn confirm_leading(host: &Host, local: &LocalShard, mode: ReadMode) -> Res
     }
     match confirm(local, mode).await {
         Err(ReadError::NotLeader { leader: None }) => {
-            local.group.wait_for_leader(ELECTION_WAIT).await;
+            Box::pin(local.group.wait_for_leader(ELECTION_WAIT)).await;
             confirm(local, mode).await
         }
         confirmed => confirmed,

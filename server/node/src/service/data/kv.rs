@@ -1,6 +1,6 @@
 //! The key-value service: the unary call and the shard map. The SDK's stream is served by [`exchange`](super::exchange).
 
-use client::grpc::{TIMEOUT_HEADER, fit_message, parse_timeout};
+use client::grpc::{MAP_SINCE_HEADER, TIMEOUT_HEADER, fit_message, parse_timeout};
 use client::proto::kv_server::{Kv, KvServer};
 use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
 use tonic::{Request, Response, Status};
@@ -96,6 +96,12 @@ impl Kv for KvService {
 
     async fn shard_map(&self, request: Request<ShardMapRequest>) -> Result<Response<ShardMapReply>, Status> {
         check_cluster(&self.host, &Hello::default())?;
+        let since = request.metadata().get(MAP_SINCE_HEADER);
+        if let Some(version) = since.and_then(|since| since.to_str().ok()?.parse::<u64>().ok()) {
+            let mut response = Response::new(self.host.map().changes_since(version));
+            response.metadata_mut().insert(MAP_SINCE_HEADER, version.into());
+            return Ok(response);
+        }
         Ok(Response::new(
             self.host.map().reply(request.into_inner().known_version),
         ))

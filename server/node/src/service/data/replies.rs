@@ -154,6 +154,17 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
+    /// As [`Self::next`], after other shards that are about to answer have done so: they share a system call.
+    pub(crate) async fn next_batched(&mut self) -> Option<ServerFrame> {
+        if self.kept.is_none() {
+            let first = self.kept.insert(self.queue.recv().await?);
+            if self.unread.0.requests.load(Ordering::Relaxed) > first.replies.len() {
+                tokio::task::yield_now().await;
+            }
+        }
+        self.next().await
+    }
+
     /// As many as are ready and fit, in one frame; waits for some, and is `None` once there can be none any more.
     pub(crate) async fn next(&mut self) -> Option<ServerFrame> {
         let Batch {
