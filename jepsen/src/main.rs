@@ -245,9 +245,16 @@ fn command_line(args: &RunArgs, seed: u64) -> String {
         args.clients,
         args.rate
     );
-    if args.transactions {
-        line.push_str(" --transactions");
-    }
+    let flags = [
+        (args.transactions, " --transactions"),
+        (args.etcd, " --etcd"),
+        (args.secure, " --secure"),
+    ];
+    line.extend(
+        flags
+            .into_iter()
+            .filter_map(|(is_set, flag)| is_set.then_some(flag)),
+    );
     let names: Vec<&str> = args.workload.iter().map(|workload| workload.name()).collect();
     for (option, value) in [
         ("--workload", names.join(",")),

@@ -182,7 +182,16 @@ const MUTANTS: [Mutant; 49] = [
     of("B40", &[through_etcd("none", 3), through_etcd("move-home", 30)]),
     of(
         "B41",
-        &[through_etcd("reset", 20), through_etcd("reset,kill-leader", 90)],
+        &[
+            Recipe::Run {
+                flags: &["--etcd", "--network=proxy", "--hosts=3"],
+                workload: "append",
+                nemesis: "kill-leader",
+                seconds: 35,
+                seed: 7,
+            },
+            through_etcd("reset,kill-leader", 180),
+        ],
     ),
     of("B50", &[Recipe::Search]),
     of("B51", &[Recipe::Search]),
