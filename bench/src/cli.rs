@@ -440,6 +440,8 @@ mod tests {
             "migrate",
             "watch",
             "profile",
+            "secure",
+            "transactions",
         ] {
             let line = format!("bench {verb} --json f.json --data d --set a=1 --set b=2");
             let parsed = Cli::try_parse_from(line.split(' ')).expect("the line is understood");
@@ -455,6 +457,8 @@ mod tests {
                 Measurement::Migrate(args) => args.measurement,
                 Measurement::Watch(args) => args.measurement,
                 Measurement::Profile(args) => args.measurement,
+                Measurement::Secure { measurement, .. } => measurement,
+                Measurement::Transactions(args) => args.measurement,
             };
             assert_eq!(measurement.json, Some(PathBuf::from("f.json")));
             assert_eq!(measurement.data, PathBuf::from("d"));

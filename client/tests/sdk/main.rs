@@ -12,6 +12,7 @@ mod fake;
 mod admin;
 mod deadlines;
 mod exactly_once;
+mod hanging_host;
 mod implicit_sessions;
 mod leases;
 mod random_faults;

@@ -319,8 +319,8 @@ mod tests {
         let segment = SegmentFile::create(&disk, path, 1, LENGTH).unwrap();
         let (kept_bytes, mut uncached) = (100_000, Vec::new());
         for sequence in 1..=9 * UNCACHE_STEP_BYTES / 2 / PAYLOAD_BYTES {
-            let before = disk.stats().bytes_uncached;
             segment.append(1, &[record(sequence)], &mut Vec::new()).unwrap();
+            let before = disk.stats().bytes_uncached;
             segment.uncache(kept_bytes);
             let bytes = disk.stats().bytes_uncached - before;
             if bytes > 0 {
@@ -343,10 +343,19 @@ mod tests {
             let (begin, before) = (segment.written().end, disk.stats().bytes_written);
             segment.append(1, &[record(sequence)], &mut Vec::new()).unwrap();
             let frame = segment.written().end - begin;
-            cleared.push(disk.stats().bytes_written - before - frame);
+            let written = disk.stats().bytes_written - before;
+            assert!(
+                (begin + written).is_multiple_of(BLOCK_BYTES),
+                "no block has to be read first"
+            );
+            cleared.push(written - frame);
         }
-        let rounds: Vec<u64> = cleared.into_iter().filter(|bytes| *bytes > 0).collect();
-        assert_eq!(rounds[0], CLEARED_BYTES as u64);
+        let rounds: Vec<u64> = cleared
+            .into_iter()
+            .filter(|bytes| *bytes >= BLOCK_BYTES)
+            .collect();
+        assert_eq!(rounds[0].next_multiple_of(BLOCK_BYTES), CLEARED_BYTES as u64);
+        assert_eq!(disk.stats().bytes_uncached, rounds.iter().sum::<u64>());
         assert_eq!(rounds.len(), 2, "the second up to the end: {rounds:?}");
         assert_eq!(segment.file.len().unwrap(), LENGTH);
         let expected = Expected {

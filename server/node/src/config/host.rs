@@ -245,10 +245,10 @@ impl Default for WatchConfig {
 pub struct RaftTimings {
     /// Interval between a leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// Lower bound of the randomized interval between a voter's election attempts.
+    /// Lower bound of the leader's lease, and about the interval between a voter's election attempts.
     pub election_min_ms: u64,
-    /// Upper bound of that interval. Also the leader's lease, and so how long voters wait for a silent
-    /// leader.
+    /// How long a restarted voter grants no vote. Two thirds of it are the leader's lease, and so how long
+    /// voters wait for a silent leader.
     pub election_max_ms: u64,
     /// A shard hibernates this long after its last write: its replicas stop exchanging messages and use
     /// little memory. The next write takes a few milliseconds longer. 0: never.
