@@ -25,7 +25,7 @@ use tonic::service::Routes;
 use tonic::transport::server::Connected;
 
 use super::select::Selector;
-use super::{gateway, grpc};
+use super::{cork, gateway, grpc};
 use crate::api::Access;
 use crate::error::Error;
 use crate::front::{Binding, Front};
@@ -163,10 +163,9 @@ async fn serve(
         .initial_stream_window_size(2 << 20)
         .initial_connection_window_size(8 << 20);
     let service = service_fn(move |request| route(selector.admit(&request, peer), request).boxed());
-    builder
-        .serve_connection(TokioIo::new(stream), service)
-        .await
-        .map_err(std::io::Error::other)
+    let (socket, cork) = cork::cork(stream);
+    let connection = builder.serve_connection(TokioIo::new(socket), service).boxed();
+    cork.run(connection).await?.map_err(std::io::Error::other)
 }
 
 async fn route(

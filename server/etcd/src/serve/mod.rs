@@ -1,5 +1,6 @@
 //! The listeners. Each serves one keyspace or all, with gRPC and HTTP on the same port.
 
+mod cork;
 mod gateway;
 mod grpc;
 mod health;
