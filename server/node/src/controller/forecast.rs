@@ -131,12 +131,12 @@ pub fn plan_options(policy: PolicyName, mode: Mode, lease_reads_ppm: u32) -> Pla
     }
 }
 
-/// What moves are taken to cost. A transfer pauses one shard for a round trip or two; a copy has the rate that hosts send
-/// moves at by default.
+/// What moves are taken to cost. The fixed prices decide only for quiet shards, where few requests meet a move;
+/// the planner's margin holds busy ones. A copy has the rate that hosts send moves at by default.
 pub fn plan_costs() -> PlanCosts {
     PlanCosts {
-        home_move_micros: 2_000,
-        replica_move_micros: 20_000,
+        home_move_micros: 500,
+        replica_move_micros: 5_000,
         copy_bytes_per_s: 8 << 20,
         copy_weight_ppm: 100_000,
     }
