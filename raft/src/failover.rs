@@ -2,7 +2,7 @@
 //!
 //! Left alone, a follower waits for the leader's lease and then for an election timeout on top. When the stream
 //! from a leader's host ends (its process died, or the connection was reset), or the leader has been silent for that
-//! long, the groups it led start a pre-vote as soon as the lease has passed, spread over a short random time. A false
+//! long, the groups it led start a pre-vote as soon as the lease has passed, one voter after the other. A false
 //! alarm costs nothing: a replica that heard from its leader meanwhile stays quiet, and voters refuse a pre-vote while
 //! the lease holds.
 //!
@@ -11,7 +11,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use openraft_rt::Instant;
-use placement::ShardId;
+use placement::{ReplicaId, ShardId};
 use tokio::sync::SemaphorePermit;
 
 use crate::group::Group;
@@ -89,9 +89,24 @@ async fn campaign_after_lease(group: &Group, priority: Priority) -> Option<Semap
     let (host, core, lost_leader) = (group.raft_host(), &group.registered().core, group.leader());
     let heard = core.last_heard()?;
     let heartbeat = host.options().heartbeat;
-    let spread = heartbeat / 4 * host.env().context.random_below(100) as u32 / 100;
+    let rank = core.see(|metrics| {
+        let voters = metrics.membership_config.membership().voter_ids().map(ReplicaId);
+        rank(
+            group.id(),
+            group.replica(),
+            voters.filter(|voter| Some(*voter) != lost_leader),
+        )
+    });
+    // The first candidate waits a little too, since the other voters' leases may end later than its own.
+    let jitter = heartbeat / 16 * (100 + host.env().context.random_below(100) as u32) / 100;
+    let spread = heartbeat / 4 * rank + jitter;
     let lease_over = heard + host.lease();
     tokio::time::sleep(lease_over.saturating_duration_since(HostInstant::now()) + spread).await;
+    while core.last_heard() == Some(heard)
+        && HostInstant::now() < heard + host.leader_timeout(group.leader_host())
+    {
+        tokio::time::sleep(heartbeat + jitter).await;
+    }
     let slot = match priority {
         Priority::Queued if group.id() != ShardId::PLACEMENT => host.elections().acquire().await.ok(),
         _ => None,
@@ -108,4 +123,29 @@ async fn campaign_after_lease(group: &Group, priority: Priority) -> Option<Semap
         return slot;
     }
     None
+}
+
+/// How many candidates campaign before this one. Two at once would split the vote, which costs an election timeout.
+/// The order rotates with the group, so that a lost host's groups spread over the others.
+fn rank(group: ShardId, replica: ReplicaId, candidates: impl Iterator<Item = ReplicaId>) -> u32 {
+    let mut candidates = Vec::from_iter(candidates);
+    let first = (group.0 as usize).checked_rem(candidates.len()).unwrap_or(0);
+    candidates.rotate_left(first);
+    candidates
+        .iter()
+        .take_while(|candidate| **candidate != replica)
+        .count() as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn candidates_have_distinct_ranks_that_rotate_with_the_group() {
+        let candidates = [4, 7, 9].map(ReplicaId);
+        let ranks = |group| candidates.map(|replica| rank(ShardId(group), replica, candidates.into_iter()));
+        assert_eq!([0, 1, 2].map(ranks), [[0, 1, 2], [2, 0, 1], [1, 2, 0]]);
+        assert_eq!(rank(ShardId(1), ReplicaId(4), std::iter::empty()), 0);
+    }
 }

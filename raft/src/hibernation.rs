@@ -261,8 +261,9 @@ async fn rouse(host: &RaftHost, group: u64, replica: &Registered) -> bool {
     if leader.0 == replica.replica {
         return speak(replica).await;
     }
-    let (question, patience) = (Body::Rouse(proto::Rouse {}), host.options().heartbeat);
-    if host.link(on).unanswered_for() > host.options().lease() {
+    let slack = host.congestion().slack();
+    let (question, patience) = (Body::Rouse(proto::Rouse {}), host.options().heartbeat + slack);
+    if host.link(on).unanswered_for() > host.options().lease() + slack {
         return false;
     }
     let answer = host

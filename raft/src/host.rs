@@ -17,6 +17,7 @@ use crate::activity::Activity;
 use crate::cadence::Cadence;
 use crate::config::{RaftOptions, RaftOptionsError};
 use crate::confirm::Confirmations;
+use crate::congestion::Congestion;
 use crate::core::{Core, CoreParts};
 use crate::env::Env;
 use crate::failover::{self, Campaigns, QUEUED_ELECTIONS_MAX};
@@ -121,6 +122,7 @@ pub(crate) struct Shared {
     groups: RwLock<BTreeMap<u64, Group>>,
     destroyed: RwLock<BTreeSet<u64>>,
     activity: Arc<Activity>,
+    congestion: Congestion,
     elections: Semaphore,
     has_short_lease: AtomicBool,
 }
@@ -147,6 +149,7 @@ impl RaftHost {
             groups: RwLock::default(),
             destroyed: RwLock::default(),
             activity: Arc::default(),
+            congestion: Congestion::default(),
             elections: Semaphore::new(QUEUED_ELECTIONS_MAX),
             has_short_lease: AtomicBool::new(false),
         };
@@ -258,6 +261,10 @@ impl RaftHost {
         &self.shared.activity
     }
 
+    pub(crate) fn congestion(&self) -> &Congestion {
+        &self.shared.congestion
+    }
+
     pub(crate) fn elections(&self) -> &Semaphore {
         &self.shared.elections
     }
@@ -276,6 +283,14 @@ impl RaftHost {
         }
     }
 
+    /// How long a leader on that host may be silent before this host's voters campaign.
+    pub(crate) fn leader_timeout(&self, leader: Option<HostId>) -> Duration {
+        match leader.is_none_or(|leader| self.shared.peers.is_disconnected(leader.0)) {
+            true => self.lease(),
+            false => self.lease() + self.congestion().slack(),
+        }
+    }
+
     /// The peers that are disconnected, or have stopped answering.
     pub fn unresponsive_peers(&self) -> BTreeSet<HostId> {
         self.shared.peers.unresponsive(self.response_timeout())
@@ -283,7 +298,7 @@ impl RaftHost {
 
     /// Longer than a lease: a leader that merely lags behind its replies must not fall silent.
     pub(crate) fn response_timeout(&self) -> Duration {
-        self.options().election_max
+        self.options().election_max + self.congestion().slack()
     }
 
     /// Requests that this host has sent to its peers. Each gets one reply.

@@ -19,6 +19,7 @@ mod config;
 mod confirm;
 #[cfg(test)]
 mod conformance;
+mod congestion;
 mod convert;
 mod core;
 mod env;

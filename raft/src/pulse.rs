@@ -44,6 +44,7 @@ pub(crate) async fn keep(host: Weak<Shared>, heartbeat: Duration) {
         }
         let Some(shared) = host.upgrade() else { return };
         let host = RaftHost { shared };
+        host.congestion().observe(deadline.elapsed(), heartbeat);
         for lost in host.take_lost_peers() {
             failover::peer_lost(&host, lost);
         }
@@ -79,12 +80,11 @@ impl Round {
             return self.lead(host, &group, &raft, term);
         }
         core.cadence().reset();
-        let silence = Silence::of(
-            core.last_heard(),
-            HostInstant::now(),
-            host.lease(),
-            host.options(),
-        );
+        let silence_by = |limit| Silence::of(core.last_heard(), HostInstant::now(), limit, host.options());
+        let silence = match silence_by(host.lease()) {
+            Silence::WithinLease => Silence::WithinLease,
+            _ => silence_by(host.leader_timeout(group.leader_host())),
+        };
         if !hibernation::look_for_leader(host, &group) && silence == Silence::New {
             failover::leader_silent(group.clone(), Priority::Queued);
         }
@@ -112,7 +112,9 @@ impl Round {
         let contact = Contact {
             term,
             is_crowded: self.heartbeats >= HEARTBEATS_MAX,
-            acknowledged_ago: core.acknowledged_ago(),
+            acknowledged_ago: core
+                .acknowledged_ago()
+                .map(|ago| ago.saturating_sub(host.congestion().slack())),
             hosts_respond: core.see(|metrics| group.hosts_of_quorum_respond(metrics)),
         };
         match core.cadence().next_beat(contact) {

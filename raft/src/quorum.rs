@@ -32,7 +32,7 @@ impl Group {
         } else {
             core.last_heard()
         };
-        let lease = self.raft_host().options().election_max;
+        let lease = self.raft_host().response_timeout();
         leads && is_alone || contact.is_some_and(|at| self.env().context.now() < at + lease)
     }
 

@@ -119,6 +119,12 @@ impl Peers {
         links.get(&host).is_some_and(Link::is_connected)
     }
 
+    /// False for a host that was never dialed.
+    pub(crate) fn is_disconnected(&self, host: u64) -> bool {
+        let links = self.shared.links.read().expect("no panic under this lock");
+        links.get(&host).is_some_and(|link| !link.is_connected())
+    }
+
     pub(crate) fn unresponsive(&self, limit: Duration) -> BTreeSet<placement::HostId> {
         let links = self.shared.links.read().expect("no panic under this lock");
         let silent = links.iter().filter(|(_, link)| !link.responds_within(limit));
