@@ -8,7 +8,7 @@
 //!
 //! Thousands of simultaneous elections would all time out, so they queue. A group that a request waits for does not.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use openraft_rt::Instant;
 use placement::{ReplicaId, ShardId};
@@ -29,17 +29,19 @@ pub(crate) enum Priority {
     Urgent,
 }
 
-/// The campaigns that are scheduled for a replica, by [`Priority`].
+/// The campaigns that are scheduled for a replica, by [`Priority`]: when each last heard the leader.
 #[derive(Default)]
-pub(crate) struct Campaigns([AtomicBool; 2]);
+pub(crate) struct Campaigns([Mutex<Option<HostInstant>>; 2]);
 
 impl Campaigns {
     pub(crate) fn is_queued(&self) -> bool {
-        self.flag(Priority::Queued).load(Ordering::Relaxed)
+        self.scheduled(Priority::Queued).is_some()
     }
 
-    fn flag(&self, priority: Priority) -> &AtomicBool {
-        &self.0[priority as usize]
+    fn scheduled(&self, priority: Priority) -> MutexGuard<'_, Option<HostInstant>> {
+        self.0[priority as usize]
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -62,21 +64,20 @@ pub(crate) fn peer_lost(host: &RaftHost, lost: u64) {
 
 /// Has this replica stand for election if its leader says nothing more until the lease is over.
 pub(crate) fn leader_silent(group: Group, priority: Priority) {
-    if group
-        .registered()
-        .campaigns
-        .flag(priority)
-        .swap(true, Ordering::Relaxed)
-    {
+    let Some(heard) = group.registered().core.last_heard() else {
+        return;
+    };
+    // A campaign from before the leader's last message will give up, so it cannot stand in for this one.
+    if group.registered().campaigns.scheduled(priority).replace(heard) == Some(heard) {
         return;
     }
     drop(group.env().clone().spawn(async move {
-        let slot = campaign_after_lease(&group, priority).await;
+        let slot = campaign_after_lease(&group, heard, priority).await;
         group
             .registered()
             .campaigns
-            .flag(priority)
-            .store(false, Ordering::Relaxed);
+            .scheduled(priority)
+            .take_if(|scheduled| *scheduled == heard);
         if let Some(_slot) = slot {
             // The slower elections are, the fewer begin.
             drop(tokio::time::timeout(group.raft_host().lease(), group.registered().core.any_leader()).await);
@@ -85,9 +86,12 @@ pub(crate) fn leader_silent(group: Group, priority: Priority) {
 }
 
 /// Returns the queue's slot if it has begun an election in one.
-async fn campaign_after_lease(group: &Group, priority: Priority) -> Option<SemaphorePermit<'_>> {
+async fn campaign_after_lease(
+    group: &Group,
+    heard: HostInstant,
+    priority: Priority,
+) -> Option<SemaphorePermit<'_>> {
     let (host, core, lost_leader) = (group.raft_host(), &group.registered().core, group.leader());
-    let heard = core.last_heard()?;
     let heartbeat = host.options().heartbeat;
     let rank = core.see(|metrics| {
         let voters = metrics.membership_config.membership().voter_ids().map(ReplicaId);
@@ -139,7 +143,35 @@ fn rank(group: ShardId, replica: ReplicaId, candidates: impl Iterator<Item = Rep
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::config::RaftOptions;
+    use crate::test_cluster::{Cluster, options, until};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_false_alarm_does_not_hide_the_loss_of_a_hibernating_leader() {
+        let mut cluster = Cluster::start_with(RaftOptions {
+            election_max: Duration::from_secs(2),
+            ..options()
+        })
+        .await;
+        let leader = cluster.leader().await.clone();
+        let mut followers = cluster.groups.clone();
+        followers.retain(|group| group.replica() != leader.replica());
+        cluster.write(&leader).await;
+        for follower in &followers {
+            leader_silent(follower.clone(), Priority::Queued);
+        }
+        cluster.write(&leader).await;
+        cluster.hibernates().await;
+        cluster.lose(&leader).await;
+        until("another leads", || {
+            followers.iter().find(|group| group.is_leader())
+        })
+        .await;
+        cluster.end().await;
+    }
 
     #[test]
     fn candidates_have_distinct_ranks_that_rotate_with_the_group() {
