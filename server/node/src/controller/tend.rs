@@ -257,6 +257,7 @@ impl Controller {
     /// Removes what no migration owns, and has made what a host lacks.
     async fn clear_strays(&self) {
         let shards: BTreeSet<ShardId> = self.local.machine.state().shards().keys().copied().collect();
+        let mut failed = Vec::new();
         for shard in shards {
             let observation = self.observer.observation(shard);
             let actions = placement::strays(&self.local.machine.state(), &observation);
@@ -265,11 +266,13 @@ impl Controller {
                 let outcome = self.carry_out(shard, None, &action, decided_on).await;
                 match outcome {
                     Ok(()) => tracing::info!(%shard, ?action, "a replica was one too many, or missing"),
-                    Err(error) => {
-                        tracing::warn!(%shard, ?action, %error, "a replica stays one too many, or missing")
-                    }
+                    Err(error) => failed.push((shard, action, error)),
                 }
             }
+        }
+        // A host that is still opening its replicas refuses thousands.
+        if let Some((shard, action, error)) = failed.first() {
+            tracing::warn!(%shard, ?action, %error, count = failed.len(), "a replica stays one too many, or missing");
         }
     }
 }
