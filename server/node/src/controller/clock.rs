@@ -10,11 +10,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use storage::clock::Clock;
 
+/// A smaller step back only delays what the controller waits for by as much.
+const STEP_BACK_MS_MAX: u64 = 5_000;
+
 /// A clock that is never behind the placement log. A cheap handle.
 #[derive(Clone, Debug)]
 pub(super) struct LogClock {
     host: Arc<dyn Clock>,
     ahead_ms: Arc<AtomicU64>,
+    highest_ms: Arc<AtomicU64>,
 }
 
 impl LogClock {
@@ -23,6 +27,7 @@ impl LogClock {
         let clock = Self {
             host,
             ahead_ms: Arc::default(),
+            highest_ms: Arc::default(),
         };
         clock.follow(log_ms);
         clock
@@ -36,7 +41,14 @@ impl LogClock {
 
     /// Mechanism time, in milliseconds.
     pub(super) fn now_ms(&self) -> u64 {
-        self.host.now_ms() + self.ahead_ms.load(Ordering::Relaxed)
+        let now_ms = self.host.now_ms() + self.ahead_ms.load(Ordering::Relaxed);
+        self.highest_ms.fetch_max(now_ms, Ordering::Relaxed);
+        now_ms
+    }
+
+    /// Whether earlier readings lie in the future. Retries and timeouts that count from them would never be due.
+    pub(super) fn has_stepped_back(&self) -> bool {
+        self.highest_ms.load(Ordering::Relaxed) > self.now_ms() + STEP_BACK_MS_MAX
     }
 }
 
@@ -57,6 +69,16 @@ mod tests {
         assert_eq!(clock.now_ms(), 61_005, "its own stamps do not drive it on");
         clock.follow(70_000);
         assert_eq!(clock.now_ms(), 70_000);
+    }
+
+    #[test]
+    fn a_step_back_is_noticed_unless_the_log_has_kept_the_later_time() {
+        let mut clock = LogClock::new(Arc::new(ManualClock::at(900_000)), 1_000);
+        assert!(!clock.has_stepped_back());
+        clock.host = Arc::new(ManualClock::at(2_000));
+        assert!(clock.has_stepped_back());
+        clock.follow(899_000);
+        assert!(!clock.has_stepped_back());
     }
 
     #[test]

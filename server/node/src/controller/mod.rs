@@ -166,6 +166,9 @@ impl Controller {
             }
             changes.borrow_and_update();
             self.clock.follow(self.local.machine.state().now_ms());
+            if self.clock.has_stepped_back() {
+                return tracing::warn!("this host's clock was set back; restarting the controller");
+            }
             working.forget_ended();
             for migration in self.due(&working) {
                 let ended = working.add(migration);
