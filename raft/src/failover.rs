@@ -65,6 +65,10 @@ pub(crate) fn peer_lost(host: &RaftHost, lost: u64) {
 /// Has this replica stand for election if its leader says nothing more until the lease is over.
 pub(crate) fn leader_silent(group: Group, priority: Priority) {
     let Some(heard) = group.registered().core.last_heard() else {
+        // No leader has spoken since the host started. The election timer handles that, once the core runs.
+        if group.hibernates() {
+            drop(group.env().clone().spawn(async move { drop(group.core().await) }));
+        }
         return;
     };
     // A campaign from before the leader's last message will give up, so it cannot stand in for this one.
@@ -106,8 +110,9 @@ async fn campaign_after_lease(
     let spread = heartbeat / 4 * rank + jitter;
     let lease_over = heard + host.lease();
     tokio::time::sleep(lease_over.saturating_duration_since(HostInstant::now()) + spread).await;
+    // A hibernating replica has no election timer, so this campaign must wait rather than give up.
     while core.last_heard() == Some(heard)
-        && HostInstant::now() < heard + host.leader_timeout(group.leader_host())
+        && (!core.may_vote() || HostInstant::now() < heard + host.leader_timeout(group.leader_host()))
     {
         tokio::time::sleep(heartbeat + jitter).await;
     }
@@ -165,6 +170,31 @@ mod tests {
         }
         cluster.write(&leader).await;
         cluster.hibernates().await;
+        cluster.lose(&leader).await;
+        until("another leads", || {
+            followers.iter().find(|group| group.is_leader())
+        })
+        .await;
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn hibernating_voters_that_were_woken_recently_campaign_once_they_may_vote() {
+        let mut cluster = Cluster::start_with(RaftOptions {
+            election_max: Duration::from_secs(4),
+            ..options()
+        })
+        .await;
+        let leader = cluster.leader().await.clone();
+        let mut followers = cluster.groups.clone();
+        followers.retain(|group| group.replica() != leader.replica());
+        for follower in &followers {
+            follower.raft_host().shorten_elections();
+        }
+        for _ in 0..2 {
+            cluster.write(&leader).await;
+            cluster.hibernates().await;
+        }
         cluster.lose(&leader).await;
         until("another leads", || {
             followers.iter().find(|group| group.is_leader())
