@@ -470,6 +470,8 @@ mod tests {
         cluster.hibernates().await;
         let lost = cluster.leader().await.clone();
         cluster.lose(&lost).await;
+        // Where the two campaigns overlap, the second may depose the first one's winner.
+        drop(cluster.leader().await.read_index().await);
         let leader = cluster.leader().await;
         leader.read_index().await.expect("a quorum follows it");
         assert!(cluster.write(leader).await > lost.status().term);

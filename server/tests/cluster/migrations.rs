@@ -153,6 +153,13 @@ async fn controller_dies_at(point: &str) {
 
 /// Moves a home's replica, restarts (unarmed) what dies meanwhile, and counts it.
 async fn move_a_home_replica(cluster: &mut Cluster, reason: &str) -> usize {
+    // A host that was slow to restart is marked down for a moment, and is refused as a target.
+    eventually("all hosts are up", || async {
+        let hosts = cluster.admin().hosts().await.map_err(|e| e.to_string())?.hosts;
+        let are_up = hosts.iter().all(|host| host.state == "up");
+        are_up.then_some(()).ok_or(format!("{hosts:?}"))
+    })
+    .await;
     let (shard, from, to) = replica_move(cluster, 0).await;
     let request = client::proto::MoveReplicaRequest {
         shard_id: shard,

@@ -276,10 +276,10 @@ mod tests {
         }
     }
 
-    /// The window in which a home goes to `b`, from where it is read once a window and half a millisecond away.
+    /// The window in which a home goes to `b`, from where it is read once a window at a quarter of a move's price.
     fn first_move(policy: PolicyName) -> Option<u64> {
         let (placement, mut rtt) = (placed(), RttMatrix::default());
-        rtt.insert_both(Zone::from("a"), Zone::from("b"), 500);
+        rtt.insert_both(Zone::from("a"), Zone::from("b"), 125);
         let options = plan_options(policy, Mode::Homes, PPM);
         let mut memory = PlanMemory::default();
         (1..100).find(|window| {
