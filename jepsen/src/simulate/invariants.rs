@@ -107,7 +107,12 @@ impl Invariants {
             let mut found = Vec::new();
             self.note(number, &group, &vitals);
             let memory = self.groups.entry(group.id()).or_default();
-            memory.check(&group, before.as_ref(), &vitals, &running, &mut found);
+            // A host runs on after a power cut until it next uses its disk, which the observer cannot read either.
+            if let Err(e) = memory.check(&group, before.as_ref(), &vitals, &running, &mut found)
+                && !hosts[number].disk.is_doomed()
+            {
+                found.push(format!("its log cannot be read: {e}"));
+            }
             memory.check_state(&host, &group, &vitals, &mut found);
             if self.alone.contains(&hosts[number].name) {
                 check_term_alone(&group, before.as_ref(), &vitals, &mut found);
@@ -160,17 +165,18 @@ impl Memory {
         now: &Vitals,
         running: &[(usize, Host)],
         found: &mut Vec<String>,
-    ) {
+    ) -> anyhow::Result<()> {
         self.check_order(before, now, found);
-        self.check_applied(group, before, now, found);
+        let mut read = self.check_applied(group, before, now, found);
         if now.role == Role::Leader {
-            self.check_leader(group, now, found);
+            read = read.and(self.check_leader(group, now, found));
             let advanced = before.is_none_or(|before| before.committed != now.committed);
             if advanced && let Some(committed) = now.committed {
                 self.check_quorum(group, committed, running, found);
             }
             self.voters = group.newest_voters();
         }
+        read
     }
 
     fn check_order(&self, before: Option<&Vitals>, now: &Vitals, found: &mut Vec<String>) {
@@ -192,8 +198,8 @@ impl Memory {
         before: Option<&Vitals>,
         now: &Vitals,
         found: &mut Vec<String>,
-    ) {
-        let Some(applied) = now.applied else { return };
+    ) -> anyhow::Result<()> {
+        let Some(applied) = now.applied else { return Ok(()) };
         let from = before
             .and_then(|before| before.applied)
             .map_or(0, |at| at.index + 1);
@@ -207,29 +213,30 @@ impl Memory {
                     }
                 }
             }
-            Err(e) => found.push(format!("its log cannot be read: {e}")),
+            Err(e) => anyhow::bail!(e),
         }
+        Ok(())
     }
 
-    fn check_leader(&mut self, group: &Group, now: &Vitals, found: &mut Vec<String>) {
+    fn check_leader(&mut self, group: &Group, now: &Vitals, found: &mut Vec<String>) -> anyhow::Result<()> {
         let leader = Some((now.term, group.replica()));
         self.newest_leader = self.newest_leader.max(leader);
         // An older leader may be behind without knowing.
         if self.newest_leader != leader {
-            return;
+            return Ok(());
         }
         let Some(newest) = self.applied.last_key_value().map(|(_, print)| *print) else {
-            return;
+            return Ok(());
         };
         if now.last_index < Some(newest.at.index) {
             found.push(format!(
                 "leads term {} without the applied entry {newest:?}",
                 now.term
             ));
-            return;
+            return Ok(());
         }
         if now.purged_index >= Some(newest.at.index) {
-            return;
+            return Ok(());
         }
         match group.entry_prints(newest.at.index..newest.at.index + 1) {
             Ok(prints) if prints.first() == Some(&newest) => {}
@@ -237,8 +244,9 @@ impl Memory {
                 "leads term {} with {prints:?} instead of {newest:?}",
                 now.term
             )),
-            Err(e) => found.push(format!("its log cannot be read: {e}")),
+            Err(e) => anyhow::bail!(e),
         }
+        Ok(())
     }
 
     /// What a leader takes for committed must be durable on a quorum of each configuration.
