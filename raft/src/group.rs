@@ -257,6 +257,12 @@ impl Group {
         self.registered.core.leading_term()
     }
 
+    /// Waits until this replica knows that it does not lead. Does not wake a hibernating group.
+    pub async fn leadership_ended(&self) {
+        let mut changes = self.raft_host().leaderships();
+        while self.leading_term().is_some() && changes.changed().await.is_ok() {}
+    }
+
     /// The term in which this replica leads, once it has applied every entry of earlier leaders.
     pub fn established_term(&self) -> Option<u64> {
         let term = self.leading_term()?;

@@ -145,13 +145,11 @@ impl Replica<'_> {
         let has_news = || self.local.store.revision() > request.after;
         let mut revisions = self.local.revisions();
         if self.local.group.is_leader() && !has_news() {
-            drop(
-                timeout(
-                    POLL_WAIT,
-                    revisions.wait_for(|revision| *revision > request.after),
-                )
-                .await,
-            );
+            tokio::select! {
+                _ = timeout(POLL_WAIT, revisions.wait_for(|revision| *revision > request.after)) => {}
+                // A former home may be removed from the group, and then sees no further revision.
+                () = self.local.group.leadership_ended() => {}
+            }
         }
         if !(self.local.group.is_leader() && has_news()) {
             self.store.confirm().await?;
