@@ -105,6 +105,24 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn leadership_outlasts_hibernation_and_ends_with_a_transfer() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await.clone();
+        let watched = leader.clone();
+        let ended = tokio::spawn(async move { watched.leadership_ended().await });
+        cluster.hibernates().await;
+        cluster.write(&leader).await;
+        assert!(!ended.is_finished());
+        let successor = cluster.groups.iter().find(|group| !group.is_leader()).unwrap();
+        while leader.is_leader() {
+            drop(leader.transfer(successor.replica(), PATIENCE).await);
+            tokio::time::sleep(options().heartbeat).await;
+        }
+        until("the wait ends", || ended.is_finished().then_some(())).await;
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_leader_trusts_no_longer_lease_than_its_voters_promise() {
         let cluster = Cluster::start_each(|host, _| if host == 1 { long_lease() } else { options() }).await;
         let first = &cluster.groups[0];
