@@ -14,6 +14,7 @@
 //!   Bridging Theory and Practice", 2014, section 9.6: pre-vote). A group of one voter asks nobody.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 use placement::{ReplicaId, ShardId};
 use raft::{EntryPrint, Group, Position, Role, Vitals};
@@ -165,7 +166,7 @@ impl Memory {
         now: &Vitals,
         running: &[(usize, Host)],
         found: &mut Vec<String>,
-    ) -> anyhow::Result<()> {
+    ) -> io::Result<()> {
         self.check_order(before, now, found);
         let mut read = self.check_applied(group, before, now, found);
         if now.role == Role::Leader {
@@ -198,27 +199,22 @@ impl Memory {
         before: Option<&Vitals>,
         now: &Vitals,
         found: &mut Vec<String>,
-    ) -> anyhow::Result<()> {
+    ) -> io::Result<()> {
         let Some(applied) = now.applied else { return Ok(()) };
         let from = before
             .and_then(|before| before.applied)
             .map_or(0, |at| at.index + 1);
         let from = from.max(now.purged_index.map_or(0, |purged| purged + 1));
-        match group.entry_prints(from..applied.index + 1) {
-            Ok(prints) => {
-                for print in prints {
-                    let known = *self.applied.entry(print.at.index).or_insert(print);
-                    if known != print {
-                        found.push(format!("applied {print:?}, where {known:?} was applied before"));
-                    }
-                }
+        for print in group.entry_prints(from..applied.index + 1)? {
+            let known = *self.applied.entry(print.at.index).or_insert(print);
+            if known != print {
+                found.push(format!("applied {print:?}, where {known:?} was applied before"));
             }
-            Err(e) => anyhow::bail!(e),
         }
         Ok(())
     }
 
-    fn check_leader(&mut self, group: &Group, now: &Vitals, found: &mut Vec<String>) -> anyhow::Result<()> {
+    fn check_leader(&mut self, group: &Group, now: &Vitals, found: &mut Vec<String>) -> io::Result<()> {
         let leader = Some((now.term, group.replica()));
         self.newest_leader = self.newest_leader.max(leader);
         // An older leader may be behind without knowing.
@@ -238,13 +234,12 @@ impl Memory {
         if now.purged_index >= Some(newest.at.index) {
             return Ok(());
         }
-        match group.entry_prints(newest.at.index..newest.at.index + 1) {
-            Ok(prints) if prints.first() == Some(&newest) => {}
-            Ok(prints) => found.push(format!(
+        let prints = group.entry_prints(newest.at.index..newest.at.index + 1)?;
+        if prints.first() != Some(&newest) {
+            found.push(format!(
                 "leads term {} with {prints:?} instead of {newest:?}",
                 now.term
-            )),
-            Err(e) => anyhow::bail!(e),
+            ));
         }
         Ok(())
     }
