@@ -334,8 +334,8 @@ pub(crate) struct ProfileArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PlacementArgs {
-    /// A folder with a subfolder for each trace: `trace.csv.zst` or `trace.csv`, and `origins.csv`. Otherwise
-    /// `shared/traces`, `../shared/traces` or `traces`.
+    /// A folder with a subfolder for each trace: `trace.csv.zst` or `trace.csv`, and `origins.csv`.
+    /// [default: traces]
     #[arg(long, value_name = "DIR")]
     pub(crate) traces: Option<PathBuf>,
     /// Trains on the traces of the same names in this folder, and scores all that comes after; otherwise the first half

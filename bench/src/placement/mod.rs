@@ -15,7 +15,7 @@ mod table;
 mod trace;
 mod verdict;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -193,12 +193,7 @@ fn side_by_side<T: Sync, R: Send>(tasks: &[T], threads: usize, work: impl Fn(&T)
     done.into_iter().map(|(_, result)| result).collect()
 }
 
-/// Where the traces are, unless it is told: beside the checkout, in it, or those that it carries.
+/// The traces that the repository includes.
 pub fn default_traces() -> PathBuf {
-    ["shared/traces", "../shared/traces", "traces"]
-        .map(Path::new)
-        .into_iter()
-        .find(|folder| folder.is_dir())
-        .unwrap_or(Path::new("traces"))
-        .to_path_buf()
+    PathBuf::from("traces")
 }

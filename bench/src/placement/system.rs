@@ -51,7 +51,7 @@ pub(super) mod name {
     pub(crate) const UNBOUNDED_STATIC: &str = "static majority, no limit";
     /// The best home of each window and shard, known beforehand, without a limit.
     pub(crate) const ORACLE: &str = "per-window oracle, no limit";
-    /// The same when no host may serve more than the bar allows in all that is scored.
+    /// The same when no host may serve more than `FAIR_SHARE_MAX` allows in all that is scored.
     pub(crate) const BOUNDED_ORACLE: &str = "per-window oracle";
     /// The least that accesses and moves can cost together within the same limit, knowing all that is scored.
     pub(crate) const OPTIMUM: &str = "optimum with moves";
@@ -319,7 +319,7 @@ impl System<'_> {
         ledger.mean_rtt_micros(self.ground.rtt_micros) + MOVE_COST * self.terms.unit_micros * moves
     }
 
-    /// One who knows all that is scored, and pays for room at hosts what keeps them below the bar.
+    /// One who knows all that is scored, and pays for room at hosts what keeps them below `FAIR_SHARE_MAX`.
     fn bounded_oracle(&self, standings: &Standings) -> SystemRow {
         let mut prices = Prices::new(self.trace.zones.len(), Some(FAIR_SHARE_MAX));
         let total = self.ground.scored() as f32;

@@ -96,7 +96,7 @@ impl SystemVerdict {
 
 impl std::fmt::Display for SystemVerdict {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let miss = |met: bool| if met { "" } else { " (misses a bar)" };
+        let miss = |met: bool| if met { "" } else { " (misses a target)" };
         write!(
             f,
             "{}, {}: closes {:.0} % of the distance from static majority to the oracle{}, {:.0} % where those have no limit, \

@@ -168,7 +168,7 @@ impl fmt::Display for HeadRoomVerdict {
             self.above_ewma_points,
             self.ece,
             self.ece_by_chance,
-            if self.met { "" } else { " (misses a bar)" }
+            if self.met { "" } else { " (misses a target)" }
         )
     }
 }
