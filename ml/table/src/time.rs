@@ -23,6 +23,10 @@ const FORMATS: [&str; 5] = [
     "%d/%b/%Y:%H:%M:%S %z",
 ];
 
+const UTC_NAMES: [&str; 5] = ["UTC", "UT", "GMT", "Z", "Etc/UTC"];
+/// The other names that RFC 2822 defines. Its parser reads any unknown name as UTC.
+const RFC_2822_ZONES: [&str; 8] = ["EST", "EDT", "CST", "CDT", "MST", "MDT", "PST", "PDT"];
+
 /// The unit of a Unix time. The discriminant is its length in nanoseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 #[allow(missing_docs, reason = "clap would repeat the names in the help")]
@@ -103,14 +107,8 @@ impl TimeParser {
         cell.parse(|text| {
             let at_ms = match (&options.time_format, Decimal::parse(text)) {
                 (None, Some(number)) => self.unit(number, text, cell, options.epoch)?.to_ms(number),
-                (Some(format), _) => {
-                    let expected = "a date in the format of --time-format";
-                    since_1970(formatted(format, text).ok_or_else(|| Problem::value(text, expected))?)
-                }
-                (None, None) => {
-                    let expected = "an ISO 8601 date or a Unix time; for other dates use --time-format";
-                    since_1970(date(text).ok_or_else(|| Problem::value(text, expected))?)
-                }
+                (Some(format), _) => since_1970(formatted(format, text)?),
+                (None, None) => since_1970(date(text)?),
             };
             at_ms
                 .filter(|ms| *ms < YEAR_9999_MS)
@@ -168,30 +166,69 @@ fn since_1970(time: Timestamp) -> Option<u64> {
     u64::try_from(time.as_millisecond()).ok()
 }
 
-/// A date without an offset is in UTC, so that a file gives the same result on every machine.
-fn date(text: &str) -> Option<Timestamp> {
+fn date(text: &str) -> Result<Timestamp, Problem> {
+    let invalid = || {
+        Problem::value(
+            text,
+            "an ISO 8601 date or a Unix time; for other dates use --time-format",
+        )
+    };
     let bare = text
         .strip_suffix(" UTC")
         .or(text.strip_suffix(" GMT"))
         .unwrap_or(text);
     if let Ok(pieces) = Pieces::parse(bare) {
-        let unzoned = pieces.time_zone_annotation().is_none().then_some(Offset::UTC);
+        let zone = bare
+            .split(['[', ']'])
+            .nth(1)
+            .filter(|_| pieces.time_zone_annotation().is_some());
+        let offset = pieces
+            .to_numeric_offset()
+            .map_or_else(|| offset_of(zone, text), Ok)?;
         let civil = pieces.date().to_datetime(pieces.time().unwrap_or_default());
-        return pieces.to_numeric_offset().or(unzoned)?.to_timestamp(civil).ok();
+        return offset.to_timestamp(civil).map_err(|_| invalid());
     }
     let mut known = FORMATS
         .iter()
-        .filter_map(|format| formatted(format, bare.trim_matches(['[', ']'])));
+        .filter_map(|format| formatted(format, bare.trim_matches(['[', ']'])).ok());
     // `%Y` would take the 01 of 01/02/26 for a year.
-    known
-        .find(|time| *time >= Timestamp::UNIX_EPOCH)
-        .or_else(|| rfc2822::DateTimeParser::new().parse_timestamp(text).ok())
+    if let Some(time) = known.find(|time| *time >= Timestamp::UNIX_EPOCH) {
+        return Ok(time);
+    }
+    let time = rfc2822::DateTimeParser::new()
+        .parse_timestamp(text)
+        .map_err(|_| invalid())?;
+    let zone = text
+        .split('(')
+        .next()
+        .and_then(|date| date.split_whitespace().next_back());
+    let unknown = zone.filter(|zone| !zone.starts_with(['+', '-']) && !is_among(zone, &RFC_2822_ZONES));
+    offset_of(unknown, text).map(|_| time)
 }
 
-fn formatted(format: &str, text: &str) -> Option<Timestamp> {
-    let parsed = strtime::parse(format, text).ok()?;
-    parsed
-        .to_timestamp()
-        .ok()
-        .or_else(|| Offset::UTC.to_timestamp(parsed.to_datetime().ok()?).ok())
+fn formatted(format: &str, text: &str) -> Result<Timestamp, Problem> {
+    let invalid = |_| Problem::value(text, "a date in the format of --time-format");
+    let parsed = strtime::parse(format, text).map_err(invalid)?;
+    parsed.to_timestamp().or_else(|_| {
+        let civil = parsed.to_datetime().map_err(invalid)?;
+        offset_of(parsed.iana_time_zone(), text)?
+            .to_timestamp(civil)
+            .map_err(invalid)
+    })
+}
+
+/// The offset of a date that states none. Without a zone it is UTC, and other zones are refused: a file must
+/// give the same result on every machine, and a local time is ambiguous when the clocks go back.
+fn offset_of(zone: Option<&str>, text: &str) -> Result<Offset, Problem> {
+    match zone {
+        Some(zone) if !is_among(zone, &UTC_NAMES) => Err(Problem::value(
+            text,
+            "a time in UTC or with an offset; replace the time zone's name with an offset such as +0100",
+        )),
+        _ => Ok(Offset::UTC),
+    }
+}
+
+fn is_among(zone: &str, names: &[&str]) -> bool {
+    names.iter().any(|name| name.eq_ignore_ascii_case(zone))
 }

@@ -268,3 +268,33 @@ fn outlying_times_are_refused_and_pauses_are_not() {
     }
     assert_has(check(&[], 100).unwrap_err(), "the limit is 1000000");
 }
+
+#[test]
+fn a_time_zone_is_applied_or_refused() {
+    for (format, time, hour) in [
+        (Some("%F %R %Q"), "1970-01-01 12:00 Europe/Paris", None),
+        (Some("%F %R %Q"), "1970-01-01 12:00 UTC", Some(12)),
+        (Some("%F %R %Q"), "1970-01-01 12:00 +0100", Some(11)),
+        (
+            Some("%F %R %z %Q"),
+            "1970-01-01 12:00 +0100 Europe/Paris",
+            Some(11),
+        ),
+        (None, "1970-01-01T12:00[Europe/Paris]", None),
+        (None, "1970-01-01T12:00+01:00[Europe/Paris]", Some(11)),
+        (None, "1 Jan 1970 12:00:00 CET", None),
+        (None, "1 Jan 1970 12:00:00 +0100 (CET)", Some(11)),
+        (None, "1 Jan 1970 12:00:00 EST", Some(17)),
+        (None, "1 Jan 1970 12:00:00 GMT", Some(12)),
+    ] {
+        let options = Options {
+            time_format: format.map(Into::into),
+            ..Options::default()
+        };
+        let read = log(format!("time,key,origin\n{time},k,rome\n"), &options);
+        match hour {
+            Some(hour) => assert_eq!(read.unwrap()[0].timestamp_ms, hour * 3_600_000, "{time}"),
+            None => assert_has(read.unwrap_err(), "time zone's name"),
+        }
+    }
+}
