@@ -283,11 +283,14 @@ impl Group {
         self.registered.core.leader_with_host()
     }
 
-    /// Whether this replica has a vote in every configuration in force.
+    /// Whether this replica has a vote in every configuration in force. A new replica knows of none.
     pub fn is_voter(&self) -> bool {
         self.registered.core.see(|metrics| {
-            let mut configs = metrics.membership_config.membership().get_joint_config().iter();
-            configs.all(|voters| voters.contains(&self.registered.replica))
+            let configs = metrics.membership_config.membership().get_joint_config();
+            !configs.is_empty()
+                && configs
+                    .iter()
+                    .all(|voters| voters.contains(&self.registered.replica))
         })
     }
 

@@ -150,6 +150,7 @@ impl Cluster {
                 machine: store.shard(),
             };
             let group = host.open_group(start).await.expect("it opens");
+            assert!(!group.is_voter(), "an empty replica has no vote");
             let host = Arc::new(OnceLock::from(host));
             let peer = Peer { host, silence };
             net.peers.lock().unwrap().insert(number.to_string(), peer);
