@@ -1,6 +1,6 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify fix reference dist fuzz etcd-checks
+.PHONY: verify fix reference dist fuzz etcd-checks semver
 
 CARGO_TARGET_DIR ?= target
 
@@ -33,3 +33,10 @@ fuzz:
 # Compares etcd's API with a real etcd, and runs Kubernetes and Patroni on it.
 etcd-checks:
 	server/etcd/checks/run
+
+# Checks that the SDK's public API has only grown since BASELINE, release 0.2. Without --release-type, the step from
+# 0.2 to 0.3 would allow any change.
+BASELINE ?= 4ec2a3b
+semver:
+	@cargo semver-checks --version || { echo "run: cargo install --locked cargo-semver-checks" >&2; exit 1; }
+	cargo semver-checks -p client -p godwit-tls --default-features --release-type minor --baseline-rev $(BASELINE)

@@ -14,16 +14,28 @@ use tempfile::TempDir;
 use super::harness::{Cluster, eventually, godwit};
 use super::programs;
 
-const RELEASES: [&str; 1] = ["tests/compat/0.1.0"];
-/// The stored hosts' directories and ports.
-const STORED_HOSTS: [(&str, u16); 3] = [("a", 20901), ("b", 20902), ("c", 20903)];
-
-// Defines `main`.
-include!("../compat/0.1.0/sdk_program.rs");
+const RELEASES: [&str; 2] = ["tests/compat/0.1.0", "tests/compat/0.2.0"];
+/// Those whose stored cluster is plaintext. `security::compat` opens the others.
+const PLAINTEXT_RELEASES: [&str; 1] = [RELEASES[0]];
 
 #[test]
 fn the_sdk_program_of_0_1_0_runs() {
-    programs::check("compat::the_sdk_program_of_0_1_0_runs", main, "");
+    programs::check("compat::the_sdk_program_of_0_1_0_runs", release_0_1::MAIN, "");
+}
+
+#[test]
+fn the_sdk_program_of_0_2_0_runs() {
+    programs::check_over(4, "compat::the_sdk_program_of_0_2_0_runs", release_0_2::MAIN, "");
+}
+
+mod release_0_1 {
+    include!("../compat/0.1.0/sdk_program.rs");
+    pub(super) const MAIN: crate::programs::Main = main;
+}
+
+mod release_0_2 {
+    include!("../compat/0.2.0/sdk_program.rs");
+    pub(super) const MAIN: crate::programs::Main = main;
 }
 
 #[test]
@@ -59,9 +71,10 @@ fn released_settings_are_accepted_and_keep_their_values() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_data_directories_open() {
-    for release in RELEASES {
+    for release in PLAINTEXT_RELEASES {
         let stored = unpack(release);
-        let mut cluster = stored_cluster(stored.path());
+        let mut cluster = Cluster::processes(3);
+        use_stored(&mut cluster, stored.path(), 20901);
         let expected = read_json(&stored.path().join("expected.json"));
         // The second start reads what this build has added to the old files.
         for _ in 0..2 {
@@ -89,7 +102,7 @@ async fn released_data_directories_open() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_backups_and_models_open() {
-    for release in RELEASES {
+    for release in PLAINTEXT_RELEASES {
         let stored = unpack(release);
         let [full, later, model] =
             ["full", "later", "model"].map(|name| stored.path().join(name).display().to_string());
@@ -108,7 +121,7 @@ async fn released_backups_and_models_open() {
     }
 }
 
-fn unpack(release: &str) -> TempDir {
+pub(crate) fn unpack(release: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
     tar.arg("-xJf").arg(format!("{release}/stored.tar.xz"));
@@ -117,10 +130,9 @@ fn unpack(release: &str) -> TempDir {
     directory
 }
 
-/// Describes hosts that use the unpacked directories, without starting them.
-fn stored_cluster(stored: &Path) -> Cluster {
-    let mut cluster = Cluster::processes(STORED_HOSTS.len());
-    for (host, (name, port)) in cluster.hosts.iter_mut().zip(STORED_HOSTS) {
+/// Gives three described hosts the unpacked directories, and the addresses that are stored in them.
+pub(crate) fn use_stored(cluster: &mut Cluster, stored: &Path, first_port: u16) {
+    for ((host, name), port) in cluster.hosts.iter_mut().zip(["a", "b", "c"]).zip(first_port..) {
         host.address = format!("127.0.0.1:{port}");
         assert!(
             std::net::TcpListener::bind(&host.address).is_ok(),
@@ -133,7 +145,6 @@ fn stored_cluster(stored: &Path) -> Cluster {
             format!("data_dir={}", stored.join(name).display()),
         ];
     }
-    cluster
 }
 
 /// What must survive an upgrade. Homes, replicas and the cluster version are left out: hosts change them.
@@ -158,7 +169,7 @@ async fn pairs(cluster: &Cluster, fields: &[&str]) -> Value {
     columns(&query(cluster, "kv scan --limit 100000").await["pairs"], fields)
 }
 
-fn columns(rows: &Value, fields: &[&str]) -> Value {
+pub(crate) fn columns(rows: &Value, fields: &[&str]) -> Value {
     let select = |row: &Value| fields.iter().map(|field| row[field].clone()).collect::<Value>();
     rows.as_array().unwrap().iter().map(select).collect()
 }

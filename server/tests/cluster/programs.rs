@@ -5,18 +5,25 @@ use std::process::Command;
 
 use super::harness::{Cluster, PATIENCE};
 
+pub(crate) type Main = fn() -> Result<(), Box<dyn Error>>;
+
 const IS_CHILD: &str = "SDK_PROGRAM_IS_CHILD";
 
 /// Runs `main` against three new hosts, and checks that it succeeds and prints `expected`.
 ///
 /// Programs read `GODWIT_CONNECT`, which only a child process can be given safely. The child is this binary,
 /// running the calling test again; `test` is that test's full name.
-pub(crate) fn check(test: &str, main: fn() -> Result<(), Box<dyn Error>>, expected: &str) {
+pub(crate) fn check(test: &str, main: Main, expected: &str) {
+    check_over(1, test, main, expected);
+}
+
+/// Like [`check`], with that many shards.
+pub(crate) fn check_over(shards: u32, test: &str, main: Main, expected: &str) {
     if std::env::var_os(IS_CHILD).is_some() {
         return main().unwrap();
     }
     let output = tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let cluster = Cluster::start(3, 1).await;
+        let cluster = Cluster::start(3, shards).await;
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", test, "--nocapture"]).env(IS_CHILD, "1");
         child.env("GODWIT_CONNECT", cluster.addresses().join(","));
