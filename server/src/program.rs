@@ -9,7 +9,7 @@ use clap::{CommandFactory, FromArgMatches};
 pub use godwit_node::process::background_command;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{Cli, Command, HostNames, KvVerb};
+use crate::cli::{Cli, Command, HostNames, KvVerb, with_hint};
 use crate::output::{Stdout, ignore_closed_pipe, notice};
 use crate::verbs::{self, Exit, VerbError, security};
 
@@ -44,7 +44,7 @@ async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box
             });
         Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)
     };
-    let cli = parse()?;
+    let cli = parse().map_err(|error| with_hint(error, arguments))?;
     security::use_credentials(&cli)?;
     let addresses: Vec<String> = names.ids().keys().cloned().collect();
     if addresses.is_empty() {

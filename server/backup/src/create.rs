@@ -30,13 +30,15 @@ use super::{
     chain::Backup,
     changes::{ChangesError, Span, write_changes},
     format::FrameWriter,
-    manifest::{Manifest, Shard, file_name, sync_folder},
+    manifest::{self, Manifest, Shard, file_name, sync_folder},
 };
 
 /// How often a full backup of a shard is begun, at most.
 const ATTEMPTS_MAX: u32 = 3;
 /// After so many pairs it is asked whether the piece is over.
 const PAIRS_BETWEEN_LOOKS: u64 = 256;
+/// A shard that is silent for longer than an election takes is reported, while the client goes on retrying.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// The cluster to back up.
 pub struct Source {
@@ -78,6 +80,12 @@ pub enum CreateError {
     #[error("{} is not empty: name a new directory, or remove what an interrupted backup left there", folder.display())]
     NotEmpty {
         /// Which.
+        folder: PathBuf,
+    },
+    /// The directory holds a finished backup.
+    #[error("{} already holds a backup: name a new directory", folder.display())]
+    Exists {
+        /// The directory.
         folder: PathBuf,
     },
     /// The base is of another cluster.
@@ -233,6 +241,9 @@ fn make_folder(folder: &Path) -> Result<(), CreateError> {
     let mut names = made.map_err(|source| failed(folder, source))?;
     match names.next() {
         None => Ok(()),
+        Some(_) if folder.join(manifest::NAME).exists() => Err(CreateError::Exists {
+            folder: folder.to_owned(),
+        }),
         Some(_) => Err(CreateError::NotEmpty {
             folder: folder.to_owned(),
         }),
@@ -508,7 +519,17 @@ impl<'a> Job<'a> {
         if !self.range.contains(&first) {
             return Ok(0);
         }
-        let fetched = self.client.get(first).await;
+        let mut fetching = Box::pin(self.client.get(first));
+        let fetched = match tokio::time::timeout(SILENCE_MAX, &mut fetching).await {
+            Ok(fetched) => fetched,
+            Err(_) => {
+                self.tell(
+                    "no answer, still trying. It may have lost its quorum; see `godwit admin health`"
+                        .to_owned(),
+                );
+                fetching.await
+            }
+        };
         let fetched = fetched.map_err(|error| self.unread(error))?;
         // After a split it says nothing of the upper keys, whose shard counts its own.
         match self.split_off() {

@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::format::Written;
 
-const NAME: &str = "manifest.json";
+pub(super) const NAME: &str = "manifest.json";
 const TEMPORARY_NAME: &str = "manifest.json.tmp";
 const FORMAT: u64 = 1;
 

@@ -374,6 +374,9 @@ pub struct MoveArgs {
     /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
+    /// Wait until the migration has ended; exits with 1 if it is aborted
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// Flags of `admin home`.
@@ -387,6 +390,9 @@ pub struct MoveHomeArgs {
     /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
+    /// Wait until the migration has ended; exits with 1 if it is aborted
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// Flags of `admin split`.
@@ -403,6 +409,9 @@ pub struct SplitArgs {
     /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
+    /// Wait until the migration has ended; exits with 1 if it is aborted
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// Flags of `admin merge`.
@@ -413,6 +422,9 @@ pub struct MergeArgs {
     /// Reason to record in the history
     #[arg(long, default_value = "")]
     pub reason: String,
+    /// Wait until the migration has ended; exits with 1 if it is aborted
+    #[arg(long)]
+    pub wait: bool,
 }
 
 /// Flags of `admin history`.
@@ -505,6 +517,7 @@ mod tests {
     fn moves_name_their_hosts() {
         let args = admin(&["move", "7", "--from", "1", "--to", "4", "--reason", "drain"]).unwrap();
         let expected = MoveArgs {
+            wait: false,
             shard: 7,
             from: 1,
             to: 4,
@@ -512,6 +525,7 @@ mod tests {
         };
         assert_eq!(args.verb, AdminVerb::Move(expected));
         let home = MoveHomeArgs {
+            wait: false,
             shard: 7,
             to: 4,
             reason: String::new(),

@@ -27,14 +27,14 @@ pub struct Cli {
 /// Where a cluster can be found.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ConnectArgs {
-    /// Addresses (host:port) of any hosts of the cluster, tried in order
+    /// Addresses (host:port) of any hosts of the cluster, tried in order; the default port is 7420
     #[arg(
         long,
         global = true,
         env = "GODWIT_CONNECT",
         value_name = "ADDR,ADDR",
         value_delimiter = ',',
-        value_parser = parse_address,
+        value_parser = parse_with_default_port,
         default_value = "127.0.0.1:7420"
     )]
     pub connect: Vec<String>,
@@ -133,6 +133,16 @@ pub struct InitRanges {
     pub split_at: Option<PathBuf>,
 }
 
+fn parse_with_default_port(text: &str) -> Result<String, String> {
+    let host = text.trim().trim_start_matches("http://").trim_end_matches('/');
+    // A bare number is more likely a port than a host.
+    let lacks_port = host.ends_with(']') || !(host.contains(':') || host.parse::<u64>().is_ok());
+    match lacks_port {
+        true => parse_address(&format!("{host}:7420")),
+        false => parse_address(text),
+    }
+}
+
 pub(super) fn parse_address(text: &str) -> Result<String, String> {
     let text = text.trim();
     let text = match text.split_once("://") {
@@ -178,8 +188,10 @@ mod tests {
         ] {
             assert_eq!(Cli::try_parse_from(line).unwrap().connect.connect, ["a:1", "b:2"]);
         }
+        let bare = Cli::try_parse_from(["godwit", "--connect", "a,[::1],http://b/", "top"]).unwrap();
+        assert_eq!(bare.connect.connect, ["a:7420", "[::1]:7420", "b:7420"]);
         assert_eq!(
-            refused(&["godwit", "--connect", "a", "admin", "hosts"]),
+            refused(&["godwit", "--connect", "7420", "admin", "hosts"]),
             ErrorKind::ValueValidation
         );
         assert_eq!(

@@ -10,7 +10,7 @@ use clap::{Args, Subcommand};
 /// Flags shared by the key verbs, and the verb.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct KvArgs {
-    /// User id to count the access under
+    /// User id to count the access under. With TLS, also the user to log in as, unless --login names one
     #[arg(long, global = true, value_name = "ID", default_value = "")]
     pub user: String,
     /// Zone the access comes from [default: the zone of the host reached first]
@@ -135,6 +135,11 @@ pub struct KeyHistoryArgs {
 
 /// Flags of `kv txn`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(
+    after_help = "A comparison has a key and one of value, exists, version, create_revision, mod_revision \
+                  and lease; \"is\" may be =, !=, < or >. The actions are put (with value, and optionally lease), \
+                  get, delete, scan (with end and limit) and delete_range (with end)."
+)]
 pub struct TxnArgs {
     /// The document, as {"if": [{"key": "a", "exists": true}], "then": [{"put": "a", "value": "1"}], "else":
     /// [{"get": "a"}]}; - is standard input. The keys may lie in any shards

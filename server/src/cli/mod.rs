@@ -9,6 +9,7 @@ mod cluster;
 mod demo;
 mod dev;
 mod encoding;
+mod hints;
 mod host_names;
 mod keyspace;
 mod kv;
@@ -34,6 +35,7 @@ pub use demo::DemoArgs;
 pub use dev::DevArgs;
 pub(crate) use encoding::from_hex;
 pub use encoding::{Encoding, EncodingError};
+pub(crate) use hints::with_hint;
 pub(crate) use host_names::HostNames;
 pub use keyspace::{KeyspaceArgs, KeyspaceImportArgs, KeyspaceSettings, KeyspaceVerb};
 pub use kv::{

@@ -82,8 +82,12 @@ pub enum CertVerb {
     CreateHost {
         /// A name for the host, in file names and the audit log
         name: String,
-        /// The DNS names and IP addresses under which it is reached
-        #[arg(required = true, value_name = "ADDRESS", value_delimiter = ',')]
+        /// The DNS names and IP addresses under which it is reached [default with --renew: the present ones]
+        #[arg(
+            required_unless_present = "renew",
+            value_name = "ADDRESS",
+            value_delimiter = ','
+        )]
         addresses: Vec<String>,
         /// How to issue it.
         #[command(flatten)]
@@ -100,7 +104,8 @@ pub enum CertVerb {
         #[command(flatten)]
         issue: IssueArgs,
     },
-    /// List the directory's certificates with their serial numbers and expiry
+    /// List the directory's certificates with their serial numbers and expiry, and ask the cluster which
+    /// are revoked
     List,
     /// Finish a rotation: remove all CAs from ca.crt but the one that signs
     RetireCa,

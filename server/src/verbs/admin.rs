@@ -32,6 +32,7 @@ use crate::serve::SystemClock;
 /// Shows what a change that was not confirmed came to.
 const LOOK: &str = "godwit admin migrations --all";
 const LOOK_AT_HOSTS: &str = "godwit admin hosts";
+const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Makes the call and prints its answer.
 pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
@@ -44,11 +45,21 @@ pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) 
             connect::warn_stale(endpoint);
         });
     let operator = Operator { connect, calls };
+    let waits = matches!(
+        args.verb,
+        AdminVerb::Move(MoveArgs { wait: true, .. })
+            | AdminVerb::Home(MoveHomeArgs { wait: true, .. })
+            | AdminVerb::Split(SplitArgs { wait: true, .. })
+            | AdminVerb::Merge(MergeArgs { wait: true, .. })
+    );
     // A script reads one document; people want to see how far a host is.
-    let listing = match args.json {
+    let mut listing = match args.json {
         true => operator.ask(args.verb, &mut std::io::sink()).await?,
         false => operator.ask(args.verb, out).await?,
     };
+    if waits && let Listing::Accepted(migration) = listing {
+        listing = operator.wait_for_migration(migration).await?;
+    }
     match args.json {
         true => {
             let mut document = listing.document();
@@ -230,6 +241,25 @@ impl Operator<'_> {
         };
         let reply = self.calls.migrations(request).await;
         Ok(Listing::Migrations(reply.map_err(self.failed())?.migrations))
+    }
+
+    async fn wait_for_migration(&self, id: u64) -> Result<Listing, VerbError> {
+        let request = MigrationsRequest {
+            include_ended: true,
+            limit: u32::MAX,
+        };
+        let unknown = |cause| VerbError::Unconfirmed { cause, look: LOOK };
+        loop {
+            tokio::time::sleep(MIGRATION_POLL_INTERVAL).await;
+            let reply = self.calls.migrations(request).await;
+            let known = reply.map_err(|error| unknown(error.to_string()))?.migrations;
+            match known.iter().find(|migration| migration.migration_id == id) {
+                Some(migration) if migration.ended_ms == 0 => {}
+                Some(migration) if migration.state == "Done" => return Ok(Listing::Done(id)),
+                Some(_) => return Err(VerbError::MigrationAborted(id)),
+                None => return Err(unknown(format!("migration {id} is not listed"))),
+            }
+        }
     }
 
     async fn move_replica(&self, args: MoveArgs) -> Result<Listing, VerbError> {

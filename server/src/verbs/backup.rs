@@ -8,17 +8,21 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use client::{KeyRange, proto::ShardsRequest};
+use client::{AdminError, KeyRange, ReadError, proto::ShardsRequest};
+use godwit_etcd::Code;
+use placement::auth::ClusterRole;
 use rand::TryRng;
 use serde_json::{Value, json};
 
 use super::{
-    Exit, VerbError,
-    connect::{client_of, failed, responsive_operator},
+    Exit, KeyspaceError, VerbError,
+    connect::{client_of, failed, operator_of, responsive_operator},
     keyspace::{self, backup as keyspaces},
     text::counted,
 };
-use crate::backup::{self, Backup, Manifest, Order, RestoreOptions, Restored, Source, Verified};
+use crate::backup::{
+    self, Backup, Chain, ChainError, CreateError, Manifest, Order, RestoreOptions, Restored, Source, Verified,
+};
 use crate::cli::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, ConnectArgs};
 
 /// How long one call may take, retries included: longer than a shard needs to find a new home.
@@ -27,9 +31,13 @@ const CALL: Duration = Duration::from_secs(60);
 /// Does what the verb says and prints its answer.
 pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
     let (document, text) = match args.verb {
-        BackupVerb::Create(create) => created(&make(connect, create).await?),
-        BackupVerb::Verify(verify) => verified(&backup::verify(&verify.folders)?),
-        BackupVerb::Restore(restore) => bring_back(connect, restore).await?,
+        BackupVerb::Create(create) => {
+            created(&naming_role(connect, ClusterRole::Backup, make(connect, create).await).await?)
+        }
+        BackupVerb::Verify(args) => verified(&verify(&args.folders)?),
+        BackupVerb::Restore(restore) => {
+            naming_role(connect, ClusterRole::Admin, bring_back(connect, restore).await).await?
+        }
     };
     match args.json {
         true => writeln!(out, "{document}")?,
@@ -38,7 +46,54 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
     Ok(Exit::Ok)
 }
 
+/// A host names only what the refused call needs, which is less than the whole command does.
+async fn naming_role<T>(
+    connect: &ConnectArgs,
+    role: ClusterRole,
+    outcome: Result<T, VerbError>,
+) -> Result<T, VerbError> {
+    let is_denied = match &outcome {
+        Err(VerbError::Admin {
+            source: AdminError::PermissionDenied { .. },
+            ..
+        }) => {
+            // This error also stands for a failed login.
+            operator_of(&connect.connect)?.who_am_i().await.is_ok()
+        }
+        Err(VerbError::BackupCreate(CreateError::Read { source, .. })) => {
+            matches!(source, ReadError::PermissionDenied { .. })
+        }
+        Err(VerbError::Keyspace(
+            KeyspaceError::Cluster(status) | KeyspaceError::Unreachable { status, .. },
+        )) => status.code() == Code::PermissionDenied,
+        _ => false,
+    };
+    match is_denied {
+        true => Err(VerbError::NeedsRole(role.name())),
+        false => outcome,
+    }
+}
+
+/// Reports mistakes in the arguments first, so that they are not taken for damage.
+fn verify(folders: &[PathBuf]) -> Result<Verified, VerbError> {
+    folders.iter().try_for_each(|folder| check_directory(folder))?;
+    match Chain::open(folders) {
+        Err(error @ (ChainError::NoBase { .. } | ChainError::Broken { .. })) => {
+            Err(VerbError::BackupOrder(error))
+        }
+        _ => Ok(backup::verify(folders)?),
+    }
+}
+
+fn check_directory(path: &Path) -> Result<(), VerbError> {
+    path.read_dir().map(drop).map_err(VerbError::in_file(path))
+}
+
 async fn make(connect: &ConnectArgs, create: BackupCreateArgs) -> Result<Manifest, VerbError> {
+    create
+        .incremental_from
+        .as_deref()
+        .map_or(Ok(()), check_directory)?;
     let base = create.incremental_from.as_deref().map(Backup::open);
     let order = Order {
         base: base.transpose()?,
@@ -80,7 +135,7 @@ async fn source(connect: &ConnectArgs) -> Result<Source, VerbError> {
 }
 
 async fn bring_back(connect: &ConnectArgs, restore: BackupRestoreArgs) -> Result<(Value, String), VerbError> {
-    let Verified { chain, .. } = backup::verify(&restore.folders)?;
+    let Verified { chain, .. } = verify(&restore.folders)?;
     let client = client_of(connect, None, CALL).await?;
     let options = RestoreOptions {
         into_non_empty: restore.into_non_empty,
@@ -107,7 +162,7 @@ fn now_ms() -> u64 {
 fn new_id(folder: &Path) -> Result<String, VerbError> {
     let mut bytes = [0; 16];
     let drawn = rand::rngs::SysRng.try_fill_bytes(&mut bytes);
-    drawn.map_err(|error| backup::CreateError::File {
+    drawn.map_err(|error| CreateError::File {
         path: PathBuf::from(folder),
         source: io::Error::other(error),
     })?;

@@ -44,9 +44,7 @@ impl Connected {
         let clock = Arc::clone(&config.clock);
         let ends = clock.now() + caller.deadline;
         let client = match caller.wait_for_cluster {
-            true => Client::connect(config)
-                .await
-                .map_err(|error| unconnected(connect, error))?,
+            true => connect_until_deadline(connect, config).await?,
             false => connect_or_fail_fast(connect, config).await?,
         };
         let client = client
@@ -83,7 +81,7 @@ pub(super) async fn client_of(
 async fn connect_or_fail_fast(connect: &ConnectArgs, config: ClientConfig) -> Result<Client, VerbError> {
     tokio::select! {
         biased;
-        client = Client::connect(config) => client.map_err(|error| unconnected(connect, error)),
+        client = connect_until_deadline(connect, config) => client,
         error = probe::no_cluster(connect) => Err(error),
     }
 }
@@ -133,10 +131,14 @@ pub(super) fn warn_stale(endpoint: &str) {
     });
 }
 
-fn unconnected(connect: &ConnectArgs, error: ConnectError) -> VerbError {
+async fn connect_until_deadline(connect: &ConnectArgs, config: ClientConfig) -> Result<Client, VerbError> {
     let addresses = addresses(connect);
-    match error {
-        ConnectError::Unreachable { cause, .. } => VerbError::Unreachable { addresses, cause },
-        source => VerbError::Connect { addresses, source },
+    match Client::connect(config).await {
+        Ok(client) => Ok(client),
+        Err(ConnectError::Unreachable { .. }) if probe::lacks_shards(connect).await => {
+            Err(VerbError::NoShardsYet)
+        }
+        Err(ConnectError::Unreachable { cause, .. }) => Err(VerbError::Unreachable { addresses, cause }),
+        Err(source) => Err(VerbError::Connect { addresses, source }),
     }
 }

@@ -3,7 +3,7 @@
 //! Of two lines with the same key the later one wins. Fields other than those of an export are ignored.
 
 use std::collections::BTreeMap;
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead};
 use std::path::Path;
 
 use bytes::Bytes;
@@ -50,12 +50,19 @@ struct Records<'a> {
     path: &'a Path,
     input: Box<dyn BufRead + Send>,
     line: u64,
+    /// Whether the last line ended with CR, so that an LF after it ends no line.
+    follows_cr: bool,
 }
 
 impl<'a> Records<'a> {
     fn open(path: &'a Path) -> Result<Self, VerbError> {
         let input = input::open(path).map_err(VerbError::in_file(path))?;
-        Ok(Self { path, input, line: 0 })
+        Ok(Self {
+            path,
+            input,
+            line: 0,
+            follows_cr: false,
+        })
     }
 
     fn next(&mut self) -> Result<Option<Record>, VerbError> {
@@ -65,18 +72,34 @@ impl<'a> Records<'a> {
         })
     }
 
+    /// The next line with its end, which is LF, CR LF or CR.
+    fn read_line(&mut self) -> Result<Option<Vec<u8>>, LineError> {
+        if self.follows_cr && self.input.fill_buf()?.starts_with(b"\n") {
+            self.input.consume(1);
+        }
+        let mut line = Vec::new();
+        loop {
+            let buffer = self.input.fill_buf()?;
+            let end = buffer.iter().position(|byte| matches!(byte, b'\n' | b'\r'));
+            let length = end.map_or(buffer.len(), |end| end + 1);
+            line.extend_from_slice(&buffer[..length]);
+            self.input.consume(length);
+            if line.len() > LINE_BYTES_MAX {
+                return Err(LineError::TooLong);
+            }
+            if end.is_some() || length == 0 {
+                self.follows_cr = line.ends_with(b"\r");
+                return Ok((!line.is_empty()).then_some(line));
+            }
+        }
+    }
+
     fn parse_next(&mut self) -> Result<Option<Record>, LineError> {
         loop {
             self.line += 1;
-            let mut line = Vec::new();
-            match (&mut self.input)
-                .take(LINE_BYTES_MAX as u64 + 1)
-                .read_until(b'\n', &mut line)?
-            {
-                0 => return Ok(None),
-                1..=LINE_BYTES_MAX => {}
-                _ => return Err(LineError::TooLong),
-            }
+            let Some(line) = self.read_line()? else {
+                return Ok(None);
+            };
             let line = input::without_bom(&line).trim_ascii_end();
             let record: Record = match line.trim_ascii_start() {
                 [] => continue,

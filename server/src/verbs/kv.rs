@@ -260,7 +260,7 @@ impl Verb<'_> {
 
     async fn transact(&mut self, txn: TxnArgs) -> Result<Exit, VerbError> {
         let document = read_value(&txn.file)?;
-        let transaction = transaction::parse(&document).map_err(|reason| VerbError::Document {
+        let (transaction, outline) = transaction::parse(&document).map_err(|reason| VerbError::Document {
             path: txn.file.clone(),
             reason,
         })?;
@@ -271,8 +271,7 @@ impl Verb<'_> {
         if self.json {
             self.print(&pairs::transacted_document(&transacted).to_string())?;
         } else {
-            self.out
-                .write_all(pairs::transacted_text(&transacted).as_bytes())?;
+            self.out.write_all(outline.describe(&transacted).as_bytes())?;
         }
         Ok(exit(transacted.succeeded))
     }

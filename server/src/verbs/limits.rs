@@ -252,7 +252,7 @@ mod tests {
             "balance, model",
             "64",
             "5 min 0 s",
-            "8.0 MB/s from each host",
+            "7.6 MiB/s from each host",
             "unlimited",
             "32 moves saved 25",
         ] {

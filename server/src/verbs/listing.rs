@@ -72,6 +72,8 @@ pub(super) enum Listing {
     Totals(HistoryReply),
     /// The id of a migration that is in the placement log now.
     Accepted(u64),
+    /// A migration that was waited for.
+    Done(u64),
     /// A host whose admission was changed, and what it holds.
     Departure(DepartureReply),
     /// What is left of a shard.
@@ -127,6 +129,7 @@ impl Listing {
             Self::Departure(departure) => counts(departure),
             Self::Survey(survey) => survey.text(),
             Self::Report(report) => report.text.clone(),
+            Self::Done(migration) => format!("migration {migration} is done"),
             Self::Accepted(migration) => {
                 format!(
                     "migration {migration} accepted; follow it with `godwit admin history --migration {migration}`"
@@ -179,7 +182,7 @@ impl Listing {
             }
             Self::History(history) => history_document(history),
             Self::Totals(history) => totals_document(&history.totals),
-            Self::Accepted(migration) => json!({ "migration_id": migration }),
+            Self::Accepted(migration) | Self::Done(migration) => json!({ "migration_id": migration }),
             Self::Departure(departure) => documents::departure(departure),
             Self::Survey(survey) => survey.document(),
             Self::Report(report) => report.document.clone(),
@@ -494,9 +497,9 @@ mod tests {
             ],
         };
         let expected = [
-r" host  address  zone  region  state  replicas  homes  capacity     used     free  alarms   highest affinity (shard: score)",
-r"───────────────────────────────────────────────────────────────────────────────────────────────────────────────────────────",
-r"    1  a:7420   n1    north   up            4      2   64.0 GB  12.0 GB  30.0 GB  NOSPACE  7: 81.2 %, 3: 4.0 %"
+r" host  address  zone  region  state  replicas  homes  capacity      used      free  alarms   highest affinity (shard: score)",
+r"─────────────────────────────────────────────────────────────────────────────────────────────────────────────────────────────",
+r"    1  a:7420   n1    north   up            4      2  59.6 GiB  11.2 GiB  27.9 GiB  NOSPACE  7: 81.2 %, 3: 4.0 %"
 ]
 .join("\n");
         let usage = UsageReply {

@@ -199,15 +199,15 @@ fn status(args: &ModelStatusArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
         ),
         false => text::table(
             [
-                words("MODEL"),
-                words("TRAINED ON"),
-                numbers("WINDOW MIN"),
-                numbers("WINDOWS AHEAD"),
-                numbers("SEED"),
-                numbers("SAMPLES"),
-                numbers("LOG LOSS"),
-                numbers("EWMA LOG LOSS"),
-                numbers("CALIBRATION ERROR"),
+                words("model"),
+                words("trained on"),
+                numbers("window min"),
+                numbers("windows ahead"),
+                numbers("seed"),
+                numbers("samples"),
+                numbers("log loss"),
+                numbers("ewma log loss"),
+                numbers("calibration error"),
             ],
             listed.map(|(model, _)| row(model)),
         ),
@@ -255,11 +255,11 @@ fn print(model: &TrainedModel, report: &GateReport, json: bool, out: &mut dyn Wr
         .chain(&report.active)
         .chain(&report.rules);
     let columns = [
-        words("POLICY"),
-        numbers("MS WITH MOVES"),
-        numbers("MEAN RTT MS"),
-        numbers("LOCAL"),
-        numbers("MOVES"),
+        words("policy"),
+        numbers("ms with moves"),
+        numbers("mean rtt ms"),
+        numbers("local"),
+        numbers("moves"),
     ];
     writeln!(out, "{}", text::table(columns, contestants.map(contestant)))?;
     if let Some(active) = &report.left_out {

@@ -117,7 +117,7 @@ fn listed(told: &ModelsReply) -> String {
         words("state"),
         words("trained on"),
         numbers("window (min)"),
-        numbers("NLL"),
+        numbers("log loss"),
         numbers("baseline NLL"),
         numbers("calibration error"),
         words("registered"),

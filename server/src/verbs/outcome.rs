@@ -11,7 +11,7 @@ use client::{AdminError, ConnectError, MutationError, ReadError, WatchError};
 use super::init::SplitFileError;
 use super::text::{counted, without_address};
 use super::wording::plain;
-use crate::backup::{CreateError, Faults, ManifestError, RestoreError};
+use crate::backup::{ChainError, CreateError, Faults, ManifestError, RestoreError};
 use crate::cli::EncodingError;
 
 /// How a verb that was answered ends the process.
@@ -203,6 +203,21 @@ pub enum VerbError {
         /// The hosts.
         addresses: String,
     },
+    /// The cluster exists, and waits for hosts before it creates its shards.
+    #[error(
+        "the cluster has no shards yet: they are created once as many hosts have joined as `godwit init --hosts` \
+         asked for. `godwit admin hosts` lists those that have"
+    )]
+    NoShardsYet,
+    /// A migration that was waited for ended without its effect.
+    #[error("migration {0} was aborted; `godwit admin history --migration {0}` says why")]
+    MigrationAborted(u64),
+    /// The backups may be intact, but do not follow each other.
+    #[error("{0}. Name the full backup first, then each of its incremental backups in order")]
+    BackupOrder(ChainError),
+    /// The user lacks the role that covers all of a command's calls.
+    #[error("permission denied: this needs the role {0}")]
+    NeedsRole(&'static str),
     /// No member has this address.
     #[error("no host of this cluster has the address {0}; `godwit admin hosts` lists them")]
     NoHostAt(String),

@@ -101,39 +101,6 @@ pub(super) fn versions_document(key: &[u8], found: &Versions) -> Value {
     })
 }
 
-/// Whether the comparisons held, then a line an action.
-pub(super) fn transacted_text(transacted: &Transacted) -> String {
-    let held = match transacted.succeeded {
-        true => "the comparisons held",
-        false => "the comparisons did not hold",
-    };
-    let mut text = format!("{held}, at revision {}\n", transacted.revision);
-    let Some(results) = &transacted.results else {
-        text.push_str("the results are unavailable after a retry\n");
-        return text;
-    };
-    for result in results {
-        match result {
-            ActionResult::Changed { existed: true, .. } => text.push_str("changed\n"),
-            ActionResult::Changed { existed: false, .. } => text.push_str("changed, was absent\n"),
-            ActionResult::RangeDeleted { keys } => text.push_str(&format!("{keys} deleted\n")),
-            ActionResult::Read(None) => text.push_str("absent\n"),
-            ActionResult::Read(Some(pair)) => text.push_str(&pair_line(pair)),
-            ActionResult::Scanned { pairs, next } => {
-                pairs.iter().for_each(|pair| text.push_str(&pair_line(pair)));
-                if let Some(next) = next {
-                    text.push_str(&format!("more from {}\n", escaped(next)));
-                }
-            }
-        }
-    }
-    text
-}
-
-fn pair_line(pair: &KeyValue) -> String {
-    format!("{}\t{}\n", escaped(&pair.key), escaped(&pair.value))
-}
-
 /// `results` is null where a repetition was answered from memory.
 pub(super) fn transacted_document(transacted: &Transacted) -> Value {
     let result = |result: &ActionResult| match result {

@@ -266,12 +266,12 @@ fn write_splits(proposal: &Proposal, path: &Path) -> Result<(), PartitionError> 
 
 fn listing(proposal: &Proposal, loads: &KeyLoads) -> String {
     let columns = [
-        words("FIRST KEY"),
-        numbers("LOAD"),
-        words("TOP ORIGIN"),
-        numbers("SHARE"),
-        numbers("ENTROPY"),
-        numbers("DIVERGENCE"),
+        words("first key"),
+        numbers("load"),
+        words("top origin"),
+        numbers("share"),
+        numbers("entropy"),
+        numbers("divergence"),
     ];
     let ranges = text::table(columns, proposal.ranges.iter().map(row));
     let joined = match loads.joined() {

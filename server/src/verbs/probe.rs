@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::proto::{HostStatus, StatusReply};
+use client::proto::{HostStatus, ShardsRequest, StatusReply};
 use client::{AdminClient, AdminError};
 use futures_util::future::{join_all, select_ok};
 use tokio::net::TcpStream;
@@ -20,6 +20,8 @@ const HEAD_START: Duration = Duration::from_millis(100);
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a host that has just started may take to join its cluster.
 const JOIN_GRACE: Duration = Duration::from_secs(3);
+/// How long a command that has failed may look for the cause.
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The status of exactly this host.
 pub(super) async fn status_of(address: &str) -> Result<StatusReply, AdminError> {
@@ -128,6 +130,16 @@ pub(super) async fn no_cluster(connect: &ConnectArgs) -> VerbError {
     }
     notice(format!("still waiting for a shard map from {addresses}"));
     std::future::pending().await
+}
+
+/// Whether the controller has created no shards yet. The SDK reports only the address that it tried last,
+/// which may be a host that is still to be started.
+pub(super) async fn lacks_shards(connect: &ConnectArgs) -> bool {
+    let asked = async {
+        let calls = connect::operator_of(&connect.connect).ok()?;
+        calls.shards(ShardsRequest::default()).await.ok()
+    };
+    matches!(timeout(DIAGNOSIS_TIMEOUT, Box::pin(asked)).await, Ok(Some(reply)) if reply.shards.is_empty())
 }
 
 /// Looks up the ids of the hosts that advertise these addresses, or that answer at them.

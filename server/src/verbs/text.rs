@@ -147,16 +147,13 @@ pub(super) fn percent(ppm: u32) -> String {
     format!("{}.{} %", tenths / 10, tenths % 10)
 }
 
-/// A count of bytes in a decimal unit, to a tenth.
+/// A count of bytes in a binary unit, as in the console and the settings, to a tenth.
 pub(super) fn bytes(count: u64) -> String {
-    let (unit, name) = match count {
-        0..1_000 => return format!("{count} B"),
-        1_000..1_000_000 => (1_000, "kB"),
-        1_000_000..1_000_000_000 => (1_000_000, "MB"),
-        1_000_000_000..1_000_000_000_000 => (1_000_000_000, "GB"),
-        _ => (1_000_000_000_000, "TB"),
-    };
-    format!("{}.{} {name}", count / unit, count % unit / (unit / 10))
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|(bits, _)| count >> bits > 0) {
+        Some((bits, name)) => format!("{:.1} {name}", count as f64 / (1_u64 << bits) as f64),
+        None => format!("{count} B"),
+    }
 }
 
 /// Bytes in JSON: a string where they are UTF-8, else `{"hex": ".."}`.
@@ -253,10 +250,10 @@ mod tests {
         for (count, text) in [
             (0, "0 B"),
             (999, "999 B"),
-            (1_099, "1.0 kB"),
-            (2_500_000, "2.5 MB"),
-            (64_000_000_000, "64.0 GB"),
-            (u64::MAX, "18446744.0 TB"),
+            (1_024, "1.0 KiB"),
+            (32 << 20, "32.0 MiB"),
+            (64_000_000_000, "59.6 GiB"),
+            (u64::MAX, "16777216.0 TiB"),
         ] {
             assert_eq!(bytes(count), text, "{count}");
         }

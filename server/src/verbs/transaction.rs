@@ -1,17 +1,14 @@
-//! The document that `godwit kv txn` reads: a transaction as JSON.
+//! `godwit kv txn`: the JSON document that it reads, and the text that it prints.
 //!
-//! ```json
-//! {
-//!   "if":   [{"key": "a", "exists": true}, {"key": "a", "is": ">", "version": 2}],
-//!   "then": [{"put": "a", "value": "1"}, {"delete": "b"}, {"get": "c"}, {"scan": "p/", "end": "p0", "limit": 10}],
-//!   "else": [{"get": "a"}, {"delete_range": "q/", "end": "q0"}]
-//! }
-//! ```
+//! `docs/guide/command-line.md` describes the format.
 
-use client::{Action, Compare, KeyRange, Property, Relation, Transaction};
+use client::{
+    Action, ActionResult, Compare, KeyRange, KeyValue, Property, Relation, Transacted, Transaction,
+};
 use serde::Deserialize;
 
 use super::input::{Octets, without_bom};
+use super::text::{self, counted, escaped, quoted};
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -85,9 +82,83 @@ enum ActionDocument {
     },
 }
 
+/// What a reply does not repeat of its request: the key or range of each action.
+#[derive(Debug)]
+pub(super) struct Outline {
+    is_conditional: bool,
+    then: Vec<Subject>,
+    otherwise: Vec<Subject>,
+}
+
+impl Outline {
+    /// The outcome, then the result of each action.
+    pub(super) fn describe(&self, transacted: &Transacted) -> String {
+        let (outcome, subjects) = match (transacted.succeeded, self.is_conditional) {
+            (true, false) => ("committed", &self.then),
+            (true, true) => ("the comparisons held,", &self.then),
+            (false, _) => ("the comparisons did not hold,", &self.otherwise),
+        };
+        let results: String = match &transacted.results {
+            Some(results) => subjects
+                .iter()
+                .zip(results)
+                .map(|(subject, result)| subject.describe(result))
+                .collect(),
+            None => "the results are unavailable after a retry\n".to_owned(),
+        };
+        format!("{outcome} at revision {}\n{results}", transacted.revision)
+    }
+}
+
+#[derive(Debug)]
+struct Subject {
+    keys: String,
+    is_put: bool,
+}
+
+impl Subject {
+    fn of(action: &ActionDocument) -> Self {
+        use ActionDocument::{Delete, DeleteRange, Get, Put, Scan};
+        let keys = match action {
+            Put { put: key, .. } | Delete { delete: key } | Get { get: key } => quoted(&key.0),
+            DeleteRange {
+                delete_range: start,
+                end,
+            }
+            | Scan { scan: start, end, .. } => text::range(&start.0, &end.0),
+        };
+        Self {
+            keys,
+            is_put: matches!(action, Put { .. }),
+        }
+    }
+
+    fn describe(&self, result: &ActionResult) -> String {
+        let line = |pair: &KeyValue| format!("{}\t{}\n", escaped(&pair.key), escaped(&pair.value));
+        let effect = match result {
+            ActionResult::Changed { existed: true, .. } if self.is_put => "replaced",
+            ActionResult::Changed { .. } if self.is_put => "created",
+            ActionResult::Changed { existed: true, .. } => "deleted",
+            ActionResult::Changed { .. } | ActionResult::Read(None) => "absent",
+            ActionResult::RangeDeleted { keys } => &format!("deleted {} in", counted(*keys, "key")),
+            ActionResult::Read(Some(pair)) => return line(pair),
+            ActionResult::Scanned { pairs, next } => {
+                let more = next.iter().map(|next| format!("more from {}\n", escaped(next)));
+                return pairs.iter().map(line).chain(more).collect();
+            }
+        };
+        format!("{effect} {}\n", self.keys)
+    }
+}
+
 /// The transaction that the text describes, or what is wrong with it.
-pub(super) fn parse(text: &[u8]) -> Result<Transaction, String> {
+pub(super) fn parse(text: &[u8]) -> Result<(Transaction, Outline), String> {
     let document: Document = serde_json::from_slice(without_bom(text)).map_err(|e| e.to_string())?;
+    let outline = Outline {
+        is_conditional: !document.compares.is_empty(),
+        then: document.then.iter().map(Subject::of).collect(),
+        otherwise: document.otherwise.iter().map(Subject::of).collect(),
+    };
     let mut transaction = Transaction::new();
     for (number, compare) in document.compares.into_iter().enumerate() {
         let compare = compare
@@ -101,7 +172,7 @@ pub(super) fn parse(text: &[u8]) -> Result<Transaction, String> {
     for action in document.otherwise {
         transaction = transaction.otherwise(action.into());
     }
-    Ok(transaction)
+    Ok((transaction, outline))
 }
 
 impl CompareDocument {
@@ -172,7 +243,7 @@ mod tests {
             .then(Action::scan(KeyRange::of("p/".."p0"), 10))
             .otherwise(Action::get("a"))
             .otherwise(Action::delete_range(KeyRange::of("q/".."q0")));
-        assert_eq!(parse(text), Ok(built));
+        assert_eq!(parse(text).unwrap().0, built);
     }
 
     #[test]

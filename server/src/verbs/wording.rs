@@ -32,6 +32,11 @@ const PHRASES: &[(&str, &str)] = &[
         "no model was active before",
         "there is no earlier model to roll back to",
     ),
+    (
+        ": what is merely down may come back",
+        ". Restart the hosts that are down, and the shard resumes without loss. If they are lost, wait until \
+         `godwit admin hosts` shows them as dead (see `godwit admin limits --dead-after`), and try again",
+    ),
     (" is kept", " is registered"),
     (" forecasts again,", " is active again,"),
     (" forecasts,", " is active,"),

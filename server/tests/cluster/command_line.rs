@@ -162,6 +162,7 @@ async fn refusals_name_the_cause_and_the_limit() {
         ),
         ("no earlier model", "g model rollback"),
         ("no host 9", "g admin cordon h9"),
+        ("Restart the hosts that are down", "g admin recover 1 --unsafe"),
     ] {
         sh.expect(1, message, script);
     }
@@ -193,6 +194,61 @@ fn a_missing_cluster_or_file_is_reported_without_waiting_for_the_deadline() {
         "run `godwit init`",
         "retry g admin status; g kv get k --deadline-ms 600000",
     );
+    sh.run("g init --hosts 3");
+    sh.run(&format!(
+        "blames_init() {{ [[ $(g kv put k v --deadline-ms 300 --connect {},{} 2>&1) == *'init --hosts'* ]]; }}
+         retry blames_init",
+        free_address(),
+        sh.connect
+    ));
+}
+
+#[test]
+fn a_misplaced_subcommand_or_flag_gets_a_hint() {
+    let sh = Shell::new(&[free_address()]);
+    sh.expect(64, "'godwit kv put'", "g put k v");
+    sh.expect(64, "'godwit admin status'", "g status");
+    sh.expect(64, "kv scan --prefix", "g kv get --prefix k");
+    sh.expect(64, "similar subcommand", "g admni");
+}
+
+#[tokio::test]
+async fn an_import_takes_any_line_ends() {
+    let (_cluster, sh) = one_host().await;
+    for end in [r"\r", r"\r\n", r"\n"] {
+        sh.run(&format!(
+            r#"printf '{{"key":"%s","value":"v"}}{end}' a b >lines; g kv import lines"#
+        ));
+        assert_eq!(sh.run("g kv delete a --end c"), "deleted 2 keys\n");
+        sh.expect(1, "line 3:", "echo x >>lines; g kv import lines");
+    }
+}
+
+#[tokio::test]
+async fn a_migration_can_be_waited_for() {
+    let (_cluster, sh) = one_host().await;
+    let shards = sh.json("g admin split 1 --at m --wait >&2; g admin shards --json");
+    assert_eq!(shards["shards"].as_array().unwrap().len(), 3);
+    assert!(sh.run("g admin merge 1 --wait").ends_with("is done\n"));
+}
+
+#[tokio::test]
+async fn mistakes_with_backups_are_not_called_damage() {
+    let (_cluster, sh) = one_host().await;
+    sh.run("g backup create full; g backup create later --incremental-from full");
+    for (message, arguments) in [
+        ("ful: No such file", "verify ful"),
+        ("ful: No such file", "create new --incremental-from ful"),
+        ("the full backup first", "verify later full"),
+        ("the full backup first", "restore later"),
+        ("already holds a backup", "create full"),
+    ] {
+        let errors = sh.expect(1, "", &format!("g backup {arguments} 2>&1"));
+        assert!(
+            errors.contains(message) && !errors.contains("damaged"),
+            "{errors}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -291,4 +347,5 @@ async fn a_hanging_host_is_reported_and_can_be_named_by_address() {
             .contains("no quorum")
     );
     assert_eq!(alone.json("g admin shards --json")["stale"], true);
+    alone.run(r#""$G" backup create b 2>log & retry grep 'shard 1: no answer' log"#);
 }

@@ -124,10 +124,7 @@ async fn the_verb_takes_a_document() {
     let (code, out, error) = txn(document);
     assert_eq!(
         (code, out.as_str()),
-        (
-            Some(0),
-            "the comparisons held, at revision 1\nchanged, was absent\n"
-        ),
+        (Some(0), "the comparisons held, at revision 1\ncreated \"a\"\n"),
         "{error}"
     );
     let (code, out, _) = txn(document);
@@ -142,7 +139,7 @@ async fn the_verb_takes_a_document() {
         (code, out.as_str()),
         (
             Some(0),
-            "the comparisons held, at revision 2\n1 deleted\nabsent\n"
+            "the comparisons held, at revision 2\ndeleted 1 key in [\"a\", \"b\")\nabsent \"a\"\n"
         ),
         "{error}"
     );

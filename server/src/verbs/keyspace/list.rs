@@ -36,15 +36,15 @@ pub(super) async fn list(admin: &Admin) -> Result<Output, KeyspaceError> {
         document
     });
     let columns = [
-        words("NAME"),
-        numbers("SHARD"),
-        numbers("HOME"),
-        words("VOTERS"),
-        numbers("REVISION"),
-        numbers("KEYS"),
-        numbers("USED"),
-        numbers("QUOTA"),
-        words("RULES"),
+        words("name"),
+        numbers("shard"),
+        numbers("home"),
+        words("voters"),
+        numbers("revision"),
+        numbers("keys"),
+        numbers("used"),
+        numbers("quota"),
+        words("rules"),
     ];
     let table = text::table(
         columns,

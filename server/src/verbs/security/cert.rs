@@ -4,6 +4,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::proto::change_rights_request::Change;
+use client::tls::TlsConnector;
+use client::{AdminClient, ClientConfig};
 use godwit_certs::{Authority, Existing, Subject};
 use godwit_tls::{
     Certificate, CertsDir, Credentials, Files, Identity, KeyPairFiles, parse_serial, read_certificates,
@@ -12,9 +14,11 @@ use serde_json::json;
 
 use super::{Output, SecurityError, Target};
 use crate::cli::{CertArgs, CertVerb, ConnectArgs, CredentialArgs, IssueArgs};
+use crate::output::notice;
 use crate::verbs::text::{escaped, table, utc, words};
 
 const DAY_S: u64 = 86_400;
+const REVOCATIONS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn cert(
     hosts: &ConnectArgs,
@@ -49,13 +53,28 @@ pub(crate) async fn cert(
             name,
             addresses,
             issue,
-        } => sign(Subject::Host(name, addresses), issue),
+        } => {
+            let file = directory.host(name).certificate;
+            let present = addresses_in(&file);
+            if addresses.is_empty() {
+                return sign(Subject::Host(name, &present?), issue);
+            }
+            let output = sign(Subject::Host(name, addresses), issue)?;
+            let kept = addresses_in(&file)?;
+            for dropped in present.iter().flatten().filter(|address| !kept.contains(address)) {
+                notice(format!("warning: the new certificate no longer covers {dropped}"));
+            }
+            Ok(output)
+        }
         CertVerb::CreateClient {
             user,
             keyspace,
             issue,
         } => sign(Subject::User(user, keyspace.as_deref()), issue),
-        CertVerb::List => list(&directory, &ca.certificate),
+        CertVerb::List => {
+            let revoked = revoked_serials(hosts, credentials, &directory, &ca.certificate).await;
+            list(&directory, &ca.certificate, revoked.as_deref())
+        }
         CertVerb::Revoke { certificate, undo } => {
             let (target, serial) = (
                 Target::new(hosts, None, "godwit security status")?,
@@ -74,6 +93,42 @@ pub(crate) async fn cert(
             target.change(text, change).await
         }
     }
+}
+
+fn addresses_in(file: &Path) -> Result<Vec<String>, SecurityError> {
+    Ok(read_certificates(file)?.remove(0).addresses)
+}
+
+/// Only the cluster knows of revocations. `None` if it cannot be asked, which must not fail a listing of
+/// local files.
+async fn revoked_serials(
+    hosts: &ConnectArgs,
+    args: &CredentialArgs,
+    directory: &CertsDir,
+    ca: &Path,
+) -> Option<Vec<String>> {
+    let args = CredentialArgs {
+        certs_dir: Some(directory.0.clone()),
+        ..args.clone()
+    };
+    let own = super::credentials::certificate(&args, args.login.as_deref()).ok()??;
+    let tls = TlsConnector::new(Files {
+        ca: ca.to_owned(),
+        own: Some(own),
+    })
+    .ok()?;
+    let config = ClientConfig {
+        deadline: REVOCATIONS_TIMEOUT,
+        ..ClientConfig::new(&hosts.connect).with_tls(tls)
+    };
+    Some(
+        AdminClient::new(config)
+            .ok()?
+            .rights(None)
+            .await
+            .ok()?
+            .revoked_serials,
+    )
 }
 
 fn serial_of(text: &str) -> Result<String, SecurityError> {
@@ -99,19 +154,21 @@ fn written(files: &KeyPairFiles) -> Result<Output, SecurityError> {
     ))
 }
 
-fn list(directory: &CertsDir, ca: &Path) -> Result<Output, SecurityError> {
+fn list(directory: &CertsDir, ca: &Path, revoked: Option<&[String]>) -> Result<Output, SecurityError> {
     let (mut documents, mut rows) = (Vec::new(), Vec::new());
     for stem in directory.names("")? {
         let (files, file) = (directory.pair(&stem), format!("{stem}.crt"));
         let chain = read_certificates(&files.certificate)?;
         for found in &chain {
             let (subject, expires_ms) = (found.identity.to_string(), found.expires_s() * 1_000);
+            let is_revoked = revoked.map(|serials| serials.contains(&found.serial));
             let problem = check(found, &chain, &files, ca)
                 .err()
-                .map(|error| error.problem.to_string());
+                .map(|error| error.problem.to_string())
+                .or_else(|| is_revoked?.then(|| "revoked".to_owned()));
             documents.push(json!({
                 "file": file, "subject": subject, "addresses": found.addresses,
-                "serial": found.serial, "expires_ms": expires_ms, "problem": problem,
+                "serial": found.serial, "expires_ms": expires_ms, "problem": problem, "revoked": is_revoked,
             }));
             let row = [
                 file.clone(),
@@ -124,7 +181,10 @@ fn list(directory: &CertsDir, ca: &Path) -> Result<Output, SecurityError> {
             rows.push(row.map(|cell| escaped(cell.as_bytes())));
         }
     }
-    let columns = ["FILE", "SUBJECT", "ADDRESSES", "SERIAL", "EXPIRES", "STATUS"].map(words);
+    if revoked.is_none() {
+        notice("revocations were not checked: that needs an admin's certificate, and a cluster at --connect");
+    }
+    let columns = ["file", "subject", "addresses", "serial", "expires", "status"].map(words);
     Ok(Output(
         json!({"certificates": documents}),
         table(columns, rows.into_iter()),

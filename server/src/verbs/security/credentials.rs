@@ -76,7 +76,10 @@ fn connector(args: &CredentialArgs, user: Option<&str>) -> Result<Option<TlsConn
     Ok(Some(tls?))
 }
 
-fn certificate(args: &CredentialArgs, user: Option<&str>) -> Result<Option<KeyPairFiles>, SecurityError> {
+pub(super) fn certificate(
+    args: &CredentialArgs,
+    user: Option<&str>,
+) -> Result<Option<KeyPairFiles>, SecurityError> {
     if let Some((certificate, key)) = args.tls_cert.clone().zip(args.tls_key.clone()) {
         return Ok(Some(KeyPairFiles { certificate, key }));
     }

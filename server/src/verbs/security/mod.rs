@@ -47,6 +47,8 @@ pub(crate) enum SecurityError {
     Password(#[from] io::Error),
     #[error("the password is empty; for a user with only a certificate, use --no-password")]
     EmptyPassword,
+    #[error("no password: {0} is empty")]
+    NoPassword(String),
     #[error("the passwords differ")]
     PasswordsDiffer,
     #[error("that is a CA; to stop trusting it, remove it from the hosts' ca.crt")]

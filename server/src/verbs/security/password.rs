@@ -8,15 +8,24 @@ use client::proto::Secret;
 
 use super::SecurityError;
 use crate::cli::{CredentialArgs, NewPasswordArgs};
+use crate::output::notice;
 use crate::verbs::VerbError;
 
 /// More than hosts accept, so that they can name the limit.
 const LINE_BYTES_MAX: u64 = 2_048;
+const VARIABLE: &str = "GODWIT_PASSWORD";
 
 pub(super) fn supplied(args: &CredentialArgs) -> Result<Option<String>, SecurityError> {
-    match &args.password_file {
-        Some(path) => from_file(path).map(Some),
-        None => Ok(std::env::var("GODWIT_PASSWORD").ok()),
+    let (password, source) = match &args.password_file {
+        Some(path) => (
+            Some(from_file(path)?),
+            format!("the first line of {}", path.display()),
+        ),
+        None => (std::env::var(VARIABLE).ok(), VARIABLE.to_owned()),
+    };
+    match password.as_deref() {
+        Some("") => Err(SecurityError::NoPassword(source)),
+        _ => Ok(password),
     }
 }
 
@@ -59,8 +68,9 @@ fn from_file(path: &Path) -> Result<String, SecurityError> {
 fn first_line(source: impl Read) -> io::Result<String> {
     let mut line = String::new();
     BufReader::new(source.take(LINE_BYTES_MAX)).read_line(&mut line)?;
-    Ok(line
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches(['\r', '\n'])
-        .to_owned())
+    let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
+    if password.trim() != password {
+        notice("warning: the password begins or ends with white space, which counts as part of it");
+    }
+    Ok(password.to_owned())
 }

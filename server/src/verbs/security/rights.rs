@@ -139,7 +139,7 @@ async fn users(target: &Target<'_>, name: Option<String>) -> Result<Output, Secu
     });
     Ok(Output(
         json!({"users": Value::from_iter(documents)}),
-        table(["USER", "PASSWORD", "ROLES"].map(words), rows),
+        table(["user", "password", "roles"].map(words), rows),
     ))
 }
 
@@ -175,7 +175,7 @@ async fn roles(target: &Target<'_>, name: Option<String>) -> Result<Output, Secu
     }
     Ok(Output(
         json!({"roles": Value::from_iter(roles.iter().map(role_document))}),
-        table(["ROLE", "ACCESS", "KEYS"].map(words), rows.into_iter()),
+        table(["role", "access", "keys"].map(words), rows.into_iter()),
     ))
 }
 

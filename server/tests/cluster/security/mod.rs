@@ -6,6 +6,7 @@ mod compat;
 mod etcd;
 mod grants;
 mod logins;
+mod messages;
 mod methods;
 mod support;
 mod transactions;
