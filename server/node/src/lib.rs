@@ -1,8 +1,14 @@
 //! One Godwit host.
 //!
-//! A [`host`] replicates state machines ([`machine`]) with `raft`, serves clients, operators and peers
-//! (`service`, `watch`, `monitor`), and counts accesses ([`profiler`]). The leader of the placement group
-//! also runs the [`controller`]. [`serve`] gives a host its real disk, clock and network.
+//! Imports point down this list, and a test keeps it so.
+//!
+//! ```text
+//! serve                 builds the parts, and starts and stops their tasks
+//! service, monitor      answer clients, operators, the controller and monitoring systems
+//! controller, security  run the cluster from the placement group's leader; decide who may do what
+//! host                  replicas, the shard map, membership and resources
+//! machine, profiler, metrics, net, config
+//! ```
 
 #[cfg(all(feature = "seeded-bugs", not(debug_assertions)))]
 compile_error!("seeded bugs are built with debug assertions only, never for release");
@@ -16,6 +22,7 @@ mod log_filter;
 mod log_writer;
 pub mod machine;
 mod memory;
+mod metrics;
 mod monitor;
 pub mod net;
 mod patient_disk;
@@ -29,12 +36,11 @@ pub mod steps;
 #[doc(hidden)]
 pub mod trace;
 mod variant;
-mod watch;
 
+pub use machine::feed::{TooManyWatches, WatchSlot};
 /// The allocator that every binary that runs a host installs.
 pub use mimalloc::MiMalloc as Allocator;
 pub use service::{Gate, GateLayer};
-pub use watch::{TooManyWatches, WatchSlot};
 
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 mod control {

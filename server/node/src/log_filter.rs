@@ -1,4 +1,4 @@
-//! Keeps `tracing.filter` directives working that name modules by their paths in release 0.1.
+//! Keeps `tracing.filter` directives working that name modules by their paths in earlier releases.
 
 /// Modules that have a new parent: the old parent, the new one, and their names.
 const REGROUPED: [(&str, &str, &str); 9] = [
@@ -60,8 +60,32 @@ pub(crate) fn without_openraft(filter: &str) -> String {
     }
 }
 
+/// Modules of release 0.2 that have a new parent, in the form of [`REGROUPED`] and relative to this crate.
+#[rustfmt::skip]
+const LAYERED: [(&str, &str, &str); 8] = [
+    ("host::", "host::membership", "discovery founding join polled restart round_trips version"),
+    ("host::", "host::routing", "map map_changes"),
+    ("host::", "host::replicas", "merges orders recovery snapshots successors tombstone_floor tombstones"),
+    ("host::", "host::upkeep", "checkpoints homes lease_ages leases maintenance quorums scrub transactions"),
+    ("host::", "host::resources", "descriptors memory_guard space"),
+    ("host::", "host::profiling", "accesses lacking_windows windows"),
+    ("host::", "serve", "run"),
+    ("", "service", "watch"),
+];
+
 fn current_paths(target: &str) -> Vec<String> {
     let mut paths = Vec::new();
+    let module = target
+        .strip_prefix("server::")
+        .or(target.strip_prefix("godwit_node::"));
+    for (old, new, names) in LAYERED {
+        let rest = module.and_then(|module| module.strip_prefix(old));
+        let moved = rest.filter(|rest| names.split(' ').any(|name| rest.starts_with(name)));
+        paths.extend(moved.map(|rest| format!("godwit_node::{new}::{rest}")));
+    }
+    if module == Some("host") {
+        paths.push("godwit_node::serve::run".to_owned());
+    }
     if let Some(module) = target.strip_prefix("server") {
         paths.push(format!("godwit_node{module}"));
     }
@@ -95,6 +119,7 @@ mod tests {
                 "server::service::execute=trace",
                 "godwit_node::service::data::execute=trace",
             ),
+            ("godwit_node::host::join", "godwit_node::host::membership::join"),
             ("raft::peer=off", "raft::snapshot::receive=off"),
         ] {
             let current = with_current_paths(filter);

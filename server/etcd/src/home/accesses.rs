@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use client::proto::Code;
 use godwit_node::keyspace::RequestKind;
-use godwit_node::profiler::{Access, Op};
+use godwit_node::profiler::Op;
+use godwit_node::host::AccessOf;
 use storage::shard::keyspace::{self, leaves};
 
 use crate::error::Error;
@@ -26,7 +27,7 @@ pub(super) fn record(
         outcome.as_ref().err().map_or(Code::Unspecified, code_of),
         took,
     );
-    let (Ok(answer), Some(profiler)) = (outcome, host.profiler()) else {
+    let Ok(answer) = outcome else {
         return;
     };
     // Keep-alives count as writes: they are most of what a lock holder does.
@@ -37,16 +38,16 @@ pub(super) fn record(
         (_, RequestKind::Scan) => Op::Scan,
         _ => Op::Get,
     };
-    profiler.record(Access {
+    let access = AccessOf {
         shard: store.shard,
-        origin: profiler.origin(origin),
+        is_keyspace: true, origin, origin_id: None,
         op,
         by_lease: matches!(call, Call::StaleRead(_)),
         key,
         user: "",
         bytes: (call.encoded_len() + answer.body.len()) as u64,
-        at_ms: host.config().profiler.workload_ms(host.now_ms()),
-    });
+};
+host.record_access(access, 0);
 }
 
 /// The kind and the first key of a client's request.

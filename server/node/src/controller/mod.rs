@@ -54,7 +54,7 @@ pub(crate) use models::record_of;
 use observe::Observer;
 pub use phased::PhasedForecaster;
 pub(crate) use splits::middle_key;
-pub(crate) use status::ReportedStatus;
+pub(crate) use status::ControllerSlot;
 
 /// How often the controller looks when nothing changes.
 const TICK: Duration = Duration::from_millis(50);
@@ -62,17 +62,17 @@ const TICK: Duration = Duration::from_millis(50);
 const IDLE: Duration = Duration::from_millis(50);
 
 /// Controls the cluster whenever this host leads the placement group.
-pub(crate) async fn run(host: Host) {
+pub(crate) async fn run(host: Host, slot: ControllerSlot) {
     loop {
         if let Some(local) = host.placement()
             && let Some(raft_term) = local.group.leading_term()
             && let Some(term) = take_control(&host, &local, raft_term).await
         {
             tracing::info!(host = %host.id(), controller = term.0, "controls the cluster");
-            let controller = Controller::new(host.clone(), local, raft_term, term);
-            host.set_controller(Some(controller.clone()));
+            let controller = Controller::new(host.clone(), slot.clone(), local, raft_term, term);
+            slot.running.send_replace(Some(controller.clone()));
             controller.run().await;
-            host.set_controller(None);
+            slot.running.send_replace(None);
             tracing::info!(host = %host.id(), controller = term.0, "controls the cluster no longer");
         }
         tokio::time::sleep(IDLE).await;
@@ -125,9 +125,15 @@ pub(crate) struct Controller {
 }
 
 impl Controller {
-    fn new(host: Host, local: LocalPlacement, raft_term: u64, term: ControllerTerm) -> Self {
+    fn new(
+        host: Host,
+        slot: ControllerSlot,
+        local: LocalPlacement,
+        raft_term: u64,
+        term: ControllerTerm,
+    ) -> Self {
         let clock = LogClock::new(host.clock(), local.machine.state().now_ms());
-        let observer = Observer::new(host.clone(), clock.clone());
+        let observer = Observer::new(host.clone(), slot, clock.clone());
         Self {
             host,
             local,
@@ -259,4 +265,16 @@ impl Workers {
     fn forget_ended(&mut self) {
         self.0.retain(|_, ended| !ended.is_cancelled());
     }
+}
+
+/// Whether this host leads the placement group and has taken control.
+pub(crate) fn is_here(host: &Host) -> bool {
+    host.placement().is_some_and(|local| {
+        local.group.is_leader()
+            && local
+                .machine
+                .state()
+                .controller()
+                .is_some_and(|it| it.host == host.id())
+    })
 }

@@ -36,6 +36,7 @@ const CURRENT_MS: u64 = 1_500;
 #[derive(Clone)]
 pub(crate) struct Observer {
     host: Host,
+    controller: super::ControllerSlot,
     clock: LogClock,
     seen: Arc<Mutex<Seen>>,
     looks: Arc<watch::Sender<u64>>,
@@ -78,9 +79,10 @@ struct Progress {
 }
 
 impl Observer {
-    pub(super) fn new(host: Host, clock: LogClock) -> Self {
+    pub(super) fn new(host: Host, controller: super::ControllerSlot, clock: LogClock) -> Self {
         Self {
             host,
+            controller,
             clock,
             seen: Arc::default(),
             looks: Arc::new(watch::Sender::new(0)),
@@ -261,7 +263,7 @@ impl Observer {
                 ..ObserveRequest::default()
             }
         });
-        let controller = self.host.controller();
+        let controller = self.controller.current();
         let since = self.lock().hosts.get(&host).and_then(|seen| seen.cursor);
         let request = ObserveRequest {
             since,
@@ -273,7 +275,7 @@ impl Observer {
             to_host: host.0,
             from_host: self.host.id().0,
             clock_ms: self.clock.now_ms(),
-            wal_records: self.host.shared.log.stats().records,
+            wal_records: self.host.log().stats().records,
             only_shard: only.map(|shard| shard.0),
             ..pace.unwrap_or_default()
         };
@@ -295,7 +297,7 @@ impl Observer {
 
     fn take(&self, host: HostId, reply: ObserveReply) {
         self.host.note_wal_records(host, reply.wal_records);
-        if let Some(controller) = self.host.controller() {
+        if let Some(controller) = self.controller.current() {
             controller.note_round_trips(host, &reply.round_trips);
         }
         let now_ms = self.clock.now_ms();

@@ -19,6 +19,19 @@ use crate::config::{BalancerConfig, PolicyName};
 /// An older status is of a controller that may be gone.
 const AGE_MAX: Duration = Duration::from_secs(5);
 
+/// The controller while this host is it, and the status that the controller last sent here.
+#[derive(Clone, Default)]
+pub(crate) struct ControllerSlot {
+    pub(super) running: tokio::sync::watch::Sender<Option<Controller>>,
+    pub(crate) status: std::sync::Arc<ReportedStatus>,
+}
+
+impl ControllerSlot {
+    pub(crate) fn current(&self) -> Option<Controller> {
+        self.running.borrow().clone()
+    }
+}
+
 /// The status that a host last received.
 #[derive(Default)]
 pub(crate) struct ReportedStatus(Mutex<Option<(Instant, Bytes)>>);

@@ -106,3 +106,16 @@ impl Channels {
         Ok(client::grpc::lazy_channel(&endpoint, self.connector.clone()))
     }
 }
+
+/// Peers are reached like everything else.
+pub struct PeerConnector(pub Arc<dyn Connector>);
+
+impl raft::Connector for PeerConnector {
+    fn connect(&self, address: String) -> raft::Connecting {
+        let connecting = self.0.connect(&address);
+        Box::pin(async move {
+            let stream: Box<dyn client::ByteStream> = connecting.await?;
+            Ok(Box::new(stream) as Box<dyn raft::IoStream>)
+        })
+    }
+}

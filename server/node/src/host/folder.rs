@@ -31,12 +31,12 @@ use storage::disk::Disk;
 use storage::failpoint::HostFailpoints;
 use storage::shard::ShardStore;
 
-use super::tombstone_floor::Floor;
+use crate::host::replicas::tombstone_floor::Floor;
 
 /// The lowest folder format this build writes; it reads the earlier ones too. Since 2, shards' files may have blocks of rows.
-pub(super) const FORMAT: u32 = 2;
+pub(crate) const FORMAT: u32 = 2;
 /// The highest format that it reads. The cluster version raises a folder to it.
-const FORMAT_MAX: u32 = super::version::format_for(placement::ClusterVersion::LATEST);
+const FORMAT_MAX: u32 = crate::host::membership::version::format_for(placement::ClusterVersion::LATEST);
 
 /// Why a data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -206,7 +206,7 @@ impl DataFolder {
     /// Free bytes on the fuller of the volumes that hold the WAL and the replicas.
     pub fn free_bytes(&self) -> io::Result<u64> {
         let replicas = self.disk.free_bytes(&self.path.join("replicas"))?;
-        Ok(replicas.min(self.disk.free_bytes(&self.log())?))
+        Ok(replicas.min(self.disk.free_bytes(self.log())?))
     }
 
     /// The file of a replica's state.

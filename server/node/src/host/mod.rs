@@ -3,65 +3,35 @@
 //! [`run`] is what `main`, the tests and the demo call. Everything a host takes from the outside (disk, clock, random
 //! numbers, blocking work, connections) is handed to it as a [`HostEnv`].
 
-mod accesses;
 mod channels;
-mod checkpoints;
-mod descriptors;
-mod discovery;
 mod folder;
-mod founding;
-mod homes;
-mod join;
-mod lacking_windows;
-mod lease_ages;
-mod leases;
-mod listen;
-mod maintenance;
-mod map;
-mod map_changes;
-mod memory_guard;
-mod merges;
-mod orders;
-mod polled;
+mod membership;
+mod profiling;
 mod propose;
-mod quorums;
-mod recovery;
+mod readiness;
 mod replicas;
-mod restart;
-mod round_trips;
-mod run;
-pub(crate) mod scrub;
-#[cfg(feature = "seeded-bugs")]
-mod seeded_bug;
-mod snapshots;
-mod space;
+mod resources;
+mod routing;
 mod state;
-mod successors;
-#[cfg(test)]
-pub(crate) mod testing;
-mod tombstone_floor;
-mod tombstones;
-mod transactions;
-mod version;
-mod windows;
-mod worklist;
+mod upkeep;
 
-pub(crate) use accesses::AccessOf;
 pub(crate) use channels::MESSAGE_BYTES_MAX;
-pub use channels::{Channels, ControlError};
-pub(crate) use descriptors::open_files_max;
+pub use channels::{Channels, ControlError, PeerConnector};
+pub(crate) use folder::FORMAT;
 pub use folder::{DataFolder, FolderError, Identity};
-pub(crate) use join::DECOMMISSIONED;
-pub use map::{MapHost, ShardMap};
-pub(crate) use merges::{Absorber, Neighbours};
+pub(crate) use membership::join::{DECOMMISSIONED, InitError, OtherCluster};
+pub use membership::restart::CloneError;
+pub(crate) use membership::version::version_of_joiner;
+pub use profiling::accesses::AccessOf;
 pub use propose::ProposeFailure;
-pub(crate) use replicas::Beginning;
-pub use replicas::{LocalShard, ReplicaError};
-pub use restart::CloneError;
-pub use run::{RunError, run, run_with};
-pub(crate) use space::adds_data;
-pub(crate) use state::LocalPlacement;
+pub(crate) use readiness::{Check, checks};
+pub use replicas::local::{LocalShard, ReplicaError};
+pub(crate) use replicas::{LocalPlacement, local::Beginning, merges::Absorber};
+pub(crate) use resources::{descriptors::open_files_max, space::adds_data};
+pub use routing::map::{KeyspaceRoute, MapHost, ShardMap};
+pub(crate) use state::{AuthHooks, Machinery};
 pub use state::{Host, HostEnv, HostFailure};
-pub(crate) use successors::Successions;
-pub(crate) use transactions::OpenTransactions;
-pub(crate) use version::version_of_joiner;
+pub(crate) use upkeep::scrub;
+
+// Released under this path. Nothing in this layer uses them.
+pub use crate::serve::run::{RunError, run, run_with};

@@ -5,8 +5,8 @@ use std::time::Duration;
 use placement::{Command, HostId, Response};
 use raft::ProposeError;
 
-use super::state::Host;
 use crate::control::ProposeRequest;
+use crate::host::Host;
 
 /// How long a command may look for the placement leader.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
@@ -31,10 +31,7 @@ impl Host {
     /// A command may be proposed more than once when an answer is lost on the way: every command is made so that a
     /// second application is refused or changes nothing. A refusal that may be due to the first is told as unknown.
     pub async fn propose(&self, command: &Command) -> Result<Response, ProposeFailure> {
-        match crate::security::Actor::current() {
-            Some(actor) => Box::pin(self.propose_for(actor, command)).await,
-            None => self.propose_to_leader(command).await,
-        }
+        self.auth().propose(self, command).await
     }
 
     pub(crate) async fn propose_to_leader(&self, command: &Command) -> Result<Response, ProposeFailure> {

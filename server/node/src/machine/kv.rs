@@ -17,8 +17,8 @@ use storage::shard::{
     ImportedFile, OpenShardError, Outcome, OutcomeKind, ReadError, ShardStore, keyspace,
 };
 
-use crate::host::{Neighbours, OpenTransactions, Successions};
-use crate::watch::Feed;
+use super::{Neighbours, OpenTransactions, Successions};
+use crate::machine::feed::Feed;
 
 /// One shard replica's machine.
 pub struct KvMachine {
@@ -127,7 +127,7 @@ impl Machine for KvMachine {
         if let Some(entry) = command.filter(|command| keyspace::is_entry(command)) {
             return self
                 .apply_to_keyspace(at, |at| self.store.apply_commands(at, entry))
-                .map(|applied| Response::new(crate::keyspace::Outcomes::new(applied.into())));
+                .map(|applied| Response::new(Outcomes::new(applied.into())));
         }
         let outcomes = self.apply_with(at, command, |at| self.store.apply(at, command))?;
         Ok(Response::new(outcomes))
@@ -252,3 +252,6 @@ fn export_fault(error: ExportError) -> MachineFault {
 fn import_fault(error: ImportError) -> MachineFault {
     MachineFault::Storage(error.to_string())
 }
+
+/// The response to a keyspace's entry, for its proposer to take. Raft's responses must be `Clone`.
+pub type Outcomes = Arc<std::sync::Mutex<Vec<storage::shard::keyspace::Applied>>>;

@@ -1,7 +1,10 @@
 //! The two machines that a host replicates: a shard's keys and values, and the placement state.
 
+pub(crate) mod feed;
 mod kv;
 mod placement;
+mod signals;
 
-pub use kv::KvMachine;
+pub use kv::{KvMachine, Outcomes};
 pub use placement::{OpenPlacementError, PlacementMachine};
+pub(crate) use signals::{Neighbours, OpenTransactions, Successions, Timer};

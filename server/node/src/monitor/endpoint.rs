@@ -20,9 +20,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
-use super::health::{Check, checks};
 use super::metrics;
-use crate::host::Host;
+use crate::host::{Check, Host, checks};
 use crate::security::Port;
 
 /// How long a request may take to be read.

@@ -9,7 +9,7 @@ use crate::host::Host;
 
 pub(super) fn collect(host: &Host, into: &mut Families) {
     groups(host, into);
-    log(&host.shared.log.stats(), into);
+    log(&host.log().stats(), into);
     into.gauge(
         "godwit_raft_log_live_max_bytes",
         "The setting log.live_bytes_max, above which the WAL is purged.",

@@ -29,7 +29,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
         (
             "godwit_memory_used_bytes",
             "Anonymous resident memory, on which NOMEMORY is based.",
-            host.shared.memory.own().0.used_bytes,
+            host.memory().own().0.used_bytes,
         ),
         (
             "godwit_memory_max_bytes",
@@ -77,7 +77,7 @@ fn process(host: &Host, into: &mut Families) {
         "process_start_time_seconds",
         "Start time since the Unix epoch.",
         &[],
-        super::metrics::seconds(host.shared.started_ms),
+        super::metrics::seconds(host.started_ms()),
     );
     into.gauge(
         "process_max_fds",

@@ -8,7 +8,7 @@ use crate::host::Host;
 pub(super) fn collect(host: &Host, into: &mut Families) {
     disk(host, into);
     data(host, into);
-    let cache = host.shared.row_cache.stats();
+    let cache = host.row_cache().stats();
     into.gauge(
         "godwit_row_cache_bytes",
         "Memory used by the row cache.",
@@ -111,4 +111,22 @@ fn data(host: &Host, into: &mut Families) {
     for (name, help, value) in gauges {
         into.gauge(name, help, &[], value as f64);
     }
+}
+
+pub(super) fn transactions(host: &Host, into: &mut Families) {
+    let open = host.open_transactions();
+    for (state, committed) in [("prepared", false), ("committed", true)] {
+        into.gauge(
+            "godwit_transactions_open",
+            "Prepared parts and commit records in the shards that this host leads.",
+            &[("state", state)],
+            open.iter().filter(|open| open.committed == committed).count() as f64,
+        );
+    }
+    into.gauge(
+        "godwit_transaction_oldest_age_seconds",
+        "Age of the oldest prepared part or commit record in the shards that this host leads.",
+        &[],
+        super::metrics::seconds(open.first().map_or(0, |oldest| oldest.age_ms)),
+    );
 }

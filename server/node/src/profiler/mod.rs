@@ -35,6 +35,6 @@ pub use report::{
 };
 pub use sampler::AccessSampler;
 pub use shard_profile::{HOT_KEYS_MAX, HOT_USERS_MAX};
-pub(crate) use totals::AccessTotals;
+pub(crate) use totals::Totals;
 pub use trail::TRAIL_MAX;
 pub use window_archive::{WindowArchive, archived_windows};

@@ -23,10 +23,6 @@ impl OriginId {
     pub(super) fn index(self) -> usize {
         usize::from(self.0)
     }
-
-    pub(super) fn of_index(index: usize) -> Option<Self> {
-        u16::try_from(index).ok().map(Self)
-    }
 }
 
 #[derive(Debug)]

@@ -11,15 +11,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use placement::{HostId, ShardId, WindowId, Zone};
 
 use super::key_sample::mix;
-use super::origins::{ORIGINS_MAX, Origins};
+use super::origins::Origins;
 use super::report::{Touch, WindowReport};
 use super::shard_profile::ShardProfile;
 use super::trail::{Step, TRAIL_MAX, Trail};
-use super::{Access, OriginId};
+use super::{Access, OriginId, Totals};
 
 /// Most shards told apart on one host; accesses of others are counted as untracked.
 pub const SHARDS_MAX: usize = 1_024;
 
+/// Takes the totals of destroyed replicas, so that sums by origin never fall. No access names it.
+const RETIRED: ShardId = ShardId(u64::MAX);
 const STRIPES: usize = 16;
 const SHARDS_PER_STRIPE_MAX: usize = SHARDS_MAX / STRIPES;
 
@@ -33,8 +35,6 @@ pub struct Profiler {
     /// Accesses since the beginning that left a touch, over all stripes.
     touches: AtomicU64,
     lease_reads: AtomicU64,
-    /// Accesses since the beginning, by the origin's number.
-    served: Vec<AtomicU64>,
     /// What was handed in last.
     handed_in: Mutex<Option<Arc<WindowReport>>>,
 }
@@ -44,6 +44,8 @@ struct Stripe {
     shards: BTreeMap<ShardId, ShardProfile>,
     trail: Trail,
     untracked: u64,
+    /// Outlives the window.
+    totals: BTreeMap<(ShardId, OriginId), Totals>,
 }
 
 impl Profiler {
@@ -57,7 +59,6 @@ impl Profiler {
             stripes,
             touches: AtomicU64::new(0),
             lease_reads: AtomicU64::new(0),
-            served: (0..=ORIGINS_MAX).map(|_| AtomicU64::new(0)).collect(),
             handed_in: Mutex::default(),
         }
     }
@@ -81,10 +82,14 @@ impl Profiler {
         if access.by_lease {
             self.lease_reads.fetch_add(1, Ordering::Relaxed);
         }
-        if let Some(served) = self.served.get(access.origin.index()) {
-            served.fetch_add(1, Ordering::Relaxed);
-        }
         let mut stripe = self.stripe(access.shard);
+        let writes = u64::from(access.op.is_write());
+        let total = stripe.totals.entry((access.shard, access.origin)).or_default();
+        total.add(Totals {
+            reads: 1 - writes,
+            writes,
+            bytes: access.bytes,
+        });
         if stripe.count(&access, key, user, self.seed) {
             let step = Step {
                 at_ms: access.at_ms,
@@ -102,12 +107,27 @@ impl Profiler {
 
     /// Accesses since the profiler was made, by the zone that clients said they are in; windows do not reset them.
     pub fn served(&self) -> BTreeMap<Zone, u64> {
-        let counted = self.served.iter().enumerate().filter_map(|(number, served)| {
-            let accesses = served.load(Ordering::Relaxed);
-            let origin = OriginId::of_index(number)?;
-            (accesses > 0).then(|| (self.origins.name(origin), accesses))
-        });
-        counted.collect()
+        let mut served = BTreeMap::new();
+        for (_, origin, totals) in self.all_totals() {
+            *served.entry(origin).or_default() += totals.accesses();
+        }
+        served
+    }
+
+    /// The accesses that each replica here has served, by origin.
+    pub(crate) fn totals(&self) -> Vec<(ShardId, Zone, Totals)> {
+        self.all_totals().filter(|row| row.0 != RETIRED).collect()
+    }
+
+    fn all_totals(&self) -> impl Iterator<Item = (ShardId, Zone, Totals)> {
+        let rows = self.stripes.iter().flat_map(|stripe| lock(stripe).totals.clone());
+        rows.map(|((shard, origin), totals)| (shard, self.origins.name(origin), totals))
+    }
+
+    /// Drops the rows of a replica that was destroyed.
+    pub(crate) fn retire(&self, gone: ShardId) {
+        self.stripe(gone)
+            .regroup(|shard, origin| (if shard == gone { RETIRED } else { shard }, origin));
     }
 
     /// Ends the open window, which the caller names, and starts the next.
@@ -115,7 +135,7 @@ impl Profiler {
         let mut report = WindowReport::empty(window, self.host);
         let mut steps = Vec::new();
         for stripe in &self.stripes {
-            let taken = std::mem::take(&mut *lock(stripe));
+            let taken = lock(stripe).take_window();
             report.untracked += taken.untracked;
             report.untrailed += taken.trail.accesses;
             let shards = taken.shards.into_iter();
@@ -136,8 +156,9 @@ impl Profiler {
                 .values()
                 .any(|shard| shard.origins.contains_key(name))
         };
-        for freed in self.origins.recycle(is_used) {
-            self.served[0].fetch_add(self.served[freed].swap(0, Ordering::Relaxed), Ordering::Relaxed);
+        let (freed, other) = (self.origins.recycle(is_used), self.origin(""));
+        for stripe in self.stripes.iter().filter(|_| !freed.is_empty()) {
+            lock(stripe).regroup(|shard, id| (shard, if freed.contains(&id.index()) { other } else { id }));
         }
         report
     }
@@ -174,6 +195,18 @@ impl Profiler {
 }
 
 impl Stripe {
+    fn take_window(&mut self) -> Self {
+        let mut taken = std::mem::take(self);
+        std::mem::swap(&mut self.totals, &mut taken.totals);
+        taken
+    }
+
+    fn regroup(&mut self, row: impl Fn(ShardId, OriginId) -> (ShardId, OriginId)) {
+        for ((shard, origin), totals) in std::mem::take(&mut self.totals) {
+            self.totals.entry(row(shard, origin)).or_default().add(totals);
+        }
+    }
+
     /// Counts under the access's shard; false when there are too many shards to tell this one apart.
     fn count(&mut self, access: &Access<'_>, key: u64, user: u64, seed: u64) -> bool {
         if let Some(profile) = self.shards.get_mut(&access.shard) {

@@ -37,156 +37,151 @@ pub enum Port {
     Web,
 }
 
-impl Host {
-    /// Does the TLS handshake, if the caller begins one. Plaintext is passed on in every mode, so that its
-    /// first request can be refused in a form that the client understands.
-    pub fn accept(
-        &self,
-        stream: Box<dyn ByteStream>,
-        remote: SocketAddr,
-        port: Port,
-    ) -> BoxFuture<io::Result<Secured>> {
-        let (host, security, connection) = (self.clone(), self.security(), Connection::new(Some(remote)));
-        if security.mode() == Mode::Require {
-            let most = (self.connections().counts().limit / 4).clamp(8, STRANGERS_MAX);
-            security.connections.add_stranger(&connection, most);
-        }
-        if security.certificates.is_some() {
-            security.connections.add(&connection);
-        }
-        Box::pin(async move {
-            let (stream, first) = tokio::select! {
-                biased;
-                error = connection.closed() => return Err(error),
-                opened = timeout(OPENING_TIMEOUT, host.open(stream, &connection, port)) => opened??,
-            };
-            Ok(Secured::new(stream, Some(first), connection))
-        })
+pub(super) fn accept(
+    host: &Host,
+    stream: Box<dyn ByteStream>,
+    remote: SocketAddr,
+    port: Port,
+) -> BoxFuture<io::Result<Secured>> {
+    let (host, security, connection) = (host.clone(), host.security(), Connection::new(Some(remote)));
+    if security.mode() == Mode::Require {
+        let most = (host.connections().counts().limit / 4).clamp(8, STRANGERS_MAX);
+        security.connections.add_stranger(&connection, most);
     }
-
-    /// Returns the stream, and the first byte of its protocol.
-    async fn open(
-        &self,
-        mut stream: Box<dyn ByteStream>,
-        connection: &Connection,
-        port: Port,
-    ) -> io::Result<(Box<dyn ByteStream>, u8)> {
-        match (stream.read_u8().await?, &self.security().certificates) {
-            (HANDSHAKE, Some(certificates)) => {
-                Box::pin(self.open_tls(stream, &certificates.current(), connection, port)).await
-            }
-            (first, _) => Ok((stream, first)),
-        }
+    if security.certificates.is_some() {
+        security.connections.add(&connection);
     }
-
-    async fn open_tls(
-        &self,
-        stream: Box<dyn ByteStream>,
-        tls: &Tls,
-        connection: &Connection,
-        port: Port,
-    ) -> io::Result<(Box<dyn ByteStream>, u8)> {
-        let acceptor = TlsAcceptor::from(if port == Port::Web { &tls.http1 } else { &tls.http2 }.clone());
-        let accepted = acceptor
-            .accept_with(stream, |session| drop(session.read_tls(&mut &[HANDSHAKE][..])))
-            .await;
-        let stream = accepted.inspect_err(|error| {
-            if let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
-                self.security().record(
-                    Event::Refusal,
-                    &connection.anonymous(),
-                    "TLS handshake",
-                    &godwit_tls::explain(cause),
-                );
-            }
-        })?;
-        let session = stream.get_ref().1;
-        let server_name = session.server_name().map(str::to_owned);
-        let mut actor = match session.peer_certificates() {
-            Some(chain) => self.certified(connection, tls, chain),
-            None => Ok(connection.anonymous()),
+    Box::pin(async move {
+        let (stream, first) = tokio::select! {
+            biased;
+            error = connection.closed() => return Err(error),
+            opened = timeout(OPENING_TIMEOUT, open(&host, stream, &connection, port)) => opened??,
         };
-        let mut stream: Box<dyn ByteStream> = Box::new(stream);
-        let mut first = stream.read_u8().await?;
-        if first == wire::GREETING && port == Port::Host {
-            let certified =
-                actor.map_err(|denied| self.security().refuse(&connection.anonymous(), "connect", denied));
-            actor = Ok(self.answer_greeting(&mut stream, certified).await?);
-            first = stream.read_u8().await?;
-        }
-        let is_authenticated = actor
-            .as_ref()
-            .is_ok_and(|actor| *actor.principal != Principal::Anonymous);
-        connection.session.get_or_init(|| Session { actor, server_name });
-        if is_authenticated {
-            connection.mark_authenticated();
-        }
-        Ok((stream, first))
-    }
+        Ok(Secured::new(stream, Some(first), connection))
+    })
+}
 
-    fn certified(
-        &self,
-        connection: &Connection,
-        tls: &Tls,
-        chain: &[CertificateDer<'static>],
-    ) -> Result<Actor, Denied> {
-        let presented = Presented::verify(chain.to_vec(), tls, &self.security().rights().auth)?;
-        let leaf = &connection.presented.get_or_init(|| presented).leaf;
-        let principal = match leaf.identity.clone() {
-            Identity::Host(name) => Principal::Host(name),
-            Identity::User { name, keyspace } => Principal::User(User {
-                name,
-                keyspace,
-                password_version: None,
-            }),
-            Identity::Authority | Identity::Unclear => {
-                return Err(Denied::Certificate(godwit_tls::Problem::NoIdentity.to_string()));
-            }
-        };
-        let actor = Actor {
-            principal: Arc::new(principal),
-            remote: connection.remote(),
-        };
-        if !actor.is_host() {
-            self.security()
-                .record(Event::Login, &actor, "certificate", &leaf.serial);
+/// Returns the stream, and the first byte of its protocol.
+async fn open(
+    host: &Host,
+    mut stream: Box<dyn ByteStream>,
+    connection: &Connection,
+    port: Port,
+) -> io::Result<(Box<dyn ByteStream>, u8)> {
+    match (stream.read_u8().await?, &host.security().certificates) {
+        (HANDSHAKE, Some(certificates)) => {
+            Box::pin(open_tls(host, stream, &certificates.current(), connection, port)).await
         }
-        Ok(actor)
+        (first, _) => Ok((stream, first)),
     }
+}
 
-    async fn answer_greeting(
-        &self,
-        stream: &mut Box<dyn ByteStream>,
-        certified: Result<Actor, Denied>,
-    ) -> io::Result<Actor> {
-        let greeting = wire::Reader::new(&mut *stream, GREETING_BYTES_MAX).next().await?;
-        let greeting = greeting.ok_or(io::ErrorKind::UnexpectedEof)?;
-        let actor = async { self.greeted(certified?, greeting).await }.await;
-        let reply = actor.as_ref().err().map(|denied| GreetingReply {
-            refused: denied.to_string(),
-            is_temporary: *denied == Denied::Throttled,
-        });
-        let mut writer = wire::Writer::new(stream, usize::MAX);
-        writer.push(&reply.unwrap_or_default()).await?;
-        writer.send().await?;
-        actor.map_err(io::Error::other)
-    }
-
-    async fn greeted(&self, actor: Actor, greeting: Greeting) -> Result<Actor, Denied> {
-        match greeting.login {
-            Some(login) => {
-                let password = login.password.unwrap_or_default().text;
-                Ok(actor.as_user(self.log_in(&actor, None, &login.user, &password).await?))
-            }
-            None if greeting.on_behalf_of.is_empty() => Ok(actor),
-            None if actor.is_host() => {
-                let principal =
-                    serde_json::from_slice(&greeting.on_behalf_of).map_err(|_| Denied::Unknown)?;
-                Ok(Actor { principal, ..actor })
-            }
-            None => Err(self
-                .security()
-                .refuse(&actor, "act for another user", Denied::NotHost)),
+async fn open_tls(
+    host: &Host,
+    stream: Box<dyn ByteStream>,
+    tls: &Tls,
+    connection: &Connection,
+    port: Port,
+) -> io::Result<(Box<dyn ByteStream>, u8)> {
+    let acceptor = TlsAcceptor::from(if port == Port::Web { &tls.http1 } else { &tls.http2 }.clone());
+    let accepted = acceptor
+        .accept_with(stream, |session| drop(session.read_tls(&mut &[HANDSHAKE][..])))
+        .await;
+    let stream = accepted.inspect_err(|error| {
+        if let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
+            host.security().record(
+                Event::Refusal,
+                &connection.anonymous(),
+                "TLS handshake",
+                &godwit_tls::explain(cause),
+            );
         }
+    })?;
+    let session = stream.get_ref().1;
+    let server_name = session.server_name().map(str::to_owned);
+    let mut actor = match session.peer_certificates() {
+        Some(chain) => certified(host, connection, tls, chain),
+        None => Ok(connection.anonymous()),
+    };
+    let mut stream: Box<dyn ByteStream> = Box::new(stream);
+    let mut first = stream.read_u8().await?;
+    if first == wire::GREETING && port == Port::Host {
+        let certified =
+            actor.map_err(|denied| host.security().refuse(&connection.anonymous(), "connect", denied));
+        actor = Ok(answer_greeting(host, &mut stream, certified).await?);
+        first = stream.read_u8().await?;
+    }
+    let is_authenticated = actor
+        .as_ref()
+        .is_ok_and(|actor| *actor.principal != Principal::Anonymous);
+    connection.session.get_or_init(|| Session { actor, server_name });
+    if is_authenticated {
+        connection.mark_authenticated();
+    }
+    Ok((stream, first))
+}
+
+fn certified(
+    host: &Host,
+    connection: &Connection,
+    tls: &Tls,
+    chain: &[CertificateDer<'static>],
+) -> Result<Actor, Denied> {
+    let presented = Presented::verify(chain.to_vec(), tls, &host.security().rights().auth)?;
+    let leaf = &connection.presented.get_or_init(|| presented).leaf;
+    let principal = match leaf.identity.clone() {
+        Identity::Host(name) => Principal::Host(name),
+        Identity::User { name, keyspace } => Principal::User(User {
+            name,
+            keyspace,
+            password_version: None,
+        }),
+        Identity::Authority | Identity::Unclear => {
+            return Err(Denied::Certificate(godwit_tls::Problem::NoIdentity.to_string()));
+        }
+    };
+    let actor = Actor {
+        principal: Arc::new(principal),
+        remote: connection.remote(),
+    };
+    if !actor.is_host() {
+        host.security()
+            .record(Event::Login, &actor, "certificate", &leaf.serial);
+    }
+    Ok(actor)
+}
+
+async fn answer_greeting(
+    host: &Host,
+    stream: &mut Box<dyn ByteStream>,
+    certified: Result<Actor, Denied>,
+) -> io::Result<Actor> {
+    let greeting = wire::Reader::new(&mut *stream, GREETING_BYTES_MAX).next().await?;
+    let greeting = greeting.ok_or(io::ErrorKind::UnexpectedEof)?;
+    let actor = async { greeted(host, certified?, greeting).await }.await;
+    let reply = actor.as_ref().err().map(|denied| GreetingReply {
+        refused: denied.to_string(),
+        is_temporary: *denied == Denied::Throttled,
+    });
+    let mut writer = wire::Writer::new(stream, usize::MAX);
+    writer.push(&reply.unwrap_or_default()).await?;
+    writer.send().await?;
+    actor.map_err(io::Error::other)
+}
+
+async fn greeted(host: &Host, actor: Actor, greeting: Greeting) -> Result<Actor, Denied> {
+    match greeting.login {
+        Some(login) => {
+            let password = login.password.unwrap_or_default().text;
+            Ok(actor.as_user(host.log_in(&actor, None, &login.user, &password).await?))
+        }
+        None if greeting.on_behalf_of.is_empty() => Ok(actor),
+        None if actor.is_host() => {
+            let principal = serde_json::from_slice(&greeting.on_behalf_of).map_err(|_| Denied::Unknown)?;
+            Ok(Actor { principal, ..actor })
+        }
+        None => Err(host
+            .security()
+            .refuse(&actor, "act for another user", Denied::NotHost)),
     }
 }

@@ -112,42 +112,38 @@ impl Security {
     }
 }
 
-impl Host {
-    /// Proposes a command that a caller asked for, and records who that was.
-    pub(crate) async fn propose_for(
-        &self,
-        actor: Actor,
-        command: &Command,
-    ) -> Result<Response, ProposeFailure> {
-        let attributed =
-            (actor.user().is_some() && self.cluster_version() >= ClusterVersion::SECURITY).then(|| {
-                Command::By {
-                    principal: actor.principal.to_string(),
-                    command: Box::new(command.clone()),
-                }
-            });
-        let action = match command {
-            Command::ChangeAuth { change, .. } => change.to_string(),
-            Command::JoinHost { host, .. } => format!("join from {}", host.address),
-            other => format!("{other:?}"),
-        };
-        let mut record = PendingChange {
-            host: self,
-            actor,
-            action,
-            outcome: "unknown outcome".to_owned(),
-        };
-        let proposed = self
-            .propose_to_leader(attributed.as_ref().unwrap_or(command))
-            .await;
-        record.outcome = match &proposed {
-            Ok(Response::Accepted(_)) => "applied".to_owned(),
-            Ok(Response::Refused(refusal)) => format!("refused: {refusal}"),
-            Err(failure) => failure.to_string(),
-        };
-        drop(record);
-        proposed
-    }
+/// Proposes a command that a caller asked for, and records who that was.
+pub(crate) async fn propose_for(
+    host: &Host,
+    actor: Actor,
+    command: &Command,
+) -> Result<Response, ProposeFailure> {
+    let attributed =
+        (actor.user().is_some() && host.cluster_version() >= ClusterVersion::SECURITY).then(|| Command::By {
+            principal: actor.principal.to_string(),
+            command: Box::new(command.clone()),
+        });
+    let action = match command {
+        Command::ChangeAuth { change, .. } => change.to_string(),
+        Command::JoinHost { host, .. } => format!("join from {}", host.address),
+        other => format!("{other:?}"),
+    };
+    let mut record = PendingChange {
+        host,
+        actor,
+        action,
+        outcome: "unknown outcome".to_owned(),
+    };
+    let proposed = host
+        .propose_to_leader(attributed.as_ref().unwrap_or(command))
+        .await;
+    record.outcome = match &proposed {
+        Ok(Response::Accepted(_)) => "applied".to_owned(),
+        Ok(Response::Refused(refusal)) => format!("refused: {refusal}"),
+        Err(failure) => failure.to_string(),
+    };
+    drop(record);
+    proposed
 }
 
 /// Recorded when dropped, so that a caller cannot avoid the record by hanging up.

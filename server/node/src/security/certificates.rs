@@ -74,54 +74,52 @@ impl Certificates {
     }
 }
 
-impl Host {
-    /// Follows the files, at once on SIGHUP, and ends the connections that may not stay.
-    pub(crate) async fn watch_certificates(self) {
-        let mut hangups = signal(SignalKind::hangup()).ok();
-        let mut reported = None;
-        loop {
-            tokio::select! {
-                () = tokio::time::sleep(POLL_INTERVAL) => {}
-                Some(()) = async { hangups.as_mut()?.recv().await } => reported = None,
-            }
-            let host = self.clone();
-            let failure = self
-                .blocking(move || host.reload_certificates())
-                .await
-                .err()
-                .map(|error| error.to_string());
-            if let Some(error) = failure.as_ref().filter(|_| failure != reported) {
-                tracing::error!(error, "cannot reload certificates; keeping the previous ones");
-            }
-            reported = failure;
-            self.security().connections.sweep(&self.security().rights().auth);
+/// Follows the files, at once on SIGHUP, and ends the connections that may not stay.
+pub(crate) async fn watch_certificates(host: Host) {
+    let mut hangups = signal(SignalKind::hangup()).ok();
+    let mut reported = None;
+    loop {
+        tokio::select! {
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+            Some(()) = async { hangups.as_mut()?.recv().await } => reported = None,
         }
-    }
-
-    fn reload_certificates(&self) -> Result<(), Error> {
-        let Some(certificates) = &self.security().certificates else {
-            return Ok(());
-        };
-        let reloaded = certificates.files.reload();
-        certificates
-            .has_failed
-            .store(reloaded.is_err(), Ordering::Relaxed);
-        if let Ok(true) = reloaded {
-            let tls = Tls::new(
-                certificates.files.current(),
-                certificates.current().generation + 1,
-            );
-            *lock(&certificates.current) = tls.clone();
-            self.redial();
-            tracing::info!(serial = tls.serial(), "reloaded certificates");
+        let reloading = host.clone();
+        let failure = host
+            .blocking(move || reload_certificates(&reloading))
+            .await
+            .err()
+            .map(|error| error.to_string());
+        if let Some(error) = failure.as_ref().filter(|_| failure != reported) {
+            tracing::error!(error, "cannot reload certificates; keeping the previous ones");
         }
-        self.security().connections.verify_again(&certificates.current());
-        reloaded.map(drop)
+        reported = failure;
+        host.security().connections.sweep(&host.security().rights().auth);
     }
+}
 
-    /// Sends further calls to hosts over new connections, and lets those in progress finish.
-    pub(super) fn redial(&self) {
-        self.security().dial_epoch.fetch_add(1, Ordering::AcqRel);
-        self.channels().forget_all();
+fn reload_certificates(host: &Host) -> Result<(), Error> {
+    let Some(certificates) = &host.security().certificates else {
+        return Ok(());
+    };
+    let reloaded = certificates.files.reload();
+    certificates
+        .has_failed
+        .store(reloaded.is_err(), Ordering::Relaxed);
+    if let Ok(true) = reloaded {
+        let tls = Tls::new(
+            certificates.files.current(),
+            certificates.current().generation + 1,
+        );
+        *lock(&certificates.current) = tls.clone();
+        redial(host);
+        tracing::info!(serial = tls.serial(), "reloaded certificates");
     }
+    host.security().connections.verify_again(&certificates.current());
+    reloaded.map(drop)
+}
+
+/// Sends further calls to hosts over new connections, and lets those in progress finish.
+pub(super) fn redial(host: &Host) {
+    host.security().dial_epoch.fetch_add(1, Ordering::AcqRel);
+    host.channels().forget_all();
 }

@@ -11,13 +11,11 @@ use placement::auth::Mode;
 
 use super::connection::Presented;
 use super::{Actor, Connection, Principal, Secured, Security};
-use crate::host::{Host, HostEnv};
-use crate::serve::PeerConnector;
+use crate::host::{Host, HostEnv, PeerConnector};
 
 #[derive(Clone)]
 struct HostConnector {
     security: Arc<Security>,
-    transport: Arc<dyn Connector>,
     tls_from: Mode,
     /// An encoded [`Principal`]; empty for the host's own rights.
     on_behalf_of: Bytes,
@@ -27,7 +25,7 @@ impl Security {
     /// Makes both of a host's connectors follow the mode.
     pub(crate) fn wrap_connectors(self: &Arc<Self>, env: &mut HostEnv) {
         if self.certificates.is_some() {
-            env.connector = Arc::new(self.connector(&env.connector));
+            env.connector = Arc::new(self.connector());
             env.raft.connector = Arc::new(PeerConnector(env.connector.clone()));
         }
     }
@@ -37,45 +35,40 @@ impl Security {
         Box::new(Secured::new(stream, None, connection))
     }
 
-    fn connector(self: &Arc<Self>, transport: &Arc<dyn Connector>) -> HostConnector {
+    fn connector(self: &Arc<Self>) -> HostConnector {
         HostConnector {
             security: self.clone(),
-            transport: transport.clone(),
             tls_from: Mode::Prefer,
             on_behalf_of: Bytes::new(),
         }
     }
 }
 
-impl Host {
-    /// A connector with a caller's rights in place of this host's, and a key that is equal for callers who
-    /// may share its connections.
-    pub fn connector_for(&self, actor: &Actor) -> (Bytes, Arc<dyn Connector>) {
-        let mut connector = self.security().connector(&self.shared.transport);
-        let mut principal = &Principal::Anonymous;
-        // Sessions are bound to their user, so a connector must not change its principal between retries.
-        if self.security().mode() > Mode::Off && *actor.principal != Principal::Anonymous {
-            (principal, connector.tls_from) = (&actor.principal, Mode::Off);
-        }
-        connector.on_behalf_of = serde_json::to_vec(principal)
-            .expect("plain fields make a document")
-            .into();
-        (connector.on_behalf_of.clone(), Arc::new(connector))
+pub(super) fn connector_for(host: &Host, actor: &Actor) -> (Bytes, Arc<dyn Connector>) {
+    let mut connector = host.security().connector();
+    let mut principal = &Principal::Anonymous;
+    // Sessions are bound to their user, so a connector must not change its principal between retries.
+    if host.security().mode() > Mode::Off && *actor.principal != Principal::Anonymous {
+        (principal, connector.tls_from) = (&actor.principal, Mode::Off);
     }
+    connector.on_behalf_of = serde_json::to_vec(principal)
+        .expect("plain fields make a document")
+        .into();
+    (connector.on_behalf_of.clone(), Arc::new(connector))
+}
 
-    /// Fails unless a host accepts this one's certificate and has a good one itself, whatever the mode.
-    pub(super) async fn probe_tls(&self, address: &str) -> io::Result<()> {
-        let connector = HostConnector {
-            tls_from: Mode::Off,
-            ..self.security().connector(&self.shared.transport)
-        };
-        connector.connect(address).await.map(drop)
-    }
+/// Fails unless a host accepts this one's certificate and has a good one itself, whatever the mode.
+pub(super) async fn probe_tls(host: &Host, address: &str) -> io::Result<()> {
+    let connector = HostConnector {
+        tls_from: Mode::Off,
+        ..host.security().connector()
+    };
+    connector.connect(address).await.map(drop)
 }
 
 impl Connector for HostConnector {
     fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
-        let (security, connecting) = (self.security.clone(), self.transport.connect(address));
+        let (security, connecting) = (self.security.clone(), self.security.transport.connect(address));
         let Some(certificates) = &security.certificates else {
             return connecting;
         };
@@ -114,6 +107,6 @@ impl Connector for HostConnector {
     }
 
     fn resolve_all(&self, address: &str) -> BoxFuture<Vec<String>> {
-        self.transport.resolve_all(address)
+        self.security.transport.resolve_all(address)
     }
 }

@@ -52,83 +52,80 @@ impl Security {
     }
 }
 
-impl Host {
-    /// Checks a request to the console or for metrics. `None` needs only TLS.
-    pub async fn admit_http(
-        &self,
-        connection: &Connection,
-        headers: &HeaderMap,
-        action: &str,
-        role: Option<ClusterRole>,
-    ) -> Result<(), Denied> {
-        let actor = self.authenticate(connection, headers, action).await?;
-        self.security().admit(
-            connection,
-            &actor,
-            action,
-            Some(role.map_or(Need::Nothing, Need::Role)),
-        )
-    }
+pub(super) async fn admit_http(
+    host: &Host,
+    connection: &Connection,
+    headers: &HeaderMap,
+    action: &str,
+    role: Option<ClusterRole>,
+) -> Result<(), Denied> {
+    let actor = authenticate(host, connection, headers, action).await?;
+    host.security().admit(
+        connection,
+        &actor,
+        action,
+        Some(role.map_or(Need::Nothing, Need::Role)),
+    )
+}
 
-    /// The user of the `authorization` header, or else the connection's principal. Bad credentials never
-    /// fall back on the certificate, and those in plaintext are ignored.
-    async fn authenticate(
-        &self,
-        connection: &Connection,
-        headers: &HeaderMap,
-        action: &str,
-    ) -> Result<Actor, Denied> {
-        let actor = connection
-            .begin_request()
-            .map_err(|denied| self.security().refuse(&connection.anonymous(), action, denied))?;
-        let Some(value) = headers.get(header::AUTHORIZATION).filter(|_| connection.is_tls()) else {
-            return Ok(actor);
-        };
-        let text = value.to_str().unwrap_or_default();
-        let (scheme, credentials) = text.rsplit_once(' ').unwrap_or(("", text));
-        let user = if scheme.trim().eq_ignore_ascii_case("basic") {
-            let pair = BASE64_STANDARD.decode(credentials).unwrap_or_default();
-            let (name, password) = str::from_utf8(&pair)
-                .ok()
-                .and_then(|pair| pair.split_once(':'))
-                .unwrap_or_default();
-            self.log_in(&actor, None, name, password).await?
-        } else {
-            self.verify_token(credentials, None)
-                .map_err(|denied| self.security().refuse(&actor, action, denied))?
-        };
-        connection.mark_authenticated();
-        Ok(actor.as_user(user))
-    }
+/// The user of the `authorization` header, or else the connection's principal. Bad credentials never
+/// fall back on the certificate, and those in plaintext are ignored.
+async fn authenticate(
+    host: &Host,
+    connection: &Connection,
+    headers: &HeaderMap,
+    action: &str,
+) -> Result<Actor, Denied> {
+    let actor = connection
+        .begin_request()
+        .map_err(|denied| host.security().refuse(&connection.anonymous(), action, denied))?;
+    let Some(value) = headers.get(header::AUTHORIZATION).filter(|_| connection.is_tls()) else {
+        return Ok(actor);
+    };
+    let text = value.to_str().unwrap_or_default();
+    let (scheme, credentials) = text.rsplit_once(' ').unwrap_or(("", text));
+    let user = if scheme.trim().eq_ignore_ascii_case("basic") {
+        let pair = BASE64_STANDARD.decode(credentials).unwrap_or_default();
+        let (name, password) = str::from_utf8(&pair)
+            .ok()
+            .and_then(|pair| pair.split_once(':'))
+            .unwrap_or_default();
+        host.log_in(&actor, None, name, password).await?
+    } else {
+        host.verify_token(credentials, None)
+            .map_err(|denied| host.security().refuse(&actor, action, denied))?
+    };
+    connection.mark_authenticated();
+    Ok(actor.as_user(user))
+}
 
-    /// Returns whom to attribute the call to, if it is an audited one.
-    async fn admit_call(&self, head: &mut http::request::Parts) -> Result<Option<Actor>, Denied> {
-        let connection: Arc<Connection> = head.extensions.get().cloned().ok_or(Denied::Anonymous)?;
-        let (security, path) = (self.security(), head.uri.path());
-        let (actor, need) = (
-            self.authenticate(&connection, &head.headers, path).await?,
-            methods::of_path(path),
-        );
-        // Browsers speak HTTP/2 over TLS, and present their certificates for any page that asks.
-        if head.headers.contains_key(header::ORIGIN) && connection.is_tls() {
-            return Err(security.refuse(&actor, path, Denied::WebPage));
-        }
-        security.admit(&connection, &actor, path, need)?;
-        let audited = need.is_some_and(Need::is_audited).then(|| {
-            passed_actor(&head.headers)
-                .filter(|_| actor.is_host())
-                .unwrap_or_else(|| actor.clone())
-        });
-        if let Some(actor) = audited.as_ref().filter(|_| security.mode() > Mode::Off) {
-            security.record(Event::AdminCall, actor, path, &"permitted");
-        }
-        head.headers.remove(header::AUTHORIZATION);
-        if let Some(remote) = connection.remote() {
-            head.extensions.insert(remote);
-        }
-        head.extensions.insert(actor);
-        Ok(audited)
+/// Returns whom to attribute the call to, if it is an audited one.
+async fn admit_call(host: &Host, head: &mut http::request::Parts) -> Result<Option<Actor>, Denied> {
+    let connection: Arc<Connection> = head.extensions.get().cloned().ok_or(Denied::Anonymous)?;
+    let (security, path) = (host.security(), head.uri.path());
+    let (actor, need) = (
+        authenticate(host, &connection, &head.headers, path).await?,
+        methods::of_path(path),
+    );
+    // Browsers speak HTTP/2 over TLS, and present their certificates for any page that asks.
+    if head.headers.contains_key(header::ORIGIN) && connection.is_tls() {
+        return Err(security.refuse(&actor, path, Denied::WebPage));
     }
+    security.admit(&connection, &actor, path, need)?;
+    let audited = need.is_some_and(Need::is_audited).then(|| {
+        passed_actor(&head.headers)
+            .filter(|_| actor.is_host())
+            .unwrap_or_else(|| actor.clone())
+    });
+    if let Some(actor) = audited.as_ref().filter(|_| security.mode() > Mode::Off) {
+        security.record(Event::AdminCall, actor, path, &"permitted");
+    }
+    head.headers.remove(header::AUTHORIZATION);
+    if let Some(remote) = connection.remote() {
+        head.extensions.insert(remote);
+    }
+    head.extensions.insert(actor);
+    Ok(audited)
 }
 
 #[derive(Clone)]
@@ -168,7 +165,7 @@ where
         let Self { host, inner } = self.clone();
         Box::pin(async move {
             let (mut head, body) = request.into_parts();
-            match host.admit_call(&mut head).await {
+            match admit_call(&host, &mut head).await {
                 Ok(Some(actor)) => {
                     actor
                         .attribute(inner.oneshot(Request::from_parts(head, body)))

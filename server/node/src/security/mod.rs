@@ -16,6 +16,7 @@ mod audit;
 mod certificates;
 mod connection;
 mod dial;
+mod host_api;
 mod layer;
 pub mod methods;
 mod passwords;
@@ -28,19 +29,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use client::Connector;
 use placement::auth::{Auth, Mode};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 pub use accept::Port;
 pub use audit::Event;
-pub(crate) use certificates::Certificates;
+pub(crate) use certificates::{Certificates, watch_certificates};
 pub use connection::{Connection, Secured};
 pub(crate) use layer::{AuthLayer, pass_actor_on};
 pub use passwords::PasswordError;
 pub use principal::{Actor, Denied, Principal, User};
-pub(crate) use replicate::sync_server;
 pub use replicate::{ChangeError, Changed};
+pub(crate) use replicate::{follow_auth, set_mode, sync_server};
 pub use rights::{Rights, Verb};
 
 use crate::config::SecurityConfig;
@@ -51,6 +53,8 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 /// A host's certificates, rights and audit log.
 pub struct Security {
     config: SecurityConfig,
+    /// The connector below TLS.
+    transport: Arc<dyn Connector>,
     pub(crate) certificates: Option<Certificates>,
     pub(crate) connections: connection::Registry,
     pub(crate) audit: audit::Audit,
@@ -67,11 +71,17 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Security {
-    pub(crate) fn new(config: SecurityConfig, certificates: Option<Certificates>, auth: Auth) -> Arc<Self> {
+    pub(crate) fn new(
+        config: SecurityConfig,
+        certificates: Option<Certificates>,
+        auth: Auth,
+        transport: Arc<dyn Connector>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             rights: watch::Sender::new(Rights::new(Arc::new(auth), config.stale_max_ms > 0)),
             config,
             certificates,
+            transport,
             connections: Default::default(),
             audit: Default::default(),
             installing: Mutex::default(),
@@ -128,43 +138,36 @@ impl Security {
     }
 }
 
-impl Host {
-    /// This host's certificates, rights and audit log.
-    pub fn security(&self) -> &Arc<Security> {
-        &self.shared.security
+/// A warning if this host serves anyone beyond loopback, and its operator has not said that it should.
+pub(crate) fn exposure_warning(host: &Host) -> Option<String> {
+    let (config, security) = (host.config(), host.security());
+    if config.security.insecure || security.mode() == Mode::Require {
+        return None;
     }
-
-    /// A warning if this host serves anyone beyond loopback, and its operator has not said that it should.
-    pub(crate) fn exposure_warning(&self) -> Option<String> {
-        let (config, security) = (self.config(), self.security());
-        if config.security.insecure || security.mode() == Mode::Require {
-            return None;
-        }
-        if security.certificates.is_some() {
-            return Some(
-                "this host has certificates, but still serves plaintext to anyone; finish with \
-                         `godwit security mode require`"
-                    .to_owned(),
-            );
-        }
-        let etcd = config
-            .etcd
-            .listen
-            .iter()
-            .map(|entry| crate::config::EtcdConfig::split(entry).1);
-        let others = [&config.listen]
-            .into_iter()
-            .chain(&config.console.listen)
-            .chain(&config.monitoring.listen);
-        let exposed = others.map(String::as_str).chain(etcd).find(|address| {
-            !address.starts_with("localhost:")
-                && !address
-                    .parse::<std::net::SocketAddr>()
-                    .is_ok_and(|at| at.ip().is_loopback())
-        })?;
-        Some(format!(
-            "{exposed} serves plaintext without authentication to anyone who can reach it; set up TLS \
-             with --certs-dir, or start the host with --insecure"
-        ))
+    if security.certificates.is_some() {
+        return Some(
+            "this host has certificates, but still serves plaintext to anyone; finish with \
+                     `godwit security mode require`"
+                .to_owned(),
+        );
     }
+    let etcd = config
+        .etcd
+        .listen
+        .iter()
+        .map(|entry| crate::config::EtcdConfig::split(entry).1);
+    let others = [&config.listen]
+        .into_iter()
+        .chain(&config.console.listen)
+        .chain(&config.monitoring.listen);
+    let exposed = others.map(String::as_str).chain(etcd).find(|address| {
+        !address.starts_with("localhost:")
+            && !address
+                .parse::<std::net::SocketAddr>()
+                .is_ok_and(|at| at.ip().is_loopback())
+    })?;
+    Some(format!(
+        "{exposed} serves plaintext without authentication to anyone who can reach it; set up TLS \
+         with --certs-dir, or start the host with --insecure"
+    ))
 }

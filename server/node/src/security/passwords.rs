@@ -70,137 +70,132 @@ struct Attempt {
     password: String,
 }
 
-impl Host {
-    /// Hashes a new password.
-    pub async fn hash_password(&self, password: String) -> Result<Secret, PasswordError> {
-        if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
-            return Err(PasswordError);
-        }
-        let permit = self.hashing_permit().await;
-        self.blocking(move || (hash(&password), permit).0)
-            .await
-            .ok_or(PasswordError)
+pub(super) async fn hash_password(host: &Host, password: String) -> Result<Secret, PasswordError> {
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        return Err(PasswordError);
     }
+    let permit = hashing_permit(host).await;
+    host.blocking(move || (hash(&password), permit).0)
+        .await
+        .ok_or(PasswordError)
+}
 
-    /// Checks the password of a keyspace's user, or of the cluster's. An unknown user gets the same answer
-    /// as a wrong password, after the same work.
-    pub async fn log_in(
-        &self,
-        from: &Actor,
-        keyspace: Option<&str>,
-        name: &str,
-        password: &str,
-    ) -> Result<User, Denied> {
-        let (security, rights) = (self.security(), self.security().rights());
-        let known = rights
-            .auth
-            .realm(keyspace)
-            .and_then(|realm| realm.users.get(name));
-        let user = User {
-            name: name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned(),
-            keyspace: keyspace.map(str::to_owned),
-            password_version: known.map(|known| known.password_version),
-        };
-        let attempt = Attempt {
-            source: from.remote.map(|remote| remote.ip()),
-            claimed: user.clone(),
-            stored: known.and_then(|known| known.password.clone()),
-            password: password.to_owned(),
-        };
-        let outcome = Box::pin(self.attempt(attempt)).await;
-        // An unknown name may be a password that was typed into the wrong field.
-        let actor = known.map_or_else(|| from.clone(), |_| from.as_user(user.clone()));
-        match &outcome {
-            Ok(()) => security.record(Event::Login, &actor, "password", &"accepted"),
-            Err(denied) => security.record(Event::LoginFailure, &actor, "password", denied),
-        }
-        outcome.map(|()| user)
+pub(super) async fn log_in(
+    host: &Host,
+    from: &Actor,
+    keyspace: Option<&str>,
+    name: &str,
+    password: &str,
+) -> Result<User, Denied> {
+    let (security, rights) = (host.security(), host.security().rights());
+    let known = rights
+        .auth
+        .realm(keyspace)
+        .and_then(|realm| realm.users.get(name));
+    let user = User {
+        name: name[..name.floor_char_boundary(NAME_BYTES_MAX)].to_owned(),
+        keyspace: keyspace.map(str::to_owned),
+        password_version: known.map(|known| known.password_version),
+    };
+    let attempt = Attempt {
+        source: from.remote.map(|remote| remote.ip()),
+        claimed: user.clone(),
+        stored: known.and_then(|known| known.password.clone()),
+        password: password.to_owned(),
+    };
+    let outcome = Box::pin(verify(host, attempt)).await;
+    // An unknown name may be a password that was typed into the wrong field.
+    let actor = known.map_or_else(|| from.clone(), |_| from.as_user(user.clone()));
+    match &outcome {
+        Ok(()) => security.record(Event::Login, &actor, "password", &"accepted"),
+        Err(denied) => security.record(Event::LoginFailure, &actor, "password", denied),
     }
+    outcome.map(|()| user)
+}
 
-    async fn attempt(&self, attempt: Attempt) -> Result<(), Denied> {
-        if let Some(outcome) = self.without_hashing(&attempt) {
-            return outcome;
-        }
-        let _waiting = self
-            .security()
-            .passwords
-            .waiting
-            .try_acquire()
-            .map_err(|_| Denied::Throttled)?;
-        let (permit, host) = (self.hashing_permit().await, self.clone());
-        // The job keeps the permit and counts the failure, even if the caller hangs up.
-        self.blocking(move || {
+async fn verify(host: &Host, attempt: Attempt) -> Result<(), Denied> {
+    if let Some(outcome) = without_hashing(host, &attempt) {
+        return outcome;
+    }
+    let _waiting = host
+        .security()
+        .passwords
+        .waiting
+        .try_acquire()
+        .map_err(|_| Denied::Throttled)?;
+    let (permit, host) = (hashing_permit(host).await, host.clone());
+    // The job keeps the permit and counts the failure, even if the caller hangs up.
+    host.clone()
+        .blocking(move || {
             let _permit = permit;
-            host.without_hashing(&attempt)
-                .unwrap_or_else(|| host.by_hashing(attempt))
+            without_hashing(&host, &attempt).unwrap_or_else(|| by_hashing(&host, attempt))
         })
         .await
-    }
+}
 
-    fn without_hashing(&self, attempt: &Attempt) -> Option<Result<(), Denied>> {
-        let recent = self.recent_logins();
-        let failures = recent
-            .failures
-            .get(&attempt.source)
-            .map_or(&[][..], Vec::as_slice);
-        if failures.len() >= FAILURES_PER_SOURCE_MAX
-            || failures.iter().filter(|user| **user == attempt.claimed).count() >= FAILURES_PER_USER_MAX
-        {
-            return Some(Err(Denied::Throttled));
-        }
-        let stored = attempt.stored.as_ref()?;
-        let tag = recent.verified.get(&stored.0)?;
-        hmac::verify(&mac_key(stored), attempt.password.as_bytes(), tag.as_ref())
-            .ok()
-            .map(Ok)
+fn without_hashing(host: &Host, attempt: &Attempt) -> Option<Result<(), Denied>> {
+    let recent = recent_logins(host);
+    let failures = recent
+        .failures
+        .get(&attempt.source)
+        .map_or(&[][..], Vec::as_slice);
+    if failures.len() >= FAILURES_PER_SOURCE_MAX
+        || failures.iter().filter(|user| **user == attempt.claimed).count() >= FAILURES_PER_USER_MAX
+    {
+        return Some(Err(Denied::Throttled));
     }
+    let stored = attempt.stored.as_ref()?;
+    let tag = recent.verified.get(&stored.0)?;
+    hmac::verify(&mac_key(stored), attempt.password.as_bytes(), tag.as_ref())
+        .ok()
+        .map(Ok)
+}
 
-    fn by_hashing(
-        &self,
-        Attempt {
-            source,
-            claimed,
-            stored,
-            password,
-        }: Attempt,
-    ) -> Result<(), Denied> {
-        if stored.is_none() {
-            std::hint::black_box(hash(&password));
-        }
-        let matched = stored.filter(|stored| {
-            Argon2::default()
-                .verify_password(password.as_bytes(), stored.0.as_str())
-                .is_ok()
-        });
-        let mut recent = self.recent_logins();
-        let Some(stored) = matched else {
-            recent.failures.entry(source).or_default().push(claimed);
-            return Err(Denied::Password);
-        };
-        if recent.verified.len() >= VERIFIED_MAX {
-            recent.verified.clear();
-        }
-        let tag = hmac::sign(&mac_key(&stored), password.as_bytes());
-        recent.verified.insert(stored.0, tag);
-        Ok(())
+fn by_hashing(
+    host: &Host,
+    Attempt {
+        source,
+        claimed,
+        stored,
+        password,
+    }: Attempt,
+) -> Result<(), Denied> {
+    if stored.is_none() {
+        std::hint::black_box(hash(&password));
     }
+    let matched = stored.filter(|stored| {
+        Argon2::default()
+            .verify_password(password.as_bytes(), stored.0.as_str())
+            .is_ok()
+    });
+    let mut recent = recent_logins(host);
+    let Some(stored) = matched else {
+        recent.failures.entry(source).or_default().push(claimed);
+        return Err(Denied::Password);
+    };
+    if recent.verified.len() >= VERIFIED_MAX {
+        recent.verified.clear();
+    }
+    let tag = hmac::sign(&mac_key(&stored), password.as_bytes());
+    recent.verified.insert(stored.0, tag);
+    Ok(())
+}
 
-    async fn hashing_permit(&self) -> OwnedSemaphorePermit {
-        self.security()
-            .passwords
-            .hashing
-            .clone()
-            .acquire_owned()
-            .await
-            .expect("it is never closed")
-    }
+async fn hashing_permit(host: &Host) -> OwnedSemaphorePermit {
+    host.security()
+        .passwords
+        .hashing
+        .clone()
+        .acquire_owned()
+        .await
+        .expect("it is never closed")
+}
 
-    fn recent_logins(&self) -> MutexGuard<'_, Recent> {
-        let (mut recent, now) = (lock(&self.security().passwords.recent), self.uptime());
-        if now >= recent.window_began + FAILURE_WINDOW {
-            recent.window_began = now;
-            recent.failures.clear();
-        }
-        recent
+fn recent_logins(host: &Host) -> MutexGuard<'_, Recent> {
+    let (mut recent, now) = (lock(&host.security().passwords.recent), host.uptime());
+    if now >= recent.window_began + FAILURE_WINDOW {
+        recent.window_began = now;
+        recent.failures.clear();
     }
+    recent
 }

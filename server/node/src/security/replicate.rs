@@ -66,240 +66,239 @@ fn unavailable(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }
 
-impl Host {
-    /// Commits a change for a caller who may make it, and waits until the hosts enforce it.
-    pub fn change_auth(&self, actor: Actor, change: AuthChange) -> BoxFuture<Result<Changed, ChangeError>> {
-        let host = self.clone();
-        Box::pin(async move {
-            let required = ClusterVersion::SECURITY;
-            if host.cluster_version() < required {
-                // A host that has just started learns the version from the controller's next poll.
-                sleep(POLL_INTERVAL).await;
-            }
-            if host.cluster_version() < required {
-                return Err(Refusal::VersionTooLow {
-                    required,
-                    active: host.cluster_version(),
-                }
-                .into());
-            }
-            match host
-                .propose_for(actor, &host.auth_command(change))
-                .await?
-                .into_result()?
-            {
-                Accepted::AuthChanged(revision) => Ok(host.distribute(revision).await),
-                other => Err(ProposeFailure::Unknown(format!("an unexpected answer: {other:?}")).into()),
-            }
-        })
-    }
-
-    pub(crate) fn auth_command(&self, change: AuthChange) -> Command {
-        Command::ChangeAuth {
-            change,
-            fresh_key: fresh_key(),
-            now_ms: self.now_ms(),
+pub(super) fn change_auth(
+    host: &Host,
+    actor: Actor,
+    change: AuthChange,
+) -> BoxFuture<Result<Changed, ChangeError>> {
+    let host = host.clone();
+    Box::pin(async move {
+        let required = ClusterVersion::SECURITY;
+        if host.cluster_version() < required {
+            // A host that has just started learns the version from the controller's next poll.
+            sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Goes to `goal` one mode at a time, each once all hosts are in the one before.
-    pub(crate) async fn set_mode(&self, actor: Actor, goal: Mode) -> Result<Changed, ChangeError> {
-        let auth = self.security().rights().auth.clone();
-        let (mut from, mut changed) = (auth.mode, self.distribute(auth.revision).await);
-        while from != goal {
-            let to = from.toward(goal);
-            // Hosts treat each other alike in the two highest modes.
-            if let Some(host) = changed.lagging.first().filter(|_| from != Mode::Require) {
-                return Err(ChangeError::Lagging(from, *host));
+        if host.cluster_version() < required {
+            return Err(Refusal::VersionTooLow {
+                required,
+                active: host.cluster_version(),
             }
-            match from {
-                Mode::Off => self.probe_members().await?,
-                Mode::Prefer => sleep(DRAIN_PAUSE).await,
-                Mode::Observe | Mode::Require => {}
-            }
-            changed = self
-                .change_auth(actor.clone(), AuthChange::SetMode { from, to })
-                .await?;
-            if (from, to) == (Mode::Prefer, Mode::Observe) {
-                // Until now anybody could fetch the token key, as a host does.
-                changed = self.change_auth(actor.clone(), AuthChange::RevokeTokens).await?;
-            }
-            from = to;
+            .into());
         }
-        Ok(changed)
-    }
-
-    async fn probe_members(&self) -> Result<(), ChangeError> {
-        let probes = self
-            .map()
-            .hosts
-            .clone()
-            .into_iter()
-            .map(|(id, member)| async move {
-                let probed = timeout(HOST_TIMEOUT, self.probe_tls(&member.address)).await;
-                probed
-                    .map_err(Into::into)
-                    .flatten()
-                    .map_err(|error| ChangeError::NoTls(id, member.address, error))
-            });
-        join_all(probes).await.into_iter().collect()
-    }
-
-    async fn distribute(&self, revision: u64) -> Changed {
-        let calls = self
-            .map()
-            .hosts
-            .clone()
-            .into_iter()
-            .map(|(id, member)| async move {
-                let call = async {
-                    if id == self.id() {
-                        return self.catch_up_auth(revision).await;
-                    }
-                    let request = CatchUpRequest {
-                        cluster_id: self.cluster_id().unwrap_or_default(),
-                        revision,
-                    };
-                    self.sync_client(&member.address)?
-                        .catch_up(request)
-                        .await
-                        .map(drop)
-                };
-                (!matches!(timeout(HOST_TIMEOUT, call).await, Ok(Ok(())))).then_some(id)
-            });
-        let lagging = Vec::from_iter(join_all(calls).await.into_iter().flatten());
-        if !lagging.is_empty() {
-            tracing::warn!(revision, ?lagging, "some hosts have not confirmed the rights");
-        }
-        Changed { revision, lagging }
-    }
-
-    async fn catch_up_auth(&self, revision: u64) -> Result<(), Status> {
-        let catching_up = async {
-            while self.refresh_auth(false).await.is_err() || self.security().rights().auth.revision < revision
-            {
-                sleep(RETRY_PAUSE).await;
-            }
-        };
-        timeout(HOST_TIMEOUT, catching_up).await.map_err(unavailable)
-    }
-
-    pub(crate) async fn follow_auth(self) {
-        let (security, stale_max) = (
-            self.security(),
-            Duration::from_millis(self.config().security.stale_max_ms),
-        );
-        let mut confirmed: Option<Instant> = None;
-        loop {
-            let began = Instant::now();
-            if let Ok(Ok(())) = timeout(HOST_TIMEOUT, self.refresh_auth(!stale_max.is_zero())).await {
-                confirmed = Some(began);
-            }
-            let is_stale = !stale_max.is_zero() && confirmed.is_none_or(|at| at.elapsed() > stale_max);
-            if is_stale != security.rights().is_stale {
-                security
-                    .rights
-                    .send_modify(|rights| *rights = Rights::new(rights.auth.clone(), is_stale));
-            }
-            tokio::join!(sleep(POLL_INTERVAL), self.register_certificate());
-        }
-    }
-
-    /// Lets the placement group revoke this host's certificate when the host is decommissioned.
-    async fn register_certificate(&self) {
-        let auth = self.security().rights().auth.clone();
-        if let Some(tls) = self.security().certificates.as_ref().map(|files| files.current())
-            && auth.mode > Mode::Off
-            && auth.host_serials.get(&self.id()) != Some(tls.serial())
-        {
-            let command = self.auth_command(AuthChange::HostSerial(self.id(), tls.serial().clone()));
-            drop(timeout(POLL_INTERVAL, self.propose(&command)).await);
-        }
-    }
-
-    /// Copies newer rights. With `confirm` it fails unless they are the newest.
-    pub async fn refresh_auth(&self, confirm: bool) -> Result<(), Status> {
-        let known_revision = self.security().rights().auth.revision;
-        let newer = if let Some(local) = self.placement() {
-            if confirm {
-                local.group.read_index_here().await.map_err(unavailable)?;
-            }
-            Some(local.machine.state().auth())
-                .filter(|auth| auth.revision > known_revision)
-                .cloned()
-        } else {
-            let address = self
-                .channels()
-                .followed()
-                .ok_or_else(|| unavailable("no placement replica is in reach"))?;
-            let cluster_id = self.cluster_id().unwrap_or_default();
-            self.fetch_auth(
-                &address,
-                FetchAuthRequest {
-                    cluster_id,
-                    known_revision,
-                    confirm,
-                },
-            )
+        match super::audit::propose_for(&host, actor, &auth_command(&host, change))
             .await?
-        };
-        newer.map_or(Ok(()), |auth| self.install_auth(auth).map_err(unavailable))
-    }
+            .into_result()?
+        {
+            Accepted::AuthChanged(revision) => Ok(distribute(&host, revision).await),
+            other => Err(ProposeFailure::Unknown(format!("an unexpected answer: {other:?}")).into()),
+        }
+    })
+}
 
-    /// Takes a cluster's rights before this host becomes its member, and so before it serves anything.
-    pub(crate) async fn adopt_auth(&self, seed: &str, cluster_id: String) -> Result<(), Status> {
-        let auth = self
-            .fetch_auth(
-                seed,
-                FetchAuthRequest {
-                    cluster_id,
-                    ..Default::default()
-                },
-            )
+pub(crate) fn auth_command(host: &Host, change: AuthChange) -> Command {
+    Command::ChangeAuth {
+        change,
+        fresh_key: fresh_key(),
+        now_ms: host.now_ms(),
+    }
+}
+
+/// Goes to `goal` one mode at a time, each once all hosts are in the one before.
+pub(crate) async fn set_mode(host: &Host, actor: Actor, goal: Mode) -> Result<Changed, ChangeError> {
+    let auth = host.security().rights().auth.clone();
+    let (mut from, mut changed) = (auth.mode, distribute(host, auth.revision).await);
+    while from != goal {
+        let to = from.toward(goal);
+        // Hosts treat each other alike in the two highest modes.
+        if let Some(host) = changed.lagging.first().filter(|_| from != Mode::Require) {
+            return Err(ChangeError::Lagging(from, *host));
+        }
+        match from {
+            Mode::Off => probe_members(host).await?,
+            Mode::Prefer => sleep(DRAIN_PAUSE).await,
+            Mode::Observe | Mode::Require => {}
+        }
+        changed = host
+            .change_auth(actor.clone(), AuthChange::SetMode { from, to })
             .await?;
-        self.install_auth(auth.unwrap_or_default()).map_err(unavailable)
-    }
-
-    async fn fetch_auth(&self, address: &str, request: FetchAuthRequest) -> Result<Option<Auth>, Status> {
-        let encoded = match self.sync_client(address)?.fetch(request).await {
-            // A cluster with a host of an older release has no rights.
-            Err(status) if status.code() == Code::Unimplemented => return Ok(None),
-            reply => reply?.into_inner().auth,
-        };
-        let decoded = (!encoded.is_empty())
-            .then(|| serde_json::from_slice(&encoded))
-            .transpose();
-        decoded.map_err(|_| Status::internal("the rights cannot be decoded"))
-    }
-
-    fn sync_client(&self, address: &str) -> Result<AuthSyncClient<Channel>, Status> {
-        let channel = self.channels().channel(address).map_err(unavailable)?;
-        Ok(AuthSyncClient::new(channel).max_decoding_message_size(usize::MAX))
-    }
-
-    /// Enforces them even if they cannot be stored: a full disk must not hold up a revocation.
-    fn install_auth(&self, auth: Auth) -> Result<(), FolderError> {
-        let security = self.security();
-        let _installing = lock(&security.installing);
-        let (before, auth) = (security.rights().auth.clone(), Arc::new(auth));
-        if auth.revision < before.revision || auth == before {
-            return Ok(());
+        if (from, to) == (Mode::Prefer, Mode::Observe) {
+            // Until now anybody could fetch the token key, as a host does.
+            changed = host.change_auth(actor.clone(), AuthChange::RevokeTokens).await?;
         }
-        match self.shared.folder.write_auth(&auth) {
-            Err(error) if auth.mode != before.mode || !self.is_member() => return Err(error),
-            Err(error) => tracing::error!(%error, "cannot store the rights"),
-            Ok(()) => {}
-        }
-        security
-            .rights
-            .send_modify(|rights| *rights = Rights::new(auth.clone(), rights.is_stale));
-        security.connections.sweep(&auth);
-        if auth.mode != before.mode {
-            tracing::info!(mode = auth.mode.name(), "the security mode has changed");
-            self.redial();
-        }
-        Ok(())
+        from = to;
     }
+    Ok(changed)
+}
+
+async fn probe_members(host: &Host) -> Result<(), ChangeError> {
+    let probes = host
+        .map()
+        .hosts
+        .clone()
+        .into_iter()
+        .map(|(id, member)| async move {
+            let probed = timeout(HOST_TIMEOUT, super::dial::probe_tls(host, &member.address)).await;
+            probed
+                .map_err(Into::into)
+                .flatten()
+                .map_err(|error| ChangeError::NoTls(id, member.address, error))
+        });
+    join_all(probes).await.into_iter().collect()
+}
+
+async fn distribute(host: &Host, revision: u64) -> Changed {
+    let calls = host
+        .map()
+        .hosts
+        .clone()
+        .into_iter()
+        .map(|(id, member)| async move {
+            let call = async {
+                if id == host.id() {
+                    return catch_up_auth(host, revision).await;
+                }
+                let request = CatchUpRequest {
+                    cluster_id: host.cluster_id().unwrap_or_default(),
+                    revision,
+                };
+                sync_client(host, &member.address)?
+                    .catch_up(request)
+                    .await
+                    .map(drop)
+            };
+            (!matches!(timeout(HOST_TIMEOUT, call).await, Ok(Ok(())))).then_some(id)
+        });
+    let lagging = Vec::from_iter(join_all(calls).await.into_iter().flatten());
+    if !lagging.is_empty() {
+        tracing::warn!(revision, ?lagging, "some hosts have not confirmed the rights");
+    }
+    Changed { revision, lagging }
+}
+
+async fn catch_up_auth(host: &Host, revision: u64) -> Result<(), Status> {
+    let catching_up = async {
+        while host.refresh_auth(false).await.is_err() || host.security().rights().auth.revision < revision {
+            sleep(RETRY_PAUSE).await;
+        }
+    };
+    timeout(HOST_TIMEOUT, catching_up).await.map_err(unavailable)
+}
+
+pub(crate) async fn follow_auth(host: Host) {
+    let (security, stale_max) = (
+        host.security(),
+        Duration::from_millis(host.config().security.stale_max_ms),
+    );
+    let mut confirmed: Option<Instant> = None;
+    loop {
+        let began = Instant::now();
+        if let Ok(Ok(())) = timeout(HOST_TIMEOUT, host.refresh_auth(!stale_max.is_zero())).await {
+            confirmed = Some(began);
+        }
+        let is_stale = !stale_max.is_zero() && confirmed.is_none_or(|at| at.elapsed() > stale_max);
+        if is_stale != security.rights().is_stale {
+            security
+                .rights
+                .send_modify(|rights| *rights = Rights::new(rights.auth.clone(), is_stale));
+        }
+        tokio::join!(sleep(POLL_INTERVAL), register_certificate(&host,));
+    }
+}
+
+/// Lets the placement group revoke this host's certificate when the host is decommissioned.
+async fn register_certificate(host: &Host) {
+    let auth = host.security().rights().auth.clone();
+    if let Some(tls) = host.security().certificates.as_ref().map(|files| files.current())
+        && auth.mode > Mode::Off
+        && auth.host_serials.get(&host.id()) != Some(tls.serial())
+    {
+        let command = auth_command(host, AuthChange::HostSerial(host.id(), tls.serial().clone()));
+        drop(timeout(POLL_INTERVAL, host.propose(&command)).await);
+    }
+}
+
+pub(super) async fn refresh_auth(host: &Host, confirm: bool) -> Result<(), Status> {
+    let known_revision = host.security().rights().auth.revision;
+    let newer = if let Some(local) = host.placement() {
+        if confirm {
+            local.group.read_index_here().await.map_err(unavailable)?;
+        }
+        Some(local.machine.state().auth())
+            .filter(|auth| auth.revision > known_revision)
+            .cloned()
+    } else {
+        let address = host
+            .channels()
+            .followed()
+            .ok_or_else(|| unavailable("no placement replica is in reach"))?;
+        let cluster_id = host.cluster_id().unwrap_or_default();
+        fetch_auth(
+            host,
+            &address,
+            FetchAuthRequest {
+                cluster_id,
+                known_revision,
+                confirm,
+            },
+        )
+        .await?
+    };
+    newer.map_or(Ok(()), |auth| install_auth(host, auth).map_err(unavailable))
+}
+
+/// Takes a cluster's rights before this host becomes its member, and so before it serves anything.
+pub(crate) async fn adopt_auth(host: &Host, seed: &str, cluster_id: String) -> Result<(), Status> {
+    let auth = fetch_auth(
+        host,
+        seed,
+        FetchAuthRequest {
+            cluster_id,
+            ..Default::default()
+        },
+    )
+    .await?;
+    install_auth(host, auth.unwrap_or_default()).map_err(unavailable)
+}
+
+async fn fetch_auth(host: &Host, address: &str, request: FetchAuthRequest) -> Result<Option<Auth>, Status> {
+    let encoded = match sync_client(host, address)?.fetch(request).await {
+        // A cluster with a host of an older release has no rights.
+        Err(status) if status.code() == Code::Unimplemented => return Ok(None),
+        reply => reply?.into_inner().auth,
+    };
+    let decoded = (!encoded.is_empty())
+        .then(|| serde_json::from_slice(&encoded))
+        .transpose();
+    decoded.map_err(|_| Status::internal("the rights cannot be decoded"))
+}
+
+fn sync_client(host: &Host, address: &str) -> Result<AuthSyncClient<Channel>, Status> {
+    let channel = host.channels().channel(address).map_err(unavailable)?;
+    Ok(AuthSyncClient::new(channel).max_decoding_message_size(usize::MAX))
+}
+
+/// Enforces them even if they cannot be stored: a full disk must not hold up a revocation.
+fn install_auth(host: &Host, auth: Auth) -> Result<(), FolderError> {
+    let security = host.security();
+    let _installing = lock(&security.installing);
+    let (before, auth) = (security.rights().auth.clone(), Arc::new(auth));
+    if auth.revision < before.revision || auth == before {
+        return Ok(());
+    }
+    match host.folder().write_auth(&auth) {
+        Err(error) if auth.mode != before.mode || !host.is_member() => return Err(error),
+        Err(error) => tracing::error!(%error, "cannot store the rights"),
+        Ok(()) => {}
+    }
+    security
+        .rights
+        .send_modify(|rights| *rights = Rights::new(auth.clone(), rights.is_stale));
+    security.connections.sweep(&auth);
+    if auth.mode != before.mode {
+        tracing::info!(mode = auth.mode.name(), "the security mode has changed");
+        super::certificates::redial(host);
+    }
+    Ok(())
 }
 
 pub(crate) struct SyncService(Host);
@@ -341,7 +340,7 @@ impl AuthSync for SyncService {
 
     async fn catch_up(&self, request: Request<CatchUpRequest>) -> Result<Response<CatchUpReply>, Status> {
         self.check_cluster(&request.get_ref().cluster_id)?;
-        self.0.catch_up_auth(request.get_ref().revision).await?;
+        catch_up_auth(&self.0, request.get_ref().revision).await?;
         Ok(Response::new(CatchUpReply {}))
     }
 }

@@ -36,26 +36,21 @@ fn claims(rights: &Rights, token: &str) -> Option<Claims> {
     serde_json::from_slice(&BASE64.decode(body).ok()?).ok()
 }
 
-impl Host {
-    /// A token for a user who has just logged in, and when it expires.
-    pub fn issue_token(&self, user: User) -> Result<(String, u64), Denied> {
-        let expires_ms = self.now_ms() + self.config().security.token_ttl_ms;
-        let body =
-            BASE64.encode(serde_json::to_vec(&Claims { user, expires_ms }).map_err(|_| Denied::Token)?);
-        let tag = hmac::sign(
-            &key(&self.security().rights()).ok_or(Denied::Token)?,
-            body.as_bytes(),
-        );
-        Ok((format!("{body}.{}", BASE64.encode(tag)), expires_ms))
-    }
+pub(super) fn issue_token(host: &Host, user: User) -> Result<(String, u64), Denied> {
+    let expires_ms = host.now_ms() + host.config().security.token_ttl_ms;
+    let body = BASE64.encode(serde_json::to_vec(&Claims { user, expires_ms }).map_err(|_| Denied::Token)?);
+    let tag = hmac::sign(
+        &key(&host.security().rights()).ok_or(Denied::Token)?,
+        body.as_bytes(),
+    );
+    Ok((format!("{body}.{}", BASE64.encode(tag)), expires_ms))
+}
 
-    /// The user of a token that was issued in this keyspace, or in the cluster, for the present password.
-    pub fn verify_token(&self, token: &str, keyspace: Option<&str>) -> Result<User, Denied> {
-        let rights = self.security().rights();
-        let Claims { user, expires_ms } = claims(&rights, token).ok_or(Denied::Token)?;
-        let is_valid = self.now_ms() < expires_ms
-            && user.keyspace.as_deref() == keyspace
-            && matches!(rights.of_user(&user, keyspace), Ok(_) | Err(Denied::Stale));
-        is_valid.then_some(user).ok_or(Denied::Token)
-    }
+pub(super) fn verify_token(host: &Host, token: &str, keyspace: Option<&str>) -> Result<User, Denied> {
+    let rights = host.security().rights();
+    let Claims { user, expires_ms } = claims(&rights, token).ok_or(Denied::Token)?;
+    let is_valid = host.now_ms() < expires_ms
+        && user.keyspace.as_deref() == keyspace
+        && matches!(rights.of_user(&user, keyspace), Ok(_) | Err(Denied::Stale));
+    is_valid.then_some(user).ok_or(Denied::Token)
 }

@@ -33,11 +33,12 @@ const MAP_PERIOD: Duration = Duration::from_secs(2);
 #[derive(Clone)]
 pub(crate) struct ControlService {
     pub(super) host: Host,
+    pub(super) controller: crate::controller::ControllerSlot,
 }
 
 impl ControlService {
-    pub(crate) fn server(host: Host) -> ControlServer<Self> {
-        ControlServer::new(Self { host })
+    pub(crate) fn server(self) -> ControlServer<Self> {
+        ControlServer::new(self)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX)
     }
@@ -257,7 +258,7 @@ impl Control for ControlService {
         if self.host.placement().is_none() {
             return Err(Status::unavailable("this host has no placement replica"));
         }
-        let maps = self.host.shared.map.subscribe();
+        let maps = self.host.maps();
         let updates = stream::unfold((maps, None), move |(mut maps, sent)| async move {
             if sent.is_some() {
                 drop(tokio::time::timeout(MAP_PERIOD, maps.changed()).await);
@@ -286,9 +287,9 @@ impl Control for ControlService {
             tracing::debug!(%error, "tombstones were not pruned");
         }
         self.host.follow_snapshot_pace(&request);
-        self.host.shared.balancer_status.store(&request.balancer);
+        self.controller.status.store(&request.balancer);
         if request.declared_dead {
-            self.host.shared.called_back.notify_one();
+            self.host.called_back().notify_one();
         }
         let selection = super::report::select(&self.host, &request);
         // All of them would be more with every replica that has ever been here.
@@ -297,9 +298,9 @@ impl Control for ControlService {
         Ok(Response::new(ObserveReply {
             short_of_space: self.host.space().own().1.is_some(),
             clock_ms: self.host.now_ms(),
-            wal_records: self.host.shared.log.stats().records,
+            wal_records: self.host.log().stats().records,
             tombstone_count: self.host.tombstone_count(),
-            round_trips: self.host.shared.round_trips.report(),
+            round_trips: self.host.round_trips().report(),
             next: selection.next,
             is_partial: selection.is_partial,
             absent: selection.absent,
@@ -448,7 +449,7 @@ impl Control for ControlService {
         self.check_host(notice.to_host)?;
         let from = HostId(notice.from_host);
         let resource = if notice.of_memory {
-            &self.host.shared.memory
+            self.host.memory()
         } else {
             self.host.space()
         };
@@ -577,7 +578,7 @@ mod tests {
 
     use super::*;
     use crate::control::control_client::ControlClient;
-    use crate::host::testing::{Served, eventually};
+    use crate::serve::testing::{Served, eventually};
 
     /// As a controller signs that came after all others.
     fn signed(host: &Host) -> Option<Order> {
@@ -649,7 +650,10 @@ mod tests {
             replica_id: replica.0,
             absorbed_by: None,
         };
-        let service = ControlService { host: host.clone() };
+        let service = ControlService {
+            host: host.clone(),
+            controller: Default::default(),
+        };
         let file = host.replica_file(shard, replica);
         drop(service.destroy_replica(Request::new(order)).now_or_never());
         eventually(|| !disk.exists(&file).unwrap()).await;
@@ -662,7 +666,10 @@ mod tests {
         let served = Served::start(&Arc::new(SimDisk::new(1)), |_, _| {}).await;
         served.init().await;
         let host = &served.host;
-        let service = ControlService { host: host.clone() };
+        let service = ControlService {
+            host: host.clone(),
+            controller: Default::default(),
+        };
         let make = async || {
             let order = CreateReplicaOrder {
                 order: signed(host),
@@ -674,10 +681,10 @@ mod tests {
             let reply = service.create_replica(Request::new(order)).await;
             reply.unwrap().into_inner().refused
         };
-        host.shared.is_member.store(false, Ordering::Release);
+        host.set_member(false);
         let refused = make().await;
         assert!(refused.contains("opening"), "{refused}");
-        host.shared.is_member.store(true, Ordering::Release);
+        host.set_member(true);
         assert_eq!(make().await, "");
         served.stop().await;
     }
@@ -691,7 +698,10 @@ mod tests {
             let destroyed = host.destroy_replica(ShardId(9), ReplicaId(replica)).await;
             destroyed.unwrap();
         }
-        let service = ControlService { host: host.clone() };
+        let service = ControlService {
+            host: host.clone(),
+            controller: Default::default(),
+        };
         let destroyed = async |doomed: Vec<u64>| {
             let request = ObserveRequest {
                 cluster_id: host.cluster_id().unwrap(),

@@ -82,7 +82,7 @@ where
         let (host, began) = (self.host.clone(), self.host.uptime());
         Box::pin(async move {
             let mut response = call.await?;
-            if host.shared.quorums.was_placement_stale_since(began) {
+            if host.quorums().was_placement_stale_since(began) {
                 response
                     .headers_mut()
                     .insert(AdminClient::STALE_METADATA, HeaderValue::from_static("true"));

@@ -1,6 +1,6 @@
 //! The `Inspect` service: health, per-shard load, leases and diagnostics of this host alone.
 
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,28 +15,13 @@ use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
 use crate::host::{Host, LocalShard};
-use crate::{monitor, profiler};
+use crate::monitor;
+use crate::profiler::{Profiler, Totals};
 
 /// Longer than an election with the default settings.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(4);
 const TRANSACTIONS_MAX: usize = 1_000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The accesses that a replica has served. Unlike the profiler's counts, these outlive a window.
-#[derive(Default)]
-pub(super) struct AccessCounters {
-    reads: AtomicU64,
-    writes: AtomicU64,
-    bytes: AtomicU64,
-}
-
-impl AccessCounters {
-    pub(super) fn count(&self, op: profiler::Op, bytes: usize) {
-        let accesses = if op.is_write() { &self.writes } else { &self.reads };
-        accesses.fetch_add(1, Relaxed);
-        self.bytes.fetch_add(bytes as u64, Relaxed);
-    }
-}
 
 pub(super) struct InspectService {
     host: Host,
@@ -50,7 +35,7 @@ pub(super) fn server(host: Host) -> InspectServer<InspectService> {
 impl Inspect for InspectService {
     async fn host_health(&self, _: Request<InspectRequest>) -> Result<Response<HostHealthReply>, Status> {
         let quorum = ("read_index", missing_quorums(&self.host).await);
-        let checks = monitor::checks(&self.host)
+        let checks = crate::host::checks(&self.host)
             .into_iter()
             .map(|check| (check.name, check.problem));
         let failed = checks.chain([quorum]).filter_map(|(name, problem)| {
@@ -65,11 +50,20 @@ impl Inspect for InspectService {
     }
 
     async fn shard_loads(&self, _: Request<InspectRequest>) -> Result<Response<ShardLoadsReply>, Status> {
-        let shards = self.host.shards().into_iter().map(|local| ShardCounters {
-            shard_id: local.group.id().0,
-            reads: local.lanes.accesses.reads.load(Relaxed),
-            writes: local.lanes.accesses.writes.load(Relaxed),
-            bytes: local.lanes.accesses.bytes.load(Relaxed),
+        let mut sums = BTreeMap::from_iter(
+            self.host
+                .locked_shards()
+                .keys()
+                .map(|id| (*id, Totals::default())),
+        );
+        for (shard, _, totals) in self.host.profiler().into_iter().flat_map(Profiler::totals) {
+            sums.entry(shard).or_default().add(totals);
+        }
+        let shards = sums.into_iter().map(|(shard, sum)| ShardCounters {
+            shard_id: shard.0,
+            reads: sum.reads,
+            writes: sum.writes,
+            bytes: sum.bytes,
         });
         Ok(Response::new(ShardLoadsReply {
             uptime_ms: u64::try_from(self.host.uptime().as_millis()).unwrap_or(u64::MAX),

@@ -11,7 +11,7 @@ pub(super) fn load(host: &Host) -> LoadReply {
         accesses,
     };
     let kinds = host.metrics().requests.loads();
-    let kind = |load: crate::monitor::RequestLoad| KindLoad {
+    let kind = |load: crate::metrics::RequestLoad| KindLoad {
         kind: load.kind.to_owned(),
         requests: load.requests,
         sum_micros: load.sum_micros,
@@ -29,7 +29,7 @@ pub(super) fn load(host: &Host) -> LoadReply {
         at_ms: host.now_ms(),
         task_polls: task_polls(),
         peer_requests: host.raft().map_or(0, raft::RaftHost::peer_requests),
-        wal_syncs: host.shared.log.stats().commits,
+        wal_syncs: host.log().stats().commits,
         origins: origins.into_iter().flatten().map(origin).collect(),
         kinds: kinds.into_iter().map(kind).collect(),
     }

@@ -11,9 +11,10 @@ mod report;
 mod reshape;
 mod security;
 mod usage;
+mod watch;
 
+pub(crate) use data::admission::home_in_map;
 pub(crate) use data::exchange::serve as serve_client;
-pub(crate) use data::execute::{Lanes, home_in_map};
 pub(crate) use data::kv::KvService;
 pub use data::lane::{Lane, Turn};
 pub(crate) use data::reply::{key_value, led_elsewhere, problem, unreadable};
@@ -26,6 +27,7 @@ use tonic::transport::Server;
 use tonic::transport::server::Router;
 use tower::layer::util::{Identity, Stack};
 
+use crate::controller::ControllerSlot;
 use crate::host::Host;
 use crate::security::{AuthLayer, sync_server};
 
@@ -45,14 +47,28 @@ async fn carry_out<T: Send + 'static>(
     host: &Host,
     job: impl Future<Output = T> + Send + 'static,
 ) -> Result<T, Status> {
-    let done = host.shared.env.raft.spawn(job).await;
+    let done = host.env().spawn(job).await;
     done.map_err(|e| Status::internal(e.to_string()))
 }
 
 type Layers = Stack<GateLayer, Stack<AuthLayer, Stack<MiddlewareLayer, Identity>>>;
 
 /// All services of a host.
-pub(crate) fn router(server: Server, host: &Host, kv: KvService, extra: Routes) -> Router<Layers> {
+pub(crate) fn router(
+    server: Server,
+    host: &Host,
+    controller: &ControllerSlot,
+    kv: KvService,
+    extra: Routes,
+) -> Router<Layers> {
+    let admin = admin::rpc::AdminService {
+        host: host.clone(),
+        controller: controller.clone(),
+    };
+    let control = control::ControlService {
+        host: host.clone(),
+        controller: controller.clone(),
+    };
     server
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
@@ -65,14 +81,14 @@ pub(crate) fn router(server: Server, host: &Host, kv: KvService, extra: Routes) 
         .layer(AuthLayer(host.clone()))
         .layer(GateLayer(host.clone()))
         .add_routes(extra)
-        .add_service(PeerService::server(host.shared.raft.clone()))
-        .add_service(control::ControlService::server(host.clone()))
+        .add_service(PeerService::server(host.raft_slot()))
+        .add_service(control.server())
         .add_service(inspect::server(host.clone()))
-        .add_service(admin::overview::server(host.clone()))
-        .add_service(admin::rules::server(host.clone()))
+        .add_service(admin::overview::server(admin.clone()))
+        .add_service(admin::rules::server(admin.clone()))
         .add_service(security::server(host.clone()))
         .add_service(sync_server(host.clone()))
         .add_service(kv.server())
         .add_service(data::watch::WatchService::server(host.clone()))
-        .add_service(admin::rpc::AdminService::server(host.clone()))
+        .add_service(admin.server())
 }

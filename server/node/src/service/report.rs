@@ -32,7 +32,7 @@ pub(super) fn select(host: &Host, request: &ObserveRequest) -> Selection {
             ..Selection::default()
         };
     }
-    let incarnation = host.shared.incarnation;
+    let incarnation = host.incarnation();
     let known = request.since.filter(|since| since.incarnation == incarnation);
     let since = known.unwrap_or_default();
     // Each change is reported twice: it is noted a moment before all of its effects can be read.
@@ -66,7 +66,7 @@ pub(super) fn select(host: &Host, request: &ObserveRequest) -> Selection {
 }
 
 fn page(host: &Host, after: ShardId) -> Vec<ShardId> {
-    let shards = host.shared.shards.read().expect("no panic under this lock");
+    let shards = host.locked_shards();
     let rotated = shards
         .range((Bound::Excluded(after), Bound::Unbounded))
         .chain(shards.range(..=after));
@@ -83,7 +83,7 @@ mod tests {
     use storage::sim_disk::SimDisk;
 
     use super::*;
-    use crate::host::testing::{ONE_SHARD, Served, eventually};
+    use crate::serve::testing::{ONE_SHARD, Served, eventually};
 
     #[tokio::test]
     async fn a_report_holds_one_page_and_what_has_changed() {

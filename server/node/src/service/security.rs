@@ -67,7 +67,7 @@ impl Security for SecurityService {
             user,
             roles: known.into_iter().flat_map(|known| known.roles.clone()).collect(),
             mode: MODES[rights.auth.mode as usize].into(),
-            warning: self.0.exposure_warning().unwrap_or_default(),
+            warning: crate::security::exposure_warning(&self.0).unwrap_or_default(),
         }))
     }
 
@@ -141,9 +141,7 @@ impl Security for SecurityService {
         let actor = self.insist(&request, "set the security mode", Need::AdminUser)?;
         let position = MODES.iter().position(|mode| *mode == request.get_ref().mode());
         Ok(reply(
-            self.0
-                .set_mode(actor, Mode::ALL[position.ok_or(Denied::Unknown)?])
-                .await?,
+            crate::security::set_mode(&self.0, actor, Mode::ALL[position.ok_or(Denied::Unknown)?]).await?,
         ))
     }
 }

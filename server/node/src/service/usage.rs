@@ -5,11 +5,12 @@ use placement::ShardId;
 use raft::SnapshotCounts;
 
 use crate::config::StorageConfig;
+use crate::controller::Controller;
 use crate::host::Host;
 use crate::host::scrub::{Finding, Report, Scrubbed, Verdict, describe};
 
 /// The host as it stands.
-pub(super) fn usage(host: &Host) -> UsageReply {
+pub(super) fn usage(host: &Host, controller: Option<Controller>) -> UsageReply {
     let StorageConfig {
         quota_bytes,
         free_bytes_min,
@@ -23,7 +24,7 @@ pub(super) fn usage(host: &Host) -> UsageReply {
         free_bytes: look.free_bytes,
         free_bytes_min,
         snapshots: snapshots.map(snapshot_usage),
-        alarms: alarms(host),
+        alarms: alarms(host, controller),
     }
 }
 
@@ -40,7 +41,7 @@ fn snapshot_usage(counts: SnapshotCounts) -> SnapshotUsage {
 }
 
 /// The alarms of this host, in no order.
-fn alarms(host: &Host) -> Vec<Alarm> {
+fn alarms(host: &Host, controller: Option<Controller>) -> Vec<Alarm> {
     let corrupt = host.scrubs().alarms().into_iter();
     let corrupt = corrupt.map(|((shard, replica), corrupt)| Alarm {
         kind: "CORRUPT".to_owned(),
@@ -50,21 +51,21 @@ fn alarms(host: &Host) -> Vec<Alarm> {
         since_ms: corrupt.since_ms,
         detail: corrupt.detail,
     });
-    let unmet = host
-        .controller()
+    let unmet = controller
+        .as_ref()
         .and_then(|_| host.look_at_placement(super::admin::rules::alarms));
     no_space(host)
         .into_iter()
         .chain(no_memory(host))
         .chain(stuck(host))
         .chain(corrupt)
-        .chain(host.controller().and_then(|controller| controller.rtt_alarm()))
+        .chain(controller.as_ref().and_then(|controller| controller.rtt_alarm()))
         .chain(unmet.unwrap_or_default())
         .collect()
 }
 
 fn no_memory(host: &Host) -> Option<Alarm> {
-    let (usage, since_ms) = host.shared.memory.own();
+    let (usage, since_ms) = host.memory().own();
     Some(Alarm {
         kind: "NOMEMORY".to_owned(),
         host_id: host.id().0,
@@ -79,8 +80,7 @@ fn no_memory(host: &Host) -> Option<Alarm> {
 }
 
 fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {
-    host.shared
-        .neighbours
+    host.neighbours()
         .stuck()
         .into_iter()
         .map(|(shard, waited)| Alarm {

@@ -13,13 +13,15 @@ use tonic::{Request, Response, Status};
 
 use super::rpc::{AdminService, migration_status, shard_status};
 use super::{hosts, models, trust};
-use crate::host::Host;
+use crate::profiler::Profiler;
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+/// Clients choose the names.
+const ZONE_BYTES_MAX: usize = 64;
 const MIGRATIONS_MAX: usize = 50;
 
-pub(in crate::service) fn server(host: Host) -> OverviewServer<AdminService> {
-    OverviewServer::new(AdminService { host })
+pub(in crate::service) fn server(admin: AdminService) -> OverviewServer<AdminService> {
+    OverviewServer::new(admin)
 }
 
 #[tonic::async_trait]
@@ -54,17 +56,12 @@ impl Overview for AdminService {
         &self,
         _request: Request<AccessCountsRequest>,
     ) -> Result<Response<AccessCountsReply>, Status> {
-        let mut counts = Vec::new();
-        for local in self.host.shards() {
-            let shard_id = local.group.id().0;
-            for (zone, accesses) in local.lanes.origins.by_origin() {
-                counts.push(AccessCount {
-                    shard_id,
-                    zone,
-                    accesses,
-                });
-            }
-        }
+        let rows = self.host.profiler().into_iter().flat_map(Profiler::totals);
+        let counts = Vec::from_iter(rows.map(|(shard, zone, totals)| AccessCount {
+            shard_id: shard.0,
+            zone: zone.0[..zone.0.floor_char_boundary(ZONE_BYTES_MAX)].to_owned(),
+            accesses: totals.accesses(),
+        }));
         Ok(Response::new(AccessCountsReply { counts }))
     }
 }

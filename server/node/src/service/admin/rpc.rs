@@ -60,7 +60,8 @@ const FORWARDS_MAX: u32 = 2;
 /// Serves the admin protocol.
 #[derive(Clone)]
 pub(crate) struct AdminService {
-    pub(super) host: Host,
+    pub(in crate::service) host: Host,
+    pub(in crate::service) controller: crate::controller::ControllerSlot,
 }
 
 /// Passes a call on unless this host can answer it.
@@ -82,8 +83,8 @@ macro_rules! answer_or_forward {
 pub(super) use answer_or_forward;
 
 impl AdminService {
-    pub(crate) fn server(host: Host) -> AdminServer<Self> {
-        AdminServer::new(Self { host })
+    pub(crate) fn server(self) -> AdminServer<Self> {
+        AdminServer::new(self)
     }
 
     /// The admin service of another host with a placement replica: the one whose map is followed is known to be there.
@@ -138,7 +139,7 @@ impl AdminService {
             }
         };
         if tokio::time::timeout(CATCH_UP_TIMEOUT, caught_up).await.is_err() {
-            self.host.shared.quorums.note_stale_read(self.host.uptime());
+            self.host.quorums().note_stale_read(self.host.uptime());
         }
     }
 
@@ -300,7 +301,7 @@ impl Admin for AdminService {
             .filter(|local| local.group.is_leader())
             .count();
         Ok(Response::new(StatusReply {
-            balancer: self.host.shared.balancer_status.current(),
+            balancer: self.controller.status.current(),
             cluster_id: self.host.cluster_id().unwrap_or_default(),
             host_id: self.host.id().0,
             address: self.host.address().to_owned(),
@@ -352,7 +353,10 @@ impl Admin for AdminService {
     }
 
     async fn usage(&self, _request: Request<UsageRequest>) -> Result<Response<UsageReply>, Status> {
-        Ok(Response::new(crate::service::usage::usage(&self.host)))
+        Ok(Response::new(crate::service::usage::usage(
+            &self.host,
+            self.controller.current(),
+        )))
     }
 
     async fn load(&self, _request: Request<LoadRequest>) -> Result<Response<LoadReply>, Status> {
@@ -549,7 +553,7 @@ impl Admin for AdminService {
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainReply>, Status> {
-        let Some(controller) = self.host.controller() else {
+        let Some(controller) = self.controller.current() else {
             return AdminClient::new(self.leader(&request)?)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .explain(passed_on(request))
@@ -563,7 +567,7 @@ impl Admin for AdminService {
     }
 
     async fn dry_run(&self, request: Request<DryRunRequest>) -> Result<Response<DryRunReply>, Status> {
-        let Some(controller) = self.host.controller() else {
+        let Some(controller) = self.controller.current() else {
             return AdminClient::new(self.leader(&request)?)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .dry_run(passed_on(request))
@@ -697,7 +701,7 @@ impl Admin for AdminService {
         &self,
         request: Request<SetBalancerRequest>,
     ) -> Result<Response<SetBalancerReply>, Status> {
-        let Some(controller) = self.host.controller() else {
+        let Some(controller) = self.controller.current() else {
             return AdminClient::new(self.leader(&request)?)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .set_balancer(passed_on(request))
@@ -725,7 +729,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CloseWindowRequest>,
     ) -> Result<Response<CloseWindowReply>, Status> {
-        let Some(controller) = self.host.controller() else {
+        let Some(controller) = self.controller.current() else {
             return AdminClient::new(self.leader(&request)?)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .close_window(passed_on(request))
@@ -910,7 +914,7 @@ mod tests {
 
     use super::*;
     use crate::host::MapHost;
-    use crate::host::testing::Served;
+    use crate::serve::testing::Served;
 
     /// Hosts with old maps may each take another for the one that can answer.
     #[tokio::test(flavor = "multi_thread")]

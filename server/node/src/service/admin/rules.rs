@@ -15,7 +15,6 @@ use placement::{
 use tonic::{Request, Response, Status};
 
 use super::rpc::{AdminService, FORWARD_TIMEOUT, answer_or_forward, passed_on};
-use crate::host::Host;
 
 /// How long a host waits for the controller before it reports the rules from its own replica.
 const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,8 +23,8 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_secs(2);
 #[error("host {0} has no replica of the shard")]
 struct NoReplica(u64);
 
-pub(in crate::service) fn server(host: Host) -> PlacementAdminServer<AdminService> {
-    PlacementAdminServer::new(AdminService { host })
+pub(in crate::service) fn server(admin: AdminService) -> PlacementAdminServer<AdminService> {
+    PlacementAdminServer::new(admin)
 }
 
 /// One alarm for each rule that cannot be met, naming the first of its shards.
@@ -48,7 +47,7 @@ pub(in crate::service) fn alarms(state: &Placement) -> Vec<Alarm> {
 #[tonic::async_trait]
 impl PlacementAdmin for AdminService {
     async fn rules(&self, request: Request<RulesRequest>) -> Result<Response<RulesReply>, Status> {
-        let Some(controller) = self.host.controller() else {
+        let Some(controller) = self.controller.current() else {
             let forwarded = async {
                 PlacementAdminClient::new(self.leader(&request)?)
                     .max_decoding_message_size(crate::host::MESSAGE_BYTES_MAX)

@@ -10,11 +10,12 @@ use client::proto::Request;
 use storage::shard::command::Operation;
 use storage::shard::intents::StepKind;
 
-use super::execute::queue_mutations;
+use super::admission::Lanes;
+use super::admission::queue_mutations;
 use super::spread::Part;
 use super::waits::operation_of;
 use crate::host::{Host, LocalShard};
-use crate::monitor::RequestKind;
+use crate::metrics::RequestKind;
 
 const DELAY: Duration = Duration::from_millis(3);
 
@@ -35,8 +36,7 @@ pub(super) fn defer(host: &Host, local: &LocalShard, part: &Part, mutations: &mu
     if !mutations.iter().all(is_cleanup) || host.metrics().transactions.waiting.get() > 0 {
         return flush(host, local);
     }
-    local
-        .lanes
+    Lanes::of(local)
         .cleanups
         .parts()
         .push(part.of(std::mem::take(mutations)));
@@ -48,7 +48,7 @@ pub(super) fn defer(host: &Host, local: &LocalShard, part: &Part, mutations: &mu
 }
 
 pub(super) fn flush(host: &Host, local: &LocalShard) {
-    let parts = std::mem::take(&mut *local.lanes.cleanups.parts());
+    let parts = std::mem::take(&mut *Lanes::of(local).cleanups.parts());
     parts
         .into_iter()
         .for_each(|part| queue_mutations(host, local, part));

@@ -13,7 +13,7 @@ use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::time::Instant;
 use wire::{Reader, Writer};
 
-use super::execute::submit;
+use super::admission::submit;
 use super::kv::KvService;
 use super::replies::{Answers, Replies};
 use super::spread::{Caller, spread};
@@ -119,7 +119,7 @@ type Answered = Mutex<Option<Instant>>;
 
 /// Sends an active client a frame when the map changes, so that its next request goes to the new home.
 async fn announce_maps(host: &Host, answered: &Answered, replies: &Replies) {
-    let mut maps = host.shared.map.subscribe();
+    let mut maps = host.maps();
     while maps.changed().await.is_ok() {
         let answered = *answered.lock().expect("no panic under this lock");
         if answered.is_some_and(|at| at.elapsed() < ACTIVE) {
@@ -136,7 +136,7 @@ async fn send(
     mut writer: Writer<impl AsyncWrite + Unpin>,
 ) -> io::Result<()> {
     while let Some(mut frame) = answers.next_batched().await {
-        frame.map_version = host.shared.map.borrow().version;
+        frame.map_version = host.map().version;
         match frame.replies.is_empty() {
             true => frame.clock_ms = host.now_ms(),
             false => *answered.lock().expect("no panic under this lock") = Some(Instant::now()),

@@ -1,19 +1,19 @@
 //! The data path: client streams, unary calls and watches, batched and executed per shard.
 
+pub(super) mod admission;
 mod authorize;
 mod cleanups;
 pub(super) mod exchange;
-pub(super) mod execute;
 pub(super) mod fresh;
 mod gates;
 pub(super) mod kv;
 pub(super) mod lane;
+mod reads;
 pub(super) mod record;
 mod refusal;
 pub(super) mod replies;
 pub(super) mod reply;
 mod request_ids;
-pub(super) mod sessions;
 pub(super) mod spread;
 mod steps;
 pub(super) mod unary;
@@ -21,3 +21,4 @@ mod waits;
 pub(super) mod watch;
 mod watch_frames;
 mod watch_rights;
+mod writes;

@@ -126,10 +126,10 @@ pub(in crate::service) fn record(
     } else {
         &request.user_id
     };
-    local.lanes.accesses.count(op, bytes);
     let by_lease = !op.is_write() && request.read_mode() == ReadMode::Lease;
     let access = AccessOf {
         shard: local.group.id(),
+        is_keyspace: false,
         origin: &caller.origin,
         origin_id: caller.origin_id,
         op,
@@ -138,6 +138,5 @@ pub(in crate::service) fn record(
         user,
         bytes: bytes as u64,
     };
-    local.lanes.origins.count(&caller.origin);
     host.record_access(access, request.workload_ms);
 }

@@ -7,6 +7,7 @@ use client::proto::{
 use placement::HostId;
 use storage::shard::{Acted, History, Outcome, OutcomeKind, ReadError, Refusal, ScanPage};
 
+pub(crate) use crate::machine::feed::problem;
 use crate::security::{Denied, Verb};
 
 pub(super) const LOCKED: &str =
@@ -14,14 +15,6 @@ pub(super) const LOCKED: &str =
 
 pub(crate) fn error(id: u64, code: Code, message: impl Into<String>) -> Reply {
     failure(id, problem(code, message))
-}
-
-pub(crate) fn problem(code: Code, message: impl Into<String>) -> Error {
-    Error {
-        code: code.into(),
-        message: message.into(),
-        home: None,
-    }
 }
 
 /// The request was not executed: ask the shard's home.

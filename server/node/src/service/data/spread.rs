@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::replies::{Batch, Replies};
 use super::reply;
 use crate::host::Host;
-use crate::monitor::RequestMetrics;
+use crate::metrics::RequestMetrics;
 use crate::profiler::OriginId;
 
 /// Requests without a deadline are given this one.
@@ -250,7 +250,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::monitor::Metrics;
+    use crate::metrics::Metrics;
 
     const READS: usize = 100;
 

@@ -6,9 +6,10 @@ use client::proto::{
 use placement::ClusterVersion;
 use storage::shard::intents::{ReadSpan, StepOutcome, Validity};
 
+use super::admission::Lanes;
 use super::reply::error;
 use crate::host::{Host, LocalShard};
-use crate::monitor::RequestKind;
+use crate::metrics::RequestKind;
 
 /// Whether the shard's log may hold steps. A restarted host may know that from the shard alone.
 pub(super) fn are_enabled(host: &Host, local: &LocalShard) -> bool {
@@ -58,8 +59,7 @@ pub(super) fn validate(local: &LocalShard, id: u64, request: &Validate) -> Reply
         // Each write is compared with every span of a gate.
         let is_small = spans.len() as u64 <= local.store.limits().transaction_pairs_max;
         let hold = if is_small { request.hold() } else { Hold::Nothing };
-        local
-            .lanes
+        Lanes::of(local)
             .gates
             .set(request.gate, hold, spans.iter().map(ReadSpan::keys).collect());
     }

@@ -8,8 +8,8 @@ use client::proto::{Code, Reply, Request, UnaryRequest};
 use placement::ShardId;
 use prost::Message;
 
+use super::admission::submit;
 use super::authorize::Guard;
-use super::execute::submit;
 use super::replies::Replies;
 use super::reply;
 use super::spread::{Caller, InFlight, deadline_of, spread};

@@ -13,7 +13,8 @@ use storage::shard::command::{KeyRun, Mutation, Operation};
 use storage::shard::intents::StepOutcome;
 use tokio::time::{Instant, timeout_at};
 
-use super::execute::{home_in_map, queue_mutations, serve_read};
+use super::admission::Lanes;
+use super::admission::{home_in_map, queue_mutations, serve_read};
 use super::spread::{Part, deadline_of};
 use super::{cleanups, reply, steps};
 use crate::host::{Host, LocalShard};
@@ -64,15 +65,14 @@ pub(super) async fn mutate_later(host: Host, local: LocalShard, part: Part) {
 
 /// Takes out the mutations that a gate delays, and queues them when it opens.
 pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutations: &mut Vec<Request>) {
-    if mutations.is_empty() || local.lanes.gates.are_open() {
+    if mutations.is_empty() || Lanes::of(local).gates.are_open() {
         return;
     }
     mutations.retain(|request| {
         let Some(operation) = operation_of(request) else {
             return true;
         };
-        let Some(arrival) = local
-            .lanes
+        let Some(arrival) = Lanes::of(local)
             .gates
             .arrive(&operation, local.store.footprint(&operation))
         else {
@@ -87,7 +87,7 @@ pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutat
         }
         let (owner, local) = (host.clone(), local.clone());
         host.spawn(async move {
-            local.lanes.gates.pass(&arrival, give_up_at(&part)).await;
+            Lanes::of(local).gates.pass(&arrival, give_up_at(&part)).await;
             queue_mutations(&owner, &local, part);
         });
         false
@@ -101,7 +101,7 @@ async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, 
     let (starving_at, give_up_at) = (part.received + STARVING_AFTER, give_up_at(part));
     let mut precedence = None;
     loop {
-        let signal = host.shared.transactions.signal(part.shard);
+        let signal = host.transactions().signal(part.shard);
         let changed = signal.notified();
         if proceed() {
             return;
@@ -114,7 +114,7 @@ async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, 
             return part.answer(|request| reply::not_home(request.id, home_in_map(host, part.shard)));
         }
         if now >= starving_at {
-            precedence.get_or_insert_with(|| local.lanes.gates.claim(spans.clone()));
+            precedence.get_or_insert_with(|| Lanes::of(local).gates.claim(spans.clone()));
         }
         let wake_at = if now < starving_at {
             starving_at

@@ -17,7 +17,7 @@ use super::watch_frames::split;
 use super::watch_rights::WatchRights;
 use crate::host::Host;
 use crate::security::Actor;
-use crate::watch::{NotStarted, Outbox, Started, replies, start};
+use crate::service::watch::{NotStarted, Outbox, Started, replies, start};
 
 /// Tells clients what changes.
 #[derive(Clone)]

@@ -1,0 +1,204 @@
+//! Finding members whose addresses have changed.
+//!
+//! Addresses are recorded in the placement log, which cannot commit if most of its hosts have moved. A host
+//! without a quorum or a controller therefore asks its seeds, and whoever they know of, who they are. What it
+//! finds overrides the shard map until the log has caught up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use placement::HostId;
+use tonic::Status;
+
+use crate::control::control_client::ControlClient;
+use crate::control::{IdentifyReply, IdentifyRequest};
+use crate::host::Host;
+use crate::host::routing::map::ShardMap;
+
+const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a name may take to resolve, and a host to answer.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Default)]
+pub(crate) struct Discovery(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    /// Where callers said that they are. Only a hint: the caller may be a clone that is about to be refused.
+    hints: BTreeMap<HostId, String>,
+    moved: BTreeMap<HostId, Moved>,
+    /// The most durable WAL records that each member has reported.
+    wal_records: BTreeMap<HostId, u64>,
+}
+
+struct Moved {
+    recorded: String,
+    found: String,
+}
+
+/// The other processes of this cluster that answered.
+#[derive(Default)]
+pub(super) struct Survey {
+    pub(super) members: Vec<IdentifyReply>,
+    /// A host of an earlier release answered, which cannot say who it is.
+    pub(super) met_old_host: bool,
+}
+
+impl Host {
+    pub(crate) fn identify(&self, caller: IdentifyRequest) -> IdentifyReply {
+        let mut reply = IdentifyReply {
+            cluster_id: self.cluster_id().unwrap_or_default(),
+            host_id: self.id().0,
+            address: self.address().to_owned(),
+            incarnation: self.shared.membership.incarnation,
+            is_member: self.is_member(),
+            ..IdentifyReply::default()
+        };
+        let caller_id = HostId(caller.host_id);
+        if caller.cluster_id == reply.cluster_id && self.map().hosts.contains_key(&caller_id) {
+            reply.addresses = self.known_addresses().into_iter().collect();
+            let mut state = self.discovery();
+            state.hints.insert(caller_id, caller.address);
+            reply.caller_wal_records = state.wal_records.get(&caller_id).copied().unwrap_or(0);
+        }
+        reply
+    }
+
+    pub(crate) fn note_wal_records(&self, host: HostId, records: u64) {
+        let mut state = self.discovery();
+        let known = state.wal_records.entry(host).or_default();
+        *known = records.max(*known);
+    }
+
+    pub(crate) async fn discover_members(self) {
+        loop {
+            tokio::time::sleep(SURVEY_INTERVAL).await;
+            let is_settled = self.discovery().moved.is_empty();
+            if !is_settled || self.is_unobserved() || !self.quorums().lost().is_empty() {
+                let survey = self.survey(PROBE_TIMEOUT).await;
+                self.follow_moves(&survey.members);
+            }
+        }
+    }
+
+    /// Asks every known address and seed, and then the addresses that those know.
+    pub(super) async fn survey(&self, timeout: Duration) -> Survey {
+        let mut pending = self.known_addresses();
+        pending.extend(self.resolve_seeds(timeout).await);
+        let (mut survey, mut asked) = (Survey::default(), BTreeSet::new());
+        for _round in 0..2 {
+            for reply in join_all(pending.iter().map(|address| self.probe(address, timeout))).await {
+                match reply {
+                    Ok(reply) if reply.incarnation == self.shared.membership.incarnation => {}
+                    Ok(reply) if Some(&reply.cluster_id) == self.cluster_id().as_ref() => {
+                        survey.members.push(reply)
+                    }
+                    Ok(_) => {}
+                    Err(status) => survey.met_old_host |= status.code() == tonic::Code::Unimplemented,
+                }
+            }
+            asked.append(&mut pending);
+            let heard_of = survey.members.iter().flat_map(|member| &member.addresses);
+            pending = heard_of
+                .filter(|address| !asked.contains(*address))
+                .cloned()
+                .collect();
+        }
+        survey
+    }
+
+    /// The `join` setting, with a name that stands for several hosts replaced by their addresses.
+    pub(super) async fn resolve_seeds(&self, timeout: Duration) -> BTreeSet<String> {
+        let resolving = self.config().join.iter().map(|seed| async move {
+            let resolved = tokio::time::timeout(timeout, self.shared.env.connector.resolve_all(seed)).await;
+            resolved.unwrap_or_else(|_| vec![seed.clone()])
+        });
+        join_all(resolving).await.into_iter().flatten().collect()
+    }
+
+    /// Uses a new connection, since a name may stand for another host by now.
+    pub(super) async fn probe(&self, address: &str, timeout: Duration) -> Result<IdentifyReply, Status> {
+        let channel = self
+            .channels()
+            .connect(address)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let request = IdentifyRequest {
+            cluster_id: self.cluster_id().unwrap_or_default(),
+            host_id: self.id().0,
+            address: self.address().to_owned(),
+        };
+        let reply = tokio::time::timeout(timeout, ControlClient::new(channel).identify(request)).await;
+        Ok(reply
+            .map_err(|_| Status::deadline_exceeded("no answer"))??
+            .into_inner())
+    }
+
+    /// Corrects a new map, and forgets the moves that it has caught up with.
+    pub(crate) fn apply_moves(&self, map: &mut ShardMap) {
+        self.discovery().moved.retain(|host, moved| {
+            let outdated = map
+                .hosts
+                .get_mut(host)
+                .filter(|known| known.address == moved.recorded);
+            outdated
+                .map(|known| known.address.clone_from(&moved.found))
+                .is_some()
+        });
+    }
+
+    fn follow_moves(&self, members: &[IdentifyReply]) {
+        let _updating = self
+            .shared
+            .routing
+            .updating_map
+            .lock()
+            .expect("no panic under this lock");
+        let mut map = (*self.map()).clone();
+        for (host, known) in map.hosts.iter_mut().filter(|(host, _)| **host != self.id()) {
+            // A cached connection may lead to the host that had this name before.
+            self.channels().forget(&known.address);
+            let running = members
+                .iter()
+                .filter(|member| member.is_member && member.host_id == host.0);
+            let found = running
+                .map(|member| &member.address)
+                .max_by_key(|address| **address == known.address);
+            let Some(found) = found.filter(|found| **found != known.address).cloned() else {
+                continue;
+            };
+            tracing::info!(%host, address = found, "found a member at a new address");
+            let previous = std::mem::replace(&mut known.address, found.clone());
+            let moved = &mut self.discovery().moved;
+            let recorded = moved.remove(host).map_or(previous, |earlier| earlier.recorded);
+            if recorded != found {
+                moved.insert(*host, Moved { recorded, found });
+            }
+        }
+        if map.hosts != self.map().hosts {
+            self.publish_map(map);
+        }
+    }
+
+    fn known_addresses(&self) -> BTreeSet<String> {
+        let (map, state) = (self.map(), self.discovery());
+        let recorded = state.moved.values().map(|moved| &moved.recorded);
+        map.hosts
+            .values()
+            .map(|host| &host.address)
+            .chain(state.hints.values())
+            .chain(recorded)
+            .cloned()
+            .collect()
+    }
+
+    fn discovery(&self) -> MutexGuard<'_, State> {
+        self.shared
+            .membership
+            .discovery
+            .0
+            .lock()
+            .expect("no panic under this lock")
+    }
+}

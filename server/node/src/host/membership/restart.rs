@@ -1,0 +1,124 @@
+//! What a member checks before its replicas vote again.
+//!
+//! Raft is safe only if one process uses a data directory, that directory never goes back in time, and a voter
+//! keeps the lease that it promised.
+
+use std::time::Duration;
+
+use placement::HostId;
+use storage::seeded_bug;
+
+use super::discovery::{PROBE_TIMEOUT, Survey};
+use crate::config::RaftTimings;
+use crate::control::IdentifyReply;
+use crate::host::Host;
+use crate::host::folder::FolderError;
+
+/// An ordinary restart does not wait long for members that are down.
+const QUICK_TIMEOUT: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// The data directory is a copy of another.
+#[derive(Debug, thiserror::Error)]
+pub enum CloneError {
+    /// The other one is in use.
+    #[error("this data directory is a copy: host {} already runs at {address}; start with an empty data directory", host.0)]
+    Running {
+        /// The id that both have.
+        host: HostId,
+        /// Where the other one runs.
+        address: String,
+    },
+    /// The other one has made promises since.
+    #[error(
+        "this data directory is an outdated copy: its WAL has {found} records, but this host once reported {reported}; \
+         start with the original or with an empty data directory"
+    )]
+    Outdated {
+        /// Records in this WAL.
+        found: u64,
+        /// Records that were durable in the original's.
+        reported: u64,
+    },
+}
+
+impl Host {
+    /// Asks the members whether another process is, or was, this host. A host at a new address waits for an answer.
+    pub(crate) async fn refuse_clone(&self) -> Result<(), CloneError> {
+        let map = self.map();
+        let recorded = map
+            .hosts
+            .get(&self.id())
+            .map_or(self.address(), |known| &known.address);
+        let has_moved = recorded != self.address();
+        let needs_witness = has_moved && map.placement.values().any(|host| *host != self.id());
+        let mut has_warned = false;
+        loop {
+            let survey = self
+                .survey(if has_moved { PROBE_TIMEOUT } else { QUICK_TIMEOUT })
+                .await;
+            self.check_survey(&survey, recorded)?;
+            if !needs_witness
+                || survey.met_old_host
+                || survey.members.iter().any(|member| member.host_id != self.id().0)
+            {
+                return Ok(());
+            }
+            if !std::mem::replace(&mut has_warned, true) {
+                tracing::warn!(
+                    recorded,
+                    "this host's address has changed: waiting to reach a member (see --join)"
+                );
+            }
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    fn check_survey(&self, survey: &Survey, recorded: &str) -> Result<(), CloneError> {
+        // Of two that start together, the one at the recorded address stays. At a new address both may be
+        // refused, since neither knows whether the other has already passed this check.
+        let own_claim = (self.address() == recorded).then_some(self.shared.membership.incarnation);
+        let prevails = |twin: &&IdentifyReply| {
+            twin.is_member || (twin.address == recorded).then_some(twin.incarnation) >= own_claim
+        };
+        if let Some(twin) = survey
+            .members
+            .iter()
+            .filter(|member| member.host_id == self.id().0)
+            .find(prevails)
+        {
+            return Err(CloneError::Running {
+                host: self.id(),
+                address: twin.address.clone(),
+            });
+        }
+        let found = self.log().stats().records;
+        let reported = survey
+            .members
+            .iter()
+            .map(|member| member.caller_wal_records)
+            .max()
+            .unwrap_or(0);
+        // Seeded bugs that lose records must get as far as the consistency checker.
+        if found < reported && seeded_bug::chosen().is_none() {
+            return Err(CloneError::Outdated { found, reported });
+        }
+        Ok(())
+    }
+
+    /// Waits out a longer leader lease of the last run, and records that of this one.
+    pub(crate) async fn keep_promised_lease(&self) -> Result<(), FolderError> {
+        let folder = self.folder();
+        let promised_ms = folder
+            .promised_lease_ms()?
+            .unwrap_or(RaftTimings::default().election_max_ms);
+        let lease_ms = self.config().raft.election_max_ms;
+        if lease_ms == promised_ms {
+            return Ok(());
+        }
+        if lease_ms < promised_ms && self.log().stats().records > 0 {
+            tokio::time::sleep(Duration::from_millis(promised_ms)).await;
+        }
+        folder.write_promised_lease_ms(lease_ms)
+    }
+}

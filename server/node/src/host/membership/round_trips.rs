@@ -1,0 +1,114 @@
+//! Round-trip measurement: each host pings one host of every other zone once a second.
+//!
+//! Queues and busy CPUs only ever add time, so a zone's distance is the minimum of its recent samples. Pings
+//! use the Raft streams and the runtime's clock and draw no random numbers, so simulations stay deterministic.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use placement::HostId;
+
+use crate::control::ZoneRoundTrip;
+use crate::host::Host;
+
+const PING_PAUSE: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// Fewer samples may all have been delayed.
+const SAMPLES_MIN: usize = 10;
+const SAMPLES_MAX: usize = 30;
+
+/// This host's samples, by zone.
+#[derive(Default)]
+pub(crate) struct RoundTrips(Mutex<BTreeMap<String, Samples>>);
+
+#[derive(Default)]
+struct Samples {
+    recent: VecDeque<Duration>,
+    /// Each failure moves on to the zone's next host.
+    failures: u64,
+}
+
+impl RoundTrips {
+    /// The zones with enough samples.
+    pub(crate) fn report(&self) -> Vec<ZoneRoundTrip> {
+        let zones = self.lock();
+        let known = zones
+            .iter()
+            .filter(|(_, samples)| samples.recent.len() >= SAMPLES_MIN);
+        let least = known.filter_map(|(zone, samples)| {
+            let micros = u32::try_from(samples.recent.iter().min()?.as_micros()).ok()?;
+            Some(ZoneRoundTrip {
+                zone: zone.clone(),
+                micros,
+            })
+        });
+        least.collect()
+    }
+
+    fn record(&self, zone: String, sample: Option<Duration>) {
+        let mut zones = self.lock();
+        let samples = zones.entry(zone).or_default();
+        match sample {
+            Some(sample) => samples.recent.push_front(sample),
+            None => samples.failures += 1,
+        }
+        samples.recent.truncate(SAMPLES_MAX);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Samples>> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+impl Host {
+    /// Samples the round trips to other zones for as long as the host runs.
+    pub(crate) async fn measure_round_trips(self) {
+        let Some(raft) = self.raft() else { return };
+        let round_trips = &self.shared.membership.round_trips;
+        loop {
+            tokio::time::sleep(PING_PAUSE).await;
+            let pings = self.ping_targets().into_iter().map(|(zone, host)| async move {
+                round_trips.record(zone, raft.ping(host, PING_TIMEOUT).await);
+            });
+            join_all(pings).await;
+        }
+    }
+
+    /// One host of each other zone. Drops the samples of zones that have no host any more.
+    fn ping_targets(&self) -> Vec<(String, HostId)> {
+        let mut by_zone: BTreeMap<String, Vec<HostId>> = BTreeMap::new();
+        for (id, host) in &self.map().hosts {
+            by_zone.entry(host.zone.clone()).or_default().push(*id);
+        }
+        by_zone.remove(&self.config().zone);
+        let mut samples = self.shared.membership.round_trips.lock();
+        samples.retain(|zone, _| by_zone.contains_key(zone));
+        let targets = by_zone.into_iter().map(|(zone, hosts)| {
+            let failures = samples.get(&zone).map_or(0, |samples| samples.failures);
+            (zone, hosts[(self.id().0 + failures) as usize % hosts.len()])
+        });
+        targets.collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_distance_is_the_least_of_enough_recent_samples() {
+        let round_trips = RoundTrips::default();
+        let after = |count, micros| {
+            for _ in 0..count {
+                round_trips.record("z".to_owned(), Some(Duration::from_micros(micros)));
+            }
+            round_trips.report().first().map(|known| known.micros)
+        };
+        assert_eq!(after(SAMPLES_MIN - 1, 90_000), None);
+        assert_eq!(after(1, 80), Some(80));
+        assert_eq!(after(SAMPLES_MAX - 1, 30_000), Some(80));
+        assert_eq!(after(1, 30_000), Some(30_000));
+    }
+}

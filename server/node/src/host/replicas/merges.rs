@@ -1,0 +1,118 @@
+//! What merges ask of a host: a replica that absorbs another finds it here, and one that was absorbed goes only once the
+//! other can do without it.
+
+use placement::{ReplicaId, ShardId};
+use raft::{Group, Urgency};
+
+use super::local::ReplicaError;
+use crate::host::{Host, HostFailure};
+
+/// The replica that has absorbed another one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Absorber {
+    pub(crate) shard: ShardId,
+    pub(crate) replica: ReplicaId,
+    /// The version of the range that has it all.
+    pub(crate) generation: u64,
+}
+
+impl Host {
+    /// Makes durable that replicas are frozen.
+    pub(crate) async fn keep_frozen(self) {
+        loop {
+            let neighbours = self.shared.replicas.neighbours.clone();
+            let mut changed = std::pin::pin!(neighbours.changed());
+            changed.as_mut().enable();
+            for local in self.shards() {
+                if !local.store.must_keep_frozen() {
+                    continue;
+                }
+                match local.group.checkpoint(Urgency::Awaited).await {
+                    Ok(()) => neighbours.frozen(),
+                    Err(e) if e.is_harmless() => {}
+                    Err(e) => {
+                        return self.fail(HostFailure::Replica {
+                            shard: local.group.id(),
+                            reason: e.to_string(),
+                        });
+                    }
+                }
+            }
+            changed.await;
+        }
+    }
+
+    /// Destroys a replica that was absorbed, once the one that has absorbed it needs it no more: not after a crash, and
+    /// not for a member that would be sent the log.
+    pub(crate) async fn destroy_absorbed(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+        by: Absorber,
+    ) -> Result<(), ReplicaError> {
+        self.outlive(by).await?;
+        self.destroy_replica(shard, replica).await
+    }
+
+    async fn outlive(&self, by: Absorber) -> Result<(), ReplicaError> {
+        // Whatever is on the disk has been opened, then.
+        drop(self.shared.changing.lock().await);
+        if self.has_tombstone(by.replica) {
+            return Ok(());
+        }
+        let local = self.shard(by.shard);
+        let local = local.filter(|local| local.group.replica() == by.replica);
+        let local = local.ok_or(ReplicaError::InUse(by.replica))?;
+        if local.store.generation() < by.generation {
+            return Err(ReplicaError::InUse(by.replica));
+        }
+        leave_merge_behind(&local.group).await
+    }
+
+    /// Lets the replicas here do without a frozen one whose range began at `start`, after a merge that has ended. Which of them
+    /// absorbs it is not known any more: one whose range ends there, or reaches over it. Once that has applied all that is
+    /// committed, it is past the merge.
+    pub(super) async fn outlive_merged(&self, start: &[u8]) -> Result<(), ReplicaError> {
+        for local in self.shards() {
+            let range = local.store.range();
+            if !local.store.limits().is_keyspace()
+                && range.start < start
+                && range.end.is_none_or(|end| end >= start)
+            {
+                let caught_up = local.group.read_index_here().await;
+                caught_up.map_err(|_| ReplicaError::InUse(local.group.replica()))?;
+                leave_merge_behind(&local.group).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// What a replica has absorbed is asked for neither after a crash, nor by a member that would be sent the log.
+async fn leave_merge_behind(group: &Group) -> Result<(), ReplicaError> {
+    group.checkpoint(Urgency::Awaited).await?;
+    let left_behind = group.leave_log_behind().await;
+    left_behind.map_err(|e| ReplicaError::Checkpoint(MachineFault::Storage(e.to_string())))
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::sim_disk::SimDisk;
+
+    use super::*;
+    use crate::serve::testing::Served;
+
+    /// Its state would stay in memory, and its file on the disk once it is deleted.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_fenced_replica_is_nobodys_neighbour() {
+        let served = Served::start(&Arc::new(SimDisk::new(1)), |_, _| {}).await;
+        served.init().await;
+        let host = &served.host;
+        let group = host.shards().remove(0).group;
+        let is_there = || host.shared.replicas.neighbours.stores().contains_key(&group.id());
+        assert!(is_there());
+        host.fence_replica(group.id(), group.replica(), 1).await.unwrap();
+        assert!(!is_there());
+        served.stop().await;
+    }
+}

@@ -1,0 +1,138 @@
+//! The replicas on this host: how they are created, split, merged, recovered and destroyed.
+
+pub(super) mod local;
+pub(super) mod merges;
+pub(super) mod orders;
+pub(super) mod recovery;
+#[cfg(feature = "seeded-bugs")]
+pub(super) mod seeded_bug;
+pub(super) mod sessions;
+pub(super) mod snapshots;
+pub(super) mod successors;
+pub(super) mod tombstone_floor;
+pub(super) mod tombstones;
+pub(super) mod worklist;
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
+
+use placement::ShardId;
+use raft::{Group, RaftHost};
+use storage::shard::RowCache;
+
+use super::{DataFolder, FolderError, Host, LocalShard, folder::Orders};
+use crate::config::HostConfig;
+use crate::machine::{Neighbours, OpenTransactions, PlacementMachine, Successions};
+
+/// This host's replica of the placement group.
+#[derive(Clone)]
+pub(crate) struct LocalPlacement {
+    /// The group.
+    pub(crate) group: Group,
+    /// Its state.
+    pub(crate) machine: PlacementMachine,
+}
+
+pub(super) struct State {
+    orders: Mutex<Orders>,
+    row_cache: RowCache,
+    raft: Arc<OnceLock<RaftHost>>,
+    placement: RwLock<Option<LocalPlacement>>,
+    shards: RwLock<BTreeMap<ShardId, LocalShard>>,
+    successions: Arc<Successions>,
+    neighbours: Neighbours,
+    transactions: Arc<OpenTransactions>,
+}
+
+impl State {
+    pub(super) fn open(folder: &DataFolder, config: &HostConfig) -> Result<Self, FolderError> {
+        Ok(Self {
+            orders: Mutex::new(folder.orders()?),
+            row_cache: RowCache::new(config.checkpoint.row_cache_bytes),
+            raft: Default::default(),
+            placement: Default::default(),
+            shards: Default::default(),
+            successions: Default::default(),
+            neighbours: Default::default(),
+            transactions: Default::default(),
+        })
+    }
+}
+
+impl Host {
+    /// The Raft groups, once the host belongs to a cluster.
+    pub fn raft(&self) -> Option<&RaftHost> {
+        self.shared.replicas.raft.get()
+    }
+
+    /// This host's replica of the placement group, if it has one.
+    pub(crate) fn placement(&self) -> Option<LocalPlacement> {
+        self.shared
+            .replicas
+            .placement
+            .read()
+            .expect("no panic under this lock")
+            .clone()
+    }
+
+    /// Looks at the placement state as applied here; `None` where there is no replica of it.
+    pub fn look_at_placement<T>(&self, look: impl FnOnce(&placement::Placement) -> T) -> Option<T> {
+        self.placement().map(|local| look(&local.machine.state()))
+    }
+
+    /// A shard's replica on this host.
+    pub fn shard(&self, shard: ShardId) -> Option<LocalShard> {
+        self.locked_shards().get(&shard).cloned()
+    }
+
+    /// The same for the native protocol, which does not reach keyspaces.
+    pub(crate) fn native_shard(&self, shard: ShardId) -> Option<LocalShard> {
+        self.shard(shard)
+            .filter(|local| !local.store.limits().is_keyspace())
+    }
+
+    /// Every shard with a replica here.
+    pub fn shards(&self) -> Vec<LocalShard> {
+        self.locked_shards().values().cloned().collect()
+    }
+
+    /// The local replicas that pass `test`, which runs under the lock of the list.
+    pub(crate) fn shards_where(&self, test: impl Fn(&LocalShard) -> bool) -> Vec<LocalShard> {
+        let shards = self.locked_shards();
+        shards.values().filter(|local| test(local)).cloned().collect()
+    }
+
+    pub(crate) fn set_placement(&self, local: Option<LocalPlacement>) {
+        *self
+            .shared
+            .replicas
+            .placement
+            .write()
+            .expect("no panic under this lock") = local;
+    }
+
+    pub(crate) fn raft_slot(&self) -> Arc<OnceLock<RaftHost>> {
+        self.shared.replicas.raft.clone()
+    }
+
+    pub(crate) fn neighbours(&self) -> &Neighbours {
+        &self.shared.replicas.neighbours
+    }
+
+    pub(crate) fn transactions(&self) -> &OpenTransactions {
+        &self.shared.replicas.transactions
+    }
+
+    pub(crate) fn row_cache(&self) -> &RowCache {
+        &self.shared.replicas.row_cache
+    }
+
+    /// The replicas, under the lock of their list.
+    pub(crate) fn locked_shards(&self) -> RwLockReadGuard<'_, BTreeMap<ShardId, LocalShard>> {
+        self.shared
+            .replicas
+            .shards
+            .read()
+            .expect("no panic under this lock")
+    }
+}

@@ -1,0 +1,60 @@
+//! Limits on disk space, memory, descriptors and watches.
+
+pub(super) mod descriptors;
+pub(super) mod memory_guard;
+pub(super) mod space;
+
+use std::sync::Arc;
+
+use space::Space;
+use tokio::sync::Semaphore;
+
+use super::Host;
+use crate::config::HostConfig;
+use crate::machine::feed::{TooManyWatches, WatchSlot};
+use crate::net::ConnectionLimit;
+
+pub(super) struct State {
+    watch_slots: Arc<Semaphore>,
+    space: Space,
+    memory: Space,
+    write_budget: memory_guard::WriteBudget,
+    connections: ConnectionLimit,
+}
+
+impl State {
+    pub(super) fn new(config: &HostConfig) -> Self {
+        let watches = config.watch.host_watches_max.min(Semaphore::MAX_PERMITS as u64);
+        Self {
+            watch_slots: Arc::new(Semaphore::new(watches as usize)),
+            space: Default::default(),
+            memory: Default::default(),
+            write_budget: Default::default(),
+            connections: Default::default(),
+        }
+    }
+}
+
+impl Host {
+    /// What is known of the space on this host's disk and on others'.
+    pub(crate) fn space(&self) -> &Space {
+        &self.shared.resources.space
+    }
+
+    /// Counts a new watch against the host's limit.
+    pub fn watch_slot(&self) -> Result<WatchSlot, TooManyWatches> {
+        match self.shared.resources.watch_slots.clone().try_acquire_owned() {
+            Ok(permit) => Ok(WatchSlot {
+                _permit: Arc::new(permit),
+            }),
+            Err(_) => {
+                self.metrics().refused_watches.inc();
+                Err(TooManyWatches(self.config().watch.host_watches_max))
+            }
+        }
+    }
+
+    pub(crate) fn memory(&self) -> &Space {
+        &self.shared.resources.memory
+    }
+}

@@ -1,0 +1,160 @@
+//! The end of leases: measured by every replica (`lease_ages`), proposed by the leader, decided by the shard's log.
+//!
+//! The entry names a renewal count, and has no effect on a lease that was renewed since. The leader also logs
+//! ages, for replicas that are created or restarted later. Before a shard's first upkeep entry a reused lease id
+//! cannot be told from its predecessor, so only the leader measures, and anew in each term.
+
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use placement::ClusterVersion;
+use storage::shard::{LeaseAge, LeaseState, Upkeep, encode_ended_leases};
+
+use super::lease_ages::Ages;
+use crate::host::Host;
+use crate::host::replicas::local::LocalShard;
+use crate::host::replicas::worklist::Worklist;
+
+/// How often leases are looked at.
+const LOOK_PAUSE: Duration = Duration::from_millis(200);
+/// For this long, a new leader spares leases whose holders may have been waiting for the election.
+const NEW_LEADER: Duration = Duration::from_secs(1);
+/// It spares only those that are overdue by less, so frequent changes of leader cannot keep a lease alive.
+const NEW_LEADER_GRACE_MS: u64 = 3_000;
+/// Holders get this long to renew after their shard had no quorum.
+const OUTAGE_GRACE: Duration = Duration::from_secs(3);
+/// Caps the margin for clock drift in keyspaces: etcd's clients expect a lease to end at its TTL.
+const KEYSPACE_MARGIN_MS: u64 = 250;
+/// How long a handover waits for ages to be logged.
+const LOG_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How old a shard's leases are.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseClock(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    ages: Ages,
+    /// Whether the ages were measured in an upgraded shard, and so outlast the term.
+    is_upgraded: bool,
+    /// The term in which this replica leads.
+    term: Option<u64>,
+    term_began: Duration,
+    spared_until: Duration,
+    /// An entry is on its way into the log.
+    is_proposing: bool,
+}
+
+impl LeaseClock {
+    /// How much of a lease's length is left; all of it, where that was not measured.
+    pub(crate) fn left_ms(&self, host: &Host, lease: &LeaseState) -> u64 {
+        let age_ms = self.state().ages.age_ms(lease.id, lease.renewals, host.uptime());
+        lease.ttl_ms.saturating_sub(age_ms)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+impl Host {
+    /// Times the leases of all local replicas, and proposes what the shards that are led here need.
+    pub(crate) async fn end_leases(self) {
+        let mut worklist = Worklist::default();
+        loop {
+            tokio::time::sleep(LOOK_PAUSE).await;
+            let may_upgrade = self.cluster_version() >= ClusterVersion::SHARD_RULES;
+            let has_work = |local: &LocalShard| {
+                local.store.has_leases()
+                    || !local.lease_clock.state().ages.is_empty()
+                    || may_upgrade && local.store.needs_upgrade() && !local.group.hibernates()
+            };
+            for local in worklist.select(&self, has_work) {
+                let mut state = local.lease_clock.state();
+                self.time_leases(&local, &mut state);
+                if let (Some(term), false) = (state.term, state.is_proposing)
+                    && let Some(entry) = self.next_entry(&local, &state, may_upgrade)
+                {
+                    state.is_proposing = true;
+                    self.spawn(propose(local.clone(), entry, term));
+                }
+            }
+        }
+    }
+
+    /// Logs the ages that are known here, before a replica that has not measured them takes over.
+    pub(crate) async fn log_lease_ages(&self, local: &LocalShard) {
+        let ages = {
+            let state = local.lease_clock.state();
+            state.is_upgraded.then(|| state.ages.unlogged(self.uptime()))
+        };
+        if let Some(ages) = ages.filter(|ages| !ages.is_empty()) {
+            drop(tokio::time::timeout(LOG_TIMEOUT, local.group.propose(self.upkeep(local, ages))).await);
+        }
+    }
+
+    fn time_leases(&self, local: &LocalShard, state: &mut State) {
+        let (term, is_upgraded) = (local.group.leading_term(), local.store.is_upgraded());
+        let timers = local.store.lease_timers();
+        let now = self.uptime();
+        if !state.is_upgraded && (term.is_none() || term != state.term) {
+            state.ages = Ages::default();
+        }
+        if term != state.term {
+            // Without earlier ages, every lease is being timed from now anyway.
+            let began = if state.ages.is_empty() {
+                now.saturating_sub(NEW_LEADER)
+            } else {
+                now
+            };
+            (state.term, state.term_began, state.is_proposing) = (term, began, false);
+        }
+        if !self.has_quorum(local.group.id()) {
+            state.spared_until = now + OUTAGE_GRACE;
+        }
+        state.is_upgraded = is_upgraded;
+        state.ages.update(timers, now);
+    }
+
+    fn next_entry(&self, local: &LocalShard, state: &State, may_upgrade: bool) -> Option<Bytes> {
+        let now = self.uptime();
+        if now < state.spared_until || local.store.is_frozen() {
+            return None;
+        }
+        if may_upgrade && local.store.needs_upgrade() {
+            return Some(self.upkeep(local, Vec::new()));
+        }
+        let grace_ms = if now < state.term_began + NEW_LEADER {
+            NEW_LEADER_GRACE_MS
+        } else {
+            0
+        };
+        let margin_max_ms = if local.store.limits().is_keyspace() {
+            KEYSPACE_MARGIN_MS
+        } else {
+            u64::MAX
+        };
+        let expired = state.ages.expired(now, grace_ms, margin_max_ms);
+        if !expired.is_empty() {
+            return Some(encode_ended_leases(local.next_timestamp_ms(self), expired));
+        }
+        let due = state.ages.due(now);
+        (state.is_upgraded && !due.is_empty()).then(|| self.upkeep(local, due))
+    }
+
+    fn upkeep(&self, local: &LocalShard, ages: Vec<LeaseAge>) -> Bytes {
+        let stamped_ms = local.next_timestamp_ms(self);
+        Upkeep { stamped_ms, ages }.payload()
+    }
+}
+
+async fn propose(local: LocalShard, entry: Bytes, term: u64) {
+    if let Err(error) = local.group.propose_in_term(entry, term).await {
+        tracing::debug!(shard = %local.group.id(), %error, "a lease entry was not committed");
+    }
+    let mut state = local.lease_clock.state();
+    if state.term == Some(term) {
+        state.is_proposing = false;
+    }
+}

@@ -1,0 +1,243 @@
+//! Upkeep of the data folder: checkpoints, spread over time, and log space and memory given back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use placement::ShardId;
+use raft::{ChangeCursor, Group, MachineFault, Urgency};
+use storage::shard::{RewriteError, RewriteLimits, ShardStore};
+use tokio::time::Instant;
+
+use super::checkpoints::{self, Unsaved};
+use crate::config::CheckpointConfig;
+use crate::host::{Host, HostFailure};
+
+/// How often the host looks for something to do.
+const LOOK_PAUSE: Duration = Duration::from_millis(200);
+/// How often shard files are looked at that may be mostly empty.
+const REWRITE_PAUSE: Duration = Duration::from_secs(30);
+/// The same while there is no space left.
+const REWRITE_PAUSE_SHORT: Duration = Duration::from_secs(2);
+/// What is rewritten then: nothing that is removed gives its space back otherwise.
+const REWRITE_SHORT: RewriteLimits = RewriteLimits {
+    file_bytes_min: 1 << 20,
+    live_percent_min: 75,
+};
+
+/// Slices of forgotten versions that leave a shard's index ahead of one checkpoint, at most: the checkpoints of others wait.
+const SWEEP_SLICES_MAX: usize = 512;
+
+/// How much more may be unsaved of a replica that does not vote. It is fed old log, and for as long as that takes it falls behind
+/// with what it saves: nobody waits for it, but for what is not left to the background all who wait for answers on the host pay.
+const NEWCOMER_TIMES: u64 = 4;
+
+/// A checkpoint is left to the background for as long as that keeps up: what is unsaved takes memory, and is read again at
+/// a start.
+fn urgency(config: &CheckpointConfig, late: Duration, dirty_bytes: u64, is_voter: bool) -> Urgency {
+    let dirty_max = config.dirty_bytes_max;
+    let is_behind = match is_voter {
+        true => late > checkpoints::short_interval(config) || dirty_bytes >= dirty_max,
+        false => dirty_bytes >= dirty_max.saturating_mul(NEWCOMER_TIMES),
+    };
+    match is_behind {
+        true => Urgency::Awaited,
+        false => Urgency::Background,
+    }
+}
+
+/// Requests are served between the slices: a capture would hold them up for all of it.
+async fn sweep_ahead(store: &ShardStore) {
+    for _ in (0..SWEEP_SLICES_MAX).take_while(|_| store.sweep_ahead()) {
+        tokio::task::yield_now().await;
+    }
+}
+
+impl Host {
+    /// Checkpoints the replicas that are [due](checkpoints::due), one at a time. A replica whose disk failed
+    /// stops the host: its log could never be purged again, and no new replica be made from it.
+    pub(crate) async fn keep_checkpoints(self) {
+        let config = self.config().checkpoint.clone();
+        // Measured by the runtime's clock: after a jump back of the wall clock nothing would be due for as long.
+        let mut dirty: BTreeMap<ShardId, (Instant, u64)> = BTreeMap::new();
+        let mut cursor = ChangeCursor::default();
+        let Some(raft) = self.raft() else { return };
+        let mut saved = Vec::new();
+        loop {
+            tokio::time::sleep(LOOK_PAUSE).await;
+            let now = Instant::now();
+            for shard in raft.active_groups(&mut cursor).into_iter().chain(saved.drain(..)) {
+                let group = raft.group(shard);
+                if let Some(reason) = group.as_ref().and_then(Group::failure) {
+                    return self.replica_failed(shard, reason);
+                }
+                match group.map_or(0, |group| group.dirty_bytes()) {
+                    0 => drop(dirty.remove(&shard)),
+                    bytes => dirty.entry(shard).or_insert((now, 0)).1 = bytes,
+                }
+            }
+            let unsaved = dirty.iter().map(|(&shard, &(since, bytes))| Unsaved {
+                shard,
+                bytes,
+                age: now - since,
+            });
+            let unsaved: Vec<Unsaved> = unsaved.collect();
+            let interval = match self.space().own().1 {
+                Some(_) => checkpoints::short_interval(&config),
+                None if self.is_memory_scarce() => checkpoints::short_interval(&config),
+                None => Duration::from_millis(config.interval_ms),
+            };
+            for replica in checkpoints::due(&config, interval, unsaved) {
+                dirty.insert(replica.shard, (Instant::now(), replica.bytes));
+                saved.push(replica.shard);
+                match self.checkpoint(replica.shard, now.elapsed()).await {
+                    Err(e) if !e.is_harmless() => return self.replica_failed(replica.shard, e.to_string()),
+                    Ok(()) | Err(_) => {}
+                }
+            }
+        }
+    }
+
+    /// Checkpoints one replica, which has waited behind others for `late`.
+    async fn checkpoint(&self, shard: ShardId, late: Duration) -> Result<(), MachineFault> {
+        let Some(group) = self.raft().and_then(|raft| raft.group(shard)) else {
+            return Ok(());
+        };
+        if let Some(local) = self.shard(shard) {
+            local.store.keep_written_rows(group.is_leader());
+            sweep_ahead(&local.store).await;
+        }
+        let urgency = urgency(
+            &self.config().checkpoint,
+            late,
+            group.dirty_bytes(),
+            group.is_voter(),
+        );
+        group.try_checkpoint(urgency).await
+    }
+
+    fn replica_failed(&self, shard: ShardId, reason: String) {
+        self.fail(HostFailure::Replica { shard, reason });
+    }
+
+    /// Rewrites shard files of which little is live.
+    pub(crate) async fn keep_files_dense(self) {
+        let mut waited = Duration::ZERO;
+        loop {
+            tokio::time::sleep(REWRITE_PAUSE_SHORT).await;
+            waited += REWRITE_PAUSE_SHORT;
+            let is_short = self.space().own().1.is_some();
+            if !is_short && waited < REWRITE_PAUSE {
+                continue;
+            }
+            waited = Duration::ZERO;
+            for local in self.shards() {
+                let (shard, store) = (local.group.id(), local.store.clone());
+                let rewriting = self.background(move || match is_short {
+                    true => store.rewrite_if_sparser(REWRITE_SHORT),
+                    false => store.rewrite_if_sparse(),
+                });
+                match rewriting.await {
+                    Ok(Some(report)) => tracing::info!(%shard, ?report, "rewrote a sparse shard file"),
+                    Ok(None) | Err(RewriteError::Busy(_)) => {}
+                    Err(e) => tracing::error!(%shard, error = %e, "a sparse shard file was not rewritten"),
+                }
+            }
+        }
+    }
+
+    /// Lets shards whose files are not used give up their cached pages.
+    pub(crate) async fn keep_caches_in_use(self) {
+        let Some(pause) = idle_caches_pause(&self.config().checkpoint) else {
+            return;
+        };
+        loop {
+            tokio::time::sleep(pause).await;
+            // It may lengthen a file, which a full disk may refuse.
+            if self.space().own().1.is_some() {
+                continue;
+            }
+            for local in self
+                .shards()
+                .into_iter()
+                .filter(|local| local.store.is_cache_idle())
+            {
+                let (shard, store) = (local.group.id(), local.store.clone());
+                if let Err(e) = self.background(move || store.empty_cache()).await {
+                    tracing::error!(%shard, error = %e, "the cache of an idle shard was not emptied");
+                }
+            }
+        }
+    }
+
+    /// Lets groups that hold the oldest log segments give them up.
+    pub(crate) async fn keep_log_short(self) {
+        loop {
+            tokio::time::sleep(LOOK_PAUSE * 10).await;
+            let pinning = match self.space().own().0.is_scarce(&self.config().storage) {
+                true => self.log().groups_in_full_segments(),
+                false => self.log().pinning_groups(),
+            };
+            if pinning.is_empty() {
+                continue;
+            }
+            for group in self.groups() {
+                if !pinning.iter().any(|pin| pin.0 == group.replica().0) {
+                    continue;
+                }
+                if let Err(e) = group.release_log().await {
+                    tracing::warn!(shard = %group.id(), error = %e, "log space was not given back");
+                }
+            }
+        }
+    }
+
+    pub(crate) fn groups(&self) -> Vec<Group> {
+        let shards = self.shards().into_iter().map(|local| local.group);
+        shards.chain(self.placement().map(|local| local.group)).collect()
+    }
+}
+
+/// How often idle caches are emptied; `None`: never.
+fn idle_caches_pause(config: &CheckpointConfig) -> Option<Duration> {
+    let are_emptied = config.cache_idle_ms > 0 && config.cache_bytes <= config.cache_idle_bytes_max;
+    are_emptied.then(|| Duration::from_millis(config.cache_idle_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn idle_caches_are_emptied_up_to_a_size_unless_that_is_turned_off() {
+        let pause = |cache_idle_ms, cache_bytes| {
+            idle_caches_pause(&CheckpointConfig {
+                cache_idle_ms,
+                cache_bytes,
+                cache_idle_bytes_max: 1_000,
+                ..CheckpointConfig::default()
+            })
+        };
+        assert_eq!(pause(70, 1_000), Some(Duration::from_millis(70)));
+        assert_eq!(pause(70, 1_001), None);
+        assert_eq!(pause(0, 1_000), None);
+        assert!(idle_caches_pause(&CheckpointConfig::default()).is_some());
+    }
+
+    #[test]
+    fn checkpoints_are_left_to_the_background_until_they_fall_behind() {
+        let config = CheckpointConfig::default();
+        let (late_max, dirty_max) = (checkpoints::short_interval(&config), config.dirty_bytes_max);
+        let later = late_max + Duration::from_millis(1);
+        let urgency = |late, dirty_bytes, is_voter| urgency(&config, late, dirty_bytes, is_voter);
+        assert_eq!(urgency(late_max, dirty_max - 1, true), Urgency::Background);
+        assert_eq!(urgency(later, 1, true), Urgency::Awaited);
+        assert_eq!(urgency(Duration::ZERO, dirty_max, true), Urgency::Awaited);
+        // However late it is, nobody waits for a replica that does not vote: what it holds in memory is what counts.
+        let newcomers_max = dirty_max * NEWCOMER_TIMES;
+        assert_eq!(
+            urgency(later * 100, newcomers_max - 1, false),
+            Urgency::Background
+        );
+        assert_eq!(urgency(Duration::ZERO, newcomers_max, false), Urgency::Awaited);
+    }
+}

@@ -1,0 +1,30 @@
+//! Periodic tasks over the running replicas.
+
+pub(super) mod checkpoints;
+pub(super) mod homes;
+pub(super) mod lease_ages;
+pub(super) mod leases;
+pub(super) mod maintenance;
+pub(super) mod quorums;
+pub(crate) mod scrub;
+pub(super) mod transactions;
+
+use super::Host;
+use scrub::Scrubs;
+
+#[derive(Default)]
+pub(super) struct State {
+    quorums: quorums::Quorums,
+    scrubs: Scrubs,
+}
+
+impl Host {
+    /// What is known of scrubs.
+    pub(crate) fn scrubs(&self) -> &Scrubs {
+        &self.shared.upkeep.scrubs
+    }
+
+    pub(crate) fn quorums(&self) -> &quorums::Quorums {
+        &self.shared.upkeep.quorums
+    }
+}

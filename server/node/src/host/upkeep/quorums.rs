@@ -1,0 +1,120 @@
+//! Which local replicas have lost their quorum: for readiness, metrics, watches and stale admin answers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use placement::{ReplicaId, ShardId};
+
+use crate::host::Host;
+use crate::host::replicas::worklist::Worklist;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(crate) struct Quorums(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    lost: BTreeSet<ShardId>,
+    /// The uptime at which an admin call last gave up waiting for the placement group.
+    stale_read_at: Option<Duration>,
+    /// The placement replica that has caught up at least once since the start.
+    caught_up: Option<ReplicaId>,
+}
+
+impl Quorums {
+    /// The groups whose local voter has been out of contact for longer than an election takes.
+    pub(crate) fn lost(&self) -> BTreeSet<ShardId> {
+        self.lock().lost.clone()
+    }
+
+    pub(crate) fn note_stale_read(&self, now: Duration) {
+        self.lock().stale_read_at = Some(now);
+    }
+
+    pub(crate) fn was_placement_stale_since(&self, began: Duration) -> bool {
+        let state = self.lock();
+        state.lost.contains(&ShardId::PLACEMENT) || state.stale_read_at > Some(began)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+impl Host {
+    /// False once the local voter of `shard` has been cut off for a few seconds. No guarantee rests on it.
+    pub fn has_quorum(&self, shard: ShardId) -> bool {
+        !self.shared.upkeep.quorums.lock().lost.contains(&shard)
+    }
+
+    /// Whether the placement state's totals are at least what they were before a restart.
+    pub(crate) fn has_replayed_placement(&self) -> bool {
+        let caught_up = self.shared.upkeep.quorums.lock().caught_up;
+        self.placement()
+            .is_some_and(|local| Some(local.group.replica()) == caught_up)
+    }
+
+    pub(crate) async fn watch_quorums(self) {
+        let patience = Duration::from_millis(self.config().raft.election_max_ms).max(2 * CHECK_INTERVAL);
+        let mut silent_since: BTreeMap<ShardId, Duration> = BTreeMap::new();
+        let (mut worklist, mut unresponsive) = (Worklist::default(), BTreeSet::new());
+        loop {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let now = self.uptime();
+            let is_silent =
+                |group: &raft::Group| !group.is_in_contact() && (group.is_leader() || is_known_voter(group));
+            let peers = self
+                .raft()
+                .map(raft::RaftHost::unresponsive_peers)
+                .unwrap_or_default();
+            // A hibernating group loses its quorum only with a peer.
+            if peers != unresponsive {
+                (worklist, unresponsive) = (Worklist::default(), peers);
+            }
+            let shards = worklist
+                .select(&self, |local| is_silent(&local.group))
+                .into_iter()
+                .map(|local| local.group);
+            let silent = shards.chain(self.placement().map(|local| local.group).filter(is_silent));
+            silent_since = silent
+                .map(|group| (group.id(), silent_since.get(&group.id()).copied().unwrap_or(now)))
+                .collect();
+            let lost = silent_since.iter().filter(|(_, since)| now >= **since + patience);
+            self.publish_lost(lost.map(|(shard, _)| *shard).collect());
+        }
+    }
+
+    fn publish_lost(&self, lost: BTreeSet<ShardId>) {
+        let mut state = self.shared.upkeep.quorums.lock();
+        match (state.lost.first(), lost.first()) {
+            (None, Some(first)) => tracing::error!(groups = lost.len(), %first, "lost contact with a quorum"),
+            (Some(_), None) => tracing::info!("every group has a quorum again"),
+            _ => {}
+        }
+        state.lost = lost;
+    }
+
+    pub(crate) async fn watch_placement_replay(self) {
+        loop {
+            if !self.has_replayed_placement()
+                && let Some(local) = self.placement()
+                && let Ok(Ok(())) =
+                    tokio::time::timeout(10 * CHECK_INTERVAL, local.group.read_index_here()).await
+            {
+                self.shared.upkeep.quorums.lock().caught_up = Some(local.group.replica());
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+/// A new replica knows no membership yet, and has no quorum to lose.
+fn is_known_voter(group: &raft::Group) -> bool {
+    group
+        .status()
+        .voters
+        .iter()
+        .any(|voters| voters.contains(&group.replica()))
+}

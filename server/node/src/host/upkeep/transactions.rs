@@ -1,0 +1,169 @@
+//! Recovery of transactions whose clients did not finish them.
+//!
+//! Replicas register here while they hold a prepared part or a commit record, so the cost does not grow with
+//! idle shards. What stays for too long is finished through the SDK, whose requests also wake hibernating
+//! shards. Any replica may do that at any time: timers decide when somebody gives up, never the outcome.
+
+use std::time::Duration;
+
+use client::proto::{self, OpenTransaction};
+use client::{Client, ClientConfig, ConnectError, KeyRange};
+use storage::shard::intents::{Intent, Stage, TxnId};
+
+use crate::host::Host;
+use crate::host::replicas::local::LocalShard;
+use crate::machine::Timer;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A client has this long between its prepare and its commit.
+const PART_TIMEOUT: Duration = Duration::from_secs(2);
+/// Shorter, since finishing a committed transaction harms nobody.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Followers step in later, in case the shard has no leader and nothing else wakes it.
+const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
+const RECOVERY_DEADLINE: Duration = Duration::from_secs(5);
+const RECOVERIES_PER_POLL_MAX: usize = 512;
+
+impl Host {
+    pub(crate) async fn recover_transactions(self) {
+        let mut client = None;
+        let mut used_at = self.uptime();
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let overdue = self.overdue_intents();
+            if overdue.is_empty() {
+                // An idle client would keep its connections and follow the shard map.
+                client = client.filter(|_| self.uptime() < used_at + FOLLOWER_TIMEOUT);
+                continue;
+            }
+            used_at = self.uptime();
+            if client.is_none() {
+                let connected = Box::pin(self.recovery_client()).await;
+                client = connected
+                    .inspect_err(|error| tracing::warn!(%error, "cannot recover transactions"))
+                    .ok();
+            }
+            let Some(client) = &client else { continue };
+            for intent in overdue {
+                self.spawn(self.clone().recover_intent(client.clone(), intent));
+            }
+        }
+    }
+
+    /// The parts and records of the shards that are led here, the oldest first.
+    pub(crate) fn open_transactions(&self) -> Vec<OpenTransaction> {
+        let (map, now, mut open) = (self.map(), self.uptime(), Vec::new());
+        for local in self
+            .shards_with_intents()
+            .into_iter()
+            .filter(|local| local.group.is_leader())
+        {
+            for Intent { id, stage, spans } in local.store.intents() {
+                let shards = self.transactions().shards();
+                let timer = shards
+                    .get(&local.group.id())
+                    .and_then(|shard| shard.timers.get(&(stage, id.clone())));
+                open.push(OpenTransaction {
+                    shard_id: local.group.id().0,
+                    anchor_shard_id: map.shard_of(&id.anchor).map_or(0, |route| route.shard_id),
+                    nonce: id.nonce,
+                    committed: stage == Stage::Committed,
+                    locks: if stage == Stage::Prepared {
+                        spans.len() as u64
+                    } else {
+                        0
+                    },
+                    age_ms: timer.map_or(0, |timer| now.saturating_sub(timer.seen_at).as_millis() as u64),
+                });
+            }
+        }
+        open.sort_by_key(|open| std::cmp::Reverse(open.age_ms));
+        open
+    }
+
+    /// Unregisters the others. A replica registers after it has changed, so none is lost.
+    fn shards_with_intents(&self) -> Vec<LocalShard> {
+        let mut found = Vec::new();
+        self.transactions().shards().retain(|shard, tracked| {
+            let Some(local) = self.shard(*shard).filter(|local| local.store.has_intents()) else {
+                tracked.changed.notify_waiters();
+                return false;
+            };
+            found.push(local);
+            true
+        });
+        found
+    }
+
+    fn overdue_intents(&self) -> Vec<Intent> {
+        let (now, mut overdue) = (self.uptime(), Vec::new());
+        for local in self.shards_with_intents() {
+            let (intents, leads) = (
+                local.store.intents(),
+                local.group.is_leader() && !local.store.is_frozen(),
+            );
+            let mut shards = self.transactions().shards();
+            let timers = &mut shards.entry(local.group.id()).or_default().timers;
+            let before = std::mem::take(timers);
+            for intent in intents {
+                let key = (intent.stage, intent.id.clone());
+                let mut timer = before.get(&key).copied().unwrap_or(Timer {
+                    seen_at: now,
+                    busy_until: now,
+                });
+                let timeout = match intent.stage {
+                    _ if !leads => FOLLOWER_TIMEOUT,
+                    Stage::Prepared => PART_TIMEOUT,
+                    Stage::Committed => RECORD_TIMEOUT,
+                };
+                if now >= timer.busy_until.max(timer.seen_at + timeout)
+                    && overdue.len() < RECOVERIES_PER_POLL_MAX
+                {
+                    timer.busy_until = now + RECOVERY_DEADLINE;
+                    overdue.push(intent);
+                }
+                timers.insert(key, timer);
+            }
+        }
+        overdue
+    }
+
+    async fn recovery_client(&self) -> Result<Client, ConnectError> {
+        let mut config = ClientConfig::new([self.address()]);
+        config.cluster_id = self.cluster_id();
+        config.origin.clone_from(&self.config().zone);
+        config.seed = Some(self.env().context.next_u64());
+        config.connector = self.connector();
+        config.deadline = RECOVERY_DEADLINE;
+        Client::connect(config).await
+    }
+
+    async fn recover_intent(self, client: Client, intent: Intent) {
+        let TxnId {
+            anchor,
+            fence,
+            nonce,
+            owner,
+        } = intent.id;
+        let id = proto::TxnId {
+            anchor,
+            fence,
+            nonce,
+            owner,
+        };
+        let ranges = Vec::from_iter(intent.spans.into_iter().map(|span| KeyRange {
+            start: span.start,
+            end: span.end,
+        }));
+        let recovered = match (intent.stage, ranges.first().cloned()) {
+            // A resolve covers its whole shard. What a split has taken is recovered there.
+            (Stage::Prepared, Some(first)) => client.recover_part(id, first).await,
+            (Stage::Prepared, None) => return,
+            (Stage::Committed, _) => client.recover_record(id, ranges).await,
+        };
+        match recovered {
+            Ok(()) => self.metrics().transactions.recoveries.inc(),
+            Err(error) => tracing::debug!(%error, "an abandoned transaction is not recovered yet"),
+        }
+    }
+}

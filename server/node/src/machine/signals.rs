@@ -1,0 +1,141 @@
+//! What applying a merge, a split or a prepare leaves for the host's tasks to finish.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use placement::ShardId;
+use raft::{Env, MachineFault, Preparation};
+use storage::shard::intents::{Stage, TxnId};
+use storage::shard::{Absorb, ShardStore};
+use tokio::sync::{Notify, futures::Notified};
+use tokio::time::Instant;
+
+/// A replica that waits for the one that it is to absorb raises an alarm after this time.
+const COMPLAINT_PERIOD: Duration = Duration::from_secs(10);
+
+/// The states of this host's replicas by shard, for those that absorb one of them. A cheap handle.
+#[derive(Clone, Default)]
+pub(crate) struct Neighbours {
+    inner: Arc<Inner>,
+}
+
+#[derive(Default)]
+struct Inner {
+    stores: Mutex<BTreeMap<ShardId, ShardStore>>,
+    /// One has come frozen, was frozen, or was written down so.
+    changed: Notify,
+    /// Replicas that have waited too long for the one they absorb, and since when.
+    waiting: Mutex<BTreeMap<ShardId, Instant>>,
+}
+
+impl Neighbours {
+    fn stores(&self) -> MutexGuard<'_, BTreeMap<ShardId, ShardStore>> {
+        self.inner.stores.lock().expect("no panic under this lock")
+    }
+
+    fn waiting(&self) -> MutexGuard<'_, BTreeMap<ShardId, Instant>> {
+        self.inner.waiting.lock().expect("no panic under this lock")
+    }
+
+    /// The replicas that cannot finish a merge, and for how long they have waited.
+    pub(crate) fn stuck(&self) -> BTreeMap<ShardId, Duration> {
+        self.waiting()
+            .iter()
+            .map(|(shard, since)| (*shard, since.elapsed()))
+            .collect()
+    }
+
+    pub(crate) fn come(&self, shard: ShardId, store: &ShardStore) {
+        self.stores().insert(shard, store.clone());
+        if store.is_frozen() {
+            self.frozen();
+        }
+    }
+
+    pub(crate) fn go(&self, shard: ShardId) {
+        self.stores().remove(&shard);
+        self.waiting().remove(&shard);
+    }
+
+    pub(crate) fn changed(&self) -> Notified<'_> {
+        self.inner.changed.notified()
+    }
+
+    /// A replica here was frozen.
+    pub(crate) fn frozen(&self) {
+        self.inner.changed.notify_waiters();
+    }
+
+    /// The replica to absorb, once it is here and frozen, durably: after a crash nobody may be left who could tell it
+    /// again that it is.
+    async fn frozen_one(&self, by: ShardId, absorb: &Absorb) -> ShardStore {
+        let began = Instant::now();
+        loop {
+            let mut changed = std::pin::pin!(self.inner.changed.notified());
+            // Begun before the look: what happens in between is not missed.
+            changed.as_mut().enable();
+            let there = self.stores().get(&ShardId(absorb.shard)).cloned();
+            if let Some(store) = there.filter(|store| store.is_durably_frozen_at(absorb.shard_gen)) {
+                self.waiting().remove(&by);
+                return store;
+            }
+            if tokio::time::timeout_at(began + COMPLAINT_PERIOD, changed.as_mut())
+                .await
+                .is_err()
+            {
+                if self.waiting().insert(by, began).is_none() {
+                    tracing::error!(shard = %by, lacks = absorb.shard, "alarm STUCK: a replica cannot finish a merge");
+                }
+                changed.await;
+            }
+        }
+    }
+
+    /// Makes a replica ready for the entry that absorbs.
+    pub(crate) fn preparation(&self, store: &ShardStore, env: &Env, absorb: Absorb) -> Preparation {
+        let (neighbours, store, env) = (self.clone(), store.clone(), env.clone());
+        Box::pin(async move {
+            let other = neighbours.frozen_one(ShardId(store.shard_id()), &absorb).await;
+            let prepared = env.blocking(move || store.prepare_absorb(&absorb, &other)).await;
+            prepared.map_err(|e| MachineFault::Storage(e.to_string()))
+        })
+    }
+}
+
+/// What splits ask of a host, and what it has done about it.
+#[derive(Debug, Default)]
+pub(crate) struct Successions {
+    /// A shard here was split, and a replica of the new one is to be made.
+    pub(crate) asked: Notify,
+    /// One was made, or need not be.
+    pub(crate) settled: Arc<Notify>,
+}
+
+/// The local replicas that have unfinished transactions.
+#[derive(Default)]
+pub(crate) struct OpenTransactions(Mutex<BTreeMap<ShardId, Tracked>>);
+
+#[derive(Default)]
+pub(crate) struct Tracked {
+    pub(crate) changed: Arc<Notify>,
+    pub(crate) timers: BTreeMap<(Stage, TxnId), Timer>,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Timer {
+    pub(crate) seen_at: Duration,
+    /// Until then a recovery may be running.
+    pub(crate) busy_until: Duration,
+}
+
+impl OpenTransactions {
+    /// Registers the shard, and returns what is notified when its locks may have changed.
+    pub(crate) fn signal(&self, shard: ShardId) -> Arc<Notify> {
+        self.shards().entry(shard).or_default().changed.clone()
+    }
+
+    pub(crate) fn shards(&self) -> MutexGuard<'_, BTreeMap<ShardId, Tracked>> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}

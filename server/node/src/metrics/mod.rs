@@ -1,0 +1,12 @@
+//! The counters and histograms that all layers update. `monitor` exports them.
+
+mod disk;
+mod kinds;
+mod registry;
+mod requests;
+mod transactions;
+
+pub(crate) use disk::MeasuredDisk;
+pub use kinds::Kind as RequestKind;
+pub(crate) use registry::Metrics;
+pub(crate) use requests::{RequestLoad, RequestMetrics};

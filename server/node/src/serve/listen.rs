@@ -1,0 +1,54 @@
+//! Dispatches the connections at the host's own address, by their first byte inside TLS.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use client::{BoxFuture, ByteStream};
+use tokio::sync::mpsc;
+
+use crate::host::Host;
+use crate::net::Rank;
+use crate::security::{Port, Secured};
+use crate::service::{KvService, serve_client};
+
+pub(super) struct Dispatcher {
+    pub(super) host: Host,
+    pub(super) kv: KvService,
+    pub(super) keyspaces: Box<dyn Fn(Box<dyn ByteStream>) + Send + Sync>,
+    /// To the HTTP server. Connections wait when it is full.
+    pub(super) http: mpsc::Sender<Secured>,
+}
+
+impl Dispatcher {
+    /// Each connection opens in a task of its own, so that a slow handshake holds up no other.
+    pub(super) fn take(self: &Arc<Self>, stream: Box<dyn ByteStream>, remote: SocketAddr) {
+        self.host.spawn(
+            self.clone()
+                .dispatch(self.host.accept(stream, remote, Port::Host), remote),
+        );
+    }
+
+    async fn dispatch(self: Arc<Self>, opening: BoxFuture<std::io::Result<Secured>>, remote: SocketAddr) {
+        let Ok(mut stream) = opening.await else { return };
+        let Some((mark, name, need)) = stream.take_mark() else {
+            return drop(self.http.send(stream).await);
+        };
+        let (host, connection) = (&self.host, stream.connection());
+        let actor = connection.begin_request().and_then(|actor| {
+            host.security()
+                .admit(&connection, &actor, name, Some(need))
+                .map(|()| actor)
+        });
+        if mark == wire::CLIENT_STREAM {
+            return host.spawn(serve_client(self.kv.clone(), remote, actor, stream));
+        }
+        if actor.is_ok() {
+            host.connections().raise(remote, Rank::Peer);
+            let raft = host.raft_slot();
+            match mark {
+                wire::PEER_STREAM => host.spawn(async move { raft::serve_peer(&raft, stream).await }),
+                _ => (self.keyspaces)(Box::new(stream)),
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! The top layer: builds a host's parts, and starts and stops their tasks.
+
+mod listen;
+mod process;
+pub(crate) mod run;
+#[cfg(test)]
+pub(crate) mod testing;
+
+pub use crate::host::PeerConnector;
+pub use process::{ServeError, SystemClock, env_over, listen, load, run};
