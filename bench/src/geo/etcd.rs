@@ -6,19 +6,21 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hyper_util::rt::TokioIo;
+use client::{BoxFuture, ByteStream, Connector, TcpConnector};
+use godwit_etcd::{
+    Client, Endpoint,
+    pb::{RangeRequest, StatusRequest},
+};
 use placement::Zone;
 use server::demo::{Access, DEADLINE, Prepared, Store};
 use server::net::DelayedIo;
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::task::JoinSet;
-use tonic::transport::{Channel, Endpoint};
+use tokio::time::timeout;
 
 use super::layout::{Layout, MEMBERS};
 use super::relay;
-use crate::peer::etcd::proto::kv_client::KvClient;
-use crate::peer::etcd::proto::{PutRequest, RangeRequest};
-use crate::peer::etcd::{Member, move_leader};
+use crate::peer::etcd::{Member, move_leader, put_request};
 use crate::peer::{Cluster, Etcd};
 use crate::process::free_address;
 
@@ -26,7 +28,7 @@ use crate::process::free_address;
 pub(super) struct GeoEtcd {
     pub(super) cluster: Cluster,
     leader: Zone,
-    clients: BTreeMap<Zone, KvClient<Channel>>,
+    clients: BTreeMap<Zone, Client>,
     _relays: JoinSet<()>,
 }
 
@@ -77,13 +79,14 @@ impl Store for GeoEtcd {
             key: access.key.to_owned().into(),
             ..RangeRequest::default()
         };
-        let reply = self.clients[access.zone].clone().range(request).await;
-        reply.map(|reply| reply.into_inner().kvs.pop().map(|pair| pair.value))
+        let mut reply = timeout(DEADLINE, self.clients[access.zone].call(request)).await??;
+        anyhow::Ok(reply.kvs.pop().map(|pair| pair.value))
     }
 
     async fn put(&self, access: Access<'_>, value: Bytes) -> Result<(), impl Display> {
-        let (mut client, key) = (self.clients[access.zone].clone(), access.key.to_owned().into());
-        client.put(PutRequest { key, value }).await.map(drop)
+        let request = put_request(access.key.to_owned().into(), value);
+        timeout(DEADLINE, self.clients[access.zone].call(request)).await??;
+        anyhow::Ok(())
     }
 
     fn leader_zone(&self, _: Access<'_>) -> Option<Zone> {
@@ -91,17 +94,20 @@ impl Store for GeoEtcd {
     }
 }
 
-async fn connect(address: String, round_trip: Duration) -> anyhow::Result<KvClient<Channel>> {
-    let endpoint = Endpoint::from_shared(format!("http://{address}"))?.timeout(DEADLINE);
-    let dial = tower::service_fn(move |_| {
-        let connecting = TcpStream::connect(address.clone());
-        async move {
-            let stream = connecting.await?;
-            stream.set_nodelay(true)?;
-            Ok::<_, std::io::Error>(TokioIo::new(DelayedIo::new(stream, round_trip / 2)))
-        }
-    });
-    Ok(KvClient::new(endpoint.connect_with_connector(dial).await?))
+async fn connect(address: String, round_trip: Duration) -> anyhow::Result<Client> {
+    let client = Client::with_connector(&address, std::sync::Arc::new(OneWay(round_trip / 2)))?;
+    // Connects now, so that no measured request does.
+    client.call(StatusRequest {}).await?;
+    Ok(client)
+}
+
+struct OneWay(Duration);
+
+impl Connector for OneWay {
+    fn connect(&self, address: &str) -> BoxFuture<std::io::Result<Box<dyn ByteStream>>> {
+        let (connecting, delay) = (TcpConnector.connect(address), self.0);
+        Box::pin(async move { Ok(Box::new(DelayedIo::new(connecting.await?, delay)) as _) })
+    }
 }
 
 fn duration(micros: u32) -> Duration {

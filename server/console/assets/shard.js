@@ -9,7 +9,7 @@ const ALTERNATIVES_MAX = 4;
 export function showBusiest({ busiest }, topology) {
   show("busiest", table(["Shard", "First key", "Home", "Per s"], busiest.map((shard) => [
     shardLink(shard.shard_id),
-    el("code", shard.start || "(first key)"),
+    el("code", shard.keyspace ? keyRange(shard) : shard.start || "(first key)"),
     topology.label(topology.placeOf(shard.home), shard.home ? `Host ${shard.home}` : "none"),
     amount(shard.rate),
   ])));

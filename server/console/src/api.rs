@@ -39,7 +39,7 @@ pub(crate) fn overview(state: &State, now: Duration) -> Value {
         "age_s": state.confirmed_at.map(|at| now.saturating_sub(at).as_secs()),
         "status": message("StatusReply", &view.status.clone().unwrap_or_default()),
         "hosts": Value::from_iter(hosts),
-        "shards": {"total": view.shards.len(), "degraded": degraded, "without_quorum": without_quorum},
+        "shards": {"total": state.shards().count(), "degraded": degraded, "without_quorum": without_quorum},
         "alarm_count": alarms.len(),
         "alarms": Value::from_iter(alarms.iter().take(ALARMS_MAX).map(|alarm| message("Alarm", *alarm))),
         "flows": Value::from_iter(flows),
@@ -79,9 +79,9 @@ pub(crate) fn heat(state: &State, resolution: usize, positions: Range<usize>) ->
 }
 
 pub(crate) fn shard(state: &State, id: u64) -> Option<Value> {
-    let shard = state.view.shards.iter().find(|shard| shard.shard_id == id)?;
+    let shard = state.shards().find(|shard| shard.shard_id == id)?;
     let origins = state.rates_by(|flow| (flow.shard == id).then_some(&flow.zone));
-    let mut document = shard_json(shard);
+    let mut document = shard_json(state, shard);
     document["origins"] = origins
         .into_iter()
         .map(|(zone, rate)| json!({"zone": zone, "rate": rounded(rate)}))
@@ -118,7 +118,7 @@ pub(crate) fn message(name: &str, message: &impl Message) -> Value {
 /// How many shards have an unreachable voter, and how many have no reachable majority.
 fn unhealthy_shards(state: &State) -> (usize, usize) {
     let (mut degraded, mut without_quorum) = (0, 0);
-    for shard in &state.view.shards {
+    for shard in state.shards() {
         let voters = || shard.replicas.iter().filter(|replica| replica.role == "voter");
         let lost = voters()
             .filter(|voter| !state.hosts.contains_key(&voter.host_id))
@@ -132,15 +132,10 @@ fn unhealthy_shards(state: &State) -> (usize, usize) {
 fn busiest(state: &State) -> Value {
     let rates = state.rates_by(|flow| Some(flow.shard));
     let rate = |shard: &ShardStatus| rates.get(&shard.shard_id).copied().unwrap_or(0.0);
-    let mut shards: Vec<_> = state
-        .view
-        .shards
-        .iter()
-        .map(|shard| (rate(shard), shard))
-        .collect();
+    let mut shards: Vec<_> = state.shards().map(|shard| (rate(shard), shard)).collect();
     shards.sort_by(|a, b| b.0.total_cmp(&a.0));
     let rows = shards.into_iter().take(BUSIEST_MAX).map(|(rate, shard)| {
-        let mut row = shard_json(shard);
+        let mut row = shard_json(state, shard);
         row["rate"] = rounded(rate).into();
         row
     });
@@ -162,8 +157,14 @@ fn migrations(state: &State, trust: &TrustReply) -> Value {
     rows.collect()
 }
 
-fn shard_json(shard: &ShardStatus) -> Value {
+fn shard_json(state: &State, shard: &ShardStatus) -> Value {
     let mut document = message("ShardStatus", shard);
+    let keyspace = state
+        .view
+        .keyspaces
+        .iter()
+        .find(|it| it.shard.as_ref() == Some(shard));
+    document["keyspace"] = keyspace.map(|it| it.name.as_str()).into();
     document["start"] = key_text(&shard.start).into();
     document["end"] = key_text(&shard.end).into();
     document

@@ -1,18 +1,12 @@
-//! The HTTP server. A connection carries one request; their number, size and duration are bounded.
+//! The console's routes and response headers.
 
-use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::Full;
-use hyper::body::Incoming;
-use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use godwit_http::{Response, TEXT, server};
+use http::{HeaderValue, Request, StatusCode, header};
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -22,18 +16,12 @@ use crate::api;
 use crate::gate::{Check, Gate, OpenGate};
 use crate::poll::Poller;
 
-/// Further connections wait in the kernel's backlog.
 const CONNECTIONS_MAX: usize = 64;
-const HEAD_BYTES_MAX: usize = 32 << 10;
-const HEAD_TIMEOUT: Duration = Duration::from_secs(3);
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(20);
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Nothing from other origins, nothing inline, and no string is ever parsed as markup.
 const CONTENT_POLICY: &str = "default-src 'self'; base-uri 'none'; form-action 'none'; \
                               frame-ancestors 'none'; require-trusted-types-for 'script'";
 const CHALLENGE: &str = "Basic realm=\"Godwit\", charset=\"UTF-8\"";
-const TEXT: &str = "text/plain; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Path, content type and content.
 const ASSETS: [(&str, &str, &str); 9] = [
@@ -96,44 +84,21 @@ impl Console {
             poller: Poller::new(hosts, gate.connector()),
             gate,
         });
-        tokio::join!(site.poller.run(), self.accept(&site));
-    }
-
-    async fn accept(&self, site: &Arc<Site>) {
-        let mut connections = JoinSet::new();
-        loop {
-            if connections.len() == CONNECTIONS_MAX {
-                connections.join_next().await;
-            }
-            match self.listener.accept().await {
-                Ok((stream, remote)) => {
-                    drop(connections.spawn(site.clone().serve_connection(stream, remote)))
-                }
-                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
-            }
-        }
+        let serve = |stream, remote| site.clone().serve_connection(stream, remote);
+        let accepting = server::accept(self.listener, CONNECTIONS_MAX, serve);
+        tokio::join!(site.poller.run(), accepting);
     }
 }
 
 impl Site {
     async fn serve_connection(self: Arc<Self>, stream: TcpStream, remote: SocketAddr) {
-        let Ok(Ok((stream, check))) =
-            tokio::time::timeout(HEAD_TIMEOUT, self.gate.open(stream, remote)).await
-        else {
-            return;
-        };
-        let service =
-            service_fn(|request| async { Ok::<_, Infallible>(self.respond(request, &check).await) });
-        let connection = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEAD_TIMEOUT)
-            .max_buf_size(HEAD_BYTES_MAX)
-            .keep_alive(false)
-            .serve_connection(TokioIo::new(stream), service);
-        drop(tokio::time::timeout(CONNECTION_TIMEOUT, connection).await);
+        let opening = tokio::time::timeout(server::HEAD_TIMEOUT, self.gate.open(stream, remote));
+        if let Ok(Ok((stream, check))) = opening.await {
+            server::answer(stream, |request| self.respond(request, &check)).await;
+        }
     }
 
-    async fn respond(&self, request: Request<Incoming>, check: &Check) -> Response<Full<Bytes>> {
+    async fn respond(&self, request: Request<()>, check: &Check) -> Response {
         if let Err(denied) = self.access.check(&request) {
             return response(denied.status(), TEXT, denied.to_string());
         }
@@ -176,11 +141,9 @@ impl Site {
     }
 }
 
-fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response<Full<Bytes>> {
-    let mut response = Response::new(Full::new(body.into()));
-    *response.status_mut() = status;
+fn response(status: StatusCode, kind: &'static str, body: impl Into<Bytes>) -> Response {
+    let mut response = godwit_http::response(status, kind, body);
     let headers = [
-        (header::CONTENT_TYPE, kind),
         (header::CONTENT_SECURITY_POLICY, CONTENT_POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::CACHE_CONTROL, "no-store"),

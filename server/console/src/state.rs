@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::proto::{AccessCount, PlacementViewReply, UsageReply};
+use client::proto::{AccessCount, PlacementViewReply, ShardStatus, UsageReply};
 
 use crate::heat::Heat;
 
@@ -55,6 +55,12 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// The native shards, then those of keyspaces.
+    pub(crate) fn shards(&self) -> impl Iterator<Item = &ShardStatus> {
+        let keyspaces = self.view.keyspaces.iter().flat_map(|it| &it.shard);
+        self.view.shards.iter().chain(keyspaces)
+    }
+
     pub(crate) fn staleness(&self, now: Duration) -> Option<Stale> {
         let is_old = self
             .confirmed_at

@@ -1,39 +1,32 @@
-//! The JSON gateway: `POST /v1/<Method>` with the messages of the gRPC service in protobuf's JSON mapping.
+//! The routes of the JSON gateway: `POST /v1/<Method>` with the messages of the gRPC service in protobuf's JSON mapping.
 
-use std::convert::Infallible;
-use std::time::Duration;
-
-use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, Method, StatusCode, header};
-use axum::response::{IntoResponse, Response};
-use futures_util::StreamExt;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode, header};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt};
+use godwit_http::gateway::{self, Documents, ReadError, http_status};
+use godwit_http::{JSON, Response, response};
 use prost::Message;
-use prost_reflect::{DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions};
+use prost_reflect::{MessageDescriptor, MethodDescriptor, SerializeOptions};
 use serde_json::{Value, json};
-use tonic::metadata::MetadataMap;
-use tonic::{Code, Status};
+use tonic::Status;
+use tonic::body::Body;
 
 use crate::backend::Proxy;
 use crate::proto::store_server::{SERVICE_NAME, Store};
 use crate::service::DESCRIPTORS;
 use crate::watch::Responses;
 
-const BODY_TIMEOUT: Duration = Duration::from_secs(30);
-
 pub(crate) async fn serve(State(proxy): State<Proxy>, request: Request) -> Response {
     if request.method() != Method::POST {
-        let body = error_json(&Status::unimplemented("use POST"));
-        return (
-            StatusCode::METHOD_NOT_ALLOWED,
-            [(header::ALLOW, "POST")],
-            document(&body),
-        )
-            .into_response();
+        let mut refusal = failure(StatusCode::METHOD_NOT_ALLOWED, Status::unimplemented("use POST"));
+        let allowed = HeaderValue::from_static("POST");
+        refusal.headers_mut().insert(header::ALLOW, allowed);
+        return refusal;
     }
     let served = dispatch(&proxy, request).await;
-    served
-        .unwrap_or_else(|status| (http_status(status.code()), document(&error_json(&status))).into_response())
+    served.unwrap_or_else(|status| failure(http_status(status.code()), status))
 }
 
 async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
@@ -56,9 +49,8 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
 
 struct JsonCall {
     method: MethodDescriptor,
-    headers: HeaderMap,
-    extensions: tonic::Extensions,
-    message: DynamicMessage,
+    head: Parts,
+    message: Bytes,
 }
 
 impl JsonCall {
@@ -71,50 +63,34 @@ impl JsonCall {
             ));
         }
         let method = method_named(head.uri.path().trim_start_matches("/v1/"))?;
-        let body = tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await;
-        let body =
-            body.map_err(|_| Status::deadline_exceeded(format!("no request body within {BODY_TIMEOUT:?}")))?;
-        let body = body.map_err(|error| {
-            Status::invalid_argument(format!("cannot read a body of up to {bytes_max} bytes: {error}"))
-        })?;
-        let mut parser =
-            serde_json::Deserializer::from_slice(if body.is_empty() { b"{}" } else { &body[..] });
-        let parsed = DynamicMessage::deserialize(method.input(), &mut parser);
-        let message = parsed.and_then(|message| parser.end().map(|()| message));
-        let message = message.map_err(|error| {
-            Status::invalid_argument(format!("invalid {}: {error}", method.input().name()))
+        let documents = Documents::new(Body::new(body), method.input(), Default::default(), bytes_max);
+        let message = documents.only().await.map_err(|error| match error {
+            ReadError::TimedOut => Status::deadline_exceeded(error.to_string()),
+            _ => Status::invalid_argument(format!("invalid {}: {error}", method.input().name())),
         })?;
         Ok(Self {
             method,
-            headers: head.headers,
-            extensions: head.extensions,
+            head,
             message,
         })
     }
 
     fn request<Q: Message + Default>(&self) -> Result<tonic::Request<Q>, Status> {
-        let mut request = tonic::Request::new(self.message.transcode_to().map_err(internal)?);
-        *request.extensions_mut() = self.extensions.clone();
-        *request.metadata_mut() = MetadataMap::from_headers(self.headers.clone());
-        Ok(request)
+        let message = Q::decode(self.message.clone()).map_err(|error| Status::internal(error.to_string()))?;
+        let request = Request::from_parts(self.head.clone(), message);
+        Ok(tonic::Request::from_http(request))
     }
 
-    fn reply(&self, response: tonic::Response<impl Message>) -> Result<Response, Status> {
-        Ok(document(&to_json(self.method.output(), response.get_ref())?))
+    fn reply(&self, reply: tonic::Response<impl Message>) -> Result<Response, Status> {
+        let mut line = to_json(self.method.output(), reply.get_ref())?;
+        line.push(b'\n');
+        Ok(response(StatusCode::OK, JSON, line))
     }
 
-    /// One line per response. An error is the last line.
     fn stream(&self, responses: Responses) -> Response {
         let output = self.method.output();
-        let lines = responses.map(move |response| {
-            let line = response.and_then(|response| to_json(output.clone(), &response));
-            Ok::<_, Infallible>(format!("{}\n", line.unwrap_or_else(|status| error_json(&status))))
-        });
-        (
-            [(header::CONTENT_TYPE, "application/x-ndjson")],
-            Body::from_stream(lines),
-        )
-            .into_response()
+        let documents = responses.map(move |response| to_json(output.clone(), &response?));
+        gateway::lines("application/x-ndjson", documents.map_err(error_json))
     }
 }
 
@@ -131,38 +107,15 @@ fn method_named(name: &str) -> Result<MethodDescriptor, Status> {
     })
 }
 
-fn to_json(descriptor: MessageDescriptor, message: &impl Message) -> Result<Value, Status> {
-    let mut dynamic = DynamicMessage::new(descriptor);
-    dynamic.transcode_from(message).map_err(internal)?;
+fn to_json(descriptor: MessageDescriptor, message: &impl Message) -> Result<Vec<u8>, Status> {
     let options = SerializeOptions::new().skip_default_fields(false);
-    dynamic
-        .serialize_with_options(serde_json::value::Serializer, &options)
-        .map_err(internal)
+    gateway::to_json(descriptor, message.encode_to_vec().into(), &options)
 }
 
-fn internal(error: impl std::error::Error) -> Status {
-    Status::internal(error.to_string())
-}
-
-fn error_json(status: &Status) -> Value {
+fn error_json(status: Status) -> Value {
     json!({"error": {"code": i32::from(status.code()), "message": status.message()}})
 }
 
-fn document(body: &Value) -> Response {
-    ([(header::CONTENT_TYPE, "application/json")], format!("{body}\n")).into_response()
-}
-
-/// The mapping of `google.rpc.Code`.
-fn http_status(code: Code) -> StatusCode {
-    match code {
-        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => StatusCode::BAD_REQUEST,
-        Code::PermissionDenied => StatusCode::FORBIDDEN,
-        Code::NotFound => StatusCode::NOT_FOUND,
-        Code::Aborted => StatusCode::CONFLICT,
-        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-        Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-        _ => StatusCode::INTERNAL_SERVER_ERROR,
-    }
+fn failure(code: StatusCode, status: Status) -> Response {
+    response(code, JSON, format!("{}\n", error_json(status)))
 }

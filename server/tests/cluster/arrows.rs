@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 /// By folder, the crates that one may depend on.
 fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
@@ -11,6 +12,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ("storage", BTreeSet::from(["etcdpb"])),
         ("placement", BTreeSet::new()),
         ("server/commit", BTreeSet::new()),
+        ("server/http", BTreeSet::new()),
         ("client/wire", BTreeSet::new()),
         ("client/tls", BTreeSet::new()),
         ("client", BTreeSet::from(["wire", "tls"])),
@@ -20,15 +22,33 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ("ml", BTreeSet::from(["placement", "table"])),
         (
             "server/node",
-            BTreeSet::from(["storage", "placement", "raft", "ml", "client", "wire", "tls"]),
+            BTreeSet::from([
+                "storage",
+                "placement",
+                "raft",
+                "ml",
+                "client",
+                "wire",
+                "tls",
+                "http",
+            ]),
         ),
         (
             "server/etcd",
-            BTreeSet::from(["etcdpb", "storage", "placement", "raft", "client", "wire", "node"]),
+            BTreeSet::from([
+                "etcdpb",
+                "storage",
+                "placement",
+                "raft",
+                "client",
+                "wire",
+                "node",
+                "http",
+            ]),
         ),
         ("server/backup", BTreeSet::from(["client"])),
-        ("server/console", BTreeSet::from(["client"])),
-        ("server/plain", BTreeSet::from(["client"])),
+        ("server/console", BTreeSet::from(["client", "http"])),
+        ("server/plain", BTreeSet::from(["client", "http"])),
         ("server/localcluster", BTreeSet::from(["client", "certs"])),
         ("server/plansim", BTreeSet::from(["ml", "placement"])),
         (
@@ -91,6 +111,8 @@ fn dependencies(manifest: &str, ours: &BTreeSet<&str>) -> BTreeSet<String> {
         .into_iter()
         .flat_map(toml::Table::keys);
     names
+        // The library of that name is not `godwit-http`.
+        .filter(|name| *name != "http")
         .map(|name| name.trim_start_matches("godwit-"))
         .filter(|name| ours.contains(name))
         .map(str::to_owned)
@@ -124,26 +146,71 @@ fn a_turned_arrow_would_be_noticed() {
     );
 }
 
+/// Each file below a crate's `src`, by its path from there, without comments.
+fn sources(krate: &str) -> Vec<(String, String)> {
+    let root = PathBuf::from(format!("{}/../{krate}/src", env!("CARGO_MANIFEST_DIR")));
+    let (mut paths, mut found) = (vec![root.clone()], Vec::new());
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+        } else {
+            let source = std::fs::read_to_string(&path).unwrap();
+            let code = Vec::from_iter(source.lines().flat_map(|line| line.split("//").next())).join("\n");
+            found.push((path.strip_prefix(&root).unwrap().display().to_string(), code));
+        }
+    }
+    found
+}
+
 /// The one module of a crate that may name a library.
 fn names_only_in(krate: &str, library: &str, module: &str) {
-    let folder = format!("{}/../{krate}/src", env!("CARGO_MANIFEST_DIR"));
-    let mut folders = vec![std::path::PathBuf::from(folder)];
-    while let Some(next) = folders.pop() {
-        for entry in std::fs::read_dir(next).unwrap() {
-            let path = entry.unwrap().path();
-            if path.ends_with(module) {
-                continue;
+    for (path, code) in sources(krate) {
+        let may = path.split('/').any(|part| part == module);
+        assert!(
+            may || !code.contains(&format!("{library}::")),
+            "{krate}: {path} names {library}"
+        );
+    }
+}
+
+/// The host's modules from the top. Each may use the later ones, and those not listed lie below all.
+const LAYERS: [&str; 8] = [
+    "lib",
+    "serve",
+    "keyspace",
+    "service",
+    "monitor",
+    "controller",
+    "security",
+    "host",
+];
+
+#[test]
+fn the_hosts_imports_point_down() {
+    let sources = sources("server/node");
+    // A method call needs no import, so only this file may add methods to `Host` from above.
+    let (api_path, api) = sources.iter().find(|it| it.0 == "security/host_api.rs").unwrap();
+    let methods = api.split_once("impl Host {").unwrap().1.split("fn ").skip(1);
+    let calls = Vec::from_iter(methods.map(|rest| format!(".{}(", rest.split('(').next().unwrap())));
+    for (path, code) in &sources {
+        let module = path.split(['/', '.']).next().unwrap();
+        let code = code.split("mod tests {").next().unwrap();
+        let code = code.replace("pub use crate::serve::run::{RunError, run, run_with};", "");
+        let root = "super::".repeat(path.trim_end_matches("/mod.rs").split('/').count());
+        for import in code.replace(&root, "crate::").split("crate::").skip(1) {
+            let in_path = |symbol: char| symbol.is_alphanumeric() || symbol == '_';
+            let names = match import.starts_with('{') {
+                true => import.split(';').next().unwrap(),
+                false => import.split(|symbol| !in_path(symbol)).next().unwrap(),
+            };
+            for above in LAYERS.iter().take_while(|layer| **layer != module) {
+                let is_named = names.split(|symbol| !in_path(symbol)).any(|name| name == *above);
+                assert!(!is_named, "{path} imports {above}");
             }
-            if path.is_dir() {
-                folders.push(path);
-            } else {
-                let source = std::fs::read_to_string(&path).unwrap();
-                let used = source.lines().any(|line| {
-                    let code = line.split("//").next().unwrap_or_default();
-                    code.contains(&format!("{library}::"))
-                });
-                assert!(!used, "{} names {library}", path.display());
-            }
+        }
+        match module {
+            "host" => assert_eq!(calls.iter().find(|call| code.contains(*call)), None, "{path}"),
+            _ => assert!(path == api_path || !code.contains("impl Host {"), "{path}"),
         }
     }
 }

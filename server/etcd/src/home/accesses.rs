@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use client::proto::Code;
+use godwit_node::host::AccessOf;
 use godwit_node::keyspace::RequestKind;
 use godwit_node::profiler::Op;
-use godwit_node::host::AccessOf;
 use storage::shard::keyspace::{self, leaves};
 
 use crate::error::Error;
@@ -40,14 +40,16 @@ pub(super) fn record(
     };
     let access = AccessOf {
         shard: store.shard,
-        is_keyspace: true, origin, origin_id: None,
+        is_keyspace: true,
+        origin,
+        origin_id: None,
         op,
         by_lease: matches!(call, Call::StaleRead(_)),
         key,
         user: "",
         bytes: (call.encoded_len() + answer.body.len()) as u64,
-};
-host.record_access(access, 0);
+    };
+    host.record_access(access, 0);
 }
 
 /// The kind and the first key of a client's request.

@@ -176,8 +176,18 @@ async fn route(
     let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
     Ok(match admitted {
         Ok((binding, access)) if is_grpc => grpc::serve(&binding, access, request).await,
-        Ok((binding, access)) => Box::pin(gateway::serve(&binding, access, request)).await,
         Err(error) if is_grpc => tonic::Status::from(error).into_http(),
-        Err(error) => gateway::failure(&error),
+        admitted => {
+            let mut request = request.map(Body::new);
+            let drain = godwit_http::gateway::drain_later(request.body_mut());
+            let response = match admitted {
+                Ok((binding, access)) => Box::pin(gateway::serve(&binding, access, request)).await,
+                Err(error) => gateway::failure(&error),
+            };
+            if !response.status().is_success() {
+                drain.await;
+            }
+            response
+        }
     })
 }

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine};
 use client::BoxFuture;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderMap, Request, Response, header};
 use placement::auth::{ClusterRole, Mode};
 use tonic::Status;
 use tonic::body::Body;
@@ -186,10 +186,5 @@ fn refusal(headers: &HeaderMap, denied: Denied) -> Response<Body> {
         return Status::from(denied).into_http();
     }
     let error = serde_json::json!({"error": {"code": denied.code() as i32, "message": denied.to_string()}});
-    let mut response = Response::new(Body::new(format!("{error}\n")));
-    *response.status_mut() = denied.http_status();
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
+    godwit_http::response(denied.http_status(), godwit_http::JSON, format!("{error}\n"))
 }

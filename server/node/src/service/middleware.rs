@@ -9,6 +9,8 @@ use std::task::{Context, Poll};
 
 use client::BoxFuture;
 use client::grpc::{TIMEOUT_HEADER, parse_timeout};
+use futures_util::{FutureExt, TryFutureExt};
+use godwit_http::{TEXT, gateway, response};
 use http::{Request, Response, StatusCode, Version};
 use tonic::Status;
 use tonic::body::Body;
@@ -45,42 +47,47 @@ where
         self.0.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
+    fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let is_gateway = request.uri().path().starts_with(GATEWAY_PREFIX);
         if request.version() != Version::HTTP_2 && !is_gateway {
             if let Some(connection) = request.extensions().get::<Arc<Connection>>()
                 && connection.is_forbidden_plaintext()
             {
                 return Box::pin(async {
-                    Ok(text_response(
+                    Ok(response(
                         StatusCode::BAD_REQUEST,
+                        TEXT,
                         format!("{}\n", Denied::Plaintext),
                     ))
                 });
             }
             let text = format!("This port serves gRPC over HTTP/2, and JSON under {GATEWAY_PREFIX}\n");
-            return Box::pin(async { Ok(text_response(StatusCode::NOT_FOUND, text)) });
+            return Box::pin(async { Ok(response(StatusCode::NOT_FOUND, TEXT, text)) });
         }
         let header = request.headers().get(TIMEOUT_HEADER);
-        let Some(timeout) = header.and_then(|value| parse_timeout(value.as_bytes())) else {
-            return Box::pin(self.0.call(request));
-        };
-        // Started before tonic's own timer, and polled before it.
-        let call = tokio::time::timeout(timeout, self.0.call(request));
-        Box::pin(async move {
-            call.await.unwrap_or_else(|_| {
-                let text = format!("no answer within the deadline of {timeout:?}");
-                Ok(match is_gateway {
-                    true => text_response(StatusCode::GATEWAY_TIMEOUT, text),
-                    false => Status::deadline_exceeded(text).into_http(),
+        let timeout = header.and_then(|value| parse_timeout(value.as_bytes()));
+        let drain = is_gateway.then(|| gateway::drain_later(request.body_mut()));
+        let call = self.0.call(request);
+        let call = match timeout {
+            None => call.left_future(),
+            // Started before tonic's own timer, and polled before it.
+            Some(timeout) => tokio::time::timeout(timeout, call)
+                .unwrap_or_else(move |_| {
+                    let text = format!("no answer within the deadline of {timeout:?}");
+                    Ok(match is_gateway {
+                        true => response(StatusCode::GATEWAY_TIMEOUT, TEXT, text),
+                        false => Status::deadline_exceeded(text).into_http(),
+                    })
                 })
-            })
+                .right_future(),
+        };
+        Box::pin(async move {
+            let response = call.await?;
+            // After a timeout, tonic's timer would end the wait with its own status.
+            if let Some(drain) = drain.filter(|_| !response.status().is_success() && timeout.is_none()) {
+                drain.await;
+            }
+            Ok(response)
         })
     }
-}
-
-fn text_response(status: StatusCode, text: String) -> Response<Body> {
-    let mut response = Response::new(Body::new(text));
-    *response.status_mut() = status;
-    response
 }

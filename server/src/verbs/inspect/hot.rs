@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::proto::{ShardLoadsReply, ShardStatus, ShardsRequest};
+use client::proto::{ShardLoadsReply, ShardStatus, ShardsReply, ShardsRequest};
 use serde_json::json;
 
 use crate::cli::HotArgs;
@@ -40,17 +40,15 @@ impl Operator<'_> {
         for (_, (before, after)) in &samples {
             add_rates(&mut rates, before, after);
         }
-        let shards = self
-            .calls
-            .shards(ShardsRequest::default())
-            .await
-            .map_err(self.failed())?
-            .shards;
-        let mut hot: Vec<_> = shards
+        let listed = self.calls.shards(ShardsRequest::default()).await;
+        let ShardsReply { shards, keyspaces } = listed.map_err(self.failed())?;
+        let named = keyspaces
             .iter()
-            .filter_map(|shard| Some((shard, *rates.get(&shard.shard_id)?)))
-            .collect();
-        hot.retain(|(_, rates)| rates.accesses() > 0.0);
+            .filter_map(|it| Some((it.shard.as_ref()?, Some(&*it.name))));
+        let all = shards.iter().map(|shard| (shard, None)).chain(named);
+        let rated = all.filter_map(|(shard, name)| Some((shard, *rates.get(&shard.shard_id)?, name)));
+        let mut hot = Vec::from_iter(rated);
+        hot.retain(|(_, rates, _)| rates.accesses() > 0.0);
         hot.sort_by(|a, b| b.1.accesses().total_cmp(&a.1.accesses()));
         hot.truncate(args.limit as usize);
         Ok(report(&hot, &silent, args.interval))
@@ -77,7 +75,7 @@ fn add_rates(rates: &mut BTreeMap<u64, Rates>, before: &ShardLoadsReply, after: 
     }
 }
 
-fn report(hot: &[(&ShardStatus, Rates)], silent: &[SilentHost], interval_ms: u64) -> Report {
+fn report(hot: &[(&ShardStatus, Rates, Option<&str>)], silent: &[SilentHost], interval_ms: u64) -> Report {
     let columns = [
         numbers("shard"),
         numbers("home"),
@@ -86,22 +84,26 @@ fn report(hot: &[(&ShardStatus, Rates)], silent: &[SilentHost], interval_ms: u64
         numbers("traffic/s"),
         words("range"),
     ];
-    let rows = hot.iter().map(|(shard, rates)| {
+    let rows = hot.iter().map(|(shard, rates, keyspace)| {
         [
             shard.shard_id.to_string(),
             text::id(shard.home),
             format!("{:.1}", rates.reads),
             format!("{:.1}", rates.writes),
             text::bytes(rates.bytes as u64),
-            text::range(&shard.start, &shard.end),
+            keyspace.map_or_else(
+                || text::range(&shard.start, &shard.end),
+                |name| format!("keyspace {name}"),
+            ),
         ]
     });
     let table = match hot {
         [] => format!("no accesses in {interval_ms} ms"),
         _ => text::table(columns, rows),
     };
-    let shards = documents::each(hot, |(shard, rates)| {
+    let shards = documents::each(hot, |(shard, rates, keyspace)| {
         let mut document = documents::shard(shard);
+        document["keyspace"] = json!(keyspace);
         document["reads_per_s"] = json!(rates.reads);
         document["writes_per_s"] = json!(rates.writes);
         document["bytes_per_s"] = json!(rates.bytes);

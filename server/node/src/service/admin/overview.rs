@@ -5,8 +5,8 @@ use std::time::Duration;
 use client::proto::admin_server::Admin;
 use client::proto::overview_server::{Overview, OverviewServer};
 use client::proto::{
-    AccessCount, AccessCountsReply, AccessCountsRequest, MigrationProgress, MigrationStep, ModelsRequest,
-    PlacementViewReply, PlacementViewRequest, StatusRequest,
+    AccessCount, AccessCountsReply, AccessCountsRequest, KeyspaceShard, MigrationProgress, MigrationStep,
+    ModelsRequest, PlacementViewReply, PlacementViewRequest, StatusRequest,
 };
 use placement::{KeyRange, Migration, Placement};
 use tonic::{Request, Response, Status};
@@ -44,6 +44,7 @@ impl Overview for AdminService {
                 .filter(|shard| shard.range != KeyRange::empty())
                 .map(|shard| shard_status(state, shard))
                 .collect(),
+            keyspaces: keyspaces(state),
             migrations: migrations(state),
             trust: Some(trust::told(state, MIGRATIONS_MAX as u32)),
             models: Some(models::told(state, &ModelsRequest::default())),
@@ -64,6 +65,13 @@ impl Overview for AdminService {
         }));
         Ok(Response::new(AccessCountsReply { counts }))
     }
+}
+
+pub(super) fn keyspaces(state: &Placement) -> Vec<KeyspaceShard> {
+    Vec::from_iter(state.keyspaces().map(|(shard, keyspace)| KeyspaceShard {
+        name: keyspace.name.clone(),
+        shard: Some(shard_status(state, shard)),
+    }))
 }
 
 fn migrations(state: &Placement) -> Vec<MigrationProgress> {

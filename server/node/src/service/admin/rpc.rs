@@ -336,7 +336,11 @@ impl Admin for AdminService {
             });
             shards.map(|shard| shard_status(state, shard)).collect()
         })?;
-        Ok(Response::new(ShardsReply { shards }))
+        let keyspaces = match request == ShardsRequest::default() {
+            true => self.look(super::overview::keyspaces)?,
+            false => Vec::new(),
+        };
+        Ok(Response::new(ShardsReply { shards, keyspaces }))
     }
 
     async fn replica_states(

@@ -14,7 +14,8 @@ use storage::shard::intents::StepOutcome;
 use tokio::time::{Instant, timeout_at};
 
 use super::admission::Lanes;
-use super::admission::{home_in_map, queue_mutations, serve_read};
+use super::admission::{home_in_map, queue_mutations};
+use super::reads::serve_read;
 use super::spread::{Part, deadline_of};
 use super::{cleanups, reply, steps};
 use crate::host::{Host, LocalShard};

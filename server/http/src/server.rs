@@ -1,0 +1,64 @@
+//! An HTTP/1 server. A connection carries one request; their number, size and duration are bounded.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{AbortHandle, JoinSet};
+
+const HEAD_BYTES_MAX: usize = 32 << 10;
+/// For a TLS handshake, and then for the request's head.
+pub const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
+/// After a failed accept: descriptors may have run out.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+
+/// Runs `serve` for each connection, until this future is dropped. A connection beyond `connections_max`
+/// closes the oldest, so that silent ones keep no probe out.
+pub async fn accept<F>(
+    listener: TcpListener,
+    connections_max: usize,
+    serve: impl Fn(TcpStream, SocketAddr) -> F,
+) where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let (mut tasks, mut open) = (JoinSet::new(), VecDeque::<AbortHandle>::new());
+    loop {
+        let Ok((stream, remote)) = listener.accept().await else {
+            tokio::time::sleep(ACCEPT_PAUSE).await;
+            continue;
+        };
+        while tasks.try_join_next().is_some() {}
+        open.retain(|task| !task.is_finished());
+        if open.len() >= connections_max
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
+            // Frees a descriptor before the next is taken.
+            tasks.join_next().await;
+        }
+        open.push_back(tasks.spawn(tokio::time::timeout(CONNECTION_TIMEOUT, serve(stream, remote))));
+    }
+}
+
+/// Answers the one request of a connection. Its body is not read.
+pub async fn answer<F>(stream: impl AsyncRead + AsyncWrite + Unpin, respond: impl Fn(http::Request<()>) -> F)
+where
+    F: Future<Output = crate::Response>,
+{
+    let service = service_fn(move |request| respond(request.map(drop)).map(Ok::<_, Infallible>));
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEAD_TIMEOUT)
+        .max_buf_size(HEAD_BYTES_MAX)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), service);
+    drop(connection.await);
+}
