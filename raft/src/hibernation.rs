@@ -470,8 +470,13 @@ mod tests {
         cluster.hibernates().await;
         let lost = cluster.leader().await.clone();
         cluster.lose(&lost).await;
-        // Where the two campaigns overlap, the second may depose the first one's winner.
-        drop(cluster.leader().await.read_index().await);
+        // Where the two campaigns overlap, the second may depose the first one's winner. A group hibernates only
+        // when they are over.
+        let is_settled = |group: &crate::Group| group.is_leader() && group.hibernates();
+        until("one is elected", || {
+            cluster.groups.iter().any(is_settled).then_some(())
+        })
+        .await;
         let leader = cluster.leader().await;
         leader.read_index().await.expect("a quorum follows it");
         assert!(cluster.write(leader).await > lost.status().term);

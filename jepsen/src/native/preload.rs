@@ -65,7 +65,7 @@ mod tests {
             .stderr(Stdio::null())
             .status();
         if !linked.is_ok_and(|status| status.success()) {
-            println!("skipped: nothing to link statically with");
+            godwit_localcluster::skip_test("nothing to link statically with");
             return;
         }
         let other = Folder::new();

@@ -86,7 +86,7 @@ impl Bench {
             return None;
         }
         if !is_root() {
-            println!("skipped: only root can make network namespaces");
+            godwit_localcluster::skip_test("only root can make network namespaces");
             return None;
         }
         let folder = Folder::new();

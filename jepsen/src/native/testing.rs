@@ -38,7 +38,7 @@ impl Drop for Folder {
 pub(super) fn have_compiler() -> bool {
     let found = compiler();
     if let Err(missing) = &found {
-        println!("skipped: {missing}");
+        godwit_localcluster::skip_test(missing);
     }
     found.is_ok()
 }

@@ -96,7 +96,7 @@ fn files_are_read_as_editors_save_them_and_damage_is_noticed() {
 #[test]
 fn openssl_and_godwit_use_each_others_certificates() {
     if Command::new("openssl").arg("version").output().is_err() {
-        return eprintln!("skipped: openssl is not installed");
+        return godwit_localcluster::skip_test("openssl is not installed");
     }
     let scratch = tempfile::tempdir().unwrap();
     let directory = CertsDir(scratch.path().to_owned());

@@ -9,9 +9,11 @@ mod certificates;
 mod cluster;
 mod host;
 mod process;
+mod skip;
 
 pub use address::{NoFreePort, free_address};
 pub use certificates::Certificates;
 pub use cluster::{ClusterError, LocalCluster};
 pub use host::HostSpec;
 pub use process::{Process, ProcessError};
+pub use skip::skip_test;

@@ -225,7 +225,7 @@ fn with_small_wal_volume() -> Option<(Cluster, PathBuf)> {
         .unwrap()
         .success()
     {
-        eprintln!("skipped: this machine allows no mount namespace");
+        godwit_localcluster::skip_test("this machine allows no mount namespace");
         return None;
     }
     cluster.hosts[0].wrap(&format!("exec {mounted}"));

@@ -138,8 +138,9 @@ impl Admin {
 impl Remote {
     async fn wait_until_served(&self) -> Result<(), Status> {
         for _ in 1..START_ATTEMPTS {
-            if self.call(pb::AlarmRequest::default()).await.is_ok() {
-                return Ok(());
+            match self.call(pb::AlarmRequest::default()).await {
+                Err(status) if status.code() == tonic::Code::Unavailable => {}
+                outcome => return outcome.map(drop),
             }
         }
         self.call(pb::AlarmRequest::default()).await.map(drop)

@@ -138,7 +138,7 @@ async fn random_requests_get_the_recorded_responses_and_survive_a_restart() {
 #[tokio::test]
 async fn random_requests_get_the_responses_of_a_running_etcd() {
     let Ok(program) = std::env::var("ETCD") else {
-        return eprintln!("skipped: set ETCD to the path of etcd 3.5");
+        return godwit_localcluster::skip_test("set ETCD to the path of etcd 3.5");
     };
     let served = Served::start(3, &["checkpoint.interval_ms=200"]).await;
     for seed in 0..std::env::var("ETCD_SEEDS").map_or(2, |seeds| seeds.parse().unwrap()) {

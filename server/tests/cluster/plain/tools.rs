@@ -21,7 +21,7 @@ fn is_installed(program: &str, arguments: &[&str]) -> bool {
         .output()
         .is_ok_and(|output| output.status.success());
     if !works {
-        eprintln!("skipped: {program} {arguments:?} fails");
+        godwit_localcluster::skip_test(format!("{program} {arguments:?} fails"));
     }
     works
 }
