@@ -3,8 +3,9 @@
 #![allow(clippy::unwrap_used)]
 
 use std::hash::{BuildHasher, Hasher, RandomState};
+use std::io::{BufRead, BufReader};
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use jepsen::simulate::{Campaign, Summary};
 
@@ -79,23 +80,25 @@ fn the_commit_protocol_keeps_its_invariants() {
     }
 }
 
-/// Everything that a schedule says, down to every state of every replica.
+/// The beginning of what a schedule says, down to every state of every replica. The rest is not compared.
 fn trace(seed: u64) -> Vec<u8> {
-    let output = Command::new(env!("CARGO_BIN_EXE_jepsen"))
+    let mut schedule = Command::new(env!("CARGO_BIN_EXE_jepsen"))
         .args(["simulate", "--json", "--seed", &seed.to_string()])
         // openraft's own lines show the machine's clock.
         .env("RUST_LOG", "info,openraft=off,jepsen::states=trace")
-        .output()
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
         .unwrap();
-    output.stderr
+    let lines = BufReader::new(schedule.stderr.as_mut().unwrap()).split(b'\n');
+    let states = Vec::from_iter(lines.take(LINES).map(Result::unwrap)).join(&b'\n');
+    schedule.kill().unwrap();
+    schedule.wait().unwrap();
+    states
 }
 
 /// The lines that are compared: the forming of the cluster and its first seconds under faults.
 const LINES: usize = 2_000;
-
-fn begin(states: &[u8]) -> Vec<&[u8]> {
-    states.split(|byte| *byte == b'\n').take(LINES).collect()
-}
 
 /// h2 forgets streams that were reset by the machine's clock, a second after: a build as slow as the tests' may differ
 /// from itself from there on. The program of `jepsen mutants` is fast enough to be compared whole.
@@ -109,7 +112,7 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
             states.len()
         );
         let again = trace(seed);
-        assert!(begin(&states) == begin(&again), "seed {seed} has two traces");
+        assert!(states == again, "seed {seed} has two traces");
     }
-    assert!(begin(&trace(11)) != begin(&trace(12)), "two seeds have one trace");
+    assert!(trace(11) != trace(12), "two seeds have one trace");
 }
