@@ -141,7 +141,7 @@ where
 /// Returns a future that discards what the handler has left of `body`. Await it before sending an error over
 /// HTTP/2: an earlier response resets the stream, and some clients then report the reset and not the error.
 pub fn drain_later(body: &mut Body) -> impl Future<Output = ()> + use<> {
-    let shared = Arc::new(Mutex::new(BodyStream::new(std::mem::take(body)).fuse()));
+    let shared = Arc::new(Mutex::new(BodyStream::new(std::mem::take(body).fuse())));
     let [handled, rest] = [shared.clone(), shared].map(|shared| {
         stream::poll_fn(move |context| {
             let mut frames = shared.lock().unwrap_or_else(PoisonError::into_inner);

@@ -31,12 +31,12 @@ use storage::disk::Disk;
 use storage::failpoint::HostFailpoints;
 use storage::shard::ShardStore;
 
-use crate::host::replicas::tombstone_floor::Floor;
+use super::replicas::tombstone_floor::Floor;
 
 /// The lowest folder format this build writes; it reads the earlier ones too. Since 2, shards' files may have blocks of rows.
 pub(crate) const FORMAT: u32 = 2;
 /// The highest format that it reads. The cluster version raises a folder to it.
-const FORMAT_MAX: u32 = crate::host::membership::version::format_for(placement::ClusterVersion::LATEST);
+const FORMAT_MAX: u32 = super::membership::version::format_for(placement::ClusterVersion::LATEST);
 
 /// Why a data folder cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -159,7 +159,7 @@ impl DataFolder {
     }
 
     /// Refuses a member's folder without a log. One that was rolled back is refused by its own guard, which is gone here.
-    pub(super) fn check_log(&self, identity: &Identity) -> Result<(), FolderError> {
+    pub(crate) fn check_log(&self, identity: &Identity) -> Result<(), FolderError> {
         let log = self.log();
         // A disk that was replaced has a folder of its own.
         let is_log = |file: &PathBuf| file.extension().is_some_and(|end| end == "log" || end == "guard");
@@ -206,7 +206,7 @@ impl DataFolder {
     /// Free bytes on the fuller of the volumes that hold the WAL and the replicas.
     pub fn free_bytes(&self) -> io::Result<u64> {
         let replicas = self.disk.free_bytes(&self.path.join("replicas"))?;
-        Ok(replicas.min(self.disk.free_bytes(self.log())?))
+        Ok(replicas.min(self.disk.free_bytes(&self.log())?))
     }
 
     /// The file of a replica's state.
@@ -291,7 +291,7 @@ impl DataFolder {
     }
 
     /// The rights to start with. Until it has a cluster, a host with certificates requires TLS.
-    pub(super) fn auth(&self, identity: &Identity, has_certificates: bool) -> Result<Auth, FolderError> {
+    pub(crate) fn auth(&self, identity: &Identity, has_certificates: bool) -> Result<Auth, FolderError> {
         let stored: Auth = self.read("auth")?.unwrap_or_default();
         let fresh = Auth {
             mode: if has_certificates {

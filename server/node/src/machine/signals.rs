@@ -30,7 +30,7 @@ struct Inner {
 }
 
 impl Neighbours {
-    fn stores(&self) -> MutexGuard<'_, BTreeMap<ShardId, ShardStore>> {
+    pub(crate) fn stores(&self) -> MutexGuard<'_, BTreeMap<ShardId, ShardStore>> {
         self.inner.stores.lock().expect("no panic under this lock")
     }
 

@@ -252,7 +252,7 @@ mod tests {
     #[test]
     fn invented_origins_make_room_for_real_ones() {
         let profiler = Profiler::new(HostId(1), 1);
-        for number in 0..ORIGINS_MAX {
+        for number in 0..crate::profiler::ORIGINS_MAX {
             profiler.origin(&format!("pod-{number}"));
         }
         let cached = profiler.origin("east");

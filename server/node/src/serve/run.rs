@@ -326,7 +326,6 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
 mod tests {
     use std::time::Duration;
 
-    use client::proto::admin_client::AdminClient;
     use storage::sim_disk::SimDisk;
 
     use super::*;
@@ -336,12 +335,10 @@ mod tests {
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
     async fn a_host_may_be_made_the_first_before_it_has_looked_around() {
         let (made, init) = oneshot::channel();
-        let ready = move |host: &Host, endpoint: &str| {
-            let endpoint = endpoint.to_owned();
-            tokio::spawn(async move {
-                let mut admin = AdminClient::connect(endpoint).await.unwrap();
-                drop(made.send(admin.init(ONE_SHARD).await.map(drop)));
-            });
+        let ready = move |host: &Host, _: &str| {
+            // The host does not serve before `ready` returns, so no call could reach it.
+            let founder = host.clone();
+            host.spawn(async move { drop(made.send(founder.init(ONE_SHARD).await.map(drop))) });
             // `init` is under way on another thread before this host does anything else.
             let begun = std::time::Instant::now();
             tokio::task::block_in_place(|| {

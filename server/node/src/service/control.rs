@@ -570,7 +570,6 @@ fn reported_generation(store: &ShardStore) -> u64 {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
-    use std::sync::atomic::Ordering;
 
     use futures_util::FutureExt;
     use storage::disk::Disk;

@@ -112,7 +112,7 @@ impl Host {
     /// The `join` setting, with a name that stands for several hosts replaced by their addresses.
     pub(super) async fn resolve_seeds(&self, timeout: Duration) -> BTreeSet<String> {
         let resolving = self.config().join.iter().map(|seed| async move {
-            let resolved = tokio::time::timeout(timeout, self.shared.env.connector.resolve_all(seed)).await;
+            let resolved = tokio::time::timeout(timeout, self.connector().resolve_all(seed)).await;
             resolved.unwrap_or_else(|_| vec![seed.clone()])
         });
         join_all(resolving).await.into_iter().flatten().collect()

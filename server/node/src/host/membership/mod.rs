@@ -62,10 +62,10 @@ impl Host {
     /// What this host says of itself when it joins.
     pub(crate) fn description(&self) -> NewHost {
         NewHost {
-            address: self.shared.address.clone(),
-            zone: Zone(self.shared.config.zone.clone()),
-            region: Region(self.shared.config.region.clone()),
-            capacity_bytes: self.shared.config.capacity_bytes,
+            address: self.address().to_owned(),
+            zone: Zone(self.config().zone.clone()),
+            region: Region(self.config().region.clone()),
+            capacity_bytes: self.config().capacity_bytes,
             token: self.shared.membership.identity.borrow().token.clone(),
         }
     }

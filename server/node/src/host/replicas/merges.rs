@@ -2,7 +2,7 @@
 //! other can do without it.
 
 use placement::{ReplicaId, ShardId};
-use raft::{Group, Urgency};
+use raft::{Group, MachineFault, Urgency};
 
 use super::local::ReplicaError;
 use crate::host::{Host, HostFailure};
@@ -99,7 +99,8 @@ async fn leave_merge_behind(group: &Group) -> Result<(), ReplicaError> {
 mod tests {
     use storage::sim_disk::SimDisk;
 
-    use super::*;
+    use std::sync::Arc;
+
     use crate::serve::testing::Served;
 
     /// Its state would stay in memory, and its file on the disk once it is deleted.

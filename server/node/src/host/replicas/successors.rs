@@ -73,7 +73,7 @@ impl Host {
         let written = match self.has_tombstone(replica) {
             true => Err(CreateShardError::Exists),
             false => heir.write(
-                &*self.shared.env.disk,
+                &*self.disk(),
                 &self.replica_file(shard, replica),
                 identity,
                 self.shard_options().cache_bytes,

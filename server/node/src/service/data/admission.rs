@@ -108,7 +108,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     if !fresh_enough.is_empty() {
         waits::serve_reads(host, &local, &part.of(fresh_enough));
     }
-    let turns_max = Lanes::of(local).turns_max(host, part.shard);
+    let turns_max = Lanes::of(&local).turns_max(host, part.shard);
     // A replica that does not lead refuses at once: there is nothing to wait for.
     let at_home = if local.group.is_leader() {
         turns_max
@@ -135,7 +135,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     }
     cleanups::defer(host, &local, &part, &mut mutations);
     waits::delay_at_gates(host, &local, &part, &mut mutations);
-    let lanes = Lanes::of(local);
+    let lanes = Lanes::of(&local);
     if !mutations.is_empty()
         && let Some(turn) = lanes.mutations.push(part.of(mutations), at_home)
     {

@@ -88,7 +88,7 @@ pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutat
         }
         let (owner, local) = (host.clone(), local.clone());
         host.spawn(async move {
-            Lanes::of(local).gates.pass(&arrival, give_up_at(&part)).await;
+            Lanes::of(&local).gates.pass(&arrival, give_up_at(&part)).await;
             queue_mutations(&owner, &local, part);
         });
         false
