@@ -29,8 +29,10 @@ impl ClusterVersion {
     pub const SECURITY: Self = Self(5);
     /// Transactions over shards.
     pub const TRANSACTIONS: Self = Self(5);
+    /// Release 0.3: partitioning by affinity, and placement that follows observed accesses.
+    pub const LOCALITY: Self = Self(6);
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self::TRANSACTIONS;
+    pub const LATEST: Self = Self::LOCALITY;
 }
 
 impl Default for ClusterVersion {
