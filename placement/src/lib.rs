@@ -81,7 +81,7 @@ pub use rules::{
 };
 pub use state::{Controller, ENDED_MAX, Placement, Route};
 pub use trust::{
-    GainTotals, Layout, MeasuredGain, POLICIES_MAX, TRIALS_MAX, TRUST_MOVES_MAX, TrackRecord, Trial, Trust,
-    TrustLimits, VERDICTS_MAX, Verdict,
+    GainTotals, Layout, MeasuredGain, POLICIES_MAX, REACTIVE_POLICY, Standing, TRIALS_MAX, TRUST_MOVES_MAX,
+    TrackRecord, Trial, Trust, TrustLimits, VERDICTS_MAX, Verdict,
 };
 pub use version::{ClusterVersion, Versions};

@@ -7,6 +7,9 @@
 //! moves must have saved a part of what was predicted. A policy that falls short loses its right to propose: what it
 //! proposes from then on is shadowed, and when its shadows do better it has the right again.
 //!
+//! From [`crate::ClusterVersion::LOCALITY`] on, each forecaster or model version of a policy is judged by its own moves,
+//! a move's price is taken off its measured gain, and a trial waits for the shard's first accesses.
+//!
 //! All of it is replicated state, changed by `apply` alone, so it outlives restarts and controllers. It cannot tell
 //! whether a measurement is true: whoever counts must report only what was counted.
 
@@ -32,6 +35,20 @@ pub const TRUST_MOVES_MAX: u32 = 1_024;
 
 /// A trial that was not measured for this many times its windows ends without a verdict.
 const PATIENCE: u64 = 8;
+
+/// A trial waits this many times its windows for a first access: a day, by default.
+const PATIENCE_FOR_LOAD: u64 = 96;
+
+/// So many moves that no access followed count as one of [`TrustLimits::moves`]. Most moves of a quiet shard are
+/// such, and a run of them alone says little.
+const UNUSED_PER_MOVE: u32 = 4;
+
+/// Earlier forecasters of a policy whose standing is kept, for a rollback and for late verdicts.
+const FORECASTERS_MAX: usize = 8;
+
+/// The policy of moves that follow observed accesses. They are measured, but never suspended: they are what
+/// remains when forecasts fail. The log's dwell limits do not apply to them.
+pub const REACTIVE_POLICY: &str = "reactive";
 
 /// By which rule an origin's policies keep their right to propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +159,12 @@ impl Trial {
         window.0 > self.from_window.0.saturating_add(patience)
     }
 
+    /// Whether the trial has run its windows and seen accesses, or has waited for them in vain.
+    pub(crate) fn has_run(&self, window: WindowId, limits: &TrustLimits) -> bool {
+        let factor = if self.windows == 0 { PATIENCE_FOR_LOAD } else { 1 };
+        window.0.saturating_add(1).saturating_sub(self.from_window.0) >= u64::from(limits.windows) * factor
+    }
+
     /// Takes one window's measure in.
     pub(crate) fn measure(&mut self, gain: &MeasuredGain) {
         self.windows = self.windows.saturating_add(1);
@@ -161,11 +184,11 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// What was predicted for the windows that were measured, in microseconds.
+    /// What was predicted for the windows that were measured, or for one if none was, in microseconds.
     pub fn predicted_micros(&self) -> i64 {
         self.trial
             .predicted_micros
-            .saturating_mul(i64::from(self.trial.windows))
+            .saturating_mul(i64::from(self.trial.windows.max(1)))
     }
 
     /// One line for people.
@@ -221,9 +244,63 @@ pub struct TrackRecord {
     pub totals: GainTotals,
     /// Placement log index of the last verdict.
     pub judged_index: u64,
+    /// The forecaster or model version that moved last. `distrusted_since_ms` and `recent` are its own.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub model: String,
+    /// The policy's other forecasters, least recently used first.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    pub others: VecDeque<Standing>,
+    /// Moves without accesses since one of them last began an entry of `recent`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unused: Option<u32>,
+}
+
+/// The part of a [`TrackRecord`] that each forecaster has for itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Standing {
+    model: String,
+    distrusted_since_ms: Option<u64>,
+    recent: VecDeque<(i64, i64)>,
 }
 
 impl TrackRecord {
+    /// Whether one of the policy's forecasters is suspended.
+    pub(crate) fn distrusts(&self, model: &str) -> bool {
+        match self.others.iter().find(|other| other.model == model) {
+            Some(other) => other.distrusted_since_ms.is_some(),
+            None => self.model == model && self.distrusted_since_ms.is_some(),
+        }
+    }
+
+    /// Makes `model` the current forecaster, with its earlier standing or a clean one.
+    fn select(&mut self, model: &str) {
+        if self.model == model {
+            return;
+        }
+        let known = self.others.iter().position(|other| other.model == model);
+        let next = known.and_then(|at| self.others.remove(at)).unwrap_or_default();
+        if self.others.len() == FORECASTERS_MAX {
+            self.others.pop_front();
+        }
+        self.others.push_back(Standing {
+            model: std::mem::replace(&mut self.model, model.to_owned()),
+            distrusted_since_ms: std::mem::replace(&mut self.distrusted_since_ms, next.distrusted_since_ms),
+            recent: std::mem::replace(&mut self.recent, next.recent),
+        });
+    }
+
+    fn add_recent(&mut self, verdict: &Verdict) {
+        let (predicted, measured) = (verdict.predicted_micros(), verdict.trial.measured.gain_micros);
+        if verdict.trial.windows == 0 {
+            self.unused = Some(self.unused.unwrap_or(0) + 1).filter(|unused| *unused < UNUSED_PER_MOVE);
+            if let Some(last) = self.recent.back_mut().filter(|_| self.unused.is_some()) {
+                *last = (last.0.saturating_add(predicted), last.1.saturating_add(measured));
+                return;
+            }
+        }
+        self.recent.push_back((predicted, measured));
+    }
+
     /// Sums of the moves that are judged together next: predicted and measured, in microseconds.
     pub fn recent_sums(&self) -> (i128, i128) {
         let sum = |pick: fn(&(i64, i64)) -> i64| self.recent.iter().map(|one| i128::from(pick(one))).sum();
@@ -238,7 +315,7 @@ impl TrackRecord {
         self.totals.predicted_micros = self.totals.predicted_micros.saturating_add(predicted);
         self.totals.measured_micros = self.totals.measured_micros.saturating_add(measured);
         self.judged_index = verdict.index;
-        self.recent.push_back((predicted, measured));
+        self.add_recent(verdict);
         let wanted = usize::try_from(limits.moves.max(1)).unwrap_or(usize::MAX);
         while self.recent.len() > wanted {
             self.recent.pop_front();
@@ -309,6 +386,22 @@ impl Trust {
         self.trials.insert(index.max(free), trial);
     }
 
+    /// Makes the forecaster of a new trial the current one of its policy.
+    pub(crate) fn select(&mut self, trial: &Trial) {
+        let policies = self.records.get_mut(&trial.origin);
+        if let Some(record) = policies.and_then(|policies| policies.get_mut(&trial.policy)) {
+            record.select(&trial.model);
+        }
+    }
+
+    /// Clears the standings from before forecasters were told apart: nobody knows whose they are.
+    pub(crate) fn clear_standings(&mut self) {
+        for record in self.records.values_mut().flat_map(BTreeMap::values_mut) {
+            record.distrusted_since_ms = None;
+            record.recent.clear();
+        }
+    }
+
     /// Whether a move to the same place is on trial in shadow.
     pub(crate) fn has_shadow(&self, shadow: &Trial) -> bool {
         self.trials.values().any(|trial| {
@@ -318,8 +411,8 @@ impl Trust {
         })
     }
 
-    /// Writes a verdict down; answers whether its policy has lost or regained its right.
-    pub(crate) fn judge(&mut self, verdict: Verdict, limits: &TrustLimits) -> bool {
+    /// Writes a verdict down; answers whether the forecaster `model` of its policy has lost or regained its right.
+    pub(crate) fn judge(&mut self, verdict: Verdict, model: &str, limits: &TrustLimits) -> bool {
         let policies = self.records.entry(verdict.trial.origin).or_default();
         if !policies.contains_key(&verdict.trial.policy) && policies.len() == POLICIES_MAX {
             let oldest = policies
@@ -328,8 +421,16 @@ impl Trust {
                 .map(|(policy, _)| policy.clone());
             oldest.map(|policy| policies.remove(&policy));
         }
-        let record = policies.entry(verdict.trial.policy.clone()).or_default();
+        let record = policies
+            .entry(verdict.trial.policy.clone())
+            .or_insert_with(|| TrackRecord {
+                model: model.to_owned(),
+                ..TrackRecord::default()
+            });
+        let current = record.model.clone();
+        record.select(model);
         let changed = record.judge(&verdict, limits);
+        record.select(&current);
         if self.verdicts.len() == VERDICTS_MAX {
             self.verdicts.pop_front();
         }

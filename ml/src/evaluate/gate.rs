@@ -7,13 +7,14 @@
 //! in hindsight, means that the model adds nothing.
 //!
 //! Must hold: no held window lies before the end of what a model that is compared was trained on.
-//! Left out: the time that a move takes; everyone is spared it alike.
+//! Moves have the planner's prices, pause included. Left out: quorums, and the planner's limits on the number of moves.
 
+use placement::planner::PlanCosts;
 use placement::{WindowId, Zone};
 use serde::Serialize;
 use thiserror::Error;
 
-use super::replay::{Homes, Objective, ReplayConfig, ReplayScore};
+use super::replay::{Homes, Objective, ReplayConfig};
 use super::voters::Voters;
 use crate::affinity::{HostAffinityModel, TrainedModel};
 use crate::baselines::{
@@ -42,7 +43,7 @@ pub struct GateConfig<'a> {
     pub rtt_micros: &'a [Vec<u64>],
     /// Where homes may be, chosen by the windows that are not held.
     pub voters: &'a Voters,
-    /// What a move of a home costs, in microseconds of accesses' waiting.
+    /// What a move of a home costs, in microseconds of accesses' waiting, without its pause.
     pub move_cost_micros: u64,
     /// How long a window is.
     pub length: WindowLength,
@@ -207,10 +208,9 @@ impl<'a> Gate<'a> {
         if accesses < ACCESSES_MIN {
             return Err(GateError::TooFew { accesses });
         }
-        let best = |player: &Player<'_>| player.best(self.config.move_cost_micros);
-        let challenger = best(&self.challenger);
-        let active = self.active.as_ref().map(best);
-        let rules: Vec<Contestant> = self.rules.iter().map(best).collect();
+        let challenger = self.challenger.best();
+        let active = self.active.as_ref().map(Player::best);
+        let rules: Vec<Contestant> = self.rules.iter().map(Player::best).collect();
         let worse_than = |other: &&Contestant| challenger.cost_micros > other.cost_micros * (1.0 + TIE_PART);
         Ok(GateReport {
             accesses,
@@ -272,6 +272,10 @@ struct Player<'a> {
 
 impl<'a> Player<'a> {
     fn new(forecaster: impl Forecaster + 'static, hesitations: &[u64], config: &GateConfig<'a>) -> Self {
+        let costs = PlanCosts {
+            home_move_micros: config.move_cost_micros,
+            ..PlanCosts::for_window(config.length.as_ms())
+        };
         let homes = |hesitation: &u64| {
             Homes::new(ReplayConfig {
                 zones: config.zones,
@@ -281,8 +285,9 @@ impl<'a> Player<'a> {
                 from: config.held_from,
                 to: WindowId(u64::MAX),
                 lead_windows: 0,
-                move_cost: hesitation * config.move_cost_micros,
+                move_cost: config.move_cost_micros,
             })
+            .priced(costs, *hesitation)
         };
         Self {
             forecaster: Box::new(forecaster),
@@ -302,18 +307,15 @@ impl<'a> Player<'a> {
     }
 
     /// With the hesitation that suited best.
-    fn best(&self, move_cost_micros: u64) -> Contestant {
-        let tried = self
-            .homes
-            .iter()
-            .map(|homes| self.contestant(&homes.score(), move_cost_micros));
+    fn best(&self) -> Contestant {
+        let tried = self.homes.iter().map(|homes| self.contestant(homes));
         tried
             .min_by(|a, b| a.cost_micros.total_cmp(&b.cost_micros))
             .expect("there are hesitations")
     }
 
-    fn contestant(&self, score: &ReplayScore, move_cost_micros: u64) -> Contestant {
-        let moves = score.home_moves as f64 * move_cost_micros as f64;
+    fn contestant(&self, homes: &Homes<'_>) -> Contestant {
+        let (score, moves) = (homes.score(), homes.paid_micros() as f64);
         Contestant {
             name: self.forecaster.name().to_owned(),
             cost_micros: score.mean_rtt_micros() + moves / score.accesses.max(1) as f64,

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use placement::planner::{PPM, ShardForecast};
+use placement::planner::{PPM, PlanCosts, ShardForecast};
 use placement::{ShardId, WindowId, Zone};
 
 use super::voters::Voters;
@@ -147,6 +147,9 @@ pub(crate) struct Homes<'a> {
     config: ReplayConfig<'a>,
     homes: BTreeMap<ShardId, Home>,
     score: ReplayScore,
+    /// The planner's prices, and how many times its price a move waits for. They replace the configured move cost.
+    prices: Option<(PlanCosts, u64)>,
+    paid_micros: u64,
 }
 
 impl<'a> Homes<'a> {
@@ -155,7 +158,20 @@ impl<'a> Homes<'a> {
             config,
             homes: BTreeMap::new(),
             score: ReplayScore::default(),
+            prices: None,
+            paid_micros: 0,
         }
+    }
+
+    /// Prices each move as the planner does, and makes it once staying has cost `hesitation` times as much.
+    pub(crate) fn priced(mut self, costs: PlanCosts, hesitation: u64) -> Self {
+        self.prices = Some((costs, hesitation));
+        self
+    }
+
+    /// The prices of all moves so far.
+    pub(crate) fn paid_micros(&self) -> u64 {
+        self.paid_micros
     }
 
     /// What they got so far.
@@ -189,7 +205,17 @@ impl<'a> Homes<'a> {
         home.regret = home
             .regret
             .saturating_add(self.saved(staying - cheaper, forecast));
-        if home.regret >= self.config.move_cost {
+        let (price, hesitation) = self
+            .prices
+            .map_or((self.config.move_cost, 1), |(costs, hesitation)| {
+                let rtt_micros = u32::try_from(self.config.rtt_micros[home.zone][best]).unwrap_or(u32::MAX);
+                (
+                    costs.transfer_micros(forecast.accesses_milli(), rtt_micros),
+                    hesitation,
+                )
+            });
+        if home.regret >= price.saturating_mul(hesitation) {
+            self.paid_micros = self.paid_micros.saturating_add(price);
             home = Home {
                 zone: best,
                 regret: 0,

@@ -51,8 +51,12 @@ impl Placement {
             self.check_shard_open(shard, proposal.origin)?;
         }
         self.check_target(shard, &target, proposal.basis, proposal.origin)?;
-        self.check_dwell(shard, target.kind, proposal.origin)?;
-        if proposal.origin.is_speculative() && self.is_shadowed(proposal.origin, &proposal.reasons.policy) {
+        if !self.is_reaction(&proposal.reasons.policy) {
+            self.check_dwell(shard, target.kind, proposal.origin)?;
+        }
+        if proposal.origin.is_speculative()
+            && self.is_forecaster_shadowed(proposal.origin, &proposal.reasons.policy, &proposal.reasons.model)
+        {
             return self.shadow(stamp, &proposal);
         }
         self.check_hours(proposal.origin, stamp.now_ms)?;
@@ -476,7 +480,7 @@ impl Placement {
         if self.limits.paused.contains(origin) {
             return Err(Refusal::Paused(*origin));
         }
-        if origin.is_speculative() && self.is_shadowed(*origin, &reasons.policy) {
+        if origin.is_speculative() && self.is_forecaster_shadowed(*origin, &reasons.policy, &reasons.model) {
             return Err(Refusal::Shadowed(*origin));
         }
         // The second half of a change that was begun goes on.

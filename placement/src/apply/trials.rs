@@ -10,7 +10,8 @@ use crate::model::Shard;
 use crate::response::{Accepted, Refusal};
 use crate::rules::Origin;
 use crate::state::{About, Placement, Stamp};
-use crate::trust::{Layout, MeasuredGain, Trial, Verdict};
+use crate::trust::{Layout, MeasuredGain, REACTIVE_POLICY, Trial, Verdict};
+use crate::version::ClusterVersion;
 
 impl Placement {
     /// Whether proposals of a policy of this origin are written down and not carried out: an operator wishes so, or what
@@ -19,10 +20,46 @@ impl Placement {
         self.limits.shadow.contains(&origin) || self.is_distrusted(origin, policy)
     }
 
-    /// Whether a policy of this origin has lost its right to propose.
+    /// Whether a policy of this origin has lost its right to propose, with the forecaster that it used last.
     pub fn is_distrusted(&self, origin: Origin, policy: &str) -> bool {
         let record = self.trust.record(origin, policy);
         self.limits.trust.moves > 0 && record.is_some_and(|record| record.distrusted_since_ms.is_some())
+    }
+
+    /// [`Placement::is_shadowed`] for one forecaster or model version of the policy.
+    pub fn is_forecaster_shadowed(&self, origin: Origin, policy: &str, model: &str) -> bool {
+        self.limits.shadow.contains(&origin) || self.is_forecaster_distrusted(origin, policy, model)
+    }
+
+    fn is_forecaster_distrusted(&self, origin: Origin, policy: &str, model: &str) -> bool {
+        let record = self.trust.record(origin, policy);
+        self.limits.trust.moves > 0 && record.is_some_and(|record| record.distrusts(self.judged_as(model)))
+    }
+
+    /// Earlier versions judge all forecasters of a policy as one.
+    fn judged_as<'m>(&self, model: &'m str) -> &'m str {
+        if self.supports(ClusterVersion::LOCALITY) {
+            model
+        } else {
+            ""
+        }
+    }
+
+    pub(super) fn is_reaction(&self, policy: &str) -> bool {
+        self.supports(ClusterVersion::LOCALITY) && policy == REACTIVE_POLICY
+    }
+
+    /// `price_micros` is that of a transfer or a shift. A copy pays over a horizon, which a trial does not cover.
+    fn begin_trial(&mut self, stamp: Stamp, mut trial: Trial, price_micros: Option<i64>) {
+        if self.supports(ClusterVersion::LOCALITY) {
+            trial.measured.gain_micros = price_micros.unwrap_or(0).saturating_neg();
+            self.trust.select(&trial);
+        }
+        // The open window holds the accesses from before the clients moved.
+        if self.is_reaction(&trial.policy) {
+            trial.from_window.0 = trial.from_window.0.saturating_add(1);
+        }
+        self.trust.begin(stamp.index, trial);
     }
 
     /// Writes down what would have been done, and has it measured if anything was to be gained by it.
@@ -42,7 +79,8 @@ impl Placement {
         let detail = format!("by {origin:?}, not carried out: {}", reasons.text);
         self.record(stamp, EventKind::Shadowed, about, detail);
         if let Some(trial) = imagined {
-            self.trust.begin(stamp.index, trial);
+            let is_copy = matches!(proposal.kind, ProposalKind::Move { .. });
+            self.begin_trial(stamp, trial, (!is_copy).then_some(reasons.cost_micros));
         }
         Ok(Accepted::Shadowed)
     }
@@ -97,11 +135,11 @@ impl Placement {
             windows: 0,
             measured: MeasuredGain::default(),
         };
-        self.trust.begin(stamp.index, trial);
+        let is_copy = migration.kind.copies() || migration.follows.is_some();
+        self.begin_trial(stamp, trial, (!is_copy).then_some(reasons.cost_micros));
     }
 
-    /// Takes in what one window's accesses say of the moves on trial. A trial ends when it has all its windows, or when
-    /// the shard is served from elsewhere; one that was never measured ends without a verdict.
+    /// Takes in what one window's accesses say of the moves on trial.
     pub(super) fn record_gains(
         &mut self,
         stamp: Stamp,
@@ -114,6 +152,42 @@ impl Placement {
             });
         }
         self.trust.measured = Some(window);
+        let ended = match self.supports(ClusterVersion::LOCALITY) {
+            true => self.measure_until_used(window, gains),
+            false => self.measure_fixed_windows(window, gains),
+        };
+        for trial in ended {
+            self.give_verdict(stamp, trial);
+        }
+        Ok(Accepted::Applied)
+    }
+
+    /// Returns the trials that have ended. Windows without accesses do not count, so a move that was made ahead of
+    /// its load is judged by that load. One that is replaced before any came has gained nothing, and paid its price.
+    fn measure_until_used(&mut self, window: WindowId, gains: &BTreeMap<u64, MeasuredGain>) -> Vec<Trial> {
+        let series = |trial: &Trial| (trial.shard, trial.origin, trial.is_shadow());
+        let latest = BTreeMap::from_iter(self.trust.trials.iter().map(|(id, trial)| (series(trial), *id)));
+        let mut ended = Vec::new();
+        for (id, mut trial) in std::mem::take(&mut self.trust.trials) {
+            let stands =
+                trial.stands(self.shards.get(&trial.shard)) && latest.get(&series(&trial)) == Some(&id);
+            // A forecast answers for the window that it was made for, even if a reaction has undone its move.
+            let counts = trial.from_window == window || (stands && trial.from_window < window);
+            if let Some(gain) = gains.get(&id).filter(|gain| counts && gain.accesses > 0) {
+                trial.measure(gain);
+            }
+            if stands && !trial.has_run(window, &self.limits.trust) {
+                self.trust.trials.insert(id, trial);
+            } else if trial.from_window <= window && self.shards.contains_key(&trial.shard) {
+                ended.push(trial);
+            }
+        }
+        ended
+    }
+
+    /// The rule of earlier versions. A trial ends when it has all its windows, or when the shard is served from
+    /// elsewhere; one that was never measured ends without a verdict.
+    fn measure_fixed_windows(&mut self, window: WindowId, gains: &BTreeMap<u64, MeasuredGain>) -> Vec<Trial> {
         let limits = self.limits.trust;
         let mut ended = Vec::new();
         for (id, trial) in &mut self.trust.trials {
@@ -125,18 +199,13 @@ impl Placement {
                 ended.push(*id);
             }
         }
-        let ended: Vec<Trial> = ended
-            .iter()
-            .filter_map(|id| self.trust.trials.remove(id))
-            .collect();
-        for trial in ended.into_iter().filter(|trial| trial.windows > 0) {
-            self.give_verdict(stamp, trial);
-        }
-        Ok(Accepted::Applied)
+        let ended = ended.iter().filter_map(|id| self.trust.trials.remove(id));
+        ended.filter(|trial| trial.windows > 0).collect()
     }
 
     fn give_verdict(&mut self, stamp: Stamp, trial: Trial) {
         let (origin, policy) = (trial.origin, trial.policy.clone());
+        let model = self.judged_as(&trial.model).to_owned();
         let about = About {
             shard: Some(trial.shard),
             host: Some(trial.after.home),
@@ -148,15 +217,21 @@ impl Placement {
             at_ms: stamp.now_ms,
         };
         self.record(stamp, EventKind::GainMeasured, about, verdict.text());
-        let limits = self.limits.trust;
-        if !self.trust.judge(verdict, &limits) {
+        let mut limits = self.limits.trust;
+        if self.is_reaction(&policy) {
+            limits.moves = 0;
+        }
+        if !self.trust.judge(verdict, &model, &limits) {
             return;
         }
-        let rule = format!(
+        let mut rule = format!(
             "its last {} moves against {} ppm of what was predicted",
             limits.moves, limits.share_ppm
         );
-        let detail = match self.is_distrusted(origin, &policy) {
+        if !model.is_empty() {
+            rule.push_str(&format!(" by {model}"));
+        }
+        let detail = match self.is_forecaster_distrusted(origin, &policy, &model) {
             true => format!("{policy} of {origin:?} loses its right to propose: {rule}"),
             false => format!("{policy} of {origin:?} may propose again: {rule}"),
         };

@@ -48,6 +48,9 @@ impl Placement {
         if let Some(host) = members.find(|host| host.changed_index > polled_index) {
             return Err(Refusal::NotPolled(host.id));
         }
+        if !self.supports(ClusterVersion::LOCALITY) && to.active >= ClusterVersion::LOCALITY {
+            self.trust.clear_standings();
+        }
         self.versions = to;
         let detail = format!(
             "cluster version {} is announced, {} is active",

@@ -103,6 +103,9 @@ pub struct PlanCosts {
     pub copy_bytes_per_s: u64,
     /// How much a microsecond of copying costs, in parts per million of a microsecond of access latency.
     pub copy_weight_ppm: u32,
+    /// The length of a window, which turns a shard's accesses into a rate; 0 leaves a move's pause free of cost.
+    #[serde(default)]
+    pub window_ms: u64,
 }
 
 /// How to plan.
@@ -138,6 +141,8 @@ pub enum Mode {
     Homes,
     /// Homes and voters.
     HomesAndReplicas,
+    /// Only what balances hosts or removes idle standbys. Following clients is left to [`super::quorum::react`].
+    Upkeep,
 }
 
 /// What is minimised.
@@ -294,6 +299,7 @@ impl Default for PlanCosts {
             replica_move_micros: 100_000,
             copy_bytes_per_s: 16 << 20,
             copy_weight_ppm: PPM / 10,
+            window_ms: 0,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::ids::Zone;
 
-use super::forecast::PPM;
+use super::forecast::{PPM, ShardForecast};
 use super::rtt::RttMatrix;
 
 /// The accesses of one shard in one window.
@@ -22,6 +22,22 @@ pub struct Counted {
 }
 
 impl Counted {
+    /// The same accesses as a forecast. Shares are rounded down.
+    pub(super) fn as_forecast(&self) -> ShardForecast {
+        let all = u128::from(self.reads.saturating_add(self.writes).max(1));
+        let share =
+            |accesses: u64| u32::try_from(u128::from(accesses) * u128::from(PPM) / all).unwrap_or(PPM);
+        let origins = self.origins.iter();
+        ShardForecast {
+            reads_milli: self.reads.saturating_mul(1_000),
+            writes_milli: self.writes.saturating_mul(1_000),
+            shares: origins
+                .map(|(zone, accesses)| (zone.clone(), share(*accesses)))
+                .collect(),
+            uncertainty_ppm: 0,
+        }
+    }
+
     /// Latency of the accesses, summed, in microseconds: each pays the round trip from its origin to the home, and a
     /// write, or a read that is not by lease (`lease_reads_ppm` parts per million of the reads are), the home's round to
     /// the nearest of `voters` that make a majority with it. `voters` are the zones of all voters, the home's among them.

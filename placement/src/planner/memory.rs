@@ -21,6 +21,7 @@ use crate::ids::{HostId, ShardId, WindowId, Zone};
 
 use super::forecast::PPM;
 use super::input::{Hysteresis, PlacementView, ShardView};
+use super::quorum::Evidence;
 
 /// Places remembered per shard and level; the least regretted is forgotten first.
 const PLACES_MAX: usize = 8;
@@ -30,6 +31,9 @@ const PLACES_MAX: usize = 8;
 pub struct PlanMemory {
     window: Option<WindowId>,
     shards: BTreeMap<ShardId, ShardMemory>,
+    /// Home moves that accesses have yet to earn, in thousandths.
+    #[serde(default)]
+    pub(super) move_debt_milli: u64,
 }
 
 /// Whether a plan adds its window's gains to the regret.
@@ -50,6 +54,8 @@ pub(super) struct ShardMemory {
     pub(super) homes: Track<HostId>,
     /// Regret for replica sets, by the zone of the first replica that would come.
     pub(super) replicas: Track<Zone>,
+    #[serde(default)]
+    pub(super) evidence: Evidence,
 }
 
 /// The regret against each place of one kind, and where the last move came from.
@@ -70,6 +76,19 @@ impl PlanMemory {
         self.shards
             .get(&shard)
             .map_or(0, |memory| memory.homes.regret(&host))
+    }
+
+    /// For a caller that stops calling [`super::quorum::react`]: hands all shards back to the forecast.
+    pub fn forget_evidence(&mut self) {
+        for (_, evidence) in self.evidence() {
+            *evidence = Evidence::default();
+        }
+    }
+
+    pub(super) fn evidence(&mut self) -> impl Iterator<Item = (ShardId, &mut Evidence)> {
+        self.shards
+            .iter_mut()
+            .map(|(id, shard)| (*id, &mut shard.evidence))
     }
 
     /// Whether planning `window` adds to the regret.
@@ -94,6 +113,7 @@ impl PlanMemory {
         Self {
             window: Some(window.max(since)),
             shards,
+            move_debt_milli: self.move_debt_milli,
         }
     }
 

@@ -31,6 +31,7 @@ mod loads;
 mod measured;
 mod memory;
 mod output;
+mod prices;
 pub mod quorum;
 mod replicas;
 mod rtt;
@@ -48,6 +49,7 @@ pub use input::{
 pub use measured::Counted;
 pub use memory::PlanMemory;
 pub use output::{Blocked, Constraint, MoveCause, MoveKind, Plan, PlannedMove, RunnerUp, VoterSet};
+pub use prices::HOME_MOVE_MICROS;
 pub use rtt::RttMatrix;
 pub use shares::OriginShares;
 pub use solve::plan;

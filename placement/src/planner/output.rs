@@ -179,6 +179,8 @@ pub enum Constraint {
     Rule,
     /// A voter is down or missing.
     Degraded,
+    /// Observed accesses have placed the shard, and the forecast has not yet agreed with them.
+    Observed,
 }
 
 /// For people.
@@ -209,6 +211,7 @@ impl fmt::Display for Constraint {
             Constraint::Crowded => write!(f, "more voters would share a fault domain"),
             Constraint::Rule => write!(f, "a placement rule forbids it"),
             Constraint::Degraded => write!(f, "a voter of the shard is down or missing"),
+            Constraint::Observed => write!(f, "recent accesses contradict the forecast"),
             Constraint::Unpaid => write!(f, "it would save less than it costs"),
         }
     }

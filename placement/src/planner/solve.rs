@@ -23,7 +23,7 @@ pub fn plan(input: &PlanInput, previous: &PlanMemory) -> Plan {
     let problem = Problem::of(*input);
     let mut loads = Loads::of(&problem);
     let slow = match input.options.mode {
-        Mode::Homes => Replacements::default(),
+        Mode::Homes | Mode::Upkeep => Replacements::default(),
         Mode::HomesAndReplicas => replacements(&problem, &mut loads, &mut memory, regret),
     };
     let mut plan = Plan {
@@ -176,6 +176,7 @@ fn replica_move(problem: &Problem, replacement: &Replacement) -> PlannedMove {
 }
 
 /// A move in numbers of the problem.
+#[derive(Clone, Copy)]
 pub(super) struct Move {
     pub(super) shard: usize,
     pub(super) kind: MoveKind,

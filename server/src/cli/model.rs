@@ -140,8 +140,8 @@ pub struct ModelLogArgs {
     /// Voters per shard
     #[arg(long, value_name = "R", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=7))]
     pub voters: u64,
-    /// Cost of a home move, in microseconds of total request latency
-    #[arg(long, value_name = "US", default_value_t = 2_000)]
+    /// Cost of a home move, in microseconds of total request latency; its pause is added
+    #[arg(long, value_name = "US", default_value_t = placement::planner::HOME_MOVE_MICROS)]
     pub move_cost_us: u64,
     /// The active model; the candidate must be no worse. Leave it out for a first model
     #[arg(long, value_name = "FILE")]

@@ -84,7 +84,12 @@ fn records_text(records: &[TrackRecord]) -> String {
     let row = |record: &TrackRecord| {
         let carried = match record.distrusted_since_ms {
             0 => "executed".to_owned(),
-            since_ms => format!("suspended since {}", utc(since_ms)),
+            since_ms if record.model.is_empty() => format!("suspended since {}", utc(since_ms)),
+            since_ms => format!(
+                "suspended since {} ({})",
+                utc(since_ms),
+                escaped(record.model.as_bytes())
+            ),
         };
         [
             escaped(record.origin.as_bytes()),
@@ -173,6 +178,7 @@ fn record(record: &TrackRecord) -> Value {
     json!({
         "origin": record.origin,
         "policy": record.policy,
+        "model": record.model,
         "distrusted_since_ms": nonzero(record.distrusted_since_ms),
         "moves": record.moves,
         "shadows": record.shadows,

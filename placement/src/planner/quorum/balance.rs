@@ -52,7 +52,7 @@ impl Balance {
         Self { storage, accesses }
     }
 
-    /// Moves a follower from a full host to an emptier one, relative to their capacities.
+    /// Moves a voter from a full host to an emptier one, relative to their capacities.
     pub(super) fn move_replica(
         &self,
         layouts: &Layouts,
@@ -68,8 +68,8 @@ impl Balance {
         };
         let mut sources = layouts.voters.clone();
         // A cordoned host keeps what it has.
-        sources.retain(|host| *host != shard.home && layouts.host(*host).accepts());
-        sources.sort_by_key(|host| std::cmp::Reverse(fullness(*host, 0)));
+        sources.retain(|host| layouts.host(*host).accepts());
+        sources.sort_by_key(|host| (*host == shard.home, std::cmp::Reverse(fullness(*host, 0))));
         let is_free = |host: &HostIx| {
             !shard.occupied.contains(host) && has_slot(*host) && layouts.exclusion(loads, *host).is_none()
         };
@@ -84,7 +84,7 @@ impl Balance {
         })?;
         let kind = MoveKind::Replica {
             from: layouts.replica_on(from),
-            take_home: false,
+            take_home: from == shard.home,
         };
         Some(Move {
             cause: MoveCause::Capacity,
@@ -105,7 +105,7 @@ impl Balance {
                 && layouts.host(*to).region == layouts.host(from).region
                 && standing(layouts.problem, layouts.shard, layouts.host(*to), false).is_none()
                 && is_as_fast(layouts, *to, &layouts.voters)
-                && suits_every_phase(layouts, *to)
+                && suits_every_phase(layouts, *to, &layouts.voters)
         };
         let to = layouts
             .voters
@@ -116,7 +116,7 @@ impl Balance {
         let kind = MoveKind::Home {
             to: layouts.replica_on(to),
         };
-        let cost_micros = layouts.problem.input.costs.home_move_micros;
+        let cost_micros = layouts.transfer_micros(layouts.problem.input.costs, to);
         Some(Move {
             cause: MoveCause::Capacity,
             cost_micros,
@@ -145,9 +145,28 @@ fn is_clearly_less(after: u128, before: u128, slack_percent: u128) -> bool {
 
 fn is_harmless_copy(layouts: &Layouts, from: HostIx, to: HostIx) -> bool {
     let (hosts, voters) = (&layouts.shard.occupied, replaced(&layouts.voters, from, to));
+    if from == layouts.shard.home {
+        return layouts.fits(&voters) && is_harmless_handover(layouts, to, &voters);
+    }
     layouts.fits(&voters)
         && is_as_fast(layouts, layouts.shard.home, &voters)
         && layouts.horizon_cost(&replaced(hosts, from, to)) <= layouts.horizon_cost(hosts) + layouts.rent()
+}
+
+/// The leading replica moves only within its region, and only if it is the one voter there. Otherwise the home can
+/// go to another voter first, which disturbs clients less.
+fn is_harmless_handover(layouts: &Layouts, to: HostIx, voters: &[HostIx]) -> bool {
+    let (home, hosts) = (layouts.shard.home, &layouts.shard.occupied);
+    let is_in_region = |host: &&HostIx| layouts.host(**host).region == layouts.host(home).region;
+    let suits_horizon = || {
+        let before = layouts.horizon_cost(hosts);
+        layouts.horizon_cost(&replaced(hosts, home, to)) <= before + layouts.margin(before) / 2
+    };
+    voters.iter().filter(is_in_region).eq([&to])
+        && standing(layouts.problem, layouts.shard, layouts.host(to), false).is_none()
+        && is_as_fast(layouts, to, voters)
+        && suits_every_phase(layouts, to, voters)
+        && suits_horizon()
 }
 
 /// The quorum is compared by itself too, since an idle shard costs nothing in any layout.
@@ -161,11 +180,11 @@ fn is_as_fast(layouts: &Layouts, home: HostIx, voters: &[HostIx]) -> bool {
 }
 
 /// A quiet or mixed window hides what a home costs its usual clients; the next one would move it back.
-fn suits_every_phase(layouts: &Layouts, home: HostIx) -> bool {
+fn suits_every_phase(layouts: &Layouts, home: HostIx, voters: &[HostIx]) -> bool {
     layouts.phases.iter().all(|phase| {
-        let cost = |home| phase.cost(&layouts.problem.topology, home, &layouts.voters);
-        let now = cost(layouts.shard.home);
-        cost(home) <= now + layouts.margin(now) / 2
+        let cost = |home, voters| phase.cost(&layouts.problem.topology, home, voters);
+        let now = cost(layouts.shard.home, &layouts.voters);
+        cost(home, voters) <= now + layouts.margin(now) / 2
     })
 }
 

@@ -170,7 +170,8 @@ impl Layouts<'_> {
         (cost - self.horizon_cost(hosts) <= self.rent()).then(|| self.replace_voter(from, to))
     }
 
-    fn evict(&self, host: HostIx, to: HostIx) -> Option<Move> {
+    /// Gives up the replica on `host` for one on `to`, if the rule allows that.
+    pub(super) fn evict(&self, host: HostIx, to: HostIx) -> Option<Move> {
         match self.voters.contains(&host) {
             true => self
                 .fits(&replaced(&self.voters, host, to))

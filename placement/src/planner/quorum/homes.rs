@@ -1,15 +1,16 @@
 //! The fast level: which replica leads in the coming window, and which vote with it.
 
+use super::evidence::{Evidence, Tally};
 use super::layout::Layouts;
 use crate::planner::cost::{Nanos, gain_micros};
 use crate::planner::homes::standing;
 use crate::planner::memory::{Regret, ShardMemory};
 use crate::planner::solve::Move;
 use crate::planner::topology::HostIx;
-use crate::planner::{Blocked, Constraint, MoveKind, Place, RunnerUp, VoterSet};
+use crate::planner::{Blocked, Constraint, Mode, MoveKind, Place, RunnerUp, VoterSet};
 
 /// A shift delays clients about as much as this many leader transfers.
-const TRANSFERS_PER_SHIFT: u64 = 2;
+pub(super) const TRANSFERS_PER_SHIFT: u64 = 2;
 
 /// A home that the shard can have without a copy.
 pub(super) struct Choice {
@@ -22,15 +23,8 @@ pub(super) struct Choice {
 impl Layouts<'_> {
     /// Every replica as the home, best first. The present home is among them if other voters would be nearer.
     pub(super) fn choices(&self, memory: &mut ShardMemory, regret: Regret) -> Vec<Choice> {
-        let can_vote =
-            |host: &HostIx| self.host(*host).accepts() && self.rule.allows(&self.host(*host).region);
-        let eligible = Vec::from_iter(
-            self.voters
-                .iter()
-                .copied()
-                .chain(self.standbys().filter(can_vote)),
-        );
-        let mut choices = Vec::new();
+        let eligible = self.electable();
+        let mut options = Vec::new();
         for &host in &eligible {
             let (kind, cost) = match self.shift_to(host, &eligible) {
                 Some(hosts) => {
@@ -45,13 +39,18 @@ impl Layouts<'_> {
                     self.cost(host, &self.voters),
                 ),
             };
-            choices.push(Choice {
-                host,
-                kind,
-                cost,
-                place: self.appraise(host, kind, cost, memory, regret),
-            });
+            options.push((host, kind, cost));
         }
+        let now = self.cost_now();
+        let gaining = options.iter().filter(|(.., cost)| *cost < now - self.margin(now));
+        let preferred = gaining.min_by_key(|(.., cost)| *cost).map(|(host, ..)| *host);
+        self.compare_with_evidence(preferred.unwrap_or(self.shard.home), &mut memory.evidence);
+        let mut choices = Vec::from_iter(options.into_iter().map(|(host, kind, cost)| Choice {
+            host,
+            kind,
+            cost,
+            place: self.appraise(host, kind, cost, memory, regret),
+        }));
         choices.sort_by_key(|choice| (choice.cost, choice.place.cost_micros, choice.host));
         choices
     }
@@ -83,6 +82,17 @@ impl Layouts<'_> {
         })
     }
 
+    /// Forecasts get a shard back once one has agreed with a reaction: this one, or that of the window in which
+    /// the shard moved.
+    fn compare_with_evidence(&self, preferred: HostIx, evidence: &mut Evidence) {
+        let before = evidence.forecast_home.replace(self.id_of(preferred));
+        let before = before.and_then(|host| self.problem.topology.host(host));
+        let mut homes = before.into_iter().chain([preferred]);
+        if !evidence.is_moving && homes.any(|home| !self.is_far(home, self.shard.home)) {
+            evidence.hold_ms = None;
+        }
+    }
+
     /// The voters for a home on `host`, if the present ones will not do.
     fn shift_to(&self, host: HostIx, eligible: &[HostIx]) -> Option<Vec<HostIx>> {
         let voters = self.voters_around(host, eligible)?;
@@ -106,7 +116,7 @@ impl Layouts<'_> {
         } else {
             1
         };
-        let cost_micros = input.costs.home_move_micros.saturating_mul(transfers);
+        let cost_micros = self.transfer_micros(input.costs, host).saturating_mul(transfers);
         let bar_micros = memory
             .homes
             .bar(input.options.hysteresis, &id, cost_micros, input.forecast.window);
@@ -117,11 +127,23 @@ impl Layouts<'_> {
                 .homes
                 .add(id, gain_micros(net), bar_micros.saturating_mul(2).max(1));
         }
-        let regret_micros = memory.homes.regret(&id);
+        let (regret_micros, bar_micros) = match (input.options.mode, memory.evidence.strongest(&view.zone)) {
+            (Mode::Upkeep, Some(tally)) => (tally.regret_micros, tally.bar_micros),
+            (Mode::Upkeep, None) => {
+                let evidence =
+                    Tally::default().round_trips_needed(0) * u64::from(self.rtt(self.shard.home, host));
+                (0, cost_micros.saturating_add(evidence))
+            }
+            _ => (memory.homes.regret(&id), bar_micros),
+        };
         let constraint = standing(self.problem, self.shard, view, false)
             .or(self.degraded())
             .or((!self.rule.allows_home(&view.region)).then_some(Constraint::Rule))
             .or((net <= 0).then_some(Constraint::Unpaid))
+            .or(memory
+                .evidence
+                .overrules_forecasts()
+                .then_some(Constraint::Observed))
             .or((regret_micros < bar_micros).then_some(Constraint::Regret {
                 regret_micros,
                 bar_micros,

@@ -2,12 +2,12 @@
 
 use super::solve::QuorumInput;
 use crate::fit::{Misfit, ShardRule};
-use crate::ids::ReplicaId;
+use crate::ids::{HostId, ReplicaId};
 use crate::model::HostState;
 use crate::planner::cost::{Demand, Nanos, quorum_micros};
 use crate::planner::solve::Move;
 use crate::planner::topology::{DenseShard, HostIx, Problem};
-use crate::planner::{Constraint, HostView, Hysteresis, MoveCause, MoveKind};
+use crate::planner::{Constraint, HostView, Hysteresis, MoveCause, MoveKind, PlanCosts};
 
 /// A move must save one part in this many of the shard's latency. Less is noise in the forecast, which on a
 /// busy shard would pay any fixed price.
@@ -61,6 +61,10 @@ impl<'a> Layouts<'a> {
         self.problem.topology.hosts[host].1
     }
 
+    pub(super) fn id_of(&self, host: HostIx) -> HostId {
+        self.problem.topology.hosts[host].0
+    }
+
     pub(super) fn replica_on(&self, host: HostIx) -> ReplicaId {
         let mut replicas = self.shard.view.replicas.keys().zip(&self.shard.occupied);
         *replicas
@@ -75,6 +79,17 @@ impl<'a> Layouts<'a> {
             .iter()
             .copied()
             .filter(|host| !self.voters.contains(host))
+    }
+
+    /// The voters, then the standbys that may be given a vote.
+    pub(super) fn electable(&self) -> Vec<HostIx> {
+        let can_vote =
+            |host: &HostIx| self.host(*host).accepts() && self.rule.allows(&self.host(*host).region);
+        self.voters
+            .iter()
+            .copied()
+            .chain(self.standbys().filter(can_vote))
+            .collect()
     }
 
     /// The placement log refuses speculative moves while a voter is down.
@@ -143,6 +158,11 @@ impl<'a> Layouts<'a> {
             costs.min().unwrap_or(Nanos::from(u64::MAX))
         };
         self.phases.iter().map(best).sum()
+    }
+
+    /// The price of a leader transfer to `to`, with its pause.
+    pub(super) fn transfer_micros(&self, costs: &PlanCosts, to: HostIx) -> u64 {
+        costs.transfer_micros(self.shard.demand.accesses_milli, self.rtt(self.shard.home, to))
     }
 
     pub(super) fn copy_micros(&self) -> u64 {

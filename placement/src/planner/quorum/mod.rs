@@ -8,17 +8,24 @@
 //!
 //! Each level needs a larger gain to make a move than another may give up to undo it, so a steady workload
 //! comes to rest. Repair, drain and enforcing rules are left to [`crate::repairs`].
+//!
+//! Between plans, [`react()`] follows the accesses that were observed.
 
 mod balance;
 mod copies;
+mod evidence;
 mod explain;
 mod goals;
 mod homes;
 mod layout;
 mod phases;
+mod react;
 mod solve;
+mod targets;
 
+pub(super) use evidence::Evidence;
 pub use explain::{QuorumRounds, account, quorum_rounds};
 pub use goals::Goals;
 pub use phases::Phases;
+pub use react::{Observed, REACTION_INTERVAL_MS, react};
 pub use solve::{QuorumInput, plan, settle};

@@ -12,13 +12,17 @@ use crate::planner::loads::Loads;
 use crate::planner::memory::Regret;
 use crate::planner::solve::{Move, keep_one_each};
 use crate::planner::topology::{HostIx, Problem};
-use crate::planner::{Constraint, Hysteresis, Mode, MoveKind, Plan, PlanInput, PlanMemory, PlanOptions};
+use crate::planner::{
+    Blocked, Constraint, Hysteresis, Mode, MoveKind, PlacementView, Plan, PlanInput, PlanMemory, PlanOptions,
+};
 use crate::rules::{Limits, Origin};
 
 /// Copies that may queue for each of a host's slots. The placement log starts them as slots become free.
 const QUEUED_PER_SLOT: u32 = 16;
 /// The first window is partial, and an idle shard cannot be told from a busy one before a whole one has passed.
 const WINDOWS_BEFORE_BALANCE: u64 = 2;
+/// Home moves that forecasts may make in the long run, for a hundred expected accesses to all shards.
+const MOVES_PER_ACCESS_PERCENT: u64 = 75;
 
 /// All that a plan depends on beside the planner's memory.
 #[derive(Clone, Copy, Debug)]
@@ -36,12 +40,13 @@ pub fn plan(input: &QuorumInput, previous: &PlanMemory) -> Plan {
     let problem = Problem::of(input.plan);
     let mut draft = Draft::new(&problem, input, previous);
     draft.move_homes(previous.regret_in(input.plan.forecast.window, input.plan.options.hysteresis));
-    if input.plan.options.mode == Mode::HomesAndReplicas {
+    let mode = input.plan.options.mode;
+    if mode == Mode::HomesAndReplicas {
         draft.expand();
-        if input.phases.windows() >= WINDOWS_BEFORE_BALANCE {
-            draft.shrink();
-            draft.balance();
-        }
+    }
+    if mode != Mode::Homes && input.phases.windows() >= WINDOWS_BEFORE_BALANCE {
+        draft.shrink();
+        draft.balance();
     }
     draft.finish()
 }
@@ -50,6 +55,7 @@ pub fn plan(input: &QuorumInput, previous: &PlanMemory) -> Plan {
 /// its home moves, so the home moves once.
 pub fn settle(input: &QuorumInput, previous: &PlanMemory) -> Plan {
     let options = PlanOptions {
+        mode: Mode::HomesAndReplicas,
         hysteresis: Hysteresis::None,
         ..input.plan.options.clone()
     };
@@ -68,20 +74,22 @@ pub fn settle(input: &QuorumInput, previous: &PlanMemory) -> Plan {
     draft.finish()
 }
 
-struct Draft<'a> {
+pub(super) struct Draft<'a> {
     problem: &'a Problem<'a>,
     goals: &'a Goals<'a>,
-    shards: Vec<Layouts<'a>>,
+    pub(super) shards: Vec<Layouts<'a>>,
     /// Shards that have no move yet, and wait for none.
     open: BTreeSet<usize>,
-    loads: Loads,
+    pub(super) loads: Loads,
+    homes_left: u32,
+    copies_left: u32,
     inbound: BTreeMap<HostIx, u32>,
     balance: Balance,
     plan: Plan,
 }
 
 impl<'a> Draft<'a> {
-    fn new(problem: &'a Problem<'a>, input: &QuorumInput<'a>, previous: &PlanMemory) -> Self {
+    pub(super) fn new(problem: &'a Problem<'a>, input: &QuorumInput<'a>, previous: &PlanMemory) -> Self {
         let shards =
             Vec::from_iter((0..problem.shards.len()).map(|number| Layouts::of(problem, input, number)));
         let (window, cost) = (
@@ -93,6 +101,8 @@ impl<'a> Draft<'a> {
             goals: input.goals,
             open: (0..shards.len()).collect(),
             loads: Loads::of(problem),
+            homes_left: input.plan.options.home_moves_max,
+            copies_left: input.plan.options.replica_moves_max,
             inbound: BTreeMap::new(),
             balance: Balance::of(problem, &shards),
             shards,
@@ -115,20 +125,84 @@ impl<'a> Draft<'a> {
         draft
     }
 
+    /// Counts the space and the copies of those shards of `all` that the problem leaves out.
+    pub(super) fn count_omitted(&mut self, all: &PlacementView) {
+        let (problem, goals) = (self.problem, self.goals);
+        let is_omitted = |id| !problem.input.placement.shards.contains_key(id);
+        for (id, shard) in all.shards.iter().filter(|(id, _)| is_omitted(*id)) {
+            for host in shard
+                .replicas
+                .values()
+                .filter_map(|replica| problem.topology.host(replica.host))
+            {
+                self.loads.add_bytes(host, shard.bytes);
+            }
+            let copy = goals.copies.iter().find(|(of, _)| of == id);
+            if let Some(host) = copy.and_then(|(_, host)| problem.topology.host(*host)) {
+                self.reserve(host, shard.bytes);
+            }
+        }
+    }
+
     fn move_homes(&mut self, regret: Regret) {
+        let mut wanted = Vec::new();
         for number in self.open.clone() {
             let layouts = &self.shards[number];
-            let choices = layouts.choices(self.plan.memory.shard(layouts.shard.id), regret);
-            let Some((planned, cost)) = layouts.home_move(&choices) else {
-                self.plan
+            let memory = self.plan.memory.shard(layouts.shard.id);
+            let choices = layouts.choices(memory, regret);
+            if memory.evidence.overrules_forecasts() {
+                self.open.remove(&number);
+            }
+            match layouts.home_move(&choices) {
+                Some(best) if self.problem.input.options.mode != Mode::Upkeep => wanted.push(best),
+                _ => self
+                    .plan
                     .blocked
-                    .extend(choices.first().and_then(|best| layouts.blocked(&best.place)));
+                    .extend(choices.first().and_then(|best| layouts.blocked(&best.place))),
+            }
+        }
+        wanted.sort_by_key(|(planned, _)| Reverse(planned.gain_micros));
+        let budget = self.home_budget(regret).min(self.homes_left.into());
+        for (rank, (planned, cost)) in (0..).zip(wanted) {
+            let layouts = &self.shards[planned.shard];
+            if rank >= budget {
+                self.plan.blocked.push(Blocked {
+                    shard: layouts.shard.id,
+                    to: Some(layouts.id_of(planned.to)),
+                    gain_micros: planned.gain_micros,
+                    constraint: Constraint::MovesLimit,
+                });
                 continue;
-            };
+            }
             let total = &mut self.plan.expected_cost_after_micros;
             *total = total.saturating_sub(micros(layouts.cost_now() - cost));
+            if regret == Regret::Grows {
+                self.plan.memory.move_debt_milli += 1_000;
+            }
             self.add(planned);
         }
+    }
+
+    /// A token bucket that accesses fill, and that holds one move per shard. Across an ocean a small chance of
+    /// one access pays for a move, so prices alone would move sparse shards more often than they are used.
+    fn home_budget(&mut self, regret: Regret) -> u64 {
+        if self.problem.input.options.hysteresis == Hysteresis::None {
+            return u64::MAX;
+        }
+        let debt = &mut self.plan.memory.move_debt_milli;
+        if regret == Regret::Grows {
+            let accesses = self
+                .problem
+                .shards
+                .iter()
+                .map(|shard| shard.demand.accesses_milli);
+            let earned = accesses
+                .fold(0, u64::saturating_add)
+                .saturating_mul(MOVES_PER_ACCESS_PERCENT)
+                / 100;
+            *debt = debt.saturating_sub(earned);
+        }
+        (self.shards.len() as u64).saturating_sub(debt.div_ceil(1_000))
     }
 
     fn expand(&mut self) {
@@ -173,21 +247,26 @@ impl<'a> Draft<'a> {
             let replica = self
                 .balance
                 .move_replica(layouts, &self.loads, |host| self.has_slot(host));
-            if let Some(planned) = replica.or_else(|| self.balance.move_home(layouts)) {
+            let home = || self.balance.move_home(layouts).filter(|_| self.homes_left > 0);
+            if let Some(planned) = replica.or_else(home) {
                 self.add(planned);
             }
         }
     }
 
-    fn shortage(&self, step: &Move) -> Option<Constraint> {
+    /// The space or the limit that a step would exceed.
+    pub(super) fn shortage(&self, step: &Move) -> Option<Constraint> {
+        if !is_copy(step) {
+            return (moves_home(step) && self.homes_left == 0).then_some(Constraint::MovesLimit);
+        }
         let full = self.shards[step.shard].exclusion(&self.loads, step.to);
         full.or((!self.has_slot(step.to)).then_some(Constraint::MovesLimit))
-            .filter(|_| is_copy(step))
     }
 
     fn has_slot(&self, host: HostIx) -> bool {
         let slots = Limits::slots_for(Origin::Model, self.problem.input.limits.moves_in_max);
-        self.inbound.get(&host).copied().unwrap_or(0) < slots.saturating_mul(QUEUED_PER_SLOT)
+        self.copies_left > 0
+            && self.inbound.get(&host).copied().unwrap_or(0) < slots.saturating_mul(QUEUED_PER_SLOT)
     }
 
     fn reserve(&mut self, host: HostIx, bytes: u64) {
@@ -195,10 +274,17 @@ impl<'a> Draft<'a> {
         self.loads.add_bytes(host, bytes);
     }
 
-    fn add(&mut self, planned: Move) {
-        if is_copy(&planned) {
-            self.reserve(planned.to, self.problem.shards[planned.shard].view.bytes);
+    /// Counts a step against space and limits.
+    pub(super) fn count(&mut self, step: &Move) {
+        if is_copy(step) {
+            self.reserve(step.to, self.problem.shards[step.shard].view.bytes);
+            self.copies_left -= 1;
         }
+        self.homes_left -= u32::from(moves_home(step));
+    }
+
+    fn add(&mut self, planned: Move) {
+        self.count(&planned);
         self.open.remove(&planned.shard);
         self.balance.count(&self.shards[planned.shard], &planned);
         self.plan.proposals.push(planned.planned(self.problem));
@@ -215,4 +301,8 @@ impl<'a> Draft<'a> {
 
 fn is_copy(planned: &Move) -> bool {
     matches!(planned.kind, MoveKind::Replica { .. } | MoveKind::AddStandby)
+}
+
+fn moves_home(planned: &Move) -> bool {
+    matches!(planned.kind, MoveKind::Home { .. } | MoveKind::Shift { .. })
 }

@@ -10,7 +10,7 @@ use ml::{
 use placement::planner::{Hysteresis, Mode, Objective, PPM, PlanCosts, PlanOptions, SkiRental};
 use placement::{WindowId, Zone};
 
-use crate::config::{BalancerConfig, PolicyName};
+use crate::config::{BalancerConfig, PolicyName, ProfilerConfig};
 use crate::host::Host;
 use crate::profiler::archived_windows;
 
@@ -131,15 +131,9 @@ pub fn plan_options(policy: PolicyName, mode: Mode, lease_reads_ppm: u32) -> Pla
     }
 }
 
-/// What moves are taken to cost. The fixed prices decide only for quiet shards, where few requests meet a move;
-/// the planner's margin holds busy ones. A copy has the rate that hosts send moves at by default.
+/// The prices of moves with windows of the default length; [`PlanCosts::for_window`] gives those for another.
 pub fn plan_costs() -> PlanCosts {
-    PlanCosts {
-        home_move_micros: 500,
-        replica_move_micros: 5_000,
-        copy_bytes_per_s: 8 << 20,
-        copy_weight_ppm: 100_000,
-    }
+    PlanCosts::for_window(ProfilerConfig::default().window_ms)
 }
 
 /// Whether a policy plans again after each window.

@@ -58,7 +58,7 @@ fn measured(
     .collect()
 }
 
-fn accesses(counted: &ClusterWindow, shard: ShardId) -> Counted {
+pub(super) fn accesses(counted: &ClusterWindow, shard: ShardId) -> Counted {
     let mut accesses = Counted::default();
     let origins = counted.shards.get(&shard).map(|seen| &seen.origins);
     for (origin, used) in origins.into_iter().flatten() {
@@ -79,9 +79,7 @@ fn gain(
     lease_reads_ppm: u32,
 ) -> Option<MeasuredGain> {
     let zone = |host: &HostId| state.host(*host).map(|host| &host.zone);
-    // A move that promised less than one access can save expects most windows to be empty.
-    let one_access_micros = rtt.micros(zone(&trial.before.home)?, zone(&trial.after.home)?);
-    if accesses.reads + accesses.writes == 0 && trial.predicted_micros < i64::from(one_access_micros) {
+    if accesses.reads + accesses.writes == 0 {
         return None;
     }
     let cost = |layout: &Layout| {
@@ -181,15 +179,11 @@ mod tests {
         for (one, other, micros) in [("z1", "z2", 1_000), ("z1", "z3", 5_000), ("z2", "z3", 3_000)] {
             rtt.insert_both(Zone(one.to_owned()), Zone(other.to_owned()), micros);
         }
-        let without_accesses = |predicted_micros| {
-            let trial = Trial {
-                predicted_micros,
-                ..trial.clone()
-            };
-            gain(&state, &trial, &Counted::default(), &rtt, 0)
-        };
-        assert_eq!(without_accesses(999), None, "none was expected");
-        assert_eq!(without_accesses(1_000), Some(MeasuredGain::default()));
+        assert_eq!(
+            gain(&state, &trial, &Counted::default(), &rtt, 0),
+            None,
+            "the load may yet come"
+        );
         let gain = gain(&state, &trial, &accesses(&counted, shard.id), &rtt, 1_000_000);
         let expected = MeasuredGain {
             gain_micros: 10 * 1_000 - 2 * 1_000,

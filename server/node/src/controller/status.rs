@@ -59,7 +59,7 @@ impl Controller {
             self.local
                 .machine
                 .state()
-                .is_shadowed(Origin::Model, policy.as_str())
+                .is_forecaster_shadowed(Origin::Model, policy.as_str(), &keeper.serving)
         });
         let mut reason = reason(&self.host.config().balancer, &keeper, active.as_deref());
         if is_shadowed {

@@ -68,7 +68,7 @@ pub(in crate::service) fn explained(
         paused: paused(state.limits()),
         trials,
         verdicts,
-        shadowed: trust::shadowed(state, &policy(outlook)),
+        shadowed: trust::shadowed(state, &policy(outlook), &outlook.model),
     })
 }
 

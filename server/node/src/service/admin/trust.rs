@@ -22,6 +22,7 @@ pub(in crate::service) fn told(state: &Placement, limit: u32) -> TrustReply {
         TrackRecord {
             origin: origin.as_str().to_owned(),
             policy: policy.to_owned(),
+            model: record.model.clone(),
             distrusted_since_ms: record.distrusted_since_ms.filter(|_| distrusted).unwrap_or(0),
             moves: record.totals.moves,
             shadows: record.totals.shadows,
@@ -55,10 +56,10 @@ pub(in crate::service) fn of_shard(state: &Placement, shard: ShardId) -> (Vec<Mo
     )
 }
 
-/// The speculative origins whose proposals are not carried out, under a policy.
-pub(in crate::service) fn shadowed(state: &Placement, policy: &str) -> Vec<String> {
+/// The speculative origins whose proposals are not carried out, under a policy and its forecaster.
+pub(in crate::service) fn shadowed(state: &Placement, policy: &str, model: &str) -> Vec<String> {
     let speculative = Origin::ALL.into_iter().filter(|origin| origin.is_speculative());
-    let shadowed = speculative.filter(|origin| state.is_shadowed(*origin, policy));
+    let shadowed = speculative.filter(|origin| state.is_forecaster_shadowed(*origin, policy, model));
     shadowed.map(|origin| origin.as_str().to_owned()).collect()
 }
 

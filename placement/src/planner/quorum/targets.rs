@@ -1,0 +1,106 @@
+//! The layouts that a reaction can aim for, and the next step towards one.
+
+use super::evidence::Reach;
+use super::layout::Layouts;
+use crate::planner::loads::Loads;
+use crate::planner::solve::Move;
+use crate::planner::topology::HostIx;
+use crate::planner::{Mode, MoveKind, VoterSet};
+
+/// Hosts this far apart are treated as two regions, whatever their labels.
+const FAR_MICROS: u32 = 5_000;
+
+/// A home with its voters.
+pub(super) struct Target {
+    pub(super) reach: Reach,
+    pub(super) home: HostIx,
+    pub(super) voters: Vec<HostIx>,
+    /// The voters that have no replica yet; the home comes first.
+    pub(super) missing: Vec<HostIx>,
+}
+
+impl Layouts<'_> {
+    /// For each zone and reach, the best layout that the rules allow with a home there.
+    pub(super) fn targets(&self, loads: &Loads) -> Vec<Target> {
+        let (replicas, zone_of) = (self.electable(), |host| self.problem.topology.zone_of(host));
+        let free = match self.problem.input.options.mode {
+            Mode::Homes => Vec::new(),
+            Mode::HomesAndReplicas | Mode::Upkeep => self.free_hosts(loads),
+        };
+        let mut homes = [&[self.shard.home], &replicas[..], &free].concat();
+        homes.retain(|host| self.host(*host).accepts() && self.rule.allows_home(&self.host(*host).region));
+        homes.sort_by_key(|host| zone_of(*host));
+        homes.dedup_by_key(|host| zone_of(*host));
+        let reaches = [Reach::Voters, Reach::Replicas, Reach::Hosts];
+        let pairs = homes
+            .into_iter()
+            .flat_map(|home| reaches.map(|reach| (home, reach)));
+        let target = |(home, reach): (HostIx, Reach)| {
+            let voters = match reach {
+                Reach::Voters if self.voters.contains(&home) => self.voters.clone(),
+                Reach::Replicas if replicas.contains(&home) => self.voters_around(home, &replicas)?,
+                Reach::Hosts => self.ideal_voters(home, &free)?,
+                _ => return None,
+            };
+            let missing = Vec::from_iter(voters.iter().copied().filter(|host| !replicas.contains(host)));
+            // A shift needs a voter that stays.
+            let is_reachable = voters.iter().any(|host| self.voters.contains(host))
+                && missing.iter().all(|host| free.contains(host));
+            is_reachable.then_some(Target {
+                reach,
+                home,
+                voters,
+                missing,
+            })
+        };
+        pairs.filter_map(target).collect()
+    }
+
+    pub(super) fn is_far(&self, one: HostIx, other: HostIx) -> bool {
+        self.host(one).region != self.host(other).region || self.rtt(one, other) >= FAR_MICROS
+    }
+
+    /// Whether the target saves a round trip between regions, to the home or from it to its quorum.
+    pub(super) fn is_urgent(&self, target: &Target) -> bool {
+        self.is_far(self.shard.home, target.home) || self.round_trip_at_stake(target) >= FAR_MICROS
+    }
+
+    /// The unit in which evidence for the target is counted.
+    pub(super) fn round_trip_at_stake(&self, target: &Target) -> u32 {
+        let quorum = self.quorum_micros(self.shard.home, &self.voters);
+        let saved = quorum.saturating_sub(self.quorum_micros(target.home, &target.voters));
+        saved.max(self.rtt(self.shard.home, target.home))
+    }
+
+    /// Whether other replicas vote in the target.
+    pub(super) fn needs_shift(&self, target: &Target) -> bool {
+        target.voters.iter().any(|host| !self.voters.contains(host))
+    }
+
+    /// Missing replicas are added as standbys, so that the present quorum serves until one shift replaces it.
+    /// Beyond the limit on standbys, a replica that the target does not need makes room.
+    pub(super) fn step_towards(&self, target: &Target, standbys_max: usize) -> Option<Move> {
+        let from = self.shard.home;
+        let Some(&to) = target.missing.last() else {
+            let kind = match self.needs_shift(target) {
+                true => MoveKind::Shift {
+                    voters: VoterSet::of(target.voters.iter().map(|host| self.replica_on(*host))),
+                },
+                false => MoveKind::Home {
+                    to: self.replica_on(target.home),
+                },
+            };
+            return Some(self.moving(kind, from, target.home));
+        };
+        if self.copy_gate().is_some() {
+            return None;
+        }
+        if self.standbys().count() < standbys_max {
+            return Some(self.moving(MoveKind::AddStandby, from, to));
+        }
+        let mut spare = self.shard.occupied.clone();
+        spare.retain(|host| !target.voters.contains(host) && self.host(*host).accepts());
+        spare.sort_by_key(|host| (self.voters.contains(host), *host == from));
+        spare.into_iter().find_map(|host| self.evict(host, to))
+    }
+}
