@@ -62,6 +62,10 @@ pub enum SplitFileError {
     },
 }
 
+const NO_GOAL: &str = "No survival goal is chosen. With hosts in several regions, choose one:
+  godwit admin rules set --survive zone     quorums follow their clients; a lost region can lose its latest writes
+  godwit admin rules set --survive region   shards outlive a region; every write waits for a second one";
+
 /// So many shards start well within the default deadline of a request.
 const SHARDS_STARTED_QUICKLY: usize = 128;
 
@@ -73,13 +77,11 @@ pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) ->
     let reply = host.init(request).await.map_err(|error| failed(connect, error))?;
     writeln!(out, "{}", confirmation(&reply.cluster_id, shards, args.hosts))?;
     explain_shards(&args, shards);
-    if let Some(goal) = args.survive {
-        writeln!(
-            out,
-            "{}",
-            super::rules::set_first_goal(connect, host, goal).await?
-        )?;
-    }
+    let survival = match args.survive {
+        Some(goal) => super::rules::set_first_goal(connect, host, goal).await?,
+        None => NO_GOAL,
+    };
+    writeln!(out, "{survival}")?;
     Ok(Exit::Ok)
 }
 
