@@ -10,6 +10,7 @@ use crate::{
     config::ClientConfig,
     error::ConnectError,
     grpc::MAP_SINCE_HEADER,
+    origin::zone_of_sender,
     pool::Pool,
     proto::{ShardMapRequest, kv_client::KvClient},
     retry::Backoff,
@@ -25,6 +26,8 @@ use crate::{
 
 /// Into so many parts the time for an attempt is divided; when one has passed without a map, the next host is asked as well.
 const MAP_HEDGES: u32 = 8;
+/// The same while the first answer decides the client's origin: short enough for a near host to overtake a far one.
+const ORIGIN_HEDGE: Duration = Duration::from_millis(5);
 /// The pause after a fetch in the background, plus so much for each shard in it: it bounds the bytes a second.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(50);
 const FOLLOW_PAUSE_PER_SHARD: Duration = Duration::from_micros(200);
@@ -147,7 +150,10 @@ impl Cluster {
     /// well when one says nothing for a while: it may be the very host for whose silence the map is needed.
     async fn fetch_from_any(&self) -> Result<(), Setback> {
         let config = &self.shared.config;
-        let patience = config.retry.attempt_timeout / MAP_HEDGES;
+        let patience = match self.awaits_origin() {
+            true => ORIGIN_HEDGE,
+            false => config.retry.attempt_timeout / MAP_HEDGES,
+        };
         let addresses = self.addresses();
         let first = self.shared.random_below(addresses.len());
         let mut last = Setback::host_failed("no host is known");
@@ -167,6 +173,11 @@ impl Cluster {
             }
         }
         Err(last)
+    }
+
+    /// Whether the client names no zone and has yet to get its first map.
+    fn awaits_origin(&self) -> bool {
+        self.shared.config.origin.is_empty() && self.routes.table().hosts.is_empty()
     }
 
     /// The hosts of the map, then the configured endpoints.
@@ -226,7 +237,14 @@ impl Cluster {
             Ok(Ok(response)) if response.metadata().contains_key(MAP_SINCE_HEADER) => {
                 Ok(Fetched::Changes(response.into_inner()))
             }
-            Ok(Ok(response)) => Ok(Fetched::Whole(response.into_inner())),
+            Ok(Ok(response)) => {
+                if self.awaits_origin() {
+                    self.shared
+                        .origin
+                        .send_replace(zone_of_sender(&response).unwrap_or_default());
+                }
+                Ok(Fetched::Whole(response.into_inner()))
+            }
             Ok(Err(status)) if status.code() == tonic::Code::Unauthenticated => {
                 Err(Setback::refused(Refusal::Denied, status.message()))
             }

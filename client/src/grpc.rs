@@ -13,6 +13,8 @@ use crate::proto::{ScanResult, action_result, reply};
 /// Metadata of `Kv.ShardMap`. In a request: the version that the caller has. A host that repeats it in its
 /// response lists only the shards that have changed since; each replaces what its range overlaps.
 pub const MAP_SINCE_HEADER: &str = "godwit-map-since";
+/// In the response to `ShardMap`: the id of the host that answers, which its address does not reveal behind a proxy.
+pub const HOST_ID_HEADER: &str = "godwit-host-id";
 
 /// The header that carries a call's deadline.
 pub const TIMEOUT_HEADER: &str = "grpc-timeout";

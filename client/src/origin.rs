@@ -1,5 +1,7 @@
 //! Origin inference: a client that names no zone finds the nearest one by timing empty frames.
 //!
+//! Until then it counts for the zone of the endpoint that answered first, which is all that a short-lived client learns.
+//!
 //! Probes run in the background on connections of their own, so no request waits for them or delays them. A
 //! zone's distance is the minimum of several samples, since load only ever adds time. While all zones are
 //! equally near the client names none, and counts as local to the host that serves it.
@@ -12,7 +14,8 @@ use wire::{CLIENT_STREAM, Reader, Writer};
 
 use crate::{
     cluster::Cluster,
-    proto::{ClientFrame, Hello, ServerFrame},
+    grpc::HOST_ID_HEADER,
+    proto::{ClientFrame, Hello, ServerFrame, ShardMapReply},
     seam::within,
     shared::Shared,
     transport::dial,
@@ -30,21 +33,38 @@ const HOSTS_MAX: usize = 3;
 /// A smaller difference between two round trips is noise.
 const MARGIN: Duration = Duration::from_millis(1);
 
+/// The zone of the host that sent a map. Hosts before release 0.3 do not name themselves.
+pub(crate) fn zone_of_sender(response: &tonic::Response<ShardMapReply>) -> Option<String> {
+    let id: u64 = response
+        .metadata()
+        .get(HOST_ID_HEADER)?
+        .to_str()
+        .ok()?
+        .parse()
+        .ok()?;
+    let sender = response.get_ref().hosts.iter().find(|host| host.host_id == id)?;
+    Some(sender.zone.clone())
+}
+
 /// Keeps the client's origin at its nearest zone.
 pub(crate) async fn follow_nearest_zone(cluster: Arc<Cluster>) {
     let shared = &cluster.shared;
     shared.config.clock.sleep(START_PAUSE).await;
+    let mut current = String::new();
     loop {
         let table = cluster.routes.table();
         if table.zones.len() > 1 {
             let round_trips = measure(shared, &table.zones).await;
-            let current = shared.origin.borrow().clone();
             if let Some(zone) = nearer_zone(&round_trips, &current) {
                 tracing::debug!(zone, ?round_trips, "found the nearest zone");
-                shared.origin.send_replace(zone.to_owned());
+                current = zone.to_owned();
+                shared.origin.send_replace(current.clone());
                 cluster.routes.move_to(zone);
                 // Follower reads find the replicas in that zone with this map, or else with the next.
                 drop(cluster.refresh(u64::MAX).await);
+            } else if current.is_empty() && round_trips.len() > 1 {
+                // Or else one endpoint would draw all homes to its zone, for no gain.
+                shared.origin.send_replace(String::new());
             }
         }
         shared.config.clock.sleep(INTERVAL).await;

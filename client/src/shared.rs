@@ -12,7 +12,7 @@ pub(crate) struct Shared {
     pub(crate) config: ClientConfig,
     pub(crate) counters: Counters,
     pub(crate) hints: Hints,
-    /// The configured origin, or else the nearest zone once that is known.
+    /// The configured origin, or else the zone that is nearest as far as is known.
     pub(crate) origin: watch::Sender<String>,
     /// The cluster this client belongs to, once one has answered.
     cluster_id: OnceLock<Arc<str>>,

@@ -1,6 +1,6 @@
 //! The key-value service: the unary call and the shard map. The SDK's stream is served by [`exchange`](super::exchange).
 
-use client::grpc::{MAP_SINCE_HEADER, TIMEOUT_HEADER, fit_message, parse_timeout};
+use client::grpc::{HOST_ID_HEADER, MAP_SINCE_HEADER, TIMEOUT_HEADER, fit_message, parse_timeout};
 use client::proto::kv_server::{Kv, KvServer};
 use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
 use tonic::{Request, Response, Status};
@@ -102,8 +102,10 @@ impl Kv for KvService {
             response.metadata_mut().insert(MAP_SINCE_HEADER, version.into());
             return Ok(response);
         }
-        Ok(Response::new(
-            self.host.map().reply(request.into_inner().known_version),
-        ))
+        let mut response = Response::new(self.host.map().reply(request.into_inner().known_version));
+        response
+            .metadata_mut()
+            .insert(HOST_ID_HEADER, self.host.id().0.into());
+        Ok(response)
     }
 }
