@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 
 use log::{Log, bootstrap, join};
 use placement::{
-    Accepted, Advance, Command, EventKind, Evidence, HostId, Hours, HoursChange, Limits, LimitsChange,
-    MeasuredGain, MigrationId, MigrationState, Origin, Proposal, ProposalKind, Reasons, Refusal, ShardId,
-    TrustLimits, Weekday, WindowId, decode_state, encode_state,
+    Accepted, Advance, ClusterVersion, Command, EventKind, Evidence, HostId, Hours, HoursChange, Limits,
+    LimitsChange, MeasuredGain, MigrationId, MigrationState, Origin, Proposal, ProposalKind, REACTIVE_POLICY,
+    Reasons, Refusal, ShardId, TrustLimits, Versions, Weekday, WindowId, decode_state, encode_state,
 };
 
 const SHARD: ShardId = ShardId(1);
@@ -89,8 +89,41 @@ impl Log {
 
     /// Moves the home to the next host, by a forecast.
     fn move_home(&mut self, gain_micros: i64) -> MigrationId {
+        self.carry_out(self.wish(Origin::Model, gain_micros))
+    }
+
+    /// The same cluster at the latest version.
+    fn upgraded(mut self) -> Self {
+        let (announced, active) = (ClusterVersion::LATEST, ClusterVersion::LATEST);
+        self.accept(Command::RaiseVersion {
+            to: Versions { announced, active },
+            polled_index: u64::MAX,
+            now_ms: 5,
+        });
+        self
+    }
+
+    /// A move that is to save 1,000 us a window, at a price of 100.
+    fn wish_of(&self, policy: &str, model: &str) -> Command {
+        let mut wish = self.wish(Origin::Model, 1_000);
+        if let Command::Propose(Proposal { reasons, .. }) = &mut wish {
+            (reasons.policy, reasons.model, reasons.cost_micros) = (policy.into(), model.into(), 100);
+        }
+        wish
+    }
+
+    fn end_idle_window(&mut self) {
+        let (window, gains) = (self.placement.window(), BTreeMap::new());
+        self.accept(Command::CloseWindow { window, now_ms: 20 });
+        self.accept(Command::RecordGains {
+            window,
+            gains,
+            now_ms: 20,
+        });
+    }
+
+    fn carry_out(&mut self, wish: Command) -> MigrationId {
         use MigrationState::{Done, Proposed, Transferring};
-        let wish = self.wish(Origin::Model, gain_micros);
         let Accepted::Proposed(id) = self.accept(wish) else {
             panic!("it is carried out");
         };
@@ -458,4 +491,83 @@ fn the_past_is_compacted_by_age_and_its_totals_are_kept() {
         ..LimitsChange::default()
     });
     assert!(matches!(log.refuse(none), Refusal::Invalid(_)));
+}
+
+#[test]
+fn each_model_version_answers_for_its_own_moves() {
+    let mut log = Log::new().upgraded();
+    // 550 would be half of the prediction, but for the price.
+    for (model, gain_micros, is_suspended) in [("burn-1", 550, true), ("burn-2", 600, false)] {
+        for _ in 0..2 {
+            log.carry_out(log.wish_of(POLICY, model));
+            log.end_window(gain_micros);
+        }
+        assert_eq!(log.placement.is_distrusted(Origin::Model, POLICY), is_suspended);
+    }
+    log.placement = decode_state(&encode_state(&log.placement).unwrap()).unwrap();
+    assert_eq!(log.accept(log.wish_of(POLICY, "burn-1")), Accepted::Shadowed);
+    log.carry_out(log.wish_of(POLICY, "burn-2"));
+}
+
+#[test]
+fn forecasters_share_a_record_until_the_upgrade() {
+    let mut log = Log::new();
+    for _ in 0..2 {
+        log.move_home(1_000);
+        log.end_window(0);
+    }
+    assert_eq!(log.accept(log.wish_of(POLICY, "burn-2")), Accepted::Shadowed);
+    let mut log = log.upgraded();
+    assert!(!log.placement.is_distrusted(Origin::Model, POLICY));
+    log.carry_out(log.wish_of(POLICY, "burn-2"));
+}
+
+#[test]
+fn a_move_well_ahead_of_its_load_is_judged_by_that_load() {
+    let mut log = Log::new().upgraded();
+    log.carry_out(log.wish_of(POLICY, "burn-1"));
+    (0..50).for_each(|_| log.end_idle_window());
+    log.end_window(900);
+    let totals = log
+        .placement
+        .trust()
+        .record(Origin::Model, POLICY)
+        .unwrap()
+        .totals;
+    assert_eq!(
+        (totals.moves, totals.predicted_micros, totals.measured_micros),
+        (1, 1_000, 800)
+    );
+}
+
+#[test]
+fn moves_for_a_load_that_never_comes_suspend_their_model() {
+    let mut log = Log::new().upgraded();
+    for _ in 0..5 {
+        log.carry_out(log.wish_of(POLICY, "burn-1"));
+        log.end_idle_window();
+    }
+    assert!(log.placement.is_distrusted(Origin::Model, POLICY));
+}
+
+#[test]
+fn reactions_are_measured_but_neither_suspended_nor_held_by_the_dwell_limit() {
+    let mut log = Log::new();
+    log.move_home(0);
+    assert!(matches!(
+        log.refuse(log.wish_of(REACTIVE_POLICY, "")),
+        Refusal::Dwelling { .. }
+    ));
+    let mut log = log.upgraded();
+    for _ in 0..4 {
+        log.carry_out(log.wish_of(REACTIVE_POLICY, ""));
+        log.end_window(5_000);
+        log.end_window(0);
+    }
+    let record = log
+        .placement
+        .trust()
+        .record(Origin::Model, REACTIVE_POLICY)
+        .unwrap();
+    assert_eq!((record.totals.moves, record.totals.measured_micros), (4, -400));
 }

@@ -2,22 +2,26 @@
 
 use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
 use placement::planner::{
-    Forecast, MoveKind, PPM, PlacementView, PlanCosts, PlanInput, PlanMemory, PlanOptions, RttMatrix,
-    ShardForecast,
+    Forecast, MoveKind, PPM, PlacementView, PlanCosts, PlanInput, PlanMemory, PlanOptions, PlannedMove,
+    RttMatrix, ShardForecast,
 };
 use placement::{Command, HostId, NewHost, RulesChange, ShardId, Survival, Zone};
 
 use crate::cluster::{Cluster, new_host};
 use crate::geo::{prefix, survive, voters};
 
-struct Balanced {
-    cluster: Cluster,
+pub(crate) struct Balanced {
+    pub(crate) options: PlanOptions,
+    pub(crate) costs: PlanCosts,
+    /// What one write of a workload stands for, in thousandths.
+    write_milli: u64,
+    pub(crate) cluster: Cluster,
     memory: PlanMemory,
     phases: Phases,
     shard_bytes: u64,
 }
 
-fn zone(number: u64) -> Zone {
+pub(crate) fn zone(number: u64) -> Zone {
     Zone(format!("z{number}"))
 }
 
@@ -35,7 +39,7 @@ fn distances() -> RttMatrix {
 }
 
 impl Balanced {
-    fn new(mut cluster: Cluster, rules: impl IntoIterator<Item = RulesChange>) -> Self {
+    pub(crate) fn new(mut cluster: Cluster, rules: impl IntoIterator<Item = RulesChange>) -> Self {
         for change in rules {
             cluster.change_rules(change).expect("valid rules");
         }
@@ -45,11 +49,18 @@ impl Balanced {
             memory: PlanMemory::default(),
             phases: Phases::default(),
             shard_bytes: 1_000,
+            write_milli: 1_000,
+            costs: PlanCosts::default(),
+            options: PlanOptions {
+                horizon_windows: 8,
+                fair_share_max_ppm: None,
+                ..PlanOptions::default()
+            },
         }
     }
 
     /// Plans and carries out windows of writes from some zones; returns the moves. The log must accept them all.
-    fn run(&mut self, windows: u32, writes: impl Fn(ShardId) -> Vec<(u64, u32)>) -> Vec<MoveKind> {
+    pub(crate) fn run(&mut self, windows: u32, writes: impl Fn(ShardId) -> Vec<(u64, u32)>) -> Vec<MoveKind> {
         (0..windows).flat_map(|_| self.window(&writes)).collect()
     }
 
@@ -64,7 +75,7 @@ impl Balanced {
             (
                 shard,
                 ShardForecast {
-                    writes_milli: u64::from(total) * 1_000,
+                    writes_milli: u64::from(total) * self.write_milli,
                     shares,
                     ..ShardForecast::default()
                 },
@@ -76,38 +87,50 @@ impl Balanced {
             model: String::new(),
             shards: state.data_shards().map(|shard| expected(shard.id)).collect(),
         };
-        let options = PlanOptions {
-            horizon_windows: 8,
-            fair_share_max_ppm: None,
-            ..PlanOptions::default()
-        };
-        self.phases.observe(&forecast, options.horizon_windows);
+        self.phases.observe(&forecast, self.options.horizon_windows);
+        let moves = self.decide("test", &forecast, |input, memory| {
+            let plan = quorum::plan(input, memory);
+            *memory = plan.memory;
+            plan.proposals
+        });
+        self.cluster.apply(Command::CloseWindow { window, now_ms });
+        moves
+    }
+
+    /// Asks `policy` for moves, and carries them out.
+    pub(crate) fn decide(
+        &mut self,
+        name: &str,
+        forecast: &Forecast,
+        policy: impl FnOnce(&QuorumInput, &mut PlanMemory) -> Vec<PlannedMove>,
+    ) -> Vec<MoveKind> {
+        let (state, now_ms) = (&self.cluster.placement, self.cluster.now_ms);
         let bytes = state
             .data_shards()
             .map(|shard| (shard.id, self.shard_bytes))
             .collect();
         let plan = PlanInput {
             placement: &PlacementView::of(state.hosts(), state.shards(), state.active_migrations(), &bytes),
-            forecast: &forecast,
+            forecast,
             replica_forecast: None,
             rtt: &distances(),
             rules: state.rules(),
             limits: state.limits(),
-            costs: &PlanCosts::default(),
-            options: &options,
+            costs: &self.costs,
+            options: &self.options,
         };
-        let plan = quorum::plan(
+        let moves = policy(
             &QuorumInput {
                 plan,
                 goals: &Goals::of(state),
                 phases: &self.phases,
             },
-            &self.memory,
+            &mut self.memory,
         );
-        for planned in &plan.proposals {
+        for planned in &moves {
             let response = self.cluster.apply(Command::Propose(planned.proposal(
-                "test",
-                window,
+                name,
+                forecast.window,
                 now_ms,
                 u64::MAX,
             )));
@@ -115,12 +138,10 @@ impl Balanced {
                 .into_result()
                 .unwrap_or_else(|refusal| panic!("{}: {refusal}", planned.text));
         }
-        if !plan.proposals.is_empty() {
+        if !moves.is_empty() {
             self.cluster.settle();
         }
-        self.cluster.apply(Command::CloseWindow { window, now_ms });
-        self.memory = plan.memory;
-        plan.proposals.iter().map(|planned| planned.kind).collect()
+        moves.iter().map(|planned| planned.kind).collect()
     }
 
     fn assert_served_from(&self, hosts: [u64; 2]) {
@@ -241,4 +262,34 @@ fn any_steady_workload_comes_to_rest_under_any_rules() {
             assert_eq!(world.run(20, |shard| loads[shard.0 as usize].to_vec()), []);
         }
     }
+}
+
+#[test]
+fn a_new_host_in_the_home_region_gets_homes() {
+    let rules = [survive(Survival::Region), prefix(b"", &[], Some("g3"))];
+    let mut world = Balanced::new(Cluster::geo(5, 12, 1), rules);
+    world.cluster.apply(Command::JoinHost {
+        host_id: HostId(0),
+        host: new_host(6, 6),
+        now_ms: 0,
+    });
+    world.cluster.host_joined(HostId(6));
+    world.run(30, |_| vec![(5, 10)]);
+    let shards = world.cluster.placement.data_shards();
+    assert_eq!(
+        shards
+            .filter(|shard| shard.home_host() == Some(HostId(6)))
+            .count(),
+        6
+    );
+    assert_eq!(world.run(30, |_| vec![(5, 10)]), []);
+}
+
+#[test]
+fn sparse_shards_move_less_often_than_they_are_used() {
+    let mut world = Balanced::new(Cluster::geo(6, 4, 1), []);
+    world.write_milli = 100;
+    let windows = [1, 5].repeat(50).into_iter();
+    let moves: usize = windows.map(|from| world.run(1, |_| vec![(from, 1)]).len()).sum();
+    assert!((20..40).contains(&moves), "{moves} moves for 40 accesses");
 }

@@ -18,6 +18,7 @@ mod interleavings;
 mod keyspaces;
 mod merges;
 mod observations;
+mod reacting;
 mod rules;
 mod scripts;
 mod splits;

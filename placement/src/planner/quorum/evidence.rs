@@ -63,7 +63,7 @@ pub(in crate::planner) struct Evidence {
     left: Option<(HostId, u64)>,
     /// Reactions in a row that each undid the one before.
     returns: u32,
-    last_step: Option<(MoveKind, HostId, u64)>,
+    pub(super) last_step: Option<(MoveKind, HostId, u64)>,
 }
 
 impl Tally {

@@ -27,5 +27,5 @@ pub(super) use evidence::Evidence;
 pub use explain::{QuorumRounds, account, quorum_rounds};
 pub use goals::Goals;
 pub use phases::Phases;
-pub use react::{Observed, REACTION_INTERVAL_MS, react};
+pub use react::{Observed, REACTION_INTERVAL_MS, pending_reactions, react};
 pub use solve::{QuorumInput, plan, settle};

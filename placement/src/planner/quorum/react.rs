@@ -99,6 +99,19 @@ pub fn react(input: &QuorumInput, memory: &mut PlanMemory, observed: &Observed) 
     moves
 }
 
+/// The steps that the evidence asks for and that have not been made, for operators.
+pub fn pending_reactions(input: &QuorumInput, memory: &PlanMemory, now_ms: u64) -> Vec<PlannedMove> {
+    let mut memory = memory.clone();
+    for (_, evidence) in memory.evidence() {
+        evidence.last_step = None;
+    }
+    let observed = Observed {
+        now_ms,
+        ..Observed::default()
+    };
+    react(input, &mut memory, &observed)
+}
+
 /// The placement without the shards that have neither new accesses nor a step to make. Holds of idle shards end here.
 fn active_part(all: &PlacementView, memory: &mut PlanMemory, observed: &Observed) -> PlacementView {
     let mut active = Vec::from_iter(observed.shards.keys().copied());

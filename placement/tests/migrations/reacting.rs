@@ -1,0 +1,181 @@
+//! The reactive rule with the planner, the state machine and the migrations, under the default dwell limits.
+
+use placement::planner::quorum::{self, Observed, REACTION_INTERVAL_MS};
+use placement::planner::{Counted, Forecast, Mode, MoveKind, PlanCosts};
+use placement::{Command, HostId, LimitsChange, Origin, REACTIVE_POLICY, RulesChange, Survival};
+
+use crate::cluster::Cluster;
+use crate::following::{Balanced, zone};
+use crate::geo::{S1, prefix, survive};
+
+const WINDOW_MS: u64 = 300_000;
+const ROUNDS_PER_WINDOW: u64 = WINDOW_MS / REACTION_INTERVAL_MS;
+/// Half a minute.
+const FAILOVER_ROUNDS: u64 = 6;
+
+struct Reacting {
+    world: Balanced,
+    now_ms: u64,
+}
+
+impl Reacting {
+    fn new(seed: u64, rules: impl IntoIterator<Item = RulesChange>) -> Self {
+        let mut world = Balanced::new(Cluster::geo(6, 1, seed), rules);
+        world.costs = PlanCosts::for_window(WINDOW_MS);
+        let change = LimitsChange {
+            home_dwell_windows: Some(2),
+            move_dwell_windows: Some(4),
+            ..LimitsChange::default()
+        };
+        world.cluster.apply(Command::ChangeLimits {
+            change,
+            origin: Origin::Manual,
+            reason: "the defaults".to_owned(),
+            now_ms: 0,
+        });
+        Self { world, now_ms: 0 }
+    }
+
+    /// Rounds with one read from each zone of `origins`; returns the moves.
+    fn run(&mut self, rounds: u64, origins: &[u64]) -> Vec<MoveKind> {
+        (0..rounds).flat_map(|_| self.round(origins)).collect()
+    }
+
+    fn round(&mut self, origins: &[u64]) -> Vec<MoveKind> {
+        self.now_ms += REACTION_INTERVAL_MS;
+        let mut observed = Observed {
+            now_ms: self.now_ms,
+            span_ms: REACTION_INTERVAL_MS,
+            ..Observed::default()
+        };
+        for origin in origins {
+            let counted: &mut Counted = observed.shards.entry(S1).or_default();
+            counted.reads += 1;
+            *counted.origins.entry(zone(*origin)).or_default() += 1;
+        }
+        let open = Forecast {
+            window: self.world.cluster.placement.window(),
+            ..Forecast::default()
+        };
+        self.world.decide(REACTIVE_POLICY, &open, |input, memory| {
+            quorum::react(input, memory, &observed)
+        })
+    }
+
+    fn forecast(&mut self, windows: u32, from: u64) -> Vec<MoveKind> {
+        self.world.run(windows, |_| vec![(from, 3_000)])
+    }
+
+    fn region(&self) -> u64 {
+        let home = self.world.cluster.first().home_host();
+        home.expect("it has a home").0.div_ceil(2)
+    }
+}
+
+#[test]
+fn each_failover_is_followed_in_half_a_minute_however_long_the_past() {
+    for goal in [None, Some(Survival::Region), Some(Survival::Zone)] {
+        let mut shard = Reacting::new(1, goal.map(survive));
+        for from in [3, 5, 1, 5, 3] {
+            shard.run(FAILOVER_ROUNDS, &[from; 50]);
+            assert_eq!(shard.region(), from.div_ceil(2), "{goal:?}");
+            if goal == Some(Survival::Zone) {
+                assert!(
+                    crate::geo::voters(shard.world.cluster.first()).is_superset(&[from, from + 1].into())
+                );
+            }
+            shard.run(500, &[from; 50]);
+        }
+    }
+}
+
+#[test]
+fn a_few_accesses_count_once() {
+    let mut shard = Reacting::new(1, []);
+    shard.run(FAILOVER_ROUNDS, &[1; 50]);
+    assert_eq!(shard.round(&[5; 12]), []);
+    assert_eq!(shard.run(1_000, &[]), []);
+    shard.world.options.mode = Mode::Upkeep;
+    assert_eq!(shard.forecast(10, 5), []);
+    shard.round(&[5; 12]);
+    assert_ne!(shard.region(), 1, "together they are evidence");
+}
+
+#[test]
+fn chance_moves_nothing_at_any_rate() {
+    for (seed, per_round) in [(1, 1), (2, 10), (3, 50), (4, 500)] {
+        let mut shard = Reacting::new(seed, [survive(Survival::Zone)]);
+        shard.run(FAILOVER_ROUNDS, &[1; 50]);
+        for round in 0..1_000 {
+            let origins = Vec::from_iter((0..per_round).map(|_| 1 + shard.world.cluster.draw(4)));
+            assert_eq!(shard.round(&origins), [], "{per_round} accesses, round {round}");
+        }
+    }
+}
+
+#[test]
+fn bursts_from_two_regions_in_turn_stop_moving_the_home() {
+    let mut shard = Reacting::new(1, []);
+    let moves = [1, 3]
+        .repeat(12)
+        .into_iter()
+        .map(|from| shard.run(4, &[from; 15]).len());
+    assert_eq!(moves.skip(6).sum::<usize>(), 0);
+}
+
+#[test]
+fn a_move_within_a_region_waits_for_a_window() {
+    let mut shard = Reacting::new(1, [survive(Survival::Zone)]);
+    shard.run(FAILOVER_ROUNDS, &[1; 50]);
+    shard.forecast(6, 1);
+    assert_eq!(shard.run(ROUNDS_PER_WINDOW - 1, &[2; 50]), []);
+    shard.round(&[2; 50]);
+    assert_eq!(shard.world.cluster.first().home_host(), Some(HostId(2)));
+}
+
+#[test]
+fn a_forecast_gets_the_shard_back_once_it_agrees_or_the_evidence_ends() {
+    let releases: [fn(&mut Reacting) -> Vec<MoveKind>; 3] = [
+        |shard| shard.forecast(1, 5),
+        |shard| shard.run(ROUNDS_PER_WINDOW + 1, &[]),
+        |shard| shard.round(&[3; 14]),
+    ];
+    for release in releases {
+        let mut shard = Reacting::new(1, []);
+        shard.forecast(10, 1);
+        shard.run(FAILOVER_ROUNDS, &[5; 50]);
+        assert_eq!(shard.forecast(10, 1), []);
+        release(&mut shard);
+        assert_eq!(shard.region(), 3);
+        shard.forecast(3, 1);
+        assert_eq!(shard.region(), 1);
+        assert_eq!(shard.run(100, &[]), [], "a move ahead of the load stays");
+    }
+}
+
+#[test]
+fn any_steady_workload_comes_to_rest_under_any_rules() {
+    for seed in 0..36 {
+        println!("seed {seed}");
+        let general = RulesChange {
+            survive: [None, Some(Survival::Zone), Some(Survival::Region)][seed as usize % 3],
+            replication_factor: Some(if seed % 7 == 0 { 5 } else { 3 }),
+            standbys_max: Some(seed as u32 % 4),
+            ..RulesChange::default()
+        };
+        let pinned = (seed % 5 == 0).then(|| prefix(b"", &["g1", "g2"], (seed % 2 == 0).then_some("g2")));
+        let mut shard = Reacting::new(seed, [general].into_iter().chain(pinned));
+        shard.world.options.mode = [Mode::Upkeep, Mode::HomesAndReplicas][seed as usize / 18];
+        for _ in 0..2 {
+            let origins = [(); 3].map(|()| 1 + shard.world.cluster.draw(6));
+            let count = |zone| origins.iter().filter(|origin| **origin == zone).count() as u32;
+            let load = Vec::from_iter((1..=6).map(|zone| (zone, 100 * count(zone))));
+            let mut window = || {
+                shard.now_ms += WINDOW_MS;
+                shard.run(2, &origins.repeat(50)).len() + shard.world.run(1, |_| load.clone()).len()
+            };
+            let moves = Vec::from_iter((0..130).map(|_| window()));
+            assert_eq!(moves[120..], [0; 10]);
+        }
+    }
+}
