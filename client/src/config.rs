@@ -15,7 +15,8 @@ pub struct ClientConfig {
     /// The application's user, for access statistics. Grants nothing. See also `Client::with_user`.
     pub user_id: String,
     /// The zone (or host) nearest to this client, for access statistics. Empty: the client measures which zone
-    /// is nearest; until then, and while all are equally near, it is the zone of the host that answers.
+    /// is nearest; until then it is that of the endpoint that answered first. If all zones prove equally near, it is
+    /// the zone of the host that serves the request.
     pub origin: String,
     /// Source of every random choice: session ids and jitter. `None`: the operating system. Only a simulation names
     /// one: two clients with one seed have the same session ids, and a shard would take the mutations of one for

@@ -1,4 +1,4 @@
-//! What moves saved is measured and outlives restarts; what is in shadow is written down, and a slow average moves homes
+//! What moves saved is measured and outlives restarts; what is in shadow is written down, and the reactive rule moves homes
 //! meanwhile; bets wait for maintenance windows.
 
 use serde_json::Value;
@@ -85,13 +85,13 @@ async fn what_a_move_saved_is_measured_and_outlives_restarts() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_in_shadow_is_not_carried_out_and_a_slow_average_stands_in() {
+async fn what_is_in_shadow_is_not_carried_out_and_the_reactive_rule_stands_in() {
     let cluster = start().await;
     let shadowed = admin(&cluster, &["shadow", "model", "--reason", "to see"]);
     assert_eq!(shadowed["shadow"], serde_json::json!(["model"]));
     let (_, other) = places(&cluster).await;
     let client = cluster.client_from(&cluster.hosts[other].zone).await;
-    eventually("the slow average moves the home", || async {
+    eventually("the reactive rule moves the home", || async {
         write_all(&client, &keys(8), "v").await;
         let moved = admin(&cluster, &["migrations", "--all"]);
         let moves = moved["migrations"].as_array().unwrap();

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 use ml::{Forecaster, WindowLength};
 use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
 use placement::planner::{
-    Forecast, Mode, MoveKind, PlacementView, Plan, PlanInput, PlanMemory, PlanOptions, PlannedMove,
+    Forecast, Mode, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions, PlannedMove,
 };
 use placement::{
     Admission, ClusterVersion, Command, Host, HostAffinityScores, HostId, HostState, MigrationState,
@@ -23,7 +23,6 @@ use placement::{
 
 use super::forecast::{self, PolicyError};
 use super::learning::{PolicyForecaster, Sources};
-use super::stand_in::StandIn;
 use super::{Controller, write};
 use crate::config::PolicyName;
 use crate::control::TakeWindowRequest;
@@ -59,8 +58,6 @@ pub(crate) struct Balancer {
     pub(super) memory: PlanMemory,
     /// What the forecaster was made of.
     pub(super) sources: Sources,
-    /// Who proposes while the policy may not.
-    pub(super) reserve: Option<StandIn>,
     /// The share of reads by lease in the last window that had reads.
     lease_reads_ppm: Option<u32>,
 }
@@ -122,7 +119,6 @@ impl Controller {
             forecaster,
             memory: PlanMemory::default(),
             sources,
-            reserve: StandIn::of(policy, &self.zones()),
             lease_reads_ppm,
         };
         let forecast = balancer
@@ -194,7 +190,7 @@ impl Controller {
                 true => self.plan(&mut balancer, policy, &forecast, next, self.mode())?,
                 false => Vec::new(),
             };
-            proposals.extend(self.stand_in(&mut balancer, policy, &counts, next)?);
+            proposals.extend(self.react_to_window(&mut balancer, &counted, next)?);
             let recording = self.record_affinities(&forecast, next, &counted);
             outcome.model = model;
             tokio::join!(recording, self.carry_through(&mut outcome, proposals, settle));
@@ -298,15 +294,17 @@ impl Controller {
 
     /// The proposals of a plan for `window`.
     pub(super) fn proposals(&self, plan: &Plan, policy: PolicyName, window: WindowId) -> Vec<Proposal> {
-        let (now_ms, logged) = (self.clock.now_ms(), self.logged_window(window));
-        let proposal = |planned: &PlannedMove| {
-            let life_ms = match planned.kind {
-                MoveKind::Home { .. } | MoveKind::Shift { .. } => PROPOSAL_LIFE_MS,
-                _ => REPLICAS_SETTLE.as_millis() as u64,
-            };
-            planned.proposal(policy.as_str(), logged, now_ms, now_ms + life_ms)
-        };
+        let proposal = |planned| self.proposal(planned, policy.as_str(), window);
         plan.proposals.iter().map(proposal).collect()
+    }
+
+    pub(super) fn proposal(&self, planned: &PlannedMove, policy: &str, window: WindowId) -> Proposal {
+        let life_ms = match planned.kind {
+            MoveKind::Home { .. } | MoveKind::Shift { .. } => PROPOSAL_LIFE_MS,
+            _ => REPLICAS_SETTLE.as_millis() as u64,
+        };
+        let now_ms = self.clock.now_ms();
+        planned.proposal(policy, self.logged_window(window), now_ms, now_ms + life_ms)
     }
 
     /// What each window's plan may move. Replicas stay where they are during an upgrade from version 1.
@@ -366,8 +364,20 @@ impl Controller {
             Some(forecaster) if forecast::follows_windows(policy) => forecaster.phases(),
             _ => &Phases::steady(forecast, forecast::HORIZON_WINDOWS),
         };
+        let mode = if self.only_reacts(policy, &forecast.model) {
+            Mode::Upkeep
+        } else {
+            mode
+        };
         let options = forecast::plan_options(policy, mode, self.lease_reads_ppm(balancer));
         self.judge_with(&options, forecast, phases, |input| judge(input, &balancer.memory))
+    }
+
+    /// Without a model, the default policy follows clients by reacting alone; its average only informs balance.
+    pub(super) fn only_reacts(&self, policy: PolicyName, forecaster: &str) -> bool {
+        policy == PolicyName::BurnModel
+            && forecaster == forecast::slow_average(&[]).name()
+            && self.reacts_by_default()
     }
 
     /// Calls the planner on the placement as it stands.
@@ -398,7 +408,7 @@ impl Controller {
             rtt: &rtt,
             rules: state.rules(),
             limits: state.limits(),
-            costs: &forecast::plan_costs(),
+            costs: &PlanCosts::for_window(self.window_length().as_ms()),
             options,
         };
         Ok(judge(&QuorumInput {

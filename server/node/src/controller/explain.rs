@@ -4,8 +4,10 @@
 //! and thrown away.
 
 use ml::Forecaster;
-use placement::planner::quorum::{Phases, QuorumRounds, account, plan, quorum_rounds};
-use placement::planner::{Account, Forecast, Mode, Plan, PlanOptions};
+use placement::planner::quorum::{
+    Phases, QuorumInput, QuorumRounds, account, pending_reactions, plan, quorum_rounds,
+};
+use placement::planner::{Account, Forecast, Mode, Plan, PlanMemory, PlanOptions};
 use placement::{ShardId, WindowId};
 
 use super::Controller;
@@ -28,7 +30,9 @@ impl Controller {
             false => self.mode(),
         };
         self.look_ahead(&balancer, |policy, forecast| {
-            self.judge(&balancer, policy, forecast, mode, plan)
+            self.judge(&balancer, policy, forecast, mode, |input, memory| {
+                self.preview(input, memory)
+            })
         })
     }
 
@@ -42,7 +46,7 @@ impl Controller {
         self.look_ahead(&balancer, |policy, forecast| {
             // As the balancer plans; what replicas are worth elsewhere is told with the places.
             self.judge(&balancer, policy, forecast, self.mode(), |input, memory| {
-                Some((account(input, memory, shard)?, plan(input, memory)))
+                Some((account(input, memory, shard)?, self.preview(input, memory)))
             })
         })
     }
@@ -55,6 +59,17 @@ impl Controller {
             &Phases::default(),
             quorum_rounds,
         )
+    }
+
+    /// The next plan, and the reactions that a pause or a limit holds back.
+    fn preview(&self, input: &QuorumInput<'_>, memory: &PlanMemory) -> Plan {
+        let mut planned = plan(input, memory);
+        for reaction in pending_reactions(input, memory, self.workload_ms()) {
+            planned.blocked.retain(|blocked| blocked.shard != reaction.shard);
+            planned.proposals.retain(|other| other.shard != reaction.shard);
+            planned.proposals.push(reaction);
+        }
+        planned
     }
 
     fn look_ahead<T>(

@@ -7,7 +7,7 @@
 //! `observe` looks at the hosts, `act` gives orders, those that change ranges in `reshape`, `tend` starts shards, repairs and
 //! declares hosts down; `splits` parts what has become too large or is asked for too much, as `loads` knows, `merges` joins
 //! what holds little; `balance` turns access counts into proposals, `learning` has forecasters learn from the windows before,
-//! `gains` measures what came of the proposals, `stand_in` proposes for a policy that may not, `models` has models trained.
+//! `gains` measures what came of the proposals, `react` follows clients between windows, `models` has models trained.
 
 mod act;
 mod balance;
@@ -26,12 +26,12 @@ mod models;
 mod observe;
 mod outcome;
 mod phased;
+mod react;
 mod recover;
 mod reshape;
 mod rewind;
 mod space;
 mod splits;
-mod stand_in;
 mod status;
 mod tend;
 mod upgrade;
@@ -163,6 +163,7 @@ impl Controller {
         self.spawn_until(&deposed, self.clone().tend());
         self.spawn_until(&deposed, self.clone().upgrade());
         self.spawn_until(&deposed, self.clone().balance());
+        self.spawn_until(&deposed, self.clone().react());
         let mut changes = self.local.machine.changes();
         let mut working = Workers::default();
         while self.in_control() {

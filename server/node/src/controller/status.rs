@@ -62,7 +62,12 @@ impl Controller {
                 .is_forecaster_shadowed(Origin::Model, policy.as_str(), &keeper.serving)
         });
         let mut reason = reason(&self.host.config().balancer, &keeper, active.as_deref());
-        if is_shadowed {
+        if keeper
+            .policy
+            .is_some_and(|policy| self.only_reacts(policy, &keeper.serving))
+        {
+            reason.push_str("; shards follow observed accesses");
+        } else if is_shadowed {
             reason.push_str("; its moves are only recorded (see `admin trust`)");
         }
         let status = BalancerStatus {

@@ -14,13 +14,14 @@ use tonic::{Request, Response, Status};
 use crate::control::change_members_order::Change;
 use crate::control::control_server::{Control, ControlServer};
 use crate::control::{
-    ChangeMembersOrder, ClaimReply, ClaimRequest, CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder,
-    DestroyReplicaOrder, FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest, InitializeGroupOrder,
-    ListWindowsReply, ListWindowsRequest, MapUpdate, MiddleKeyReply, MiddleKeyRequest, ObserveReply,
-    ObserveRequest, Order, OrderReply, Progress, ProposeReply, ProposeRequest, ReopenReplicaOrder,
-    ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply, SplitShardOrder,
-    StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply, TakeWindowRequest, TransferHomeOrder,
-    VersionReply, VersionRequest, Voters, WatchMapRequest,
+    AccessTotal, AccessTotalsReply, AccessTotalsRequest, ChangeMembersOrder, ClaimReply, ClaimRequest,
+    CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DestroyReplicaOrder, FenceReplicaOrder,
+    GroupView, IdentifyReply, IdentifyRequest, InitializeGroupOrder, ListWindowsReply, ListWindowsRequest,
+    MapUpdate, MiddleKeyReply, MiddleKeyRequest, ObserveReply, ObserveRequest, Order, OrderReply, Progress,
+    ProposeReply, ProposeRequest, ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay,
+    SpaceNotice, SpaceNoticeReply, SplitShardOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
+    TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters,
+    WatchMapRequest,
 };
 use crate::host::{Absorber, Beginning, Host};
 
@@ -480,6 +481,29 @@ impl Control for ControlService {
         let report = serde_json::to_vec(&report).map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(TakeWindowReply {
             report: report.into(),
+        }))
+    }
+
+    async fn access_totals(
+        &self,
+        request: Request<AccessTotalsRequest>,
+    ) -> Result<Response<AccessTotalsReply>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        self.check_host(request.to_host)?;
+        let rows = self
+            .host
+            .profiler()
+            .into_iter()
+            .flat_map(|profiler| profiler.totals());
+        let totals = rows.map(|(shard, origin, totals)| AccessTotal {
+            shard_id: shard.0,
+            origin: origin.0,
+            reads: totals.reads,
+            writes: totals.writes,
+        });
+        Ok(Response::new(AccessTotalsReply {
+            totals: totals.collect(),
         }))
     }
 

@@ -1,0 +1,231 @@
+//! Runs the reactive rule ([`quorum::react`]) between the ends of windows.
+//!
+//! The controller polls the hosts' running totals and takes their differences, so a request pays nothing for it.
+//! The rule always runs under the default policy. Under the others it stands in while their own moves are only recorded.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use placement::planner::quorum::{self, Observed, Phases, REACTION_INTERVAL_MS};
+use placement::planner::{Counted, Forecast, PlannedMove};
+use placement::{
+    ClusterVersion, HostId, HostState, Origin, Proposal, REACTIVE_POLICY, Shard, ShardId, WindowId, Zone,
+};
+
+use super::balance::{BalanceError, Balancer};
+use super::{Controller, forecast, gains};
+use crate::config::PolicyName;
+use crate::control::{AccessTotal, AccessTotalsRequest};
+use crate::profiler::ClusterWindow;
+
+/// A host that takes longer has its accesses counted in a later round.
+const POLL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Short windows shorten the interval, so that a reaction falls into the window whose load caused it.
+const ROUNDS_PER_WINDOW_MIN: u64 = 4;
+const INTERVAL_MIN: Duration = Duration::from_millis(100);
+/// The interval after a step, since a quorum follows its clients in several.
+const STEP_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The reads and writes that one host last reported, by shard and origin.
+#[derive(Default)]
+struct Baseline(Option<BTreeMap<(u64, String), (u64, u64)>>);
+
+impl Baseline {
+    /// The accesses since the last report. The first one yields none: its totals may be days old.
+    fn advance(&mut self, totals: Vec<AccessTotal>) -> BTreeMap<ShardId, Counted> {
+        let row = |total: AccessTotal| ((total.shard_id, total.origin), (total.reads, total.writes));
+        let before = self.0.replace(totals.into_iter().map(row).collect());
+        let mut shards = BTreeMap::<ShardId, Counted>::new();
+        let Some((before, now)) = before.zip(self.0.as_ref()) else {
+            return shards;
+        };
+        for (key, &(reads, writes)) in now {
+            // A total that has fallen began again at zero, after a restart or with a new replica.
+            let base = before.get(key).filter(|base| base.0 <= reads && base.1 <= writes);
+            let (reads, writes) = base.map_or((reads, writes), |base| (reads - base.0, writes - base.1));
+            if reads + writes > 0 {
+                let counted = shards.entry(ShardId(key.0)).or_default();
+                counted.reads += reads;
+                counted.writes += writes;
+                counted.origins.insert(Zone(key.1.clone()), reads + writes);
+            }
+        }
+        shards
+    }
+}
+
+impl Controller {
+    /// Reacts by the clock, unless windows are driven from outside.
+    pub(super) async fn react(self) {
+        let (config, profiler) = (&self.host.config().balancer, &self.host.config().profiler);
+        if !config.enabled || config.external_windows {
+            return;
+        }
+        let interval_ms = REACTION_INTERVAL_MS.min(profiler.real_window_ms() / ROUNDS_PER_WINDOW_MIN);
+        let interval = Duration::from_millis(interval_ms).max(INTERVAL_MIN);
+        let (mut baselines, mut since_ms) = (BTreeMap::new(), self.workload_ms());
+        loop {
+            let (served, now_ms) = (self.poll_accesses(&mut baselines).await, self.workload_ms());
+            let mut balancer = self.balancer.lock().await;
+            let observed = Observed {
+                now_ms,
+                span_ms: now_ms.saturating_sub(std::mem::replace(&mut since_ms, now_ms)),
+                shards: self.served_at_home(served),
+            };
+            // An unusable file of distances has its own alarm.
+            let proposals = self.reactions(&mut balancer, &observed).unwrap_or_default();
+            let has_stepped = !self.propose_all(proposals).await.is_empty();
+            drop(balancer);
+            tokio::time::sleep(if has_stepped {
+                interval.min(STEP_INTERVAL)
+            } else {
+                interval
+            })
+            .await;
+        }
+    }
+
+    /// Windows that are driven from outside have no time within them, so the rule sees each as a whole.
+    pub(super) fn react_to_window(
+        &self,
+        balancer: &mut Balancer,
+        counted: &ClusterWindow,
+        next: WindowId,
+    ) -> Result<Vec<Proposal>, BalanceError> {
+        if !self.host.config().balancer.external_windows {
+            return Ok(Vec::new());
+        }
+        let shards = counted.shards.keys();
+        let observed = Observed {
+            now_ms: self.window_length().start_ms(next),
+            span_ms: self.window_length().as_ms(),
+            shards: shards
+                .map(|shard| (*shard, gains::accesses(counted, *shard)))
+                .collect(),
+        };
+        self.reactions(balancer, &observed)
+    }
+
+    fn reactions(&self, balancer: &mut Balancer, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {
+        let Some(origin) = self.reacting_origin(balancer) else {
+            balancer.memory.forget_evidence();
+            return Ok(Vec::new());
+        };
+        let window = self.local.machine.state().window();
+        let open = Forecast {
+            window,
+            ..Forecast::default()
+        };
+        let options =
+            forecast::plan_options(PolicyName::BurnModel, self.mode(), self.lease_reads_ppm(balancer));
+        let moves = self.judge_with(&options, &open, &Phases::default(), |input| {
+            quorum::react(input, &mut balancer.memory, observed)
+        })?;
+        let proposal = |planned: &PlannedMove| Proposal {
+            origin,
+            ..self.proposal(planned, REACTIVE_POLICY, window)
+        };
+        Ok(moves.iter().map(proposal).collect())
+    }
+
+    /// Who proposes reactions, if there are to be any. As a part of the default policy they are paused with it.
+    fn reacting_origin(&self, balancer: &Balancer) -> Option<Origin> {
+        let policy = balancer
+            .policy
+            .filter(|policy| forecast::follows_windows(*policy))?;
+        if self
+            .local
+            .machine
+            .state()
+            .is_shadowed(Origin::Model, policy.as_str())
+        {
+            // The slow average is for operators who want no quick moves.
+            return (policy != PolicyName::EwmaHysteresis).then_some(Origin::Balance);
+        }
+        (policy == PolicyName::BurnModel && self.reacts_by_default()).then_some(Origin::Model)
+    }
+
+    /// During an upgrade, hosts may not report their totals yet, and the log applies its dwell limits to reactions.
+    pub(super) fn reacts_by_default(&self) -> bool {
+        let config = &self.host.config().balancer;
+        config.enabled && !config.external_windows && self.supports(ClusterVersion::LOCALITY)
+    }
+
+    async fn poll_accesses(
+        &self,
+        baselines: &mut BTreeMap<HostId, Baseline>,
+    ) -> Vec<(HostId, ShardId, Counted)> {
+        let hosts: BTreeMap<HostId, String> = {
+            let state = self.local.machine.state();
+            let up = state.hosts().values().filter(|host| host.state == HostState::Up);
+            up.map(|host| (host.id, host.address.clone())).collect()
+        };
+        baselines.retain(|host, _| hosts.contains_key(host));
+        let replies = join_all(
+            hosts
+                .iter()
+                .map(|(host, address)| self.access_totals(*host, address)),
+        )
+        .await;
+        let mut served = Vec::new();
+        for (host, totals) in hosts.into_keys().zip(replies) {
+            let shards = totals.map(|totals| baselines.entry(host).or_default().advance(totals));
+            served.extend(
+                shards
+                    .into_iter()
+                    .flatten()
+                    .map(|(shard, counted)| (host, shard, counted)),
+            );
+        }
+        served
+    }
+
+    /// `None` for a host that does not answer, or runs a release without this call.
+    async fn access_totals(&self, host: HostId, address: &str) -> Option<Vec<AccessTotal>> {
+        let request = AccessTotalsRequest {
+            cluster_id: self.host.cluster_id()?,
+            to_host: host.0,
+        };
+        let mut control = self.host.channels().control(address).ok()?;
+        let reply = tokio::time::timeout(POLL_TIMEOUT, control.access_totals(request)).await;
+        Some(reply.ok()?.ok()?.into_inner().totals)
+    }
+
+    /// What an earlier home or a follower served is no evidence against the present home.
+    fn served_at_home(&self, served: Vec<(HostId, ShardId, Counted)>) -> BTreeMap<ShardId, Counted> {
+        let state = self.local.machine.state();
+        served
+            .into_iter()
+            .filter(|(host, shard, _)| state.shard(*shard).and_then(Shard::home_host) == Some(*host))
+            .map(|(_, shard, counted)| (shard, counted))
+            .collect()
+    }
+
+    pub(super) fn workload_ms(&self) -> u64 {
+        self.host.config().profiler.workload_ms(self.clock.now_ms())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_access_counts_once_also_over_a_restart() {
+        let mut baseline = Baseline::default();
+        let news = [900, 930, 930, 7, 10].map(|reads| {
+            let total = AccessTotal {
+                shard_id: 1,
+                origin: "east".to_owned(),
+                reads,
+                writes: 0,
+            };
+            baseline
+                .advance(vec![total])
+                .remove(&ShardId(1))
+                .map(|counted| counted.reads)
+        });
+        assert_eq!(news, [None, Some(30), None, Some(7), Some(3)]);
+    }
+}
