@@ -359,6 +359,34 @@ mod tests {
     }
 
     #[test]
+    fn moves_cost_what_the_planner_pays_for_them() {
+        let (zones, voters) = (zones(), Voters::everywhere(2));
+        let costs = PlanCosts::for_window(WindowLength::HOUR.as_ms());
+        let config = GateConfig {
+            zones: &zones,
+            rtt_micros: &[vec![0, 100_000], vec![100_000, 0]],
+            voters: &voters,
+            move_cost_micros: costs.home_move_micros,
+            length: WindowLength::HOUR,
+            held_from: WindowId(1),
+        };
+        let mut counts = WindowCounts::empty(WindowId(0));
+        counts.count(ShardId(1), &zones[1], 36_000, 0);
+        let mut player = Player::new(
+            RuleForecaster::new("last", &zones, LastWindow::default()),
+            &[1],
+            &config,
+        );
+        player.forecaster.observe(&counts);
+        counts.window = WindowId(1);
+        let expected = player.forecaster.forecast(counts.window).shards[&ShardId(1)].accesses_milli();
+        player.play(&counts);
+        let paid = (player.best().cost_micros * 36_000.0).round() as u64;
+        assert_eq!(paid, costs.transfer_micros(expected, 100_000));
+        assert!(paid > costs.home_move_micros);
+    }
+
+    #[test]
     fn a_model_that_serves_and_knows_the_held_windows_keeps_no_other_from_serving() {
         let (zones, windows, voters) = (zones(), windows(), Voters::everywhere(2));
         let rtt_micros = [vec![1, 1_000], vec![1_000, 1]];

@@ -190,3 +190,27 @@ async fn an_operator_adds_a_standby_and_shifts_to_it_after_a_split() {
     );
     admin(&cluster, &["scrub"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_home_follows_short_lived_clients_twice_within_a_window() {
+    let mut cluster = Cluster::processes(3);
+    for (host, region) in cluster.hosts.iter_mut().zip(["eu", "us", "asia"]) {
+        host.settings = vec![format!("region={region}")];
+        host.start("");
+    }
+    cluster.init(1).await;
+    cluster.wait_until_settled(1).await;
+    for _ in 0..2 {
+        let target = cluster.shards().await[0].home % 3 + 1;
+        let address = &cluster.hosts[cluster.index_of(target).await].address;
+        eventually("the home follows", || async {
+            let config = client::ClientConfig::new([address.clone()]);
+            write_all(&client::Client::connect(config).await.unwrap(), &keys(2), "v").await;
+            let home = cluster.shards().await[0].home;
+            (home == target)
+                .then_some(())
+                .ok_or(format!("it is on host {home}"))
+        })
+        .await;
+    }
+}
