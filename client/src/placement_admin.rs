@@ -6,7 +6,8 @@ use crate::admin::{AdminClient, Effect};
 use crate::error::AdminError;
 use crate::proto::placement_admin_client::PlacementAdminClient;
 use crate::proto::{
-    ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, MigrationReply, RulesReply, RulesRequest,
+    ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest, MigrationReply,
+    RulesReply, RulesRequest,
 };
 
 type Stub = PlacementAdminClient<Channel>;
@@ -23,6 +24,18 @@ impl AdminClient {
     pub async fn change_rules(&self, request: ChangeRulesRequest) -> Result<ChangeRulesReply, AdminError> {
         let ask = |channel, request: ChangeRulesRequest| async move {
             Stub::new(channel).change_rules(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
+    }
+
+    /// Switches partitioning by affinity, or keeps a prefix in one shard. Needs cluster version 6.
+    pub async fn change_splitting(
+        &self,
+        request: ChangeSplittingRequest,
+    ) -> Result<ChangeRulesReply, AdminError> {
+        let ask = |channel, request: ChangeSplittingRequest| async move {
+            Stub::new(channel).change_splitting(request).await
         };
         self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
             .await

@@ -64,6 +64,9 @@ pub(crate) struct RunArgs {
     /// Run the workloads of transactions and snapshots over shards instead
     #[arg(long, conflicts_with_all = ["workload", "etcd"])]
     pub(crate) transactions: bool,
+    /// Add tenants that change regions, so that the cluster splits, moves and merges shards by itself
+    #[arg(long, conflicts_with = "etcd")]
+    pub(crate) tenants: bool,
     /// Nemeses, with commas between; `none` alone for a run without faults [default: the default mix]
     #[arg(long, value_delimiter = ',')]
     pub(crate) nemesis: Vec<String>,
@@ -120,6 +123,9 @@ pub(crate) struct SimulateArgs {
     /// Run the workloads of transactions and snapshots over shards instead, in shorter schedules
     #[arg(long)]
     pub(crate) transactions: bool,
+    /// Add tenants that change regions, so that the cluster splits, moves and merges shards by itself
+    #[arg(long)]
+    pub(crate) tenants: bool,
     /// Classes of fault, with commas between [default: those that the seed draws]
     #[arg(long, value_delimiter = ',', value_parser = FaultClass::named)]
     pub(crate) nemesis: Vec<FaultClass>,

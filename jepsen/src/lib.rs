@@ -35,6 +35,7 @@ pub mod run;
 pub mod search;
 pub mod set;
 pub mod simulate;
+mod tenants;
 pub mod timeline;
 pub mod transactions;
 pub mod watch;

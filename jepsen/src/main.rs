@@ -114,6 +114,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         } else {
             Plan::of(seed)
         };
+        let plan = if args.tenants { plan.with_tenants() } else { plan };
         let plan = plan.with_faults(&args.nemesis);
         let report = jepsen::simulate::simulate(&plan, args.out.as_deref())?;
         match args.json {
@@ -134,6 +135,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         seeds,
         faults: args.nemesis.clone(),
         transactions: args.transactions,
+        tenants: args.tenants,
         jobs: args.jobs,
         environment: Vec::new(),
     };
@@ -247,6 +249,7 @@ fn command_line(args: &RunArgs, seed: u64) -> String {
     );
     let flags = [
         (args.transactions, " --transactions"),
+        (args.tenants, " --tenants"),
         (args.etcd, " --etcd"),
         (args.secure, " --secure"),
     ];
@@ -308,6 +311,7 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         etcd: args.etcd,
         secure: args.secure,
         transactions: args.transactions,
+        tenants: args.tenants,
         clients: args.clients,
         operations_per_s: args.rate,
         program,

@@ -379,6 +379,7 @@ impl Hunting {
             faults: faults.to_vec(),
             jobs: self.jobs,
             transactions: false,
+            tenants: false,
             environment: Vec::new(),
         }
     }

@@ -25,8 +25,8 @@ use crate::native;
 use crate::nemesis;
 use crate::process::{Cluster, ClusterOptions, Interruption, NetworkKind};
 use crate::record::{MonotonicClock, Recorder};
-use crate::transactions;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
+use crate::{tenants, transactions};
 
 /// How long clients work before the first fault, and after the last.
 const CALM: Duration = Duration::from_secs(3);
@@ -62,6 +62,8 @@ pub struct RunOptions {
     pub secure: bool,
     /// Whether clients run the workloads of [`transactions`] instead.
     pub transactions: bool,
+    /// Whether tenants make the cluster split, move and merge shards by itself.
+    pub tenants: bool,
     /// Logical clients.
     pub clients: usize,
     /// Operations a second of all clients together.
@@ -156,6 +158,7 @@ fn cluster_options(options: &RunOptions, preload: Option<PathBuf>) -> ClusterOpt
         shards: options.shards,
         etcd: options.etcd,
         secure: options.secure,
+        tenants: options.tenants,
         split_at: cuts(options.shards),
         seed: options.seed,
         environment: options.environment.clone(),
@@ -188,7 +191,8 @@ async fn attend(
         operations_per_s: options.operations_per_s,
         ..WorkloadPlan::default()
     };
-    let connect = connect_to(cluster.addresses(), cluster.workload_tls());
+    let origin = if options.tenants { tenants::NO_ZONE } else { "" };
+    let connect = connect_to(cluster.addresses(), cluster.workload_tls(), origin);
     let stop = CancellationToken::new();
     let clients = async {
         if options.transactions {
@@ -199,14 +203,19 @@ async fn attend(
         running.finish().await
     };
     let faults = async {
-        tokio::time::sleep(CALM).await;
-        let tormented = torment(options, cluster, recorder, interruption).await;
+        let healed = CancellationToken::new();
+        let tormenting = async {
+            let _healed = healed.drop_guard_ref();
+            tokio::time::sleep(CALM).await;
+            torment(options, cluster, recorder, interruption).await
+        };
+        let (tormented, automatic) = tokio::join!(tormenting, run_tenants(cluster, &healed));
         let recovery = recover(options, cluster, recorder).await;
         tokio::time::sleep(CALM).await;
         stop.cancel();
-        (tormented, recovery)
+        (tormented, recovery, automatic)
     };
-    let (mut used, ((tally, refusal), recovery)) = tokio::join!(clients, Box::pin(faults));
+    let (mut used, ((tally, refusal), recovery, automatic)) = tokio::join!(clients, Box::pin(faults));
     let mut shortfalls = Vec::from_iter(refusal);
     if options.transactions {
         match cluster.admin() {
@@ -229,6 +238,7 @@ async fn attend(
         nemeses: options.nemeses.clone().unwrap_or_default(),
         faults_wanted: options.nemeses.is_some(),
         tally,
+        automatic,
         recovery: Some(recovery),
         replica_differences,
         // The machine or the request is to blame, not a host.
@@ -237,13 +247,32 @@ async fn attend(
     }
 }
 
-fn connect_to(addresses: Vec<String>, tls: Option<client::tls::TlsConnector>) -> Connect {
+/// What the cluster did by itself, if it is to have tenants.
+async fn run_tenants(cluster: &Cluster, healed: &CancellationToken) -> BTreeMap<String, u64> {
+    let Some(admin) = cluster.admin().ok().filter(|_| cluster.options().tenants) else {
+        return BTreeMap::new();
+    };
+    healed.run_until_cancelled(tenants::prepare(&admin)).await;
+    let regions = [1, 2, 3].map(|host| ClientConfig {
+        origin: format!("z{host}"),
+        deadline: DEADLINE,
+        ..cluster.client_config()
+    });
+    Box::pin(tenants::run(&admin, regions, healed.cancelled())).await
+}
+
+fn connect_to(
+    addresses: Vec<String>,
+    tls: Option<client::tls::TlsConnector>,
+    origin: &'static str,
+) -> Connect {
     Arc::new(move |number| {
         let mut addresses = addresses.clone();
         let first = usize::try_from(number).unwrap_or(0) % addresses.len().max(1);
         addresses.rotate_left(first);
         let mut config = ClientConfig {
             deadline: DEADLINE,
+            origin: origin.to_owned(),
             ..ClientConfig::new(addresses)
         };
         config.limits.scan_page_pairs = SCAN_PAGE_PAIRS;
@@ -359,6 +388,9 @@ pub struct Totals {
     pub migration_steps: u64,
     /// How often each fault happened, by what the nemeses counted.
     pub faults: BTreeMap<String, u64>,
+    /// Splits, merges and moves that the cluster made by itself for tenants.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub automatic: BTreeMap<String, u64>,
     /// How many rounds had each verdict.
     pub verdicts: BTreeMap<String, u64>,
     /// Whether somebody interrupted them: some may be missing.
@@ -384,6 +416,9 @@ impl Totals {
                 self.migration_steps += judgement.counts.migration_steps;
                 for (fault, times) in judgement.facts.iter().flat_map(|facts| &facts.tally) {
                     *self.faults.entry(fault.clone()).or_default() += times;
+                }
+                for (change, times) in judgement.facts.iter().flat_map(|facts| &facts.automatic) {
+                    *self.automatic.entry(change.clone()).or_default() += times;
                 }
                 judgement.verdict.to_string()
             }

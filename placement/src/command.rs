@@ -321,6 +321,15 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Changes the rules for splits.
+    ChangeSplitting {
+        /// What changes.
+        change: crate::SplittingChange,
+        /// Why, in words.
+        reason: String,
+        /// Mechanism time.
+        now_ms: u64,
+    },
     /// Creates, changes or drops a keyspace.
     ChangeKeyspace {
         /// What changes.
@@ -373,6 +382,7 @@ impl Command {
             | ChangeAuth { now_ms, .. }
             | RewindClock { now_ms, .. }
             | ChangeRules { now_ms, .. }
+            | ChangeSplitting { now_ms, .. }
             | ChangeKeyspace { now_ms, .. }
             | JoinHost { now_ms, .. }
             | SetHostState { now_ms, .. }

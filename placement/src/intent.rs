@@ -17,8 +17,8 @@ use crate::rules::REPLICATION_FACTOR_MAX;
 /// With three voters, enough for two replicas in each of three regions.
 const STANDBYS_DEFAULT: u32 = 3;
 const STANDBYS_MAX: u32 = 8;
-const PREFIXES_MAX: usize = 256;
-const PREFIX_BYTES_MAX: usize = 1_024;
+pub(crate) const PREFIXES_MAX: usize = 256;
+pub(crate) const PREFIX_BYTES_MAX: usize = 1_024;
 const REGIONS_MAX: usize = 64;
 const REGION_BYTES_MAX: usize = 256;
 
@@ -91,6 +91,8 @@ pub enum RulesError {
     HomeOutside(Region),
     #[error("there is no rule for that prefix")]
     UnknownPrefix,
+    #[error("\"{}\" cannot be kept in one shard while a longer prefix has regions of its own", .0.escape_ascii())]
+    DividesPrefix(Vec<u8>),
 }
 
 impl Intent {
@@ -251,7 +253,7 @@ impl fmt::Display for RulesChange {
 }
 
 /// The first key after all keys with `prefix`, if there is one.
-fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
+pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Vec<u8>> {
     let last = prefix.iter().rposition(|byte| *byte != u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
     end[last] += 1;

@@ -42,9 +42,11 @@ mod models;
 pub mod planner;
 mod procedure;
 mod recovery;
+mod rejoin;
 mod repair;
 mod response;
 mod rules;
+mod splitting;
 mod spread;
 mod state;
 mod trust;
@@ -79,6 +81,7 @@ pub use response::{Accepted, Refusal, Response, Slot, Tombstone};
 pub use rules::{
     Limits, LimitsChange, Origin, REPLICATION_FACTOR_MAX, Rules, SETTING_MAX, SnapshotRate, Spread, Timeouts,
 };
+pub use splitting::{Boundary, SplitCause, Splitting, SplittingChange};
 pub use state::{Controller, ENDED_MAX, Placement, Route};
 pub use trust::{
     GainTotals, Layout, MeasuredGain, POLICIES_MAX, REACTIVE_POLICY, Standing, TRIALS_MAX, TRUST_MOVES_MAX,

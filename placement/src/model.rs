@@ -223,6 +223,9 @@ pub struct Shard {
     /// The keyspace that it is, if it is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<Box<crate::Keyspace>>,
+    /// The split that made it, from cluster version 6 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub boundary: Option<crate::Boundary>,
 }
 
 /// The range that a shard's log began with: a replica that is sent the log from its beginning must begin with it, too, or

@@ -326,6 +326,9 @@ pub enum Refusal {
     /// The shards of a merge have different rules.
     #[error("a prefix rule begins or ends between the two shards")]
     RuleBound,
+    /// A split would divide this prefix.
+    #[error("a rule keeps the prefix \"{}\" in one shard", .0.escape_ascii())]
+    KeptTogether(Vec<u8>),
     /// Speculative moves wait for all voters.
     #[error("the voter on host {0} is not up")]
     VoterDown(HostId),

@@ -71,6 +71,7 @@ impl Command {
             {
                 ClusterVersion::STANDBYS
             }
+            Command::ChangeSplitting { .. } => ClusterVersion::LOCALITY,
             Command::RewindClock { .. } => ClusterVersion::SHARD_RULES,
             Command::ChangeKeyspace { .. } => ClusterVersion::KEYSPACES,
             Command::ChangeAuth { .. } | Command::By { .. } => ClusterVersion::SECURITY,

@@ -33,6 +33,9 @@ pub struct Facts {
     pub faults_wanted: bool,
     /// How often each fault happened.
     pub tally: BTreeMap<String, u64>,
+    /// Splits, merges and moves that the cluster made by itself for tenants.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub automatic: BTreeMap<String, u64>,
     /// The recovery, where it was measured.
     pub recovery: Option<Recovery>,
     /// Keys that the last look could not read.

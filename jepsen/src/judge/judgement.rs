@@ -222,6 +222,9 @@ impl fmt::Display for Judgement {
         for (fault, times) in &self.counts.faults {
             writeln!(f, "  {times} x {fault}")?;
         }
+        for (what, count) in self.facts.iter().flat_map(|facts| &facts.automatic) {
+            writeln!(f, "  {count} automatic {what}")?;
+        }
         for (what, count) in self.facts.iter().flat_map(|facts| &facts.transactions.counts) {
             writeln!(f, "  {count} {what}")?;
         }

@@ -40,6 +40,9 @@ pub(super) fn unavailable(cluster: &Cluster, name: &str) -> Option<String> {
             Some(format!("every one of {REPLICAS} hosts holds every shard"))
         }
         "split" | "merge" if cluster.options().etcd => Some("a keyspace is never split or merged".to_owned()),
+        "auto-move" if cluster.options().tenants => {
+            Some("with tenants, the clock ends the windows".to_owned())
+        }
         "join" if !cluster.network().has_place_for(hosts + 1) => {
             Some(format!("the network has no place for more than {hosts} hosts"))
         }

@@ -60,14 +60,6 @@ tail_bytes = 131072
 interval_ms = 500
 sweep_rows_min = 0
 
-[balancer]
-enabled = false
-external_windows = true
-dwell_windows = 0
-replica_dwell_windows = 0
-host_moves_max = 64
-dead_after_ms = 8000
-
 [limits]
 connections_max = 256
 
@@ -76,7 +68,20 @@ progress_interval_ms = 1000
 
 [tracing]
 filter = "info,openraft=error"
+
+[balancer]
+dwell_windows = 0
+replica_dwell_windows = 0
+host_moves_max = 64
+dead_after_ms = 8000
 "#;
+
+fn host_config(options: &ClusterOptions) -> String {
+    match options.tenants {
+        true => format!("{HOST_CONFIG}{}", crate::tenants::settings()),
+        false => format!("{HOST_CONFIG}enabled = false\nexternal_windows = true\n"),
+    }
+}
 
 /// Host processes, their disks and the network between them.
 #[derive(Debug)]
@@ -128,7 +133,7 @@ impl Cluster {
         }
         let folder = options.folder.canonicalize()?;
         let config = folder.join("host.toml");
-        std::fs::write(&config, HOST_CONFIG)?;
+        std::fs::write(&config, host_config(&options))?;
         let launch = Launch {
             program: options.program.clone(),
             config,

@@ -15,6 +15,8 @@ pub struct ClusterOptions {
     pub etcd: bool,
     /// Whether the cluster requires TLS and enforces rights.
     pub secure: bool,
+    /// Whether tenants make the cluster split, move and merge shards by itself.
+    pub tenants: bool,
     /// The first keys of the 2nd, 3rd, ... shard; when there are any, they say how many shards there are.
     pub split_at: Vec<Vec<u8>>,
     /// The program that runs a host, with the arguments that come before `serve`.
@@ -42,6 +44,7 @@ impl ClusterOptions {
             shards: 8,
             etcd: false,
             secure: false,
+            tenants: false,
             split_at: Vec::new(),
             program,
             folder,

@@ -26,6 +26,8 @@ pub struct Campaign {
     pub faults: Vec<FaultClass>,
     /// Whether the schedules are those of the transaction workloads.
     pub transactions: bool,
+    /// Whether tenants make the cluster split, move and merge shards by itself.
+    pub tenants: bool,
     /// Processes at a time.
     pub jobs: usize,
     /// More environment for each, as `GODWIT_BUG`.
@@ -63,6 +65,9 @@ pub struct Summary {
     /// What the transaction workloads did.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub transactions: BTreeMap<String, u64>,
+    /// Splits, merges and moves that the cluster made by itself for tenants.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub automatic: BTreeMap<String, u64>,
     /// States of replicas that were checked.
     pub states_checked: u64,
     /// Those that were different from all others of their schedule.
@@ -128,6 +133,7 @@ impl Summary {
         self.migrations_done += other.migrations_done;
         add_counts(&mut self.faults, &other.faults);
         add_counts(&mut self.transactions, &other.transactions);
+        add_counts(&mut self.automatic, &other.automatic);
         self.states_checked += other.states_checked;
         self.states_distinct += other.states_distinct;
         self
@@ -154,6 +160,7 @@ impl Summary {
             migrations_done: report.migrations_done,
             faults: report.faults.clone(),
             transactions: report.transactions.clone(),
+            automatic: report.automatic.clone(),
             states_checked: report.states_checked,
             states_distinct: report.states_distinct,
         };
@@ -190,10 +197,14 @@ impl fmt::Display for Summary {
             self.migrations_done, self.states_checked, self.states_distinct
         )?;
         writeln!(f, "faults: {:?}", self.faults)?;
-        let mut flag = "";
+        let mut flag = String::new();
         if !self.transactions.is_empty() {
             writeln!(f, "transactions: {:?}", self.transactions)?;
-            flag = " --transactions";
+            flag += " --transactions";
+        }
+        if !self.automatic.is_empty() {
+            writeln!(f, "automatic: {:?}", self.automatic)?;
+            flag += " --tenants";
         }
         for (seed, verdict) in &self.failed {
             write!(
@@ -274,6 +285,7 @@ impl Campaign {
             .args(["simulate", "--json", "--seed", &seed.to_string()])
             .args(nemesis)
             .args(self.transactions.then_some("--transactions"))
+            .args(self.tenants.then_some("--tenants"))
             .envs(self.environment.iter().cloned())
             .env("RUST_LOG", "error")
             .stdin(Stdio::null())

@@ -19,8 +19,8 @@ use crate::generate::Chance;
 use crate::placement_change::{PlacementChange, lift_prefix_rules};
 use crate::ranges::{first_bytes_within, first_gap, mergeable};
 use crate::record::Recorder;
-use crate::transactions;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
+use crate::{tenants, transactions};
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// Shards that splits may add.
@@ -28,6 +28,7 @@ const SPLITS_MAX: usize = 4;
 /// The numbers of clients that are no clients of a workload, so that their sessions are their own.
 const READER: u64 = 1 << 32;
 const OPERATOR: u64 = 1 << 33;
+const TENANTS: u64 = 1 << 34;
 
 /// How far a schedule has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -55,6 +56,8 @@ pub(super) struct Told {
     pub(super) migrations_at: Option<Duration>,
     /// Migrations that were accepted, by kind.
     pub(super) asked: BTreeMap<String, u64>,
+    /// What the cluster did by itself for the tenants; empty until the balancer is stopped.
+    pub(super) automatic: BTreeMap<String, u64>,
     /// What the clients used, and what was read in the end.
     pub(super) closed: Option<(Used, ReadAll)>,
     /// What could not be done at all.
@@ -100,6 +103,11 @@ pub(super) fn join(world: &mut World<'_>, plan: &Plan, line: &Line, recorder: &R
         run_clients(plan_of_clients, &clients, recorder).await;
         Ok(())
     });
+    if plan.tenants {
+        world
+            .sim
+            .client("tenants", run_tenants(plan.clone(), line.clone()));
+    }
     world.sim.client("operator", async move {
         operate(plan_of_operator, &operator).await;
         Ok(())
@@ -114,6 +122,7 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
     let cluster_id = line.told().cluster_id.clone();
     let config_of = move |number| ClientConfig {
         cluster_id: cluster_id.clone(),
+        origin: if plan.tenants { tenants::NO_ZONE } else { "" }.to_owned(),
         ..client_config(hosts, seed, number)
     };
     let reader = config_of(READER);
@@ -155,6 +164,19 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
     line.told().closed = Some((used, read));
 }
 
+async fn run_tenants(plan: Plan, line: Line) -> turmoil::Result {
+    line.reached(Stage::Faults).await;
+    let regions = [0, 1, 2].map(|host| ClientConfig {
+        cluster_id: line.told().cluster_id.clone(),
+        origin: format!("zone of h{host}"),
+        ..client_config(plan.hosts, plan.seed, TENANTS + host)
+    });
+    let admin = AdminClient::new(regions[0].clone())?;
+    let automatic = Box::pin(tenants::run(&admin, regions, line.reached(Stage::Healed))).await;
+    line.told().automatic = automatic;
+    Ok(())
+}
+
 /// The operator of a simulated cluster.
 struct Operator {
     admin: AdminClient,
@@ -180,6 +202,9 @@ async fn operate(plan: Plan, line: &Line) {
         hosts: Vec::new(),
     };
     let cluster_id = operator.form(&plan).await;
+    if plan.tenants {
+        tenants::prepare(&operator.admin).await;
+    }
     {
         let mut told = line.told();
         told.cluster_id = cluster_id;
@@ -192,7 +217,7 @@ async fn operate(plan: Plan, line: &Line) {
             chance: Chance::new(operator.chance.draw()),
             hosts: operator.hosts.clone(),
         };
-        tokio::spawn(second.change_placement(line.clone()))
+        tokio::spawn(second.change_placement(plan.clone(), line.clone()))
     });
     while line.now() == Stage::Faults {
         let pause = plan.move_pause.as_millis() as u64;
@@ -200,7 +225,7 @@ async fn operate(plan: Plan, line: &Line) {
         operator.ask(&plan, line).await;
     }
     changing.iter().for_each(tokio::task::JoinHandle::abort);
-    operator.watch_recovery(line).await;
+    operator.watch_recovery(&plan, line).await;
 }
 
 /// Makes a cluster of which the host at one of `endpoints` is the first; its id.
@@ -313,12 +338,14 @@ impl Operator {
     }
 
     /// Changes placement beside the other requests, for as long as faults go on.
-    async fn change_placement(mut self, line: Line) {
+    async fn change_placement(mut self, plan: Plan, line: Line) {
         use PlacementChange::{AutoMove, Rules, Shift, Standby};
         const MIX: [PlacementChange; 8] = [Shift, Shift, Shift, Shift, Standby, Rules, AutoMove, AutoMove];
         while line.now() == Stage::Faults {
             let change = MIX[pick(&mut self.chance, MIX.len())];
-            if let Some(shards) = self.shards().await
+            // With tenants, the clock ends the windows.
+            if !(plan.tenants && change == AutoMove)
+                && let Some(shards) = self.shards().await
                 && let Some(made) = change
                     .request(&self.admin, &shards, &self.hosts, &mut self.chance)
                     .await
@@ -414,13 +441,15 @@ impl Operator {
     }
 
     /// After the heal: since when is it well?
-    async fn watch_recovery(&self, line: &Line) {
+    async fn watch_recovery(&self, plan: &Plan, line: &Line) {
         let now = || turmoil::sim_elapsed().unwrap_or_default();
         while !self.homes_are_known().await {
             tokio::time::sleep(PAUSE).await;
         }
         line.told().homes_at = Some(now());
-        while lift_prefix_rules(&self.admin).await.is_err() {
+        while lift_prefix_rules(&self.admin).await.is_err()
+            || plan.tenants && line.told().automatic.is_empty()
+        {
             tokio::time::sleep(PAUSE).await;
         }
         let active = MigrationsRequest {

@@ -176,6 +176,8 @@ pub struct Plan {
     pub hibernate_after_ms: u64,
     /// Whether clients run the workloads of [`crate::transactions`] instead.
     pub transactions: bool,
+    /// Whether tenants make the cluster split, move and merge shards by itself.
+    pub tenants: bool,
     /// How long clients work before the first fault; part of `faults_for`.
     pub calm_for: Duration,
 }
@@ -240,6 +242,7 @@ impl Plan {
             // Often between two writes, or only while nothing comes through.
             hibernate_after_ms: 10 << chance.below(8),
             transactions: false,
+            tenants: false,
             calm_for: Duration::ZERO,
         }
     }
@@ -264,11 +267,23 @@ impl Plan {
         }
     }
 
+    /// The same with tenants in three regions, and time for a split and a merge.
+    #[must_use]
+    pub fn with_tenants(self) -> Self {
+        Self {
+            tenants: true,
+            faults_for: self.faults_for.max(Duration::from_secs(20)),
+            calm_for: Duration::from_secs(2),
+            ..self
+        }
+    }
+
     /// The region of a host, by its number.
     pub(super) fn region_of(&self, host: usize) -> String {
-        match FaultClass::REGIONAL
-            .iter()
-            .any(|class| self.faults.contains(class))
+        match self.tenants
+            || FaultClass::REGIONAL
+                .iter()
+                .any(|class| self.faults.contains(class))
         {
             true => region_of(host),
             false => "simulated".to_owned(),

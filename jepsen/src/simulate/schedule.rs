@@ -83,6 +83,9 @@ pub struct Report {
     /// What the transaction workloads did.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub transactions: BTreeMap<String, u64>,
+    /// Splits, merges and moves that the cluster made by itself for tenants.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub automatic: BTreeMap<String, u64>,
     /// States of replicas that were checked.
     pub states_checked: u64,
     /// Different ones among them.
@@ -307,6 +310,7 @@ impl Course<'_> {
             migrations_done: self.chronicle.done.len() as u64,
             faults,
             transactions: BTreeMap::new(),
+            automatic: std::mem::take(&mut told.automatic),
             states_checked: self.checks.checked,
             states_distinct: self.checks.distinct.len() as u64,
             print: format!("{:016x}", self.checks.print),
@@ -348,6 +352,7 @@ impl Ended {
         let mut facts = Facts {
             faults_wanted: true,
             tally: self.report.faults.clone(),
+            automatic: self.report.automatic.clone(),
             recovery: Some(self.recovery),
             replica_differences: self.differences,
             invariants: std::mem::take(&mut self.report.broken),

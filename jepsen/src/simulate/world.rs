@@ -280,6 +280,9 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
     config.balancer.dwell_windows = 0;
     config.balancer.replica_dwell_windows = 0;
     config.balancer.dead_after_ms = 6_000;
+    if plan.tenants {
+        crate::tenants::configure(&mut config);
+    }
     config
 }
 

@@ -19,6 +19,7 @@ fn campaign(seeds: Vec<u64>) -> Summary {
 fn schedules(seeds: Vec<u64>) -> Campaign {
     Campaign {
         transactions: false,
+        tenants: false,
         program: env!("CARGO_BIN_EXE_jepsen").into(),
         seeds,
         faults: Vec::new(),
@@ -66,6 +67,18 @@ fn schedules_of_transactions_hold() {
     });
     for work in ["commits-over-shards", "cuts", "full-backups", "recoveries"] {
         assert!(summary.transactions[work] > 0, "{summary}");
+    }
+}
+
+#[test]
+fn schedules_with_automatic_splits_merges_and_moves_hold() {
+    let summary = all_hold(&Campaign {
+        tenants: true,
+        faults: vec![jepsen::simulate::FaultClass::Crash],
+        ..schedules(vec![1, 2])
+    });
+    for change in ["splits", "merges", "moves"] {
+        assert!(summary.automatic[change] > 0, "{summary}");
     }
 }
 

@@ -4,10 +4,13 @@
 //! cut what it holds; a [`Proposal`] is a cut with its reasons: what each range carries, from where, and how much less
 //! mixed its origins are than in ranges of equal load. [`Births`] are ranges for keys to come, as many as [`NewKeyLoads`] say.
 //! [`LocalityNames`] are what keys could be called for ranges to be of one origin. [`by_load`] and [`by_affinity`] part a single
-//! shard of a cluster that runs.
+//! shard of a cluster that runs in two; [`affinity_cuts`] finds all its cuts by region.
 //!
 //! Must hold: shards are contiguous ranges, never hashes; the same log gives the same cut.
 
+mod affinity;
+#[cfg(test)]
+mod affinity_tests;
 mod births;
 mod cut;
 mod halves;
@@ -15,7 +18,10 @@ mod loads;
 mod names;
 mod proposal;
 mod ranges;
+mod sample;
+mod together;
 
+pub use affinity::{AffinityCut, affinity_cuts, cut_pays};
 pub use births::{Births, NewKeyLoads, RangeBudget};
 pub use cut::{affinity_aware, equal_load};
 pub use halves::{Halves, by_affinity, by_load};
@@ -23,3 +29,5 @@ pub use loads::{KeyLoad, KeyLoads, LOAD_ORIGINS_MAX, TooManyOrigins};
 pub use names::{LocalityNames, two_origins};
 pub use proposal::{CutScore, ORIGIN_END, Proposal, ProposedRange};
 pub use ranges::KeyRanges;
+pub use sample::{HomeCosts, KeyAccess, SLOTS_PER_WINDOW};
+pub use together::sparing_transactions;

@@ -7,6 +7,7 @@ use crate::intent::RulesChange;
 use crate::model::Shard;
 use crate::response::{Accepted, Refusal};
 use crate::rules::Origin;
+use crate::splitting::{Splitting, SplittingChange};
 use crate::state::{About, Placement, Stamp};
 use crate::version::ClusterVersion;
 
@@ -19,6 +20,7 @@ impl Placement {
         self.intent = self
             .intent
             .changed(change, stamp.now_ms)
+            .and_then(|intent| self.splitting.check_against(&intent).map(|()| intent))
             .map_err(Refusal::InvalidRules)?;
         if let Some(factor) = change.replication_factor {
             self.rules.replication_factor = factor;
@@ -32,6 +34,40 @@ impl Placement {
         Ok(Accepted::Applied)
     }
 
+    /// The rules for splits.
+    pub fn splitting(&self) -> &Splitting {
+        &self.splitting
+    }
+
+    /// Whether shards are cut by region and for the model, and merged again. On in a new cluster.
+    pub fn partitions_by_affinity(&self) -> bool {
+        self.splitting.by_affinity
+    }
+
+    pub(super) fn change_splitting(
+        &mut self,
+        stamp: Stamp,
+        change: &SplittingChange,
+        cause: &Cause,
+    ) -> Outcome {
+        check_texts([&cause.reason])?;
+        let next = self
+            .splitting
+            .changed(change, &self.intent)
+            .map_err(Refusal::InvalidRules)?;
+        if next == self.splitting {
+            return Ok(Accepted::Unchanged);
+        }
+        self.splitting = next;
+        self.record(
+            stamp,
+            EventKind::RulesSet,
+            About::default(),
+            format!("{change}, {cause}"),
+        );
+        Ok(Accepted::Applied)
+    }
+
     /// Whether [`Placement::check_fit`] judges a change of voters. An operator who has set no rule for the
     /// shard is bound by the spread over zones alone.
     pub(super) fn is_judged_by_fit(&self, shard: &Shard, origin: Origin) -> bool {
@@ -40,7 +76,7 @@ impl Placement {
     }
 
     /// Only repair and drain may bend the survival goal: a voter in the wrong zone is better than none.
-    pub(super) fn check_fit(&self, shard: &Shard, after: &[HostId], origin: Origin) -> Result<(), Refusal> {
+    pub(crate) fn check_fit(&self, shard: &Shard, after: &[HostId], origin: Origin) -> Result<(), Refusal> {
         let before = shard.voter_hosts();
         let may_bend = matches!(origin, Origin::Repair | Origin::Drain) || after.len() > before.len();
         let (before, after) = (self.misfit(shard, &before), self.misfit(shard, after));

@@ -91,6 +91,10 @@ impl Placement {
                 let origin = Origin::Manual;
                 self.change_rules(stamp, &change, &Cause { origin, reason })
             }
+            Command::ChangeSplitting { change, reason, .. } => {
+                let origin = Origin::Manual;
+                self.change_splitting(stamp, &change, &Cause { origin, reason })
+            }
             Command::ChangeKeyspace { change, .. } => self.change_keyspace(stamp, change),
             Command::ChangeAuth {
                 change, fresh_key, ..

@@ -39,6 +39,7 @@ impl Shard {
             first: None,
             predecessors: BTreeMap::new(),
             keyspace: None,
+            boundary: None,
         }
     }
 }

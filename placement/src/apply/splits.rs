@@ -9,7 +9,9 @@ use crate::ids::{ReplicaId, ShardId};
 use crate::migration::{Migration, Placed, SplitPlan};
 use crate::model::{Epoch, KeyRange, Replica, Role, Shard};
 use crate::response::Refusal;
+use crate::splitting::{Boundary, SplitCause};
 use crate::state::{Placement, Stamp};
+use crate::version::ClusterVersion;
 
 impl Placement {
     pub(super) fn check_split_at(&self, shard: &Shard, at: &[u8]) -> Result<(), Refusal> {
@@ -23,6 +25,9 @@ impl Placement {
             return Err(Refusal::Invalid(
                 "a split key lies within the shard's range, and is not its first key".to_owned(),
             ));
+        }
+        if let Some(prefix) = self.splitting.divided_at(at) {
+            return Err(Refusal::KeptTogether(prefix.to_vec()));
         }
         match self.shards.len() <= SHARDS_MAX {
             true => Ok(()),
@@ -63,9 +68,14 @@ impl Placement {
             end: parent.range.end.replace(plan.at.clone()),
         };
         parent.epoch.generation += 1;
-        let Some(made) = successor_of(parent, plan, range, migration) else {
+        let Some(mut made) = successor_of(parent, plan, range, migration) else {
             return;
         };
+        made.boundary = self.supports(ClusterVersion::LOCALITY).then(|| Boundary {
+            cause: SplitCause::of(migration),
+            reason: migration.reasons.text.clone(),
+            made_ms: stamp.now_ms,
+        });
         let words = (
             format!("split: the keys from here on are {}", plan.shard),
             format!("split off {}", migration.shard),

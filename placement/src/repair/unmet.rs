@@ -22,6 +22,8 @@ pub enum Unmet {
     Home(Region),
     /// The shard spans a bound of a prefix.
     Bound,
+    /// The shard begins within this prefix, which is to be kept in one shard.
+    Together(Vec<u8>),
 }
 
 /// The shards by the rule that they cannot meet. Empty until an operator has set a rule.
@@ -38,6 +40,14 @@ pub fn unmet_rules(placement: &Placement) -> BTreeMap<Unmet, Vec<ShardId>> {
                 .is_some_and(|need| !placement.limits().paused.contains(&need.origin));
         for rule in broken_rules(placement, shard).filter(|_| !is_mended) {
             unmet.entry(rule).or_default().push(shard.id);
+        }
+    }
+    for shard in placement.native_shards() {
+        if let Some(prefix) = placement.splitting().divided_at(&shard.range.start) {
+            unmet
+                .entry(Unmet::Together(prefix.to_vec()))
+                .or_default()
+                .push(shard.id);
         }
     }
     unmet
@@ -90,6 +100,11 @@ impl fmt::Display for Unmet {
                 "surviving a {goal} needs voters in at least three {goal}s, and a minority in each"
             ),
             Unmet::Home(region) => write!(f, "the home cannot be moved to region {region}"),
+            Unmet::Together(prefix) => write!(
+                f,
+                "the prefix \"{}\" is still in several shards; large or manually split ones need `godwit admin merge`",
+                prefix.escape_ascii()
+            ),
             Unmet::Bound => write!(f, "the shard cannot be split at the bound of a prefix rule"),
         }
     }

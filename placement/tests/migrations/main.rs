@@ -22,5 +22,6 @@ mod reacting;
 mod rules;
 mod scripts;
 mod splits;
+mod splitting;
 mod standbys;
 mod strays;

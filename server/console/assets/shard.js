@@ -25,7 +25,7 @@ export function showShard(id, shard, plan, topology) {
   const scores = plan?.affinities?.length ? plan.affinities : shard.affinities;
   show("shard", title, el("div.columns",
     el("div", el("h3", "Replicas"), replicas(shard, topology),
-      el("h3", "Accesses now"), origins(shard, topology)),
+      el("h3", "Accesses now"), origins(shard, topology), splits(plan)),
     el("div", el("h3", "Forecast"), pending || forecast(plan),
       el("h3", "Affinity scores ", el("small", "expected share of accesses")), affinities(scores, topology)),
     el("div", el("h3", "Planner"), pending ? pending.cloneNode(true) : explanation(plan, topology))));
@@ -37,6 +37,12 @@ function replicas(shard, topology) {
     host_id === shard.home ? el("strong", "home") : role,
     topology.hosts.has(host_id) && health(topology.hosts.get(host_id)),
   ]));
+}
+
+function splits(plan) {
+  const made = [["Start", plan?.start_split], ["End", plan?.end_split]].filter(([, split]) => split?.cause);
+  return made.length > 0 && [el("h3", "Why it was split"), made.map(([edge, { cause, reason }]) =>
+    el("p", `${edge}: `, el("strong", cause), reason && `, ${reason}`))];
 }
 
 function origins({ origins }, topology) {

@@ -1,6 +1,7 @@
 //! `godwit admin rules`, `standby` and `shift`.
 
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{ArgAction, ArgGroup, Args, Subcommand, ValueEnum};
 
 /// The failure that every shard must stay available through.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -58,6 +59,20 @@ pub enum RulesVerb {
         /// The prefix
         prefix: String,
     },
+    /// Switch partitioning by affinity on or off; it is on in new clusters and off in upgraded ones
+    Affinity {
+        /// Whether shards are split by region and for the model, and merged again
+        #[arg(value_name = "STATE", action = ArgAction::Set, value_parser = on_or_off())]
+        on: bool,
+    },
+    /// Keep the keys with a prefix in one shard
+    Together {
+        /// The prefix; "" for all keys
+        prefix: String,
+        /// Remove this rule instead
+        #[arg(long)]
+        remove: bool,
+    },
 }
 
 /// Flags of `godwit admin standby`.
@@ -88,4 +103,8 @@ pub struct ShiftArgs {
     /// Reason for the change, kept in the history
     #[arg(long, default_value = "", hide_default_value = true)]
     pub reason: String,
+}
+
+fn on_or_off() -> impl TypedValueParser<Value = bool> {
+    PossibleValuesParser::new(["on", "off"]).map(|state| state == "on")
 }

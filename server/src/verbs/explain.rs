@@ -1,6 +1,6 @@
 //! `godwit admin explain` and `plan`: the planner's figures, as tables for people or as documents.
 
-use client::proto::{BlockedMove, DryRunReply, ExplainReply, HostAffinity, Place, PlannedMove};
+use client::proto::{BlockedMove, DryRunReply, ExplainReply, HostAffinity, Place, PlannedMove, SplitReason};
 use serde_json::{Value, json};
 
 use super::VerbError;
@@ -43,6 +43,12 @@ pub(super) fn explained_text(told: &ExplainReply) -> String {
         ("would be proposed", proposed(told)),
     ]);
     let mut parts = vec![facts];
+    for (edge, split) in [("start", &told.start_split), ("end", &told.end_split)] {
+        parts.extend(split.as_ref().map(|split| {
+            let text = format!("split at its {edge} ({}): {}", split.cause, split.reason);
+            escaped(text.trim_end_matches(": ").as_bytes())
+        }));
+    }
     for (head, places) in [
         ("candidate homes", &told.homes),
         ("candidate hosts for a replica", &told.replicas),
@@ -217,6 +223,7 @@ fn milli(milli: u64) -> String {
 
 pub(super) fn explained_document(told: &ExplainReply) -> Value {
     let affinity = |score: &HostAffinity| json!({ "host_id": score.host_id, "score_ppm": score.score_ppm });
+    let split = |split: &SplitReason| json!({ "cause": split.cause, "reason": split.reason, "made_ms": split.made_ms });
     json!({
         "shard_id": told.shard_id,
         "window": told.window,
@@ -234,6 +241,8 @@ pub(super) fn explained_document(told: &ExplainReply) -> Value {
         "shadowed": told.shadowed,
         "trials": each(&told.trials, trial),
         "verdicts": each(&told.verdicts, trial),
+        "start_split": told.start_split.as_ref().map(split),
+        "end_split": told.end_split.as_ref().map(split),
     })
 }
 

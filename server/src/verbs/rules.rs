@@ -2,7 +2,11 @@
 
 use client::AdminClient;
 use client::proto::change_replicas_request::Change;
-use client::proto::{ChangeReplicasRequest, ChangeRulesRequest, PrefixRule, RulesReply, Survive, VoteShift};
+use client::proto::change_splitting_request::Change as Splitting;
+use client::proto::{
+    ChangeReplicasRequest, ChangeRulesRequest, ChangeSplittingRequest, PrefixRule, RulesReply, Survive,
+    VoteShift,
+};
 use serde_json::{Value, json};
 
 use super::admin::{Operator, accepted};
@@ -17,14 +21,16 @@ const ZONE_CONSEQUENCE: &str = "Shards survive the loss of a zone. If a whole re
 const REGION_CONSEQUENCE: &str =
     "Shards survive the loss of a region, given hosts in three. Every write waits for a second region.";
 
+enum RulesRequest {
+    Placement(ChangeRulesRequest),
+    Splitting(ChangeSplittingRequest),
+}
+
 impl Operator<'_> {
     pub(super) async fn rules(&self, args: RulesArgs) -> Result<Listing, VerbError> {
         if let Some(verb) = args.verb {
-            self.change_rules(ChangeRulesRequest {
-                reason: args.reason,
-                ..request_of(verb, args.encoding)?
-            })
-            .await?;
+            self.change_rules(request_of(verb, args.encoding, args.reason)?)
+                .await?;
         }
         Ok(Listing::Rules(self.calls.rules().await.map_err(self.failed())?))
     }
@@ -61,8 +67,11 @@ impl Operator<'_> {
         accepted(self.calls.change_replicas(request).await.map_err(self.failed())?)
     }
 
-    async fn change_rules(&self, request: ChangeRulesRequest) -> Result<(), VerbError> {
-        let reply = self.calls.change_rules(request).await;
+    async fn change_rules(&self, request: RulesRequest) -> Result<(), VerbError> {
+        let reply = match request {
+            RulesRequest::Placement(request) => self.calls.change_rules(request).await,
+            RulesRequest::Splitting(request) => self.calls.change_splitting(request).await,
+        };
         match reply
             .map_err(connect::failed(self.connect, "godwit admin rules"))?
             .refused
@@ -85,7 +94,9 @@ pub(super) async fn set_first_goal(
         reason: "godwit init".to_owned(),
         ..ChangeRulesRequest::default()
     };
-    Operator { connect, calls }.change_rules(request).await?;
+    Operator { connect, calls }
+        .change_rules(RulesRequest::Placement(request))
+        .await?;
     Ok(consequence(goal).unwrap_or_default())
 }
 
@@ -94,6 +105,7 @@ pub(super) fn rules_text(rules: &RulesReply) -> String {
         ("survival goal", goal_text(rules)),
         ("replication factor", rules.replication_factor.to_string()),
         ("standbys", format!("at most {} per shard", rules.standbys_max)),
+        ("affinity splits", affinity_text(rules)),
     ]);
     let row = |rule: &PrefixRule| {
         [
@@ -105,6 +117,8 @@ pub(super) fn rules_text(rules: &RulesReply) -> String {
     let columns = [words("prefix"), words("regions"), words("home region")];
     let mut parts = vec![general];
     parts.extend((!rules.prefixes.is_empty()).then(|| text::table(columns, rules.prefixes.iter().map(row))));
+    let kept = rules.kept_together.iter().map(|prefix| [text::quoted(prefix)]);
+    parts.extend((kept.len() > 0).then(|| text::table([words("kept in one shard")], kept)));
     parts.extend(consequence(rules.survive()).map(str::to_owned));
     parts.extend(
         rules
@@ -124,7 +138,11 @@ pub(super) fn summary_text(rules: &RulesReply) -> String {
             rules.cluster_version
         ),
     };
-    text::facts([("cluster version", version), ("survival goal", goal_text(rules))])
+    text::facts([
+        ("cluster version", version),
+        ("survival goal", goal_text(rules)),
+        ("affinity splits", affinity_text(rules)),
+    ])
 }
 
 pub(super) fn rules_document(rules: &RulesReply) -> Value {
@@ -143,7 +161,23 @@ pub(super) fn rules_document(rules: &RulesReply) -> Value {
         "unmet": documents::each(&rules.unmet, documents::alarm),
         "quorum_micros": rules.quorum_micros,
         "zone_quorum_micros": rules.zone_quorum_micros,
+        "partitions_by_affinity": rules.partitions_by_affinity,
+        "affinity_gain": rules.affinity_gain.map(|gain| json!({ "splits": gain.splits, "saved_micros": gain.saved_micros })),
+        "kept_together": documents::each(&rules.kept_together, |prefix| text::octets(prefix)),
     })
+}
+
+fn affinity_text(rules: &RulesReply) -> String {
+    match rules.affinity_gain {
+        _ if rules.partitions_by_affinity => "on".to_owned(),
+        None => "off".to_owned(),
+        Some(gain) if gain.splits == 0 => "off; they would gain nothing with the recent accesses".to_owned(),
+        Some(gain) => format!(
+            "off; `godwit admin rules affinity on` would make {} and save {:.1} ms per access",
+            gain.splits,
+            gain.saved_micros as f64 / 1_000.0
+        ),
+    }
 }
 
 fn goal_text(rules: &RulesReply) -> String {
@@ -187,9 +221,27 @@ fn goal_of(goal: Option<SurviveArg>) -> Survive {
     }
 }
 
-fn request_of(verb: RulesVerb, encoding: Encoding) -> Result<ChangeRulesRequest, VerbError> {
-    let unchanged = ChangeRulesRequest::default();
-    Ok(match verb {
+fn request_of(verb: RulesVerb, encoding: Encoding, reason: String) -> Result<RulesRequest, VerbError> {
+    let unchanged = ChangeRulesRequest {
+        reason: reason.clone(),
+        ..ChangeRulesRequest::default()
+    };
+    let splitting = |change| {
+        Ok(RulesRequest::Splitting(ChangeSplittingRequest {
+            change: Some(change),
+            reason,
+        }))
+    };
+    Ok(RulesRequest::Placement(match verb {
+        RulesVerb::Affinity { on } => return splitting(Splitting::ByAffinity(on)),
+        RulesVerb::Together { prefix, remove } => {
+            let change = if remove {
+                Splitting::Release
+            } else {
+                Splitting::KeepTogether
+            };
+            return splitting(change(encoding.decode(&prefix)?));
+        }
         RulesVerb::Set {
             survive,
             replication_factor,
@@ -216,5 +268,5 @@ fn request_of(verb: RulesVerb, encoding: Encoding) -> Result<ChangeRulesRequest,
             remove_prefix: Some(encoding.decode(&prefix)?),
             ..unchanged
         },
-    })
+    }))
 }

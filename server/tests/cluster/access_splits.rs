@@ -45,7 +45,8 @@ async fn cut(cluster: &Cluster) -> Vec<u8> {
 async fn a_shard_that_is_asked_too_much_is_split_where_its_load_has_two_parts() {
     let cluster = start(&["shards.accesses_max_per_s=100", "shards.affinity_gain_min_ppm=0"]).await;
     let client = cluster.client_from("west").await;
-    let acknowledged = write_all(&client, &keys(400), "kept").await;
+    let written = Vec::from_iter(keys(400).into_iter().step_by(20));
+    let acknowledged = write_all(&client, &written, "kept").await;
     // The load lies in a tenth of the keys, and so does the cut.
     let hot: Vec<String> = keys(400).split_off(360);
     let bounds = (hot[5].clone(), hot[35].clone());

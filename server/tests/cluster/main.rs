@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod access_splits;
+mod affinity;
 mod arrows;
 mod backups;
 mod bad_input;

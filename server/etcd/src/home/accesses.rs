@@ -39,6 +39,7 @@ pub(super) fn record(
         _ => Op::Get,
     };
     let access = AccessOf {
+        span: None,
         shard: store.shard,
         is_keyspace: true,
         origin,

@@ -182,13 +182,14 @@ impl Default for Limits {
 pub struct ShardsConfig {
     /// Split a shard in half when its keys and current values exceed this size. 0: never.
     pub bytes_max: u64,
-    /// Automatic splits stop at this number of shards.
+    /// Automatic splits stop at this number of shards; those by affinity or for the model at seven eighths of it.
     pub count_max: u64,
     /// Split a shard by load when it exceeds this rate over a profiler window, unless one key has most of the
     /// load. 0: never.
     pub accesses_max_per_s: u64,
-    /// Split a shard whose halves are used from different places, if separate homes make at least this share
-    /// of its accesses local. 0: never.
+    /// Split between keys that are used from different regions, if a home of its own makes at least this share
+    /// of one side's accesses local. In one region, or with `admin rules affinity off`, the share is of the whole
+    /// shard's accesses, by zone. 0: never.
     pub affinity_gain_min_ppm: u32,
     /// Merge adjacent shards on the same hosts when together they are smaller than this, even pre-split
     /// shards that are still empty. 0: never.

@@ -6,7 +6,6 @@
 //! controller starts its forecaster from the configured history and from the windows that were collected before.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use client::proto::{CloseWindowReply, PlanOutcome};
@@ -162,7 +161,7 @@ impl Controller {
             });
         }
         let (counted, local_accesses) = self.collect(window).await;
-        self.note_loads(&counted);
+        self.review_boundaries(&counted).await;
         let closed = Command::CloseWindow {
             window: logged,
             now_ms: self.clock.now_ms(),
@@ -200,15 +199,6 @@ impl Controller {
             local_accesses,
             outcome: Some(outcome),
         })
-    }
-
-    /// Keeps what splits by load look at. Windows that are driven from outside are no measure of time.
-    fn note_loads(&self, counted: &ClusterWindow) {
-        let config = self.host.config();
-        if !config.balancer.external_windows {
-            let mut loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
-            loads.observe(counted, config.profiler.real_window_ms());
-        }
     }
 
     /// Shards that splits made begin with the history of those they were cut from, and a shard that had none itself with

@@ -1,272 +1,120 @@
-//! What shards were asked for in the windows that have ended, as far as it says where a shard should be cut.
+//! The controller's sample of recent accesses, in key order over all native shards.
 //!
-//! Kept by the controller and gone with it: one that takes over has a window's wait before it cuts anything.
+//! It is kept by key, not by shard, so after a split or merge each shard has its own part at once. It fades by
+//! count: a busy shard's older windows together weigh as much as its last one, and a quiet shard collects
+//! accesses for up to two days. A new controller starts with an empty sample.
 
 use std::collections::BTreeMap;
 
-use ml::partition::{Halves, KeyLoad, by_affinity, by_load};
-use placement::{ShardId, Zone};
+use ml::partition::{KeyAccess, SLOTS_PER_WINDOW};
+use placement::{KeyRange, Zone};
 
-use crate::config::ShardsConfig;
-use crate::profiler::{ClusterWindow, KeySample};
+use crate::profiler::{KeySample, SampledAccess, spaced};
 
-/// Sampled accesses below which nothing is concluded: a window and a half of a single host.
-const SAMPLED_MIN: usize = 96;
+/// Older accesses that all shards keep together, however quiet they are, and the most of those for one shard.
+const OLDER_MAX: usize = 1 << 17;
+const OLDER_PER_SHARD_MAX: usize = 2_048;
+/// Days after which an access is dropped.
+const AGE_MAX_DAYS: u64 = 2;
 
-/// What is known of one shard.
-#[derive(Debug, Clone, Default)]
-pub(super) struct ShardLoad {
-    /// Accesses a second, over the last window.
-    per_second: f64,
-    sample: KeySample,
+/// The windows of `window_ms` that cover a day of workload time.
+pub(super) fn windows_per_day(window_ms: u64) -> u64 {
+    (24 * 3_600_000_u64).div_ceil(window_ms)
 }
 
-/// Where a shard should be cut for what it is asked, and why.
-#[derive(Debug, Clone, PartialEq)]
-pub(super) struct DueCut {
-    pub(super) policy: &'static str,
-    pub(super) halves: Halves,
-    pub(super) per_second: f64,
+#[derive(Debug)]
+struct Kept {
+    access: SampledAccess,
+    /// Counted from this controller's first window, since hosts' clocks may be far apart.
+    slot: u64,
+    /// The accesses of the last window that it stands for; 0 if it is older.
+    weight: f64,
 }
 
-/// Windows after which the halves of a shard are known as it was: the first began before they were there.
-const SETTLED_WINDOWS: u32 = 2;
-
-/// What is known of all shards.
+/// Sampled accesses of the windows that have ended.
 #[derive(Debug, Default)]
-pub(super) struct ShardLoads {
-    by_shard: BTreeMap<ShardId, ShardLoad>,
-    /// Windows since a shard was cut for what it is asked, or since this controller is in charge.
-    windows: u32,
+pub(super) struct KeyLoads {
+    /// Sorted by key.
+    kept: Vec<Kept>,
+    windows: u64,
 }
 
-impl ShardLoads {
-    /// Takes in a window that has ended. A shard without accesses in it is asked for nothing now.
-    pub(super) fn observe(&mut self, window: &ClusterWindow, window_ms: u64) {
-        self.windows = self.windows.saturating_add(1);
-        for load in self.by_shard.values_mut() {
-            load.per_second = 0.0;
-            load.sample.fade();
-        }
-        for (shard, seen) in &window.shards {
-            let accesses: u64 = seen
-                .origins
-                .values()
-                .map(|used| used.reads() + used.writes())
-                .sum();
-            let load = self.by_shard.entry(*shard).or_default();
-            load.per_second = accesses as f64 * 1_000.0 / window_ms.max(1) as f64;
-            load.sample.merge(seen.keys.clone());
-        }
-        self.by_shard.retain(|_, load| load.sample.seen > 0);
-    }
-
-    /// Forgets a shard whose range is about to change: what is known of it is about another range.
-    pub(super) fn forget(&mut self, shard: ShardId) {
-        self.by_shard.remove(&shard);
-        self.windows = 0;
-    }
-
-    /// Where a shard should be cut, if it should.
-    pub(super) fn due(&self, shard: ShardId, config: &ShardsConfig) -> Option<DueCut> {
-        self.by_shard.get(&shard)?.due(config)
-    }
-
-    /// Whether two shards, once they were one, should be cut again, or nearly: then they are better left apart. So are all
-    /// while it is not known what they are asked: two that were cut a moment ago are small, too.
-    pub(super) fn would_part(&self, shard: ShardId, next: ShardId, config: &ShardsConfig) -> bool {
-        let cuts = config.accesses_max_per_s > 0 || config.affinity_gain_min_ppm > 0;
-        if cuts && self.windows < SETTLED_WINDOWS {
-            return true;
-        }
-        let [Some(one), Some(other)] = [self.by_shard.get(&shard), self.by_shard.get(&next)] else {
-            return false;
-        };
-        let mut joint = one.clone();
-        joint.per_second += other.per_second;
-        joint.sample.merge(other.sample.clone());
-        // Half of what parts them, or what was merged would be cut at the next occasion.
-        let close = ShardsConfig {
-            accesses_max_per_s: config.accesses_max_per_s.div_ceil(2),
-            affinity_gain_min_ppm: config.affinity_gain_min_ppm.div_ceil(2),
-            ..config.clone()
-        };
-        joint.due(&close).is_some()
-    }
+/// The part of the sample in one range.
+pub(super) struct RangeLoad<'a> {
+    /// Sorted by key. A transaction that leaves the range has no span: it is over shards already.
+    pub(super) sample: Vec<KeyAccess<'a>>,
+    /// The zone of each origin's number.
+    pub(super) origins: Vec<&'a Zone>,
+    /// All accesses of the last window, sampled or not.
+    pub(super) last_window: f64,
 }
 
-impl ShardLoad {
-    fn due(&self, config: &ShardsConfig) -> Option<DueCut> {
-        if self.sample.accesses.len() < SAMPLED_MIN {
-            return None;
+impl KeyLoads {
+    /// Adds a window's samples, and thins the older accesses of each of the sorted `ranges`.
+    pub(super) fn observe(&mut self, samples: Vec<KeySample>, ranges: &[&KeyRange], window_ms: u64) {
+        self.windows += 1;
+        let oldest = self
+            .windows
+            .saturating_sub(AGE_MAX_DAYS * windows_per_day(window_ms));
+        self.kept.retain(|kept| kept.slot / SLOTS_PER_WINDOW > oldest);
+        let mut older = std::mem::take(&mut self.kept).into_iter();
+        for sample in samples {
+            let weight = sample.seen as f64 / sample.accesses.len().max(1) as f64;
+            self.kept.extend(sample.accesses.into_iter().map(|access| Kept {
+                slot: self.windows * SLOTS_PER_WINDOW
+                    + access.at_ms % window_ms * SLOTS_PER_WINDOW / window_ms,
+                access,
+                weight,
+            }));
         }
-        let cut = |policy, halves| DueCut {
-            policy,
-            halves,
-            per_second: self.per_second,
-        };
-        let most = config.accesses_max_per_s;
-        if most > 0 && self.per_second > most as f64 {
-            return by_load(&self.by_key()).map(|halves| cut("load", halves));
+        self.sort();
+        let room = (OLDER_MAX / ranges.len().max(1)).min(OLDER_PER_SHARD_MAX);
+        let mut thinned = Vec::new();
+        for range in ranges {
+            let count = end_of(older.as_slice(), range);
+            let kept = spaced(older.by_ref().take(count), room.max(self.slice(range).len()));
+            thinned.extend(kept.map(|kept| Kept { weight: 0.0, ..kept }));
         }
-        let gain_min = f64::from(config.affinity_gain_min_ppm) / 1e6;
-        let halves = by_affinity(&self.by_key()).filter(|halves| gain_min > 0.0 && halves.gain >= gain_min);
-        halves.map(|halves| cut("affinity", halves))
+        self.kept.extend(thinned);
+        self.sort();
     }
 
-    /// The sample as loads of keys by origin.
-    fn by_key(&self) -> KeyLoad {
-        let mut origins: Vec<&Zone> = Vec::new();
-        let mut loads = KeyLoad::new();
-        for access in &self.sample.accesses {
-            let known = origins.iter().position(|origin| **origin == access.origin);
-            let origin = known.unwrap_or_else(|| {
-                origins.push(&access.origin);
-                origins.len() - 1
-            });
-            let counts = loads.entry(access.key.clone()).or_default();
-            counts.resize(counts.len().max(origin + 1), 0);
-            counts[origin] += 1;
-        }
-        loads
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use placement::{HostId, WindowId};
-
-    use super::*;
-    use crate::profiler::{Access, Op, Profiler};
-
-    const SHARD: ShardId = ShardId(1);
-    const NEXT: ShardId = ShardId(2);
-    const WINDOW_MS: u64 = 1_000;
-
-    /// A window of accesses: shard, key, origin.
-    fn window(number: u64, accesses: impl Iterator<Item = (ShardId, u32, &'static str)>) -> ClusterWindow {
-        let profiler = Profiler::new(HostId(1), number);
-        for (shard, key, origin) in accesses {
-            profiler.record(Access {
-                shard,
-                origin: profiler.origin(origin),
-                op: Op::Get,
-                by_lease: false,
-                key: &key.to_be_bytes(),
-                user: "",
-                bytes: 8,
-                at_ms: number * WINDOW_MS,
-            });
-        }
-        let mut window = ClusterWindow::empty(WindowId(number));
-        window.merge(profiler.take_window(WindowId(number))).unwrap();
-        window
+    /// Windows observed so far.
+    pub(super) fn windows(&self) -> u64 {
+        self.windows
     }
 
-    fn config() -> ShardsConfig {
-        ShardsConfig {
-            accesses_max_per_s: 5_000,
-            affinity_gain_min_ppm: 200_000,
-            ..ShardsConfig::default()
-        }
-    }
-
-    /// `count` accesses spread evenly over 1,000 keys; those from `west` are the keys from `west_from`.
-    fn spread(count: u32, west_from: u32) -> impl Iterator<Item = (ShardId, u32, &'static str)> {
-        (0..count).map(move |at| {
-            let key = at.wrapping_mul(7_919) % 1_000;
-            (SHARD, key, if key < west_from { "east" } else { "west" })
-        })
-    }
-
-    fn observed(windows: u64, accesses: impl Fn() -> Vec<(ShardId, u32, &'static str)>) -> ShardLoads {
-        let mut loads = ShardLoads::default();
-        (0..windows).for_each(|number| loads.observe(&window(number, accesses().into_iter()), WINDOW_MS));
-        loads
-    }
-
-    fn key(cut: &DueCut) -> u32 {
-        u32::from_be_bytes(cut.halves.at.as_slice().try_into().unwrap())
-    }
-
-    #[test]
-    fn a_shard_that_is_asked_too_much_is_cut_in_the_middle_of_its_load() {
-        let loads = observed(4, || spread(6_000, 1_000).collect());
-        let cut = loads.due(SHARD, &config()).unwrap();
-        assert_eq!((cut.policy, cut.per_second), ("load", 6_000.0));
-        assert!((350..650).contains(&key(&cut)), "{cut:?}");
-        assert_eq!(
-            observed(4, || spread(4_000, 1_000).collect()).due(SHARD, &config()),
-            None
-        );
-        let never = ShardsConfig {
-            accesses_max_per_s: 0,
-            ..config()
-        };
-        assert_eq!(loads.due(SHARD, &never), None);
-    }
-
-    #[test]
-    fn a_shard_of_two_places_is_cut_between_them() {
-        let loads = observed(4, || spread(2_000, 600).collect());
-        let cut = loads.due(SHARD, &config()).unwrap();
-        assert_eq!(cut.policy, "affinity");
-        assert!((590..=640).contains(&key(&cut)), "{cut:?}");
-        // One in ten from elsewhere is not worth a shard of its own.
-        assert_eq!(
-            observed(4, || spread(2_000, 900).collect()).due(SHARD, &config()),
-            None
-        );
-    }
-
-    #[test]
-    fn nothing_is_concluded_from_little_or_from_what_is_past() {
-        let few = observed(1, || spread(6_000, 600).collect());
-        assert_eq!(
-            few.due(SHARD, &config()),
-            None,
-            "one window of one host is 64 accesses"
-        );
-        let mut loads = observed(4, || spread(6_000, 1_000).collect());
-        loads.observe(&window(9, std::iter::empty()), WINDOW_MS);
-        assert_eq!(
-            loads.due(SHARD, &config()),
-            None,
-            "it was asked for nothing in the last window"
-        );
-        let mut cut = observed(4, || spread(6_000, 1_000).collect());
-        cut.forget(SHARD);
-        assert_eq!(cut.due(SHARD, &config()), None);
-    }
-
-    #[test]
-    fn what_would_be_cut_again_is_not_merged() {
-        let sides = |other: &'static str| {
-            move || {
-                let one = spread(2_000, 1_000);
-                let next = spread(2_000, 1_000).map(move |(_, key, _)| (NEXT, 1_000 + key, other));
-                one.chain(next).collect()
+    pub(super) fn of(&self, range: &KeyRange) -> RangeLoad<'_> {
+        let (mut numbers, mut origins) = (BTreeMap::new(), Vec::new());
+        let sample = self.slice(range).iter().map(|Kept { access, slot, .. }| {
+            let span = access.span.as_ref().map(|span| (&span.first[..], &span.last[..]));
+            KeyAccess {
+                key: &access.key,
+                origin: *numbers.entry(&access.origin).or_insert_with(|| {
+                    origins.push(&access.origin);
+                    origins.len() - 1
+                }),
+                slot: *slot,
+                span: span.filter(|(first, last)| range.contains(first) && range.contains(last)),
             }
-        };
-        assert!(observed(4, sides("west")).would_part(SHARD, NEXT, &config()));
-        // From one place, but together asked for more than half of what one may be.
-        assert!(observed(4, sides("east")).would_part(SHARD, NEXT, &config()));
-        let larger = ShardsConfig {
-            accesses_max_per_s: 50_000,
-            ..config()
-        };
-        let mut together = observed(4, sides("east"));
-        assert!(!together.would_part(SHARD, NEXT, &larger));
-        together.forget(SHARD);
-        assert!(
-            together.would_part(SHARD, NEXT, &larger),
-            "its halves are not known yet"
-        );
-        let never = ShardsConfig {
-            accesses_max_per_s: 0,
-            affinity_gain_min_ppm: 0,
-            ..config()
-        };
-        assert!(!ShardLoads::default().would_part(SHARD, NEXT, &never));
+        });
+        RangeLoad {
+            sample: sample.collect(),
+            origins,
+            last_window: self.slice(range).iter().map(|kept| kept.weight).sum(),
+        }
     }
+
+    fn sort(&mut self) {
+        self.kept.sort_by(|a, b| a.access.key.cmp(&b.access.key));
+    }
+
+    fn slice(&self, range: &KeyRange) -> &[Kept] {
+        let from = &self.kept[self.kept.partition_point(|kept| kept.access.key < range.start)..];
+        &from[..end_of(from, range)]
+    }
+}
+
+fn end_of(sorted: &[Kept], range: &KeyRange) -> usize {
+    sorted.partition_point(|kept| range.end.as_ref().is_none_or(|end| kept.access.key < *end))
 }

@@ -1,101 +1,192 @@
-//! Neighbours that hold little are merged, where an operator asks for that.
+//! Automatic merges: of cuts that no longer pay, within prefixes that are kept together, and of small shards.
 //!
-//! Neighbours that would soon be split again for what they are asked stay apart.
+//! Both shards pause while the upper one's rows are copied, so a cut is undone only if that shard is small.
 //!
-//! One merge is proposed in a round: it takes three entries and a copy of the smaller half's rows, and with the next round
-//! the sizes are known anew.
+//! Must hold: only `shards.bytes_min` merges across a boundary that the cluster did not choose itself.
 
-use std::sync::PoisonError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use placement::{Command, Origin, Placement, Proposal, ProposalKind, Reasons, Shard, ShardId};
+use placement::{HostState, Origin, Placement, Proposal, ProposalKind, Shard, ShardId, SplitCause};
 
-use super::Controller;
+use super::cuts::in_key_order;
+use super::loads::windows_per_day;
+use super::splits::is_idle;
+use super::{Controller, lock};
+use crate::config::HostConfig;
 
-/// A proposal that could not start after this long is rejected; the shards will still be small.
-const PROPOSAL_LIFE_MS: u64 = 60_000;
+/// The most that is copied, with requests paused, to undo a cut.
+const ABSORBED_BYTES_MAX: u64 = 8 << 20;
+/// Between two rounds, unless a window is shorter.
+const ROUND_PAUSE_MS: u64 = 5_000;
+/// Pairs that are worked on in one round.
+const PAIRS_MAX: usize = 4;
+/// Proposals for one merge before it waits another day, in case that the planner keeps undoing them.
+const STEPS_MAX: u32 = 16;
 
-/// Two shards that hold little together.
-struct Small<'a> {
-    shard: &'a Shard,
-    next: ShardId,
-    bytes: u64,
+/// The boundaries that the last review found needless, by key.
+#[derive(Debug, Default)]
+pub(super) struct Needless {
+    boundaries: BTreeMap<Vec<u8>, Progress>,
+    /// Whether the last training gained nothing from the model's ranges.
+    includes_model: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Progress {
+    /// Consecutive reviews that found it needless.
+    windows: u64,
+    steps: u32,
+    /// Whether one of its shards was merged since the last review.
+    is_outdated: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum MergeCause {
+    KeptTogether,
+    Needless,
+    Small,
 }
 
 impl Controller {
-    /// Proposes to merge the smallest of the neighbours that hold less together than a shard should.
-    pub(super) async fn merge_small(&self) {
-        let bytes_min = self.host.config().shards.bytes_min;
-        let now_ms = self.clock.now_ms();
-        let proposal = {
-            let state = self.local.machine.state();
-            let sizes = self.observer.shard_bytes();
-            let bytes = |shard: &Shard| sizes.get(&shard.id).copied();
-            let loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
-            let config = &self.host.config().shards;
-            let apart = |shard, next| loads.would_part(shard, next, config);
-            smallest(&state, bytes_min, bytes, apart).map(|small| {
-                let text = format!(
-                    "{} and {} hold {} bytes together, and a shard should hold {bytes_min}",
-                    small.shard.id, small.next, small.bytes
-                );
-                Proposal {
-                    shard: small.shard.id,
-                    kind: ProposalKind::Merge { next: small.next },
-                    basis: small.shard.epoch,
-                    origin: Origin::Rule,
-                    expires_ms: now_ms + PROPOSAL_LIFE_MS,
-                    reasons: Reasons {
-                        policy: "size".into(),
-                        text,
-                        ..Reasons::default()
-                    },
-                    window: state.window(),
-                    now_ms,
-                }
-            })
-        };
-        if let Some(proposal) = proposal {
-            tracing::info!(shard = %proposal.shard, reason = proposal.reasons.text, "shards are to be merged");
-            self.write(&Command::Propose(proposal)).await;
+    /// Says whether the model gains from the ranges that it asked for. They are kept until this is `false`.
+    pub(super) fn set_model_ranges_pay(&self, pay: bool) {
+        lock(&self.needless).includes_model = !pay;
+    }
+
+    pub(super) fn note_needless(&self, keys: BTreeSet<Vec<u8>>) {
+        let boundaries = &mut lock(&self.needless).boundaries;
+        boundaries.retain(|key, progress| keys.contains(key) && progress.steps < STEPS_MAX);
+        for key in keys {
+            let progress = boundaries.entry(key).or_default();
+            (progress.windows, progress.is_outdated) = (progress.windows + 1, false);
+        }
+    }
+
+    /// Proposes the next step of each merge that is due, for as long as this controller is in control.
+    pub(super) async fn make_merges(&self) {
+        let pause_ms = self.host.config().profiler.real_window_ms().min(ROUND_PAUSE_MS);
+        loop {
+            tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+            self.propose_all(self.merge_steps()).await;
+        }
+    }
+
+    fn merge_steps(&self) -> Vec<Proposal> {
+        let sizes = self.observer.shard_bytes();
+        let state = self.local.machine.state();
+        let mut needless = lock(&self.needless);
+        let shards = in_key_order(&state);
+        let (mut proposals, mut pairs) = (Vec::new(), shards.windows(2));
+        while let Some(&[lower, upper]) = pairs.next()
+            && proposals.len() < PAIRS_MAX
+        {
+            let cause = needless.cause(
+                &state,
+                [lower, upper],
+                &sizes,
+                self.host.config(),
+                self.clock.now_ms(),
+            );
+            let Some(cause) = cause else { continue };
+            if is_quiet(&state, lower) && is_quiet(&state, upper) {
+                let Some((shard, kind)) = state.rejoin_step(lower, upper) else {
+                    continue;
+                };
+                needless.note_step(lower, upper, &kind);
+                let shard = if shard == lower.id { lower } else { upper };
+                let (policy, why) = cause.describe();
+                let text = format!("merging {} and {}: {why}", lower.id, upper.id);
+                proposals.push(self.reshaping(&state, shard, kind, Origin::Rule, policy, text));
+            }
+            // The next pair shares the upper shard, whose replicas may still move.
+            pairs.next();
+        }
+        proposals
+    }
+}
+
+impl Needless {
+    fn cause(
+        &self,
+        state: &Placement,
+        [lower, upper]: [&Shard; 2],
+        sizes: &BTreeMap<ShardId, u64>,
+        config: &HostConfig,
+        now_ms: u64,
+    ) -> Option<MergeCause> {
+        let (key, limits) = (&upper.range.start, &config.shards);
+        let made_by = upper.boundary.as_ref().map(|boundary| boundary.cause);
+        let (absorbed, absorbing) = (*sizes.get(&upper.id)?, *sizes.get(&lower.id)?);
+        let may_undo = made_by.is_some_and(SplitCause::is_automatic) && absorbed <= ABSORBED_BYTES_MAX;
+        if state.limits().paused.contains(&Origin::Rule) {
+            return None;
+        }
+        if may_undo && state.splitting().divided_at(key).is_some() {
+            return Some(MergeCause::KeptTogether);
+        }
+        let progress = self
+            .boundaries
+            .get(key)
+            .filter(|progress| !progress.is_outdated && progress.steps < STEPS_MAX);
+        let is_due = may_undo
+            && progress
+                .is_some_and(|progress| progress.windows >= windows_per_day(config.profiler.window_ms))
+            && (limits.bytes_max == 0 || absorbed + absorbing < limits.bytes_max / 2)
+            && may_undo_cuts(state, now_ms);
+        let splits_by_access = limits.accesses_max_per_s > 0 || limits.affinity_gain_min_ppm > 0;
+        let is_small = absorbed + absorbing < limits.bytes_min
+            && (progress.is_some() || !splits_by_access)
+            && matches!(
+                state.rejoin_step(lower, upper),
+                Some((_, ProposalKind::Merge { .. }))
+            );
+        let cause = is_due
+            .then_some(MergeCause::Needless)
+            .or(is_small.then_some(MergeCause::Small))?;
+        let is_held =
+            state.intent().is_bound(key) || made_by == Some(SplitCause::Model) && !self.includes_model;
+        (!is_held).then_some(cause)
+    }
+
+    fn note_step(&mut self, lower: &Shard, upper: &Shard, kind: &ProposalKind) {
+        if let Some(progress) = self.boundaries.get_mut(&upper.range.start) {
+            progress.steps += 1;
+        }
+        // Of the boundaries in "us, idle, eu" either is needless, but not both.
+        if matches!(kind, ProposalKind::Merge { .. }) {
+            for outer in upper.range.end.iter().chain([&lower.range.start]) {
+                self.boundaries
+                    .entry(outer.clone())
+                    .and_modify(|progress| progress.is_outdated = true);
+            }
         }
     }
 }
 
-/// Of the neighbours that could be merged now, those that hold the least, if that is less than `bytes_min`.
-fn smallest(
-    state: &Placement,
-    bytes_min: u64,
-    bytes: impl Fn(&Shard) -> Option<u64>,
-    stay_apart: impl Fn(ShardId, ShardId) -> bool,
-) -> Option<Small<'_>> {
-    let idle = |shard: &&Shard| shard.ready && shard.active.is_none();
-    // No merge begins as long as a host of its is dead.
-    let is_whole = |shard: &Shard| {
-        shard
-            .replicas
-            .values()
-            .all(|replica| !state.host_is_lost(replica.host))
-    };
-    let mut ordered: Vec<&Shard> = state.native_shards().collect();
-    ordered.sort_by(|a, b| a.range.start.cmp(&b.range.start));
-    let pairs = ordered.windows(2).filter_map(|pair| {
-        let [shard, next] = [pair[0], pair[1]];
-        let hosts = |shard: &Shard| {
-            let mut hosts: Vec<_> = shard.replicas.values().map(|replica| replica.host).collect();
-            hosts.sort();
-            hosts
-        };
-        let fits = idle(&shard) && idle(&next) && is_whole(shard) && hosts(shard) == hosts(next);
-        let bytes = bytes(shard)? + bytes(next)?;
-        (fits
-            && bytes < bytes_min
-            && !state.intent().is_bound(&next.range.start)
-            && !stay_apart(shard.id, next.id))
-        .then_some(Small {
-            shard,
-            next: next.id,
-            bytes,
-        })
-    });
-    pairs.min_by_key(|small| small.bytes)
+impl MergeCause {
+    /// The policy and the reason of its proposals.
+    fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::KeptTogether => ("together", "a rule keeps their prefix in one shard"),
+            Self::Needless => ("rejoin", "the split between them has gained nothing for a day"),
+            Self::Small => ("size", "together they hold less than shards.bytes_min"),
+        }
+    }
+}
+
+/// The steps have the origin `rule`, since dwell would stretch them over hours. Yet they are optional, so they
+/// also stop whenever the origin `balance` does.
+fn may_undo_cuts(state: &Placement, now_ms: u64) -> bool {
+    let limits = state.limits();
+    state.partitions_by_affinity()
+        && state.in_hours(now_ms)
+        && !limits.paused.contains(&Origin::Balance)
+        && !limits.shadow.contains(&Origin::Balance)
+}
+
+/// A merge needs every replica.
+fn is_quiet(state: &Placement, shard: &Shard) -> bool {
+    let mut hosts = shard.replicas.values().map(|replica| state.host(replica.host));
+    is_idle(shard) && hosts.all(|host| host.is_some_and(|host| host.state == HostState::Up))
 }

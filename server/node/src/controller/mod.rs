@@ -5,14 +5,15 @@
 //! migration, does it, and writes the evidence. A controller that dies is replaced by one that knows the log.
 //!
 //! `observe` looks at the hosts, `act` gives orders, those that change ranges in `reshape`, `tend` starts shards, repairs and
-//! declares hosts down; `splits` parts what has become too large or is asked for too much, as `loads` knows, `merges` joins
-//! what holds little; `balance` turns access counts into proposals, `learning` has forecasters learn from the windows before,
+//! declares hosts down; `cuts` reviews the shards' boundaries against the sample in `loads`, and `splits` and `merges` change
+//! them; `balance` turns access counts into proposals, `learning` has forecasters learn from the windows before,
 //! `gains` measures what came of the proposals, `react` follows clients between windows, `models` has models trained.
 
 mod act;
 mod balance;
 mod batch;
 mod clock;
+mod cuts;
 mod distances;
 mod explain;
 mod forecast;
@@ -37,7 +38,7 @@ mod tend;
 mod upgrade;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use placement::{Accepted, Command, ControllerTerm, MigrationId, Pacer, Response};
@@ -48,7 +49,6 @@ pub(crate) use balance::{BalanceError, Balancer};
 use clock::LogClock;
 pub(crate) use explain::Outlook;
 pub use forecast::{PolicyError, forecaster, plan_costs, plan_options, slow_average};
-use loads::ShardLoads;
 use models::ModelKeeper;
 pub(crate) use models::record_of;
 use observe::Observer;
@@ -106,6 +106,10 @@ async fn write(local: &LocalPlacement, raft_term: u64, command: &Command) -> Opt
     }
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// One term of control.
 #[derive(Clone)]
 pub(crate) struct Controller {
@@ -118,7 +122,10 @@ pub(crate) struct Controller {
     upgrade_blockers: tokio::sync::watch::Sender<Vec<placement::HostId>>,
     observer: Observer,
     balancer: Arc<tokio::sync::Mutex<Balancer>>,
-    loads: Arc<Mutex<ShardLoads>>,
+    loads: Arc<Mutex<loads::KeyLoads>>,
+    splits: Arc<Mutex<splits::SplitQueue>>,
+    needless: Arc<Mutex<merges::Needless>>,
+    affinity_gain: Arc<Mutex<Option<cuts::AffinityGain>>>,
     models: Arc<Mutex<ModelKeeper>>,
     rtt_alarm: Arc<Mutex<Option<client::proto::Alarm>>>,
     distances: Arc<Mutex<distances::Distances>>,
@@ -145,6 +152,9 @@ impl Controller {
             observer,
             balancer: Arc::default(),
             loads: Arc::default(),
+            splits: Arc::default(),
+            needless: Arc::default(),
+            affinity_gain: Arc::default(),
             models: Arc::default(),
             rtt_alarm: Arc::default(),
             distances: Arc::default(),

@@ -1,176 +1,257 @@
-//! Shards that hold too much, or are asked for too much or from places that differ, are split.
+//! Automatic splits: one queue of keys, whatever the cause.
 //!
-//! The controller knows how many bytes a shard holds from what hosts say; which key parts them only the shard's home knows.
-//! Where the accesses lie it knows itself, from the windows that have ended. What it knows may be old by the time the split
-//! is applied: then the halves are uneven, and nothing else.
+//! A shard has one migration at a time. So each is split at the median of its queued keys, and its halves go on
+//! in parallel: 255 cuts take eight rounds. The queue ends with the controller; its causes are then found again.
+//!
+//! Must hold: no automatic split exceeds `shards.count_max`, or divides a prefix that is kept together.
 
-use std::sync::PoisonError;
+use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::time::Duration;
 
 use bytes::Bytes;
-use placement::{Command, HostId, Origin, Proposal, ProposalKind, Reasons, Shard, ShardId};
+use ml::partition::sparing_transactions;
+use placement::{
+    Accepted, HostId, KeyRange, Origin, Placement, Proposal, ProposalKind, Reasons, Refusal, Response, Shard,
+    ShardId, SplitCause,
+};
 use tonic::{Request, Status};
 
-use super::Controller;
-use super::loads::DueCut;
+use super::cuts::{Cut, in_key_order};
+use super::{Controller, lock};
 use crate::control::MiddleKeyRequest;
 use crate::host::Host;
 
 const MIDDLE_KEY_TIMEOUT: Duration = Duration::from_secs(10);
-/// A proposal that could not start after this long is rejected; the shard will still be as it is.
+/// A proposal that could not start after this long is rejected.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
-/// Splits that are proposed in one round for one reason.
-const SPLITS_MAX: usize = 4;
+/// A key is dropped if it has waited this long: the evidence is stale.
+const QUEUE_LIFE_MS: u64 = 24 * 3_600_000;
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// Splits in progress at once.
+const SPLITS_MAX: usize = 32;
+/// Shards that are split for their size in one round.
+const LARGE_MAX: usize = 4;
+/// One part in this many of `shards.count_max` is left to splits by size and load.
+const RESERVED_PART: u64 = 8;
 
-/// A shard that holds too much, and where to ask for the key.
-struct Large {
-    shard: ShardId,
-    bytes: u64,
-    home: HostId,
-    address: String,
-}
+/// The cuts that are still to be made, by key, each with the time at which it expires.
+#[derive(Debug, Default)]
+pub(super) struct SplitQueue(BTreeMap<Vec<u8>, (Cut, u64)>);
 
-/// Why a shard is to be split.
-struct SplitReasons {
-    policy: &'static str,
-    origin: Origin,
-    text: String,
+impl SplitQueue {
+    fn within(&self, range: &KeyRange) -> Vec<&Cut> {
+        let end = range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let queued = self.0.range::<Vec<u8>, _>((Bound::Excluded(&range.start), end));
+        queued.map(|(_, (cut, _))| cut).collect()
+    }
+
+    fn prune(&mut self, state: &Placement, now_ms: u64) {
+        self.0.retain(|_, (_, expires_ms)| *expires_ms > now_ms);
+        for shard in state.native_shards() {
+            self.0.remove(&shard.range.start);
+        }
+    }
 }
 
 impl Controller {
-    /// Proposes to split the largest of the shards that hold more than they should.
-    pub(super) async fn split_large(&self) {
-        for large in self.large() {
-            match middle_key(&self.host, large.shard, large.home, &large.address).await {
-                Ok(key) if key.is_empty() => {}
-                Ok(key) => {
-                    let text = format!(
-                        "it holds {} bytes, and should hold {} at most",
-                        large.bytes,
-                        self.host.config().shards.bytes_max
-                    );
-                    let reasons = SplitReasons {
-                        policy: "size",
-                        origin: Origin::Rule,
-                        text,
-                    };
-                    self.propose_split(large.shard, &key, reasons).await;
-                }
-                Err(status) => {
-                    tracing::debug!(shard = %large.shard, error = status.message(), "no key to split a large shard at");
+    /// Queues splits at those of `keys` that part no keys that transactions often use together.
+    pub(super) fn request_splits(
+        &self,
+        keys: impl IntoIterator<Item = Vec<u8>>,
+        cause: SplitCause,
+        reason: &str,
+    ) {
+        let mut keys = Vec::from_iter(keys);
+        keys.sort();
+        let ranges = Vec::from_iter(
+            self.local
+                .machine
+                .state()
+                .native_shards()
+                .map(|shard| shard.range.clone()),
+        );
+        let spared = ranges.iter().flat_map(|range| {
+            let within = keys.iter().map(Vec::as_slice).filter(|key| range.contains(key));
+            sparing_transactions(&lock(&self.loads).of(range).sample, within.collect())
+        });
+        let cuts = spared.map(|at| Cut {
+            at: at.to_vec(),
+            cause,
+            reason: reason.to_owned(),
+        });
+        self.queue_cuts(cuts.collect());
+    }
+
+    /// The splits that are queued or in progress.
+    pub(super) fn pending_splits(&self) -> usize {
+        lock(&self.splits).0.len()
+    }
+
+    /// Queues cuts in their order, while there is room for more shards.
+    pub(super) fn queue_cuts(&self, mut cuts: Vec<Cut>) {
+        let (state, now_ms) = (self.local.machine.state(), self.clock.now_ms());
+        let shards = in_key_order(&state);
+        let range_of = |key: &[u8]| {
+            let after = shards.partition_point(|shard| shard.range.start.as_slice() <= key);
+            shards[..after].last().map(|shard| &shard.range)
+        };
+        let mut queue = lock(&self.splits);
+        queue.prune(&state, now_ms);
+        // A shard that waits for its splits is judged again in every window, with slightly different keys.
+        cuts.retain(|cut| {
+            range_of(&cut.at)
+                .is_some_and(|range| queue.within(range).iter().all(|queued| queued.cause != cut.cause))
+        });
+        for cut in cuts {
+            let at = range_of(&cut.at).and_then(|range| state.splitting().split_key(range, cut.at.clone()));
+            if let Some(at) = at.filter(|_| self.has_room(shards.len() + queue.0.len(), cut.cause)) {
+                queue
+                    .0
+                    .insert(at.clone(), (Cut { at, ..cut }, now_ms + QUEUE_LIFE_MS));
+            }
+        }
+    }
+
+    fn has_room(&self, shards: usize, cause: SplitCause) -> bool {
+        let count_max = self.host.config().shards.count_max;
+        let reserved = match cause {
+            SplitCause::Affinity | SplitCause::Model => count_max / RESERVED_PART,
+            _ => 0,
+        };
+        (shards as u64) < count_max - reserved
+    }
+
+    /// Works through the queue for as long as this controller is in control.
+    pub(super) async fn make_splits(&self) {
+        loop {
+            tokio::time::sleep(ROUND_PAUSE).await;
+            if self.pending_splits() == 0 {
+                continue;
+            }
+            let (keys, proposals): (Vec<_>, Vec<_>) = self.next_splits().into_iter().unzip();
+            for (key, response) in keys.into_iter().zip(self.propose_all(proposals).await) {
+                match response {
+                    None
+                    | Some(Response::Accepted(Accepted::Proposed(_)))
+                    | Some(Response::Refused(
+                        Refusal::ShardBusy(_) | Refusal::StaleEpoch { .. } | Refusal::StaleWindow { .. },
+                    )) => {}
+                    Some(response) => {
+                        tracing::debug!(?response, "a split is dropped");
+                        lock(&self.splits).0.remove(&key);
+                    }
                 }
             }
         }
     }
 
-    fn large(&self) -> Vec<Large> {
-        let config = &self.host.config().shards;
+    fn next_splits(&self) -> Vec<(Vec<u8>, Proposal)> {
+        let (state, now_ms) = (self.local.machine.state(), self.clock.now_ms());
+        let mut queue = lock(&self.splits);
+        queue.prune(&state, now_ms);
+        // Each refusal would be an entry of the placement log. Other causes recur in every window, but a
+        // training may never fall within the maintenance hours.
+        let may_start = |cut: &Cut| {
+            let origin = cut.cause.origin();
+            !state.limits().paused.contains(&origin) && (!origin.is_speculative() || state.in_hours(now_ms))
+        };
+        queue.0.retain(|_, (cut, _)| {
+            may_start(cut) || cut.cause == SplitCause::Model && state.partitions_by_affinity()
+        });
+        let active = state
+            .active_migrations()
+            .filter(|migration| migration.split.is_some())
+            .count();
+        let next = state
+            .native_shards()
+            .filter(|shard| is_idle(shard))
+            .filter_map(|shard| {
+                let mut queued = queue.within(&shard.range);
+                queued.retain(|cut| may_start(cut));
+                let Cut { at, cause, reason } = (*queued.get(queued.len() / 2)?).clone();
+                let kind = ProposalKind::Split { at: at.clone() };
+                Some((
+                    at,
+                    self.reshaping(&state, shard, kind, cause.origin(), cause.as_str(), reason),
+                ))
+            });
+        next.take(SPLITS_MAX.saturating_sub(active)).collect()
+    }
+
+    /// A proposal for a split, or for a step towards a merge.
+    pub(super) fn reshaping(
+        &self,
+        state: &Placement,
+        shard: &Shard,
+        kind: ProposalKind,
+        origin: Origin,
+        policy: &str,
+        text: String,
+    ) -> Proposal {
+        tracing::info!(shard = %shard.id, policy, reason = text, "proposing to change a shard's range");
+        let now_ms = self.clock.now_ms();
+        Proposal {
+            shard: shard.id,
+            kind,
+            basis: shard.epoch,
+            origin,
+            expires_ms: now_ms + PROPOSAL_LIFE_MS,
+            reasons: Reasons {
+                policy: policy.to_owned(),
+                text,
+                ..Reasons::default()
+            },
+            window: state.window(),
+            now_ms,
+        }
+    }
+
+    /// Queues a split for the largest of the shards that hold more than they should.
+    pub(super) async fn split_large(&self) {
+        let bytes_max = self.host.config().shards.bytes_max;
+        for (bytes, shard, home, address) in self.larger_than(bytes_max) {
+            match middle_key(&self.host, shard, home, &address).await {
+                Ok(key) if key.is_empty() => {}
+                Ok(key) => self.queue_cuts(vec![Cut {
+                    at: key.into(),
+                    cause: SplitCause::Size,
+                    reason: format!("it holds {bytes} bytes, and should hold {bytes_max} at most"),
+                }]),
+                Err(status) => {
+                    tracing::debug!(%shard, error = status.message(), "no key to split a large shard at")
+                }
+            }
+        }
+    }
+
+    /// Size, shard, home and its address; the largest first.
+    fn larger_than(&self, bytes_max: u64) -> Vec<(u64, ShardId, HostId, String)> {
         let sizes = self.observer.shard_bytes();
         let state = self.local.machine.state();
-        let too_large = |bytes: &u64| config.bytes_max > 0 && *bytes > config.bytes_max;
+        if bytes_max == 0 || !self.has_room(state.native_shards().count(), SplitCause::Size) {
+            return Vec::new();
+        }
         let large = state
             .native_shards()
             .filter(|shard| is_idle(shard))
             .filter_map(|shard| {
-                let home = shard.home_host()?;
-                Some(Large {
-                    shard: shard.id,
-                    bytes: sizes.get(&shard.id).copied().filter(too_large)?,
-                    home,
-                    address: state.host(home)?.address.clone(),
-                })
+                let bytes = sizes.get(&shard.id).filter(|bytes| **bytes > bytes_max)?;
+                // A shard that is all one kept prefix must not take the others' place in every round.
+                state
+                    .splitting()
+                    .split_key(&shard.range, [&shard.range.start[..], &[0]].concat())?;
+                let home = state.host(shard.home_host()?)?;
+                Some((*bytes, shard.id, home.id, home.address.clone()))
             });
-        let mut large: Vec<Large> = large.collect();
-        large.sort_by_key(|large| std::cmp::Reverse(large.bytes));
-        large.truncate(self.splits_left(state.native_shards().count()));
+        let mut large = Vec::from_iter(large);
+        large.sort_by(|a, b| b.cmp(a));
+        large.truncate(LARGE_MAX);
         large
-    }
-
-    /// Proposes to split the shards that are asked for more than they should be, or from places that differ.
-    pub(super) async fn split_by_access(&self) {
-        for (shard, cut) in self.due_cuts() {
-            let config = &self.host.config().shards;
-            let sides = format!(
-                "{:.0} % of its accesses are before the cut; sides tell {:.2} bits of where accesses come from, and homes of \
-                 their own bring {:.0} % more home",
-                cut.halves.left * 100.0,
-                cut.halves.divergence,
-                cut.halves.gain * 100.0
-            );
-            let text = match cut.policy {
-                "load" => format!(
-                    "it is accessed {:.0} times a second, and should be {} times at most; {sides}",
-                    cut.per_second, config.accesses_max_per_s
-                ),
-                _ => format!("its two sides are accessed from different places; {sides}"),
-            };
-            let reasons = SplitReasons {
-                policy: cut.policy,
-                origin: Origin::Balance,
-                text,
-            };
-            self.loads
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner)
-                .forget(shard);
-            self.propose_split(shard, &Bytes::from(cut.halves.at), reasons)
-                .await;
-        }
-    }
-
-    /// Those asked for most first.
-    fn due_cuts(&self) -> Vec<(ShardId, DueCut)> {
-        let config = &self.host.config().shards;
-        let state = self.local.machine.state();
-        let loads = self.loads.lock().unwrap_or_else(PoisonError::into_inner);
-        let idle = state.native_shards().filter(|shard| is_idle(shard));
-        let due = idle.filter_map(|shard| {
-            let cut = loads.due(shard.id, config)?;
-            let at = cut.halves.at.as_slice();
-            let inside = shard.range.contains(at) && shard.range.start.as_slice() < at;
-            inside.then_some((shard.id, cut))
-        });
-        let mut due: Vec<(ShardId, DueCut)> = due.collect();
-        due.sort_by(|(_, a), (_, b)| b.per_second.total_cmp(&a.per_second));
-        due.truncate(self.splits_left(state.native_shards().count()));
-        due
-    }
-
-    /// How many more shards may be made now by splits that nobody asked for.
-    fn splits_left(&self, shards: usize) -> usize {
-        let count_max = usize::try_from(self.host.config().shards.count_max).unwrap_or(usize::MAX);
-        count_max.saturating_sub(shards).min(SPLITS_MAX)
-    }
-
-    async fn propose_split(&self, shard: ShardId, key: &Bytes, reasons: SplitReasons) {
-        let now_ms = self.clock.now_ms();
-        let (basis, window) = {
-            let state = self.local.machine.state();
-            let Some(known) = state.shard(shard) else {
-                return;
-            };
-            (known.epoch, state.window())
-        };
-        tracing::info!(%shard, policy = reasons.policy, reason = reasons.text, "a shard is to be split");
-        self.write(&Command::Propose(Proposal {
-            shard,
-            kind: ProposalKind::Split { at: key.to_vec() },
-            basis,
-            origin: reasons.origin,
-            expires_ms: now_ms + PROPOSAL_LIFE_MS,
-            reasons: Reasons {
-                policy: reasons.policy.into(),
-                text: reasons.text,
-                ..Reasons::default()
-            },
-            window,
-            now_ms,
-        }))
-        .await;
     }
 }
 
-fn is_idle(shard: &Shard) -> bool {
+pub(super) fn is_idle(shard: &Shard) -> bool {
     shard.ready && shard.active.is_none()
 }
 

@@ -14,7 +14,7 @@ use crate::reminder::Reminder;
 const ROUND_PAUSE: Duration = Duration::from_millis(200);
 /// A host that has not answered for this long counts as down.
 const DOWN_AFTER: Duration = Duration::from_secs(3);
-/// How often debris is looked for, and shards that are to be split or merged.
+/// How often debris is looked for, and shards that are too large.
 const SHARDS_PAUSE: Duration = Duration::from_secs(5);
 /// How long the start of a shard may take before it is tried again.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
@@ -36,7 +36,13 @@ impl Controller {
     /// Tends the cluster for as long as this controller is in control.
     pub(super) async fn tend(self) {
         // Beside each other: what waits for a silent host must not keep it, or another one, from being noticed as lost.
-        tokio::join!(self.tend_hosts(), self.tend_starts(), self.tend_shards());
+        tokio::join!(
+            self.tend_hosts(),
+            self.tend_starts(),
+            self.tend_shards(),
+            self.make_splits(),
+            self.make_merges()
+        );
     }
 
     /// Asks no host anything.
@@ -75,8 +81,6 @@ impl Controller {
             self.destroy_dropped().await;
             self.shed_standbys().await;
             self.split_large().await;
-            self.split_by_access().await;
-            self.merge_small().await;
         }
     }
 

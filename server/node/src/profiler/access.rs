@@ -60,6 +60,8 @@ pub struct Access<'a> {
     pub by_lease: bool,
     /// The key, or the first key of a scan's page.
     pub key: &'a [u8],
+    /// The lowest and highest key of the transaction that it is part of.
+    pub span: Option<(&'a [u8], &'a [u8])>,
     /// The application's user.
     pub user: &'a str,
     /// Bytes of keys and values it carried, either way.

@@ -7,14 +7,16 @@ use placement::Zone;
 use serde::{Deserialize, Serialize};
 use storage::seed::SplitMix64;
 
-use super::OriginId;
 use super::origins::Origins;
 use super::report::hex;
+use super::{Access, OriginId};
 
-/// Accesses kept of one shard and window by a host.
-pub const KEY_SAMPLE_MAX: usize = 64;
-/// Accesses kept of one shard over all hosts and windows.
-pub const MERGED_SAMPLE_MAX: usize = 256;
+/// Accesses that a host keeps of one window, in equal parts for the shards that it served.
+pub const KEY_SAMPLE_MAX: usize = 16_384;
+/// Accesses kept of one shard and window over all hosts.
+pub const MERGED_SAMPLE_MAX: usize = KEY_SAMPLE_MAX;
+/// A shard's part is never smaller than this.
+const KEY_SAMPLE_MIN: usize = 64;
 
 /// Bytes kept of a sampled key.
 pub(super) const KEY_BYTES_MAX: usize = 128;
@@ -24,7 +26,34 @@ pub(super) const KEY_BYTES_MAX: usize = 128;
 pub(super) struct Reservoir {
     chance: SplitMix64,
     seen: u64,
-    kept: Vec<(Vec<u8>, OriginId)>,
+    room: usize,
+    kept: Vec<Drawn>,
+}
+
+/// A [`SampledAccess`] whose origin is still a number.
+#[derive(Debug)]
+struct Drawn {
+    key: Vec<u8>,
+    origin: OriginId,
+    at_ms: u64,
+    span: Option<Box<KeySpan>>,
+}
+
+impl Drawn {
+    fn of(access: &Access<'_>) -> Self {
+        let cut = |key: &[u8]| key[..key.len().min(KEY_BYTES_MAX)].to_vec();
+        Self {
+            key: cut(access.key),
+            origin: access.origin,
+            at_ms: access.at_ms,
+            span: access.span.map(|(first, last)| {
+                Box::new(KeySpan {
+                    first: cut(first),
+                    last: cut(last),
+                })
+            }),
+        }
+    }
 }
 
 impl Reservoir {
@@ -32,33 +61,41 @@ impl Reservoir {
         Reservoir {
             chance: SplitMix64::new(seed),
             seen: 0,
+            room: KEY_SAMPLE_MAX,
             kept: Vec::new(),
         }
     }
 
-    pub(super) fn add(&mut self, key: &[u8], origin: OriginId) {
-        let key = &key[..key.len().min(KEY_BYTES_MAX)];
+    /// `shards` is how many the host has served in this window.
+    pub(super) fn add(&mut self, access: &Access<'_>, shards: usize) {
+        self.shrink(shards);
         self.seen += 1;
-        if self.kept.len() < KEY_SAMPLE_MAX {
-            self.kept.push((key.to_vec(), origin));
-            return;
-        }
-        let place = self.chance.below(self.seen) as usize;
-        if let Some((kept, from)) = self.kept.get_mut(place) {
-            kept.clear();
-            kept.extend_from_slice(key);
-            *from = origin;
+        if self.kept.len() < self.room {
+            self.kept.push(Drawn::of(access));
+        } else if let Some(kept) = self.kept.get_mut(self.chance.below(self.seen) as usize) {
+            *kept = Drawn::of(access);
         }
     }
 
-    pub(super) fn into_sample(self, names: &Origins) -> KeySample {
-        let kept = self.kept.into_iter();
-        let mut accesses: Vec<SampledAccess> = kept
-            .map(|(key, origin)| SampledAccess {
-                key,
-                origin: names.name(origin),
-            })
-            .collect();
+    /// Dropping at random keeps the sample uniform. Growing again would not.
+    fn shrink(&mut self, shards: usize) {
+        if self.room * shards > KEY_SAMPLE_MAX && self.room > KEY_SAMPLE_MIN {
+            self.room = (KEY_SAMPLE_MAX / shards).max(KEY_SAMPLE_MIN);
+            while self.kept.len() > self.room {
+                self.kept
+                    .swap_remove(self.chance.below(self.kept.len() as u64) as usize);
+            }
+        }
+    }
+
+    pub(super) fn into_sample(mut self, names: &Origins, shards: usize) -> KeySample {
+        self.shrink(shards);
+        let mut accesses = Vec::from_iter(self.kept.into_iter().map(|drawn| SampledAccess {
+            key: drawn.key,
+            origin: names.name(drawn.origin),
+            at_ms: drawn.at_ms,
+            span: drawn.span,
+        }));
         accesses.sort();
         KeySample {
             seen: self.seen,
@@ -75,6 +112,23 @@ pub struct SampledAccess {
     pub key: Vec<u8>,
     /// Where it was accessed from.
     pub origin: Zone,
+    /// When, in milliseconds of workload time by its host's clock; 0 from a host of release 0.2.
+    #[serde(default)]
+    pub at_ms: u64,
+    /// The keys of the transaction that it was part of.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub span: Option<Box<KeySpan>>,
+}
+
+/// The extent of a transaction, with keys cut to 128 bytes.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct KeySpan {
+    /// Its lowest key.
+    #[serde(with = "hex")]
+    pub first: Vec<u8>,
+    /// Its highest key.
+    #[serde(with = "hex")]
+    pub last: Vec<u8>,
 }
 
 /// A sorted uniform sample of accesses, repeats included: at most [`KEY_SAMPLE_MAX`] of a host, at most
@@ -88,20 +142,15 @@ pub struct KeySample {
 }
 
 impl KeySample {
-    /// Joins the samples of two hosts or windows. Each gives evenly spaced accesses, as many as its part of what was seen
+    /// Joins the samples of two hosts. Each gives evenly spaced accesses, as many as its part of what was seen
     /// allows, so that the whole is one sample of all: a host that saw twice as much must not be outweighed because both
     /// samples are of one size.
     pub(crate) fn merge(&mut self, other: KeySample) {
         let (ours, theirs) = parts(self, &other);
-        self.accesses = spaced(&self.accesses, ours);
-        self.accesses.extend(spaced(&other.accesses, theirs));
+        self.accesses = spaced(self.accesses.drain(..), ours).collect();
+        self.accesses.extend(spaced(other.accesses.into_iter(), theirs));
         self.seen += other.seen;
         self.accesses.sort();
-    }
-
-    /// Makes what was seen weigh half: older windows say less than the next one will.
-    pub(crate) fn fade(&mut self) {
-        self.seen /= 2;
     }
 }
 
@@ -123,10 +172,13 @@ fn parts(one: &KeySample, other: &KeySample) -> (usize, usize) {
     (ours.min(one.accesses.len()), theirs.min(other.accesses.len()))
 }
 
-fn spaced(accesses: &[SampledAccess], count: usize) -> Vec<SampledAccess> {
-    (0..count)
-        .map(|i| accesses[(2 * i + 1) * accesses.len() / (2 * count)].clone())
-        .collect()
+/// At most `count` of the items, evenly spaced.
+pub(crate) fn spaced<T>(items: impl ExactSizeIterator<Item = T>, count: usize) -> impl Iterator<Item = T> {
+    let all = items.len();
+    let kept_before = move |index: usize| (index * count + all / 2) / all;
+    items
+        .enumerate()
+        .filter_map(move |(index, item)| (kept_before(index + 1) > kept_before(index)).then_some(item))
 }
 
 /// Scatters a number over 64 bits; neighbours end far apart.
@@ -137,13 +189,27 @@ pub(super) fn mix(number: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::profiler::{Op, SHARDS_MAX};
+
+    fn get<'a>(key: &'a [u8], origins: &Origins) -> Access<'a> {
+        Access {
+            shard: placement::ShardId(1),
+            origin: origins.number("east"),
+            op: Op::Get,
+            by_lease: false,
+            key,
+            span: None,
+            user: "",
+            bytes: 0,
+            at_ms: 0,
+        }
+    }
 
     fn sample(seed: u64, keys: impl Iterator<Item = u32>) -> KeySample {
         let origins = Origins::new();
-        let east = origins.number("east");
         let mut reservoir = Reservoir::new(seed);
-        keys.for_each(|key| reservoir.add(&key.to_be_bytes(), east));
-        reservoir.into_sample(&origins)
+        keys.for_each(|key| reservoir.add(&get(&key.to_be_bytes(), &origins), SHARDS_MAX));
+        reservoir.into_sample(&origins, SHARDS_MAX)
     }
 
     fn numbers(sample: &KeySample) -> Vec<u32> {
@@ -185,29 +251,28 @@ mod tests {
     }
 
     #[test]
-    fn a_merged_sample_is_bounded_and_forgets_slowly() {
-        let mut merged = KeySample::default();
-        for window in 0..40_u32 {
-            merged.fade();
-            merged.merge(sample(window.into(), (0..10_000).map(|_| window)));
+    fn a_sample_shrinks_uniformly_when_more_shards_are_served() {
+        let origins = Origins::new();
+        let mut reservoir = Reservoir::new(0);
+        for key in 0..40_000_u32 {
+            reservoir.add(&get(&key.to_be_bytes(), &origins), 1 + key as usize / 10_000);
         }
-        assert!(merged.accesses.len() <= MERGED_SAMPLE_MAX);
-        let newest = numbers(&merged).iter().filter(|number| **number == 39).count();
-        let part = newest as f64 / merged.accesses.len() as f64;
-        assert!((0.45..0.55).contains(&part), "{part}");
+        let kept = numbers(&reservoir.into_sample(&origins, 8));
+        assert_eq!(kept.len(), KEY_SAMPLE_MAX / 8);
+        assert!((18_000..22_000).contains(&kept[kept.len() / 2]));
     }
 
     #[test]
     fn long_keys_are_cut() {
-        let origins = Origins::new();
-        let mut reservoir = Reservoir::new(0);
-        (0..100).for_each(|_| reservoir.add(&[9; 4_096], origins.number("east")));
-        let sample = reservoir.into_sample(&origins);
-        assert!(
-            sample
-                .accesses
-                .iter()
-                .all(|access| access.key.len() == KEY_BYTES_MAX)
+        let (origins, key) = (Origins::new(), [9; 4_096]);
+        let drawn = Drawn::of(&Access {
+            span: Some((&key, &key)),
+            ..get(&key, &origins)
+        });
+        let span = drawn.span.unwrap();
+        assert_eq!(
+            [drawn.key.len(), span.first.len(), span.last.len()],
+            [KEY_BYTES_MAX; 3]
         );
     }
 }

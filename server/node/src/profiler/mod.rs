@@ -27,7 +27,8 @@ pub use access_log::{
     AccessLog, AccessLogFileError, AccessLogOptions, access_log_files, is_access_log_file, key_text,
     open_access_log_file, read_access_log_file,
 };
-pub use key_sample::{KEY_SAMPLE_MAX, KeySample, MERGED_SAMPLE_MAX, SampledAccess};
+pub(crate) use key_sample::spaced;
+pub use key_sample::{KEY_SAMPLE_MAX, KeySample, KeySpan, MERGED_SAMPLE_MAX, SampledAccess};
 pub use origins::{ORIGINS_MAX, OTHER_ORIGIN, OriginId};
 pub use profile::{Profiler, SHARDS_MAX};
 pub use report::{

@@ -5,7 +5,7 @@
 //! an access at that very moment lands in the old window or the new, never in both and never in none.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use placement::{HostId, ShardId, WindowId, Zone};
@@ -35,6 +35,8 @@ pub struct Profiler {
     /// Accesses since the beginning that left a touch, over all stripes.
     touches: AtomicU64,
     lease_reads: AtomicU64,
+    /// Shards with an access in the open window, which share the sample of keys.
+    shards_served: AtomicUsize,
     /// What was handed in last.
     handed_in: Mutex<Option<Arc<WindowReport>>>,
 }
@@ -59,6 +61,7 @@ impl Profiler {
             stripes,
             touches: AtomicU64::new(0),
             lease_reads: AtomicU64::new(0),
+            shards_served: AtomicUsize::new(0),
             handed_in: Mutex::default(),
         }
     }
@@ -90,7 +93,7 @@ impl Profiler {
             writes,
             bytes: access.bytes,
         });
-        if stripe.count(&access, key, user, self.seed) {
+        if stripe.count(&access, key, user, self) {
             let step = Step {
                 at_ms: access.at_ms,
                 shard: access.shard,
@@ -132,6 +135,7 @@ impl Profiler {
 
     /// Ends the open window, which the caller names, and starts the next.
     pub fn take_window(&self, window: WindowId) -> WindowReport {
+        let served = self.shards_served.swap(0, Ordering::Relaxed);
         let mut report = WindowReport::empty(window, self.host);
         let mut steps = Vec::new();
         for stripe in &self.stripes {
@@ -141,7 +145,7 @@ impl Profiler {
             let shards = taken.shards.into_iter();
             report
                 .shards
-                .extend(shards.map(|(shard, profile)| (shard, profile.into_window(&self.origins))));
+                .extend(shards.map(|(shard, profile)| (shard, profile.into_window(&self.origins, served))));
             steps.extend(taken.trail.into_steps());
         }
         report.lease_reads = self.lease_reads.swap(0, Ordering::Relaxed);
@@ -208,17 +212,22 @@ impl Stripe {
     }
 
     /// Counts under the access's shard; false when there are too many shards to tell this one apart.
-    fn count(&mut self, access: &Access<'_>, key: u64, user: u64, seed: u64) -> bool {
+    fn count(&mut self, access: &Access<'_>, key: u64, user: u64, of: &Profiler) -> bool {
         if let Some(profile) = self.shards.get_mut(&access.shard) {
-            profile.record(access, key, user);
+            profile.record(access, key, user, of.shards_served.load(Ordering::Relaxed));
             return true;
         }
         if self.shards.len() >= SHARDS_PER_STRIPE_MAX {
             self.untracked += 1;
             return false;
         }
-        let mut profile = ShardProfile::new(mix(seed ^ mix(access.shard.0)));
-        profile.record(access, key, user);
+        let mut profile = ShardProfile::new(mix(of.seed ^ mix(access.shard.0)));
+        profile.record(
+            access,
+            key,
+            user,
+            of.shards_served.fetch_add(1, Ordering::Relaxed) + 1,
+        );
         self.shards.insert(access.shard, profile);
         true
     }
@@ -232,12 +241,13 @@ fn lock(stripe: &Mutex<Stripe>) -> MutexGuard<'_, Stripe> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profiler::{HOT_KEYS_MAX, HOT_USERS_MAX, KEY_SAMPLE_MAX, Op, OpUse};
+    use crate::profiler::{HOT_KEYS_MAX, HOT_USERS_MAX, Op, OpUse};
 
     const WINDOW: WindowId = WindowId(4);
 
     fn access<'a>(shard: u64, origin: OriginId, op: Op, key: &'a [u8], user: &'a str) -> Access<'a> {
         Access {
+            span: None,
             shard: ShardId(shard),
             origin,
             op,
@@ -316,7 +326,7 @@ mod tests {
             shard.hot_users.len(),
             shard.keys.accesses.len(),
         );
-        assert_eq!(lengths, (HOT_KEYS_MAX, HOT_USERS_MAX, KEY_SAMPLE_MAX));
+        assert_eq!(lengths, (HOT_KEYS_MAX, HOT_USERS_MAX, 2_000));
         assert_eq!(shard.keys.seen, 2_000);
     }
 

@@ -382,7 +382,10 @@ pub(super) mod hex {
     }
 
     fn encode(bytes: &[u8]) -> String {
-        bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+        let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+        digits
+            .filter_map(|digit| char::from_digit(digit.into(), 16))
+            .collect()
     }
 
     fn decode(text: &str) -> Option<Vec<u8>> {
@@ -411,6 +414,7 @@ mod tests {
                 shard,
                 origin,
                 by_lease: false,
+                span: None,
                 op: *op,
                 key: key.as_bytes(),
                 user,

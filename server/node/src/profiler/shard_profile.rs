@@ -36,9 +36,9 @@ impl ShardProfile {
         }
     }
 
-    pub(super) fn record(&mut self, access: &Access<'_>, key_digest: u64, user_digest: u64) {
+    pub(super) fn record(&mut self, access: &Access<'_>, key_digest: u64, user_digest: u64, shards: usize) {
         self.use_of(access.origin).count(access.op, access.bytes);
-        self.keys.add(access.key, access.origin);
+        self.keys.add(access, shards);
         self.hot_keys.add(access.key, key_digest);
         if !access.user.is_empty() {
             count_origin(
@@ -60,7 +60,7 @@ impl ShardProfile {
         &mut self.origins[index].1
     }
 
-    pub(super) fn into_window(self, names: &Origins) -> ShardWindow {
+    pub(super) fn into_window(self, names: &Origins, shards: usize) -> ShardWindow {
         let hot_keys = self.hot_keys.into_heaviest().into_iter();
         let hot_users = self.hot_users.into_heaviest().into_iter();
         ShardWindow {
@@ -69,7 +69,7 @@ impl ShardProfile {
                 .into_iter()
                 .map(|(origin, used)| (names.name(origin), used))
                 .collect(),
-            keys: self.keys.into_sample(names),
+            keys: self.keys.into_sample(names, shards),
             hot_keys: hot_keys
                 .map(|slot| HotKey {
                     key: slot.label,

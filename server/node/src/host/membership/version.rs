@@ -3,7 +3,7 @@
 //! The format follows the announced cluster version, not the build. So a host can return to the previous build
 //! until the whole cluster has moved on, and that build refuses the directory afterwards.
 
-use placement::{Bootstrap, ClusterVersion, Command, Versions};
+use placement::{Bootstrap, ClusterVersion, Command, SplittingChange, Versions};
 use tonic::{Request, Status};
 
 use crate::host::Host;
@@ -90,6 +90,13 @@ impl Host {
                 now_ms,
             },
         ];
+        if version >= ClusterVersion::LOCALITY {
+            commands.push(Command::ChangeSplitting {
+                change: SplittingChange::ByAffinity(true),
+                reason: "the default of a new cluster".to_owned(),
+                now_ms,
+            });
+        }
         commands.extend(self.auth().founding_command(self));
         Command::Batch(commands)
     }

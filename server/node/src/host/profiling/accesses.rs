@@ -32,6 +32,8 @@ pub struct AccessOf<'a> {
     pub op: Op,
     pub by_lease: bool,
     pub key: &'a [u8],
+    /// The lowest and highest key of the transaction that it is part of.
+    pub span: Option<(&'a [u8], &'a [u8])>,
     pub user: &'a str,
     pub bytes: u64,
 }
@@ -82,6 +84,7 @@ impl Host {
             op: access.op,
             by_lease: access.by_lease,
             key: access.key,
+            span: access.span,
             user: access.user,
             bytes: access.bytes,
             at_ms,

@@ -1,6 +1,8 @@
 //! What the planner said, in the protocol's words.
 
-use client::proto::{BlockedMove, DryRunReply, ExplainReply, HostAffinity, Place, PlannedMove as ToldMove};
+use client::proto::{
+    BlockedMove, DryRunReply, ExplainReply, HostAffinity, Place, PlannedMove as ToldMove, SplitReason,
+};
 use placement::planner::{Account, Blocked, MoveKind, Plan, PlannedMove};
 use placement::{HostId, Limits, Placement};
 
@@ -19,6 +21,14 @@ pub(in crate::service) fn dry_run(outlook: &Outlook<Plan>, limits: &Limits) -> D
         blocked: plan.blocked.iter().map(blocked).collect(),
         paused: paused(limits),
     }
+}
+
+fn split_reason(shard: &placement::Shard) -> Option<SplitReason> {
+    shard.boundary.as_ref().map(|boundary| SplitReason {
+        cause: boundary.cause.as_str().to_owned(),
+        reason: boundary.reason.clone(),
+        made_ms: boundary.made_ms,
+    })
 }
 
 /// The account of a shard, and what the plan makes of it.
@@ -42,7 +52,13 @@ pub(in crate::service) fn explained(
             .is_some_and(|host| host.state != placement::HostState::Removed)
     };
     let scores = account.scores.0.iter().filter(|(host, _)| is_member(**host));
+    let shard = state.shard(account.shard)?;
+    let next = state
+        .native_shards()
+        .find(|next| Some(&next.range.start) == shard.range.end.as_ref());
     Some(ExplainReply {
+        start_split: split_reason(shard),
+        end_split: next.and_then(split_reason),
         shard_id: account.shard.0,
         window: account.window.0,
         policy: policy(outlook),

@@ -6,11 +6,12 @@ use client::proto::change_replicas_request::Change;
 use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::placement_admin_server::{PlacementAdmin, PlacementAdminServer};
 use client::proto::{
-    self, Alarm, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, MigrationReply, RulesReply,
-    RulesRequest, Survive,
+    self, Alarm, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
+    MigrationReply, RulesReply, RulesRequest, Survive,
 };
 use placement::{
-    Command, HostId, Placement, PrefixRule, ProposalKind, Region, RulesChange, ShardId, Survival, unmet_rules,
+    Command, HostId, Placement, PrefixRule, ProposalKind, Region, RulesChange, ShardId, SplittingChange,
+    Survival, unmet_rules,
 };
 use tonic::{Request, Response, Status};
 
@@ -34,7 +35,7 @@ pub(in crate::service) fn alarms(state: &Placement) -> Vec<Alarm> {
         host_id: state.controller().map_or(0, |controller| controller.host.0),
         shard_id: shards.first().map_or(0, |shard| shard.0),
         replica_id: 0,
-        since_ms: state.intent().changed_ms().unwrap_or(0),
+        since_ms: state.intent().changed_ms().unwrap_or(state.now_ms()),
         detail: format!(
             "{rule} ({} of {} shards)",
             shards.len(),
@@ -64,6 +65,10 @@ impl PlacementAdmin for AdminService {
             upgrade_waits_for: controller.upgrade_blockers().iter().map(|host| host.0).collect(),
             quorum_micros: rounds.map(|rounds| rounds.now_micros),
             zone_quorum_micros: rounds.map(|rounds| rounds.zone_micros),
+            affinity_gain: controller.affinity_gain().map(|gain| proto::AffinityGain {
+                splits: gain.cuts as u64,
+                saved_micros: gain.saved_micros as u64,
+            }),
             ..self.look(rules)?
         }))
     }
@@ -82,6 +87,29 @@ impl PlacementAdmin for AdminService {
         Ok(Response::new(ChangeRulesReply {
             refused: self.change(command).await?,
         }))
+    }
+
+    async fn change_splitting(
+        &self,
+        request: Request<ChangeSplittingRequest>,
+    ) -> Result<Response<ChangeRulesReply>, Status> {
+        use proto::change_splitting_request::Change;
+        answer_or_forward!(self, request, PlacementAdminClient::change_splitting);
+        let ChangeSplittingRequest { change, reason } = request.into_inner();
+        let change = match change.ok_or_else(|| Status::invalid_argument("the request names no change"))? {
+            Change::ByAffinity(is_on) => SplittingChange::ByAffinity(is_on),
+            Change::KeepTogether(prefix) => SplittingChange::KeepTogether(prefix.into()),
+            Change::Release(prefix) => SplittingChange::Release(prefix.into()),
+        };
+        let now_ms = self.host.now_ms();
+        let refused = self
+            .change(Command::ChangeSplitting {
+                change,
+                reason,
+                now_ms,
+            })
+            .await?;
+        Ok(Response::new(ChangeRulesReply { refused }))
     }
 
     async fn change_replicas(
@@ -117,6 +145,12 @@ fn rules(state: &Placement) -> RulesReply {
         prefixes: prefixes.collect(),
         unmet: alarms(state),
         cluster_version: state.versions().active.0,
+        partitions_by_affinity: state.partitions_by_affinity(),
+        kept_together: state
+            .splitting()
+            .together()
+            .map(bytes::Bytes::copy_from_slice)
+            .collect(),
         ..RulesReply::default()
     }
 }

@@ -14,6 +14,7 @@ mod refusal;
 pub(super) mod replies;
 pub(super) mod reply;
 mod request_ids;
+mod span;
 pub(super) mod spread;
 mod steps;
 pub(super) mod unary;

@@ -7,6 +7,7 @@ use prost::Message;
 use storage::shard::intents::StepOutcome;
 use storage::shard::{Outcome, OutcomeKind, Refusal};
 
+use super::span::{self, Span};
 use super::spread::Caller;
 use crate::host::{AccessOf, Host, LocalShard};
 use crate::profiler;
@@ -69,7 +70,14 @@ fn record_transaction(
         true => &transaction.then,
         false => &transaction.otherwise,
     };
-    record_actions(host, local, caller, request, actions);
+    record_actions(
+        host,
+        local,
+        caller,
+        request,
+        actions,
+        span::of_transaction(transaction),
+    );
 }
 
 /// The reads of a transaction over shards were counted when they were served.
@@ -91,14 +99,22 @@ fn record_step(
             if matches!(&step.kind, Some(txn_step::Kind::Commit(commit)) if !commit.others.is_empty()) {
                 metrics.commits.inc();
             }
-            record_actions(host, local, caller, request, &part.writes);
+            record_actions(host, local, caller, request, &part.writes, span::of_step(step));
         }
         _ => {}
     }
 }
 
-fn record_actions(host: &Host, local: &LocalShard, caller: &Caller, request: &Request, actions: &[Action]) {
+fn record_actions(
+    host: &Host,
+    local: &LocalShard,
+    caller: &Caller,
+    request: &Request,
+    actions: &[Action],
+    span: Option<Span>,
+) {
     use client::proto::action::Act;
+    let span = span.as_ref().map(|(first, last)| (&first[..], &last[..]));
     for act in actions.iter().filter_map(|action| action.act.as_ref()) {
         let (op, key, bytes) = match act {
             Act::Put(put) => (profiler::Op::Put, &put.key, put.key.len() + put.value.len()),
@@ -107,7 +123,8 @@ fn record_actions(host: &Host, local: &LocalShard, caller: &Caller, request: &Re
             Act::Scan(scan) => (profiler::Op::Scan, &scan.start, scan.start.len()),
             Act::DeleteRange(range) => (profiler::Op::Delete, &range.start, range.start.len()),
         };
-        record(host, local, caller, request, op, key, bytes);
+        let access = access_of(local, caller, request, op, key, bytes);
+        host.record_access(AccessOf { span, ..access }, request.workload_ms);
     }
 }
 
@@ -121,13 +138,27 @@ pub(in crate::service) fn record(
     key: &[u8],
     bytes: usize,
 ) {
+    host.record_access(
+        access_of(local, caller, request, op, key, bytes),
+        request.workload_ms,
+    );
+}
+
+fn access_of<'a>(
+    local: &LocalShard,
+    caller: &'a Caller,
+    request: &'a Request,
+    op: profiler::Op,
+    key: &'a [u8],
+    bytes: usize,
+) -> AccessOf<'a> {
     let user = if request.user_id.is_empty() {
         &caller.user
     } else {
         &request.user_id
     };
     let by_lease = !op.is_write() && request.read_mode() == ReadMode::Lease;
-    let access = AccessOf {
+    AccessOf {
         shard: local.group.id(),
         is_keyspace: false,
         origin: &caller.origin,
@@ -135,8 +166,8 @@ pub(in crate::service) fn record(
         op,
         by_lease,
         key,
+        span: None,
         user,
         bytes: bytes as u64,
-    };
-    host.record_access(access, request.workload_ms);
+    }
 }
