@@ -17,7 +17,9 @@ mod evaluate;
 mod forecaster;
 pub mod partition;
 mod profile;
+mod regroup;
 mod study;
+mod trail_keys;
 mod window;
 mod zone_map;
 
@@ -44,6 +46,7 @@ pub use study::{
     Ledger, MOVE_DELAY_WINDOWS, Mixture, Mover, ORIGINS_MAX, Prices, Standing, Standings, Terms, Tournament,
     bounded_optimum, head_room, optimum, run_tournament, run_tournament_observed,
 };
+pub use trail_keys::TrailKeys;
 pub use window::{
     OriginCount, TOUCHES_MAX, Touch, WindowAggregator, WindowCounts, WindowError, digest, each_window,
     key_digests, prefix_of, windows_of,

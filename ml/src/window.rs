@@ -15,6 +15,7 @@ use thiserror::Error;
 
 use crate::access_log::AccessLogEntry;
 use crate::partition::KeyRanges;
+use crate::trail_keys::TrailKeys;
 use crate::zone_map::ZoneMap;
 
 /// Most touches kept of one window, the latest; earlier ones are counted but leave no trail.
@@ -66,6 +67,9 @@ pub struct WindowCounts {
     pub shards: BTreeMap<ShardId, BTreeMap<Zone, OriginCount>>,
     /// The latest single touches in order of time, at most [`TOUCHES_MAX`].
     pub trail: VecDeque<Touch>,
+    /// The keys of the latest touches, if a cluster counted the window; see [`WindowCounts::regrouped`].
+    #[serde(default, skip_serializing_if = "TrailKeys::is_empty")]
+    pub keys: TrailKeys,
 }
 
 impl WindowCounts {
@@ -75,6 +79,7 @@ impl WindowCounts {
             window,
             shards: BTreeMap::new(),
             trail: VecDeque::new(),
+            keys: TrailKeys::default(),
         }
     }
 

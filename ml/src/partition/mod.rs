@@ -20,6 +20,7 @@ mod proposal;
 mod ranges;
 mod sample;
 mod together;
+mod refine;
 
 pub use affinity::{AffinityCut, affinity_cuts, cut_pays};
 pub use births::{Births, NewKeyLoads, RangeBudget};
@@ -31,3 +32,4 @@ pub use proposal::{CutScore, ORIGIN_END, Proposal, ProposedRange};
 pub use ranges::KeyRanges;
 pub use sample::{HomeCosts, KeyAccess, SLOTS_PER_WINDOW};
 pub use together::sparing_transactions;
+pub use refine::{RangeAdvice, RangeQuery, Refiner, choose_refinement, finer_ranges_pay};

@@ -37,6 +37,11 @@ impl KeyRanges {
         &self.splits
     }
 
+    /// How many ranges there are.
+    pub fn count(&self) -> usize {
+        self.splits.len() + 1
+    }
+
     /// The shard that a key belongs to.
     pub fn shard_of(&self, key: &[u8]) -> ShardId {
         let at = self.splits.partition_point(|split| split.as_slice() <= key);

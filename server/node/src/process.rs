@@ -67,21 +67,22 @@ pub fn own_command() -> std::io::Result<Vec<OsString>> {
     Ok(std::iter::once(program).chain(verb).collect())
 }
 
-/// This very program, up to the verb, as a process of one thread that gets the processor only when nothing else wants it:
-/// serving must not notice what can wait. Where the system has no such class (`chrt`), it is as nice as can be.
+/// This program, up to the verb, as a single-threaded process of low priority. It gets about a tenth of a
+/// contended core, so it finishes on a busy host too; in the idle class it would starve. Where `chrt` exists
+/// it runs in the batch class, and does not preempt serving threads when it wakes.
 ///
 /// # Errors
 /// When it cannot be told where the program lies.
 pub fn background_command() -> std::io::Result<tokio::process::Command> {
-    let idle = ["chrt", "--idle", "0"];
-    let may_idle = std::process::Command::new(idle[0])
-        .args(&idle[1..])
+    let batch = ["chrt", "--batch", "0"];
+    let has_batch = std::process::Command::new(batch[0])
+        .args(&batch[1..])
         .arg("true")
         .output();
     let mut command = tokio::process::Command::new("nice");
-    command.args(["-n", "19"]).env("RAYON_NUM_THREADS", "1");
-    if may_idle.is_ok_and(|said| said.status.success()) {
-        command.args(idle);
+    command.args(["-n", "10"]).env("RAYON_NUM_THREADS", "1");
+    if has_batch.is_ok_and(|said| said.status.success()) {
+        command.args(batch);
     }
     command.args(own_command()?);
     Ok(command)

@@ -175,6 +175,12 @@ pub struct ModelTrainArgs {
     /// Maximum training samples; larger logs are sampled evenly
     #[arg(long, value_name = "N", default_value_t = 400_000, value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     pub samples_max: u64,
+    /// Also judge finer ranges than the shards in this file, the `ranges.json` that a controller writes
+    #[arg(long, value_name = "FILE", requires_all = ["windows", "advice"], conflicts_with = "trace")]
+    pub ranges: Option<PathBuf>,
+    /// Where to write whether to split, keep or merge those shards, as JSON
+    #[arg(long, value_name = "FILE", requires = "ranges")]
+    pub advice: Option<PathBuf>,
 }
 
 /// Flags of `godwit model eval`.

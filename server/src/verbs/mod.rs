@@ -31,6 +31,7 @@ mod listing;
 mod lock;
 mod merged_logs;
 mod model;
+mod model_ranges;
 mod models;
 mod outcome;
 mod pairs;

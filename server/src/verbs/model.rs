@@ -9,6 +9,7 @@ use ml::{
 };
 use serde_json::{Value, json};
 
+use super::model_ranges::RangeTraining;
 use super::outcome::Exit;
 use super::text::{self, numbers, words};
 use super::training_log::{TrainingLog, TrainingLogError};
@@ -55,6 +56,14 @@ pub enum ModelError {
         /// What is better.
         better: Vec<String>,
     },
+    /// The file of `--ranges` or `--advice` cannot be used.
+    #[error("{}: {source}", path.display())]
+    File {
+        /// The file.
+        path: std::path::PathBuf,
+        /// Why.
+        source: io::Error,
+    },
     /// The answer cannot be printed.
     #[error("the answer cannot be printed: {0}")]
     Print(#[from] io::Error),
@@ -87,6 +96,24 @@ fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
     // Hosts let no model serve that is for other windows than theirs.
     let of_hosts = WindowLength::from_ms(ProfilerConfig::default().window_ms);
     let log = TrainingLog::open(&args.log, of_hosts)?;
+    let active = active.as_ref();
+    let (model, report) = match args.ranges.as_ref().zip(args.advice.as_ref()) {
+        Some((query, advice)) => RangeTraining { args, active, log }.run(query, advice)?,
+        None => {
+            let (model, voters) = fit(&log, args)?;
+            let report = report(&model, active, &log, &voters, &args.log)?;
+            (model, report)
+        }
+    };
+    if report.passes() {
+        model.save(&args.out)?;
+    }
+    print(&model, &report, args.log.json, out)?;
+    verdict(&model, report)
+}
+
+/// Trains a model and chooses voters, on the windows that are not held out.
+pub(super) fn fit(log: &TrainingLog, args: &ModelTrainArgs) -> Result<(TrainedModel, Voters), ModelError> {
     let warm_up = log.length.windows_in_hours(WARM_UP_HOURS) as usize;
     let config = TrainConfig {
         seed: args.seed,
@@ -97,20 +124,14 @@ fn trained(args: &ModelTrainArgs, out: &mut dyn Write) -> Result<Exit, ModelErro
     };
     let mut sampler = TrainingSampler::new(&log.zones, log.length, &config)?;
     let mut samples = 0;
-    let voters = voters(&log, &args.log, |window| {
+    let voters = voters(log, &args.log, |window| {
         samples += window.shards.len();
         sampler.observe(window);
     })?;
     let batch = (samples / EPOCH_STEPS).clamp(BATCH_MIN, config.batch);
-    let training = log.options.reporter.stage("training", 0);
+    let _stage = log.options.reporter.stage("training", 0);
     let model = sampler.finish()?.train(&TrainConfig { batch, ..config })?;
-    drop(training);
-    let report = report(&model, active.as_ref(), &log, &voters, &args.log)?;
-    if report.passes() {
-        model.save(&args.out)?;
-    }
-    print(&model, &report, args.log.json, out)?;
-    verdict(&model, report)
+    Ok((model, voters))
 }
 
 fn judged(args: &ModelEvalArgs, out: &mut dyn Write) -> Result<Exit, ModelError> {
@@ -132,7 +153,7 @@ fn active_model(args: &ModelLogArgs) -> Result<Option<TrainedModel>, ModelError>
 }
 
 /// The voters that suit the windows that are not held; each of these is shown to `also` as well.
-fn voters(
+pub(super) fn voters(
     log: &TrainingLog,
     args: &ModelLogArgs,
     mut also: impl FnMut(&ml::WindowCounts),
@@ -150,7 +171,7 @@ fn voters(
 }
 
 /// How a model does in the windows that are held.
-fn report(
+pub(super) fn report(
     model: &TrainedModel,
     active: Option<&TrainedModel>,
     log: &TrainingLog,

@@ -99,6 +99,8 @@ pub(super) struct TrainingLog {
     /// Microseconds, in the order of the zones.
     pub(super) rtt: Vec<Vec<u64>>,
     pub(super) length: WindowLength,
+    /// Ranges to recount a cluster's windows over.
+    pub(super) regroup_by: Option<KeyRanges>,
     /// Numbers of the windows.
     windows: std::ops::Range<u64>,
     held: u64,
@@ -138,7 +140,10 @@ impl TrainingLog {
             }
             (next..window).for_each(|missing| visit(&WindowCounts::empty(WindowId(missing))));
             next = window + 1;
-            visit(&counts);
+            match &self.regroup_by {
+                Some(ranges) => visit(&counts.regrouped(ranges)),
+                None => visit(&counts),
+            }
         })
     }
 }
@@ -229,6 +234,7 @@ fn logged(
         length,
         windows,
         held: 0,
+        regroup_by: None,
     })
 }
 
@@ -288,6 +294,7 @@ fn collected(
         length,
         windows,
         held: 0,
+        regroup_by: None,
     })
 }
 

@@ -498,7 +498,7 @@ pub struct BalancerConfig {
     /// With `burn-model`, retrain on the archived windows this long after a model was activated, in a
     /// low-priority process. The new model is activated if it passes validation. 0: never train.
     pub retrain_interval_ms: u64,
-    /// Minimum number of archived windows for training.
+    /// Minimum number of archived windows for training. With the default, two days of longer windows suffice.
     pub retrain_windows_min: u64,
     /// Training that takes longer is aborted.
     pub retrain_timeout_ms: u64,

@@ -169,7 +169,7 @@ impl Controller {
         write(&self.local, self.raft_term, &closed)
             .await
             .ok_or(BalanceError::Deposed)?;
-        let counts = counted.counts(self.window_length().start_ms(window));
+        let counts = self.window_counts(&counted);
         let accesses = counts.accesses();
         balancer.lease_reads_ppm = counted.lease_reads_ppm().or(balancer.lease_reads_ppm);
         let lease_reads = self.lease_reads_ppm(&balancer);

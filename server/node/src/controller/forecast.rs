@@ -193,6 +193,7 @@ pub(crate) fn learn(
 pub(crate) fn learn_kept(
     forecaster: &mut dyn Forecaster,
     host: &Host,
+    ranges: &KeyRanges,
     known: Option<WindowId>,
     open: WindowId,
 ) {
@@ -201,7 +202,7 @@ pub(crate) fn learn_kept(
             let news = |window: WindowId| known.is_none_or(|known| known < window) && window < open;
             windows
                 .filter(|counts| news(counts.window))
-                .for_each(|counts| forecaster.observe(&counts));
+                .for_each(|counts| forecaster.observe(&counts.regrouped(ranges)));
         }
         Err(error) => tracing::warn!(%error, "the windows kept here cannot be read"),
     }

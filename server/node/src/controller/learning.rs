@@ -2,7 +2,8 @@
 //!
 //! A controller begins with the windows of those before it: its host has copied them, and copies the latest before the
 //! first forecast. A forecaster takes windows in their order. So when an earlier one comes later, from a host that was
-//! gone, a new forecaster is shown all of them.
+//! gone, a new forecaster is shown all of them. So it is after splits for a model: the windows are recounted
+//! over the present shards, which gives each new shard its own history.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -27,6 +28,8 @@ pub(super) struct Sources {
     model: Option<String>,
     /// Windows that had come from other hosts.
     copied: u64,
+    /// Shards that were split off for a model.
+    model_shards: usize,
 }
 
 impl Controller {
@@ -44,6 +47,7 @@ impl Controller {
         Sources {
             model: self.active_version(),
             copied: self.host.copied_windows(),
+            model_shards: self.model_shards(),
         }
     }
 
@@ -54,18 +58,18 @@ impl Controller {
         open: WindowId,
     ) -> Result<(Sources, PolicyForecaster), BalanceError> {
         let length = self.window_length();
-        let (host, ranges, zones) = (self.host.clone(), self.ranges(), self.zones());
         // Looked at before they are used: what comes meanwhile may be missing, and is not taken for learnt.
         let sources = self.sources();
+        let (host, ranges, zones) = (self.host.clone(), self.ranges(), self.zones());
         let active = self.active_model(length);
         let loading = move || {
             let config = &host.config().balancer;
             let forecaster = forecast::forecaster(policy, config, &zones, length, open, active)?;
             let mut forecaster = forecaster.map(|inner| Box::new(PhasedForecaster::new(inner, open)));
             if let Some(forecaster) = forecaster.as_mut() {
-                let last = forecast::learn(forecaster.as_mut(), config, ranges, length, open)?;
+                let last = forecast::learn(forecaster.as_mut(), config, ranges.clone(), length, open)?;
                 if host.keeps_windows() {
-                    forecast::learn_kept(forecaster.as_mut(), &host, last, open);
+                    forecast::learn_kept(forecaster.as_mut(), &host, &ranges, last, open);
                 }
             }
             Ok::<_, PolicyError>(forecaster)
@@ -84,8 +88,8 @@ impl Controller {
         Ok((sources, forecaster))
     }
 
-    /// Forecasts anew with all there is to learn from, if another model is active by now or windows have come from other
-    /// hosts.
+    /// Forecasts anew with all there is to learn from, if another model is active by now, shards were split for
+    /// it, or windows have come from other hosts.
     pub(super) async fn renew_forecaster(
         &self,
         balancer: &mut Balancer,
@@ -99,7 +103,8 @@ impl Controller {
         };
         let now = self.sources();
         let is_same_model = policy != PolicyName::BurnModel || now.model == balancer.sources.model;
-        if is_same_model && now.copied == balancer.sources.copied {
+        let has_same_shards = now.model_shards == balancer.sources.model_shards;
+        if is_same_model && has_same_shards && now.copied == balancer.sources.copied {
             return Ok(());
         }
         let (sources, forecaster) = self.load_forecaster(policy, open).await?;

@@ -23,6 +23,7 @@ mod keyspaces;
 mod learning;
 mod loads;
 mod merges;
+mod model_ranges;
 mod models;
 mod observe;
 mod outcome;

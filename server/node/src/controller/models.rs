@@ -1,8 +1,9 @@
 //! Which model forecasts, and how it comes to be replaced: windows are kept, a model is trained on them now and then, and the
 //! placement log is told.
 //!
-//! Training is another process at the lowest priority, with one thread, so that serving does not notice it. It is the same
+//! Training is another process at a low priority, with one thread, so that it hardly delays serving. It is the same
 //! `godwit model train` that an operator may run, with the same gate: what does not pass leaves no file.
+//! It also judges finer ranges than the shards; see [`super::model_ranges`].
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,12 +17,15 @@ use placement::{Command, ModelChange, ModelRecord, Origin, Zone};
 use serde_json::json;
 
 use super::{Controller, write};
-use crate::config::PolicyName;
+use crate::config::{BalancerConfig, PolicyName};
 use crate::process;
 use crate::profiler::WindowArchive;
 
 /// A part of the interval after which a model that has fallen behind is trained anew.
 const DRIFT_PART: u64 = 8;
+/// About a day is held out for validation, but between a fifth and a tenth of the windows.
+const HELD_PART_MIN: u64 = 5;
+const HELD_PART_MAX: u64 = 10;
 /// Bytes of what a failed training said that are logged.
 const SAID_MAX: usize = 400;
 
@@ -105,6 +109,15 @@ impl Controller {
         })
     }
 
+    /// Windows that training waits for. The default stands for two days, also where windows are longer.
+    pub(super) fn windows_needed(&self) -> u64 {
+        let configured = self.host.config().balancer.retrain_windows_min;
+        match configured == BalancerConfig::default().retrain_windows_min {
+            true => configured.min(self.window_length().windows_in_hours(48)),
+            false => configured,
+        }
+    }
+
     /// Begins to train a model on the windows that are kept, if one is due; `serving` is the name of who forecasts now.
     pub(super) fn retrain_if_due(&self, policy: PolicyName, serving: &str, windows: usize) {
         {
@@ -123,7 +136,7 @@ impl Controller {
             version.zip(models.active_since_ms())
         };
         let mut keeper = self.models.lock().unwrap_or_else(PoisonError::into_inner);
-        if keeper.is_training || (windows as u64) < config.retrain_windows_min {
+        if keeper.is_training || (windows as u64) < self.windows_needed() {
             return;
         }
         let is_behind = active.as_ref().is_none_or(|(version, _)| version != serving);
@@ -140,7 +153,7 @@ impl Controller {
         drop(keeper);
         let controller = self.clone();
         self.host.spawn(async move {
-            let failure = controller.retrain().await.err();
+            let failure = controller.retrain(windows).await.err();
             if let Some(reason) = &failure {
                 tracing::info!(reason, "no new model");
             }
@@ -149,7 +162,7 @@ impl Controller {
         });
     }
 
-    async fn retrain(&self) -> Result<(), String> {
+    async fn retrain(&self, windows: usize) -> Result<(), String> {
         let folder = self.host.retraining_folder();
         let serving = self.active_version();
         let preparing = {
@@ -158,7 +171,14 @@ impl Controller {
         };
         let inputs = self.host.background(preparing).await?;
         let began = tokio::time::Instant::now();
-        let output = self.train(&inputs).await?;
+        let output = self.train(&inputs, windows).await?;
+        // There is advice whenever a model was judged, even if it failed.
+        let advice = std::fs::read(&inputs.advice).ok();
+        if let Some(advice) = advice.and_then(|json| serde_json::from_slice(&json).ok())
+            && self.active_version() == serving
+        {
+            self.follow_advice(advice);
+        }
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
             let errors: Vec<_> = said.lines().filter(|line| !ml::table::is_report(line)).collect();
@@ -197,12 +217,18 @@ impl Controller {
             windows: self.host.windows_folder(),
             rtt: folder.join("rtt.json"),
             out: folder.join("model"),
+            ranges: folder.join("ranges.json"),
+            advice: folder.join("advice.json"),
             active: None,
         };
         let rtt = self.rtt().map_err(|e| e.to_string())?;
         std::fs::write(&inputs.rtt, rtt_json(&rtt, &self.zones())).map_err(failed)?;
-        if inputs.out.exists() {
-            std::fs::remove_file(&inputs.out).map_err(failed)?;
+        std::fs::write(&inputs.ranges, json!(self.range_query()).to_string()).map_err(failed)?;
+        for stale in [&inputs.out, &inputs.advice]
+            .into_iter()
+            .filter(|path| path.exists())
+        {
+            std::fs::remove_file(stale).map_err(failed)?;
         }
         let Some(model) = self.active_model(self.window_length()) else {
             return Ok(inputs);
@@ -215,7 +241,8 @@ impl Controller {
         })
     }
 
-    async fn train(&self, inputs: &Inputs) -> Result<Output, String> {
+    async fn train(&self, inputs: &Inputs, windows: usize) -> Result<Output, String> {
+        let days = windows as u64 / self.window_length().windows_in_hours(24);
         let config = self.host.config();
         let mut command = process::background_command().map_err(|e| e.to_string())?;
         command
@@ -224,6 +251,12 @@ impl Controller {
             .arg(format!("--rtt={}", inputs.rtt.display()))
             .arg(format!("--out={}", inputs.out.display()))
             .arg(format!("--window-ms={}", config.profiler.window_ms))
+            .arg(format!(
+                "--held-part={}",
+                days.clamp(HELD_PART_MIN, HELD_PART_MAX)
+            ))
+            .arg(format!("--ranges={}", inputs.ranges.display()))
+            .arg(format!("--advice={}", inputs.advice.display()))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(Stdio::piped())
@@ -243,6 +276,8 @@ struct Inputs {
     windows: PathBuf,
     rtt: PathBuf,
     out: PathBuf,
+    ranges: PathBuf,
+    advice: PathBuf,
     active: Option<PathBuf>,
 }
 

@@ -61,7 +61,12 @@ impl Controller {
                 .state()
                 .is_forecaster_shadowed(Origin::Model, policy.as_str(), &keeper.serving)
         });
-        let mut reason = reason(&self.host.config().balancer, &keeper, active.as_deref());
+        let mut reason = reason(
+            &self.host.config().balancer,
+            &keeper,
+            active.as_deref(),
+            self.windows_needed(),
+        );
         if keeper
             .policy
             .is_some_and(|policy| self.only_reacts(policy, &keeper.serving))
@@ -94,7 +99,12 @@ impl Controller {
     }
 }
 
-fn reason(config: &BalancerConfig, keeper: &ModelKeeper, active: Option<&str>) -> String {
+fn reason(
+    config: &BalancerConfig,
+    keeper: &ModelKeeper,
+    active: Option<&str>,
+    windows_needed: u64,
+) -> String {
     let is_average = keeper.serving == forecast::slow_average(&[]).name();
     match (keeper.policy, active) {
         (None, _) if !config.enabled => "balancer.enabled is false".to_owned(),
@@ -109,18 +119,18 @@ fn reason(config: &BalancerConfig, keeper: &ModelKeeper, active: Option<&str>) -
         (_, None) if config.model_file.is_some() => {
             "balancer.model_file forecast recent windows worse, or is for another window length".to_owned()
         }
-        (_, None) => format!("no model yet: {}", training(config, keeper)),
+        (_, None) => format!("no model yet: {}", training(config, keeper, windows_needed)),
     }
 }
 
-fn training(config: &BalancerConfig, keeper: &ModelKeeper) -> String {
+fn training(config: &BalancerConfig, keeper: &ModelKeeper, windows_needed: u64) -> String {
     match &keeper.failure {
         _ if !config.trains() => "training is turned off".to_owned(),
         _ if keeper.is_training => "training is in progress".to_owned(),
         Some(failure) => format!("the last training ended with: {failure}"),
         None => format!(
             "{} of {} windows collected for training",
-            keeper.windows, config.retrain_windows_min
+            keeper.windows, windows_needed
         ),
     }
 }

@@ -104,7 +104,7 @@ impl Profiler {
             };
             // Under the stripe's lock, so that its numbers rise.
             let number = self.touches.fetch_add(1, Ordering::Relaxed);
-            stripe.trail.add(number, step);
+            stripe.trail.add(number, step, access.key);
         }
     }
 
@@ -149,10 +149,11 @@ impl Profiler {
             steps.extend(taken.trail.into_steps());
         }
         report.lease_reads = self.lease_reads.swap(0, Ordering::Relaxed);
-        steps.sort_by_key(|step| step.at_ms);
+        steps.sort_by_key(|(step, _)| step.at_ms);
         let latest = steps.split_off(steps.len().saturating_sub(TRAIL_MAX));
         report.untrailed -= latest.len() as u64;
-        report.trail = latest.into_iter().map(|step| self.touch(step)).collect();
+        report.keys = latest.iter().rev().map(|(step, key)| (step.shard, key)).collect();
+        report.trail = latest.into_iter().map(|(step, _)| self.touch(step)).collect();
         report.trail.sort();
         let is_used = |name: &Zone| {
             report

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ml::WindowCounts;
+use ml::{TrailKeys, WindowCounts};
 use placement::{HostId, ShardId, WindowId, Zone};
 use serde::{Deserialize, Serialize};
 
@@ -152,6 +152,9 @@ pub struct WindowReport {
     pub shards: BTreeMap<ShardId, ShardWindow>,
     /// Single accesses in order of time, bounded.
     pub trail: Vec<Touch>,
+    /// The keys of the latest touches.
+    #[serde(default)]
+    pub keys: TrailKeys,
     /// Accesses of shards beyond the bound, counted nowhere else.
     pub untracked: u64,
     /// Accesses that are counted but left no touch.
@@ -173,6 +176,7 @@ impl WindowReport {
             host,
             shards,
             trail,
+            keys: TrailKeys::default(),
             untracked: 0,
             untrailed: 0,
             lease_reads: 0,
@@ -227,6 +231,9 @@ pub struct ClusterWindow {
     pub shards: BTreeMap<ShardId, ShardWindow>,
     /// Single accesses in order of time.
     pub trail: Vec<Touch>,
+    /// The keys of each host's latest touches.
+    #[serde(default)]
+    pub keys: BTreeMap<HostId, TrailKeys>,
     /// Accesses that no host could attribute to a shard.
     pub untracked: u64,
     /// Reads that relied on a leader's lease.
@@ -242,6 +249,7 @@ impl ClusterWindow {
             hosts,
             shards,
             trail: Vec::new(),
+            keys: BTreeMap::new(),
             untracked: 0,
             lease_reads: 0,
         }
@@ -263,6 +271,7 @@ impl ClusterWindow {
         for (shard, seen) in report.shards {
             self.shards.entry(shard).or_default().merge(seen);
         }
+        self.keys.insert(host, report.keys);
         self.trail.extend(report.trail);
         self.trail.sort();
         // A read and a write of one key by one user at one moment are one touch: a record is read and then updated.
@@ -319,6 +328,11 @@ impl ClusterWindow {
                 });
             }
         }
+        let keys: BTreeMap<_, _> = self.keys.values().flat_map(TrailKeys::by_digest).collect();
+        let latest_first = counts.trail.iter().rev();
+        counts.keys = latest_first
+            .filter_map(|touch| Some((touch.shard, keys.get(&(touch.shard, touch.key))?)))
+            .collect();
         counts
     }
 }
@@ -462,6 +476,10 @@ mod tests {
             BTreeMap::from([(ShardId(1), first), (ShardId(2), second)])
         );
         assert_eq!(offsets_ms(&counts), [1, 2, 3]);
+        assert_eq!(
+            counts.keys,
+            TrailKeys::from_iter([(ShardId(1), "k"), (ShardId(2), "z")])
+        );
         assert_eq!(merged.shards[&ShardId(1)].origins[&zone("a")].bytes(), 6);
         let shard = &merged.shards[&ShardId(1)];
         assert_eq!(

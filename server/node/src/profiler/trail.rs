@@ -3,6 +3,9 @@
 //! The accesses of a host are counted through, and every [`TRAIL_MAX`] of them begin a new span. Of the last two spans all
 //! are kept, so the latest are always there, and an access costs no more than a place at the end of a vector.
 
+use std::ops::Range;
+
+use ml::TrailKeys;
 use placement::ShardId;
 
 use super::OriginId;
@@ -27,28 +30,47 @@ pub(super) struct Step {
 pub(super) struct Trail {
     span: u64,
     /// Those of the span.
-    latest: Vec<Step>,
+    latest: Span,
     /// Those of the span before, or of an earlier one where these shards had none in it.
-    earlier: Vec<Step>,
+    earlier: Span,
     /// How many there were, kept or not.
     pub(super) accesses: u64,
 }
 
+/// Steps, with their keys in one buffer so that no access allocates.
+#[derive(Debug, Default)]
+struct Span {
+    steps: Vec<(Step, Range<usize>)>,
+    keys: Vec<u8>,
+}
+
 impl Trail {
     /// Adds an access, the `number`th of the host. Numbers rise.
-    pub(super) fn add(&mut self, number: u64, step: Step) {
+    pub(super) fn add(&mut self, number: u64, step: Step, key: &[u8]) {
         let span = number / TRAIL_MAX as u64;
         if span != self.span {
             self.span = span;
             std::mem::swap(&mut self.latest, &mut self.earlier);
-            self.latest.clear();
+            self.latest.steps.clear();
+            self.latest.keys.clear();
         }
-        self.latest.push(step);
+        let Span { steps, keys } = &mut self.latest;
+        let start = keys.len();
+        if key.len() <= TrailKeys::KEY_BYTES_MAX {
+            keys.extend_from_slice(key);
+        }
+        steps.push((step, start..keys.len()));
         self.accesses += 1;
     }
 
-    /// All that is kept, and some more.
-    pub(super) fn into_steps(self) -> impl Iterator<Item = Step> {
-        self.earlier.into_iter().chain(self.latest)
+    /// All that is kept, and some more. A key that was too long is empty.
+    pub(super) fn into_steps(self) -> impl Iterator<Item = (Step, Vec<u8>)> {
+        [self.earlier, self.latest]
+            .into_iter()
+            .flat_map(|Span { steps, keys }| {
+                steps
+                    .into_iter()
+                    .map(move |(step, key)| (step, keys[key].to_vec()))
+            })
     }
 }

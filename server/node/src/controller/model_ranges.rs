@@ -1,0 +1,64 @@
+//! The ranges that a model asks for: what training is asked about them, and what follows from its advice.
+
+use ml::partition::{RangeAdvice, RangeQuery};
+use ml::{KeyRanges, WindowCounts};
+use placement::{Shard, SplitCause};
+
+use super::Controller;
+use crate::profiler::ClusterWindow;
+
+impl Controller {
+    /// A window's counts over the present shards, even if some were split during it.
+    pub(super) fn window_counts(&self, counted: &ClusterWindow) -> WindowCounts {
+        let mut counts = counted.counts(self.window_length().start_ms(counted.window));
+        counts.keys = {
+            // The keys of a keyspace lie in no range.
+            let state = self.local.machine.state();
+            let is_native = |shard| state.shard(shard).is_some_and(|shard| shard.keyspace.is_none());
+            counts
+                .keys
+                .iter()
+                .filter(|(shard, _)| is_native(*shard))
+                .collect()
+        };
+        counts.regrouped(&self.ranges())
+    }
+
+    /// How many shards were split off for a model.
+    pub(super) fn model_shards(&self) -> usize {
+        let state = self.local.machine.state();
+        state.native_shards().filter(|shard| is_for_model(shard)).count()
+    }
+
+    pub(super) fn range_query(&self) -> RangeQuery {
+        let present = self.ranges();
+        let state = self.local.machine.state();
+        let others = state.native_shards().filter(|shard| !is_for_model(shard));
+        RangeQuery {
+            present,
+            unrefined: KeyRanges::of_shards(
+                others
+                    .map(|shard| (shard.range.start.clone(), shard.id))
+                    .collect(),
+            ),
+            ranges_max: match state.partitions_by_affinity() {
+                true => usize::try_from(self.host.config().shards.count_max).unwrap_or(usize::MAX),
+                false => 0,
+            },
+        }
+    }
+
+    pub(super) fn follow_advice(&self, advice: RangeAdvice) {
+        self.set_model_ranges_pay(advice != RangeAdvice::Merge);
+        if let RangeAdvice::Split { keys, reason } = advice {
+            self.request_splits(keys, SplitCause::Model, &reason);
+        }
+    }
+}
+
+fn is_for_model(shard: &Shard) -> bool {
+    shard
+        .boundary
+        .as_ref()
+        .is_some_and(|boundary| boundary.cause == SplitCause::Model)
+}
