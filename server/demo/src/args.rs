@@ -2,15 +2,56 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
-
+use clap::{Args, ValueEnum};
+use client::proto::Survive;
 use godwit_node::config::PolicyName;
+use placement::Survival;
 
-const QUICK_POLICIES: [PolicyName; 3] = [
+use crate::demo::{DemoError, Source};
+
+const QUICK_POLICIES: [PolicyName; 4] = [
     PolicyName::StaticMajority,
     PolicyName::EwmaHysteresis,
+    PolicyName::HourOfDay,
     PolicyName::BurnModel,
 ];
+const COLD_POLICIES: [PolicyName; 2] = [PolicyName::StaticMajority, PolicyName::BurnModel];
+
+/// The failure that the demo's shards stay available through.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum SurvivalGoal {
+    /// The loss of one zone; writes can stay within a region
+    Zone,
+    /// The loss of one region; every write waits for a second region
+    Region,
+}
+
+impl SurvivalGoal {
+    pub(crate) fn as_str(self) -> &'static str {
+        match self {
+            Self::Zone => "zone",
+            Self::Region => "region",
+        }
+    }
+}
+
+impl From<SurvivalGoal> for Survive {
+    fn from(goal: SurvivalGoal) -> Self {
+        match goal {
+            SurvivalGoal::Zone => Self::Zone,
+            SurvivalGoal::Region => Self::Region,
+        }
+    }
+}
+
+impl From<SurvivalGoal> for Survival {
+    fn from(goal: SurvivalGoal) -> Self {
+        match goal {
+            SurvivalGoal::Zone => Self::Zone,
+            SurvivalGoal::Region => Self::Region,
+        }
+    }
+}
 
 /// Flags of `godwit demo`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -19,13 +60,29 @@ const QUICK_POLICIES: [PolicyName; 3] = [
                   and an emulated network. The trace before the measured days trains the model. Those days \
                   are then replayed under each policy, each from the best fixed placement, and clients \
                   measure their latency. At the end a host is killed, and every acknowledged write is read \
-                  back."
+                  back.\n\n\
+                  With --cold nothing is prepared: each policy gets a cluster with one empty shard and default \
+                  limits, which splits, trains and moves by itself. The last two days give its figures."
 )]
 pub struct DemoArgs {
-    /// Measure 2 days instead of 7, and three policies; takes about 5 minutes on two cores
+    /// Measure 2 days instead of 7, and four policies
     #[arg(long)]
     pub quick: bool,
-    /// Days of the trace to measure; each takes up to a minute for each policy
+    /// Start from one shard, with no history and no model, and never pause for moves
+    #[arg(long, conflicts_with_all = ["quick", "seed"])]
+    pub cold: bool,
+    /// With --cold: how many times faster than the wall clock the trace runs. Lower it on a slow machine
+    #[arg(long, value_name = "N", requires = "cold", default_value_t = 720)]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    pub clock_speed: u32,
+    /// With --cold: the length of a window, in minutes of the trace
+    #[arg(long, value_name = "MIN", requires = "cold", default_value_t = 30)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..=60))]
+    pub window_min: u64,
+    /// The failure that every shard must stay available through
+    #[arg(long, value_name = "GOAL", value_enum, default_value_t = SurvivalGoal::Zone)]
+    pub survive: SurvivalGoal,
+    /// Days of the trace to replay [default: 7; with --cold 6]
     #[arg(long, value_name = "N", conflicts_with = "quick", value_parser = clap::value_parser!(u32).range(1..=366))]
     pub days: Option<u32>,
     /// Access log to replay (CSV or JSON Lines with time, key and origin) [default: built in]
@@ -37,11 +94,11 @@ pub struct DemoArgs {
     /// How the files are read.
     #[command(flatten)]
     pub input: ml::table::InputArgs,
-    /// Policies to measure, in this order [default: all six; with --quick static-majority, ewma-hysteresis
-    /// and burn-model]
+    /// Policies to measure, in this order [default: all six; with --quick static-majority, ewma-hysteresis,
+    /// hour-of-day and burn-model; with --cold static-majority and burn-model]
     #[arg(long, value_name = "POLICY,POLICY", value_delimiter = ',', value_enum)]
     pub policies: Vec<PolicyName>,
-    /// Number of shards
+    /// Number of shards; with --cold, the most that the fixed placement has
     #[arg(long, value_name = "N", default_value_t = 256)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=1_024))]
     pub shards: u32,
@@ -67,6 +124,7 @@ impl DemoArgs {
     pub fn policies(&self) -> Vec<PolicyName> {
         let asked: &[PolicyName] = match self.policies.as_slice() {
             [] if self.quick => &QUICK_POLICIES,
+            [] if self.cold => &COLD_POLICIES,
             [] => &PolicyName::ALL,
             named => named,
         };
@@ -77,5 +135,26 @@ impl DemoArgs {
             }
         }
         policies
+    }
+
+    pub(crate) fn source(&self) -> Source {
+        Source {
+            trace: self.trace.clone(),
+            input: self.input.clone(),
+            zones: self.zones.clone(),
+        }
+    }
+
+    pub(crate) fn window_ms(&self) -> u64 {
+        self.window_min * 60_000
+    }
+
+    /// Refuses a clock that hosts would refuse.
+    pub(crate) fn check_clock(&self) -> Result<(), DemoError> {
+        let (window_ms, speed) = (self.window_ms(), u64::from(self.clock_speed));
+        match window_ms.is_multiple_of(speed) && window_ms >= 100 * speed {
+            true => Ok(()),
+            false => Err(DemoError::ClockSpeed { window_ms }),
+        }
     }
 }

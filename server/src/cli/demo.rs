@@ -32,6 +32,7 @@ mod tests {
             [
                 PolicyName::StaticMajority,
                 PolicyName::EwmaHysteresis,
+                PolicyName::HourOfDay,
                 PolicyName::BurnModel
             ]
         );
@@ -79,6 +80,7 @@ mod tests {
             report: Some("r.json".into()),
             html: Some("r.html".into()),
             svg: Some("r.svg".into()),
+            ..demo(&[]).unwrap()
         };
         assert_eq!(args, expected);
     }

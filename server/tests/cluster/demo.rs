@@ -4,6 +4,8 @@ use serde_json::Value;
 
 use crate::harness::godwit;
 
+const ZONES: &str = "origin,lat,lon\neast,0,10\nmiddle,0,0\nwest,0,-10\n";
+
 /// Forty days in which four keys are used from each of three origins for eight hours.
 fn trace() -> String {
     let mut csv = "timestamp_ms,user_id,data_id,origin,op,size\n".to_owned();
@@ -22,11 +24,7 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     std::fs::write(path("trace"), trace()).unwrap();
-    std::fs::write(
-        path("zones"),
-        "origin,lat,lon\neast,0,10\nmiddle,0,0\nwest,0,-10\n",
-    )
-    .unwrap();
+    std::fs::write(path("zones"), ZONES).unwrap();
     let files = ["trace", "zones", "report", "svg"].map(|name| format!("--{name}={}", path(name).display()));
     let mut arguments = vec![
         "demo",
@@ -60,6 +58,43 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
         "{out}"
     );
     assert!(std::fs::read_to_string(path("svg")).unwrap().starts_with("<svg"));
+}
+
+#[test]
+fn a_cold_start_is_compared_with_the_fixed_placement_day_by_day() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name);
+    std::fs::write(path("trace"), trace()).unwrap();
+    std::fs::write(path("zones"), ZONES).unwrap();
+    let files = ["trace", "zones", "report"].map(|name| format!("--{name}={}", path(name).display()));
+    let mut arguments = vec![
+        "demo",
+        "--cold",
+        "--days=1",
+        "--clock-speed=18000",
+        "--window-min=60",
+        "--survive=region",
+        "--policies=last-window",
+    ];
+    arguments.extend(files.iter().map(String::as_str));
+    let (code, out, error) = godwit(&arguments);
+    assert_eq!(code, Some(0), "{out}{error}");
+
+    let report: Value = serde_json::from_slice(&std::fs::read(path("report")).unwrap()).unwrap();
+    let figure = |pointer: &str| report.pointer(pointer).unwrap().as_u64().unwrap();
+    assert_eq!(["/ops", "/lost_writes", "/errors"].map(figure), [576, 0, 0]);
+    assert_eq!(
+        figure("/details/cold/days/static-majority/0/result/home_moves"),
+        0
+    );
+    assert_eq!(
+        report["policies"]["last-window"],
+        report["details"]["cold"]["days"]["last-window"][0]["result"]
+    );
+    assert!(
+        out.contains("  1  last-window") && out.contains("ms under the best fixed placement"),
+        "{out}"
+    );
 }
 
 #[test]

@@ -14,10 +14,12 @@ use client::{AdminClient, AdminError, Client, ClientConfig, TcpConnector};
 use godwit_localcluster::{HostSpec, LocalCluster, free_address};
 use godwit_node::config::PolicyName;
 use godwit_node::net::{AddressZones, DelayedConnector};
+use ml::KeyRanges;
+use placement::planner::RttMatrix;
 use placement::{WindowId, Zone};
 
 use super::store::Clients;
-use super::{DEADLINE, DemoError, Prepared, REPLICATION_FACTOR, host_settings};
+use super::{DEADLINE, DemoError, Prepared, REPLICATION_FACTOR, Site, host_settings};
 
 /// Longer than a host takes to learn a policy's history and reach its steady state.
 const ADMIN_DEADLINE: Duration = Duration::from_secs(300);
@@ -31,6 +33,16 @@ pub struct Cluster {
     pub(super) clients: Clients,
 }
 
+/// What a cluster starts with.
+pub(super) struct Launch<'a> {
+    pub(super) sites: &'a [Site],
+    pub(super) rtt: &'a RttMatrix,
+    pub(super) ranges: &'a KeyRanges,
+    pub(super) survive: Survive,
+    /// As `field=value`, beside those of the emulated network.
+    pub(super) settings: Vec<String>,
+}
+
 impl Cluster {
     /// Starts the hosts below `directory`, waits until every shard has a home, and sets the survival goal.
     /// `program` is the command line up to `serve`. `settings` (`field=value`) override those of the replay.
@@ -41,27 +53,68 @@ impl Cluster {
         survive: Survive,
         settings: &[String],
     ) -> Result<Self, DemoError> {
-        let specs = specs(prepared, directory, settings)?;
+        let mut all =
+            host_settings::with_history(&prepared.trace, &prepared.plan, &prepared.zones, directory)?;
+        let model = directory.join("model");
+        prepared
+            .model
+            .save(&model)
+            .map_err(|e| DemoError::Train(e.to_string()))?;
+        all.push(format!("balancer.model_file={}", model.display()));
+        all.extend_from_slice(settings);
+        let launch = Launch {
+            sites: &prepared.sites,
+            rtt: &prepared.rtt,
+            ranges: &prepared.played.ranges,
+            survive,
+            settings: all,
+        };
+        let cluster = Self::launch(program, launch, directory).await?;
+        let limits = ChangeLimitsRequest {
+            homes_max: Some(host_settings::HOMES_MAX),
+            reason: "a replay compresses time".to_owned(),
+            ..Default::default()
+        };
+        cluster
+            .retry(|| async { accepted(cluster.admin.change_limits(limits.clone()).await?.refused) })
+            .await?;
+        cluster.wait_until_idle().await?;
+        Ok(cluster)
+    }
+
+    /// Starts hosts with default limits, and does what `godwit init --survive` does.
+    pub(super) async fn launch(
+        program: &[impl AsRef<OsStr>],
+        launch: Launch<'_>,
+        directory: &Path,
+    ) -> Result<Self, DemoError> {
+        let specs = specs(&launch, directory)?;
         let hosts = LocalCluster::start(program, &specs)?;
-        let splits = prepared.played.ranges.splits();
+        let splits = launch.ranges.splits();
         let init = InitRequest {
             split_at: splits.iter().map(|key| key.clone().into()).collect(),
-            shards: prepared.shards(),
+            shards: launch.ranges.count() as u32,
             replication_factor: REPLICATION_FACTOR,
             hosts: specs.len() as u32,
         };
         hosts.init(&init).await?;
         hosts.wait_until_served(init.shards as usize).await?;
         let cluster = Self {
-            clients: connect(prepared, hosts.addresses()).await?,
+            clients: connect(&launch, hosts.addresses()).await?,
             admin: AdminClient::new(ClientConfig {
                 deadline: ADMIN_DEADLINE,
                 ..ClientConfig::new(hosts.addresses().to_vec())
             })?,
             hosts,
         };
-        cluster.configure(survive).await?;
-        cluster.wait_until_idle().await?;
+        let rules = ChangeRulesRequest {
+            survive: launch.survive.into(),
+            ..Default::default()
+        };
+        // A goal is refused until the hosts have agreed on the cluster version.
+        cluster
+            .retry(|| async { accepted(cluster.admin.change_rules(rules.clone()).await?.refused) })
+            .await?;
         Ok(cluster)
     }
 
@@ -69,28 +122,6 @@ impl Cluster {
     pub async fn stop(self) {
         drop(self.clients);
         self.hosts.stop().await;
-    }
-
-    async fn configure(&self, survive: Survive) -> Result<(), DemoError> {
-        let limits = ChangeLimitsRequest {
-            homes_max: Some(host_settings::HOMES_MAX),
-            reason: "a replay compresses time".to_owned(),
-            ..Default::default()
-        };
-        let rules = ChangeRulesRequest {
-            survive: survive.into(),
-            ..Default::default()
-        };
-        // A goal is refused until the hosts have agreed on the cluster version.
-        let accepted = || async {
-            let limits = self.admin.change_limits(limits.clone()).await?;
-            let rules = self.admin.change_rules(rules.clone()).await?;
-            match limits.refused + &rules.refused {
-                message if message.is_empty() => Ok(()),
-                message => Err(AdminError::Invalid { message }),
-            }
-        };
-        self.retry(accepted).await
     }
 
     /// Waits until no migration is in progress.
@@ -174,7 +205,7 @@ impl Cluster {
         Ok(reply.outcome.unwrap_or_default())
     }
 
-    async fn retry<T, F: Future<Output = Result<T, AdminError>>>(
+    pub(super) async fn retry<T, F: Future<Output = Result<T, AdminError>>>(
         &self,
         call: impl Fn() -> F,
     ) -> Result<T, DemoError> {
@@ -189,31 +220,38 @@ pub(super) fn voters(shard: &ShardStatus) -> impl Iterator<Item = u64> {
     voters.map(|replica| replica.host_id)
 }
 
-fn specs(prepared: &Prepared, directory: &Path, overrides: &[String]) -> Result<Vec<HostSpec>, DemoError> {
-    let addresses = prepared.sites.iter().map(|_| free_address());
+fn accepted(refusal: String) -> Result<(), AdminError> {
+    match refusal.is_empty() {
+        true => Ok(()),
+        false => Err(AdminError::Invalid { message: refusal }),
+    }
+}
+
+fn specs(launch: &Launch<'_>, directory: &Path) -> Result<Vec<HostSpec>, DemoError> {
+    let addresses = launch.sites.iter().map(|_| free_address());
     let addresses = addresses.collect::<Result<Vec<_>, _>>()?;
-    let mut settings = host_settings::write(prepared, &addresses, directory)?;
-    settings.extend_from_slice(overrides);
-    let hosts = (1..).zip(&prepared.sites).zip(addresses);
+    let mut settings = host_settings::network(launch.sites, launch.rtt, &addresses, directory)?.to_vec();
+    settings.extend_from_slice(&launch.settings);
+    let hosts = (1..).zip(launch.sites).zip(addresses);
     let specs = hosts.map(|((number, site), address)| HostSpec {
         address,
         directory: directory.join(format!("host{number}")),
         zone: site.zone.0.clone(),
         region: site.region.clone(),
         settings: settings.clone(),
-        flags: vec!["--log-filter=warn".to_owned()],
+        flags: vec!["--log-filter=warn,godwit_node::controller::models=info".to_owned()],
         ..HostSpec::default()
     });
     Ok(specs.collect())
 }
 
-async fn connect(prepared: &Prepared, hosts: &[String]) -> Result<Clients, DemoError> {
-    let (addresses, rtt) = (Arc::new(AddressZones::default()), Arc::new(prepared.rtt.clone()));
-    for (site, address) in prepared.sites.iter().zip(hosts) {
+async fn connect(launch: &Launch<'_>, hosts: &[String]) -> Result<Clients, DemoError> {
+    let (addresses, rtt) = (Arc::new(AddressZones::default()), Arc::new(launch.rtt.clone()));
+    for (site, address) in launch.sites.iter().zip(hosts) {
         addresses.insert(address, site.zone.clone());
     }
     let mut by_zone = BTreeMap::new();
-    for zone in prepared.sites.iter().map(|site| &site.zone) {
+    for zone in launch.sites.iter().map(|site| &site.zone) {
         let connector = DelayedConnector::new(
             Arc::new(TcpConnector),
             zone.clone(),

@@ -41,6 +41,12 @@ pub enum DemoError {
     /// The folder for the hosts' data is not empty.
     #[error("{} has the data of an earlier demo: name another folder, or remove it", .0.display())]
     UsedFolder(PathBuf),
+    /// The cold replay's clock does not fit its window.
+    #[error("--clock-speed must divide the window of {window_ms} ms, and leave 100 ms or more of it")]
+    ClockSpeed {
+        /// The window's length in workload time.
+        window_ms: u64,
+    },
     /// The user.
     #[error("interrupted; every host was stopped")]
     Interrupted,

@@ -2,7 +2,11 @@
 
 use std::path::Path;
 
-use super::{DemoError, HOUR_MS, Prepared, file_error, to_csv, write_file};
+use ml::ZoneMap;
+use placement::planner::RttMatrix;
+
+use super::{DemoError, HOUR_MS, Site, file_error, to_csv, write_file};
+use crate::replay::{ReplayPlan, Trace};
 
 /// Home moves and vote shifts in progress at once.
 pub(super) const HOMES_MAX: u32 = 512;
@@ -39,51 +43,64 @@ pub fn changed_settings() -> Vec<String> {
     [vec![format!("homes_max={HOMES_MAX}")], tuning()].concat()
 }
 
-/// Writes the hosts' input files into `directory`, and returns all their settings.
-pub(super) fn write(
-    prepared: &Prepared,
+/// Writes the emulated network's files into `directory`, and returns the settings that name them.
+pub(super) fn network(
+    sites: &[Site],
+    rtt: &RttMatrix,
     addresses: &[String],
     directory: &Path,
-) -> Result<Vec<String>, DemoError> {
-    std::fs::create_dir_all(directory).map_err(file_error(directory))?;
-    let model = directory.join("model");
-    prepared
-        .model
-        .save(&model)
-        .map_err(|e| DemoError::Train(e.to_string()))?;
-    let mut zone_file = Vec::new();
-    prepared
-        .zones
-        .write(&mut zone_file)
-        .map_err(file_error(directory))?;
-    let zones = || prepared.sites.iter().map(|site| &site.zone);
-    let pairs =
-        zones().flat_map(|from| zones().map(move |to| (&from.0, &to.0, prepared.rtt.micros(from, to))));
+) -> Result<[String; 2], DemoError> {
+    let zones = || sites.iter().map(|site| &site.zone);
+    let pairs = zones().flat_map(|from| zones().map(move |to| (&from.0, &to.0, rtt.micros(from, to))));
     let hosts = addresses.iter().zip(zones().map(|zone| &zone.0));
-    let mut settings = tuning();
-    for (field, name, content) in [
-        ("emulation.rtt_matrix", "rtt.csv", to_csv("from,to,micros", pairs)),
-        (
+    Ok([
+        file_setting(
+            "emulation.rtt_matrix",
+            directory,
+            "rtt.csv",
+            &to_csv("from,to,micros", pairs),
+        )?,
+        file_setting(
             "emulation.addresses",
+            directory,
             "addresses.csv",
-            to_csv("address,zone", hosts),
-        ),
-        ("balancer.history", "history.csv", history(prepared)),
-        ("balancer.history_zones", "history-zones.csv", zone_file),
-    ] {
-        let path = directory.join(name);
-        write_file(&path, &content)?;
-        settings.push(format!("{field}={}", path.display()));
-    }
-    settings.push(format!("balancer.model_file={}", model.display()));
-    settings.push("balancer.external_windows=true".to_owned());
+            &to_csv("address,zone", hosts),
+        )?,
+    ])
+}
+
+/// The settings of hosts whose windows the replay closes. They get the plan's training part alone as history,
+/// so that no host can read ahead.
+pub(super) fn with_history(
+    trace: &Trace,
+    plan: &ReplayPlan,
+    zones: &ZoneMap,
+    directory: &Path,
+) -> Result<Vec<String>, DemoError> {
+    let entries = trace.rows()[plan.training.clone()]
+        .iter()
+        .map(|row| trace.entry(row));
+    let rows = entries.map(|e| (e.timestamp_ms, e.user_id, e.data_id, e.origin, e.op, e.size));
+    let history = to_csv(&ml::COLUMNS.join(","), rows);
+    let mut zone_file = Vec::new();
+    zones.write(&mut zone_file).map_err(file_error(directory))?;
+    let mut settings = tuning();
+    settings.extend([
+        file_setting("balancer.history", directory, "history.csv", &history)?,
+        file_setting(
+            "balancer.history_zones",
+            directory,
+            "history-zones.csv",
+            &zone_file,
+        )?,
+        "balancer.external_windows=true".to_owned(),
+    ]);
     Ok(settings)
 }
 
-/// The training part alone, so that no host can read ahead.
-fn history(prepared: &Prepared) -> Vec<u8> {
-    let rows = &prepared.trace.rows()[prepared.plan.training.clone()];
-    let entries = rows.iter().map(|row| prepared.trace.entry(row));
-    let rows = entries.map(|e| (e.timestamp_ms, e.user_id, e.data_id, e.origin, e.op, e.size));
-    to_csv(&ml::COLUMNS.join(","), rows)
+fn file_setting(field: &str, directory: &Path, name: &str, content: &[u8]) -> Result<String, DemoError> {
+    std::fs::create_dir_all(directory).map_err(file_error(directory))?;
+    let path = directory.join(name);
+    write_file(&path, content)?;
+    Ok(format!("{field}={}", path.display()))
 }

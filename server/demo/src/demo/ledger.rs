@@ -1,15 +1,20 @@
 //! What clients know of their own writes: the basis for finding lost ones.
 //!
-//! Each key's writes carry rising sequence numbers and are made one after another. A key must hold its last acknowledged
-//! write, or a later one whose outcome its client never learnt.
+//! Each key's writes carry rising sequence numbers. A write is obsolete once it and a later one are
+//! acknowledged, unless the two overlapped. A key with an acknowledged write must hold one that is not obsolete.
+
+use std::collections::BTreeMap;
 
 use crate::replay::Stamp;
 
 /// One key's writes.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Default)]
 struct Written {
     attempted: u64,
+    /// The highest sequence number that was acknowledged.
     acknowledged: u64,
+    /// Writes that are not obsolete, each with the last one that began before it was acknowledged.
+    possible: BTreeMap<u64, u64>,
 }
 
 /// All keys' writes, and operations that failed.
@@ -28,16 +33,22 @@ impl Ledger {
 
     /// The next write of a key.
     pub(crate) fn attempt(&mut self, key: usize) -> Stamp {
-        self.keys[key].attempted += 1;
+        let written = &mut self.keys[key];
+        written.attempted += 1;
+        written.possible.insert(written.attempted, u64::MAX);
         Stamp {
             key: key as u64,
-            sequence: self.keys[key].attempted,
+            sequence: written.attempted,
         }
     }
 
     pub(crate) fn acknowledge(&mut self, stamp: Stamp) {
         let written = &mut self.keys[stamp.key as usize];
         written.acknowledged = written.acknowledged.max(stamp.sequence);
+        written.possible.insert(stamp.sequence, written.attempted);
+        written
+            .possible
+            .retain(|_, overlaps| *overlaps >= written.acknowledged);
     }
 
     pub(crate) fn fail(&mut self) {
@@ -59,12 +70,9 @@ impl Ledger {
 
     /// Whether what was read of a key can be: `None` is an absent key.
     pub(crate) fn admits(&self, key: usize, read: Option<Stamp>) -> bool {
-        let written = self.keys[key];
+        let written = &self.keys[key];
         match read {
-            Some(stamp) => {
-                stamp.key == key as u64
-                    && (written.acknowledged..=written.attempted).contains(&stamp.sequence)
-            }
+            Some(stamp) => stamp.key == key as u64 && written.possible.contains_key(&stamp.sequence),
             None => written.acknowledged == 0,
         }
     }
@@ -73,6 +81,17 @@ impl Ledger {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn either_of_two_overlapping_writes_may_win_until_a_third() {
+        let mut ledger = Ledger::new(1);
+        let both = [ledger.attempt(0), ledger.attempt(0)];
+        both.into_iter().for_each(|stamp| ledger.acknowledge(stamp));
+        assert_eq!(both.map(|stamp| ledger.admits(0, Some(stamp))), [true; 2]);
+        let third = ledger.attempt(0);
+        ledger.acknowledge(third);
+        assert_eq!(both.map(|stamp| ledger.admits(0, Some(stamp))), [false; 2]);
+    }
 
     #[test]
     fn a_lost_or_foreign_write_is_noticed_and_an_unknown_one_admitted() {

@@ -3,13 +3,14 @@
 //! Six hosts in three regions run as processes of this binary. The trace before the measured slice trains the
 //! model. The slice is replayed under each policy in turn, each from the best fixed placement, and clients
 //! measure their latency. A closing segment moves homes and replicas under load and kills a host. At the end
-//! every acknowledged write is read back.
+//! every acknowledged write is read back. With `--cold`, clusters start from nothing instead; see `cold`.
 //!
 //! `bench geo` uses the same parts: [`Prepared`] reads and trains, [`Cluster`] runs the hosts, [`Trial`]
 //! measures a policy on them, and [`Replayer`] drives any [`Store`].
 
 mod closing;
 mod cluster;
+mod cold;
 mod error;
 mod files;
 mod host_settings;
@@ -19,6 +20,7 @@ mod prediction;
 mod prepare;
 mod replayer;
 mod run;
+mod scenario;
 mod source;
 mod store;
 mod topology;

@@ -28,6 +28,7 @@ const CAPACITY_BYTES: u64 = 1 << 40;
 /// Plays all policies from the best fixed placement, which the cluster must be in.
 pub(crate) async fn predict(
     policies: &[PolicyName],
+    survive: Survival,
     cluster: &Cluster,
     prepared: &Prepared,
 ) -> Result<Catalogue<Prediction>, DemoError> {
@@ -39,7 +40,7 @@ pub(crate) async fn predict(
             replication_factor: REPLICATION_FACTOR,
             ..Rules::default()
         },
-        survive: Some(Survival::Zone),
+        survive: Some(survive),
         settle_rounds: SETTLE_ROUNDS,
         limits: Limits {
             moves_in_max: HOST_MOVES_MAX,

@@ -4,22 +4,19 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use ml::{
-    Ewma, Forecaster, HostAffinityModel, HourOfDay, KeyLoad, KeyRanges, LastWindow, Objective, ReplayConfig,
+    Ewma, Forecaster, HostAffinityModel, HourOfDay, KeyRanges, LastWindow, Objective, ReplayConfig,
     RuleForecaster, StaticHash, StaticMajority, TrainConfig, TrainedModel, Voters, WindowAggregator,
     WindowCounts, WindowLength, ZoneMap, each_window, partition, replay, replay_oracle, train,
 };
 use placement::planner::RttMatrix;
-use placement::{ShardId, WindowId, Zone};
+use placement::{ShardId, WindowId};
 
-use super::topology::{Load, Topology};
+use super::scenario::{Scenario, describe_network};
 use super::{DemoError, HOUR_MS, REPLICATION_FACTOR, Site, Source};
 use crate::replay::{ReplayPlan, Trace};
 use crate::report::HeadRoom;
 use godwit_node::config::PolicyName;
 use godwit_plansim::Played;
-
-/// Older history is not read: it would make training and each policy's start slow.
-const HISTORY_MS_MAX: u64 = 180 * 24 * HOUR_MS;
 
 /// What to replay.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -56,29 +53,25 @@ pub struct Prepared {
 impl Prepared {
     /// Reads the trace, chooses regions and key ranges, and trains the model. Prints its progress.
     pub fn new(workload: &Workload) -> Result<Self, DemoError> {
-        let (mut trace, given) = workload.source.read()?;
-        let mut plan = ReplayPlan::typical(&trace, workload.days, HOUR_MS)?;
-        let oldest_ms = plan.slice.from_ms.saturating_sub(HISTORY_MS_MAX);
-        plan.training.start = trace.rows().partition_point(|row| row.at_ms < oldest_ms);
-        let mut load = Load::new();
-        for row in &trace.rows()[plan.training.clone()] {
-            *load.entry(trace.zone(row).clone()).or_default() += 1;
-        }
-        let Topology {
+        let scenario = Scenario::read(&workload.source, |trace| {
+            ReplayPlan::typical(trace, workload.days, HOUR_MS)
+        })?;
+        let ranges = partition::affinity_aware(&scenario.training_loads(), workload.shards as usize);
+        let Scenario {
+            name,
+            trace,
+            plan,
             sites,
-            zones,
             rtt,
-            clients,
-        } = Topology::new(&given, &load)?;
-        trace.rename_zones(&clients);
-        let name = workload.source.name();
+            zones,
+        } = scenario;
         println!(
             "{name}: {} accesses train, and the {} of the next {} days are replayed",
             plan.training.len(),
             plan.rows(),
             workload.days
         );
-        let played = count(&trace, &plan, &zones, workload.shards)?;
+        let played = count(&trace, &plan, &zones, ranges)?;
         let model = fit(&played.windows[..played.from], &zones, workload.seed)?;
         let prepared = Self {
             name,
@@ -101,25 +94,7 @@ impl Prepared {
 
     /// The shortest round trip between each two regions and within each, for people.
     pub fn describe_network(&self) -> String {
-        let mut least: BTreeMap<String, u32> = BTreeMap::new();
-        for from in &self.sites {
-            for to in self
-                .sites
-                .iter()
-                .filter(|to| *to != from && from.region <= to.region)
-            {
-                let way = match from.region == to.region {
-                    true => "zones of a region".to_owned(),
-                    false => format!("{} to {}", from.region, to.region),
-                };
-                let micros = least.entry(way).or_insert(u32::MAX);
-                *micros = self.rtt.micros(&from.zone, &to.zone).min(*micros);
-            }
-        }
-        let ways = least
-            .iter()
-            .map(|(way, micros)| format!("{way} {:.0} ms", f64::from(*micros) / 1e3));
-        format!("Emulated round trips: {}", ways.collect::<Vec<_>>().join(", "))
+        describe_network(&self.sites, &self.rtt)
     }
 
     /// The first window of the slice.
@@ -139,9 +114,7 @@ impl Prepared {
     }
 }
 
-fn count(trace: &Trace, plan: &ReplayPlan, zones: &ZoneMap, shards: u32) -> Result<Played, DemoError> {
-    let loads = training_loads(trace, plan, &zones.zones());
-    let ranges = partition::affinity_aware(&loads, shards as usize);
+fn count(trace: &Trace, plan: &ReplayPlan, zones: &ZoneMap, ranges: KeyRanges) -> Result<Played, DemoError> {
     let windows = windows(trace, plan, &ranges, zones)?;
     Ok(Played {
         from: windows.partition_point(|window| window.window.0 < plan.slice.from_ms / HOUR_MS),
@@ -174,21 +147,6 @@ fn fit(windows: &[WindowCounts], zones: &ZoneMap, seed: u64) -> Result<TrainedMo
         model.metrics().ewma_nll
     );
     Ok(model)
-}
-
-fn training_loads(trace: &Trace, plan: &ReplayPlan, zones: &[Zone]) -> KeyLoad {
-    let mut loads = KeyLoad::new();
-    for row in &trace.rows()[plan.training.clone()] {
-        let Some(at) = zones.iter().position(|zone| zone == trace.zone(row)) else {
-            continue;
-        };
-        let load = loads
-            .entry(trace.key(row).as_bytes().to_vec())
-            .or_insert_with(|| vec![0; zones.len()]);
-        let (reads, writes) = trace.entry(row).accesses();
-        load[at] += reads + writes;
-    }
-    loads
 }
 
 /// The windows of training and slice, counted offline.

@@ -2,7 +2,8 @@
 //!
 //! The load is an open loop at a constant rate, in the trace's order. Scaling the trace's own times instead
 //! would turn a busy hour into a burst, and measure the queue for this machine's CPUs. Rows that write the
-//! same key run one after another, so that what the key must hold is known.
+//! same key run one after another, so that what the key must hold is known exactly. A cold replay cannot
+//! wait, and brings its own schedule.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -93,6 +94,17 @@ impl<'a, S: Store> Replayer<'a, S> {
         measured.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Replays each row when it is due, whether or not earlier ones have ended.
+    pub(super) async fn replay_at(&self, rows: &[(Instant, Row)]) -> Measured {
+        let measured = Mutex::default();
+        stream::iter(rows)
+            .for_each_concurrent(None, |(due, row)| {
+                self.run(vec![(Duration::ZERO, row)], *due, &measured)
+            })
+            .await;
+        measured.into_inner().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Reads back every key with an acknowledged write, and counts those that do not hold it.
     pub async fn verify(&self) -> u64 {
         let keys: Vec<usize> = lock(&self.ledger).acknowledged().collect();
@@ -124,7 +136,7 @@ impl<'a, S: Store> Replayer<'a, S> {
         writes.into_values().chain(reads).collect()
     }
 
-    async fn run(&self, sequence: Sequence<'a>, window_start: Instant, measured: &Mutex<Measured>) {
+    async fn run(&self, sequence: Sequence<'_>, window_start: Instant, measured: &Mutex<Measured>) {
         for (offset, row) in sequence {
             sleep_until(window_start + offset).await;
             let access = self.access(row);

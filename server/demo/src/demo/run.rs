@@ -1,20 +1,17 @@
 //! The demo's steps, in order.
 
 use std::fs::File;
+use std::path::Path;
 
-use client::proto::Survive;
 use godwit_node::process::{own_command, told_to_end};
 use tokio::time::Instant;
 
 use super::{
-    Cluster, DemoError, HOUR_MS, OPERATIONS_PER_S, Prepared, REPLICATION_FACTOR, Source, Trial, Workload,
-    changed_settings, closing, file_error, prediction, temporary_directory, write_file,
+    Cluster, DemoError, HOUR_MS, OPERATIONS_PER_S, Prepared, REPLICATION_FACTOR, Trial, Workload,
+    changed_settings, closing, cold, file_error, prediction, temporary_directory, write_file,
 };
 use crate::DemoArgs;
-use crate::report::{
-    Catalogue, DemoReport, Details, Settings, head_room_table, policy_table, prediction_table, price_table,
-    render_page, render_picture,
-};
+use crate::report::{Catalogue, DemoReport, Details, Settings, policy_table, render_page, render_picture};
 
 const DAYS: u32 = 7;
 const QUICK_DAYS: u32 = 2;
@@ -22,31 +19,59 @@ const QUICK_DAYS: u32 = 2;
 /// Runs the demo. SIGINT and SIGTERM stop every host.
 pub async fn demo(args: DemoArgs) -> Result<(), DemoError> {
     check_paths(&args)?;
+    if args.cold {
+        args.check_clock()?;
+        let scenario = cold::read(&args)?;
+        return supervise(&args, async |directory| {
+            cold::run(&args, &scenario, directory).await
+        })
+        .await;
+    }
     let prepared = Prepared::new(&Workload {
-        source: Source {
-            trace: args.trace.clone(),
-            input: args.input.clone(),
-            zones: args.zones.clone(),
-        },
+        source: args.source(),
         days: args.days.unwrap_or(if args.quick { QUICK_DAYS } else { DAYS }),
         shards: args.shards,
         seed: args.seed,
     })?;
+    supervise(&args, async |directory| run(&args, &prepared, directory).await).await
+}
+
+/// Gives a replay its directory, stops it on a signal, and presents its report.
+async fn supervise(
+    args: &DemoArgs,
+    replay: impl AsyncFnOnce(&Path) -> Result<DemoReport, DemoError>,
+) -> Result<(), DemoError> {
     // Until here a signal may end the process at once: there are no hosts yet.
     let signal = told_to_end().map_err(DemoError::Signals)?;
-    tokio::select! {
-        done = run(&args, &prepared) => done,
-        _ = signal => Err(DemoError::Interrupted),
+    let temporary = temporary_directory()?;
+    let report = tokio::select! {
+        report = replay(args.data_dir.as_deref().unwrap_or(temporary.path())) => report?,
+        _ = signal => return Err(DemoError::Interrupted),
+    };
+    present(args, &report)?;
+    match (report.lost_writes, report.errors) {
+        (0, 0) => Ok(()),
+        (lost, errors) => Err(DemoError::Failed { lost, errors }),
     }
+}
+
+/// Serves a cluster's console until the result is dropped.
+pub(super) async fn start_console(cluster: &Cluster) -> impl Sized + use<> {
+    let console = godwit_console::Console::start_local(cluster.hosts.addresses()).await;
+    match &console {
+        Ok((url, _)) => println!("Console: {url}"),
+        Err(error) => eprintln!("godwit: cannot start the console: {error}"),
+    }
+    console
 }
 
 /// Refuses now what would otherwise fail minutes later.
 fn check_paths(args: &DemoArgs) -> Result<(), DemoError> {
-    if let Some(used) = args
-        .data_dir
-        .as_ref()
-        .filter(|dir| dir.join("host1/data").exists())
-    {
+    if let Some(used) = args.data_dir.as_ref().filter(|dir| {
+        ["host1/data", "static-majority/host1/data"]
+            .iter()
+            .any(|data| dir.join(data).exists())
+    }) {
         return Err(DemoError::UsedFolder(used.clone()));
     }
     if let Some(directory) = &args.data_dir {
@@ -61,44 +86,35 @@ fn check_paths(args: &DemoArgs) -> Result<(), DemoError> {
     Ok(())
 }
 
-async fn run(args: &DemoArgs, prepared: &Prepared) -> Result<(), DemoError> {
+async fn run(args: &DemoArgs, prepared: &Prepared, directory: &Path) -> Result<DemoReport, DemoError> {
     let mut report = empty_report(args, prepared);
-    println!("\nRound trips from client to home on these days, from the trace alone, if moves were free:");
-    println!("{}", head_room_table(&report.details.head_room));
-    let temporary = temporary_directory()?;
-    let directory = args.data_dir.as_deref().unwrap_or(temporary.path());
     println!(
-        "\nStarting {} hosts in {}, to survive the loss of a zone",
+        "\nStarting {} hosts in {}, to survive the loss of a {}",
         prepared.sites.len(),
-        directory.display()
+        directory.display(),
+        args.survive.as_str()
     );
     println!("  changed from the defaults, alike for all policies:");
     for settings in changed_settings().chunks(3) {
         println!("    {}", settings.join("  "));
     }
     let program = own_command().map_err(file_error("this program".as_ref()))?;
-    let cluster = Cluster::start(&program, prepared, directory, Survive::Zone, &[]).await?;
-    let console = godwit_console::Console::start_local(cluster.hosts.addresses()).await;
-    match &console {
-        Ok((url, _)) => println!("Console: {url}"),
-        Err(error) => eprintln!("godwit: cannot start the console: {error}"),
-    }
+    let cluster = Cluster::start(&program, prepared, directory, args.survive.into(), &[]).await?;
+    let _console = start_console(&cluster).await;
     let trial = Trial::load(&cluster, prepared).await?;
-    report.details.predictions = prediction::predict(&args.policies(), &cluster, prepared).await?;
+    report.details.predictions =
+        prediction::predict(&args.policies(), args.survive.into(), &cluster, prepared).await?;
     compare(args, &trial, &mut report).await?;
     closing::measure(args, &trial, &mut report).await?;
     println!("\nReading back every acknowledged write ...");
     report.lost_writes = trial.replayer().verify().await;
     report.errors = trial.replayer().errors();
-    present(args, &report)?;
     // A graceful stop matters only to data that is kept.
     if args.data_dir.is_some() {
         cluster.stop().await;
     }
-    match (report.lost_writes, report.errors) {
-        (0, 0) => Ok(()),
-        (lost, errors) => Err(DemoError::Failed { lost, errors }),
-    }
+    println!("\n{}", policy_table(&report));
+    Ok(report)
 }
 
 async fn compare(args: &DemoArgs, trial: &Trial<'_>, report: &mut DemoReport) -> Result<(), DemoError> {
@@ -140,19 +156,22 @@ fn empty_report(args: &DemoArgs, prepared: &Prepared) -> DemoReport {
         details: Details {
             settings,
             head_room: prepared.head_room(),
-            notes: notes(prepared),
+            notes: notes(args, prepared),
             ..Details::default()
         },
     }
 }
 
-fn notes(prepared: &Prepared) -> Vec<String> {
+fn notes(args: &DemoArgs, prepared: &Prepared) -> Vec<String> {
     vec![
         format!(
             "Hosts are processes on one machine, with real files. {}.",
             prepared.describe_network()
         ),
-        "Shards survive the loss of a zone. Reads are linearizable, in the default mode.".to_owned(),
+        format!(
+            "Shards survive the loss of a {}. Reads are linearizable, in the default mode.",
+            args.survive.as_str()
+        ),
         format!(
             "Time is compressed: an hour's operations run at {OPERATIONS_PER_S} a second. The replay then \
              waits until the next hour's moves have ended and clients have the new shard map."
@@ -166,13 +185,7 @@ fn notes(prepared: &Prepared) -> Vec<String> {
 }
 
 fn present(args: &DemoArgs, report: &DemoReport) -> Result<(), DemoError> {
-    println!("\n{}", prediction_table(report));
-    println!("{}", policy_table(report));
-    println!("{}", price_table(report));
-    println!("{}\n", report.findings().join("\n"));
-    for line in report.headline() {
-        println!("{line}");
-    }
+    println!("\n{}", [report.headline(), report.safety()].concat().join("\n"));
     if let Some(path) = &args.report {
         let json = serde_json::to_string_pretty(report).unwrap_or_default();
         write_file(path, json.as_bytes())?;

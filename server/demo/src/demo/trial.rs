@@ -90,9 +90,7 @@ impl<'a> Trial<'a> {
             if outcome.proposed > 0 {
                 cluster.clients.refresh_maps().await;
             }
-            run.charge(&outcome);
-            run.measured.add(&measured);
-            run.windows.push(point(window.starts_at_ms, &measured, &outcome));
+            run.add_window(window.starts_at_ms, &measured, &outcome);
             bar.set_message(run.summary());
             bar.inc(1);
         }
@@ -119,6 +117,13 @@ impl PolicyRun {
             home_moves: self.price.home_moves(),
             bytes_moved: self.price.bytes_copied,
         }
+    }
+
+    /// Adds a window's operations and migrations.
+    pub(super) fn add_window(&mut self, starts_at_ms: u64, measured: &Measured, outcome: &PlanOutcome) {
+        self.charge(outcome);
+        self.measured.add(measured);
+        self.windows.push(point(starts_at_ms, measured, outcome));
     }
 
     fn charge(&mut self, outcome: &PlanOutcome) {

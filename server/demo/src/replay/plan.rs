@@ -52,6 +52,16 @@ pub enum PlanError {
         /// The trace's last access.
         ends_ms: u64,
     },
+    /// The whole trace is shorter than the slice.
+    #[error(
+        "the trace covers {hours} hours, and {days} days are replayed. Use a longer trace, or lower --days"
+    )]
+    FewerDays {
+        /// Days asked for.
+        days: u32,
+        /// The trace's length.
+        hours: u64,
+    },
 }
 
 /// One window: its number, its start in workload time, its rows.
@@ -120,6 +130,22 @@ impl ReplayPlan {
             .map(|slice| Self::of_slice(rows, slice, window_ms))
             .find(|plan| plan.rows() as f64 >= 0.75 * mean_rows);
         Ok(found.unwrap_or(middle))
+    }
+
+    /// Plans the trace's first `days`, of which the last may be partial. They are also the training part.
+    pub(crate) fn in_hindsight(trace: &Trace, days: u32, window_ms: u64) -> Result<Self, PlanError> {
+        let rows = trace.rows();
+        let (from_ms, ends_ms) = (rows[0].at_ms / window_ms * window_ms, rows[rows.len() - 1].at_ms);
+        let until_ms = from_ms + u64::from(days) * DAY_MS;
+        if ends_ms + DAY_MS < until_ms {
+            let hours = (24 * (ends_ms - from_ms)).div_ceil(DAY_MS);
+            return Err(PlanError::FewerDays { days, hours });
+        }
+        let plan = Self::of_slice(rows, Slice { from_ms, until_ms }, window_ms);
+        Ok(Self {
+            training: 0..plan.rows(),
+            ..plan
+        })
     }
 
     /// The caller has checked that the slice's ends are multiples of the window's length.

@@ -8,8 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use godwit_node::config::PolicyName;
 
+use super::ColdStart;
+
 /// Everything the demo measured.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct DemoReport {
     /// Operations completed, over all policies.
     pub ops: u64,
@@ -93,6 +95,9 @@ pub struct Details {
     pub replica_moves: Option<ReplicaMoves>,
     /// What a reader must know to judge the figures.
     pub notes: Vec<String>,
+    /// The days of a cold start. Results and prices are then those of the last two days.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cold: Option<ColdStart>,
 }
 
 /// What was replayed on what.
@@ -328,6 +333,7 @@ pub(super) mod tests {
             errors: 0,
             policies: ranked().map(|(policy, rank)| (policy, result(rank))).collect(),
             details: Details {
+                cold: None,
                 settings: Settings {
                     trace: "flights-nyc13".into(),
                     days: 2,

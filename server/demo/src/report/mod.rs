@@ -6,12 +6,15 @@
 pub mod html;
 pub mod plot;
 
+mod cold;
 mod figures;
 mod page;
 mod picture;
 mod table;
 mod verdict;
 
+pub use cold::{ColdStart, Day};
+pub(crate) use cold::{day_header, day_line};
 pub use figures::{
     Catalogue, DemoReport, Details, HeadRoom, PolicyResult, Prediction, Price, ReplicaMoves, Settings,
     WindowPoint, WritePauses,

@@ -61,10 +61,7 @@ fn settings(report: &DemoReport) -> String {
 fn policies(report: &DemoReport) -> String {
     let row = |(policy, result)| policy_texts(policy, result).to_vec();
     let rows: Vec<Vec<String>> = report.policies.iter().map(row).collect();
-    let legend = "<p class=\"small\">Local: accesses served in the client's zone. RTT: mean emulated round trip of an \
-                  access. Latencies in ms. Moves: migrations of all kinds. Copied: data sent to new \
-                  replicas.</p>\n";
-    table(&POLICY_COLUMNS, &rows) + legend
+    table(&POLICY_COLUMNS, &rows)
 }
 
 fn prices(report: &DemoReport) -> String {
@@ -79,6 +76,9 @@ fn predictions(report: &DemoReport) -> String {
         Some(prediction_texts(policy, expected, result).to_vec())
     };
     let rows: Vec<Vec<String>> = report.policies.iter().filter_map(row).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
     table(&PREDICTION_COLUMNS, &rows)
 }
 

@@ -6,31 +6,29 @@ use comfy_table::{Cell, CellAlignment, Table};
 use super::{DemoReport, HeadRoom, PolicyResult, Prediction, Price};
 use godwit_node::config::PolicyName;
 
-/// Short, so that the table fits a terminal of 100 columns. Latencies are milliseconds; `mean` is
-/// over all operations, `moves` counts migrations done, those of homes among them.
-pub(super) const POLICY_COLUMNS: [&str; 9] = [
+/// On two lines, so that the table fits a terminal of 100 columns.
+pub(super) const POLICY_COLUMNS: [&str; 8] = [
     "policy",
-    "local",
-    "RTT ms",
-    "mean",
-    "read p50",
-    "read p99",
-    "write p99",
-    "moves",
-    "copied",
+    "mean\nlatency ms",
+    "read\np99 ms",
+    "write\np99 ms",
+    "RTT to\nhome ms",
+    "served\nin zone",
+    "home\nmoves",
+    "data\ncopied",
 ];
 
 /// Each figure as the simulator expected it, and then as it was measured.
 pub(super) const PREDICTION_COLUMNS: [&str; 9] = [
-    "policy, expected and measured",
-    "local",
-    "",
-    "RTT ms",
-    "",
-    "mean",
-    "",
-    "home moves",
-    "",
+    "policy",
+    "in zone,\nexpected",
+    "in zone,\nmeasured",
+    "RTT ms,\nexpected",
+    "RTT ms,\nmeasured",
+    "mean ms,\nexpected",
+    "mean ms,\nmeasured",
+    "moves,\nexpected",
+    "moves,\nmeasured",
 ];
 
 pub(super) const PRICE_COLUMNS: [&str; 6] = [
@@ -63,42 +61,25 @@ pub(super) fn price_texts(policy: PolicyName, price: &Price) -> [String; 6] {
     ]
 }
 
-/// One line a policy and one for the offline optimum.
+/// One line for each policy.
 pub fn policy_table(report: &DemoReport) -> Table {
     let mut table = empty(&POLICY_COLUMNS);
     for (policy, result) in report.policies.iter() {
         table.add_row(row(policy_texts(policy, result)));
     }
-    if let Some(optimum) = report.optimum() {
-        let blank = String::new;
-        let (ratio, rtt) = (percent(optimum.local_access_ratio), millis(optimum.rtt_mean_us));
-        let name = format!("({})", optimum.name);
-        table.add_row(row([
-            name,
-            ratio,
-            rtt,
-            blank(),
-            blank(),
-            blank(),
-            blank(),
-            blank(),
-            blank(),
-        ]));
-    }
     table
 }
 
 /// A policy's line, in the order of [`POLICY_COLUMNS`].
-pub(super) fn policy_texts(policy: PolicyName, result: &PolicyResult) -> [String; 9] {
+pub(super) fn policy_texts(policy: PolicyName, result: &PolicyResult) -> [String; 8] {
     [
         policy.to_string(),
-        percent(result.local_access_ratio),
-        millis(result.rtt_mean_us),
         millis(result.latency_mean_us),
-        millis(result.read_p50_us as f64),
         millis(result.read_p99_us as f64),
         millis(result.write_p99_us as f64),
-        result.migrations_done.to_string(),
+        millis(result.rtt_mean_us),
+        percent(result.local_access_ratio),
+        result.home_moves.to_string(),
         bytes(result.bytes_moved),
     ]
 }
@@ -188,7 +169,7 @@ mod tests {
     use crate::report::figures::tests::sample;
 
     #[test]
-    fn every_policy_and_the_optimum_have_a_line() {
+    fn every_policy_has_a_line() {
         let text = policy_table(&sample()).to_string();
         let line = |name: &str| {
             text.lines()
@@ -201,9 +182,9 @@ mod tests {
             text.contains("65.0 %") && text.contains("7.5 MB") && text.contains("9.50"),
             "{text}"
         );
-        // Nine columns, a "%", a unit and two borders; the optimum has only three columns, and two words.
-        assert_eq!((line("burn-model"), line("(per-window oracle)")), (13, 7));
-        assert_eq!(text.lines().filter(|line| line.contains(" %")).count(), 7);
+        // Eight columns, a "%", a unit and two borders.
+        assert_eq!(line("burn-model"), 12);
+        assert_eq!(text.lines().filter(|line| line.contains(" %")).count(), 6);
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     }
 

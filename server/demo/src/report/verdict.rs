@@ -56,23 +56,20 @@ impl DemoReport {
     }
 
     /// The model's mean latency against the fastest other policy's, and then its price. Empty unless both
-    /// were measured.
+    /// were measured. After a cold start, each policy is compared with the best fixed placement.
     pub fn headline(&self) -> Vec<String> {
-        let Some(Verdict { model, fastest, .. }) = Verdict::of(self) else {
-            return Vec::new();
+        let mut lines = match &self.details.cold {
+            Some(cold) => cold.verdict(&self.policies),
+            None => match Verdict::of(self) {
+                Some(verdict) => vec![comparison(&verdict)],
+                None => return Vec::new(),
+            },
         };
-        let (ours, theirs) = (model.latency_mean_us, fastest.1.latency_mean_us);
-        let latency = format!(
-            "Mean latency: {} ms under the model, {} ms under {}, the best other policy: ratio {:.2}{}.",
-            millis(ours),
-            millis(theirs),
-            fastest.0,
-            ours / theirs,
-            if ours < theirs { "" } else { ", NOT faster" }
-        );
+        let is_partial = self.details.cold.is_some() && self.details.settings.days > 2;
+        let span = if is_partial { " in the last two days" } else { "" };
         let price = self.details.prices.get(PolicyName::BurnModel).map(|price| {
             format!(
-                "The price: {} home moves, {} replicas copied ({}), {:.1} copies per shard instead of {}.",
+                "The price{span}: {} home moves, {} replicas copied ({}), {:.1} copies per shard instead of {}.",
                 price.home_moves(),
                 price.replicas_copied,
                 bytes(price.bytes_copied),
@@ -80,12 +77,18 @@ impl DemoReport {
                 self.details.settings.replication_factor
             )
         });
-        std::iter::once(latency).chain(price).collect()
+        lines.extend(price);
+        lines
+    }
+
+    /// Whether writes were lost or operations failed.
+    pub(crate) fn safety(&self) -> Vec<String> {
+        vec![durability(self.lost_writes), availability(self.errors)]
     }
 
     /// What the figures say, a sentence each: losses first, then the model, then the optimum.
     pub fn findings(&self) -> Vec<String> {
-        let mut findings = vec![durability(self.lost_writes), availability(self.errors)];
+        let mut findings = self.safety();
         if let Some(verdict) = Verdict::of(self) {
             findings.push(locality(&verdict));
             findings.push(nearness(&verdict));
@@ -114,6 +117,18 @@ impl DemoReport {
     }
 }
 
+fn comparison(Verdict { model, fastest, .. }: &Verdict) -> String {
+    let (ours, theirs) = (model.latency_mean_us, fastest.1.latency_mean_us);
+    format!(
+        "Mean latency: {} ms under the model, {} ms under {}, the best other policy: ratio {:.2}{}.",
+        millis(ours),
+        millis(theirs),
+        fastest.0,
+        ours / theirs,
+        if ours < theirs { "" } else { ", NOT faster" }
+    )
+}
+
 fn durability(lost: u64) -> String {
     match lost {
         0 => "Every acknowledged write was read back: none lost.".to_owned(),
@@ -123,8 +138,8 @@ fn durability(lost: u64) -> String {
 
 fn availability(errors: u64) -> String {
     match errors {
-        0 => "No operation failed that a retry within its deadline could serve.".to_owned(),
-        _ => format!("FAILED: {errors} operations that a retry within their deadline should have served."),
+        0 => "No operation failed.".to_owned(),
+        _ => format!("FAILED: {errors} operations did not succeed within their deadline."),
     }
 }
 
@@ -165,11 +180,11 @@ fn latency(verdict: &Verdict) -> String {
 }
 
 fn distance(model: &PolicyResult, optimum: &HeadRoom) -> String {
-    let points = 100.0 * (optimum.local_access_ratio - model.local_access_ratio);
-    let millis = (model.rtt_mean_us - optimum.rtt_mean_us) / 1_000.0;
     format!(
-        "To the offline optimum ({}), which knows the future, {points:.1} points and {millis:.2} ms are missing.",
-        optimum.name
+        "The round trip to the home averaged {} ms. With perfect forecasts ({}) it would be {} ms.",
+        millis(model.rtt_mean_us),
+        optimum.name,
+        millis(optimum.rtt_mean_us)
     )
 }
 
@@ -193,7 +208,7 @@ mod tests {
             "{findings:?}"
         );
         assert!(
-            findings[5].contains("19.0 points and 5.40 ms are missing"),
+            findings[5].contains("9.50 ms. With perfect forecasts (per-window oracle) it would be 4.10 ms"),
             "{findings:?}"
         );
         assert!(
