@@ -18,9 +18,9 @@ mod loads;
 mod names;
 mod proposal;
 mod ranges;
+mod refine;
 mod sample;
 mod together;
-mod refine;
 
 pub use affinity::{AffinityCut, affinity_cuts, cut_pays};
 pub use births::{Births, NewKeyLoads, RangeBudget};
@@ -30,6 +30,6 @@ pub use loads::{KeyLoad, KeyLoads, LOAD_ORIGINS_MAX, TooManyOrigins};
 pub use names::{LocalityNames, two_origins};
 pub use proposal::{CutScore, ORIGIN_END, Proposal, ProposedRange};
 pub use ranges::KeyRanges;
+pub use refine::{RangeAdvice, RangeQuery, Refiner, choose_refinement, finer_ranges_pay};
 pub use sample::{HomeCosts, KeyAccess, SLOTS_PER_WINDOW};
 pub use together::sparing_transactions;
-pub use refine::{RangeAdvice, RangeQuery, Refiner, choose_refinement, finer_ranges_pay};

@@ -33,6 +33,7 @@ mod leaving;
 mod membership;
 mod merges;
 mod migrations;
+mod model_ranges;
 mod models;
 mod monitoring;
 mod outages;

@@ -145,15 +145,15 @@ mod tests {
         let mut keeper = ModelKeeper::default();
         (keeper.policy, keeper.windows) = (Some(config.policy), 7);
         keeper.serving = "ewma-0.02".to_owned();
-        assert!(reason(&config, &keeper, None).contains("7 of 576 windows"));
+        assert!(reason(&config, &keeper, None, 576).contains("7 of 576 windows"));
         keeper.failure = Some("hour of day was better".to_owned());
-        assert!(reason(&config, &keeper, None).ends_with("hour of day was better"));
+        assert!(reason(&config, &keeper, None, 576).ends_with("hour of day was better"));
         keeper.is_training = true;
-        assert!(reason(&config, &keeper, None).ends_with("in progress"));
-        assert!(reason(&config, &keeper, Some("burn-1")).starts_with("burn-1 takes over"));
+        assert!(reason(&config, &keeper, None, 576).ends_with("in progress"));
+        assert!(reason(&config, &keeper, Some("burn-1"), 576).starts_with("burn-1 takes over"));
         keeper.loaded = Some("burn-1".to_owned());
-        assert!(reason(&config, &keeper, Some("burn-1")).contains("worse"));
+        assert!(reason(&config, &keeper, Some("burn-1"), 576).contains("worse"));
         keeper.serving = "burn-1".to_owned();
-        assert_eq!(reason(&config, &keeper, Some("burn-1")), "it is the active model");
+        assert_eq!(reason(&config, &keeper, Some("burn-1"), 576), "it is the active model");
     }
 }
