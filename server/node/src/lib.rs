@@ -33,6 +33,7 @@ pub mod security;
 pub mod serve;
 mod service;
 pub mod steps;
+mod sync;
 #[doc(hidden)]
 pub mod trace;
 mod variant;

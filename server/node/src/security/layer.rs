@@ -1,16 +1,14 @@
 //! Authenticates each request at the host's port, and applies the method table before its body is read.
 
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, Engine};
-use client::BoxFuture;
 use http::{HeaderMap, Request, Response, header};
 use placement::auth::{ClusterRole, Mode};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{MetadataMap, MetadataValue};
-use tower::{Layer, Service, ServiceExt};
+use tower::{Service, ServiceExt};
 
 use super::methods::{self, Need};
 use super::{Actor, Connection, Denied, Event, Security};
@@ -128,53 +126,21 @@ async fn admit_call(host: &Host, head: &mut http::request::Parts) -> Result<Opti
     Ok(audited)
 }
 
-#[derive(Clone)]
-pub(crate) struct AuthLayer(pub(crate) Host);
-
-impl<S> Layer<S> for AuthLayer {
-    type Service = Authorized<S>;
-
-    fn layer(&self, inner: S) -> Authorized<S> {
-        Authorized {
-            host: self.0.clone(),
-            inner,
-        }
-    }
-}
-
-#[derive(Clone)]
-pub(crate) struct Authorized<S> {
+/// Passes a request to `inner` if its caller may make it.
+pub(crate) async fn authorize<S>(
     host: Host,
+    request: Request<Body>,
     inner: S,
-}
-
-impl<S> Service<Request<Body>> for Authorized<S>
+) -> Result<Response<Body>, S::Error>
 where
-    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
-    S::Future: Send,
+    S: Service<Request<Body>, Response = Response<Body>>,
 {
-    type Response = Response<Body>;
-    type Error = S::Error;
-    type Future = BoxFuture<Result<Response<Body>, S::Error>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let Self { host, inner } = self.clone();
-        Box::pin(async move {
-            let (mut head, body) = request.into_parts();
-            match admit_call(&host, &mut head).await {
-                Ok(Some(actor)) => {
-                    actor
-                        .attribute(inner.oneshot(Request::from_parts(head, body)))
-                        .await
-                }
-                Ok(None) => inner.oneshot(Request::from_parts(head, body)).await,
-                Err(denied) => Ok(refusal(&head.headers, denied)),
-            }
-        })
+    let (mut head, body) = request.into_parts();
+    let call = |head| inner.oneshot(Request::from_parts(head, body));
+    match admit_call(&host, &mut head).await {
+        Ok(Some(actor)) => actor.attribute(call(head)).await,
+        Ok(None) => call(head).await,
+        Err(denied) => Ok(refusal(&head.headers, denied)),
     }
 }
 

@@ -26,7 +26,7 @@ mod rights;
 mod tokens;
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::Connector;
@@ -38,7 +38,7 @@ pub use accept::Port;
 pub use audit::Event;
 pub(crate) use certificates::{Certificates, watch_certificates};
 pub use connection::{Connection, Secured};
-pub(crate) use layer::{AuthLayer, pass_actor_on};
+pub(crate) use layer::{authorize, pass_actor_on};
 pub use passwords::PasswordError;
 pub use principal::{Actor, Denied, Principal, User};
 pub use replicate::{ChangeError, Changed};
@@ -47,6 +47,7 @@ pub use rights::{Rights, Verb};
 
 use crate::config::SecurityConfig;
 use crate::host::Host;
+use crate::sync::lock;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -64,10 +65,6 @@ pub struct Security {
     passwords: passwords::Passwords,
     dial_epoch: AtomicU64,
     warned: Mutex<Option<Instant>>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic under this lock")
 }
 
 impl Security {

@@ -1,4 +1,4 @@
-//! Middleware around every service of the host's port.
+//! Middleware around every service of the host's port, which has each request authorized.
 //!
 //! It reports an expired `grpc-timeout` as `DEADLINE_EXCEEDED`, where tonic would report `CANCELLED`. And it
 //! confines HTTP/1 to the JSON gateway: tonic ignores the content type, so a web page could otherwise make a
@@ -16,35 +16,36 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use crate::security::{Connection, Denied};
+use crate::host::Host;
+use crate::security::{Connection, Denied, authorize};
 
 const GATEWAY_PREFIX: &str = "/v1/";
 
 #[derive(Clone)]
-pub(crate) struct MiddlewareLayer;
+pub(crate) struct MiddlewareLayer(pub(super) Host);
 
 impl<S> Layer<S> for MiddlewareLayer {
     type Service = Middleware<S>;
 
     fn layer(&self, inner: S) -> Middleware<S> {
-        Middleware(inner)
+        Middleware(inner, self.0.clone())
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct Middleware<S>(S);
+pub(crate) struct Middleware<S>(S, Host);
 
 impl<S> Service<Request<Body>> for Middleware<S>
 where
-    S: Service<Request<Body>, Response = Response<Body>>,
+    S: Service<Request<Body>, Response = Response<Body>> + Clone + Send + 'static,
     S::Future: Send + 'static,
 {
     type Response = Response<Body>;
     type Error = S::Error;
     type Future = BoxFuture<Result<Response<Body>, S::Error>>;
 
-    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.0.poll_ready(context)
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        Poll::Ready(Ok(()))
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
@@ -67,7 +68,7 @@ where
         let header = request.headers().get(TIMEOUT_HEADER);
         let timeout = header.and_then(|value| parse_timeout(value.as_bytes()));
         let drain = is_gateway.then(|| gateway::drain_later(request.body_mut()));
-        let call = self.0.call(request);
+        let call = authorize(self.1.clone(), request, self.0.clone());
         let call = match timeout {
             None => call.left_future(),
             // Started before tonic's own timer, and polled before it.

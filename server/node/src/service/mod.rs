@@ -29,7 +29,7 @@ use tower::layer::util::{Identity, Stack};
 
 use crate::controller::ControllerSlot;
 use crate::host::Host;
-use crate::security::{AuthLayer, sync_server};
+use crate::security::sync_server;
 
 /// HTTP/2 windows of a connection: enough for large batches to flow without waiting.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -51,7 +51,7 @@ async fn carry_out<T: Send + 'static>(
     done.map_err(|e| Status::internal(e.to_string()))
 }
 
-type Layers = Stack<GateLayer, Stack<AuthLayer, Stack<MiddlewareLayer, Identity>>>;
+type Layers = Stack<GateLayer, Stack<MiddlewareLayer, Identity>>;
 
 /// All services of a host.
 pub(crate) fn router(
@@ -77,8 +77,7 @@ pub(crate) fn router(
         .http2_max_header_list_size(HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
         .accept_http1(true)
-        .layer(MiddlewareLayer)
-        .layer(AuthLayer(host.clone()))
+        .layer(MiddlewareLayer(host.clone()))
         .layer(GateLayer(host.clone()))
         .add_routes(extra)
         .add_service(PeerService::server(host.raft_slot()))

@@ -158,3 +158,18 @@ async fn sizes_nesting_and_connections_are_bounded() {
     drop(held);
     wait_until_served(&served.client(0)).await;
 }
+
+/// Over HTTP/2 an earlier response resets the stream, and curl 7.88 then loses it.
+#[tokio::test]
+async fn an_error_waits_for_the_body_of_its_request_but_not_for_ever() {
+    let served = Served::start(1, &[]).await;
+    for address in [&served.addresses[0], &served.cluster.hosts[0].address] {
+        let (mut stream, mut status) = (TcpStream::connect(address).unwrap(), [0; 12]);
+        let began = std::time::Instant::now();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        write!(stream, "POST /v1/None HTTP/1.1\r\nContent-Length: 2\r\n\r\n").unwrap();
+        stream.read_exact(&mut status).unwrap();
+        assert_eq!(&status, b"HTTP/1.1 404");
+        assert!(began.elapsed().as_millis() >= 500, "{address} did not wait");
+    }
+}

@@ -8,4 +8,5 @@ mod moves;
 mod random;
 mod recipes;
 mod support;
+mod totals;
 mod watches;

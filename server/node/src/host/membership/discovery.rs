@@ -16,6 +16,7 @@ use crate::control::control_client::ControlClient;
 use crate::control::{IdentifyReply, IdentifyRequest};
 use crate::host::Host;
 use crate::host::routing::map::ShardMap;
+use crate::sync;
 
 const SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a name may take to resolve, and a host to answer.
@@ -149,12 +150,7 @@ impl Host {
     }
 
     fn follow_moves(&self, members: &[IdentifyReply]) {
-        let _updating = self
-            .shared
-            .routing
-            .updating_map
-            .lock()
-            .expect("no panic under this lock");
+        let _updating = sync::lock(&self.shared.routing.updating_map);
         let mut map = (*self.map()).clone();
         for (host, known) in map.hosts.iter_mut().filter(|(host, _)| **host != self.id()) {
             // A cached connection may lead to the host that had this name before.
@@ -194,11 +190,6 @@ impl Host {
     }
 
     fn discovery(&self) -> MutexGuard<'_, State> {
-        self.shared
-            .membership
-            .discovery
-            .0
-            .lock()
-            .expect("no panic under this lock")
+        sync::lock(&self.shared.membership.discovery.0)
     }
 }

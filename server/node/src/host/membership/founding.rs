@@ -12,6 +12,7 @@ use super::discovery::PROBE_TIMEOUT;
 use super::join::InitError;
 use crate::control::ClaimRequest;
 use crate::host::Host;
+use crate::sync;
 
 /// A claim whose holder never created its cluster expires.
 const CLAIM_LIFE: Duration = Duration::from_secs(60);
@@ -25,13 +26,7 @@ pub(crate) struct Claim(Mutex<(u64, Duration)>);
 
 impl Host {
     pub(crate) fn grant_claim(&self, incarnation: u64) -> bool {
-        let mut claim = self
-            .shared
-            .membership
-            .claim
-            .0
-            .lock()
-            .expect("no panic under this lock");
+        let mut claim = sync::lock(&self.shared.membership.claim.0);
         let ((holder, until), now) = (*claim, self.uptime());
         let is_granted = self.cluster_id().is_none() && (holder == incarnation || now >= until);
         if is_granted {

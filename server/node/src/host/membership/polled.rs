@@ -7,6 +7,7 @@ use placement::{ClusterVersion, HostId};
 
 use crate::control::ObserveRequest;
 use crate::host::Host;
+use crate::sync;
 
 /// Polls come five times a second. This is longer than a change of controller takes.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
@@ -60,11 +61,6 @@ impl Host {
     }
 
     fn last_poll(&self) -> MutexGuard<'_, LastPoll> {
-        self.shared
-            .membership
-            .polled
-            .0
-            .lock()
-            .expect("no panic under this lock")
+        sync::lock(&self.shared.membership.polled.0)
     }
 }

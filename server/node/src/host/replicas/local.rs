@@ -23,6 +23,7 @@ use crate::host::upkeep::leases::LeaseClock;
 use crate::host::{Host, LocalPlacement};
 use crate::machine::feed::Feed;
 use crate::machine::{KvMachine, OpenPlacementError, PlacementMachine};
+use crate::sync;
 
 /// Why a replica cannot be had here.
 #[derive(Debug, thiserror::Error)]
@@ -133,13 +134,7 @@ impl Host {
         let _changing = self.shared.changing.lock().await;
         let Orders {
             tombstones, fenced, ..
-        } = self
-            .shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock")
-            .clone();
+        } = sync::lock(&self.shared.replicas.orders).clone();
         let raft = self.raft().ok_or(ReplicaError::NoCluster)?;
         tombstones
             .iter()
@@ -249,12 +244,7 @@ impl Host {
                 self.set_placement(None);
             }
         } else {
-            let mut shards = self
-                .shared
-                .replicas
-                .shards
-                .write()
-                .expect("no panic under this lock");
+            let mut shards = sync::write(&self.shared.replicas.shards);
             if shards
                 .get(&shard)
                 .is_some_and(|local| local.group.replica() == replica)
@@ -283,12 +273,7 @@ impl Host {
     }
 
     pub(super) fn write_tombstone(&self, replica: ReplicaId) -> Result<(), FolderError> {
-        let mut orders = self
-            .shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock");
+        let mut orders = sync::lock(&self.shared.replicas.orders);
         if orders.tombstones.contains(&replica.0) {
             return Ok(());
         }
@@ -301,12 +286,7 @@ impl Host {
     }
 
     pub(crate) fn has_tombstone(&self, replica: ReplicaId) -> bool {
-        self.shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock")
-            .is_destroyed(replica.0)
+        sync::lock(&self.shared.replicas.orders).is_destroyed(replica.0)
     }
 
     pub(crate) async fn open_placement(&self, replica: ReplicaId) -> Result<(), ReplicaError> {
@@ -389,12 +369,7 @@ impl Host {
             feed,
             lease_clock: Arc::default(),
         };
-        self.shared
-            .replicas
-            .shards
-            .write()
-            .expect("no panic under this lock")
-            .insert(shard, local);
+        sync::write(&self.shared.replicas.shards).insert(shard, local);
         // Its file may hold unfinished transactions.
         self.shared.replicas.transactions.signal(shard);
         // What it applied before it was listed may have split it.

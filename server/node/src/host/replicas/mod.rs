@@ -23,6 +23,7 @@ use storage::shard::RowCache;
 use super::{DataFolder, FolderError, Host, LocalShard, folder::Orders};
 use crate::config::HostConfig;
 use crate::machine::{Neighbours, OpenTransactions, PlacementMachine, Successions};
+use crate::sync;
 
 /// This host's replica of the placement group.
 #[derive(Clone)]
@@ -67,12 +68,7 @@ impl Host {
 
     /// This host's replica of the placement group, if it has one.
     pub(crate) fn placement(&self) -> Option<LocalPlacement> {
-        self.shared
-            .replicas
-            .placement
-            .read()
-            .expect("no panic under this lock")
-            .clone()
+        sync::read(&self.shared.replicas.placement).clone()
     }
 
     /// Looks at the placement state as applied here; `None` where there is no replica of it.
@@ -103,12 +99,7 @@ impl Host {
     }
 
     pub(crate) fn set_placement(&self, local: Option<LocalPlacement>) {
-        *self
-            .shared
-            .replicas
-            .placement
-            .write()
-            .expect("no panic under this lock") = local;
+        *sync::write(&self.shared.replicas.placement) = local;
     }
 
     pub(crate) fn raft_slot(&self) -> Arc<OnceLock<RaftHost>> {
@@ -129,10 +120,6 @@ impl Host {
 
     /// The replicas, under the lock of their list.
     pub(crate) fn locked_shards(&self) -> RwLockReadGuard<'_, BTreeMap<ShardId, LocalShard>> {
-        self.shared
-            .replicas
-            .shards
-            .read()
-            .expect("no panic under this lock")
+        sync::read(&self.shared.replicas.shards)
     }
 }

@@ -6,6 +6,7 @@
 use crate::control::Order;
 use crate::host::Host;
 use crate::host::folder::FolderError;
+use crate::sync;
 
 /// Why an order is not carried out.
 #[derive(Debug, thiserror::Error)]
@@ -35,12 +36,7 @@ impl Host {
                 meant: order.to_host,
             });
         }
-        let mut orders = self
-            .shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock");
+        let mut orders = sync::lock(&self.shared.replicas.orders);
         if order.controller_term < orders.controller_term {
             return Err(OrderRefusal::OldController {
                 given: order.controller_term,

@@ -18,6 +18,7 @@ use crate::control::{FencedReplica, ReopenReplicaOrder};
 use crate::host::Host;
 use crate::host::folder::{FencedBy, FolderError};
 use crate::machine::feed::Feed;
+use crate::sync;
 
 /// Revisions that a recovered shard leaves out: more than the lost replicas can have given out unseen.
 const REVISIONS_SKIPPED: u64 = 1_000_000_000;
@@ -54,26 +55,14 @@ impl From<FolderError> for RecoverError {
 impl Host {
     /// What a replica was fenced for.
     pub(super) fn fenced_by(&self, replica: ReplicaId) -> Option<FencedBy> {
-        let orders = self
-            .shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock");
+        let orders = sync::lock(&self.shared.replicas.orders);
         orders.fenced.get(&replica.0).copied()
     }
 
     /// The replicas that are fenced here, and where their logs end. One whose log cannot be read is left out: it is no
     /// survivor.
     pub(crate) fn fenced_replicas(&self) -> Vec<FencedReplica> {
-        let fenced = self
-            .shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock")
-            .fenced
-            .clone();
+        let fenced = sync::lock(&self.shared.replicas.orders).fenced.clone();
         let view = |(replica, by): (u64, FencedBy)| {
             let end = self.raft()?.log_end(ReplicaId(replica));
             let end = end
@@ -129,12 +118,7 @@ impl Host {
     async fn stop_replica(&self, shard: ShardId, replica: ReplicaId) -> Result<(), RecoverError> {
         let raft = self.raft().ok_or(ReplicaError::NoCluster)?;
         if raft.group(shard).is_some_and(|open| open.replica() == replica) {
-            self.shared
-                .replicas
-                .shards
-                .write()
-                .expect("no panic under this lock")
-                .remove(&shard);
+            sync::write(&self.shared.replicas.shards).remove(&shard);
             self.shared.replicas.neighbours.go(shard);
             raft.close_group(shard).await;
         }
@@ -143,12 +127,7 @@ impl Host {
     }
 
     fn write_fence(&self, shard: ShardId, replica: ReplicaId, migration: u64) -> Result<(), FolderError> {
-        let mut orders = self
-            .shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock");
+        let mut orders = sync::lock(&self.shared.replicas.orders);
         let mut changed = orders.clone();
         let by = FencedBy {
             shard: shard.0,

@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::control::TombstoneFloor;
 use crate::host::Host;
 use crate::host::folder::{FolderError, Orders};
+use crate::sync;
 
 /// Every replica id below `below` counts as destroyed, except the spared ones.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -40,13 +41,7 @@ impl Orders {
 
 impl Host {
     pub(crate) fn tombstone_count(&self) -> u64 {
-        self.shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock")
-            .tombstones
-            .len() as u64
+        sync::lock(&self.shared.replicas.orders).tombstones.len() as u64
     }
 
     /// Does nothing while replicas are being created or destroyed; the controller asks again.
@@ -60,12 +55,7 @@ impl Host {
             .replicas()?
             .into_iter()
             .map(|(_, replica)| replica.0);
-        let mut orders = self
-            .shared
-            .replicas
-            .orders
-            .lock()
-            .expect("no panic under this lock");
+        let mut orders = sync::lock(&self.shared.replicas.orders);
         let mut pruned = orders.clone();
         pruned.prune(order.floor, on_disk.chain(order.live.iter().copied()).collect());
         if pruned != *orders {

@@ -19,6 +19,7 @@ use crate::control::{MapUpdate, PlacementMember, WatchMapRequest};
 use crate::host::channels::ControlError;
 use crate::host::{Host, HostFailure};
 use crate::machine::PlacementMachine;
+use crate::sync;
 
 /// A placement replica that says nothing for this long is given up.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -266,12 +267,7 @@ impl ShardMap {
 impl Host {
     /// Takes a newer map; an older one is ignored. A map that says that this host was decommissioned ends it.
     pub(crate) fn set_map(&self, mut map: ShardMap) {
-        let _updating = self
-            .shared
-            .routing
-            .updating_map
-            .lock()
-            .expect("no panic under this lock");
+        let _updating = sync::lock(&self.shared.routing.updating_map);
         if map.version >= self.map().version {
             self.apply_moves(&mut map);
             self.publish_map(map);
