@@ -2,6 +2,7 @@
 
 use std::process::{Command, Stdio};
 
+use godwit_etcd::{Endpoint, pb};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
@@ -162,6 +163,7 @@ async fn refusals_name_the_cause_and_the_limit() {
         ),
         ("no earlier model", "g model rollback"),
         ("no host 9", "g admin cordon h9"),
+        ("no host 9", "g admin home 1 --to 9"),
         ("Restart the hosts that are down", "g admin recover 1 --unsafe"),
     ] {
         sh.expect(1, message, script);
@@ -210,6 +212,32 @@ fn a_misplaced_subcommand_or_flag_gets_a_hint() {
     sh.expect(64, "'godwit admin status'", "g status");
     sh.expect(64, "kv scan --prefix", "g kv get --prefix k");
     sh.expect(64, "similar subcommand", "g admni");
+}
+
+#[test]
+fn a_foreign_variable_is_ignored_and_a_misspelled_setting_is_not() {
+    let sh = Shell::new(&[free_address()]);
+    sh.run(
+        r#"GODWIT_VERSION=1 "$G" serve --listen $GODWIT_CONNECT >log 2>&1 &
+        retry g admin status; retry grep 'ignoring.*GODWIT_VERSION' log"#,
+    );
+    for name in ["GODWIT_DATADIR", "GODWIT_SECURITY_CERTS_DIR", "GODWIT_TLS_CERT"] {
+        sh.expect(1, name, &format!("{name}=x g serve --print-config"));
+    }
+    assert!(
+        sh.run("GODWIT_ADVERTISE=db:1 g serve --print-config")
+            .contains("db:1")
+    );
+}
+
+#[tokio::test]
+async fn etcd_clients_at_the_native_port_learn_of_the_right_one() {
+    let (_cluster, sh) = one_host().await;
+    let client = godwit_etcd::Client::new(&sh.connect).unwrap();
+    let status = client.call(pb::RangeRequest::default()).await.unwrap_err();
+    assert!(status.message().contains("--listen-etcd"), "{status}");
+    let (code, body) = super::http::fetch(&sh.connect, "POST /v3/kv/range", &[], "").await;
+    assert!(code == 404 && body.contains("--listen-etcd"), "{body}");
 }
 
 #[tokio::test]

@@ -41,7 +41,7 @@ pub struct HostConfig {
     /// leave more CPU to requests.
     pub background_nice: u32,
     /// Allow transparent huge pages (Linux). Concurrent reads get up to 10% faster, but an idle replica takes
-    /// 2 MiB instead of 0.25 MiB.
+    /// about eight times the memory.
     pub huge_pages: bool,
     /// The highest cluster version that this host agrees to; 0 for the highest that it supports. Set it to the present
     /// version during an upgrade to keep a rollback possible.
@@ -343,7 +343,8 @@ impl Default for LogConfig {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StorageConfig {
-    /// Disk quota for shard files and the WAL. Above it the host raises NOSPACE. 0: unlimited.
+    /// Disk quota for shard files and the WAL. Above it the host raises NOSPACE. 0: unlimited. Otherwise at
+    /// least `log.live_bytes_max` plus four `log.segment_bytes`, 1,152 MiB by default.
     pub quota_bytes: u64,
     /// The host raises NOSPACE when less disk space is free. Leave room for writes in flight and for
     /// rewriting one shard, since a full disk stalls the host. 0: no minimum.

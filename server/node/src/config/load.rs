@@ -17,6 +17,8 @@ use super::{HostConfig, PolicyName};
 const ENV_PREFIX: &str = "GODWIT_";
 /// Read by the command line itself; no fields of a host.
 const ENV_OF_THE_COMMAND_LINE: [&str; 2] = ["CONFIG", "CONNECT"];
+/// No settings begin like this, but whoever sets such a variable expects TLS, or a seeded bug.
+const ENV_RESERVED_STEMS: [&str; 3] = ["CERT", "TLS", "BUG"];
 
 /// One value given outside the file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,7 +120,8 @@ fn environment_settings(environment: impl IntoIterator<Item = (String, String)>)
         .into_iter()
         .filter_map(|(name, text)| {
             let key = name.strip_prefix(ENV_PREFIX)?;
-            let passed_over = ENV_OF_THE_COMMAND_LINE.contains(&key) || is_of_a_service(key);
+            let passed_over =
+                ENV_OF_THE_COMMAND_LINE.contains(&key) || is_of_a_service(key) || is_foreign_variable(&name);
             let field = key.to_ascii_lowercase().replace("__", ".");
             let source = format!("environment variable {name}");
             (!passed_over).then_some(Setting { field, source, text })
@@ -126,6 +129,23 @@ fn environment_settings(environment: impl IntoIterator<Item = (String, String)>)
         .collect();
     settings.sort_by(|a, b| a.field.cmp(&b.field));
     settings
+}
+
+/// Whether a variable has Godwit's prefix but resembles no setting, like an image's `GODWIT_VERSION`. A near
+/// miss such as `GODWIT_SECURITY_CERTS_DIR` stays an error, since ignoring it could leave a host open.
+pub(crate) fn is_foreign_variable(name: &str) -> bool {
+    let Some(key) = name.strip_prefix(ENV_PREFIX) else {
+        return false;
+    };
+    let letters = |text: &str| text.to_ascii_lowercase().replace('_', "");
+    let fields = Value::serialize(HostConfig::default())
+        .ok()
+        .and_then(Value::into_dict)
+        .unwrap_or_default();
+    let mut stems = fields.keys().map(String::as_str).chain(ENV_RESERVED_STEMS);
+    !(key.contains("__")
+        || is_of_a_service(key)
+        || stems.any(|stem| letters(key).starts_with(&letters(stem))))
 }
 
 /// Kubernetes tells each container where services are, in variables that begin with a service's name, which may begin with ours.

@@ -2,7 +2,7 @@
 //! `GODWIT_*` environment variables and flags, each overriding the one before.
 //!
 //! Nothing here reads the process environment or opens a socket: the caller hands the variables and
-//! the flags in, so a test can load any combination. A key nobody knows is an error, never ignored,
+//! the flags in, so a test can load any combination. An unknown or misspelled setting is an error,
 //! and every error names the field and where its value came from.
 
 mod console;
@@ -20,6 +20,7 @@ pub use host::{
     ProfilerConfig, RaftTimings, ScrubConfig, ShardsConfig, SnapshotConfig, StorageConfig, TracingConfig,
     TracingFormat, WatchConfig,
 };
+pub(crate) use load::is_foreign_variable;
 pub use load::{ConfigError, Fault, Setting, load};
 pub use policy::{PolicyName, UnknownPolicy};
 pub use security::SecurityConfig;

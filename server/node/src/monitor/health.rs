@@ -43,7 +43,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     ] {
         into.gauge(
             "godwit_alarms",
-            "Alarms that this host has raised, by kind, as `admin alarms` lists them.",
+            "Alarms that this host has raised, by kind. Only `admin alarms` shows `RULE` and `RTT`.",
             &[("kind", kind)],
             raised as f64,
         );

@@ -51,7 +51,7 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
         ),
         (
             "godwit_connections_plaintext",
-            "Open inbound connections without TLS.",
+            "Open inbound connections without TLS, except those for metrics and the console.",
             plaintext as u64,
         ),
     ] {

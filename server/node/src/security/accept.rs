@@ -3,6 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use client::proto::{Greeting, GreetingReply};
@@ -44,6 +45,7 @@ pub(super) fn accept(
     port: Port,
 ) -> BoxFuture<io::Result<Secured>> {
     let (host, security, connection) = (host.clone(), host.security(), Connection::new(Some(remote)));
+    connection.is_web.store(port == Port::Web, SeqCst);
     if security.mode() == Mode::Require {
         let most = (host.connections().counts().limit / 4).clamp(8, STRANGERS_MAX);
         security.connections.add_stranger(&connection, most);

@@ -42,6 +42,8 @@ pub struct Connection {
     is_stranger: AtomicBool,
     is_authenticated: AtomicBool,
     is_peer: AtomicBool,
+    /// It carries one request for metrics or the console.
+    pub(super) is_web: AtomicBool,
     is_closed: AtomicBool,
     requests: AtomicU32,
     reader: AtomicWaker,
@@ -94,6 +96,7 @@ impl Connection {
             is_stranger: false.into(),
             is_authenticated: remote.is_none().into(),
             is_peer: false.into(),
+            is_web: false.into(),
             is_closed: false.into(),
             requests: 0.into(),
             reader: AtomicWaker::new(),
@@ -283,10 +286,11 @@ impl Registry {
         }
     }
 
+    /// Leaves out the web ports, or a scrape would count itself.
     pub(crate) fn plaintext_count(&self) -> usize {
         self.open()
             .iter()
-            .filter(|open| open.remote.is_some() && !open.is_tls())
+            .filter(|open| open.remote.is_some() && !open.is_tls() && !open.is_web.load(SeqCst))
             .count()
     }
 }

@@ -16,6 +16,8 @@ use crate::host::Host;
 
 /// Whose admin call a host forwards. It counts only from a host, and only for attribution.
 const ACTOR_HEADER: &str = "godwit-actor-bin";
+/// etcd's gRPC services, and with `/v3` its JSON gateway, locks and elections.
+const ETCD_PATH_PREFIXES: [&str; 2] = ["/etcdserverpb.", "/v3"];
 
 pub(crate) fn pass_actor_on(metadata: &mut MetadataMap) {
     if let Some(actor) = Actor::current() {
@@ -108,6 +110,9 @@ async fn admit_call(host: &Host, head: &mut http::request::Parts) -> Result<Opti
     // Browsers speak HTTP/2 over TLS, and present their certificates for any page that asks.
     if head.headers.contains_key(header::ORIGIN) && connection.is_tls() {
         return Err(security.refuse(&actor, path, Denied::WebPage));
+    }
+    if ETCD_PATH_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) {
+        return Err(Denied::EtcdApi);
     }
     security.admit(&connection, &actor, path, need)?;
     let audited = need.is_some_and(Need::is_audited).then(|| {

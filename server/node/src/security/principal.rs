@@ -143,6 +143,8 @@ pub enum Denied {
     Unknown,
     #[error("permission denied: requests from web pages are not allowed")]
     WebPage,
+    #[error("this port does not serve etcd's API; start the host with --listen-etcd ADDR, and connect there")]
+    EtcdApi,
 }
 
 impl Denied {
@@ -155,7 +157,7 @@ impl Denied {
             Throttled => Code::ResourceExhausted,
             Stale => Code::Unavailable,
             Role(_) | NotHost | Keys(..) | Lease(_) | WebPage => Code::PermissionDenied,
-            Unknown => Code::Unimplemented,
+            Unknown | EtcdApi => Code::Unimplemented,
         }
     }
 

@@ -94,6 +94,11 @@ pub async fn run(
     front_end: impl FnOnce(&host::Host) -> crate::keyspace::FrontEnd,
 ) -> Result<(), ServeError> {
     let _flush = start_tracing(&config)?;
+    for name in std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if config::is_foreign_variable(&name) && !NOT_CONFIGURATION.contains(&name.as_str()) {
+            tracing::warn!(name, "ignoring an environment variable that names no setting");
+        }
+    }
     if let Err(error) = process::raise_open_files_limit() {
         tracing::warn!(%error, "cannot raise the limit of open files");
     }

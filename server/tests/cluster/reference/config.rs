@@ -11,7 +11,8 @@ const INTRODUCTION: &str = "\
 `godwit serve` reads its settings at startup from the defaults, a TOML file (`--config`), environment
 variables and flags. Later sources win, and an unknown setting is an error. `scrub.interval_s` is `interval_s`
 under `[scrub]` in the file, `GODWIT_SCRUB__INTERVAL_S` in the environment, and `--set scrub.interval_s=N` as
-a flag. `godwit serve --print-config` prints the result.
+a flag. `godwit serve --print-config` prints the result. A variable that resembles no setting, such as
+`GODWIT_VERSION`, is ignored with a warning.
 
 Numbers are plain integers in the unit that the name states; `ppm` is parts per million.
 

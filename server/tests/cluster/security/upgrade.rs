@@ -65,7 +65,7 @@ async fn a_running_cluster_becomes_secure_without_a_failed_operation() {
     ann.get("old").await.unwrap();
     old_clients.finish().await;
     eventually("no plaintext is left", || async {
-        let (_, text) = secure.https("client.root", &metrics, "GET /metrics", &[]).await;
+        let (_, text) = crate::http::fetch(&metrics, "GET /metrics", &[], "").await;
         text.contains("godwit_connections_plaintext 0")
             .then_some(())
             .ok_or(text)

@@ -427,7 +427,17 @@ impl Admin for AdminService {
         let to = HostId(request.to_host);
         self.propose(
             ShardId(request.shard_id),
-            |_| Ok(ProposalKind::Home { to }),
+            |state| match state
+                .shard(ShardId(request.shard_id))
+                .and_then(|shard| shard.replica_on(to))
+            {
+                Some(_) => Ok(ProposalKind::Home { to }),
+                None if state.host(to).is_none() => Err(placement::Refusal::UnknownHost(to).to_string()),
+                None => Err(format!(
+                    "host {} has no replica of the shard; move one there first",
+                    to.0
+                )),
+            },
             request.reason,
         )
         .await
