@@ -85,7 +85,7 @@ impl Console {
             gate,
         });
         let serve = |stream, remote| site.clone().serve_connection(stream, remote);
-        let accepting = server::accept(self.listener, CONNECTIONS_MAX, serve);
+        let accepting = server::accept(self.listener, CONNECTIONS_MAX, server::WhenFull::Wait, serve);
         tokio::join!(site.poller.run(), accepting);
     }
 }

@@ -20,11 +20,20 @@ const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 /// After a failed accept: descriptors may have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Runs `serve` for each connection, until this future is dropped. A connection beyond `connections_max`
-/// closes the oldest, so that silent ones keep no probe out.
+/// What a connection beyond the limit does.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WhenFull {
+    /// Waits for another to end, so that a burst loses no request.
+    Wait,
+    /// Closes the oldest, so that silent ones keep no probe out.
+    CloseOldest,
+}
+
+/// Runs `serve` for each connection, until this future is dropped.
 pub async fn accept<F>(
     listener: TcpListener,
     connections_max: usize,
+    when_full: WhenFull,
     serve: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
     F: Future<Output = ()> + Send + 'static,
@@ -37,10 +46,12 @@ pub async fn accept<F>(
         };
         while tasks.try_join_next().is_some() {}
         open.retain(|task| !task.is_finished());
-        if open.len() >= connections_max
-            && let Some(oldest) = open.pop_front()
-        {
-            oldest.abort();
+        if tasks.len() >= connections_max {
+            if when_full == WhenFull::CloseOldest
+                && let Some(oldest) = open.pop_front()
+            {
+                oldest.abort();
+            }
             // Frees a descriptor before the next is taken.
             tasks.join_next().await;
         }

@@ -24,7 +24,8 @@ pub(crate) async fn serve(host: Host, listener: TcpListener) {
     let room = Arc::new(Semaphore::new(most.min(Semaphore::MAX_PERMITS)));
     let context = &host.env().context;
     let answering = |stream, remote| context.scope(answer_one(host.clone(), stream, remote, room.clone()));
-    server::accept(listener, most.saturating_add(WAITING_MAX), answering).await;
+    let open_max = most.saturating_add(WAITING_MAX);
+    server::accept(listener, open_max, server::WhenFull::CloseOldest, answering).await;
 }
 
 async fn answer_one(host: Host, stream: TcpStream, remote: std::net::SocketAddr, room: Arc<Semaphore>) {

@@ -34,6 +34,7 @@ async fn the_port_is_read_only_checks_names_and_bounds_connections() {
         );
     }
 
+    let began = std::time::Instant::now();
     let silent: Vec<_> = (0..64)
         .map(|_| std::net::TcpStream::connect(&address).unwrap())
         .collect();
@@ -43,4 +44,8 @@ async fn the_port_is_read_only_checks_names_and_bounds_connections() {
         stream.peek(&mut [0]).is_ok()
     };
     assert!(silent.iter().any(is_closed), "a 65th connection was served");
+    assert!(
+        began.elapsed().as_secs() >= 5,
+        "one was closed before its timeout"
+    );
 }
