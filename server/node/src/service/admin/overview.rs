@@ -1,5 +1,6 @@
 //! The overview service, from which the web console reads.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use client::proto::admin_server::Admin;
@@ -57,11 +58,16 @@ impl Overview for AdminService {
         &self,
         _request: Request<AccessCountsRequest>,
     ) -> Result<Response<AccessCountsReply>, Status> {
-        let rows = self.host.profiler().into_iter().flat_map(Profiler::totals);
-        let counts = Vec::from_iter(rows.map(|(shard, zone, totals)| AccessCount {
-            shard_id: shard.0,
-            zone: zone.0[..zone.0.floor_char_boundary(ZONE_BYTES_MAX)].to_owned(),
-            accesses: totals.accesses(),
+        // Shortened names may be equal, and callers subtract rows by their names.
+        let mut sums = BTreeMap::<(u64, String), u64>::new();
+        for (shard, zone, totals) in self.host.profiler().into_iter().flat_map(Profiler::totals) {
+            let name = zone.0[..zone.0.floor_char_boundary(ZONE_BYTES_MAX)].to_owned();
+            *sums.entry((shard.0, name)).or_default() += totals.accesses();
+        }
+        let counts = Vec::from_iter(sums.into_iter().map(|((shard_id, zone), accesses)| AccessCount {
+            shard_id,
+            zone,
+            accesses,
         }));
         Ok(Response::new(AccessCountsReply { counts }))
     }
