@@ -118,7 +118,7 @@ fn listed(told: &ModelsReply) -> String {
         words("trained on"),
         numbers("window (min)"),
         numbers("log loss"),
-        numbers("baseline NLL"),
+        numbers("baseline log loss"),
         numbers("calibration error"),
         words("registered"),
         words("by"),
