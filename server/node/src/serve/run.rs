@@ -96,30 +96,20 @@ pub async fn run_with<L: Listener>(
     ready: impl FnOnce(&Host) -> FrontEnd,
 ) -> Result<(), RunError> {
     let context = env.raft.context.clone();
-    context
-        .scope(run_in_context(config, address, listener, env, shutdown, ready))
-        .await
-}
-
-async fn run_in_context<L: Listener>(
-    config: HostConfig,
-    address: String,
-    listener: L,
-    env: HostEnv,
-    shutdown: CancellationToken,
-    ready: impl FnOnce(&Host) -> FrontEnd,
-) -> Result<(), RunError> {
-    let (host, log_outcome) = open(config, address, env)?;
-    // Asked before anyone is served: `init` makes a member, too, and starts what it needs by itself.
-    let past = match host.cluster_id() {
-        Some(_) => Past::Member,
-        None => Past::New,
+    let running = async move {
+        let (host, log_outcome) = open(config, address, env)?;
+        // Asked before anyone is served: `init` makes a member, too, and starts what it needs by itself.
+        let past = match host.cluster_id() {
+            Some(_) => Past::Member,
+            None => Past::New,
+        };
+        let front_end = ready(&host);
+        host.limit_connections();
+        let accepted = incoming(host.connections().apply(listener), AcceptOptions::UNLIMITED);
+        let accepted = accepted.map_ok(|stream| (stream.connect_info(), Box::new(stream) as _));
+        run_to_end(host, past, accepted.boxed(), front_end, log_outcome, shutdown).await
     };
-    let front_end = ready(&host);
-    host.limit_connections();
-    let accepted = incoming(host.connections().apply(listener), AcceptOptions::UNLIMITED);
-    let accepted = accepted.map_ok(|stream| (stream.connect_info(), Box::new(stream) as _));
-    run_to_end(host, past, accepted.boxed(), front_end, log_outcome, shutdown).await
+    context.scope(running).await
 }
 
 /// Generic and async functions are compiled in each crate that uses them. This keeps the host in this one.

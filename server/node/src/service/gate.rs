@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::task::{Context, Poll};
 
 use client::{AdminClient, BoxFuture};
+use godwit_http::{TEXT, response};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use tonic::Status;
 use tonic::body::Body;
@@ -97,7 +98,5 @@ fn refusal(request: &Request<Body>, full: TooManyConnections) -> Response<Body> 
     if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
         return Status::resource_exhausted(full.to_string()).into_http();
     }
-    let mut response = Response::new(Body::new(full.to_string()));
-    *response.status_mut() = StatusCode::SERVICE_UNAVAILABLE;
-    response
+    response(StatusCode::SERVICE_UNAVAILABLE, TEXT, full.to_string())
 }

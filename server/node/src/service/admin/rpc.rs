@@ -82,6 +82,18 @@ macro_rules! answer_or_forward {
 }
 pub(super) use answer_or_forward;
 
+/// The controller, if it runs here. Otherwise returns the answer of the placement leader's host.
+macro_rules! controller_or_forward {
+    ($self:ident, $request:ident, $method:ident) => {{
+        let Some(controller) = $self.controller.current() else {
+            let admin = AdminClient::new($self.leader(&$request)?);
+            let mut admin = admin.max_decoding_message_size(MESSAGE_BYTES_MAX);
+            return admin.$method(passed_on($request)).await;
+        };
+        controller
+    }};
+}
+
 impl AdminService {
     pub(crate) fn server(self) -> AdminServer<Self> {
         AdminServer::new(self)
@@ -567,12 +579,7 @@ impl Admin for AdminService {
     }
 
     async fn explain(&self, request: Request<ExplainRequest>) -> Result<Response<ExplainReply>, Status> {
-        let Some(controller) = self.controller.current() else {
-            return AdminClient::new(self.leader(&request)?)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .explain(passed_on(request))
-                .await;
-        };
+        let controller = controller_or_forward!(self, request, explain);
         let shard = ShardId(request.into_inner().shard_id);
         let outlook = controller.explain(shard).await.map_err(balance_status)?;
         let explained = self.look(|state| explain::explained(&outlook, state))?;
@@ -581,12 +588,7 @@ impl Admin for AdminService {
     }
 
     async fn dry_run(&self, request: Request<DryRunRequest>) -> Result<Response<DryRunReply>, Status> {
-        let Some(controller) = self.controller.current() else {
-            return AdminClient::new(self.leader(&request)?)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .dry_run(passed_on(request))
-                .await;
-        };
+        let controller = controller_or_forward!(self, request, dry_run);
         let replicas = request.into_inner().replicas;
         let outlook = controller.dry_run(replicas).await.map_err(balance_status)?;
         let planned = self.look(|state| explain::dry_run(&outlook, state.limits()))?;
@@ -715,12 +717,7 @@ impl Admin for AdminService {
         &self,
         request: Request<SetBalancerRequest>,
     ) -> Result<Response<SetBalancerReply>, Status> {
-        let Some(controller) = self.controller.current() else {
-            return AdminClient::new(self.leader(&request)?)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .set_balancer(passed_on(request))
-                .await;
-        };
+        let controller = controller_or_forward!(self, request, set_balancer);
         let request = request.into_inner();
         let policy = match request.policy.as_str() {
             "" => None,
@@ -743,12 +740,7 @@ impl Admin for AdminService {
         &self,
         request: Request<CloseWindowRequest>,
     ) -> Result<Response<CloseWindowReply>, Status> {
-        let Some(controller) = self.controller.current() else {
-            return AdminClient::new(self.leader(&request)?)
-                .max_decoding_message_size(MESSAGE_BYTES_MAX)
-                .close_window(passed_on(request))
-                .await;
-        };
+        let controller = controller_or_forward!(self, request, close_window);
         let request = request.into_inner();
         let settle = Duration::from_millis(u64::from(request.settle_ms));
         let closed = controller
