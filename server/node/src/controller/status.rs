@@ -154,6 +154,9 @@ mod tests {
         keeper.loaded = Some("burn-1".to_owned());
         assert!(reason(&config, &keeper, Some("burn-1"), 576).contains("worse"));
         keeper.serving = "burn-1".to_owned();
-        assert_eq!(reason(&config, &keeper, Some("burn-1"), 576), "it is the active model");
+        assert_eq!(
+            reason(&config, &keeper, Some("burn-1"), 576),
+            "it is the active model"
+        );
     }
 }

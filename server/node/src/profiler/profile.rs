@@ -20,7 +20,7 @@ use super::{Access, OriginId, Totals};
 /// Most shards told apart on one host; accesses of others are counted as untracked.
 pub const SHARDS_MAX: usize = 1_024;
 
-/// Takes the totals of destroyed replicas, so that sums by origin never fall. No access names it.
+/// Takes the totals of destroyed replicas and recycled origins, so that the host's sum never falls.
 const RETIRED: ShardId = ShardId(u64::MAX);
 const STRIPES: usize = 16;
 const SHARDS_PER_STRIPE_MAX: usize = SHARDS_MAX / STRIPES;
@@ -163,7 +163,10 @@ impl Profiler {
         };
         let (freed, other) = (self.origins.recycle(is_used), self.origin(""));
         for stripe in self.stripes.iter().filter(|_| !freed.is_empty()) {
-            lock(stripe).regroup(|shard, id| (shard, if freed.contains(&id.index()) { other } else { id }));
+            lock(stripe).regroup(|shard, id| match freed.contains(&id.index()) {
+                true => (RETIRED, other),
+                false => (shard, id),
+            });
         }
         report
     }

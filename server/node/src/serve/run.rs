@@ -103,8 +103,9 @@ pub async fn run_with<L: Listener>(
             Some(_) => Past::Member,
             None => Past::New,
         };
-        let front_end = ready(&host);
+        // Before front ends listen: the limit is 0 until then.
         host.limit_connections();
+        let front_end = ready(&host);
         let accepted = incoming(host.connections().apply(listener), AcceptOptions::UNLIMITED);
         let accepted = accepted.map_ok(|stream| (stream.connect_info(), Box::new(stream) as _));
         run_to_end(host, past, accepted.boxed(), front_end, log_outcome, shutdown).await
@@ -326,6 +327,10 @@ mod tests {
     async fn a_host_may_be_made_the_first_before_it_has_looked_around() {
         let (made, init) = oneshot::channel();
         let ready = move |host: &Host, _: &str| {
+            assert!(
+                host.connections().counts().limit > 0,
+                "front ends may accept from now on"
+            );
             // The host does not serve before `ready` returns, so no call could reach it.
             let founder = host.clone();
             host.spawn(async move { drop(made.send(founder.init(ONE_SHARD).await.map(drop))) });
