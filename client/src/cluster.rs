@@ -240,8 +240,7 @@ impl Cluster {
             Ok(Ok(response)) => {
                 if self.awaits_origin() {
                     self.shared
-                        .origin
-                        .send_replace(zone_of_sender(&response).unwrap_or_default());
+                        .adopt_origin(&zone_of_sender(&response).unwrap_or_default());
                 }
                 Ok(Fetched::Whole(response.into_inner()))
             }

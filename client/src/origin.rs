@@ -58,13 +58,13 @@ pub(crate) async fn follow_nearest_zone(cluster: Arc<Cluster>) {
             if let Some(zone) = nearer_zone(&round_trips, &current) {
                 tracing::debug!(zone, ?round_trips, "found the nearest zone");
                 current = zone.to_owned();
-                shared.origin.send_replace(current.clone());
+                shared.adopt_origin(zone);
                 cluster.routes.move_to(zone);
                 // Follower reads find the replicas in that zone with this map, or else with the next.
                 drop(cluster.refresh(u64::MAX).await);
             } else if current.is_empty() && round_trips.len() > 1 {
                 // Or else one endpoint would draw all homes to its zone, for no gain.
-                shared.origin.send_replace(String::new());
+                shared.adopt_origin("");
             }
         }
         shared.config.clock.sleep(INTERVAL).await;

@@ -39,6 +39,12 @@ impl Shared {
         })
     }
 
+    /// Streams repeat their greeting when the origin changes, and only then.
+    pub(crate) fn adopt_origin(&self, zone: &str) {
+        self.origin
+            .send_if_modified(|origin| std::mem::replace(origin, zone.to_owned()) != zone);
+    }
+
     /// What to say first on a stream.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
