@@ -50,7 +50,7 @@ impl Placement {
         for shard in std::iter::once(shard).chain(next) {
             self.check_shard_open(shard, proposal.origin)?;
         }
-        self.check_target(shard, &target, proposal.basis, proposal.origin)?;
+        self.check_target(shard, &target, proposal.basis, proposal.origin, &proposal.reasons)?;
         if !self.is_reaction(&proposal.reasons.policy) {
             self.check_dwell(shard, target.kind, proposal.origin)?;
         }
@@ -171,11 +171,14 @@ impl Placement {
         target: &Target,
         basis: crate::Epoch,
         origin: Origin,
+        reasons: &Reasons,
     ) -> Result<(), Refusal> {
         if basis != shard.epoch {
             return Err(Refusal::StaleEpoch { current: shard.epoch });
         }
-        if target.src.is_some() || target.dst.is_some() {
+        if self.tolerates_down_voters(target.kind, reasons) {
+            self.check_quorum(shard)?;
+        } else if target.src.is_some() || target.dst.is_some() {
             self.check_voters_up(shard, origin)?;
         }
         if let Some((_, home)) = target
@@ -215,6 +218,12 @@ impl Placement {
             }
             Target { src, dst, .. } => self.check_replicas(shard, *src, dst.map(|(_, host)| host), origin),
         }
+    }
+
+    /// Clients often fail over because a region is down, and a voter with it. A home may follow them then, since
+    /// that leaves the voters as they are.
+    pub(crate) fn tolerates_down_voters(&self, kind: MigrationKind, reasons: &Reasons) -> bool {
+        kind == MigrationKind::Home && self.is_reaction(&reasons.policy)
     }
 
     /// Whether most voters are on hosts that are up.
@@ -502,6 +511,7 @@ impl Placement {
             },
             *basis,
             *origin,
+            reasons,
         )?;
         self.check_slots(migration)
     }

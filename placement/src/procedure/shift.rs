@@ -14,8 +14,15 @@ impl Look<'_> {
     pub(super) fn waits_for_lag(&self) -> bool {
         let Some(leader) = self.leader else { return false };
         let lag_max = self.placement.limits().catch_up_lag_max;
+        let tolerates_down = self
+            .placement
+            .tolerates_down_voters(self.migration.kind, &self.migration.reasons);
+        let is_excused = |replica: ReplicaId| {
+            let mut voters = self.shard.voters();
+            tolerates_down && voters.any(|(id, host)| id == replica && !self.placement.is_up(host))
+        };
         let counts = |replica: &&ReplicaId| match self.shard.is_voter(**replica) {
-            true => self.migration.origin.is_speculative(),
+            true => self.migration.origin.is_speculative() && !is_excused(**replica),
             false => self.migration.voters.contains(replica),
         };
         let mut replicas = self.shard.replicas.keys().filter(counts);

@@ -2,7 +2,9 @@
 
 use placement::planner::quorum::{self, Observed, REACTION_INTERVAL_MS};
 use placement::planner::{Counted, Forecast, Mode, MoveKind, PlanCosts};
-use placement::{Command, HostId, LimitsChange, Origin, REACTIVE_POLICY, RulesChange, Survival};
+use placement::{
+    Command, HostId, LimitsChange, Origin, ProposalKind, REACTIVE_POLICY, Refusal, RulesChange, Survival,
+};
 
 use crate::cluster::Cluster;
 use crate::following::{Balanced, zone};
@@ -99,6 +101,36 @@ fn a_few_accesses_count_once() {
     assert_eq!(shard.forecast(10, 5), []);
     shard.round(&[5; 12]);
     assert_ne!(shard.region(), 1, "together they are evidence");
+}
+
+#[test]
+fn a_move_that_was_held_back_needs_new_evidence() {
+    let mut shard = Reacting::new(1, [survive(Survival::Zone)]);
+    shard.run(FAILOVER_ROUNDS, &[1; 50]);
+    shard.forecast(6, 1);
+    assert_eq!(shard.run(3, &[2; 50]), []);
+    assert_eq!(shard.run(2 * ROUNDS_PER_WINDOW, &[]), []);
+    assert_ne!(shard.round(&[2; 50]), []);
+}
+
+#[test]
+fn only_a_reaction_moves_a_home_while_a_voter_is_down() {
+    let mut cluster = Cluster::geo(6, 1, 1);
+    let mut followers = Vec::from_iter(cluster.first().voters().map(|(_, host)| host));
+    followers.retain(|host| Some(*host) != cluster.first().home_host());
+    let (to, down) = (followers[0], followers[1]);
+    cluster.crash(down);
+    cluster.tick();
+    let mut proposal = cluster.proposal(cluster.first(), ProposalKind::Home { to }, Origin::Model);
+    let refused = cluster.apply(Command::Propose(proposal.clone())).into_result();
+    assert_eq!(refused, Err(Refusal::VoterDown(down)));
+    proposal.reasons.policy = REACTIVE_POLICY.to_owned();
+    cluster
+        .apply(Command::Propose(proposal))
+        .into_result()
+        .expect("it is accepted");
+    (0..10).for_each(|_| cluster.tick());
+    assert_eq!(cluster.first().home_host(), Some(to));
 }
 
 #[test]

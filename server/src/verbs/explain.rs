@@ -37,7 +37,7 @@ pub(super) fn explained_text(told: &ExplainReply) -> String {
             told.cost_micros
                 .saturating_mul(1_000)
                 .checked_div(told.accesses_milli)
-                .map_or_else(|| "no accesses".to_owned(), micros),
+                .map_or_else(|| "no accesses are forecast".to_owned(), micros),
         ),
         ("affinity (host: score)", affinities(&told.affinities)),
         ("would be proposed", proposed(told)),

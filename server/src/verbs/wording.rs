@@ -20,7 +20,7 @@ const IDS: [(char, &str); 6] = [
 
 const PROPOSERS: [(&str, &str); 6] = [
     ("by Manual", "requested by an operator"),
-    ("by Model", "proposed by the forecast"),
+    ("by Model", "proposed by the placement policy"),
     ("by Balance", "proposed to balance load"),
     ("by Rule", "required by a rule"),
     ("by Drain", "required by a drain"),

@@ -192,7 +192,7 @@ async fn an_operator_adds_a_standby_and_shifts_to_it_after_a_split() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_home_follows_short_lived_clients_twice_within_a_window() {
+async fn a_home_follows_short_lived_clients_also_when_a_region_is_lost() {
     let mut cluster = Cluster::processes(3);
     for (host, region) in cluster.hosts.iter_mut().zip(["eu", "us", "asia"]) {
         host.settings = vec![format!("region={region}")];
@@ -200,8 +200,19 @@ async fn a_home_follows_short_lived_clients_twice_within_a_window() {
     }
     cluster.init(1).await;
     cluster.wait_until_settled(1).await;
-    for _ in 0..2 {
-        let target = cluster.shards().await[0].home % 3 + 1;
+    let first = cluster.shards().await[0].home;
+    let (second, third) = (first % 3 + 1, (first + 1) % 3 + 1);
+    for target in [second, first] {
+        if target == first {
+            let lost = cluster.index_of(third).await;
+            cluster.hosts[lost].kill();
+            eventually("the loss is known", || async {
+                let hosts = cluster.admin().hosts().await.map_err(|e| e.to_string())?.hosts;
+                let is_known = hosts.iter().any(|host| host.state.eq_ignore_ascii_case("down"));
+                is_known.then_some(()).ok_or(format!("{hosts:?}"))
+            })
+            .await;
+        }
         let address = &cluster.hosts[cluster.index_of(target).await].address;
         eventually("the home follows", || async {
             let config = client::ClientConfig::new([address.clone()]);

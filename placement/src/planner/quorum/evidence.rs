@@ -19,8 +19,8 @@ const ROUND_TRIPS_MAX: u64 = 128;
 const DEVIATIONS: u64 = 4;
 /// A move back within this time needs twice the evidence of the move before it.
 const RETURN_MS: u64 = 600_000;
-/// A step that was refused or aborted is proposed again after this time.
-const RETRY_MS: u64 = 15_000;
+/// A step that was refused or aborted is proposed again after this time, or after a shorter window.
+const RETRY_MS: u64 = 10_000;
 
 /// The hosts that a layout's voters are chosen from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -111,10 +111,10 @@ impl Evidence {
     }
 
     /// Records a step, unless the same one was proposed a moment ago.
-    pub(super) fn try_step(&mut self, kind: MoveKind, to: HostId, now_ms: u64) -> bool {
-        let is_repeated = self
-            .last_step
-            .is_some_and(|last| (last.0, last.1) == (kind, to) && now_ms.saturating_sub(last.2) < RETRY_MS);
+    pub(super) fn try_step(&mut self, kind: MoveKind, to: HostId, now_ms: u64, window_ms: u64) -> bool {
+        let is_repeated = self.last_step.is_some_and(|last| {
+            (last.0, last.1) == (kind, to) && now_ms.saturating_sub(last.2) < RETRY_MS.min(window_ms.max(1))
+        });
         if !is_repeated {
             self.last_step = Some((kind, to, now_ms));
         }
@@ -125,6 +125,14 @@ impl Evidence {
     pub(super) fn strongest(&self, zone: &Zone) -> Option<&Tally> {
         let tallies = self.tallies.get(zone)?.values();
         tallies.min_by_key(|tally| tally.bar_micros.saturating_sub(tally.regret_micros))
+    }
+
+    /// Makes a move that was held back wait for new accesses.
+    pub(super) fn weaken(&mut self) {
+        for tally in self.tallies.values_mut().flat_map(BTreeMap::values_mut) {
+            tally.regret_micros = tally.regret_micros.min(tally.bar_micros / 2);
+        }
+        (self.is_due, self.is_moving) = (false, false);
     }
 
     /// Whether a step may be due although nothing was accessed.

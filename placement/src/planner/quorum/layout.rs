@@ -160,9 +160,11 @@ impl<'a> Layouts<'a> {
         self.phases.iter().map(best).sum()
     }
 
-    /// The price of a leader transfer to `to`, with its pause.
+    /// The price of a leader transfer to `to`, with its pause. That waits for the quorum too, however near `to` is.
     pub(super) fn transfer_micros(&self, costs: &PlanCosts, to: HostIx) -> u64 {
-        costs.transfer_micros(self.shard.demand.accesses_milli, self.rtt(self.shard.home, to))
+        let home = self.shard.home;
+        let rtt = self.rtt(home, to).max(self.quorum_micros(home, &self.voters));
+        costs.transfer_micros(self.shard.demand.accesses_milli, rtt)
     }
 
     pub(super) fn copy_micros(&self) -> u64 {

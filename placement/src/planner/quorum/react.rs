@@ -28,6 +28,9 @@ use crate::rules::Limits;
 
 /// How often hosts call [`react`], unless their windows are very short.
 pub const REACTION_INTERVAL_MS: u64 = 5_000;
+/// A step is no longer made once its shard has been idle for this long, and for this many calls.
+const STALE_MS: u64 = 30_000;
+const STALE_ROUNDS: u64 = 6;
 
 /// The accesses since the last call of [`react`]. Times are workload time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -107,12 +110,13 @@ pub fn pending_reactions(input: &QuorumInput, memory: &PlanMemory, now_ms: u64) 
     }
     let observed = Observed {
         now_ms,
+        span_ms: input.plan.costs.window_ms,
         ..Observed::default()
     };
     react(input, &mut memory, &observed)
 }
 
-/// The placement without the shards that have neither new accesses nor a step to make. Holds of idle shards end here.
+/// The placement without the shards that have neither new accesses nor a step to make. Idle shards age here.
 fn active_part(all: &PlacementView, memory: &mut PlanMemory, observed: &Observed) -> PlacementView {
     let mut active = Vec::from_iter(observed.shards.keys().copied());
     for (id, evidence) in memory
@@ -121,6 +125,9 @@ fn active_part(all: &PlacementView, memory: &mut PlanMemory, observed: &Observed
     {
         let idle_ms = observed.now_ms.saturating_sub(evidence.accessed_ms);
         evidence.hold_ms.take_if(|hold_ms| idle_ms > *hold_ms);
+        if evidence.is_pending() && idle_ms > STALE_MS.max(observed.span_ms.saturating_mul(STALE_ROUNDS)) {
+            evidence.weaken();
+        }
         active.extend(evidence.is_pending().then_some(id));
     }
     let view = |id| Some((id, all.shards.get(&id)?.clone()));
@@ -151,10 +158,11 @@ impl Reaction<'_> {
         }
         let mut due = self.weigh(layouts.targets(&draft.loads));
         self.evidence.is_due = !due.is_empty();
-        if layouts.shard.view.busy || layouts.degraded().is_some() {
+        if layouts.shard.view.busy {
             return None;
         }
         due.retain(|(target, tally)| self.has_waited(target, tally));
+        due.retain(|(target, _)| layouts.degraded().is_none() || !layouts.needs_shift(target));
         // What needs no copy helps at once.
         due.sort_by_key(|(target, tally)| {
             let value = tally.regret_micros.saturating_sub(self.price_micros(target));
@@ -166,7 +174,9 @@ impl Reaction<'_> {
         self.evidence.is_moving = next.is_some();
         let (target, tally, step) = next?;
         if draft.shortage(&step).is_some()
-            || !self.evidence.try_step(step.kind, layouts.id_of(step.to), now_ms)
+            || !self
+                .evidence
+                .try_step(step.kind, layouts.id_of(step.to), now_ms, self.costs().window_ms)
         {
             return None;
         }

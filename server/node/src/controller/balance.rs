@@ -6,6 +6,7 @@
 //! controller starts its forecaster from the configured history and from the windows that were collected before.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{MutexGuard, PoisonError};
 use std::time::Duration;
 
 use client::proto::{CloseWindowReply, PlanOutcome};
@@ -54,11 +55,25 @@ pub(crate) enum BalanceError {
 pub(crate) struct Balancer {
     pub(super) policy: Option<PolicyName>,
     pub(super) forecaster: PolicyForecaster,
-    pub(super) memory: PlanMemory,
     /// What the forecaster was made of.
     pub(super) sources: Sources,
+}
+
+/// What plans and reactions share. It has its own lock, since the [`Balancer`] stays locked while a forecaster
+/// replays the archive. Take it before the placement state.
+#[derive(Default)]
+pub(super) struct Planning {
+    /// The policy in force, or the configured one while that is starting.
+    pub(super) policy: Option<PolicyName>,
+    pub(super) memory: PlanMemory,
     /// The share of reads by lease in the last window that had reads.
     lease_reads_ppm: Option<u32>,
+}
+
+impl Planning {
+    fn restart(&mut self, policy: Option<PolicyName>) {
+        (self.policy, self.memory) = (policy, PlanMemory::default());
+    }
 }
 
 impl Controller {
@@ -70,6 +85,7 @@ impl Controller {
         }
         let window_ms = config.profiler.real_window_ms();
         let open = |now_ms: u64| WindowId(now_ms / window_ms);
+        self.planning().policy.get_or_insert(config.balancer.policy);
         self.take_over_windows().await;
         let mut has_begun = false;
         loop {
@@ -104,21 +120,20 @@ impl Controller {
         replicas: bool,
     ) -> Result<PlanOutcome, BalanceError> {
         let mut balancer = self.balancer.lock().await;
-        let lease_reads_ppm = balancer.lease_reads_ppm;
         let Some(policy) = policy else {
-            *balancer = Balancer {
-                lease_reads_ppm,
-                ..Balancer::default()
-            };
+            *balancer = Balancer::default();
+            self.planning().restart(None);
             return Ok(PlanOutcome::default());
         };
         let (sources, forecaster) = self.load_forecaster(policy, open).await?;
+        // The first forecast must not undo the reactions that were made while it was loading.
+        if balancer.policy.is_some() || self.planning().policy != Some(policy) {
+            self.planning().restart(Some(policy));
+        }
         *balancer = Balancer {
             policy: Some(policy),
             forecaster,
-            memory: PlanMemory::default(),
             sources,
-            lease_reads_ppm,
         };
         let forecast = balancer
             .forecaster
@@ -138,7 +153,7 @@ impl Controller {
                 self.settle(&balancer, policy, &forecast, &mut outcome).await?;
                 return Ok(outcome);
             }
-            Some(forecast) => self.plan(&mut balancer, policy, &forecast, open, Mode::Homes)?,
+            Some(forecast) => self.plan(&balancer, policy, &forecast, open, Mode::Homes)?,
             None => self.spread_by_number(self.logged_window(open)),
         };
         self.carry_through(&mut outcome, proposals, HOMES_SETTLE).await;
@@ -171,8 +186,10 @@ impl Controller {
             .ok_or(BalanceError::Deposed)?;
         let counts = self.window_counts(&counted);
         let accesses = counts.accesses();
-        balancer.lease_reads_ppm = counted.lease_reads_ppm().or(balancer.lease_reads_ppm);
-        let lease_reads = self.lease_reads_ppm(&balancer);
+        if let Some(ppm) = counted.lease_reads_ppm() {
+            self.planning().lease_reads_ppm = Some(ppm);
+        }
+        let lease_reads = self.lease_reads_ppm();
         self.record_gains(logged, &counted, lease_reads).await;
         let windows = self.archive_window(&counts).await;
         if let Err(error) = self.renew_forecaster(&mut balancer, window).await {
@@ -186,10 +203,10 @@ impl Controller {
             let (model, forecast) = (forecaster.name().to_owned(), forecaster.forecast(next));
             self.retrain_if_due(policy, &model, windows);
             let mut proposals = match forecast::follows_windows(policy) {
-                true => self.plan(&mut balancer, policy, &forecast, next, self.mode())?,
+                true => self.plan(&balancer, policy, &forecast, next, self.mode())?,
                 false => Vec::new(),
             };
-            proposals.extend(self.react_to_window(&mut balancer, &counted, next)?);
+            proposals.extend(self.react_to_window(&counted, next)?);
             let recording = self.record_affinities(&forecast, next, &counted);
             outcome.model = model;
             tokio::join!(recording, self.carry_through(&mut outcome, proposals, settle));
@@ -315,7 +332,13 @@ impl Controller {
     ) -> Result<(), BalanceError> {
         let started = tokio::time::Instant::now();
         while let Some(left) = REPLICAS_SETTLE.checked_sub(started.elapsed()) {
-            let planned = self.judge(balancer, policy, forecast, Mode::HomesAndReplicas, quorum::settle)?;
+            let planned = self.judge(
+                balancer,
+                policy,
+                forecast,
+                Mode::HomesAndReplicas,
+                |input, memory| quorum::settle(input, memory),
+            )?;
             let done = outcome.done;
             self.carry_through(outcome, self.proposals(&planned, policy, forecast.window), left)
                 .await;
@@ -329,16 +352,18 @@ impl Controller {
     /// Plans for a window that was forecast.
     fn plan(
         &self,
-        balancer: &mut Balancer,
+        balancer: &Balancer,
         policy: PolicyName,
         forecast: &Forecast,
         window: WindowId,
         mode: Mode,
     ) -> Result<Vec<Proposal>, BalanceError> {
-        let planned = self.judge(balancer, policy, forecast, mode, quorum::plan)?;
-        let proposals = self.proposals(&planned, policy, window);
-        balancer.memory = planned.memory;
-        Ok(proposals)
+        let planned = self.judge(balancer, policy, forecast, mode, |input, memory| {
+            let mut planned = quorum::plan(input, memory);
+            *memory = std::mem::take(&mut planned.memory);
+            planned
+        })?;
+        Ok(self.proposals(&planned, policy, window))
     }
 
     /// Judges the placement as it stands, under a forecast and with the policy's options and memory.
@@ -348,7 +373,7 @@ impl Controller {
         policy: PolicyName,
         forecast: &Forecast,
         mode: Mode,
-        judge: impl FnOnce(&QuorumInput<'_>, &PlanMemory) -> T,
+        judge: impl FnOnce(&QuorumInput<'_>, &mut PlanMemory) -> T,
     ) -> Result<T, BalanceError> {
         let phases = match &balancer.forecaster {
             Some(forecaster) if forecast::follows_windows(policy) => forecaster.phases(),
@@ -359,8 +384,11 @@ impl Controller {
         } else {
             mode
         };
-        let options = forecast::plan_options(policy, mode, self.lease_reads_ppm(balancer));
-        self.judge_with(&options, forecast, phases, |input| judge(input, &balancer.memory))
+        let options = forecast::plan_options(policy, mode, self.lease_reads_ppm());
+        let mut planning = self.planning();
+        self.judge_with(&options, forecast, phases, |input| {
+            judge(input, &mut planning.memory)
+        })
     }
 
     /// Without a model, the default policy follows clients by reacting alone; its average only informs balance.
@@ -408,9 +436,13 @@ impl Controller {
         }))
     }
 
-    pub(super) fn lease_reads_ppm(&self, balancer: &Balancer) -> u32 {
+    pub(super) fn planning(&self) -> MutexGuard<'_, Planning> {
+        self.planning.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn lease_reads_ppm(&self) -> u32 {
         let expected = self.host.config().balancer.lease_reads_ppm;
-        balancer.lease_reads_ppm.unwrap_or(expected)
+        self.planning().lease_reads_ppm.unwrap_or(expected)
     }
 
     /// The policy without a forecast: each shard's home is the voter that its number picks.

@@ -77,7 +77,7 @@ impl Controller {
         balancer: &Balancer,
         judge: impl FnOnce(PolicyName, &Forecast) -> Result<T, BalanceError>,
     ) -> Result<Outlook<T>, BalanceError> {
-        let window = self.next_window(balancer);
+        let window = self.next_window();
         let forecaster = balancer.forecaster.as_ref();
         let forecast = forecaster.map(|forecaster| forecaster.forecast(window));
         let policy = balancer.policy.filter(|_| forecast.is_some());
@@ -95,8 +95,8 @@ impl Controller {
     }
 
     /// The window that was planned last: until it ends, that is the one that a new plan would be for.
-    fn next_window(&self, balancer: &Balancer) -> WindowId {
+    fn next_window(&self) -> WindowId {
         let by_clock = WindowId(self.clock.now_ms() / self.host.config().profiler.real_window_ms());
-        balancer.memory.window().unwrap_or(by_clock)
+        self.planning().memory.window().unwrap_or(by_clock)
     }
 }

@@ -13,7 +13,7 @@ use placement::{
     ClusterVersion, HostId, HostState, Origin, Proposal, REACTIVE_POLICY, Shard, ShardId, WindowId, Zone,
 };
 
-use super::balance::{BalanceError, Balancer};
+use super::balance::BalanceError;
 use super::{Controller, forecast, gains};
 use crate::config::PolicyName;
 use crate::control::{AccessTotal, AccessTotalsRequest};
@@ -67,16 +67,14 @@ impl Controller {
         let (mut baselines, mut since_ms) = (BTreeMap::new(), self.workload_ms());
         loop {
             let (served, now_ms) = (self.poll_accesses(&mut baselines).await, self.workload_ms());
-            let mut balancer = self.balancer.lock().await;
             let observed = Observed {
                 now_ms,
                 span_ms: now_ms.saturating_sub(std::mem::replace(&mut since_ms, now_ms)),
                 shards: self.served_at_home(served),
             };
             // An unusable file of distances has its own alarm.
-            let proposals = self.reactions(&mut balancer, &observed).unwrap_or_default();
+            let proposals = self.reactions(&observed).unwrap_or_default();
             let has_stepped = !self.propose_all(proposals).await.is_empty();
-            drop(balancer);
             tokio::time::sleep(if has_stepped {
                 interval.min(STEP_INTERVAL)
             } else {
@@ -89,7 +87,6 @@ impl Controller {
     /// Windows that are driven from outside have no time within them, so the rule sees each as a whole.
     pub(super) fn react_to_window(
         &self,
-        balancer: &mut Balancer,
         counted: &ClusterWindow,
         next: WindowId,
     ) -> Result<Vec<Proposal>, BalanceError> {
@@ -104,12 +101,12 @@ impl Controller {
                 .map(|shard| (*shard, gains::accesses(counted, *shard)))
                 .collect(),
         };
-        self.reactions(balancer, &observed)
+        self.reactions(&observed)
     }
 
-    fn reactions(&self, balancer: &mut Balancer, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {
-        let Some(origin) = self.reacting_origin(balancer) else {
-            balancer.memory.forget_evidence();
+    fn reactions(&self, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {
+        let Some(origin) = self.reacting_origin() else {
+            self.planning().memory.forget_evidence();
             return Ok(Vec::new());
         };
         let window = self.local.machine.state().window();
@@ -117,11 +114,14 @@ impl Controller {
             window,
             ..Forecast::default()
         };
-        let options =
-            forecast::plan_options(PolicyName::BurnModel, self.mode(), self.lease_reads_ppm(balancer));
+        let options = forecast::plan_options(PolicyName::BurnModel, self.mode(), self.lease_reads_ppm());
+        let mut planning = self.planning();
         let moves = self.judge_with(&options, &open, &Phases::default(), |input| {
-            quorum::react(input, &mut balancer.memory, observed)
+            quorum::react(input, &mut planning.memory, observed)
         })?;
+        if !self.may_propose(origin) {
+            return Ok(Vec::new());
+        }
         let proposal = |planned: &PlannedMove| Proposal {
             origin,
             ..self.proposal(planned, REACTIVE_POLICY, window)
@@ -129,9 +129,16 @@ impl Controller {
         Ok(moves.iter().map(proposal).collect())
     }
 
+    /// The log checks this again; a refused proposal would only fill it.
+    fn may_propose(&self, origin: Origin) -> bool {
+        let (now_ms, state) = (self.clock.now_ms(), self.local.machine.state());
+        !state.limits().paused.contains(&origin) && state.in_hours(now_ms)
+    }
+
     /// Who proposes reactions, if there are to be any. As a part of the default policy they are paused with it.
-    fn reacting_origin(&self, balancer: &Balancer) -> Option<Origin> {
-        let policy = balancer
+    fn reacting_origin(&self) -> Option<Origin> {
+        let policy = self
+            .planning()
             .policy
             .filter(|policy| forecast::follows_windows(*policy))?;
         if self
