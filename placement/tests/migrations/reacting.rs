@@ -22,7 +22,10 @@ struct Reacting {
 
 impl Reacting {
     fn new(seed: u64, rules: impl IntoIterator<Item = RulesChange>) -> Self {
-        let mut world = Balanced::new(Cluster::geo(6, 1, seed), rules);
+        Self::of(Balanced::new(Cluster::geo(6, 1, seed), rules))
+    }
+
+    fn of(mut world: Balanced) -> Self {
         world.costs = PlanCosts::for_window(WINDOW_MS);
         let change = LimitsChange {
             home_dwell_windows: Some(2),
@@ -131,6 +134,23 @@ fn only_a_reaction_moves_a_home_while_a_voter_is_down() {
         .expect("it is accepted");
     (0..10).for_each(|_| cluster.tick());
     assert_eq!(cluster.first().home_host(), Some(to));
+}
+
+#[test]
+fn balance_does_not_take_a_home_from_its_clients_on_a_stale_forecast() {
+    let mut shards = Reacting::of(Balanced::new(Cluster::geo(6, 4, 1), [survive(Survival::Zone)]));
+    shards.forecast(20, 1);
+    shards.world.options.mode = Mode::Upkeep;
+    for _ in 0..200 {
+        shards.round(&[1; 50]);
+        shards.forecast(1, 5);
+        assert_eq!(shards.world.cluster.first().home_host(), Some(HostId(1)));
+    }
+    let mut all = shards.world.cluster.placement.data_shards();
+    assert!(
+        all.any(|shard| shard.home_host() == Some(HostId(2))),
+        "the others are balanced"
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! It is a one-sided CUSUM test. Each access adds what the other layout would have saved, less a margin, and the sum
 //! never falls below zero. So a long past in one region does not delay the move to another.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -54,6 +54,8 @@ pub(in crate::planner) struct Evidence {
     pub(super) hold_ms: Option<u64>,
     /// The home that the last forecast preferred.
     pub(super) forecast_home: Option<HostId>,
+    /// Zones that are clearly farther from the latest accesses than the home. A slow forecast does not know that yet.
+    pub(super) slower: BTreeSet<Zone>,
     pub(super) accessed_ms: u64,
     /// The last access before the home changed, whoever moved it.
     pub(super) arrived_ms: Option<u64>,

@@ -136,7 +136,8 @@ impl Layouts<'_> {
             }
             _ => (memory.homes.regret(&id), bar_micros),
         };
-        let constraint = standing(self.problem, self.shard, view, false)
+        let is_urgent = input.options.mode == Mode::Upkeep && self.is_far(self.shard.home, host);
+        let constraint = standing(self.problem, self.shard, view, is_urgent)
             .or(self.degraded())
             .or((!self.rule.allows_home(&view.region)).then_some(Constraint::Rule))
             .or((net <= 0).then_some(Constraint::Unpaid))

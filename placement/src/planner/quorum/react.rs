@@ -46,10 +46,7 @@ pub struct Observed {
 /// Returns at most one move per shard, to be proposed as [`crate::REACTIVE_POLICY`]. Of the input's forecast only
 /// the window is read. Plans that get the same `memory` do not undo these moves.
 pub fn react(input: &QuorumInput, memory: &mut PlanMemory, observed: &Observed) -> Vec<PlannedMove> {
-    let (all, active) = (
-        input.plan.placement,
-        active_part(input.plan.placement, memory, observed),
-    );
+    let (all, active) = (input.plan.placement, active_part(&input.plan, memory, observed));
     if active.shards.is_empty() {
         return Vec::new();
     }
@@ -117,7 +114,8 @@ pub fn pending_reactions(input: &QuorumInput, memory: &PlanMemory, now_ms: u64) 
 }
 
 /// The placement without the shards that have neither new accesses nor a step to make. Idle shards age here.
-fn active_part(all: &PlacementView, memory: &mut PlanMemory, observed: &Observed) -> PlacementView {
+fn active_part(input: &PlanInput, memory: &mut PlanMemory, observed: &Observed) -> PlacementView {
+    let all = input.placement;
     let mut active = Vec::from_iter(observed.shards.keys().copied());
     for (id, evidence) in memory
         .evidence()
@@ -127,6 +125,9 @@ fn active_part(all: &PlacementView, memory: &mut PlanMemory, observed: &Observed
         evidence.hold_ms.take_if(|hold_ms| idle_ms > *hold_ms);
         if evidence.is_pending() && idle_ms > STALE_MS.max(observed.span_ms.saturating_mul(STALE_ROUNDS)) {
             evidence.weaken();
+        }
+        if idle_ms > input.costs.window_ms {
+            evidence.slower.clear();
         }
         active.extend(evidence.is_pending().then_some(id));
     }
@@ -152,6 +153,7 @@ impl Reaction<'_> {
             .follow(layouts.shard.view, layouts.id_of(layouts.shard.home));
         if self.accesses() > 0 {
             self.evidence.accessed_ms = now_ms;
+            self.evidence.slower = layouts.slower_zones();
         }
         if !is_same_range {
             return None;
@@ -294,6 +296,7 @@ impl Reaction<'_> {
         let (from, to) = (self.layouts.id_of(step.from), self.layouts.id_of(step.to));
         let what = match step.kind {
             MoveKind::Home { .. } => format!("home {from} -> {to}"),
+            MoveKind::Shift { .. } if from == to => format!("quorum of {to}"),
             MoveKind::Shift { .. } => format!("home and quorum {from} -> {to}"),
             MoveKind::Replica { .. } => format!("replica {from} -> {to}"),
             MoveKind::AddStandby => format!("copy for a standby on {to}"),

@@ -248,7 +248,11 @@ impl<'a> Draft<'a> {
                 .balance
                 .move_replica(layouts, &self.loads, |host| self.has_slot(host));
             let home = || self.balance.move_home(layouts).filter(|_| self.homes_left > 0);
-            if let Some(planned) = replica.or_else(home) {
+            let slower = &self.plan.memory.shard(layouts.shard.id).evidence.slower;
+            let would_last = |step: &Move| {
+                step.from != layouts.shard.home || !slower.contains(&layouts.host(step.to).zone)
+            };
+            if let Some(planned) = replica.or_else(home).filter(would_last) {
                 self.add(planned);
             }
         }

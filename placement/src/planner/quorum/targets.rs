@@ -1,7 +1,10 @@
 //! The layouts that a reaction can aim for, and the next step towards one.
 
+use std::collections::BTreeSet;
+
 use super::evidence::Reach;
 use super::layout::Layouts;
+use crate::ids::Zone;
 use crate::planner::loads::Loads;
 use crate::planner::solve::Move;
 use crate::planner::topology::HostIx;
@@ -54,6 +57,14 @@ impl Layouts<'_> {
             })
         };
         pairs.filter_map(target).collect()
+    }
+
+    /// The zones where a home would cost more than balance may give up.
+    pub(super) fn slower_zones(&self) -> BTreeSet<Zone> {
+        let (topology, demand) = (&self.problem.topology, &self.shard.demand);
+        let limit = demand.near(topology.zone_of(self.shard.home)) + self.margin(self.cost_now()) / 2;
+        let slower = (0..topology.zones.len()).filter(|zone| demand.near(*zone) > limit);
+        slower.map(|zone| topology.zones[zone].clone()).collect()
     }
 
     pub(super) fn is_far(&self, one: HostIx, other: HostIx) -> bool {

@@ -76,7 +76,12 @@ fn on_trial(trial: &Trial) -> MoveTrial {
         predicted_micros: trial
             .predicted_micros
             .saturating_mul(i64::from(trial.windows.max(1))),
-        measured_micros: trial.measured.gain_micros,
+        // A trial begins with the move's price, which alone would look like a loss.
+        measured_micros: if trial.windows > 0 {
+            trial.measured.gain_micros
+        } else {
+            0
+        },
         accesses: trial.measured.accesses,
         local_before: trial.measured.local_before,
         local_after: trial.measured.local_after,
@@ -87,6 +92,7 @@ fn on_trial(trial: &Trial) -> MoveTrial {
 fn ended(verdict: &Verdict) -> MoveTrial {
     MoveTrial {
         ended_ms: verdict.at_ms,
+        measured_micros: verdict.trial.measured.gain_micros,
         ..on_trial(&verdict.trial)
     }
 }
