@@ -65,7 +65,12 @@ impl Console {
     /// Serves the cluster of `hosts` on a free loopback port until the returned task is dropped. Also returns
     /// the URL.
     pub async fn start_local(hosts: &[String]) -> io::Result<(String, JoinSet<()>)> {
-        let console = Self::bind("127.0.0.1:0").await?;
+        Self::start_at("127.0.0.1:0", hosts).await
+    }
+
+    /// Like [`Self::start_local`], on `address`. There is no login, so it should be a loopback address.
+    pub async fn start_at(address: &str, hosts: &[String]) -> io::Result<(String, JoinSet<()>)> {
+        let console = Self::bind(address).await?;
         let (url, mut task) = (console.url(), JoinSet::new());
         task.spawn(console.serve(hosts.to_vec(), Vec::new(), Box::new(OpenGate)));
         Ok((url, task))

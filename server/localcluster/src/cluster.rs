@@ -44,17 +44,14 @@ impl LocalCluster {
     /// Starts the hosts; `program` is as for [`HostSpec::start`]. Each but the first joins the first, unless
     /// its spec names another.
     pub fn start(program: &[impl AsRef<OsStr>], hosts: &[HostSpec]) -> Result<Self, ProcessError> {
-        let start = |(number, host): (usize, &HostSpec)| {
-            let mut host = host.clone();
-            if number > 0 {
-                host.join.get_or_insert_with(|| hosts[0].address.clone());
-            }
-            host.start(program)
+        let mut cluster = Self {
+            config: ClientConfig::new(Vec::<String>::new()),
+            processes: Mutex::default(),
         };
-        Ok(Self {
-            config: ClientConfig::new(hosts.iter().map(|host| &host.address)),
-            processes: Mutex::new(hosts.iter().enumerate().map(start).collect::<Result<_, _>>()?),
-        })
+        for host in hosts {
+            cluster.spawn(program, host.clone())?;
+        }
+        Ok(cluster)
     }
 
     /// Like [`Self::start`], with TLS and rights if there are certificates.
@@ -63,21 +60,31 @@ impl LocalCluster {
         hosts: &[HostSpec],
         certificates: Option<&Certificates>,
     ) -> Result<Self, ClusterError> {
-        let Some(certificates) = certificates else {
-            return Ok(Self::start(program, hosts)?);
-        };
-        let mut hosts = hosts.to_vec();
-        for (number, host) in (1..).zip(&mut hosts) {
-            host.flags
-                .extend(certificates.host_flags(&format!("local{number}"), &host.address)?);
-        }
-        let cluster = Self::start(program, &hosts)?;
-        Ok(Self {
-            config: cluster
+        let mut cluster = Self::start(program, &[])?;
+        if let Some(certificates) = certificates {
+            cluster.config = cluster
                 .config
-                .with_tls(certificates.connector(Certificates::ROOT)?),
-            ..cluster
-        })
+                .with_tls(certificates.connector(Certificates::ROOT)?);
+        }
+        for host in hosts {
+            cluster.add(program, host, certificates)?;
+        }
+        Ok(cluster)
+    }
+
+    /// Starts one more host. `certificates` are those that the cluster was started with.
+    pub fn add(
+        &mut self,
+        program: &[impl AsRef<OsStr>],
+        host: &HostSpec,
+        certificates: Option<&Certificates>,
+    ) -> Result<(), ClusterError> {
+        let mut host = host.clone();
+        if let Some(certificates) = certificates {
+            let name = format!("local{}", self.addresses().len() + 1);
+            host.flags.extend(certificates.host_flags(&name, &host.address)?);
+        }
+        Ok(self.spawn(program, host)?)
     }
 
     /// How to reach some of the hosts, as root if the cluster is secure.
@@ -168,6 +175,13 @@ impl LocalCluster {
     /// Hands the processes to the caller.
     pub fn into_processes(self) -> Vec<Process> {
         std::mem::take(&mut self.processes())
+    }
+
+    fn spawn(&mut self, program: &[impl AsRef<OsStr>], mut host: HostSpec) -> Result<(), ProcessError> {
+        host.join = host.join.or_else(|| self.addresses().first().cloned());
+        self.processes().push(host.start(program)?);
+        self.config.endpoints.push(host.address);
+        Ok(())
     }
 
     fn processes(&self) -> MutexGuard<'_, Vec<Process>> {

@@ -19,6 +19,14 @@ pub(crate) enum DevError {
     OtherHosts(usize),
     #[error("this directory's cluster is at {0}; omit --port, or choose another --data-dir")]
     OtherPort(String),
+    #[error(
+        "this directory's cluster was not created with --regions {0}; omit the flag, or choose another --data-dir"
+    )]
+    OtherRegions(u16),
+    #[error("--regions must be from 1 to {max}")]
+    RegionCount { max: usize },
+    #[error("--regions {0} needs at least {0} hosts; raise or omit --hosts")]
+    TooFewHosts(u16),
     #[error("{hosts} hosts from port {first} would pass the highest port, 65535")]
     PortRange { first: u16, hosts: u16 },
     #[error("cannot listen on {address}: {source}. Is a cluster already running? A new one takes --port")]

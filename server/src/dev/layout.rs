@@ -1,4 +1,4 @@
-//! The addresses of a development cluster.
+//! The addresses and regions of a development cluster.
 //!
 //! They are saved before the first host starts and never change, because restarted hosts look for their peers
 //! at the old addresses.
@@ -10,50 +10,100 @@ use std::path::Path;
 use godwit_localcluster::free_address;
 
 use super::error::DevError;
+use super::regions::Regions;
 use crate::cli::DevArgs;
 
 /// One line, in the format of `--connect`.
-const FILE: &str = "addresses";
+const ADDRESSES_FILE: &str = "addresses";
+/// The value of `--regions`; absent without that flag.
+const REGIONS_FILE: &str = "regions";
 const DEFAULT_PORT: u16 = 7420;
+/// From the first host's port to the console's, which is thus 7480 by default.
+const CONSOLE_PORT_OFFSET: u16 = 60;
 
-/// The saved addresses, or new ones, which are then saved. There is at least one, and none is in use.
-pub(super) fn open_or_create(args: &DevArgs) -> Result<Vec<String>, DevError> {
-    let path = args.data_dir.join(FILE);
-    let file_error = |source| DevError::File {
-        path: path.clone(),
-        source,
-    };
-    match read(&path) {
-        Ok(saved) => {
-            check_flags(args, &saved)?;
-            check_free(&saved)?;
-            Ok(saved)
+/// Where the hosts are.
+pub(super) struct Layout {
+    pub(super) addresses: Vec<String>,
+    pub(super) regions: Option<Regions>,
+}
+
+impl Layout {
+    /// The saved layout, or a new one, which is then saved. It has at least one address, and none is in use.
+    pub(super) fn open_or_create(args: &DevArgs) -> Result<Self, DevError> {
+        let Some(addresses) = read(&args.data_dir.join(ADDRESSES_FILE), parse_addresses)? else {
+            return Self::create(args);
+        };
+        let regions = read(&args.data_dir.join(REGIONS_FILE), |text| {
+            Regions::new(text.parse().ok()?).ok()
+        })?;
+        if let Some(asked) = args
+            .regions
+            .filter(|_| args.regions != regions.map(Regions::count))
+        {
+            return Err(DevError::OtherRegions(asked));
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            if args
-                .data_dir
-                .read_dir()
-                .is_ok_and(|mut entries| entries.next().is_some())
-            {
-                return Err(DevError::ForeignDirectory(args.data_dir.clone()));
-            }
-            let addresses = choose(args.port.unwrap_or(DEFAULT_PORT), args.hosts.unwrap_or(1))?;
-            check_free(&addresses)?;
-            std::fs::create_dir_all(&args.data_dir).map_err(file_error)?;
-            std::fs::write(&path, addresses.join(",") + "\n").map_err(file_error)?;
-            Ok(addresses)
+        check_flags(args, &addresses)?;
+        check_free(&addresses)?;
+        Ok(Self { addresses, regions })
+    }
+
+    fn create(args: &DevArgs) -> Result<Self, DevError> {
+        let directory = &args.data_dir;
+        if directory
+            .read_dir()
+            .is_ok_and(|mut entries| entries.next().is_some())
+        {
+            return Err(DevError::ForeignDirectory(directory.clone()));
         }
-        Err(error) => Err(file_error(error)),
+        let regions = args.regions.map(Regions::new).transpose()?;
+        let hosts = match regions {
+            Some(regions) => regions.hosts(args.hosts)?,
+            None => args.hosts.unwrap_or(1),
+        };
+        let addresses = choose(args.port.unwrap_or(DEFAULT_PORT), hosts)?;
+        check_free(&addresses)?;
+        std::fs::create_dir_all(directory).map_err(file_error(directory))?;
+        if let Some(regions) = regions {
+            write(&directory.join(REGIONS_FILE), &format!("{}\n", regions.count()))?;
+        }
+        write(&directory.join(ADDRESSES_FILE), &(addresses.join(",") + "\n"))?;
+        Ok(Self { addresses, regions })
+    }
+
+    /// The same at every start, so that an open page reconnects. If that port is taken, the next free one.
+    pub(super) fn console_address(&self) -> String {
+        let first = self.addresses[0]
+            .parse::<SocketAddr>()
+            .map_or(DEFAULT_PORT, |first| first.port());
+        (first.saturating_add(CONSOLE_PORT_OFFSET)..=u16::MAX)
+            .map(loopback)
+            .find(|address| TcpListener::bind(address).is_ok())
+            .unwrap_or_else(|| loopback(0))
     }
 }
 
-fn read(path: &Path) -> io::Result<Vec<String>> {
-    let parse = |text: &str| Ok(text.parse::<SocketAddr>().map_err(io::Error::other)?.to_string());
-    std::fs::read_to_string(path)?
-        .trim()
-        .split(',')
-        .map(parse)
-        .collect()
+pub(super) fn write(path: &Path, text: &str) -> Result<(), DevError> {
+    std::fs::write(path, text).map_err(file_error(path))
+}
+
+/// `None` if there is no such file.
+fn read<T>(path: &Path, parse: impl Fn(&str) -> Option<T>) -> Result<Option<T>, DevError> {
+    let parsed = match std::fs::read_to_string(path) {
+        Ok(text) => parse(text.trim()).ok_or_else(|| io::ErrorKind::InvalidData.into()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => Err(error),
+    };
+    parsed.map(Some).map_err(file_error(path))
+}
+
+fn file_error(path: &Path) -> impl FnOnce(io::Error) -> DevError {
+    let path = path.to_owned();
+    |source| DevError::File { path, source }
+}
+
+fn parse_addresses(line: &str) -> Option<Vec<String>> {
+    let parse = |text: &str| Some(text.parse::<SocketAddr>().ok()?.to_string());
+    line.split(',').map(parse).collect()
 }
 
 fn choose(first: u16, hosts: u16) -> Result<Vec<String>, DevError> {

@@ -3,6 +3,7 @@
 mod error;
 mod etcd;
 mod layout;
+mod regions;
 mod run;
 
 pub(crate) use run::run;

@@ -12,7 +12,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::error::DevError;
 use super::etcd::EtcdListeners;
-use super::layout;
+use super::layout::Layout;
 use crate::cli::{DevArgs, ServeArgs};
 use crate::process;
 
@@ -28,26 +28,34 @@ pub(crate) async fn run(
     out: &mut dyn Write,
 ) -> Result<(), DevError> {
     check_settings(args)?;
-    let addresses = layout::open_or_create(args)?;
-    let etcd = EtcdListeners::choose(&args.listen_etcd, &addresses)?;
-    let hosts: Vec<HostSpec> = (1..)
-        .zip(addresses)
-        .map(|(number, address)| HostSpec {
-            flags: etcd.flags(number - 1),
-            ..host(args, number, address)
-        })
-        .collect();
+    let layout = Layout::open_or_create(args)?;
+    let etcd = EtcdListeners::choose(&args.listen_etcd, &layout.addresses)?;
+    let hosts = host_specs(args, &layout, &etcd)?;
     // Handlers first: a signal that arrived without them would orphan the hosts.
     let terminated = process::told_to_end()?;
     let mut hangup = signal(SignalKind::hangup())?;
     let certificates = certs_dir.map(Certificates::create).transpose()?;
-    let cluster = LocalCluster::start_with(&process::own_command()?, &hosts, certificates.as_ref())?;
+    let (program, certificates) = (process::own_command()?, certificates.as_ref());
+    let mut cluster = LocalCluster::start_with(&program, &hosts[..1], certificates)?;
+    let running = async {
+        let request = init_request(hosts.len() as u32);
+        for host in &hosts[1..] {
+            // Ids are given in the order of joining, and should match the ports and the directories.
+            if !host.directory.exists() {
+                cluster.init(&request).await?;
+                wait_until_joined(&cluster).await?;
+            }
+            cluster.add(&program, host, certificates)?;
+        }
+        make_ready(&cluster, &request).await?;
+        serve(&cluster, args, &layout, certs_dir, &etcd, out).await
+    };
     let outcome = tokio::select! {
         // Ctrl-C reaches the hosts too, and their exit is then no error.
         biased;
         _ = terminated => Ok(()),
         _ = hangup.recv() => Ok(()),
-        outcome = serve(&cluster, args, certs_dir, &etcd, out) => outcome,
+        outcome = running => outcome,
     };
     cluster.stop().await;
     outcome
@@ -67,39 +75,52 @@ fn check_settings(args: &DevArgs) -> Result<(), DevError> {
     Ok(())
 }
 
-fn host(args: &DevArgs, number: usize, address: String) -> HostSpec {
-    let mut settings = vec![ROW_CACHE.to_owned(), format!("advertise={address}")];
-    if number == 1 {
-        // An inherited GODWIT_JOIN or GODWIT_CONFIG must not add this host to a real cluster.
-        settings.push("join=".to_owned());
+fn host_specs(args: &DevArgs, layout: &Layout, etcd: &EtcdListeners) -> Result<Vec<HostSpec>, DevError> {
+    let mut common = vec![ROW_CACHE.to_owned()];
+    if let Some(regions) = layout.regions {
+        common.extend(regions.emulate(&layout.addresses, &args.data_dir)?);
     }
-    settings.extend(
+    common.extend(
         args.assignments
             .iter()
             .map(|(field, value)| format!("{field}={value}")),
     );
-    HostSpec {
-        address,
-        directory: args.data_dir.join(format!("host{number}")),
-        zone: format!("zone{number}"),
-        region: "local".to_owned(),
-        settings,
-        ..HostSpec::default()
-    }
+    let spec = |(host, address): (usize, &String)| {
+        let mut settings = common.clone();
+        settings.push(format!("advertise={address}"));
+        if host == 0 {
+            // An inherited GODWIT_JOIN or GODWIT_CONFIG must not add this host to a real cluster.
+            settings.push("join=".to_owned());
+        }
+        let (zone, region) = match layout.regions {
+            Some(regions) => (regions.zone(host), regions.region(host)),
+            None => (format!("zone{}", host + 1), "local"),
+        };
+        HostSpec {
+            address: address.clone(),
+            directory: args.data_dir.join(format!("host{}", host + 1)),
+            zone,
+            region: region.to_owned(),
+            settings,
+            flags: etcd.flags(host),
+            ..HostSpec::default()
+        }
+    };
+    Ok(layout.addresses.iter().enumerate().map(spec).collect())
 }
 
 /// Keeps going while any host runs, so that a developer can kill one to try a failover.
 async fn serve(
     cluster: &LocalCluster,
     args: &DevArgs,
+    layout: &Layout,
     certs_dir: Option<&Path>,
     etcd: &EtcdListeners,
     out: &mut dyn Write,
 ) -> Result<(), DevError> {
-    make_ready(cluster).await?;
     // In this process, so that it outlives any one host.
     let (console_url, _console) = match certs_dir {
-        None => Console::start_local(cluster.addresses()).await?,
+        None => Console::start_at(&layout.console_address(), cluster.addresses()).await?,
         // It would show the cluster to anybody on this machine.
         Some(_) => ("off with --certs-dir".to_owned(), Default::default()),
     };
@@ -111,7 +132,8 @@ async fn serve(
         args.data_dir.display(),
         cluster.addresses().join(",") + &credentials.unwrap_or_default()
     );
-    out.write_all((banner + &etcd.banner(certs_dir)).as_bytes())?;
+    let regions = layout.regions.map(|regions| regions.banner(&layout.addresses));
+    out.write_all((banner + &regions.unwrap_or_default() + &etcd.banner(certs_dir)).as_bytes())?;
     let mut running: Vec<usize> = (0..cluster.addresses().len()).collect();
     while !running.is_empty() {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -125,17 +147,25 @@ async fn serve(
     Err(DevError::AllExited)
 }
 
-async fn make_ready(cluster: &LocalCluster) -> Result<(), ClusterError> {
-    let hosts = cluster.addresses().len() as u32;
-    let replication_factor = if hosts < 3 { 1 } else { 3 };
-    cluster
-        .init(&InitRequest {
-            shards: 1,
-            split_at: Vec::new(),
-            replication_factor,
-            hosts,
-        })
-        .await?;
+fn init_request(hosts: u32) -> InitRequest {
+    InitRequest {
+        shards: 1,
+        split_at: Vec::new(),
+        replication_factor: if hosts < 3 { 1 } else { 3 },
+        hosts,
+    }
+}
+
+/// Waits until the host that was started last has its id.
+async fn wait_until_joined(cluster: &LocalCluster) -> Result<(), ClusterError> {
+    let addresses = cluster.addresses();
+    let last = AdminClient::new(cluster.config(&addresses[addresses.len() - 1..]))?;
+    let has_id = || async { Ok((last.status().await?.host_id != 0).then_some(())) };
+    cluster.wait_until("a host has joined", has_id).await
+}
+
+async fn make_ready(cluster: &LocalCluster, request: &InitRequest) -> Result<(), ClusterError> {
+    cluster.init(request).await?;
     cluster.wait_until_served(1).await?;
 
     let admin = AdminClient::new(cluster.config(cluster.addresses()))?;
@@ -149,7 +179,7 @@ async fn make_ready(cluster: &LocalCluster) -> Result<(), ClusterError> {
             .shards;
         let replicas = groups.iter().flat_map(|group| &group.replicas);
         let voters = replicas.filter(|replica| replica.role == "voter").count();
-        Ok((voters >= replication_factor as usize).then_some(()))
+        Ok((voters >= request.replication_factor as usize).then_some(()))
     };
     cluster
         .wait_until("the placement group is replicated", is_replicated)

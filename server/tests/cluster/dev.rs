@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use client::{AdminClient, ClientConfig};
 use godwit_localcluster::Process;
 use tempfile::NamedTempFile;
 
@@ -118,6 +119,40 @@ async fn signals_stop_all_hosts_and_the_data_is_kept() {
 }
 
 #[tokio::test]
+async fn regions_are_apart_and_keep_their_addresses() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut consoles = Vec::new();
+    for flags in ["--regions 3 --hosts 4", ""] {
+        let dev = Dev::start(directory.path(), flags).await;
+        let addresses = Vec::from_iter(dev.connect.split(','));
+        for (region, address) in ["us", "eu", "ap"].iter().zip(&addresses) {
+            assert!(
+                dev.line_after(&format!("  {region}  "))
+                    .await
+                    .starts_with(address)
+            );
+        }
+        let admin = AdminClient::new(ClientConfig::new(addresses.clone())).unwrap();
+        let hosts = admin.hosts().await.unwrap().hosts;
+        for ((id, address), zone) in (1..).zip(addresses).zip(["us-1", "eu-1", "ap-1", "us-2"]) {
+            let host = hosts.iter().find(|host| host.host_id == id).unwrap();
+            assert_eq!(
+                [&host.address, &host.zone, &host.region],
+                [address, zone, &zone[..2]]
+            );
+        }
+        let started = Instant::now();
+        dev.kv(&["put", "key", "value"]);
+        assert!(
+            started.elapsed() >= Duration::from_millis(80),
+            "a write waits for a second region"
+        );
+        consoles.push(dev.line_after("Console: ").await);
+    }
+    assert_eq!(consoles[0], consoles[1]);
+}
+
+#[tokio::test]
 async fn it_runs_until_the_last_host_exits() {
     let directory = tempfile::tempdir().unwrap();
     let mut dev = Dev::start(directory.path(), "--hosts 3").await;
@@ -136,6 +171,11 @@ async fn a_second_start_is_rejected_and_disturbs_nothing() {
     let data = directory.path().join("godwit-dev");
     assert_rejected(&data, &["--port=0"], "already running");
     assert_rejected(&data, &["--port=0", "--hosts=3"], "has --hosts 1");
+    assert_rejected(
+        &data,
+        &["--port=0", "--regions=3"],
+        "not created with --regions 3",
+    );
     assert_rejected(&data, &["--port=65535"], "omit --port");
     assert_rejected(directory.path(), &["--port=0"], "is not empty");
     dev.kv(&["put", "key", "value"]);
@@ -151,5 +191,12 @@ fn bad_flags_create_nothing() {
     assert_rejected(&data, &["--port=65535", "--hosts=2"], "highest port");
     assert_rejected(&data, &["--port=0", "--set=colour=red"], "colour");
     assert_rejected(&data, &["--port=0", "--set=join="], "not allowed");
+    assert_rejected(&data, &["--port=0", "--regions=0"], "from 1 to 4");
+    assert_rejected(&data, &["--port=0", "--regions=5"], "from 1 to 4");
+    assert_rejected(
+        &data,
+        &["--port=0", "--regions=3", "--hosts=2"],
+        "at least 3 hosts",
+    );
     assert!(!data.exists());
 }

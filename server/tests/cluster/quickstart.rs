@@ -8,7 +8,7 @@ use std::process::Command;
 use super::dev::Dev;
 use super::harness::godwit;
 
-const DOCUMENTED_CONSOLE: &str = "http://127.0.0.1:41873/";
+const DOCUMENTED_CONSOLE: &str = "http://127.0.0.1:7480/";
 const DOCUMENTED_ADDRESSES: &str = "127.0.0.1:7420,127.0.0.1:7421,127.0.0.1:7422";
 
 #[tokio::test]
