@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ml::{Forecaster, KeyRanges, WindowCounts};
-use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
+use ml::{Forecaster, KeyRanges, OriginCount, WindowCounts};
+use placement::planner::quorum::{self, Goals, Observed, Phases, QuorumInput, REACTION_INTERVAL_MS};
 use placement::planner::{
-    Counted, Forecast, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions,
+    Counted, Forecast, Mode, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions,
     PlannedMove, ReplicaView, RttMatrix,
 };
 use placement::{
@@ -15,10 +15,12 @@ use placement::{
 
 use super::hosts::Site;
 use super::score::Score;
-use super::trace::Played;
+use super::trace::{Intervals, Played};
 
 /// Older forecasts no longer weigh in the phases, so they are not made.
 const HORIZONS_FORECAST: usize = 2;
+/// More than a reaction needs to make room for a whole quorum, copy it and shift to it.
+const REACTION_STEPS_MAX: usize = 16;
 
 /// What all policies are played under.
 pub struct Settings<'a> {
@@ -70,6 +72,8 @@ pub fn play(player: Player, played: &Played, settings: &Settings<'_>) -> Result<
 pub struct Simulation<'a> {
     player: Player,
     world: World<'a>,
+    /// If the policy reacts: the name of the forecasts that it uses only for upkeep.
+    fallback: Option<String>,
     next: usize,
     from: usize,
 }
@@ -87,13 +91,51 @@ impl<'a> Simulation<'a> {
         Ok(Self {
             player,
             world,
+            fallback: None,
             next: 0,
             from,
         })
     }
 
-    /// Plans for the next window, then serves it.
+    /// Adds the reactive rule, as a cluster's default policy does. Forecasts named `fallback` then only balance hosts.
+    pub fn reacting(self, fallback: &str) -> Self {
+        Self {
+            fallback: Some(fallback.to_owned()),
+            ..self
+        }
+    }
+
+    /// Plans for the next window, then serves it without reacting.
     pub fn step(&mut self, window: &WindowCounts) {
+        if self.plan_for(window) {
+            self.world.serve(window);
+            self.world.count_violations(1);
+        }
+    }
+
+    /// Like [`Self::step`], but a policy that reacts does so after each of the window's intervals.
+    pub fn step_in_intervals(&mut self, window: &WindowCounts, intervals: &Intervals) {
+        let (Some(_), Some((_, options))) = (&self.fallback, &self.player.plans) else {
+            return self.step(window);
+        };
+        let options = options.clone();
+        if self.plan_for(window) {
+            let start_ms = window
+                .window
+                .0
+                .saturating_mul(self.world.settings.costs.window_ms);
+            self.world
+                .react(&WindowCounts::empty(window.window), start_ms, &options);
+            for (end_ms, accesses) in intervals {
+                self.world.serve(accesses);
+                self.world.react(accesses, *end_ms, &options);
+            }
+            self.world.count_violations(1);
+        }
+    }
+
+    /// Makes the moves for a window before the forecaster sees it. Returns whether the window is scored.
+    fn plan_for(&mut self, window: &WindowCounts) -> bool {
         let (at, world) = (self.next, &mut self.world);
         self.next += 1;
         if let Some((forecaster, options)) = &mut self.player.plans {
@@ -103,17 +145,28 @@ impl<'a> Simulation<'a> {
                 if at == self.from {
                     world.settle(&forecast, options);
                 }
-                if at >= self.from {
-                    let planned = world.plan(quorum::plan, &forecast, options);
+                let mode = match (self.fallback.as_ref() == Some(&forecast.model), options.mode) {
+                    (false, mode) => Some(mode),
+                    // Upkeep moves replicas.
+                    (true, Mode::Homes) => None,
+                    (true, _) => Some(Mode::Upkeep),
+                };
+                if let Some(mode) = mode.filter(|_| at >= self.from) {
+                    let planned = world.plan(
+                        quorum::plan,
+                        &forecast,
+                        &PlanOptions {
+                            mode,
+                            ..options.clone()
+                        },
+                    );
                     world.make(&planned, window.window);
                     world.memory = planned.memory;
                 }
             }
             forecaster.observe(window);
         }
-        if at >= self.from {
-            world.serve(window);
-        }
+        at >= self.from
     }
 
     /// The policy's name and score.
@@ -122,18 +175,19 @@ impl<'a> Simulation<'a> {
     }
 }
 
-struct World<'a> {
+pub(super) struct World<'a> {
     settings: &'a Settings<'a>,
-    view: PlacementView,
-    zones: BTreeMap<HostId, Zone>,
+    pub(super) view: PlacementView,
+    pub(super) zones: BTreeMap<HostId, Zone>,
     phases: Phases,
     memory: PlanMemory,
     replicas_made: u64,
-    score: Score,
+    reads_served: u64,
+    pub(super) score: Score,
 }
 
 impl<'a> World<'a> {
-    fn new(
+    pub(super) fn new(
         ranges: &KeyRanges,
         bytes: &BTreeMap<ShardId, u64>,
         settings: &'a Settings<'a>,
@@ -158,6 +212,7 @@ impl<'a> World<'a> {
             phases: Phases::default(),
             memory: PlanMemory::default(),
             replicas_made,
+            reads_served: 0,
             score: Score::default(),
         };
         for (shard, placed) in &settings.placed {
@@ -167,18 +222,27 @@ impl<'a> World<'a> {
     }
 
     fn place(&mut self, shard: ShardId, placed: &Placed) {
+        let first_in = |zone: &Zone| {
+            self.zones
+                .iter()
+                .find(|(_, of_host)| *of_host == zone)
+                .map(|(host, _)| *host)
+        };
+        let voters = Vec::from_iter(placed.voters.iter().filter_map(first_in));
+        let home = first_in(&placed.home);
+        self.place_on(shard, &voters, home);
+    }
+
+    pub(super) fn place_on(&mut self, shard: ShardId, voters: &[HostId], home: Option<HostId>) {
         let Some(shard) = self.view.shards.get_mut(&shard) else {
             return;
         };
         shard.replicas.clear();
-        for zone in &placed.voters {
-            let Some((host, _)) = self.zones.iter().find(|(_, of_host)| *of_host == zone) else {
-                continue;
-            };
+        for host in voters {
             self.replicas_made += 1;
             let (replica, role) = (ReplicaId(self.replicas_made), Role::Voter);
             shard.replicas.insert(replica, ReplicaView { host: *host, role });
-            if *zone == placed.home {
+            if Some(*host) == home {
                 shard.home = Some(replica);
             }
         }
@@ -194,12 +258,45 @@ impl<'a> World<'a> {
         }
     }
 
+    /// Shows the reactive rule an interval's accesses, and makes all steps of the moves that it asks for.
+    fn react(&mut self, accesses: &WindowCounts, now_ms: u64, options: &PlanOptions) {
+        let open = Forecast {
+            window: accesses.window,
+            ..Forecast::default()
+        };
+        let shards = accesses.shards.iter();
+        let mut observed = Observed {
+            now_ms,
+            span_ms: REACTION_INTERVAL_MS,
+            shards: shards.map(|(id, origins)| (*id, counted(origins))).collect(),
+        };
+        for _ in 0..REACTION_STEPS_MAX {
+            let steps = self.with_input(&open, options, |input, memory| {
+                quorum::react(input, memory, &observed)
+            });
+            if steps.is_empty() {
+                break;
+            }
+            steps.iter().for_each(|step| self.apply(step, open.window));
+            observed.shards.clear();
+        }
+    }
+
     fn plan(
-        &self,
+        &mut self,
         planner: fn(&QuorumInput<'_>, &PlanMemory) -> Plan,
         forecast: &Forecast,
         options: &PlanOptions,
     ) -> Plan {
+        self.with_input(forecast, options, |input, memory| planner(input, memory))
+    }
+
+    pub(super) fn with_input<T>(
+        &mut self,
+        forecast: &Forecast,
+        options: &PlanOptions,
+        planner: impl FnOnce(&QuorumInput<'_>, &mut PlanMemory) -> T,
+    ) -> T {
         let plan = PlanInput {
             placement: &self.view,
             forecast,
@@ -211,7 +308,7 @@ impl<'a> World<'a> {
             options,
         };
         let (goals, phases) = (&Goals::surviving(self.settings.survive), &self.phases);
-        planner(&QuorumInput { plan, goals, phases }, &self.memory)
+        planner(&QuorumInput { plan, goals, phases }, &mut self.memory)
     }
 
     fn make(&mut self, plan: &Plan, window: WindowId) {
@@ -261,8 +358,8 @@ impl<'a> World<'a> {
         }
     }
 
-    /// Serves a window's accesses, and looks for what should not be.
-    fn serve(&mut self, window: &WindowCounts) {
+    /// Serves accesses where the shards are now.
+    pub(super) fn serve(&mut self, window: &WindowCounts) {
         for (id, origins) in &window.shards {
             let Some(shard) = self.view.shards.get(id) else {
                 continue;
@@ -283,7 +380,10 @@ impl<'a> World<'a> {
                     };
                     one.latency_micros(self.settings.rtt, home, &voters, 0)
                 };
-                let lease = by_lease(count.reads, self.settings.lease_reads_ppm);
+                // Of a running total, or single reads would all be rounded down.
+                let (before, ppm) = (self.reads_served, self.settings.lease_reads_ppm);
+                self.reads_served += count.reads;
+                let lease = by_lease(self.reads_served, ppm) - by_lease(before, ppm);
                 let near = u64::from(self.settings.rtt.micros(origin, home));
                 self.score.serve(lease, near, origin == home);
                 self.score.reach(count.accesses(), near);
@@ -291,26 +391,47 @@ impl<'a> World<'a> {
                 self.score.serve(rounds, cost(0, 1), origin == home);
             }
         }
-        self.look();
     }
 
-    fn look(&mut self) {
-        let mut stored: BTreeMap<HostId, u64> = BTreeMap::new();
+    /// Counts the present placement's violations as lasting for `windows`.
+    pub(super) fn count_violations(&mut self, windows: u64) {
         let zones: BTreeSet<&Zone> = self.zones.values().collect();
         for shard in self.view.shards.values() {
-            for replica in shard.replicas.values() {
-                *stored.entry(replica.host).or_default() += shard.bytes;
-            }
             let voters: Vec<HostId> = shard.voters().map(|(_, host)| host).collect();
             let apart: BTreeSet<&Zone> = voters.iter().filter_map(|host| self.zones.get(host)).collect();
-            let wanted = voters.len().min(zones.len());
-            self.score.crowded += u64::from(apart.len() < wanted);
+            let per_zone = match self.settings.survive {
+                Some(Survival::Zone) => (voters.len().saturating_sub(1) / 2).max(1),
+                _ => 1,
+            };
+            let wanted = voters.len().div_ceil(per_zone).min(zones.len());
+            self.score.crowded += windows * u64::from(apart.len() < wanted);
         }
-        let over = self.view.hosts.iter().filter(|(id, host)| {
-            let held = stored.get(id).copied().unwrap_or(0);
-            held > host.capacity_bytes
-        });
-        self.score.over_capacity += over.count() as u64;
+        let over = self.free_bytes().into_values().filter(|free| *free < 0);
+        self.score.over_capacity += windows * over.count() as u64;
+    }
+
+    /// Negative for a host above its capacity.
+    pub(super) fn free_bytes(&self) -> BTreeMap<HostId, i128> {
+        let hosts = self.view.hosts.iter();
+        let mut free = BTreeMap::from_iter(hosts.map(|(id, host)| (*id, i128::from(host.capacity_bytes))));
+        for shard in self.view.shards.values() {
+            for replica in shard.replicas.values() {
+                *free.entry(replica.host).or_default() -= i128::from(shard.bytes);
+            }
+        }
+        free
+    }
+}
+
+/// One shard's accesses, as the planner takes them.
+pub(super) fn counted(origins: &BTreeMap<Zone, OriginCount>) -> Counted {
+    Counted {
+        reads: origins.values().map(|count| count.reads).sum(),
+        writes: origins.values().map(|count| count.writes).sum(),
+        origins: origins
+            .iter()
+            .map(|(zone, count)| (zone.clone(), count.accesses()))
+            .collect(),
     }
 }
 

@@ -21,7 +21,7 @@ pub struct Score {
     pub bytes_moved: u64,
     /// Windows in which a host held more bytes than it offers, each host counted.
     pub over_capacity: u64,
-    /// Windows in which two voters of a shard shared a zone though there were zones enough, each shard counted.
+    /// Windows in which more voters of a shard shared a zone than its goal allows, though there were zones enough, each shard counted.
     pub crowded: u64,
 }
 
@@ -48,6 +48,11 @@ impl Score {
     /// The share of accesses from the zone of their home.
     pub fn local_ratio(&self) -> f64 {
         self.local as f64 / self.accesses.max(1) as f64
+    }
+
+    /// Home moves and copies, per access.
+    pub fn moves_per_access(&self) -> f64 {
+        (self.home_moves + self.replica_moves) as f64 / self.accesses.max(1) as f64
     }
 
     /// The mean latency in microseconds.

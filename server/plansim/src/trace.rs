@@ -1,5 +1,6 @@
 //! A trace as windows of accesses by shard and origin, with how many bytes each shard holds.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
@@ -9,7 +10,8 @@ use ml::{
     AccessLogEntry, AccessLogError, AccessLogReader, KeyLoads, KeyRanges, WindowAggregator, WindowCounts,
     WindowError, WindowLength, ZoneMap, each_window,
 };
-use placement::{ShardId, Zone};
+use placement::planner::quorum::REACTION_INTERVAL_MS;
+use placement::{ShardId, WindowId, Zone};
 
 /// Keys whose accesses are told apart while the key space is cut; beyond it neighbours are counted together.
 const KEYS_MAX: usize = 1 << 20;
@@ -18,6 +20,10 @@ const DISTINCT_KEYS_MAX: usize = 20_000_000;
 /// Keeps the planner's sums of bytes far from overflow.
 const STORED_BYTES_MAX: u64 = 1 << 50;
 const UNKNOWN_PERCENT_MAX: u64 = 1;
+
+/// The accesses of one window in the intervals of the reactive rule, by the time in ms at which each ends. Intervals
+/// without accesses are absent.
+pub type Intervals = BTreeMap<u64, WindowCounts>;
 
 /// A trace, counted.
 pub struct Played {
@@ -108,6 +114,19 @@ type Row = Result<(u64, AccessLogEntry), TraceError>;
 impl TraceFile<'_> {
     /// Checks the trace, and cuts the key space by the accesses in the first `history_percent` of its time.
     pub fn read(&self, shards: usize, history_percent: u64) -> Result<Trace, TraceError> {
+        self.read_with(history_percent, |until_ms| self.cut(until_ms, shards))
+    }
+
+    /// Like [`Self::read`], with the given shards.
+    pub fn read_split(&self, ranges: KeyRanges, history_percent: u64) -> Result<Trace, TraceError> {
+        self.read_with(history_percent, |_| Ok(ranges))
+    }
+
+    fn read_with(
+        &self,
+        history_percent: u64,
+        cut: impl FnOnce(u64) -> Result<KeyRanges, TraceError>,
+    ) -> Result<Trace, TraceError> {
         let (survey, window_ms, path) = (self.survey()?, self.length.as_ms(), self.path.to_owned());
         let Some([first_ms, last_ms]) = survey.span.ends_ms() else {
             return Err(TraceError::Empty(path));
@@ -124,7 +143,7 @@ impl TraceFile<'_> {
                 window_ms,
             });
         }
-        let ranges = self.cut(until_ms, shards)?;
+        let ranges = cut(until_ms)?;
         Ok(Trace {
             bytes: self.shard_bytes(&ranges)?,
             ranges,
@@ -137,13 +156,42 @@ impl TraceFile<'_> {
     }
 
     /// Counts the accesses into consecutive windows.
-    pub fn each_window(&self, ranges: &KeyRanges, visit: impl FnMut(WindowCounts)) -> Result<(), TraceError> {
-        let aggregator = WindowAggregator::new(self.length.as_ms(), ranges.clone(), self.zones.clone());
-        each_window(
-            self.placed_rows("simulating")?.map(|row| Ok(row?.1)),
-            aggregator,
-            visit,
-        )
+    pub fn each_window(
+        &self,
+        ranges: &KeyRanges,
+        mut visit: impl FnMut(WindowCounts),
+    ) -> Result<(), TraceError> {
+        self.each_window_in_intervals(ranges, |window, _| visit(window))
+    }
+
+    /// Like [`Self::each_window`], with each window's intervals.
+    pub fn each_window_in_intervals(
+        &self,
+        ranges: &KeyRanges,
+        mut visit: impl FnMut(WindowCounts, Intervals),
+    ) -> Result<(), TraceError> {
+        let window_ms = self.length.as_ms();
+        let aggregator = WindowAggregator::new(window_ms, ranges.clone(), self.zones.clone());
+        // A window is closed by the first row of a later one, which has been counted by then.
+        let open = RefCell::new(BTreeMap::<WindowId, Intervals>::new());
+        let rows = self.placed_rows("simulating")?.map(|row| {
+            let (_, entry) = row?;
+            let end_of = |length_ms: u64| (entry.timestamp_ms / length_ms + 1).saturating_mul(length_ms);
+            let (window, (reads, writes)) = (WindowId(entry.timestamp_ms / window_ms), entry.accesses());
+            if let Some(origin) = self.zones.zone_of(&entry.origin) {
+                open.borrow_mut()
+                    .entry(window)
+                    .or_default()
+                    .entry(end_of(REACTION_INTERVAL_MS).min(end_of(window_ms)))
+                    .or_insert_with(|| WindowCounts::empty(window))
+                    .count(ranges.shard_of(entry.data_id.as_bytes()), origin, reads, writes);
+            }
+            Ok(entry)
+        });
+        each_window(rows, aggregator, |window| {
+            let intervals = open.borrow_mut().remove(&window.window);
+            visit(window, intervals.unwrap_or_default());
+        })
     }
 
     fn survey(&self) -> Result<Survey<'_>, TraceError> {

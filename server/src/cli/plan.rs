@@ -23,8 +23,9 @@ pub enum OfflinePlanVerb {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "The first part of the trace sets the shard boundaries and trains the forecasters. The \
-                  rest is scored. Every policy starts from a new cluster's placement and sees only past \
-                  windows, and its moves take no time. A key's size is that of its last access. A \
+                  rest is scored. best-fixed is chosen in hindsight and never moves. Every other policy \
+                  starts from a new cluster's placement and sees only the past, \
+                  and its moves take no time. A key's size is that of its last access. A \
                   violation is counted per window for each host over its capacity and each shard whose \
                   voters needlessly share a zone."
 )]
@@ -53,6 +54,12 @@ pub struct SimulateArgs {
     /// Number of shards
     #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=16_384))]
     pub shards: u32,
+    /// Shard boundaries, one key per line as for `godwit init`, instead of ranges of equal load
+    #[arg(long, value_name = "FILE", conflicts_with = "shards")]
+    pub split_at: Option<PathBuf>,
+    /// The failure that every shard must stay available through [default: shards stay spread over regions]
+    #[arg(long, value_name = "GOAL")]
+    pub survive: Option<super::SurviveArg>,
     /// Voters per shard
     #[arg(long, value_name = "R", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub voters: u32,
@@ -65,9 +72,12 @@ pub struct SimulateArgs {
     /// Share of lease reads, which need no quorum, in parts per million
     #[arg(long, value_name = "PPM", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=1_000_000))]
     pub lease_reads: u32,
-    /// Move replicas as well as homes
+    /// Move replicas as well as homes, as a cluster does (the default)
     #[arg(long)]
     pub replicas: bool,
+    /// Let policies move only homes, among the first voters
+    #[arg(long, conflicts_with = "replicas")]
+    pub homes_only: bool,
     /// Print one JSON document
     #[arg(long)]
     pub json: bool,

@@ -12,6 +12,15 @@ pub enum SurviveArg {
     Region,
 }
 
+impl From<SurviveArg> for placement::Survival {
+    fn from(goal: SurviveArg) -> Self {
+        match goal {
+            SurviveArg::Zone => Self::Zone,
+            SurviveArg::Region => Self::Region,
+        }
+    }
+}
+
 /// Flags of `godwit admin rules`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RulesArgs {

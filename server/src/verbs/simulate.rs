@@ -1,28 +1,31 @@
 //! `godwit plan simulate`: plays a trace under each policy, and prints what it came to. No cluster is asked.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use ml::table::{Input, Options, ZONES_MAX};
 use ml::{
-    Forecaster, GuardedModel, HostAffinityModel, LastWindow, ModelFileError, RuleForecaster, TrainedModel,
-    WindowLength, ZoneFileError, ZoneMap,
+    Forecaster, GuardedModel, HostAffinityModel, HourOfDay, KeyRanges, LastWindow, ModelFileError,
+    RuleForecaster, TrainedModel, WindowCounts, WindowLength, ZoneFileError, ZoneMap,
 };
-use placement::planner::{Mode, Objective, PlanOptions, RttMatrix};
-use placement::{Limits, Rules, Zone};
+use placement::planner::{Mode, Objective, PlanCosts, PlanOptions, RttMatrix};
+use placement::{Limits, REACTIVE_POLICY, Rules, Survival, WindowId, Zone};
 use serde_json::{Value, json};
 
+use super::init::read_split_keys;
 use super::outcome::Exit;
 use super::text::{self, numbers, words};
 use crate::cli::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
-use crate::config::PolicyName;
+use crate::config::{BalancerConfig, PolicyName};
 use crate::net::{DistanceError, read_rtt_matrix_for};
-use godwit_node::controller::{plan_costs, plan_options, slow_average};
+use godwit_node::controller::{plan_options, slow_average};
 use godwit_plansim::{
-    Player, Score, Settings, Simulation, Site, Trace, TraceError, TraceFile, UnknownOrigins, read_hosts,
+    Player, Score, Settings, Simulation, Site, Trace, TraceError, TraceFile, UnknownOrigins, best_fixed,
+    read_hosts,
 };
 
+const BEST_FIXED: &str = "best-fixed";
 const MINUTE_MS: u64 = 60_000;
 /// Warn if the training or scored part has this many times fewer accesses than its share of the time.
 const UNEVEN_FACTOR: u64 = 5;
@@ -70,7 +73,14 @@ pub enum SimulateError {
 pub fn plan(args: &OfflinePlanArgs, out: &mut dyn Write) -> Result<Exit, SimulateError> {
     let OfflinePlanVerb::Simulate(args) = &args.verb;
     let stage = Stage::read(args)?;
-    let trace = stage.file(args).read(args.shards as usize, args.history)?;
+    let trace = match &args.split_at {
+        Some(path) => {
+            let keys = read_split_keys(path).map_err(|error| input(path, error))?;
+            let ranges = KeyRanges::new(keys.into_iter().map(Vec::from).collect());
+            stage.file(args).read_split(ranges, args.history)?
+        }
+        None => stage.file(args).read(args.shards as usize, args.history)?,
+    };
     let scores = stage.play(args, &trace)?;
     match args.json {
         true => writeln!(out, "{:#}", document(&trace, &scores))?,
@@ -131,7 +141,22 @@ impl Stage {
             options,
         };
         stage.require_rtt(args, stage.zones.iter())?;
+        if let Some(goal) = args.survive {
+            stage.warn_if_unreachable(args, goal.into());
+        }
         Ok(stage)
+    }
+
+    /// A cluster accepts such a goal too, and raises an alarm.
+    fn warn_if_unreachable(&self, args: &SimulateArgs, goal: Survival) {
+        let domains = BTreeSet::from_iter(self.sites.iter().map(|site| match goal {
+            Survival::Zone => &site.zone,
+            Survival::Region => &site.region,
+        }));
+        if domains.len() < 3 || args.voters < 3 {
+            let message = format!("--survive {goal} is not met: it needs voters in at least three {goal}s");
+            self.options.reporter.warn(&args.hosts, message);
+        }
     }
 
     fn require_rtt<'a>(
@@ -163,6 +188,7 @@ impl Stage {
 
     fn play(&self, args: &SimulateArgs, trace: &Trace) -> Result<Vec<(String, Score)>, SimulateError> {
         self.require_rtt(args, trace.origins.iter())?;
+        let balancer = BalancerConfig::default();
         let settings = Settings {
             sites: &self.sites,
             rtt: &self.rtt,
@@ -170,27 +196,49 @@ impl Stage {
                 replication_factor: args.voters,
                 ..Rules::default()
             },
-            survive: None,
+            survive: args.survive.map(Survival::from),
             settle_rounds: 0,
-            limits: Limits::default(),
-            costs: plan_costs(),
+            limits: Limits {
+                moves_in_max: balancer.host_moves_max,
+                moves_out_max: balancer.host_moves_max,
+                home_dwell_windows: balancer.dwell_windows.into(),
+                move_dwell_windows: balancer.replica_dwell_windows.into(),
+                ..Limits::default()
+            },
+            costs: PlanCosts::for_window(self.length.as_ms()),
             lease_reads_ppm: args.lease_reads,
             placed: BTreeMap::new(),
         };
         let mut simulations = Vec::new();
         for player in self.players(args)? {
-            let simulation = Simulation::new(player, &trace.ranges, &trace.bytes, trace.from, &settings);
-            simulations.push(simulation.map_err(|reason| input(&args.hosts, reason))?);
+            let reacts = [REACTIVE_POLICY, PolicyName::BurnModel.as_str()].contains(&player.name.as_str());
+            let simulation = Simulation::new(player, &trace.ranges, &trace.bytes, trace.from, &settings)
+                .map_err(|reason| input(&args.hosts, reason))?;
+            simulations.push(match reacts {
+                true => simulation.reacting(slow_average(&self.zones).name()),
+                false => simulation,
+            });
         }
-        let mut accesses = 0;
-        self.file(args).each_window(&trace.ranges, |window| {
-            accesses += window.accesses();
-            simulations
-                .iter_mut()
-                .for_each(|simulation| simulation.step(&window));
-        })?;
-        let scores: Vec<_> = simulations.into_iter().map(Simulation::finish).collect();
-        let scored = scores.first().map_or(0, |(_, score)| score.accesses);
+        let (mut accesses, mut windows, mut sum) = (0, 0, WindowCounts::empty(WindowId(0)));
+        self.file(args)
+            .each_window_in_intervals(&trace.ranges, |window, intervals| {
+                accesses += window.accesses();
+                for simulation in &mut simulations {
+                    simulation.step_in_intervals(&window, &intervals);
+                }
+                if windows >= trace.from {
+                    for (shard, origins) in &window.shards {
+                        origins
+                            .iter()
+                            .for_each(|(origin, count)| sum.add(*shard, origin, *count));
+                    }
+                }
+                windows += 1;
+            })?;
+        let mut scores: Vec<_> = simulations.into_iter().map(Simulation::finish).collect();
+        let fixed = best_fixed(trace, &sum, &settings).map_err(|reason| input(&args.hosts, reason))?;
+        scores.push((BEST_FIXED.to_owned(), fixed));
+        let scored = sum.accesses();
         if scored.min(accesses - scored) * 100
             < accesses * args.history.min(100 - args.history) / UNEVEN_FACTOR
         {
@@ -203,9 +251,9 @@ impl Stage {
 
     fn players(&self, args: &SimulateArgs) -> Result<Vec<Player>, SimulateError> {
         let options = |policy| {
-            let mode = match args.replicas {
-                true => Mode::HomesAndReplicas,
-                false => Mode::Homes,
+            let mode = match args.homes_only {
+                true => Mode::Homes,
+                false => Mode::HomesAndReplicas,
             };
             plan_options(policy, mode, args.lease_reads)
         };
@@ -237,6 +285,11 @@ impl Stage {
             let policy = PolicyName::BurnModel;
             players.push(plays(policy.as_str(), Box::new(guarded), options(policy)));
         }
+        let average = Box::new(slow_average(&self.zones));
+        players.push(plays(REACTIVE_POLICY, average, options(PolicyName::BurnModel)));
+        let policy = PolicyName::HourOfDay;
+        let hourly = RuleForecaster::new(policy.as_str(), &self.zones, HourOfDay::new(self.length));
+        players.push(plays(policy.as_str(), Box::new(hourly), options(policy)));
         Ok(players)
     }
 }
@@ -268,6 +321,12 @@ fn input(path: &Path, reason: impl ToString) -> SimulateError {
     }
 }
 
+/// A policy's mean latency over that of the best fixed placement; `None` if that has none.
+fn ratio_to_fixed(score: &Score, scores: &[(String, Score)]) -> Option<f64> {
+    let (_, fixed) = scores.iter().find(|(name, _)| name == BEST_FIXED)?;
+    Some(score.mean_micros() / fixed.mean_micros()).filter(|ratio| ratio.is_finite())
+}
+
 fn listing(played: &Trace, scores: &[(String, Score)]) -> String {
     let columns = [
         words("policy"),
@@ -278,6 +337,8 @@ fn listing(played: &Trace, scores: &[(String, Score)]) -> String {
         numbers("replicas moved"),
         numbers("bytes moved"),
         numbers("violations"),
+        numbers("moves/access"),
+        numbers("mean/fixed"),
     ];
     let row = |(name, score): &(String, Score)| {
         [
@@ -289,6 +350,8 @@ fn listing(played: &Trace, scores: &[(String, Score)]) -> String {
             score.replica_moves.to_string(),
             text::bytes(score.bytes_moved),
             score.violations().to_string(),
+            format!("{:.3}", score.moves_per_access()),
+            ratio_to_fixed(score, scores).map_or("-".to_owned(), |ratio| format!("{ratio:.2}")),
         ]
     };
     let unplaced = match played.unplaced {
@@ -318,6 +381,8 @@ fn document(played: &Trace, scores: &[(String, Score)]) -> Value {
             "bytes_moved": score.bytes_moved,
             "over_capacity": score.over_capacity,
             "crowded": score.crowded,
+            "moves_per_access": score.moves_per_access(),
+            "ratio_to_best_fixed": ratio_to_fixed(score, scores),
         })
     };
     json!({
@@ -362,6 +427,9 @@ mod tests {
             skip_unknown_origins: false,
             model: None,
             shards: 2,
+            split_at: None,
+            survive: None,
+            homes_only: false,
             voters: 3,
             window_min: Some(60),
             history: 50,

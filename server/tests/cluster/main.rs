@@ -39,6 +39,7 @@ mod monitoring;
 mod outages;
 mod over_shards;
 mod plain;
+mod plan_simulate;
 mod power_cut;
 mod programs;
 mod quickstart;

@@ -1,0 +1,132 @@
+//! `godwit plan simulate` on workloads whose best placements are known.
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::harness::godwit;
+
+const HOUR_S: u64 = 3_600;
+const ZONES: [&str; 6] = ["us-1", "us-2", "eu-1", "eu-2", "ap-1", "ap-2"];
+const NEAR_MICROS: f64 = 2_000.0;
+const FAR_MICROS: f64 = 100_000.0;
+
+/// Input files: three regions of two zones, and shards that part at `b` and `c`.
+struct Files(TempDir);
+
+impl Files {
+    /// Each access is a second, a key and an origin, and writes 100 bytes.
+    fn new(capacity_bytes: u64, accesses: impl Iterator<Item = (u64, &'static str, &'static str)>) -> Self {
+        let mut log = "timestamp_ms,data_id,origin,op,size\n".to_owned();
+        for (second, key, origin) in accesses {
+            log += &format!("{},{key},{origin},put,100\n", (1_767_225_600 + second) * 1_000);
+        }
+        let mut hosts = "host,zone,region,lat,lon,capacity_bytes\n".to_owned();
+        let mut rtt = "from,to,micros\n".to_owned();
+        for (at, zone) in ZONES.iter().enumerate() {
+            hosts += &format!("{zone},{zone},{},0,0,{capacity_bytes}\n", &zone[..2]);
+            for other in &ZONES[..at] {
+                let micros = if zone[..2] == other[..2] {
+                    NEAR_MICROS
+                } else {
+                    FAR_MICROS
+                };
+                rtt += &format!("{zone},{other},{micros}\n");
+            }
+        }
+        let files = Self(tempfile::tempdir().unwrap());
+        for (flag, text) in [
+            ("trace", &*log),
+            ("hosts", &hosts),
+            ("rtt-matrix", &rtt),
+            ("split-at", "b\nc\n"),
+        ] {
+            std::fs::write(files.0.path().join(flag), text).unwrap();
+        }
+        files
+    }
+
+    fn run(&self, flags: &[&str]) -> (Option<i32>, String, String) {
+        let files = ["trace", "hosts", "rtt-matrix", "split-at"]
+            .map(|flag| format!("--{flag}={}", self.0.path().join(flag).display()));
+        let files = files.each_ref().map(String::as_str);
+        godwit(&[&["plan", "simulate", "--json"], &files[..], flags].concat())
+    }
+
+    /// The figures, by policy and field.
+    fn simulate(&self, flags: &[&str]) -> impl Fn(&str, &str) -> f64 + use<> {
+        let (code, output, errors) = self.run(flags);
+        assert_eq!(code, Some(0), "{errors}");
+        let report: Value = serde_json::from_str(&output).unwrap();
+        assert_eq!(report["shards"], 3);
+        move |name, field| {
+            let mut policies = report["policies"].as_array().unwrap().iter();
+            policies.find(|policy| policy["policy"] == name).unwrap()[field]
+                .as_f64()
+                .unwrap()
+        }
+    }
+}
+
+/// Two days in which the keys `a`, `b` and `c` are each used from one origin.
+fn steady(capacity_bytes: u64, [a, b, c]: [&'static str; 3]) -> Files {
+    let seconds = (0..48 * HOUR_S).step_by(300);
+    Files::new(
+        capacity_bytes,
+        seconds.flat_map(|at| [(at, "a", a), (at, "b", b), (at, "c", c)]),
+    )
+}
+
+#[test]
+fn the_goal_decides_whether_a_quorum_may_follow_its_clients() {
+    let files = steady(1 << 30, ["ap-2", "us-1", "eu-2"]);
+    let [zone, region] = ["--survive=zone", "--survive=region"].map(|goal| files.simulate(&[goal]));
+    let homes = files.simulate(&["--survive=zone", "--homes-only"]);
+    assert_eq!(zone("best-fixed", "mean_micros"), NEAR_MICROS);
+    assert_eq!(region("best-fixed", "mean_micros"), FAR_MICROS);
+    for policy in ["reactive", "hour-of-day", "ewma-hysteresis"] {
+        assert!(zone(policy, "mean_micros") < FAR_MICROS / 2.0, "{policy}");
+        assert!(region(policy, "ratio_to_best_fixed") >= 1.0, "{policy}");
+        assert_eq!(homes(policy, "replica_moves"), 0.0, "{policy}");
+        assert_eq!(
+            zone(policy, "accesses"),
+            zone("best-fixed", "accesses"),
+            "{policy}"
+        );
+    }
+}
+
+#[test]
+fn the_best_fixed_placement_fits_the_hosts() {
+    let figure = steady(200, ["eu-1"; 3]).simulate(&["--survive=zone"]);
+    assert_eq!(figure("best-fixed", "over_capacity"), 0.0);
+    assert!(figure("best-fixed", "mean_micros") > NEAR_MICROS);
+    assert!(figure("static", "ratio_to_best_fixed") > 1.0);
+}
+
+#[test]
+fn a_failover_is_followed_within_its_window() {
+    let origin = |at| if at < HOUR_S * 5 / 2 { "us-1" } else { "eu-1" };
+    let accesses = (0..3 * HOUR_S).step_by(2).map(|at| (at, "a", origin(at)));
+    let figure = Files::new(1 << 30, accesses).simulate(&[]);
+    assert_eq!(figure("greedy", "local_access_ratio"), 0.5);
+    assert!((0.95..1.0).contains(&figure("reactive", "local_access_ratio")));
+}
+
+#[test]
+fn hour_of_day_beats_every_fixed_placement_on_a_daily_pattern() {
+    let origin = |at| if at / HOUR_S % 24 < 12 { "us-1" } else { "eu-1" };
+    let accesses = (0..6 * 24 * HOUR_S).step_by(600).map(|at| (at, "a", origin(at)));
+    let figure = Files::new(1 << 30, accesses).simulate(&[]);
+    assert_eq!(figure("best-fixed", "mean_micros"), 1.5 * FAR_MICROS);
+    assert!(figure("hour-of-day", "ratio_to_best_fixed") < 0.7);
+}
+
+#[test]
+fn an_unreachable_goal_and_bad_boundaries_are_reported() {
+    let files = steady(1 << 30, ["us-1"; 3]);
+    let (code, _, errors) = files.run(&["--survive=region", "--voters=1"]);
+    assert!(code == Some(0) && errors.contains("three regions"), "{errors}");
+    std::fs::write(files.0.path().join("split-at"), "c\nb\n").unwrap();
+    let (code, _, errors) = files.run(&[]);
+    assert!(code == Some(1) && errors.contains("split-at: line 2"), "{errors}");
+}
