@@ -7,9 +7,10 @@ use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use ml::{Forecaster, HostAffinityModel, Touch, TrainConfig, WindowCounts, WindowLength, digest, train};
+use placement::planner::quorum::{Goals, Phases, QuorumInput, plan};
 use placement::planner::{
     Forecast, HostView, PPM, PlacementView, PlanCosts, PlanInput, PlanMemory, PlanOptions, ReplicaView,
-    RttMatrix, ShardForecast, ShardView, plan,
+    RttMatrix, ShardForecast, ShardView,
 };
 use placement::{
     Admission, Bootstrap, Command, Epoch, HostId, HostState, Limits, NewHost, Partition, Placement, Region,
@@ -112,7 +113,7 @@ impl World {
             let view = HostView {
                 zone: zone(host),
                 region: Region::default(),
-                capacity_bytes: u64::MAX,
+                capacity_bytes: 1 << 40,
                 state: HostState::Up,
                 admission: Admission::Open,
                 moves_in: 0,
@@ -169,8 +170,11 @@ impl World {
             rtt,
             rules: Rules::default(),
             limits: Limits::default(),
-            costs: PlanCosts::default(),
-            options: PlanOptions::default(),
+            costs: PlanCosts::for_window(300_000),
+            options: PlanOptions {
+                fair_share_max_ppm: None,
+                ..PlanOptions::default()
+            },
         }
     }
 
@@ -193,9 +197,16 @@ fn planning(criterion: &mut Criterion) {
     group.sample_size(10);
     for (shards, hosts) in [(100, 6), (1_000, 12)] {
         let world = World::new(shards, hosts);
+        let (mut phases, horizon) = (Phases::default(), world.options.horizon_windows);
+        (0..horizon).for_each(|_| phases.observe(&world.forecast, horizon));
+        let input = QuorumInput {
+            plan: world.input(),
+            goals: &Goals::surviving(None),
+            phases: &phases,
+        };
         group.throughput(Throughput::Elements(shards));
         group.bench_function(BenchmarkId::new(format!("{hosts}_hosts"), shards), |bencher| {
-            bencher.iter(|| plan(black_box(&world.input()), &PlanMemory::default()));
+            bencher.iter(|| plan(black_box(&input), &PlanMemory::default()));
         });
     }
     group.finish();

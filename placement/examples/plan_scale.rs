@@ -8,9 +8,10 @@ use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
 
+use placement::planner::quorum::{Goals, Phases, QuorumInput, plan};
 use placement::planner::{
     Forecast, HostView, Hysteresis, Mode, MoveKind, OriginShares, PPM, PlacementView, Plan, PlanCosts,
-    PlanInput, PlanMemory, PlanOptions, ReplicaView, RttMatrix, ShardForecast, ShardView, SkiRental, plan,
+    PlanInput, PlanMemory, PlanOptions, ReplicaView, RttMatrix, ShardForecast, ShardView, SkiRental,
 };
 use placement::{
     Admission, Epoch, HostId, HostState, Limits, Region, ReplicaId, Role, Rules, ShardId, WindowId, Zone,
@@ -79,9 +80,10 @@ fn replay(size: Size, mode: Mode, hysteresis: Hysteresis) {
     let options = PlanOptions {
         mode,
         hysteresis,
+        fair_share_max_ppm: None,
         ..PlanOptions::default()
     };
-    let mut memory = PlanMemory::default();
+    let (mut memory, mut phases) = (PlanMemory::default(), Phases::default());
     for window in 1..=size.windows {
         let forecast = forecast(&mut draw, size, window);
         let input = PlanInput {
@@ -91,8 +93,14 @@ fn replay(size: Size, mode: Mode, hysteresis: Hysteresis) {
             rtt: &rtt,
             rules: &Rules::default(),
             limits: &Limits::default(),
-            costs: &PlanCosts::default(),
+            costs: &PlanCosts::for_window(300_000),
             options: &options,
+        };
+        phases.observe(&forecast, options.horizon_windows);
+        let input = QuorumInput {
+            plan: input,
+            goals: &Goals::surviving(None),
+            phases: &phases,
         };
         let (plan, took) = timed(|| plan(&input, &memory));
         report(mode, hysteresis, &plan, took);
@@ -158,7 +166,7 @@ fn placement_of(draw: &mut Draw, size: Size) -> PlacementView {
     let host = |number| HostView {
         zone: zone(number % size.zones),
         region: Region::default(),
-        capacity_bytes: u64::MAX,
+        capacity_bytes: 1 << 40,
         state: HostState::Up,
         admission: Admission::Open,
         moves_in: 0,

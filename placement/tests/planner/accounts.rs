@@ -1,17 +1,23 @@
 //! The account of a shard agrees with the plan that is made of it, and names what forbids each place.
 
-use placement::planner::{
-    Constraint, Counted, Hysteresis, Mode, MoveKind, PlanMemory, SkiRental, account, plan,
-};
+use placement::planner::{Constraint, Counted, Hysteresis, Mode, MoveKind, PlanMemory, SkiRental};
 use placement::{Admission, HostId, ShardId, WindowId};
 
+use super::planners::{Planner, test_both};
 use super::world::{Shape, World, drawn, zone};
+
+test_both!(
+    the_best_home_of_an_account_is_the_one_that_is_planned,
+    what_forbids_a_place_is_named,
+    accounts_agree_with_plans,
+    what_was_counted_costs_what_the_same_forecast_costs
+);
 
 const SHARD: ShardId = ShardId(1);
 
 /// Four hosts in zones of their own, a shard on the first three, and accesses from the second.
-fn world() -> World {
-    let mut world = World::new();
+fn world(planner: Planner) -> World {
+    let mut world = World::new(planner);
     for (id, zone) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
         world.add_host(id, zone);
     }
@@ -31,16 +37,15 @@ fn world() -> World {
     world
 }
 
-#[test]
-fn the_best_home_of_an_account_is_the_one_that_is_planned() {
-    let mut world = world();
+fn the_best_home_of_an_account_is_the_one_that_is_planned(planner: Planner) {
+    let mut world = world(planner);
     // A plan of a new window adds its gains to the regret first; an account never does.
     world.options.hysteresis = Hysteresis::None;
     let memory = PlanMemory::default();
-    let told = account(&world.input(), &memory, SHARD).unwrap();
+    let told = world.account(&memory, SHARD).unwrap();
     assert_eq!((told.home, told.model.as_str()), (HostId(1), "test-1"));
     assert_eq!(told.accesses_milli, 100_000);
-    let planned = plan(&world.input(), &memory);
+    let planned = world.plan(&memory);
     assert_eq!(told.cost_micros, planned.expected_cost_before_micros);
     let [moved] = &planned.proposals[..] else {
         panic!("{planned:?}");
@@ -55,9 +60,8 @@ fn the_best_home_of_an_account_is_the_one_that_is_planned() {
     assert!(told.homes[1].gain_micros < best.gain_micros);
 }
 
-#[test]
-fn what_forbids_a_place_is_named() {
-    let mut world = world();
+fn what_forbids_a_place_is_named(planner: Planner) {
+    let mut world = world(planner);
     world.options.mode = Mode::HomesAndReplicas;
     world.options.hysteresis = Hysteresis::SkiRental(SkiRental {
         bar_ppm: 1_000_000_000,
@@ -65,7 +69,7 @@ fn what_forbids_a_place_is_named() {
     });
     world.host(3).admission = Admission::Cordoned;
     world.host(4).admission = Admission::Draining;
-    let told = account(&world.input(), &PlanMemory::default(), SHARD).unwrap();
+    let told = world.account(&PlanMemory::default(), SHARD).unwrap();
     let of = |host: u64| {
         told.homes
             .iter()
@@ -82,7 +86,7 @@ fn what_forbids_a_place_is_named() {
 
     world.host(4).admission = Admission::Open;
     world.host(4).capacity_bytes = 1;
-    let told = account(&world.input(), &PlanMemory::default(), SHARD).unwrap();
+    let told = world.account(&PlanMemory::default(), SHARD).unwrap();
     assert!(matches!(
         told.replicas[0].constraint,
         Some(Constraint::Bytes { .. })
@@ -90,7 +94,7 @@ fn what_forbids_a_place_is_named() {
 
     world.host(4).capacity_bytes = u64::MAX;
     world.shard(1).busy = true;
-    let told = account(&world.input(), &PlanMemory::default(), SHARD).unwrap();
+    let told = world.account(&PlanMemory::default(), SHARD).unwrap();
     assert!(
         told.homes
             .iter()
@@ -99,18 +103,18 @@ fn what_forbids_a_place_is_named() {
     world.shard(1).busy = false;
     world.limits.home_dwell_windows = 3;
     world.shard(1).home_window = Some(WindowId(0));
-    let told = account(&world.input(), &PlanMemory::default(), SHARD).unwrap();
+    let told = world.account(&PlanMemory::default(), SHARD).unwrap();
     let until = WindowId(3);
     assert_eq!(told.homes[0].constraint, Some(Constraint::Dwell { until }));
-    assert!(account(&world.input(), &PlanMemory::default(), ShardId(9)).is_none());
+    assert!(world.account(&PlanMemory::default(), ShardId(9)).is_none());
 }
 
 /// In worlds of all kinds: a home that is planned for its latency alone is one that nothing forbids, with the same gain.
-#[test]
-fn accounts_agree_with_plans() {
+fn accounts_agree_with_plans(planner: Planner) {
     let mut compared = 0;
     for seed in 0..40 {
         let world = drawn(
+            planner,
             seed,
             Shape {
                 hosts: 6,
@@ -120,8 +124,8 @@ fn accounts_agree_with_plans() {
             },
         );
         let memory = PlanMemory::default();
-        for planned in plan(&world.input(), &memory).proposals {
-            let told = account(&world.input(), &memory, planned.shard).unwrap();
+        for planned in world.plan(&memory).proposals {
+            let told = world.account(&memory, planned.shard).unwrap();
             if !matches!(planned.kind, MoveKind::Home { .. }) {
                 continue;
             }
@@ -133,13 +137,12 @@ fn accounts_agree_with_plans() {
     assert!(compared > 20, "{compared}");
 }
 
-#[test]
-fn what_was_counted_costs_what_the_same_forecast_costs() {
-    let mut world = world();
+fn what_was_counted_costs_what_the_same_forecast_costs(planner: Planner) {
+    let mut world = world(planner);
     world.options.hysteresis = Hysteresis::None;
     world.options.lease_reads_ppm = 250_000;
     world.expect(1, 60, 40, &[("b", 900_000), ("c", 100_000)]);
-    let told = account(&world.input(), &PlanMemory::default(), SHARD).unwrap();
+    let told = world.account(&PlanMemory::default(), SHARD).unwrap();
     let counted = Counted {
         reads: 60,
         writes: 40,

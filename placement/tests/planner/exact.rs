@@ -6,7 +6,13 @@ use proptest::prelude::*;
 
 use placement::planner::{Hysteresis, Mode, MoveKind, Objective, PPM, PlanMemory};
 
+use super::planners::{Planner, test_both};
 use super::world::{Shape, World, drawn, zone};
+
+test_both!(
+    a_near_home_without_a_near_quorum_helps_lease_reads_only,
+    the_likeliest_origin_is_not_the_nearest_on_average
+);
 
 fn blind(mut world: World, mode: Mode) -> World {
     world.options.hysteresis = Hysteresis::None;
@@ -18,8 +24,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn homes_without_capacities_are_the_cheapest_voters(seed: u64, voters in 1usize..=5, lease in 0u32..=PPM) {
-        let mut world = blind(drawn(seed, Shape { hosts: 6, zones: 4, shards: 8, voters }), Mode::Homes);
+    fn homes_without_capacities_are_the_cheapest_voters(planner: Planner, seed: u64, voters in 1usize..=5, lease in 0u32..=PPM) {
+        let mut world = blind(drawn(planner, seed, Shape { hosts: 6, zones: 4, shards: 8, voters }), Mode::Homes);
         world.options.lease_reads_ppm = lease;
         let before = world.total_nanos();
         let plan = world.plan(&PlanMemory::default());
@@ -35,7 +41,7 @@ proptest! {
 
     #[test]
     fn a_replica_set_has_the_greatest_value_of_all(seed: u64, zones in 3u64..=6, cost in 0u64..500_000) {
-        let mut world = blind(drawn(seed, Shape { hosts: 6, zones, shards: 1, voters: 3 }), Mode::HomesAndReplicas);
+        let mut world = blind(drawn(Planner::VotersOnly, seed, Shape { hosts: 6, zones, shards: 1, voters: 3 }), Mode::HomesAndReplicas);
         spread_out(&mut world);
         world.costs.replica_move_micros = cost;
         let best = brute_force(&world);
@@ -53,7 +59,7 @@ proptest! {
 
     #[test]
     fn free_moves_end_at_the_best_set_there_is(seed: u64, zones in 3u64..=6) {
-        let mut world = blind(drawn(seed, Shape { hosts: 6, zones, shards: 1, voters: 3 }), Mode::HomesAndReplicas);
+        let mut world = blind(drawn(Planner::VotersOnly, seed, Shape { hosts: 6, zones, shards: 1, voters: 3 }), Mode::HomesAndReplicas);
         spread_out(&mut world);
         (world.costs.replica_move_micros, world.costs.copy_bytes_per_s, world.costs.home_move_micros) = (0, 0, 0);
         let mut memory = PlanMemory::default();
@@ -67,7 +73,7 @@ proptest! {
 
     #[test]
     fn homes_under_capacities_leave_no_single_move_and_no_swap(seed: u64, slack in 1_000_000u32..2_000_000) {
-        let mut world = blind(drawn(seed, Shape { hosts: 4, zones: 4, shards: 6, voters: 3 }), Mode::Homes);
+        let mut world = blind(drawn(Planner::VotersOnly, seed, Shape { hosts: 4, zones: 4, shards: 6, voters: 3 }), Mode::Homes);
         world.options.fair_share_max_ppm = Some(slack);
         let max = accesses_max(&world);
         settle(&mut world);
@@ -80,13 +86,14 @@ proptest! {
     }
 }
 
-/// The mean distance to the optimum under a tight capacity, over worlds that have one: the bar of PLACEMENT is 2%.
+/// The mean distance to the optimum under a tight capacity, over worlds that have one.
 #[test]
 fn homes_under_capacities_are_within_two_percent_of_the_optimum() {
     let (mut found, mut optimum, mut worlds) = (0i128, 0i128, 0);
     for seed in 0..100 {
         let mut world = blind(
             drawn(
+                Planner::VotersOnly,
                 seed,
                 Shape {
                     hosts: 4,
@@ -116,9 +123,8 @@ fn homes_under_capacities_are_within_two_percent_of_the_optimum() {
     assert!(gap_ppm <= 20_000, "{gap_ppm} ppm above the optimum");
 }
 
-#[test]
-fn a_near_home_without_a_near_quorum_helps_lease_reads_only() {
-    let mut world = blind(World::new(), Mode::Homes);
+fn a_near_home_without_a_near_quorum_helps_lease_reads_only(planner: Planner) {
+    let mut world = blind(World::new(planner), Mode::Homes);
     for (id, name) in [(1, "east"), (2, "mid"), (3, "west")] {
         world.add_host(id, name);
     }
@@ -140,9 +146,8 @@ fn a_near_home_without_a_near_quorum_helps_lease_reads_only() {
     assert_eq!(world.home(1), 3);
 }
 
-#[test]
-fn the_likeliest_origin_is_not_the_nearest_on_average() {
-    let mut world = blind(World::new(), Mode::Homes);
+fn the_likeliest_origin_is_not_the_nearest_on_average(planner: Planner) {
+    let mut world = blind(World::new(planner), Mode::Homes);
     for (id, name) in [(1, "a"), (2, "b"), (3, "far")] {
         world.add_host(id, name);
     }
@@ -162,7 +167,7 @@ fn the_likeliest_origin_is_not_the_nearest_on_average() {
 /// that goes where the accesses are tomorrow.
 #[test]
 fn the_third_voter_stands_where_accesses_come_from_at_times() {
-    let mut world = blind(World::new(), Mode::HomesAndReplicas);
+    let mut world = blind(World::new(Planner::VotersOnly), Mode::HomesAndReplicas);
     for (id, name) in [(1, "a"), (2, "b"), (3, "south"), (4, "west")] {
         world.add_host(id, name);
     }

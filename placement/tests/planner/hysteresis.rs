@@ -2,16 +2,27 @@
 
 use proptest::prelude::*;
 
-use placement::planner::{Constraint, Hysteresis, Mode, MoveKind, PPM, PlanMemory, SkiRental};
+use placement::planner::{Constraint, Hysteresis, Mode, PPM, PlanMemory, SkiRental};
 use placement::{HostId, ShardId, WindowId};
 
-use super::world::{World, zone};
+use super::planners::{Planner, test_both};
+use super::world::{World, is_copy, zone};
+
+test_both!(
+    a_move_waits_until_staying_has_cost_as_much,
+    without_hysteresis_alternation_moves_in_every_window_and_with_it_never,
+    a_refused_move_stays_wanted,
+    going_back_has_a_higher_bar_for_a_while,
+    a_home_that_moved_by_itself_starts_afresh,
+    dwell_is_counted_in_windows,
+    a_replica_moves_only_once_its_bytes_are_paid_for
+);
 
 const FAR_MICROS: u32 = 1_000;
 
 /// Two homes, 1 ms apart, and a home move that costs `cost_micros`.
-fn two_places(cost_micros: u64) -> World {
-    let mut world = World::new();
+fn two_places(planner: Planner, cost_micros: u64) -> World {
+    let mut world = World::new(planner);
     world.options.mode = Mode::Homes;
     world.options.lease_reads_ppm = PPM;
     world.add_host(1, "a");
@@ -31,16 +42,18 @@ fn moves(world: &mut World, memory: &mut PlanMemory) -> usize {
     world.step(memory).proposals.len()
 }
 
-#[test]
-fn a_move_waits_until_staying_has_cost_as_much() {
-    let mut world = two_places(10_000);
+fn a_move_waits_until_staying_has_cost_as_much(planner: Planner) {
+    let mut world = two_places(planner, 10_000);
     let mut memory = PlanMemory::default();
     wants(&mut world, "b", 4);
     assert_eq!(moves(&mut world, &mut memory), 0);
-    assert_eq!(memory.home_regret_micros(ShardId(1), HostId(2)), 4_000);
+    assert_eq!(
+        memory.home_regret_micros(ShardId(1), HostId(2)),
+        planner.regret(4_000)
+    );
     let plan = world.step(&mut memory);
     let waits = Constraint::Regret {
-        regret_micros: 8_000,
+        regret_micros: planner.regret(8_000),
         bar_micros: 10_000,
     };
     assert_eq!(plan.blocked[0].constraint, waits);
@@ -48,11 +61,10 @@ fn a_move_waits_until_staying_has_cost_as_much() {
     assert_eq!(world.home(1), 2);
 }
 
-#[test]
-fn without_hysteresis_alternation_moves_in_every_window_and_with_it_never() {
-    let mut blind = two_places(10_000);
+fn without_hysteresis_alternation_moves_in_every_window_and_with_it_never(planner: Planner) {
+    let mut blind = two_places(planner, 10_000);
     blind.options.hysteresis = Hysteresis::None;
-    let mut careful = two_places(10_000);
+    let mut careful = two_places(planner, 10_000);
     for (world, expected) in [(&mut blind, 100), (&mut careful, 0)] {
         let mut memory = PlanMemory::default();
         let mut made = 0;
@@ -64,9 +76,8 @@ fn without_hysteresis_alternation_moves_in_every_window_and_with_it_never() {
     }
 }
 
-#[test]
-fn a_refused_move_stays_wanted() {
-    let mut world = two_places(1_000);
+fn a_refused_move_stays_wanted(planner: Planner) {
+    let mut world = two_places(planner, 1_000);
     wants(&mut world, "b", 3);
     let mut memory = PlanMemory::default();
     for window in 1..=5 {
@@ -77,10 +88,9 @@ fn a_refused_move_stays_wanted() {
     }
 }
 
-#[test]
-fn going_back_has_a_higher_bar_for_a_while() {
+fn going_back_has_a_higher_bar_for_a_while(planner: Planner) {
     let back_after = |windows: u64| {
-        let mut world = two_places(10_000);
+        let mut world = two_places(planner, planner.regret(10_000));
         world.options.hysteresis = Hysteresis::SkiRental(SkiRental {
             return_windows: 24,
             ..SkiRental::default()
@@ -96,9 +106,8 @@ fn going_back_has_a_higher_bar_for_a_while() {
     assert_eq!(back_after(30), 1);
 }
 
-#[test]
-fn a_home_that_moved_by_itself_starts_afresh() {
-    let mut world = two_places(10_000);
+fn a_home_that_moved_by_itself_starts_afresh(planner: Planner) {
+    let mut world = two_places(planner, 10_000);
     let mut memory = PlanMemory::default();
     wants(&mut world, "b", 9);
     assert_eq!(moves(&mut world, &mut memory), 0);
@@ -107,12 +116,14 @@ fn a_home_that_moved_by_itself_starts_afresh() {
     wants(&mut world, "a", 9);
     assert_eq!(moves(&mut world, &mut memory), 0);
     assert_eq!(memory.home_regret_micros(ShardId(1), HostId(2)), 0);
-    assert_eq!(memory.home_regret_micros(ShardId(1), HostId(1)), 9_000);
+    assert_eq!(
+        memory.home_regret_micros(ShardId(1), HostId(1)),
+        planner.regret(9_000)
+    );
 }
 
-#[test]
-fn dwell_is_counted_in_windows() {
-    let mut world = two_places(0);
+fn dwell_is_counted_in_windows(planner: Planner) {
+    let mut world = two_places(planner, 0);
     world.options.hysteresis = Hysteresis::None;
     world.limits.home_dwell_windows = 3;
     let mut memory = PlanMemory::default();
@@ -127,9 +138,8 @@ fn dwell_is_counted_in_windows() {
     assert_eq!(windows, [1, 4, 7]);
 }
 
-#[test]
-fn a_replica_moves_only_once_its_bytes_are_paid_for() {
-    let mut world = World::new();
+fn a_replica_moves_only_once_its_bytes_are_paid_for(planner: Planner) {
+    let mut world = World::new(planner);
     for (id, name) in [(1, "a"), (2, "b"), (3, "c"), (4, "d")] {
         world.add_host(id, name);
     }
@@ -147,19 +157,21 @@ fn a_replica_moves_only_once_its_bytes_are_paid_for() {
         .find(|_| !world.step(&mut memory).proposals.is_empty())
         .unwrap();
     // A second of copying and 1 ms for the home, at 250 ms saved a window.
-    assert_eq!(waited, 5);
+    // Hosts also ask for twice the rent and a margin, and let older windows fade.
+    assert_eq!(waited, if planner == Planner::Quorum { 8 } else { 5 });
     assert_eq!(world.home(1), 4, "the new voter leads");
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn latency_and_moves_are_at_most_three_times_the_optimum(
+        planner: Planner,
         reads in proptest::collection::vec((proptest::bool::ANY, 0u64..30), 1..200),
         cost_micros in 1_000u64..40_000,
     ) {
-        let mut world = two_places(cost_micros);
+        let mut world = two_places(planner, cost_micros);
         let even = SkiRental { bar_ppm: PPM, return_bar_ppm: PPM, return_windows: 0 };
         world.options.hysteresis = Hysteresis::SkiRental(even);
         let (mut memory, mut paid, mut regret, mut made) = (PlanMemory::default(), 0u64, 0u64, 0u64);
@@ -181,11 +193,12 @@ proptest! {
 
     #[test]
     fn replica_moves_are_bounded_by_the_regret_that_paid_for_them(
+        planner: Planner,
         origins in proptest::collection::vec(0usize..4, 1..120),
         reads in 1u64..200,
     ) {
         let names = ["a", "b", "c", "d"];
-        let mut world = World::new();
+        let mut world = World::new(planner);
         for (id, name) in (1..).zip(names) {
             world.add_host(id, name);
             names.iter().filter(|other| *other != &name).for_each(|other| world.rtt.insert(zone(name), zone(other), 20_000));
@@ -195,7 +208,7 @@ proptest! {
         for origin in &origins {
             wants(&mut world, names[*origin], reads);
             let plan = world.step(&mut memory);
-            made += plan.proposals.iter().filter(|p| matches!(p.kind, MoveKind::Replica { .. })).count() as u64;
+            made += plan.proposals.iter().filter(|p| is_copy(p)).count() as u64;
         }
         let lost_most = origins.iter().filter(|origin| **origin == 3).count() as u64 + origins.len() as u64;
         let bound = lost_most * reads * 20_000 / world.costs.replica_micros(1 << 20);

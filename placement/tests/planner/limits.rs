@@ -7,11 +7,15 @@ use proptest::prelude::*;
 use placement::planner::{Constraint, Hysteresis, Mode, MoveCause, MoveKind, PPM, Plan, PlanMemory};
 use placement::{Admission, HostId, HostState, Limits, Origin, Spread};
 
-use super::world::{Draw, Shape, World, drawn, zone};
+use super::planners::{Planner, test_both};
+use super::world::{Draw, Shape, World, drawn, is_copy, zone};
+
+test_both!(a_cordoned_host_keeps_what_it_has_and_gets_nothing);
 
 /// A crowded world: tight capacities, hosts that are down, cordoned or draining, and slots already in use.
-fn crowded(seed: u64) -> World {
+fn crowded(planner: Planner, seed: u64) -> World {
     let mut world = drawn(
+        planner,
         seed,
         Shape {
             hosts: 9,
@@ -54,8 +58,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_plan_keeps_every_limit(seed: u64, hosts_only: bool) {
-        let mut world = crowded(seed);
+    fn a_plan_keeps_every_limit(planner: Planner, seed: u64, hosts_only: bool) {
+        let mut world = crowded(planner, seed);
         if hosts_only {
             world.rules.spread = Spread::Host;
         }
@@ -69,7 +73,7 @@ proptest! {
 
     #[test]
     fn no_home_goes_where_capacity_is_spent(seed: u64) {
-        let mut world = crowded(seed);
+        let mut world = crowded(Planner::VotersOnly, seed);
         world.options.mode = Mode::Homes;
         let max = fair_share(&world);
         let before = world.served_milli();
@@ -85,14 +89,15 @@ proptest! {
 fn check(before: &World, after: &World, plan: &Plan) -> Result<(), TestCaseError> {
     let shards: BTreeSet<_> = plan.proposals.iter().map(|planned| planned.shard).collect();
     prop_assert_eq!(shards.len(), plan.proposals.len(), "two moves of one shard");
-    let is_home = |kind: MoveKind| matches!(kind, MoveKind::Home { .. });
+    let is_home = |kind: MoveKind| matches!(kind, MoveKind::Home { .. } | MoveKind::Shift { .. });
     let homes = plan
         .proposals
         .iter()
         .filter(|planned| is_home(planned.kind))
         .count();
     prop_assert!(homes <= before.options.home_moves_max as usize);
-    prop_assert!(plan.proposals.len() - homes <= before.options.replica_moves_max as usize);
+    let replicas = plan.proposals.iter().filter(|planned| is_copy(planned));
+    prop_assert!(replicas.clone().count() <= before.options.replica_moves_max as usize);
     for planned in &plan.proposals {
         prop_assert!(
             before.placement.hosts[&planned.to].accepts(),
@@ -109,7 +114,6 @@ fn check(before: &World, after: &World, plan: &Plan) -> Result<(), TestCaseError
             );
         }
     }
-    let replicas = plan.proposals.iter().filter(|planned| !is_home(planned.kind));
     let (mut moves_in, mut moves_out, mut speculative) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
     for planned in replicas {
         *moves_in
@@ -120,14 +124,17 @@ fn check(before: &World, after: &World, plan: &Plan) -> Result<(), TestCaseError
             .or_insert(before.placement.hosts[&planned.from].moves_out) += 1;
         *speculative.entry(planned.to).or_insert(0u32) += u32::from(planned.cause == MoveCause::Latency);
     }
-    let limits = &before.limits;
-    prop_assert!(moves_in.values().all(|moves| *moves <= limits.moves_in_max));
-    prop_assert!(moves_out.values().all(|moves| *moves <= limits.moves_out_max));
-    let slots = Limits::slots_for(Origin::Model, limits.moves_in_max);
-    prop_assert!(
-        speculative.values().all(|moves| *moves <= slots),
-        "the model takes more than half of the slots"
-    );
+    // Hosts queue their copies in the placement log, which keeps these limits.
+    if before.planner == Planner::VotersOnly {
+        let limits = &before.limits;
+        prop_assert!(moves_in.values().all(|moves| *moves <= limits.moves_in_max));
+        prop_assert!(moves_out.values().all(|moves| *moves <= limits.moves_out_max));
+        let slots = Limits::slots_for(Origin::Model, limits.moves_in_max);
+        prop_assert!(
+            speculative.values().all(|moves| *moves <= slots),
+            "the model takes more than half of the slots"
+        );
+    }
     let (stored, had) = (after.stored(), before.stored());
     for host in moves_in.keys() {
         let capacity = before.placement.hosts[host].capacity_bytes;
@@ -158,8 +165,8 @@ fn fair_share(world: &World) -> u64 {
 }
 
 /// Three hosts 10 ms apart and blind homes among them.
-fn triangle() -> World {
-    let mut world = World::new();
+fn triangle(planner: Planner) -> World {
+    let mut world = World::new(planner);
     world.options.mode = Mode::Homes;
     world.options.hysteresis = Hysteresis::None;
     for (id, name) in [(1, "a"), (2, "b"), (3, "c")] {
@@ -173,7 +180,7 @@ fn triangle() -> World {
 
 #[test]
 fn a_swap_helps_where_no_single_move_fits() {
-    let mut world = triangle();
+    let mut world = triangle(Planner::VotersOnly);
     world.add_shard(1, &[1, 2], 0);
     world.add_shard(2, &[2, 1], 0);
     world.add_shard(3, &[3, 1, 2], 0);
@@ -188,7 +195,7 @@ fn a_swap_helps_where_no_single_move_fits() {
 
 #[test]
 fn a_partner_is_sent_away_at_a_loss_for_a_greater_gain() {
-    let mut world = triangle();
+    let mut world = triangle(Planner::VotersOnly);
     world.add_shard(1, &[1, 2], 0);
     world.add_shard(2, &[2, 3], 0);
     world.expect(1, 10, 0, &[("b", PPM)]);
@@ -203,7 +210,7 @@ fn a_partner_is_sent_away_at_a_loss_for_a_greater_gain() {
 
 #[test]
 fn an_overloaded_host_gives_away_what_loses_least() {
-    let mut world = triangle();
+    let mut world = triangle(Planner::VotersOnly);
     for id in 1..=4 {
         world.add_shard(id, &[1, 2, 3], 0);
     }
@@ -226,7 +233,7 @@ fn an_overloaded_host_gives_away_what_loses_least() {
 
 #[test]
 fn a_full_host_is_named() {
-    let mut world = triangle();
+    let mut world = triangle(Planner::VotersOnly);
     world.add_shard(1, &[1, 2], 0);
     world.add_shard(2, &[2, 1], 0);
     world.expect(1, 10, 0, &[("b", PPM)]);
@@ -243,7 +250,7 @@ fn a_full_host_is_named() {
 
 #[test]
 fn a_draining_host_gives_away_homes_and_replicas_at_any_price() {
-    let mut world = triangle();
+    let mut world = triangle(Planner::VotersOnly);
     world.options.hysteresis = Hysteresis::SkiRental(Default::default());
     world.add_shard(1, &[1, 2], 0);
     world.rules.replication_factor = 2;
@@ -257,9 +264,8 @@ fn a_draining_host_gives_away_homes_and_replicas_at_any_price() {
     assert_eq!(world.step(&mut PlanMemory::default()).proposals, []);
 }
 
-#[test]
-fn a_cordoned_host_keeps_what_it_has_and_gets_nothing() {
-    let mut world = triangle();
+fn a_cordoned_host_keeps_what_it_has_and_gets_nothing(planner: Planner) {
+    let mut world = triangle(planner);
     world.add_shard(1, &[1, 2, 3], 0);
     world.add_shard(2, &[2, 1, 3], 0);
     world.expect(1, 10, 0, &[("a", PPM)]);
@@ -272,7 +278,7 @@ fn a_cordoned_host_keeps_what_it_has_and_gets_nothing() {
 
 #[test]
 fn a_crowded_zone_is_left_for_an_empty_one() {
-    let mut world = triangle();
+    let mut world = triangle(Planner::VotersOnly);
     world.add_host(4, "a");
     world.options.mode = Mode::HomesAndReplicas;
     world.add_shard(1, &[1, 4, 2], 0);
@@ -287,7 +293,7 @@ fn a_crowded_zone_is_left_for_an_empty_one() {
 
 #[test]
 fn bytes_without_room_are_named() {
-    let mut world = triangle();
+    let mut world = triangle(Planner::VotersOnly);
     world.options.mode = Mode::HomesAndReplicas;
     world.rules.replication_factor = 1;
     world.add_shard(1, &[1], 1_000);

@@ -4,11 +4,17 @@ use std::collections::BTreeMap;
 
 use placement::planner::{Hysteresis, MoveKind, PPM, PlacementView, Plan, PlanMemory};
 use placement::{
-    Accepted, Bootstrap, Command, HostId, Limits, NewHost, Partition, Placement, Region, Response, Rules,
-    ShardId, WindowId, Zone,
+    Accepted, Bootstrap, ClusterVersion, Command, HostId, Limits, NewHost, Partition, Placement, Region,
+    Response, Rules, ShardId, Versions, WindowId, Zone,
 };
 
+use super::planners::{Planner, test_both};
 use super::world::{Draw, World, zone};
+
+test_both!(
+    the_state_machine_accepts_what_is_planned,
+    a_proposal_keeps_its_reasons
+);
 
 const ZONES: [&str; 6] = ["east-1", "east-2", "mid-1", "mid-2", "west-1", "west-2"];
 const SHARDS: u32 = 24;
@@ -46,7 +52,7 @@ fn new_host(number: usize) -> NewHost {
 }
 
 /// Six hosts in six zones with 24 shards, all initialised.
-fn cluster() -> Log {
+fn cluster(planner: Planner) -> Log {
     let mut log = Log {
         placement: Placement::default(),
         index: 0,
@@ -68,6 +74,14 @@ fn cluster() -> Log {
             now_ms: 2,
         });
     }
+    if planner == Planner::Quorum {
+        let (announced, active) = (ClusterVersion::LATEST, ClusterVersion::LATEST);
+        log.accept(Command::RaiseVersion {
+            to: Versions { announced, active },
+            polled_index: u64::MAX,
+            now_ms: 2,
+        });
+    }
     let shards: Vec<ShardId> = log.placement.data_shards().map(|shard| shard.id).collect();
     assert_eq!(shards.len(), SHARDS as usize);
     for shard in shards {
@@ -77,8 +91,8 @@ fn cluster() -> Log {
 }
 
 /// The world as the placement has it, with drawn forecasts for its next window.
-fn world_of(log: &Log) -> World {
-    let mut world = World::new();
+fn world_of(planner: Planner, log: &Log) -> World {
+    let mut world = World::new(planner);
     let bytes = log
         .placement
         .data_shards()
@@ -116,10 +130,9 @@ fn propose(log: &mut Log, plan: &Plan) {
     }
 }
 
-#[test]
-fn the_state_machine_accepts_what_is_planned() {
-    let mut log = cluster();
-    let world = world_of(&log);
+fn the_state_machine_accepts_what_is_planned(planner: Planner) {
+    let mut log = cluster(planner);
+    let world = world_of(planner, &log);
     let plan = world.plan(&PlanMemory::default());
     let replicas = plan
         .proposals
@@ -131,7 +144,7 @@ fn the_state_machine_accepts_what_is_planned() {
         "homes and replicas should move"
     );
     propose(&mut log, &plan);
-    let again = world_of(&log);
+    let again = world_of(planner, &log);
     let moving: BTreeMap<ShardId, bool> = again
         .placement
         .shards
@@ -144,10 +157,9 @@ fn the_state_machine_accepts_what_is_planned() {
     propose(&mut log, &next);
 }
 
-#[test]
-fn a_proposal_keeps_its_reasons() {
-    let mut log = cluster();
-    let plan = world_of(&log).plan(&PlanMemory::default());
+fn a_proposal_keeps_its_reasons(planner: Planner) {
+    let mut log = cluster(planner);
+    let plan = world_of(planner, &log).plan(&PlanMemory::default());
     propose(&mut log, &plan);
     for migration in log.placement.active_migrations() {
         let planned = plan
@@ -170,8 +182,8 @@ fn a_proposal_keeps_its_reasons() {
 
 #[test]
 fn the_placement_group_is_left_out() {
-    let log = cluster();
-    let view = world_of(&log).placement;
+    let log = cluster(Planner::Quorum);
+    let view = world_of(Planner::Quorum, &log).placement;
     assert_eq!(view.shards.len(), SHARDS as usize);
     assert!(!view.shards.contains_key(&ShardId::PLACEMENT));
     assert_eq!(view.hosts[&HostId(2)].zone, Zone(ZONES[1].to_owned()));

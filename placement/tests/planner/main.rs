@@ -7,6 +7,8 @@ mod exact;
 mod hysteresis;
 mod limits;
 mod log;
+mod planners;
+mod quorum;
 mod scripts;
 mod stability;
 mod world;

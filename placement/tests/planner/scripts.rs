@@ -1,4 +1,4 @@
-//! Golden scripts: a planner's life told window by window, in `testscripts/planner`.
+//! Golden scripts: a planner's life told window by window, in a folder of `testscripts/planner` for each planner.
 //!
 //! `host ID ZONE`, `rtt A B MICROS`, `shard ID HOST HOST.. [bytes=N]`, `option NAME=VALUE..`, `admit ID STATE` lay the
 //! world out; `expect SHARD reads=N [writes=N] ZONE=PPM..` sets the forecast; `step [windows=N]` plans the next
@@ -13,11 +13,16 @@ use goldenscript::{Command, Context, Runner};
 use placement::planner::{Hysteresis, Mode, Plan, PlanMemory, SkiRental};
 use placement::{Admission, WindowId};
 
+use super::planners::{Planner, test_both};
 use super::world::{World, zone};
 
-#[test]
-fn scripts_read_as_before() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("testscripts/planner");
+test_both!(scripts_read_as_before);
+
+fn scripts_read_as_before(planner: Planner) {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(match planner {
+        Planner::Quorum => "testscripts/planner/quorum",
+        Planner::VotersOnly => "testscripts/planner/voters_only",
+    });
     let mut paths: Vec<_> = std::fs::read_dir(folder)
         .unwrap()
         .map(|entry| entry.unwrap().path())
@@ -26,7 +31,7 @@ fn scripts_read_as_before() {
     assert!(!paths.is_empty());
     for path in paths {
         let mut story = Story {
-            world: World::new(),
+            world: World::new(planner),
             memory: PlanMemory::default(),
         };
         goldenscript::run(&mut story, &path).unwrap();

@@ -3,9 +3,18 @@
 use proptest::prelude::*;
 
 use placement::ShardId;
-use placement::planner::{Hysteresis, Mode, PPM, PlanMemory};
+use placement::planner::{Hysteresis, Mode, MoveCause, PPM, PlanMemory};
 
+use super::planners::{Planner, test_both};
 use super::world::{Shape, World, drawn, zone};
+
+test_both!(
+    no_signal_moves_nothing,
+    no_forecast_moves_nothing,
+    a_guess_moves_nothing,
+    an_active_migration_is_left_alone,
+    each_move_says_why
+);
 
 const SHAPE: Shape = Shape {
     hosts: 9,
@@ -18,8 +27,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_same_input_gives_the_same_plan(seed: u64, share in 1_000_000u32..3_000_000) {
-        let mut world = drawn(seed, SHAPE);
+    fn the_same_input_gives_the_same_plan(planner: Planner, seed: u64, share in 1_000_000u32..3_000_000) {
+        let mut world = drawn(planner, seed, SHAPE);
         world.options.fair_share_max_ppm = Some(share);
         let mut memory = PlanMemory::default();
         for _ in 0..4 {
@@ -33,8 +42,8 @@ proptest! {
     }
 
     #[test]
-    fn home_moves_once_made_are_at_rest(seed: u64, share in proptest::option::of(1_000_000u32..3_000_000)) {
-        let mut world = drawn(seed, SHAPE);
+    fn home_moves_once_made_are_at_rest(planner: Planner, seed: u64, share in proptest::option::of(1_000_000u32..3_000_000)) {
+        let mut world = drawn(planner, seed, SHAPE);
         world.options.mode = Mode::Homes;
         world.options.hysteresis = Hysteresis::None;
         world.options.fair_share_max_ppm = share;
@@ -47,8 +56,8 @@ proptest! {
     }
 
     #[test]
-    fn replica_moves_come_to_rest(seed: u64) {
-        let mut world = drawn(seed, SHAPE);
+    fn replica_moves_come_to_rest(planner: Planner, seed: u64) {
+        let mut world = drawn(planner, seed, SHAPE);
         world.options.hysteresis = Hysteresis::None;
         let mut memory = PlanMemory::default();
         let busy = (0..30).take_while(|_| !world.step(&mut memory).proposals.is_empty()).count();
@@ -56,8 +65,8 @@ proptest! {
     }
 
     #[test]
-    fn a_window_planned_again_adds_no_regret(seed: u64) {
-        let world = drawn(seed, SHAPE);
+    fn a_window_planned_again_adds_no_regret(planner: Planner, seed: u64) {
+        let world = drawn(planner, seed, SHAPE);
         let first = world.plan(&PlanMemory::default());
         let second = world.plan(&first.memory);
         prop_assert_eq!(&first, &second);
@@ -65,9 +74,8 @@ proptest! {
     }
 }
 
-#[test]
-fn no_signal_moves_nothing() {
-    let mut world = drawn(7, SHAPE);
+fn no_signal_moves_nothing(planner: Planner) {
+    let mut world = drawn(planner, 7, SHAPE);
     for from in 0..5 {
         for to in 0..5 {
             world
@@ -85,14 +93,13 @@ fn no_signal_moves_nothing() {
     all_apart(&mut world);
     let mut memory = PlanMemory::default();
     for _ in 0..100 {
-        assert_eq!(world.step(&mut memory).proposals, []);
+        assert_no_move_for_clients(&mut world, &mut memory);
     }
 }
 
-#[test]
-fn no_forecast_moves_nothing() {
+fn no_forecast_moves_nothing(planner: Planner) {
     for hysteresis in [Hysteresis::None, Hysteresis::SkiRental(Default::default())] {
-        let mut world = drawn(8, SHAPE);
+        let mut world = drawn(planner, 8, SHAPE);
         world.options.hysteresis = hysteresis;
         world.forecast.shards.clear();
         all_apart(&mut world);
@@ -100,9 +107,8 @@ fn no_forecast_moves_nothing() {
     }
 }
 
-#[test]
-fn a_guess_moves_nothing() {
-    let mut world = drawn(9, SHAPE);
+fn a_guess_moves_nothing(planner: Planner) {
+    let mut world = drawn(planner, 9, SHAPE);
     all_apart(&mut world);
     world
         .forecast
@@ -111,13 +117,12 @@ fn a_guess_moves_nothing() {
         .for_each(|forecast| forecast.uncertainty_ppm = PPM);
     let mut memory = PlanMemory::default();
     for _ in 0..50 {
-        assert_eq!(world.step(&mut memory).proposals, []);
+        assert_no_move_for_clients(&mut world, &mut memory);
     }
 }
 
-#[test]
-fn an_active_migration_is_left_alone() {
-    let mut world = drawn(10, SHAPE);
+fn an_active_migration_is_left_alone(planner: Planner) {
+    let mut world = drawn(planner, 10, SHAPE);
     world.options.hysteresis = Hysteresis::None;
     assert!(world.plan(&PlanMemory::default()).proposals.len() > 10);
     world
@@ -130,9 +135,8 @@ fn an_active_migration_is_left_alone() {
     assert!(plan.blocked.len() > 10);
 }
 
-#[test]
-fn each_move_says_why() {
-    let mut world = drawn(11, SHAPE);
+fn each_move_says_why(planner: Planner) {
+    let mut world = drawn(planner, 11, SHAPE);
     world.options.hysteresis = Hysteresis::None;
     let plan = world.plan(&PlanMemory::default());
     for planned in &plan.proposals {
@@ -153,6 +157,13 @@ fn each_move_says_why() {
         assert_ne!(planned.runner_up.map(|second| second.host), Some(planned.to));
     }
     assert!(plan.proposals.iter().any(|planned| planned.runner_up.is_some()));
+}
+
+/// The hosts' planner may still fill the empty hosts.
+fn assert_no_move_for_clients(world: &mut World, memory: &mut PlanMemory) {
+    let mut moves = world.step(memory).proposals;
+    moves.retain(|planned| world.planner != Planner::Quorum || planned.cause != MoveCause::Capacity);
+    assert_eq!(moves, []);
 }
 
 /// Gives each shard voters in three zones, so that no rule asks for a move.

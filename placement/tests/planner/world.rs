@@ -4,13 +4,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
 use placement::planner::{
-    Forecast, HostView, MoveKind, PPM, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions,
-    PlannedMove, ReplicaView, RttMatrix, ShardForecast, ShardView, plan,
+    Account, Forecast, HostView, MoveKind, PPM, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory,
+    PlanOptions, PlannedMove, ReplicaView, RttMatrix, ShardForecast, ShardView, account, plan,
 };
 use placement::{
-    Admission, Epoch, HostId, HostState, Limits, Region, ReplicaId, Role, Rules, ShardId, WindowId, Zone,
+    Admission, Epoch, HostId, HostState, Limits, Region, ReplicaId, Role, Rules, ShardId, Survival, WindowId,
+    Zone,
 };
+
+use super::planners::Planner;
 
 /// Everything a plan depends on, owned.
 #[derive(Clone, Debug, Default)]
@@ -22,6 +26,9 @@ pub(crate) struct World {
     pub(crate) limits: Limits,
     pub(crate) costs: PlanCosts,
     pub(crate) options: PlanOptions,
+    pub(crate) planner: Planner,
+    pub(crate) survive: Option<Survival>,
+    phases: Phases,
     replicas_made: u64,
 }
 
@@ -32,8 +39,11 @@ pub(crate) fn zone(name: &str) -> Zone {
 
 impl World {
     /// A world with nothing in it, in which nothing but distance counts.
-    pub(crate) fn new() -> Self {
-        let mut world = Self::default();
+    pub(crate) fn new(planner: Planner) -> Self {
+        let mut world = Self {
+            planner,
+            ..Self::default()
+        };
         world.forecast.model = "test-1".to_owned();
         world.options.fair_share_max_ppm = None;
         world.limits.move_dwell_windows = 0;
@@ -111,7 +121,7 @@ impl World {
         self.forecast.shards.insert(ShardId(id), forecast);
     }
 
-    pub(crate) fn input(&self) -> PlanInput<'_> {
+    fn input(&self) -> PlanInput<'_> {
         PlanInput {
             placement: &self.placement,
             forecast: &self.forecast,
@@ -126,12 +136,36 @@ impl World {
 
     pub(crate) fn plan(&self, memory: &PlanMemory) -> Plan {
         self.forecast.validate().unwrap();
-        plan(&self.input(), memory)
+        match self.planner {
+            Planner::Quorum => self.with_quorum_input(|input| quorum::plan(input, memory)),
+            Planner::VotersOnly => plan(&self.input(), memory),
+        }
+    }
+
+    pub(crate) fn account(&self, memory: &PlanMemory, shard: ShardId) -> Option<Account> {
+        match self.planner {
+            Planner::Quorum => self.with_quorum_input(|input| quorum::account(input, memory, shard)),
+            Planner::VotersOnly => account(&self.input(), memory, shard),
+        }
+    }
+
+    /// Before the first step, the forecast is taken to hold for the whole horizon.
+    pub(crate) fn with_quorum_input<T>(&self, call: impl FnOnce(&QuorumInput) -> T) -> T {
+        let phases = match self.phases.windows() {
+            0 => &Phases::steady(&self.forecast, self.options.horizon_windows),
+            _ => &self.phases,
+        };
+        call(&QuorumInput {
+            plan: self.input(),
+            goals: &Goals::surviving(self.survive),
+            phases,
+        })
     }
 
     /// Plans the next window, carries the plan out and returns it; the memory is kept in `memory`.
     pub(crate) fn step(&mut self, memory: &mut PlanMemory) -> Plan {
         self.forecast.window = WindowId(self.forecast.window.0 + 1);
+        self.phases.observe(&self.forecast, self.options.horizon_windows);
         let plan = self.plan(memory);
         *memory = plan.memory.clone();
         self.apply(&plan);
@@ -150,8 +184,30 @@ impl World {
         assert_eq!(shard.epoch, planned.basis);
         assert!(!shard.busy);
         match planned.kind {
-            MoveKind::Shift { .. } | MoveKind::AddStandby | MoveKind::RemoveStandby { .. } => {
+            MoveKind::Shift { .. } | MoveKind::AddStandby | MoveKind::RemoveStandby { .. }
+                if self.planner == Planner::VotersOnly =>
+            {
                 unreachable!("`plan` has no standbys")
+            }
+            MoveKind::Shift { voters } => {
+                for (id, replica) in &mut shard.replicas {
+                    let votes = voters.iter().any(|voter| voter == *id);
+                    *replica = if votes {
+                        voter(replica.host)
+                    } else {
+                        standby(replica.host)
+                    };
+                }
+                let (home, _) = shard.voters().find(|(_, host)| *host == planned.to).unwrap();
+                (shard.home, shard.home_window) = (Some(home), Some(window));
+            }
+            MoveKind::AddStandby => {
+                assert!(shard.replicas.values().all(|replica| replica.host != planned.to));
+                shard.replicas.insert(fresh, standby(planned.to));
+                shard.moved_window = Some(window);
+            }
+            MoveKind::RemoveStandby { from } => {
+                assert_eq!(shard.replicas.remove(&from), Some(standby(planned.from)));
             }
             MoveKind::Home { to } => {
                 assert_eq!(shard.replicas[&to], voter(planned.to));
@@ -159,7 +215,7 @@ impl World {
             }
             MoveKind::Replica { from, take_home } => {
                 assert_eq!(shard.replicas.remove(&from), Some(voter(planned.from)));
-                let stays = shard.replicas.keys().next().copied();
+                let stays = shard.voters().next().map(|(id, _)| id);
                 if take_home {
                     shard.home = Some(fresh);
                 } else if shard.home == Some(from) {
@@ -265,6 +321,18 @@ impl World {
     }
 }
 
+/// Whether a move copies the shard.
+pub(crate) fn is_copy(planned: &PlannedMove) -> bool {
+    matches!(planned.kind, MoveKind::Replica { .. } | MoveKind::AddStandby)
+}
+
+fn standby(host: HostId) -> ReplicaView {
+    ReplicaView {
+        host,
+        role: Role::Standby,
+    }
+}
+
 fn voter(host: HostId) -> ReplicaView {
     ReplicaView {
         host,
@@ -307,9 +375,9 @@ pub(crate) struct Shape {
 }
 
 /// A world drawn from a seed: asymmetric distances, uneven forecasts, homes anywhere.
-pub(crate) fn drawn(seed: u64, shape: Shape) -> World {
+pub(crate) fn drawn(planner: Planner, seed: u64, shape: Shape) -> World {
     let mut draw = Draw(seed);
-    let mut world = World::new();
+    let mut world = World::new(planner);
     let names: Vec<String> = (0..shape.zones).map(|number| format!("z{number}")).collect();
     for from in &names {
         for to in &names {

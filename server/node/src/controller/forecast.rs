@@ -230,9 +230,10 @@ fn open_log(path: &Path) -> Result<AccessLogReader, PolicyError> {
 
 #[cfg(test)]
 mod tests {
+    use placement::planner::quorum::{Goals, Phases, QuorumInput, plan};
     use placement::planner::{
         Forecast, HostView, PlacementView, PlanInput, PlanMemory, ReplicaView, RttMatrix, ShardForecast,
-        ShardView, plan,
+        ShardView,
     };
     use placement::{Admission, Epoch, HostId, HostState, Limits, Region, ReplicaId, Role, Rules, ShardId};
 
@@ -298,6 +299,11 @@ mod tests {
                 costs: &plan_costs(),
                 options: &options,
             };
+            let input = QuorumInput {
+                plan: input,
+                goals: &Goals::surviving(None),
+                phases: &Phases::default(),
+            };
             let planned = plan(&input, &memory);
             memory = planned.memory;
             !planned.proposals.is_empty()
@@ -307,6 +313,10 @@ mod tests {
     #[test]
     fn a_home_follows_a_model_once_staying_has_cost_as_much_as_the_move() {
         assert_eq!(first_move(PolicyName::LastWindow), Some(1));
-        assert_eq!(first_move(PolicyName::BurnModel), Some(4));
+        assert_eq!(
+            first_move(PolicyName::BurnModel),
+            Some(5),
+            "a tenth of each gain does not count"
+        );
     }
 }

@@ -8,7 +8,7 @@ use placement::{Keyspace, KeyspaceChange, Region, Survival};
 use serde_json::{Value, json};
 
 use super::{KeyspaceError, import, list};
-use crate::cli::{ConnectArgs, KeyspaceArgs, KeyspaceSettings, KeyspaceVerb, SurviveArg};
+use crate::cli::{ConnectArgs, KeyspaceArgs, KeyspaceSettings, KeyspaceVerb};
 use crate::verbs::{Exit, VerbError};
 
 /// A result for scripts, and for people.
@@ -130,10 +130,7 @@ async fn confirm_drop(admin: &Admin, doomed: &KeyspaceInfo) -> Result<(), Keyspa
 impl KeyspaceSettings {
     /// `base`, with what the flags set.
     pub(super) fn over(&self, base: Keyspace) -> Keyspace {
-        let survive = self.survive.map(|goal| match goal {
-            SurviveArg::Zone => Survival::Zone,
-            SurviveArg::Region => Survival::Region,
-        });
+        let survive = self.survive.map(Survival::from);
         Keyspace {
             name: base.name,
             quota_bytes: self.quota_bytes.unwrap_or(base.quota_bytes),
