@@ -34,6 +34,9 @@ pub struct PlanMemory {
     /// Home moves that accesses have yet to earn, in thousandths.
     #[serde(default)]
     pub(super) move_debt_milli: u64,
+    /// Those of the last plan. They become debt in the next window, so that planning this one again gives the same plan.
+    #[serde(default)]
+    pub(super) window_moves: u64,
 }
 
 /// Whether a plan adds its window's gains to the regret.
@@ -114,6 +117,7 @@ impl PlanMemory {
             window: Some(window.max(since)),
             shards,
             move_debt_milli: self.move_debt_milli,
+            window_moves: self.window_moves,
         }
     }
 

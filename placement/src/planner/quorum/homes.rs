@@ -55,8 +55,8 @@ impl Layouts<'_> {
         choices
     }
 
-    /// The best choice that gains and may be taken, as a move with the latency that it leads to.
-    pub(super) fn home_move(&self, choices: &[Choice]) -> Option<(Move, Nanos)> {
+    /// The best choice that gains and may be taken, as a move.
+    pub(super) fn home_move(&self, choices: &[Choice]) -> Option<Move> {
         let best = choices.iter().find(|choice| choice.place.constraint.is_none())?;
         let second = choices.iter().find(|choice| choice.host != best.host);
         let planned = Move {
@@ -68,7 +68,7 @@ impl Layouts<'_> {
             }),
             ..self.moving(best.kind, self.shard.home, best.host)
         };
-        Some((planned, best.cost))
+        Some(planned)
     }
 
     /// A place that would gain, and what prevents it.

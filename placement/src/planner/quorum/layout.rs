@@ -130,6 +130,24 @@ impl<'a> Layouts<'a> {
         self.cost(self.shard.home, &self.voters)
     }
 
+    /// The latency of the coming window once a move is made.
+    pub(super) fn cost_after(&self, step: &Move) -> Nanos {
+        match step.kind {
+            MoveKind::Home { .. } => self.cost(step.to, &self.voters),
+            MoveKind::Shift { voters } => {
+                let mut hosts = self.shard.occupied.clone();
+                hosts.retain(|host| voters.iter().any(|voter| voter == self.replica_on(*host)));
+                self.cost(step.to, &hosts)
+            }
+            MoveKind::Replica { take_home, .. } => {
+                let leads = take_home || step.from == self.shard.home;
+                let home = if leads { step.to } else { self.shard.home };
+                self.cost(home, &replaced(&self.voters, step.from, step.to))
+            }
+            MoveKind::AddStandby | MoveKind::RemoveStandby { .. } => self.cost_now(),
+        }
+    }
+
     /// The part of a saving on `cost` that does not count.
     pub(super) fn margin(&self, cost: Nanos) -> Nanos {
         match self.problem.input.options.hysteresis {

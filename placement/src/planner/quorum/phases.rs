@@ -75,9 +75,10 @@ impl Phases {
 
     fn add(&mut self, forecast: &Forecast, windows: u32) {
         for (shard, expected) in &forecast.shards {
+            // Doubt about single windows averages out over the horizon, but a pure guess says nothing.
             let Some(origin) = expected
                 .likeliest_origin()
-                .filter(|_| expected.accesses_milli() > 0)
+                .filter(|_| expected.accesses_milli() > 0 && expected.uncertainty_ppm < PPM)
             else {
                 continue;
             };

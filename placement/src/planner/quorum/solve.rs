@@ -7,7 +7,7 @@ use super::balance::Balance;
 use super::goals::Goals;
 use super::layout::Layouts;
 use super::phases::Phases;
-use crate::planner::cost::micros;
+use crate::planner::cost::{Nanos, micros};
 use crate::planner::loads::Loads;
 use crate::planner::memory::Regret;
 use crate::planner::solve::{Move, keep_one_each};
@@ -85,6 +85,8 @@ pub(super) struct Draft<'a> {
     copies_left: u32,
     inbound: BTreeMap<HostIx, u32>,
     balance: Balance,
+    /// The latency of the coming window with the moves so far.
+    cost: Nanos,
     plan: Plan,
 }
 
@@ -94,7 +96,7 @@ impl<'a> Draft<'a> {
             Vec::from_iter((0..problem.shards.len()).map(|number| Layouts::of(problem, input, number)));
         let (window, cost) = (
             input.plan.forecast.window,
-            micros(shards.iter().map(Layouts::cost_now).sum()),
+            shards.iter().map(Layouts::cost_now).sum(),
         );
         let mut draft = Self {
             problem,
@@ -106,11 +108,11 @@ impl<'a> Draft<'a> {
             inbound: BTreeMap::new(),
             balance: Balance::of(problem, &shards),
             shards,
+            cost,
             plan: Plan {
                 window,
                 memory: previous.observed(input.plan.placement, window),
-                expected_cost_before_micros: cost,
-                expected_cost_after_micros: cost,
+                expected_cost_before_micros: micros(cost),
                 ..Plan::default()
             },
         };
@@ -161,9 +163,9 @@ impl<'a> Draft<'a> {
                     .extend(choices.first().and_then(|best| layouts.blocked(&best.place))),
             }
         }
-        wanted.sort_by_key(|(planned, _)| Reverse(planned.gain_micros));
+        wanted.sort_by_key(|planned| Reverse(planned.gain_micros));
         let budget = self.home_budget(regret).min(self.homes_left.into());
-        for (rank, (planned, cost)) in (0..).zip(wanted) {
+        for (rank, planned) in (0..).zip(wanted) {
             let layouts = &self.shards[planned.shard];
             if rank >= budget {
                 self.plan.blocked.push(Blocked {
@@ -174,10 +176,8 @@ impl<'a> Draft<'a> {
                 });
                 continue;
             }
-            let total = &mut self.plan.expected_cost_after_micros;
-            *total = total.saturating_sub(micros(layouts.cost_now() - cost));
             if regret == Regret::Grows {
-                self.plan.memory.move_debt_milli += 1_000;
+                self.plan.memory.window_moves += 1;
             }
             self.add(planned);
         }
@@ -200,7 +200,8 @@ impl<'a> Draft<'a> {
                 .fold(0, u64::saturating_add)
                 .saturating_mul(MOVES_PER_ACCESS_PERCENT)
                 / 100;
-            *debt = debt.saturating_sub(earned);
+            let spent = std::mem::take(&mut self.plan.memory.window_moves) * 1_000;
+            *debt = debt.saturating_add(spent).saturating_sub(earned);
         }
         (self.shards.len() as u64).saturating_sub(debt.div_ceil(1_000))
     }
@@ -288,6 +289,8 @@ impl<'a> Draft<'a> {
     }
 
     fn add(&mut self, planned: Move) {
+        let layouts = &self.shards[planned.shard];
+        self.cost += layouts.cost_after(&planned) - layouts.cost_now();
         self.count(&planned);
         self.open.remove(&planned.shard);
         self.balance.count(&self.shards[planned.shard], &planned);
@@ -295,6 +298,7 @@ impl<'a> Draft<'a> {
     }
 
     fn finish(mut self) -> Plan {
+        self.plan.expected_cost_after_micros = micros(self.cost);
         self.plan
             .proposals
             .sort_by_key(|planned| (Reverse(planned.gain_micros), planned.shard));
