@@ -62,7 +62,10 @@ where
                     ))
                 });
             }
-            let text = format!("This port serves gRPC over HTTP/2, and JSON under {GATEWAY_PREFIX}\n");
+            let text = format!(
+                "This port serves gRPC over HTTP/2, and JSON under {GATEWAY_PREFIX}. For etcd's API, \
+                 see --listen-etcd\n"
+            );
             return Box::pin(async { Ok(response(StatusCode::NOT_FOUND, TEXT, text)) });
         }
         let header = request.headers().get(TIMEOUT_HEADER);
