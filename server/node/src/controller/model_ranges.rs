@@ -1,11 +1,15 @@
 //! The ranges that a model asks for: what training is asked about them, and what follows from its advice.
 
+use std::time::Duration;
+
 use ml::partition::{RangeAdvice, RangeQuery};
 use ml::{KeyRanges, WindowCounts};
 use placement::{Shard, SplitCause};
 
 use super::Controller;
 use crate::profiler::ClusterWindow;
+
+const SPLITS_POLL: Duration = Duration::from_millis(200);
 
 impl Controller {
     /// A window's counts over the present shards, even if some were split during it.
@@ -48,12 +52,18 @@ impl Controller {
         }
     }
 
-    pub(super) fn follow_advice(&self, advice: RangeAdvice) {
+/// Returns whether the shards are now mostly as advised; rules and transactions can forbid splits.
+///
+/// The model is activated only afterwards. If this controller is deposed with splits still queued,
+/// training therefore remains due, and the next one asks for them again.
+    pub(super) async fn follow_advice(&self, advice: RangeAdvice) -> bool {
         self.set_model_ranges_pay(advice != RangeAdvice::Merge);
-        if let RangeAdvice::Split { keys, reason } = advice {
-            self.request_splits(keys, SplitCause::Model, &reason);
-        }
-    }
+let RangeAdvice::Split { keys, reason } = advice else { return true; };
+let (before, advised) = (self.ranges().count(), keys.len() + 1);
+self.request_splits(keys, SplitCause::Model, &reason);
+while self.pending_splits() > 0 && self.in_control() { tokio::time::sleep(SPLITS_POLL).await; }
+2 * self.ranges().count() > before + advised
+}
 }
 
 fn is_for_model(shard: &Shard) -> bool {

@@ -11,6 +11,7 @@ use std::process::{Output, Stdio};
 use std::sync::PoisonError;
 use std::time::Duration;
 
+use ml::partition::RangeQuery;
 use ml::{TrainedModel, WindowCounts, WindowLength};
 use placement::planner::RttMatrix;
 use placement::{Command, ModelChange, ModelRecord, Origin, Zone};
@@ -163,22 +164,30 @@ impl Controller {
     }
 
     async fn retrain(&self, windows: usize) -> Result<(), String> {
-        let folder = self.host.retraining_folder();
-        let serving = self.active_version();
+let serving = self.active_version();
+let mut query = self.range_query();
+let (inputs, output, took) = loop {
         let preparing = {
-            let (folder, controller) = (folder.clone(), self.clone());
-            move || controller.prepare(&folder)
+            let (folder, controller, query) = (self.host.retraining_folder(), self.clone(), query.clone());
+            move || controller.prepare(&folder, &query)
         };
         let inputs = self.host.background(preparing).await?;
         let began = tokio::time::Instant::now();
         let output = self.train(&inputs, windows).await?;
+let took = began.elapsed();
         // There is advice whenever a model was judged, even if it failed.
         let advice = std::fs::read(&inputs.advice).ok();
         if let Some(advice) = advice.and_then(|json| serde_json::from_slice(&json).ok())
             && self.active_version() == serving
+            && !self.follow_advice(advice).await
+            && self.in_control()
         {
-            self.follow_advice(advice);
+// The model was validated on ranges that the cluster may not have. Train one for those it has.
+query = RangeQuery { ranges_max: 0, ..self.range_query() };
+continue;
         }
+break (inputs, output, took);
+};
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
             let errors: Vec<_> = said.lines().filter(|line| !ml::table::is_report(line)).collect();
@@ -189,7 +198,7 @@ impl Controller {
         let reason = format!(
             "trained anew on {} samples in {:.1} s, and no rule was better in the latest windows",
             model.metrics().samples,
-            began.elapsed().as_secs_f64()
+            took.as_secs_f64()
         );
         // Whoever chose another model meanwhile has the last word: this one is kept, and can be chosen as well.
         let activate = self.active_version() == serving;
@@ -210,7 +219,7 @@ impl Controller {
     }
 
     /// Writes what training reads beside the windows.
-    fn prepare(&self, folder: &Path) -> Result<Inputs, String> {
+    fn prepare(&self, folder: &Path, query: &RangeQuery) -> Result<Inputs, String> {
         let failed = |e: std::io::Error| e.to_string();
         std::fs::create_dir_all(folder).map_err(failed)?;
         let inputs = Inputs {
@@ -223,7 +232,7 @@ impl Controller {
         };
         let rtt = self.rtt().map_err(|e| e.to_string())?;
         std::fs::write(&inputs.rtt, rtt_json(&rtt, &self.zones())).map_err(failed)?;
-        std::fs::write(&inputs.ranges, json!(self.range_query()).to_string()).map_err(failed)?;
+        std::fs::write(&inputs.ranges, json!(query).to_string()).map_err(failed)?;
         for stale in [&inputs.out, &inputs.advice]
             .into_iter()
             .filter(|path| path.exists())
