@@ -208,6 +208,7 @@ impl Controller {
             };
             proposals.extend(self.react_to_window(&counted, next)?);
             let recording = self.record_affinities(&forecast, next, &counted);
+            self.defer_upkeep(&mut proposals);
             outcome.model = model;
             tokio::join!(recording, self.carry_through(&mut outcome, proposals, settle));
         }

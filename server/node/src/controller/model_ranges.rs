@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use ml::partition::{RangeAdvice, RangeQuery};
 use ml::{KeyRanges, WindowCounts};
-use placement::{Shard, SplitCause};
+use placement::{Origin, Proposal, ProposalKind, Shard, SplitCause};
 
-use super::Controller;
+use super::{Controller, lock};
 use crate::profiler::ClusterWindow;
 
 const SPLITS_POLL: Duration = Duration::from_millis(200);
@@ -52,18 +52,32 @@ impl Controller {
         }
     }
 
-/// Returns whether the shards are now mostly as advised; rules and transactions can forbid splits.
-///
-/// The model is activated only afterwards. If this controller is deposed with splits still queued,
-/// training therefore remains due, and the next one asks for them again.
+    /// While a model waits for its splits, the forecasts do not know yet which replicas it will use.
+    pub(super) fn defer_upkeep(&self, proposals: &mut Vec<Proposal>) {
+        if self.pending_splits() > 0 && lock(&self.models).is_training {
+            proposals.retain(|proposal| {
+                proposal.origin != Origin::Balance
+                    && !matches!(proposal.kind, ProposalKind::RemoveStandby { .. })
+            });
+        }
+    }
+
+    /// Returns whether the shards are now mostly as advised; rules and transactions can forbid splits.
+    ///
+    /// The model is activated only afterwards. If this controller is deposed with splits still queued,
+    /// training therefore remains due, and the next one asks for them again.
     pub(super) async fn follow_advice(&self, advice: RangeAdvice) -> bool {
         self.set_model_ranges_pay(advice != RangeAdvice::Merge);
-let RangeAdvice::Split { keys, reason } = advice else { return true; };
-let (before, advised) = (self.ranges().count(), keys.len() + 1);
-self.request_splits(keys, SplitCause::Model, &reason);
-while self.pending_splits() > 0 && self.in_control() { tokio::time::sleep(SPLITS_POLL).await; }
-2 * self.ranges().count() > before + advised
-}
+        let RangeAdvice::Split { keys, reason } = advice else {
+            return true;
+        };
+        let (before, advised) = (self.ranges().count(), keys.len() + 1);
+        self.request_splits(keys, SplitCause::Model, &reason);
+        while self.pending_splits() > 0 && self.in_control() {
+            tokio::time::sleep(SPLITS_POLL).await;
+        }
+        2 * self.ranges().count() > before + advised
+    }
 }
 
 fn is_for_model(shard: &Shard) -> bool {

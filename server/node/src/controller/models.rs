@@ -164,30 +164,34 @@ impl Controller {
     }
 
     async fn retrain(&self, windows: usize) -> Result<(), String> {
-let serving = self.active_version();
-let mut query = self.range_query();
-let (inputs, output, took) = loop {
-        let preparing = {
-            let (folder, controller, query) = (self.host.retraining_folder(), self.clone(), query.clone());
-            move || controller.prepare(&folder, &query)
+        let serving = self.active_version();
+        let mut query = self.range_query();
+        let (inputs, output, took) = loop {
+            let preparing = {
+                let (folder, controller, query) =
+                    (self.host.retraining_folder(), self.clone(), query.clone());
+                move || controller.prepare(&folder, &query)
+            };
+            let inputs = self.host.background(preparing).await?;
+            let began = tokio::time::Instant::now();
+            let output = self.train(&inputs, windows).await?;
+            let took = began.elapsed();
+            // There is advice whenever a model was judged, even if it failed.
+            let advice = std::fs::read(&inputs.advice).ok();
+            if let Some(advice) = advice.and_then(|json| serde_json::from_slice(&json).ok())
+                && self.active_version() == serving
+                && !self.follow_advice(advice).await
+                && self.in_control()
+            {
+                // The model was validated on ranges that the cluster may not have. Train one for those it has.
+                query = RangeQuery {
+                    ranges_max: 0,
+                    ..self.range_query()
+                };
+                continue;
+            }
+            break (inputs, output, took);
         };
-        let inputs = self.host.background(preparing).await?;
-        let began = tokio::time::Instant::now();
-        let output = self.train(&inputs, windows).await?;
-let took = began.elapsed();
-        // There is advice whenever a model was judged, even if it failed.
-        let advice = std::fs::read(&inputs.advice).ok();
-        if let Some(advice) = advice.and_then(|json| serde_json::from_slice(&json).ok())
-            && self.active_version() == serving
-            && !self.follow_advice(advice).await
-            && self.in_control()
-        {
-// The model was validated on ranges that the cluster may not have. Train one for those it has.
-query = RangeQuery { ranges_max: 0, ..self.range_query() };
-continue;
-        }
-break (inputs, output, took);
-};
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
             let errors: Vec<_> = said.lines().filter(|line| !ml::table::is_report(line)).collect();

@@ -30,6 +30,8 @@ const QUEUE_LIFE_MS: u64 = 24 * 3_600_000;
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// Splits in progress at once.
 const SPLITS_MAX: usize = 32;
+/// The same for a model's splits, which come by the hundred and are not urgent.
+const MODEL_SPLITS_MAX: usize = 4;
 /// Shards that are split for their size in one round.
 const LARGE_MAX: usize = 4;
 /// One part in this many of `shards.count_max` is left to splits by size and load.
@@ -176,7 +178,15 @@ impl Controller {
                     self.reshaping(&state, shard, kind, cause.origin(), cause.as_str(), reason),
                 ))
             });
-        next.take(SPLITS_MAX.saturating_sub(active)).collect()
+        let (for_model, mut next): (Vec<_>, Vec<_>) =
+            next.partition(|(_, proposal)| proposal.reasons.policy == SplitCause::Model.as_str());
+        next.extend(
+            for_model
+                .into_iter()
+                .take(MODEL_SPLITS_MAX.saturating_sub(active)),
+        );
+        next.truncate(SPLITS_MAX.saturating_sub(active));
+        next
     }
 
     /// A proposal for a split, or for a step towards a merge.
