@@ -198,7 +198,9 @@ impl Controller {
         let next = WindowId(window.0 + 1);
         let mut outcome = PlanOutcome::default();
         if let (Some(policy), Some(forecaster)) = (balancer.policy, balancer.forecaster.as_mut()) {
-            self.inherit_histories(forecaster.as_mut());
+            if !self.host.keeps_windows() {
+                self.inherit_histories(forecaster.as_mut());
+            }
             forecaster.observe(&counts);
             let (model, forecast) = (forecaster.name().to_owned(), forecaster.forecast(next));
             self.retrain_if_due(policy, &model, windows);
@@ -219,8 +221,8 @@ impl Controller {
         })
     }
 
-    /// Shards that splits made begin with the history of those they were cut from, and a shard that had none itself with
-    /// that of the one it absorbed.
+    /// Without archived windows to recount, a new shard begins with its parent's history, and a shard that had
+    /// none with that of the one it absorbed.
     fn inherit_histories(&self, forecaster: &mut (dyn Forecaster + Send + Sync)) {
         let state = self.local.machine.state();
         let done = state

@@ -2,13 +2,13 @@
 //!
 //! A controller begins with the windows of those before it: its host has copied them, and copies the latest before the
 //! first forecast. A forecaster takes windows in their order. So when an earlier one comes later, from a host that was
-//! gone, a new forecaster is shown all of them. So it is after splits for a model: the windows are recounted
+//! gone, a new forecaster is shown all of them. So it is after splits and merges: the windows are recounted
 //! over the present shards, which gives each new shard its own history.
 
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use placement::WindowId;
+use placement::{ShardId, WindowId};
 
 use super::balance::{BalanceError, Balancer};
 use super::forecast::{self, PolicyError};
@@ -28,8 +28,8 @@ pub(super) struct Sources {
     model: Option<String>,
     /// Windows that had come from other hosts.
     copied: u64,
-    /// Shards that were split off for a model.
-    model_shards: usize,
+    /// The shards that the archived windows were recounted over; none without an archive.
+    shards: Vec<ShardId>,
 }
 
 impl Controller {
@@ -44,10 +44,20 @@ impl Controller {
     }
 
     fn sources(&self) -> Sources {
+        let shards = match self.host.keeps_windows() {
+            true => self
+                .local
+                .machine
+                .state()
+                .native_shards()
+                .map(|shard| shard.id)
+                .collect(),
+            false => Vec::new(),
+        };
         Sources {
             model: self.active_version(),
             copied: self.host.copied_windows(),
-            model_shards: self.model_shards(),
+            shards,
         }
     }
 
@@ -88,8 +98,8 @@ impl Controller {
         Ok((sources, forecaster))
     }
 
-    /// Forecasts anew with all there is to learn from, if another model is active by now, shards were split for
-    /// it, or windows have come from other hosts.
+    /// Forecasts anew with all there is to learn from, if another model is active by now, shards were split or
+    /// merged, or windows have come from other hosts.
     pub(super) async fn renew_forecaster(
         &self,
         balancer: &mut Balancer,
@@ -103,7 +113,7 @@ impl Controller {
         };
         let now = self.sources();
         let is_same_model = policy != PolicyName::BurnModel || now.model == balancer.sources.model;
-        let has_same_shards = now.model_shards == balancer.sources.model_shards;
+        let has_same_shards = now.shards == balancer.sources.shards;
         if is_same_model && has_same_shards && now.copied == balancer.sources.copied {
             return Ok(());
         }

@@ -28,12 +28,6 @@ impl Controller {
         counts.regrouped(&self.ranges())
     }
 
-    /// How many shards were split off for a model.
-    pub(super) fn model_shards(&self) -> usize {
-        let state = self.local.machine.state();
-        state.native_shards().filter(|shard| is_for_model(shard)).count()
-    }
-
     pub(super) fn range_query(&self) -> RangeQuery {
         let present = self.ranges();
         let state = self.local.machine.state();
