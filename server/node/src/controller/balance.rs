@@ -33,6 +33,8 @@ use crate::profiler::{ClusterWindow, WindowReport};
 pub(super) const PROPOSAL_LIFE_MS: u64 = 20_000;
 /// How long a host may take to hand in its counts. It is asked once more for what has not come by then.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The second time. A full sample of keys takes many round trips on a connection that was idle.
+const REPORT_RETRY_TIMEOUT: Duration = Duration::from_secs(6);
 /// How long a copy may wait for a slot, and how long an explicit plan of replicas may take.
 const REPLICAS_SETTLE: Duration = Duration::from_secs(120);
 const HOMES_SETTLE: Duration = Duration::from_secs(20);
@@ -281,18 +283,19 @@ impl Controller {
             to_host: host.0,
             window: window.0,
         };
-        let ask = || async {
+        let request = &request;
+        let ask = |timeout| async move {
             let mut control = self.host.channels().control(address).map_err(|e| e.to_string())?;
-            let reply = tokio::time::timeout(REPORT_TIMEOUT, control.take_window(request.clone())).await;
+            let reply = tokio::time::timeout(timeout, control.take_window(request.clone())).await;
             let reply = reply
                 .map_err(|_| "no answer")?
                 .map_err(|status| status.message().to_owned())?;
             Ok::<_, String>(reply.into_inner().report)
         };
         // The host counts for the next window by now, and keeps its report in case that the answer was lost.
-        let report = match ask().await {
+        let report = match ask(REPORT_TIMEOUT).await {
             Ok(report) => report,
-            Err(_) => ask().await?,
+            Err(_) => ask(REPORT_RETRY_TIMEOUT).await?,
         };
         let report: WindowReport = serde_json::from_slice(&report).map_err(|e| e.to_string())?;
         // Clients that replay a trace say themselves when an access was.
@@ -417,6 +420,9 @@ impl Controller {
             state.active_migrations(),
             &self.observer.shard_bytes(),
         );
+        for shard in self.merging() {
+            view.shards.entry(shard).and_modify(|shard| shard.busy = true);
+        }
         for host in self.observer.short_of_space() {
             view.hosts
                 .entry(host)

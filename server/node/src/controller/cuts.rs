@@ -13,14 +13,14 @@ use ml::partition::{
 use placement::planner::RttMatrix;
 use placement::{KeyRange, Placement, Region, Shard, SplitCause, Splitting, Zone};
 
-use super::loads::{KeyLoads, RangeLoad};
+use super::loads::{RangeLoad, RecentAccesses};
 use super::{Controller, lock};
 use crate::config::{HostConfig, ShardsConfig};
 use crate::profiler::{ClusterWindow, KeySample};
 
 /// Sampled accesses below which a shard is not halved. They must be from two windows or more.
 const SAMPLED_MIN: usize = 96;
-/// Windows before any boundary counts as needless. A controller's first window may be incomplete.
+/// The fewest windows that a boundary is judged by. The first of them may be incomplete.
 const WINDOWS_MIN: u64 = 2;
 
 /// A split that is wanted.
@@ -124,7 +124,7 @@ impl Reviewer {
         }
     }
 
-    fn review(&self, loads: &mut KeyLoads, samples: Vec<KeySample>) -> Review {
+    fn review(&self, loads: &mut RecentAccesses, samples: Vec<KeySample>) -> Review {
         let accesses = samples.iter().map(|sample| sample.seen).sum::<u64>().max(1) as f64;
         let ranges = Vec::from_iter(self.shards.iter().map(|(range, _)| range));
         loads.observe(samples, &ranges, self.window_ms);
@@ -155,7 +155,7 @@ impl Reviewer {
     }
 
     /// A prefix that is kept together counts as one key, so no cut falls within it.
-    fn load<'a>(&'a self, loads: &'a KeyLoads, range: &KeyRange) -> RangeLoad<'a> {
+    fn load<'a>(&'a self, loads: &'a RecentAccesses, range: &KeyRange) -> RangeLoad<'a> {
         let mut load = loads.of(range);
         for access in &mut load.sample {
             access.key = self.splitting.divided_at(access.key).unwrap_or(access.key);
@@ -172,7 +172,11 @@ impl Reviewer {
             return (Vec::new(), 0.0);
         };
         let costs = self.costs(load, homes);
-        let found = affinity_cuts(&load.sample, &costs, gain_min);
+        let mut found = affinity_cuts(&load.sample, &costs, gain_min);
+        if found.is_empty() {
+            // A tenant that has moved would otherwise wait for its older accesses to fade.
+            found = affinity_cuts(&load.last_windows(WINDOWS_MIN), &costs, gain_min);
+        }
         let saved_micros =
             costs.saved_micros(&load.sample, &Vec::from_iter(found.iter().map(|cut| &cut.at[..])));
         let cuts = found.into_iter().map(|cut| {
@@ -227,13 +231,17 @@ impl Reviewer {
         })
     }
 
-    fn pays(&self, loads: &KeyLoads, lower: &KeyRange, upper: &KeyRange, homes: &[Region]) -> bool {
+    fn pays(&self, loads: &RecentAccesses, lower: &KeyRange, upper: &KeyRange, homes: &[Region]) -> bool {
         let joint = KeyRange {
             start: lower.start.clone(),
             end: upper.end.clone(),
         };
         let load = self.load(loads, &joint);
-        let by_region = |gain_min| cut_pays(&load.sample, &upper.start, &self.costs(&load, homes), gain_min);
+        let by_region = |gain_min| {
+            let costs = self.costs(&load, homes);
+            cut_pays(&load.sample, &upper.start, &costs, gain_min)
+                || cut_pays(&load.last_windows(WINDOWS_MIN), &upper.start, &costs, gain_min)
+        };
         self.gain_min().is_some_and(by_region) || self.halve(&load, 0.5).is_some()
     }
 
@@ -280,7 +288,7 @@ mod tests {
     /// Two regions of two zones, with windows of an hour that pass in a second.
     struct Cluster {
         reviewer: Reviewer,
-        loads: KeyLoads,
+        loads: RecentAccesses,
         chance: SplitMix64,
     }
 
@@ -312,7 +320,7 @@ mod tests {
             };
             Self {
                 reviewer,
-                loads: KeyLoads::default(),
+                loads: RecentAccesses::default(),
                 chance: SplitMix64::new(1),
             }
             .with_starts(&[""])
@@ -369,6 +377,13 @@ mod tests {
             cuts(Cluster::new().run(30, 4, &tenants)),
             "affinity 1/, affinity 3/"
         );
+    }
+
+    #[test]
+    fn a_tenant_that_leaves_its_neighbors_region_is_cut_off_after_two_windows() {
+        let mut cluster = Cluster::new();
+        cluster.run(10, 400, &["us1", "us1"]);
+        assert_eq!(cuts(cluster.run(2, 400, &["us1", "eu1"])), "affinity 1/");
     }
 
     #[test]

@@ -33,7 +33,7 @@ struct Kept {
 
 /// Sampled accesses of the windows that have ended.
 #[derive(Debug, Default)]
-pub(super) struct KeyLoads {
+pub(super) struct RecentAccesses {
     /// Sorted by key.
     kept: Vec<Kept>,
     windows: u64,
@@ -49,7 +49,20 @@ pub(super) struct RangeLoad<'a> {
     pub(super) last_window: f64,
 }
 
-impl KeyLoads {
+impl<'a> RangeLoad<'a> {
+    /// The sample of `count` windows, up to the last one with an access.
+    pub(super) fn last_windows(&self, count: u64) -> Vec<KeyAccess<'a>> {
+        let window = |access: &KeyAccess<'_>| access.slot / SLOTS_PER_WINDOW;
+        let last = self.sample.iter().map(window).max().unwrap_or(0);
+        self.sample
+            .iter()
+            .copied()
+            .filter(|access| window(access) + count > last)
+            .collect()
+    }
+}
+
+impl RecentAccesses {
     /// Adds a window's samples, and thins the older accesses of each of the sorted `ranges`.
     pub(super) fn observe(&mut self, samples: Vec<KeySample>, ranges: &[&KeyRange], window_ms: u64) {
         self.windows += 1;

@@ -19,9 +19,9 @@ use crate::config::HostConfig;
 const ABSORBED_BYTES_MAX: u64 = 8 << 20;
 /// Between two rounds, unless a window is shorter.
 const ROUND_PAUSE_MS: u64 = 5_000;
-/// Pairs that are worked on in one round.
+/// Pairs that are worked on at once.
 const PAIRS_MAX: usize = 4;
-/// Proposals for one merge before it waits another day, in case that the planner keeps undoing them.
+/// Proposals for one merge before it waits another day, in case that they keep failing.
 const STEPS_MAX: u32 = 16;
 
 /// The boundaries that the last review found needless, by key.
@@ -30,6 +30,7 @@ pub(super) struct Needless {
     boundaries: BTreeMap<Vec<u8>, Progress>,
     /// Whether the last training gained nothing from the model's ranges.
     includes_model: bool,
+    merging: BTreeSet<ShardId>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -54,6 +55,11 @@ impl Controller {
         lock(&self.needless).includes_model = !pay;
     }
 
+    /// The shards that are on their way to a merge. The planner must leave them alone, or it undoes each step.
+    pub(super) fn merging(&self) -> BTreeSet<ShardId> {
+        lock(&self.needless).merging.clone()
+    }
+
     pub(super) fn note_needless(&self, keys: BTreeSet<Vec<u8>>) {
         let boundaries = &mut lock(&self.needless).boundaries;
         boundaries.retain(|key, progress| keys.contains(key) && progress.steps < STEPS_MAX);
@@ -76,10 +82,11 @@ impl Controller {
         let sizes = self.observer.shard_bytes();
         let state = self.local.machine.state();
         let mut needless = lock(&self.needless);
+        needless.merging.clear();
         let shards = in_key_order(&state);
         let (mut proposals, mut pairs) = (Vec::new(), shards.windows(2));
         while let Some(&[lower, upper]) = pairs.next()
-            && proposals.len() < PAIRS_MAX
+            && needless.merging.len() < 2 * PAIRS_MAX
         {
             let cause = needless.cause(
                 &state,
@@ -89,10 +96,15 @@ impl Controller {
                 self.clock.now_ms(),
             );
             let Some(cause) = cause else { continue };
-            if is_quiet(&state, lower) && is_quiet(&state, upper) {
-                let Some((shard, kind)) = state.rejoin_step(lower, upper) else {
-                    continue;
-                };
+            let step = state
+                .rejoin_step(lower, upper)
+                .filter(|_| is_whole(&state, lower) && is_whole(&state, upper));
+            let is_free = is_idle(lower) && is_idle(upper);
+            if step.is_none() && is_free {
+                continue;
+            }
+            needless.merging.extend([lower.id, upper.id]);
+            if let Some((shard, kind)) = step.filter(|_| is_free) {
                 needless.note_step(lower, upper, &kind);
                 let shard = if shard == lower.id { lower } else { upper };
                 let (policy, why) = cause.describe();
@@ -186,7 +198,7 @@ fn may_undo_cuts(state: &Placement, now_ms: u64) -> bool {
 }
 
 /// A merge needs every replica.
-fn is_quiet(state: &Placement, shard: &Shard) -> bool {
+fn is_whole(state: &Placement, shard: &Shard) -> bool {
     let mut hosts = shard.replicas.values().map(|replica| state.host(replica.host));
-    is_idle(shard) && hosts.all(|host| host.is_some_and(|host| host.state == HostState::Up))
+    hosts.all(|host| host.is_some_and(|host| host.state == HostState::Up))
 }

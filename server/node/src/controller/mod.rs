@@ -124,7 +124,7 @@ pub(crate) struct Controller {
     observer: Observer,
     balancer: Arc<tokio::sync::Mutex<Balancer>>,
     planning: Arc<Mutex<balance::Planning>>,
-    loads: Arc<Mutex<loads::KeyLoads>>,
+    loads: Arc<Mutex<loads::RecentAccesses>>,
     splits: Arc<Mutex<splits::SplitQueue>>,
     needless: Arc<Mutex<merges::Needless>>,
     affinity_gain: Arc<Mutex<Option<cuts::AffinityGain>>>,

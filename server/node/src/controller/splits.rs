@@ -28,6 +28,9 @@ const PROPOSAL_LIFE_MS: u64 = 60_000;
 /// A key is dropped if it has waited this long: the evidence is stale.
 const QUEUE_LIFE_MS: u64 = 24 * 3_600_000;
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
+/// The wait after a key's first proposal, and how often it doubles.
+const RETRY_MS: u64 = 500;
+const DOUBLINGS_MAX: u32 = 7;
 /// Splits in progress at once.
 const SPLITS_MAX: usize = 32;
 /// The same for a model's splits, which come by the hundred and are not urgent.
@@ -37,19 +40,43 @@ const LARGE_MAX: usize = 4;
 /// One part in this many of `shards.count_max` is left to splits by size and load.
 const RESERVED_PART: u64 = 8;
 
-/// The cuts that are still to be made, by key, each with the time at which it expires.
+/// The cuts that are still to be made, by key.
 #[derive(Debug, Default)]
-pub(super) struct SplitQueue(BTreeMap<Vec<u8>, (Cut, u64)>);
+pub(super) struct SplitQueue(BTreeMap<Vec<u8>, Queued>);
+
+#[derive(Debug)]
+struct Queued {
+    cut: Cut,
+    since_ms: u64,
+    attempts: u32,
+    /// Not proposed again before this time.
+    retry_ms: u64,
+}
 
 impl SplitQueue {
-    fn within(&self, range: &KeyRange) -> Vec<&Cut> {
+    fn within(&self, range: &KeyRange) -> Vec<&Queued> {
         let end = range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let queued = self.0.range::<Vec<u8>, _>((Bound::Excluded(&range.start), end));
-        queued.map(|(_, (cut, _))| cut).collect()
+        queued.map(|(_, queued)| queued).collect()
+    }
+
+    /// An accepted split may still be rejected before it starts, so its key stays until it is a boundary.
+    fn note_attempt(&mut self, key: &[u8], response: Option<Response>, now_ms: u64) {
+        if let Some(
+            Response::Accepted(Accepted::Shadowed | Accepted::Unchanged)
+            | Response::Refused(Refusal::KeptTogether(_) | Refusal::Invalid(_)),
+        ) = response
+        {
+            self.0.remove(key);
+        } else if let Some(queued) = self.0.get_mut(key) {
+            queued.retry_ms = now_ms + (RETRY_MS << queued.attempts.min(DOUBLINGS_MAX));
+            queued.attempts += 1;
+        }
     }
 
     fn prune(&mut self, state: &Placement, now_ms: u64) {
-        self.0.retain(|_, (_, expires_ms)| *expires_ms > now_ms);
+        self.0
+            .retain(|_, queued| now_ms < queued.since_ms + QUEUE_LIFE_MS);
         for shard in state.native_shards() {
             self.0.remove(&shard.range.start);
         }
@@ -102,15 +129,25 @@ impl Controller {
         queue.prune(&state, now_ms);
         // A shard that waits for its splits is judged again in every window, with slightly different keys.
         cuts.retain(|cut| {
-            range_of(&cut.at)
-                .is_some_and(|range| queue.within(range).iter().all(|queued| queued.cause != cut.cause))
+            range_of(&cut.at).is_some_and(|range| {
+                queue
+                    .within(range)
+                    .iter()
+                    .all(|queued| queued.cut.cause != cut.cause)
+            })
         });
         for cut in cuts {
             let at = range_of(&cut.at).and_then(|range| state.splitting().split_key(range, cut.at.clone()));
             if let Some(at) = at.filter(|_| self.has_room(shards.len() + queue.0.len(), cut.cause)) {
-                queue
-                    .0
-                    .insert(at.clone(), (Cut { at, ..cut }, now_ms + QUEUE_LIFE_MS));
+                queue.0.insert(
+                    at.clone(),
+                    Queued {
+                        cut: Cut { at, ..cut },
+                        since_ms: now_ms,
+                        attempts: 0,
+                        retry_ms: 0,
+                    },
+                );
             }
         }
     }
@@ -133,17 +170,7 @@ impl Controller {
             }
             let (keys, proposals): (Vec<_>, Vec<_>) = self.next_splits().into_iter().unzip();
             for (key, response) in keys.into_iter().zip(self.propose_all(proposals).await) {
-                match response {
-                    None
-                    | Some(Response::Accepted(Accepted::Proposed(_)))
-                    | Some(Response::Refused(
-                        Refusal::ShardBusy(_) | Refusal::StaleEpoch { .. } | Refusal::StaleWindow { .. },
-                    )) => {}
-                    Some(response) => {
-                        tracing::debug!(?response, "a split is dropped");
-                        lock(&self.splits).0.remove(&key);
-                    }
-                }
+                lock(&self.splits).note_attempt(&key, response, self.clock.now_ms());
             }
         }
     }
@@ -158,7 +185,7 @@ impl Controller {
             let origin = cut.cause.origin();
             !state.limits().paused.contains(&origin) && (!origin.is_speculative() || state.in_hours(now_ms))
         };
-        queue.0.retain(|_, (cut, _)| {
+        queue.0.retain(|_, Queued { cut, .. }| {
             may_start(cut) || cut.cause == SplitCause::Model && state.partitions_by_affinity()
         });
         let active = state
@@ -170,8 +197,11 @@ impl Controller {
             .filter(|shard| is_idle(shard))
             .filter_map(|shard| {
                 let mut queued = queue.within(&shard.range);
-                queued.retain(|cut| may_start(cut));
-                let Cut { at, cause, reason } = (*queued.get(queued.len() / 2)?).clone();
+                queued.retain(|queued| may_start(&queued.cut));
+                let median = queued
+                    .get(queued.len() / 2)
+                    .filter(|median| median.retry_ms <= now_ms)?;
+                let Cut { at, cause, reason } = median.cut.clone();
                 let kind = ProposalKind::Split { at: at.clone() };
                 Some((
                     at,
@@ -199,7 +229,6 @@ impl Controller {
         policy: &str,
         text: String,
     ) -> Proposal {
-        tracing::info!(shard = %shard.id, policy, reason = text, "proposing to change a shard's range");
         let now_ms = self.clock.now_ms();
         Proposal {
             shard: shard.id,

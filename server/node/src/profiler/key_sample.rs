@@ -15,6 +15,8 @@ use super::{Access, OriginId};
 pub const KEY_SAMPLE_MAX: usize = 16_384;
 /// Accesses kept of one shard and window over all hosts.
 pub const MERGED_SAMPLE_MAX: usize = KEY_SAMPLE_MAX;
+/// Bytes of keys that a host reports of one window, in the same parts.
+const SAMPLE_BYTES_MAX: usize = 512 << 10;
 /// A shard's part is never smaller than this.
 const KEY_SAMPLE_MIN: usize = 64;
 
@@ -40,6 +42,14 @@ struct Drawn {
 }
 
 impl Drawn {
+    fn bytes(&self) -> usize {
+        self.key.len()
+            + self
+                .span
+                .as_ref()
+                .map_or(0, |span| span.first.len() + span.last.len())
+    }
+
     fn of(access: &Access<'_>) -> Self {
         let cut = |key: &[u8]| key[..key.len().min(KEY_BYTES_MAX)].to_vec();
         Self {
@@ -77,19 +87,25 @@ impl Reservoir {
         }
     }
 
-    /// Dropping at random keeps the sample uniform. Growing again would not.
     fn shrink(&mut self, shards: usize) {
-        if self.room * shards > KEY_SAMPLE_MAX && self.room > KEY_SAMPLE_MIN {
-            self.room = (KEY_SAMPLE_MAX / shards).max(KEY_SAMPLE_MIN);
-            while self.kept.len() > self.room {
-                self.kept
-                    .swap_remove(self.chance.below(self.kept.len() as u64) as usize);
-            }
+        if self.room * shards > KEY_SAMPLE_MAX {
+            self.keep(KEY_SAMPLE_MAX / shards);
+        }
+    }
+
+    /// Dropping at random keeps the sample uniform. Growing again would not.
+    fn keep(&mut self, count: usize) {
+        self.room = count.clamp(KEY_SAMPLE_MIN, self.room);
+        while self.kept.len() > self.room {
+            self.kept
+                .swap_remove(self.chance.below(self.kept.len() as u64) as usize);
         }
     }
 
     pub(super) fn into_sample(mut self, names: &Origins, shards: usize) -> KeySample {
         self.shrink(shards);
+        let bytes: usize = self.kept.iter().map(Drawn::bytes).sum();
+        self.keep(self.kept.len() * SAMPLE_BYTES_MAX / (bytes * shards).max(1));
         let mut accesses = Vec::from_iter(self.kept.into_iter().map(|drawn| SampledAccess {
             key: drawn.key,
             origin: names.name(drawn.origin),
@@ -260,6 +276,16 @@ mod tests {
         let kept = numbers(&reservoir.into_sample(&origins, 8));
         assert_eq!(kept.len(), KEY_SAMPLE_MAX / 8);
         assert!((18_000..22_000).contains(&kept[kept.len() / 2]));
+    }
+
+    #[test]
+    fn a_report_is_bounded_in_bytes() {
+        let (origins, mut reservoir) = (Origins::new(), Reservoir::new(0));
+        (0..KEY_SAMPLE_MAX).for_each(|_| reservoir.add(&get(&[9; KEY_BYTES_MAX], &origins), 1));
+        assert_eq!(
+            reservoir.into_sample(&origins, 1).accesses.len(),
+            SAMPLE_BYTES_MAX / KEY_BYTES_MAX
+        );
     }
 
     #[test]
