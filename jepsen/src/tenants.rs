@@ -18,8 +18,9 @@ use tokio::time::{Instant, sleep};
 pub(crate) const NO_ZONE: &str = "nowhere";
 /// The keys of each pair, away from the first shards' boundaries.
 const PAIRS: [[&str; 2]; 3] = [["4", "5"], ["T", "U"], ["w", "x"]];
-/// How long a pair stays apart, and then together.
-const PHASE: Duration = Duration::from_secs(7);
+/// How long a pair stays apart in each cycle. Merging takes longer than splitting.
+const APART_S: u64 = 6;
+const CYCLE_S: u64 = 18;
 /// Each tenant has several readers, since a read may take longer than the pause.
 const READERS: u32 = 2;
 const READ_INTERVAL: Duration = Duration::from_millis(90);
@@ -110,8 +111,9 @@ async fn read_all(regions: [ClientConfig; 3]) {
     let read = async |pair: usize, side: usize, reader: u32| {
         sleep(READ_INTERVAL * reader / READERS).await;
         loop {
-            let phase = began.elapsed().div_duration_f32(PHASE) as usize;
-            let region = pair + phase / 2 + if phase.is_multiple_of(2) { side } else { 0 };
+            let seconds = began.elapsed().as_secs();
+            let region =
+                pair + (seconds / CYCLE_S) as usize + if seconds % CYCLE_S < APART_S { side } else { 0 };
             let reading = clients[region % clients.len()].get(PAIRS[pair][side]);
             drop(futures_util::future::join(reading, sleep(READ_INTERVAL)).await);
         }
@@ -141,10 +143,12 @@ async fn note_done(admin: &AdminClient, done: &mut BTreeMap<u64, &'static str>) 
 
 /// A reason begins with the policy.
 fn kind_of(migration: &MigrationStatus) -> Option<&'static str> {
-    match (
-        migration.kind.as_str(),
-        migration.reason.split([':', ' ']).next()?,
-    ) {
+    change_of(&migration.kind, migration.reason.split([':', ' ']).next()?)
+}
+
+/// What a migration of this kind and policy counts as, if it is automatic.
+pub(crate) fn change_of(kind: &str, policy: &str) -> Option<&'static str> {
+    match (kind, policy) {
         ("split", "affinity") => Some("splits"),
         ("merge", "rejoin") => Some("merges"),
         ("home" | "shift" | "move", placement::REACTIVE_POLICY) => Some("moves"),

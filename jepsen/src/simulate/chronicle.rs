@@ -45,6 +45,8 @@ pub(super) struct Chronicle {
     open: BTreeSet<MigrationId>,
     /// Migrations that ended as wanted.
     pub(super) done: BTreeSet<MigrationId>,
+    /// Whether an automatic split, merge or move was proposed since this was last reset.
+    pub(super) has_new_automatic: bool,
     /// Why a state was refused by its own check.
     pub(super) broken: Vec<String>,
 }
@@ -220,6 +222,12 @@ impl Chronicle {
     fn take_steps(&mut self, placement: &Placement, recorder: &Recorder) {
         for migration in placement.migrations().values() {
             let known = self.steps.get(&migration.id).copied();
+            self.has_new_automatic |= known.is_none()
+                && crate::tenants::change_of(
+                    &format!("{:?}", migration.kind).to_lowercase(),
+                    &migration.reasons.policy,
+                )
+                .is_some();
             for step in migration.steps.iter().filter(|step| Some(step.index) > known) {
                 let state = named::<_, MigrationState>(step.state);
                 self.steps.insert(migration.id, step.index);

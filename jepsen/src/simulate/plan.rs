@@ -267,13 +267,18 @@ impl Plan {
         }
     }
 
-    /// The same with tenants in three regions, and time for a split and a merge.
+    /// The same with tenants in three regions. A cluster that is never whole changes nothing by itself, so
+    /// faults are rarer, and others are aimed at its automatic changes.
     #[must_use]
-    pub fn with_tenants(self) -> Self {
+    pub fn with_tenants(mut self) -> Self {
+        let mut chance = Chance::new(self.seed ^ 0x0074_656e);
+        self.faults.sort_by_cached_key(|_| chance.draw());
         Self {
             tenants: true,
-            faults_for: self.faults_for.max(Duration::from_secs(20)),
-            calm_for: Duration::from_secs(2),
+            fault_pause: Duration::from_secs(8),
+            move_pause: Duration::from_secs(4),
+            faults_for: Duration::from_secs(32),
+            calm_for: Duration::from_secs(6),
             ..self
         }
     }

@@ -184,6 +184,9 @@ impl Course<'_> {
         let end = self.now() + plan.faults_for;
         while self.now() < end {
             let now = self.now();
+            if std::mem::take(&mut self.chronicle.has_new_automatic) && plan.tenants {
+                weather.aim(now);
+            }
             weather.step(now, &mut self.world, &mut self.checks, &self.recorder);
             self.step();
         }

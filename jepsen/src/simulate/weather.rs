@@ -18,6 +18,9 @@ use crate::record::Recorder;
 
 /// Faults in force at one time.
 const ACTIVE_MAX: usize = 2;
+/// The share of automatic migrations that a fault is aimed at, and its longest delay in message latencies.
+const AIMED_PERMILLE: u64 = 300;
+const AIMED_HOPS_MAX: u64 = 12;
 
 /// Fail points that are armed together.
 const POINTS_ARMED: usize = 4;
@@ -135,6 +138,14 @@ impl Weather {
             }
         }
         checks.alone = self.cut_off(now);
+    }
+
+    /// Now and then brings the next fault forward, into a migration that is proposed at `now`.
+    pub(super) fn aim(&mut self, now: Duration) {
+        if self.active.is_empty() && self.chance.permille(AIMED_PERMILLE) {
+            let delay = self.latency_max * self.chance.below(AIMED_HOPS_MAX) as u32;
+            self.next = self.next.min(now + delay);
+        }
     }
 
     /// Hosts that have heard from no other host for a while.
