@@ -297,7 +297,8 @@ impl Controller {
             Ok(report) => report,
             Err(_) => ask(REPORT_RETRY_TIMEOUT).await?,
         };
-        let report: WindowReport = serde_json::from_slice(&report).map_err(|e| e.to_string())?;
+        let decode = move || serde_json::from_slice::<WindowReport>(&report);
+        let report = self.host.blocking(decode).await.map_err(|e| e.to_string())?;
         // Clients that replay a trace say themselves when an access was.
         Ok(match self.host.config().balancer.external_windows {
             true => report,

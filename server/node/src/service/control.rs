@@ -472,13 +472,20 @@ impl Control for ControlService {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         self.check_host(request.to_host)?;
-        let profiler = self
-            .host
-            .profiler()
-            .ok_or_else(|| Status::unavailable("this host counts nothing yet"))?;
+        let host = self.host.clone();
         let now_ms = self.host.config().profiler.workload_ms(self.host.now_ms());
-        let report = profiler.hand_in(WindowId(request.window), now_ms);
-        let report = serde_json::to_vec(&report).map_err(|e| Status::internal(e.to_string()))?;
+        // A busy window's report has megabytes, and this thread also sends the heartbeats.
+        let encode = move || {
+            Some(serde_json::to_vec(
+                &host.profiler()?.hand_in(WindowId(request.window), now_ms),
+            ))
+        };
+        let report = self
+            .host
+            .blocking(encode)
+            .await
+            .ok_or_else(|| Status::unavailable("this host counts nothing yet"))?
+            .map_err(|e| Status::internal(e.to_string()))?;
         Ok(Response::new(TakeWindowReply {
             report: report.into(),
         }))
