@@ -193,6 +193,14 @@ async fn attend(
     };
     let origin = if options.tenants { tenants::NO_ZONE } else { "" };
     let connect = connect_to(cluster.addresses(), cluster.workload_tls(), origin);
+    if options.tenants
+        && let Ok(admin) = cluster.admin()
+    {
+        interruption
+            .asked
+            .run_until_cancelled(tenants::prepare(&admin))
+            .await;
+    }
     let stop = CancellationToken::new();
     let clients = async {
         if options.transactions {
@@ -252,7 +260,6 @@ async fn run_tenants(cluster: &Cluster, healed: &CancellationToken) -> BTreeMap<
     let Some(admin) = cluster.admin().ok().filter(|_| cluster.options().tenants) else {
         return BTreeMap::new();
     };
-    healed.run_until_cancelled(tenants::prepare(&admin)).await;
     let regions = [1, 2, 3].map(|host| ClientConfig {
         origin: format!("z{host}"),
         deadline: DEADLINE,

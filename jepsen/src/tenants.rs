@@ -10,6 +10,7 @@ use std::time::Duration;
 use client::proto::change_splitting_request::Change;
 use client::proto::{ChangeLimitsRequest, ChangeSplittingRequest, MigrationStatus, MigrationsRequest};
 use client::{AdminClient, Client, ClientConfig};
+use futures_util::StreamExt;
 use futures_util::future::join_all;
 use server::config::HostConfig;
 use tokio::time::{Instant, sleep};
@@ -25,6 +26,8 @@ const CYCLE_S: u64 = 18;
 const READERS: u32 = 2;
 const READ_INTERVAL: Duration = Duration::from_millis(90);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Admin calls at once. Each takes a connection.
+const CALLS_MAX: usize = 8;
 /// How long the healed cluster may take to accept that the balancer stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The cluster remembers only its last migrations.
@@ -34,12 +37,14 @@ const CLOCK_SPEED: u64 = 12 * 3_600;
 const WINDOW_MS: u64 = CLOCK_SPEED * 1_000;
 /// Low, since the workloads' accesses dilute the tenants'.
 const GAIN_MIN_PPM: u32 = 10_000;
+/// More than any run has, so that no model is trained.
+const TRAINING_WINDOWS: u64 = 1_000_000;
 
 /// Turns a simulated host's balancer on.
 pub(crate) fn configure(config: &mut HostConfig) {
     config.balancer.enabled = true;
     config.balancer.external_windows = false;
-    config.balancer.retrain_interval_ms = 0;
+    config.balancer.retrain_windows_min = TRAINING_WINDOWS;
     config.profiler.window_ms = WINDOW_MS;
     config.profiler.clock_speed = CLOCK_SPEED;
     config.shards.affinity_gain_min_ppm = GAIN_MIN_PPM;
@@ -48,14 +53,15 @@ pub(crate) fn configure(config: &mut HostConfig) {
 /// The same for a configuration file that ends with its `[balancer]` table.
 pub(crate) fn settings() -> String {
     format!(
-        "retrain_interval_ms = 0\n[profiler]\nwindow_ms = {WINDOW_MS}\nclock_speed = {CLOCK_SPEED}\n\
+        "retrain_windows_min = {TRAINING_WINDOWS}\n\
+         [profiler]\nwindow_ms = {WINDOW_MS}\nclock_speed = {CLOCK_SPEED}\n\
          [shards]\naffinity_gain_min_ppm = {GAIN_MIN_PPM}\n"
     )
 }
 
 /// Keeps keys with the same first byte in one shard, as the workloads expect.
 pub(crate) async fn prepare(admin: &AdminClient) {
-    let keep = async |byte: u8| {
+    let keep = |byte: u8| async move {
         let request = ChangeSplittingRequest {
             change: Some(Change::KeepTogether(vec![byte].into())),
             reason: "jepsen".to_owned(),
@@ -64,7 +70,9 @@ pub(crate) async fn prepare(admin: &AdminClient) {
             sleep(RETRY_PAUSE).await;
         }
     };
-    join_all((b'!'..=b'~').map(keep)).await;
+    futures_util::stream::iter(b'!'..=b'~')
+        .for_each_concurrent(CALLS_MAX, keep)
+        .await;
 }
 
 /// Reads through a client in each region until `healed`, and then stops the balancer so that placement can come

@@ -21,6 +21,8 @@ const SHARD_PAUSE_MS: (u64, u64) = (1_000, 2_000);
 const FAULT_MS: (u64, u64) = (1_000, 7_000);
 /// Between two faults of one lane. The second lane rests longer, so that often one fault is alone.
 const QUIET_MS: [(u64, u64); 2] = [(500, 2_500), (3_000, 8_000)];
+/// Added with tenants: a cluster that is never whole changes nothing by itself.
+const TENANTS_QUIET_MS: (u64, u64) = (5_000, 15_000);
 /// Before a name that found nothing to strike is tried again.
 const AGAIN: Duration = Duration::from_millis(300);
 
@@ -121,6 +123,9 @@ async fn move_shards(field: &Field<'_>, turns: &Turns) -> anyhow::Result<()> {
 async fn strike_in_turn(field: &Field<'_>, turns: &Turns, quiet_ms: (u64, u64)) -> anyhow::Result<()> {
     loop {
         field.pause(quiet_ms).await;
+        if field.cluster.options().tenants {
+            field.pause(TENANTS_QUIET_MS).await;
+        }
         field.revive_doubted()?;
         let struck = strike_next(field, turns).await?;
         let length = field.length(FAULT_MS);
