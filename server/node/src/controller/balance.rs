@@ -421,7 +421,7 @@ impl Controller {
             state.active_migrations(),
             &self.observer.shard_bytes(),
         );
-        for shard in self.merging() {
+        for shard in self.merging().into_iter().chain(self.splitting(&state)) {
             view.shards.entry(shard).and_modify(|shard| shard.busy = true);
         }
         for host in self.observer.short_of_space() {

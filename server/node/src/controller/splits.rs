@@ -117,6 +117,16 @@ impl Controller {
         lock(&self.splits).0.len()
     }
 
+    /// The shards that are about to be split. Moving one now would delay that, for a mix of keys that will not last.
+    pub(super) fn splitting(&self, state: &Placement) -> Vec<ShardId> {
+        let (queue, now_ms) = (lock(&self.splits), self.clock.now_ms());
+        let is_new = |queued: &Queued| now_ms < queued.since_ms + PROPOSAL_LIFE_MS;
+        let waiting = state
+            .native_shards()
+            .filter(|shard| queue.within(&shard.range).into_iter().any(is_new));
+        waiting.map(|shard| shard.id).collect()
+    }
+
     /// Queues cuts in their order, while there is room for more shards.
     pub(super) fn queue_cuts(&self, mut cuts: Vec<Cut>) {
         let (state, now_ms) = (self.local.machine.state(), self.clock.now_ms());
