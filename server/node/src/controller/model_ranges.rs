@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ml::partition::{RangeAdvice, RangeQuery};
 use ml::{KeyRanges, WindowCounts};
-use placement::{Origin, Proposal, ProposalKind, Shard, SplitCause};
+use placement::{Origin, Placement, Proposal, ProposalKind, Shard, SplitCause};
 
 use super::{Controller, lock};
 use crate::profiler::ClusterWindow;
@@ -39,7 +39,7 @@ impl Controller {
                     .map(|shard| (shard.range.start.clone(), shard.id))
                     .collect(),
             ),
-            ranges_max: match state.partitions_by_affinity() {
+            ranges_max: match may_split(&state) {
                 true => usize::try_from(self.host.config().shards.count_max).unwrap_or(usize::MAX),
                 false => 0,
             },
@@ -67,11 +67,16 @@ impl Controller {
         };
         let (before, advised) = (self.ranges().count(), keys.len() + 1);
         self.request_splits(keys, SplitCause::Model, &reason);
-        while self.pending_splits() > 0 && self.in_control() {
+        let may_continue = || self.in_control() && may_split(&self.local.machine.state());
+        while self.pending_splits() > 0 && may_continue() {
             tokio::time::sleep(SPLITS_POLL).await;
         }
         2 * self.ranges().count() > before + advised
     }
+}
+
+fn may_split(state: &Placement) -> bool {
+    state.partitions_by_affinity() && !state.limits().paused.contains(&Origin::Model)
 }
 
 fn is_for_model(shard: &Shard) -> bool {
