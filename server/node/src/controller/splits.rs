@@ -1,7 +1,7 @@
 //! Automatic splits: one queue of keys, whatever the cause.
 //!
 //! A shard has one migration at a time. So each is split at the median of its queued keys, and its halves go on
-//! in parallel: 255 cuts take eight rounds. The queue ends with the controller; its causes are then found again.
+//! in parallel, the most urgent origin first. The queue ends with the controller; its causes are then found again.
 //!
 //! Must hold: no automatic split exceeds `shards.count_max`, or divides a prefix that is kept together.
 
@@ -31,10 +31,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The wait after a key's first proposal, and how often it doubles.
 const RETRY_MS: u64 = 500;
 const DOUBLINGS_MAX: u32 = 7;
-/// Splits in progress at once.
-const SPLITS_MAX: usize = 32;
-/// The same for a model's splits, which come by the hundred and are not urgent.
-const MODEL_SPLITS_MAX: usize = 4;
+/// Splits in progress at once. Dozens, each with a new file and an election, can starve a small host's heartbeats.
+const SPLITS_MAX: usize = 4;
 /// Shards that are split for their size in one round.
 const LARGE_MAX: usize = 4;
 /// One part in this many of `shards.count_max` is left to splits by size and load.
@@ -218,13 +216,8 @@ impl Controller {
                     self.reshaping(&state, shard, kind, cause.origin(), cause.as_str(), reason),
                 ))
             });
-        let (for_model, mut next): (Vec<_>, Vec<_>) =
-            next.partition(|(_, proposal)| proposal.reasons.policy == SplitCause::Model.as_str());
-        next.extend(
-            for_model
-                .into_iter()
-                .take(MODEL_SPLITS_MAX.saturating_sub(active)),
-        );
+        let mut next = Vec::from_iter(next);
+        next.sort_by_key(|(_, proposal)| proposal.origin);
         next.truncate(SPLITS_MAX.saturating_sub(active));
         next
     }

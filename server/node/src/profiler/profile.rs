@@ -245,7 +245,7 @@ fn lock(stripe: &Mutex<Stripe>) -> MutexGuard<'_, Stripe> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::profiler::{HOT_KEYS_MAX, HOT_USERS_MAX, Op, OpUse};
+    use crate::profiler::{HOT_KEYS_MAX, HOT_USERS_MAX, KEY_SAMPLE_MAX, Op, OpUse};
 
     const WINDOW: WindowId = WindowId(4);
 
@@ -423,7 +423,7 @@ mod tests {
         let run = |seed| {
             let profiler = Profiler::new(HostId(1), seed);
             let origin = profiler.origin("east");
-            for i in 0..5_000_u32 {
+            for i in 0..KEY_SAMPLE_MAX + 1_000 {
                 profiler.record(access(1, origin, Op::Get, &i.to_be_bytes(), "u"));
             }
             profiler.take_window(WINDOW)
