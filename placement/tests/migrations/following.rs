@@ -12,6 +12,7 @@ use crate::geo::{prefix, survive, voters};
 
 pub(crate) struct Balanced {
     pub(crate) options: PlanOptions,
+    pub(crate) rtt: RttMatrix,
     pub(crate) costs: PlanCosts,
     /// What one write of a workload stands for, in thousandths.
     write_milli: u64,
@@ -50,6 +51,7 @@ impl Balanced {
             phases: Phases::default(),
             shard_bytes: 1_000,
             write_milli: 1_000,
+            rtt: distances(),
             costs: PlanCosts::default(),
             options: PlanOptions {
                 horizon_windows: 8,
@@ -113,7 +115,7 @@ impl Balanced {
             placement: &PlacementView::of(state.hosts(), state.shards(), state.active_migrations(), &bytes),
             forecast,
             replica_forecast: None,
-            rtt: &distances(),
+            rtt: &self.rtt,
             rules: state.rules(),
             limits: state.limits(),
             costs: &self.costs,

@@ -95,6 +95,18 @@ fn each_failover_is_followed_in_half_a_minute_however_long_the_past() {
 }
 
 #[test]
+fn a_failover_to_a_remote_region_is_followed_as_soon() {
+    let mut shard = Reacting::new(1, []);
+    for (near, remote) in (1..=4).flat_map(|near| [(near, 5), (near, 6)]) {
+        shard.world.rtt.insert_both(zone(near), zone(remote), 200_000);
+    }
+    for from in [1, 5] {
+        shard.run(FAILOVER_ROUNDS, &[from; 50]);
+        assert_eq!(shard.region(), from.div_ceil(2));
+    }
+}
+
+#[test]
 fn a_few_accesses_count_once() {
     let mut shard = Reacting::new(1, []);
     shard.run(FAILOVER_ROUNDS, &[1; 50]);

@@ -246,7 +246,7 @@ impl Reaction<'_> {
         let round_trips = tally.round_trips_needed(self.returns_after(target));
         tally.bar_micros = self
             .price_micros(target)
-            .saturating_add(round_trips * u64::from(layouts.round_trip_at_stake(target)));
+            .saturating_add(round_trips * layouts.evidence_unit_micros(target));
         (tally.regret_micros > 0).then_some(tally)
     }
 

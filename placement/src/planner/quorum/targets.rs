@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::evidence::Reach;
 use super::layout::Layouts;
 use crate::ids::Zone;
+use crate::planner::cost::{Nanos, micros};
 use crate::planner::loads::Loads;
 use crate::planner::solve::Move;
 use crate::planner::topology::HostIx;
@@ -12,6 +13,7 @@ use crate::planner::{Mode, MoveKind, VoterSet};
 
 /// Hosts this far apart are treated as two regions, whatever their labels.
 const FAR_MICROS: u32 = 5_000;
+const UNITS_PER_ROUND_TRIP_MAX: u64 = 32;
 
 /// A home with its voters.
 pub(super) struct Target {
@@ -76,8 +78,21 @@ impl Layouts<'_> {
         self.is_far(self.shard.home, target.home) || self.round_trip_at_stake(target) >= FAR_MICROS
     }
 
-    /// The unit in which evidence for the target is counted.
-    pub(super) fn round_trip_at_stake(&self, target: &Target) -> u32 {
+    /// The unit in which evidence for the target is counted: the round trip at stake, or less where the target's
+    /// quorum is far and takes most of the gain. About five accesses from its zone are then still four units.
+    pub(super) fn evidence_unit_micros(&self, target: &Target) -> u64 {
+        let (home, demand) = (self.shard.home, &self.shard.demand);
+        let quorum = |home, voters| {
+            demand.rounds(self.quorum_micros(home, voters)) * 1_000
+                / Nanos::from(demand.accesses_milli.max(1))
+        };
+        let now = Nanos::from(self.rtt(target.home, home)) * 1_000 + quorum(home, &self.voters);
+        let regret = micros(now - self.margin(now) - quorum(target.home, &target.voters));
+        let round_trip = u64::from(self.round_trip_at_stake(target));
+        (regret * 5 / 4).clamp(round_trip / UNITS_PER_ROUND_TRIP_MAX, round_trip)
+    }
+
+    fn round_trip_at_stake(&self, target: &Target) -> u32 {
         let quorum = self.quorum_micros(self.shard.home, &self.voters);
         let saved = quorum.saturating_sub(self.quorum_micros(target.home, &target.voters));
         saved.max(self.rtt(self.shard.home, target.home))
