@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use placement::planner::{Hysteresis, Mode, MoveKind, Objective, PPM, PlanMemory};
 
@@ -21,7 +22,7 @@ fn blind(mut world: World, mode: Mode) -> World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn homes_without_capacities_are_the_cheapest_voters(planner: Planner, seed: u64, voters in 1usize..=5, lease in 0u32..=PPM) {

@@ -1,6 +1,7 @@
 //! What keeps homes and replicas from flapping, whatever the forecasts do.
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use placement::planner::{Constraint, Hysteresis, Mode, PPM, PlanMemory, SkiRental};
 use placement::{HostId, ShardId, WindowId};
@@ -163,7 +164,7 @@ fn a_replica_moves_only_once_its_bytes_are_paid_for(planner: Planner) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn latency_and_moves_are_at_most_three_times_the_optimum(

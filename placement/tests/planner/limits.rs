@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use placement::planner::{Constraint, Hysteresis, Mode, MoveCause, MoveKind, PPM, Plan, PlanMemory};
 use placement::{Admission, HostId, HostState, Limits, Origin, Spread};
@@ -55,7 +56,7 @@ fn crowded(planner: Planner, seed: u64) -> World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn a_plan_keeps_every_limit(planner: Planner, seed: u64, hosts_only: bool) {

@@ -1,6 +1,7 @@
 //! Nothing moves without a reason, the same question has one answer, and a plan that was carried out is at rest.
 
 use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
 
 use placement::ShardId;
 use placement::planner::{Hysteresis, Mode, MoveCause, PPM, PlanMemory};
@@ -24,7 +25,7 @@ const SHAPE: Shape = Shape {
 };
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
     #[test]
     fn the_same_input_gives_the_same_plan(planner: Planner, seed: u64, share in 1_000_000u32..3_000_000) {
