@@ -21,7 +21,7 @@ use crate::ids::{HostId, ShardId, WindowId, Zone};
 
 use super::forecast::PPM;
 use super::input::{Hysteresis, PlacementView, ShardView};
-use super::quorum::Evidence;
+use super::quorum::{Evidence, MoveBudget};
 
 /// Places remembered per shard and level; the least regretted is forgotten first.
 const PLACES_MAX: usize = 8;
@@ -31,12 +31,8 @@ const PLACES_MAX: usize = 8;
 pub struct PlanMemory {
     window: Option<WindowId>,
     shards: BTreeMap<ShardId, ShardMemory>,
-    /// Home moves that accesses have yet to earn, in thousandths.
     #[serde(default)]
-    pub(super) move_debt_milli: u64,
-    /// Those of the last plan. They become debt in the next window, so that planning this one again gives the same plan.
-    #[serde(default)]
-    pub(super) window_moves: u64,
+    pub(super) budget: MoveBudget,
 }
 
 /// Whether a plan adds its window's gains to the regret.
@@ -83,6 +79,7 @@ impl PlanMemory {
 
     /// For a caller that stops calling [`super::quorum::react`]: hands all shards back to the forecast.
     pub fn forget_evidence(&mut self) {
+        self.budget.observed = None;
         for (_, evidence) in self.evidence() {
             *evidence = Evidence::default();
         }
@@ -116,8 +113,7 @@ impl PlanMemory {
         Self {
             window: Some(window.max(since)),
             shards,
-            move_debt_milli: self.move_debt_milli,
-            window_moves: self.window_moves,
+            budget: self.budget.clone(),
         }
     }
 

@@ -166,6 +166,17 @@ fn balance_does_not_take_a_home_from_its_clients_on_a_stale_forecast() {
 }
 
 #[test]
+fn a_forecast_that_overstates_the_load_makes_fewer_moves_than_there_are_accesses() {
+    let mut shard = Reacting::new(1, []);
+    let mut moves = 0;
+    for _ in 0..12 {
+        shard.round(&[3]);
+        moves += shard.forecast(2, 1).len() + shard.forecast(2, 5).len();
+    }
+    assert!((6..12).contains(&moves), "{moves} moves for 12 accesses");
+}
+
+#[test]
 fn chance_moves_nothing_at_any_rate() {
     for (seed, per_round) in [(1, 1), (2, 10), (3, 50), (4, 500)] {
         let mut shard = Reacting::new(seed, [survive(Survival::Zone)]);

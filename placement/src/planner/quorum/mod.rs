@@ -12,6 +12,7 @@
 //! Between plans, [`react()`] follows the accesses that were observed.
 
 mod balance;
+mod budget;
 mod copies;
 mod evidence;
 mod explain;
@@ -24,6 +25,7 @@ mod react;
 mod solve;
 mod targets;
 
+pub(super) use budget::MoveBudget;
 pub(super) use evidence::Evidence;
 pub use explain::{QuorumRounds, account, quorum_rounds};
 pub use goals::Goals;

@@ -46,6 +46,11 @@ pub struct Observed {
 /// Returns at most one move per shard, to be proposed as [`crate::REACTIVE_POLICY`]. Of the input's forecast only
 /// the window is read. Plans that get the same `memory` do not undo these moves.
 pub fn react(input: &QuorumInput, memory: &mut PlanMemory, observed: &Observed) -> Vec<PlannedMove> {
+    let accesses = observed
+        .shards
+        .values()
+        .flat_map(|counted| [counted.reads, counted.writes]);
+    memory.budget.observe(accesses.fold(0, u64::saturating_add));
     let (all, active) = (input.plan.placement, active_part(&input.plan, memory, observed));
     if active.shards.is_empty() {
         return Vec::new();

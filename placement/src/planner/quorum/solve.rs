@@ -21,8 +21,6 @@ use crate::rules::{Limits, Origin};
 const QUEUED_PER_SLOT: u32 = 16;
 /// The first window is partial, and an idle shard cannot be told from a busy one before a whole one has passed.
 const WINDOWS_BEFORE_BALANCE: u64 = 2;
-/// Home moves that forecasts may make in the long run, for a hundred expected accesses to all shards.
-const MOVES_PER_ACCESS_PERCENT: u64 = 75;
 
 /// All that a plan depends on beside the planner's memory.
 #[derive(Clone, Copy, Debug)]
@@ -177,33 +175,22 @@ impl<'a> Draft<'a> {
                 continue;
             }
             if regret == Regret::Grows {
-                self.plan.memory.window_moves += 1;
+                self.plan.memory.budget.spent += 1;
             }
             self.add(planned);
         }
     }
 
-    /// A token bucket that accesses fill, and that holds one move per shard. Across an ocean a small chance of
-    /// one access pays for a move, so prices alone would move sparse shards more often than they are used.
     fn home_budget(&mut self, regret: Regret) -> u64 {
         if self.problem.input.options.hysteresis == Hysteresis::None {
             return u64::MAX;
         }
-        let debt = &mut self.plan.memory.move_debt_milli;
+        let (budget, shards) = (&mut self.plan.memory.budget, &self.problem.shards);
         if regret == Regret::Grows {
-            let accesses = self
-                .problem
-                .shards
-                .iter()
-                .map(|shard| shard.demand.accesses_milli);
-            let earned = accesses
-                .fold(0, u64::saturating_add)
-                .saturating_mul(MOVES_PER_ACCESS_PERCENT)
-                / 100;
-            let spent = std::mem::take(&mut self.plan.memory.window_moves) * 1_000;
-            *debt = debt.saturating_add(spent).saturating_sub(earned);
+            let expected = shards.iter().map(|shard| shard.demand.accesses_milli);
+            budget.refill(expected.fold(0, u64::saturating_add), shards.len());
         }
-        (self.shards.len() as u64).saturating_sub(debt.div_ceil(1_000))
+        budget.available(shards.len())
     }
 
     fn expand(&mut self) {
