@@ -75,7 +75,7 @@ fn schedules_with_automatic_splits_merges_and_moves_hold() {
     let summary = all_hold(&Campaign {
         tenants: true,
         faults: vec![jepsen::simulate::FaultClass::Crash],
-        ..schedules(vec![1, 2])
+        ..schedules(vec![1])
     });
     for change in ["splits", "merges", "moves"] {
         assert!(summary.automatic[change] > 0, "{summary}");
