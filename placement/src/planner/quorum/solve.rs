@@ -163,9 +163,11 @@ impl<'a> Draft<'a> {
         }
         wanted.sort_by_key(|planned| Reverse(planned.gain_micros));
         let budget = self.home_budget(regret).min(self.homes_left.into());
-        for (rank, planned) in (0..).zip(wanted) {
+        // Balance gets only what is left. Where the budget binds, homes serve too little to need it.
+        self.homes_left = u32::try_from(budget).unwrap_or(u32::MAX);
+        for planned in wanted {
             let layouts = &self.shards[planned.shard];
-            if rank >= budget {
+            if self.homes_left == 0 {
                 self.plan.blocked.push(Blocked {
                     shard: layouts.shard.id,
                     to: Some(layouts.id_of(planned.to)),
