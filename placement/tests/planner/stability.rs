@@ -24,6 +24,22 @@ const SHAPE: Shape = Shape {
     voters: 3,
 };
 
+fn comes_to_rest(mut world: World) -> bool {
+    world.options.hysteresis = Hysteresis::None;
+    let mut memory = PlanMemory::default();
+    (0..30).any(|_| world.step(&mut memory).proposals.is_empty())
+}
+
+/// In this world, shard 4's best home is in its third nearest zone, and needs a voter in a nearer one.
+#[test]
+fn a_group_of_replicas_is_completed_once_it_is_begun() {
+    assert!(comes_to_rest(drawn(
+        Planner::Quorum,
+        14_353_436_636_506_066_313,
+        SHAPE
+    )));
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
 
@@ -58,11 +74,7 @@ proptest! {
 
     #[test]
     fn replica_moves_come_to_rest(planner: Planner, seed: u64) {
-        let mut world = drawn(planner, seed, SHAPE);
-        world.options.hysteresis = Hysteresis::None;
-        let mut memory = PlanMemory::default();
-        let busy = (0..30).take_while(|_| !world.step(&mut memory).proposals.is_empty()).count();
-        prop_assert!(busy < 30, "still moving after 30 windows of one forecast");
+        prop_assert!(comes_to_rest(drawn(planner, seed, SHAPE)), "still moving after 30 windows of one forecast");
     }
 
     #[test]

@@ -15,8 +15,9 @@ use crate::planner::solve::Move;
 use crate::planner::topology::HostIx;
 use crate::planner::{Constraint, MoveCause, MoveKind, Place};
 
-/// Homes that are tried for each phase, nearest first.
-const HOMES_PER_PHASE: usize = 3;
+/// Zones whose hosts are tried as the home of each phase, nearest first. If hosts were counted instead, a group's
+/// first replica could push its home off the list, and balance would move that replica back.
+const ZONES_PER_PHASE: usize = 3;
 /// Free hosts that are tried for the quorum of a home, nearest first.
 const NEIGHBOURS_MAX: usize = 8;
 
@@ -72,14 +73,16 @@ impl Layouts<'_> {
         let free = self.free_hosts(loads);
         let mut hosts = [&self.shard.occupied[..], &free].concat();
         hosts.retain(|host| self.rule.allows_home(&self.host(*host).region));
+        let zone_of = |host: &HostIx| self.problem.topology.zone_of(*host);
         let mut homes = BTreeSet::new();
         for phase in &self.phases {
-            hosts.sort_by_key(|host| phase.near(self.problem.topology.zone_of(*host)));
+            hosts.sort_by_key(|host| (phase.near(zone_of(host)), zone_of(host)));
+            let zones = hosts.chunk_by(|a, b| zone_of(a) == zone_of(b));
             homes.extend(
-                hosts
-                    .iter()
+                zones
+                    .take(ZONES_PER_PHASE)
+                    .flatten()
                     .copied()
-                    .take(HOMES_PER_PHASE)
                     .chain([self.shard.home]),
             );
         }
