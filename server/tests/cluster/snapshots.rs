@@ -11,13 +11,15 @@ use client::proto::{
     ShardStatus, UsageReply,
 };
 
-use super::harness::{Cluster, check_all, eventually, keys, write_all};
+use super::harness::{Cluster, check_all, eventually, free_address, keys, write_all};
+use super::monitoring::samples;
 
 /// What each of two shards holds, roughly.
 const SHARD_BYTES: usize = 1 << 20;
 const VALUES: u32 = 30;
 /// Of one snapshot after the other: about four seconds for both.
 const BYTES_PER_S: usize = SHARD_BYTES / 2;
+const MONITOR: &str = "monitoring.listen=";
 
 /// One snapshot after the other, at a small rate.
 fn in_turn() -> Vec<String> {
@@ -34,6 +36,7 @@ fn settings(more: &[String]) -> Vec<String> {
         "raft.snapshot_entries=10".to_owned(),
         "raft.keep_entries=0".to_owned(),
         "balancer.enabled=false".to_owned(),
+        format!("{MONITOR}{}", free_address()),
     ];
     settings.extend_from_slice(more);
     settings
@@ -81,6 +84,23 @@ async fn usage(cluster: &Cluster, host: usize) -> UsageReply {
         }
     })
     .await
+}
+
+/// Logs are purged in the background. Until then, a new replica is sent the log and no snapshot.
+async fn wait_until_purged(cluster: &Cluster) {
+    let settings = cluster.hosts.iter().flat_map(|host| &host.settings);
+    for monitor in settings
+        .filter_map(|setting| setting.strip_prefix(MONITOR))
+        .take(3)
+    {
+        eventually("no log holds a whole shard", || async {
+            let bytes = samples(monitor)["godwit_raft_log_live_bytes"] as usize;
+            (bytes < SHARD_BYTES)
+                .then_some(())
+                .ok_or(format!("{bytes} bytes"))
+        })
+        .await;
+    }
 }
 
 /// Writes what both shards hold; what was acknowledged.
@@ -190,6 +210,7 @@ async fn what_is_written_while_a_shard_is_copied_comes_with_the_copy() {
     let received = async || usage(&cluster, 3).await.snapshots.unwrap().received_bytes as usize;
     let value = "v".repeat(SHARD_BYTES / VALUES as usize);
     let mut acknowledged = write_all(&client, &keys(VALUES), &value).await;
+    wait_until_purged(&cluster).await;
     let before = received().await;
     let moving = begin_move(&cluster, &in_order(&cluster).await[0], to_host).await;
     eventually("the copy has begun", || async {
@@ -267,6 +288,7 @@ async fn two_moves_to_one_host_end_under_a_small_limit() {
     // What came after a shard's last snapshot is sent with its log: let that be next to nothing.
     let after: Vec<_> = acknowledged.keys().map(|key| format!("{key}-after")).collect();
     write_all(&client, &after, "").await;
+    wait_until_purged(&cluster).await;
     let began = Instant::now();
     let mut moves = Vec::new();
     for shard in cluster.shards().await {
@@ -302,6 +324,7 @@ async fn a_repair_is_not_held_to_the_rate_of_moves() {
     .await;
     let client = cluster.client().await;
     let acknowledged = fill_both(&client).await;
+    wait_until_purged(&cluster).await;
     let spare = usage(&cluster, 3).await.host_id;
     let shards = cluster.shards().await;
     let (moved, repaired) = (&shards[0], shards[1].shard_id);
