@@ -20,6 +20,7 @@ use super::record::{
 };
 use super::reshard::merge::MergeStep;
 use super::reshard::split::Split;
+use super::rules::Rules;
 use super::upkeep::Upkeep;
 
 /// A change to a shard's data. Applied at most once for each (session, sequence).
@@ -368,6 +369,8 @@ pub struct Batch {
     pub upkeep: Option<Upkeep>,
     /// See [`encode_step_batch`].
     pub enables_steps: bool,
+    /// The rules that the entry turns on.
+    pub rules: Rules,
 }
 
 /// The first entry of a group that was begun anew from what one replica had.
@@ -405,13 +408,18 @@ pub struct DecodeError(#[from] UnsealError);
 
 /// A log payload of clients' encoded mutations. `stamped_ms` is the leader's time.
 pub fn encode_batch(stamped_ms: u64, mutations: impl IntoIterator<Item = Bytes>) -> Bytes {
-    seal_batch(Kind::Batch, stamped_ms, mutations.into_iter().collect())
+    seal_batch(
+        Kind::Batch,
+        Rules::V5,
+        stamped_ms,
+        mutations.into_iter().collect(),
+    )
 }
 
 /// The same, once cluster version 5 is active. From a shard's first such entry on, [`Step`]s are valid, and
 /// what a transaction reads of its own writes counts against its limit.
 pub fn encode_step_batch(stamped_ms: u64, mutations: impl IntoIterator<Item = Bytes>) -> Bytes {
-    seal_batch(Kind::StepBatch, stamped_ms, mutations.into_iter().collect())
+    Rules::V5.encode_batch(stamped_ms, mutations)
 }
 
 fn batch_kind(payload: &Bytes) -> Option<Kind> {
@@ -420,10 +428,11 @@ fn batch_kind(payload: &Bytes) -> Option<Kind> {
         .find(|kind| kind_of(payload) == Some(*kind as u8))
 }
 
-fn seal_batch(kind: Kind, stamped_ms: u64, mutations: Vec<Bytes>) -> Bytes {
+pub(super) fn seal_batch(kind: Kind, rules: Rules, stamped_ms: u64, mutations: Vec<Bytes>) -> Bytes {
     let body = BatchBody {
         stamped_ms,
         mutations,
+        rules: rules.into(),
     };
     seal(kind, b"", &body)
 }
@@ -511,6 +520,7 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
     Ok(Batch {
         mutations: body.mutations.into_iter().map(decode).collect(),
         enables_steps: kind == Kind::StepBatch,
+        rules: Rules::decode(body.rules)?,
         ..Batch::empty(body.stamped_ms)
     })
 }
@@ -538,6 +548,7 @@ impl Batch {
             scrub: None,
             upkeep: None,
             enables_steps: false,
+            rules: Rules::V5,
         }
     }
 }

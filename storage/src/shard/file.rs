@@ -193,6 +193,7 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         leases: state.leases.bodies(),
         lease_count_floor: state.leases.count_floor(),
         is_frozen: state.is_frozen,
+        rules: state.rules.into(),
         compacted: state.compacted,
         intents: state.intents.body(),
         strains: state.retention.strains(),
@@ -287,6 +288,7 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
             &checkpoint.strains,
         ),
         is_frozen: checkpoint.is_frozen,
+        rules: checkpoint.rules(),
         compacted: checkpoint.compacted,
         intents: checkpoint
             .intents

@@ -32,6 +32,7 @@ use super::mvcc::retention::Retention;
 use super::mvcc::values::StoredValues;
 use super::record::{LimitsBody, Row};
 use super::request_ids::RequestIds;
+use super::rules::Rules;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::transaction::Acted;
 use crate::counter::COUNTER_MAX;
@@ -177,6 +178,7 @@ pub enum Refusal {
 pub(crate) struct State {
     pub(crate) range: ShardRange,
     pub(crate) limits: Limits,
+    pub(crate) rules: Rules,
     pub(crate) keys: KeyIndex,
     pub(crate) sessions: Sessions,
     pub(crate) request_ids: RequestIds,
@@ -231,6 +233,7 @@ pub(crate) fn apply_batch(
     if state.is_frozen && !state.is_thawed_by(batch) {
         return state.stay_frozen(at, batch);
     }
+    state.rules = state.rules.max(batch.rules);
     state.clock_ms = state.clock_ms.max(batch.stamped_ms);
     if seeded_bug::is_on("B26") {
         // Seeded bug B26: each replica takes the time from its own clock, not from the entry.
@@ -280,6 +283,7 @@ impl State {
         State {
             range,
             limits,
+            rules: Rules::V5,
             keys: KeyIndex::default(),
             sessions: Sessions::default(),
             request_ids: RequestIds::default(),
@@ -310,6 +314,11 @@ impl State {
             .number(self.revision)
             .number(self.clock_ms)
             .number(u64::from(self.is_frozen));
+        // Scrubs must agree with older builds while those can be members.
+        let print = match self.rules {
+            Rules::V5 => print,
+            Rules::V6 => print.number(self.rules as u64),
+        };
         let print = self.retention.fingerprint(print);
         let limits = LimitsBody::from(self.limits);
         let print = print.bytes(&prost::Message::encode_to_vec(&limits));

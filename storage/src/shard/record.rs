@@ -17,6 +17,7 @@ use super::extent::Span;
 use super::intents::IntentsBody;
 use super::reshard::merge::MergeStep;
 use super::reshard::split::Split;
+use super::rules::Rules;
 use crate::seeded_bug;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -160,6 +161,8 @@ pub(crate) struct BatchBody {
     pub(crate) stamped_ms: u64,
     #[prost(bytes = "bytes", repeated, tag = "2")]
     pub(crate) mutations: Vec<Bytes>,
+    #[prost(enumeration = "Rules", tag = "3")]
+    pub(crate) rules: i32,
 }
 
 /// Leases that came to their end, as a log entry carries them.
@@ -260,6 +263,8 @@ pub(crate) struct CheckpointBody {
     /// New leases count their renewals from here; 0 before the first upkeep entry.
     #[prost(uint64, tag = "17")]
     pub(crate) lease_count_floor: u64,
+    #[prost(enumeration = "Rules", tag = "18")]
+    pub(crate) rules: i32,
     /// The revision of a keyspace's last compaction or load.
     #[prost(uint64, tag = "40")]
     pub(crate) compacted: u64,

@@ -1,11 +1,13 @@
 //! Validation of a checkpoint beyond its checksum, which only shows that the bytes are the writer's.
 
 use super::record::{CheckpointBody, UnsealError};
+use super::rules::Rules;
 use crate::counter::COUNTER_MAX;
 
 impl CheckpointBody {
-    /// Rejects counters that would overflow when further entries are applied.
+    /// Rejects unknown rules, and counters that would overflow when further entries are applied.
     pub(super) fn validated(self) -> Result<Self, UnsealError> {
+        Rules::decode(self.rules)?;
         let renewals = self.leases.iter().map(|lease| lease.renewals).max();
         let counters = [
             ("revision", self.revision),

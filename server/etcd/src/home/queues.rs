@@ -8,7 +8,7 @@ use godwit_node::host::Host;
 use godwit_node::keyspace::{Lane, Outcomes, Turn};
 use placement::{HostId, ReplicaId, ShardId};
 use raft::{ProposeError, ReadError};
-use storage::shard::keyspace::{Applied, encode_entry};
+use storage::shard::keyspace::Applied;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
@@ -112,7 +112,9 @@ async fn propose(host: &Host, shard: ShardId, commands: Vec<Bytes>) -> Result<Ve
     if local.group.is_leader() && !host.has_quorum(shard) {
         read_index(host, shard).await?;
     }
-    let entry = encode_entry(local.next_timestamp_ms(host), commands);
+    let entry = local
+        .rules(host)
+        .encode_entry(local.next_timestamp_ms(host), commands);
     match timeout(REQUEST_TIMEOUT, local.group.propose(entry)).await {
         Ok(Ok((_, response))) => Ok(std::mem::take(&mut lock(
             &response.take::<Outcomes>().unwrap_or_default(),

@@ -17,9 +17,9 @@ use crate::shard::mvcc::fresh::FreshRow;
 use crate::shard::mvcc::index::Head;
 use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::values::StoredValues;
-use crate::shard::record::{Kind, Row, kind_of, seal, unseal};
+use crate::shard::record::{Kind, Row, kind_of, unseal};
 use crate::shard::store::{Activity, Inner};
-use crate::shard::{ApplyError, Batch, DecodeError, Position, ShardStore};
+use crate::shard::{ApplyError, Batch, DecodeError, Position, Rules, ShardStore};
 
 /// The longest TTL of a lease, in seconds.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -52,7 +52,7 @@ pub enum Effect {
 
 /// A log payload of encoded [`Command`]s. `stamped_ms` is the leader's time.
 pub fn encode_entry(stamped_ms: u64, commands: Vec<Bytes>) -> Bytes {
-    seal(Kind::Keyspace, b"", &Entry { stamped_ms, commands })
+    Rules::V5.encode_entry(stamped_ms, commands)
 }
 
 /// The existing leases that a write may renew, revoke or attach a key to.
@@ -88,6 +88,10 @@ impl ShardStore {
         let _turn = self.shared.turn();
         self.check_order(at)?;
         let entry: Entry = unseal(Kind::Keyspace, b"", payload.clone()).map_err(DecodeError::from)?;
+        let rules = Rules::decode(entry.rules).map_err(DecodeError::from)?;
+        if rules > self.rules() {
+            self.shared.write().state.rules = rules;
+        }
         let rows_before = self.shared.read().state.fresh.count();
         let mut outcomes = Vec::with_capacity(entry.commands.len());
         for command in entry.commands {

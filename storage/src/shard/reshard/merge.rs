@@ -317,6 +317,7 @@ impl State {
     fn absorb(&mut self, other: State) {
         self.retention
             .absorb(&self.range.start, &other.range.start, &other.retention);
+        self.rules = self.rules.max(other.rules);
         self.keys.absorb(other.keys);
         self.request_ids.absorb(&other.request_ids);
         self.sessions.absorb(other.sessions);

@@ -288,6 +288,7 @@ impl State {
         };
         self.range.r#gen = split.r#gen + 1;
         State {
+            rules: self.rules,
             keys: self.keys.split_off(&split.key),
             sessions: self.sessions.clone(),
             request_ids: self.request_ids.clone(),

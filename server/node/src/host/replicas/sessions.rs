@@ -16,9 +16,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::proto::{Mutation, OpenSession, Request, mutation, request};
-use placement::ShardId;
+use placement::{ClusterVersion, ShardId};
 use prost::Message;
-use storage::shard::ShardStore;
+use storage::shard::{Rules, ShardStore};
 
 use crate::host::{Host, LocalShard};
 
@@ -124,6 +124,15 @@ impl LocalShard {
         let timestamps = &self.timestamps;
         let running_ms = timestamps.running_clock_ms(self.store.clock_ms(), host.uptime());
         timestamps.next(host.now_ms().max(running_ms))
+    }
+
+    /// The rules for a new batch. A restarted host may know them from the shard alone.
+    pub fn rules(&self, host: &Host) -> Rules {
+        if host.cluster_version() >= ClusterVersion::LOCALITY {
+            Rules::V6
+        } else {
+            self.store.rules()
+        }
     }
 }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use client::proto::request::Op;
 use client::proto::{Code, ReadMode, Reply, Request};
 use raft::{Position, ProposeError, ReadError, Response};
-use storage::shard::{Outcome, OutcomeKind, Refusal, encode_batch, encode_step_batch};
+use storage::shard::{Outcome, OutcomeKind, Refusal, encode_batch};
 
 use super::admission::{ELECTION_WAIT, home, in_time};
 use super::lane::Turn;
@@ -100,7 +100,7 @@ fn batch(host: &Host, local: &LocalShard, stamp_ms: u64, openings: Vec<Bytes>, p
     });
     let mutations = openings.into_iter().chain(mutations);
     match steps::are_enabled(host, local) {
-        true => encode_step_batch(stamp_ms, mutations),
+        true => local.rules(host).encode_batch(stamp_ms, mutations),
         false => encode_batch(stamp_ms, mutations),
     }
 }
