@@ -164,9 +164,10 @@ impl<'a> Call<'a> {
     /// How the read is made linearizable. Only the home measures how much is left of a lease.
     fn read_mode(&self) -> ReadMode {
         match (&self.operation, self.options.read_mode) {
-            (Operation::LeaseStatus(_) | Operation::Validate(_), ReadMode::Follower | ReadMode::Stale(_)) => {
-                ReadMode::Index
-            }
+            (
+                Operation::LeaseStatus(_) | Operation::Validate(_) | Operation::Enqueue(_),
+                ReadMode::Follower | ReadMode::Stale(_),
+            ) => ReadMode::Index,
             (_, chosen) => chosen,
         }
     }

@@ -55,6 +55,14 @@ impl Hints {
         )
     }
 
+    /// What the host clock that is furthest ahead showed at `then`. Clients of the same hosts agree on it.
+    pub(crate) fn latest_clock_ms(&self, then: Duration) -> Option<u64> {
+        let shown =
+            |(clock_ms, at): &(u64, Duration)| (Duration::from_millis(*clock_ms) + then).saturating_sub(*at);
+        let latest = self.clocks().values().map(shown).max()?;
+        u64::try_from(latest.as_millis()).ok()
+    }
+
     fn clocks(&self) -> MutexGuard<'_, BTreeMap<String, (u64, Duration)>> {
         self.clocks.lock().expect("no holder of the clocks panics")
     }

@@ -19,6 +19,7 @@ pub(crate) enum Operation {
     History(proto::History),
     LeaseStatus(proto::LeaseStatus),
     Validate(proto::Validate),
+    Enqueue(proto::Enqueue),
     Mutation(mutation::Op),
 }
 
@@ -30,6 +31,7 @@ impl Operation {
             Self::Scan(scan) => &scan.start,
             Self::History(history) => &history.key,
             Self::LeaseStatus(status) => &status.key,
+            Self::Enqueue(enqueue) => &enqueue.key,
             Self::Validate(validate) => validate.spans.first().map_or(&[], |span| &span.start),
             Self::Mutation(mutation::Op::Step(step)) => &step.key,
             Self::Mutation(mutation::Op::Put(put)) => &put.key,
@@ -55,6 +57,7 @@ impl Operation {
             Self::Scan(scan) => scan.start.len() + scan.end.len(),
             Self::History(history) => history.key.len(),
             Self::LeaseStatus(status) => status.key.len(),
+            Self::Enqueue(enqueue) => enqueue.encoded_len(),
             Self::Validate(validate) => validate.encoded_len(),
             Self::Mutation(op) => op.encoded_len(),
         }
@@ -103,6 +106,7 @@ impl Operation {
             Self::Get(get) => request::Op::Get(get.clone()),
             Self::History(history) => request::Op::History(history.clone()),
             Self::LeaseStatus(status) => request::Op::LeaseStatus(status.clone()),
+            Self::Enqueue(enqueue) => request::Op::Enqueue(enqueue.clone()),
             Self::Validate(validate) => request::Op::Validate(validate.clone()),
             Self::Mutation(op) if !self.needs_session() => encode_mutation(Mutation {
                 r#gen: shard.generation,

@@ -25,6 +25,13 @@ impl Budget {
         }
     }
 
+    pub(super) fn with_read_mode(&self, mode: ReadMode) -> Self {
+        Self {
+            client: self.client.with_read_mode(mode),
+            until: self.until,
+        }
+    }
+
     pub(super) fn left(&self) -> Duration {
         self.until.saturating_sub(self.client.config().clock.now())
     }

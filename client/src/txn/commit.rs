@@ -3,7 +3,7 @@
 //! What must hold: the commit is sent only after every prepare has succeeded, and the client aborts only
 //! while no copy of the commit can still succeed. After an unknown outcome it leaves the parts to the hosts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -37,6 +37,8 @@ const SHARDS_MAX: usize = 1_024;
 pub(crate) struct Coordinator {
     /// By shard: the range version, and the fence that a conflict reported under it.
     fences: Mutex<BTreeMap<u64, (u64, u64)>>,
+    /// The shards at which the latest queued transaction had to wait.
+    contended: Mutex<BTreeSet<u64>>,
     /// Each task of cleanup holds a receiver.
     pub(super) cleanups: watch::Sender<()>,
 }
@@ -281,6 +283,10 @@ impl Coordinator {
         if fence > self.fence(shard) {
             self.fences().insert(shard.id, (shard.generation, fence));
         }
+    }
+
+    pub(super) fn contended(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.contended.lock().expect("no panic under this lock")
     }
 
     fn fences(&self) -> MutexGuard<'_, BTreeMap<u64, (u64, u64)>> {

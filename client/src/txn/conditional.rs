@@ -6,12 +6,13 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, try_join, try_join_all};
 
 use super::budget::Budget;
 use super::commit::{Committed, Terms, anchor_in, cancel};
-use super::run::Retries;
-use super::spans::{RangeMap, between, has_keys, written_by};
+use super::queue::{Footprint, check_rights};
+use super::run::{Contender, Retries};
+use super::spans::{RangeMap, between, has_keys, single, written_by};
 use super::tx::{Attempt, bytes_of};
 use crate::client::Client;
 use crate::dispatch::Answer;
@@ -65,11 +66,23 @@ async fn over_shards(
         .find_map(written_by)
         .as_ref()
         .map(anchor_in);
+    let compares = &transaction.compares;
+    let mut retries = Retries::new(budget.clone(), contender(compares, &then));
+    if anchor.is_some() {
+        retries
+            .queue_if_busy(|| footprint(compares, &[&then[..], &otherwise].concat()))
+            .await?;
+    }
+    let first_key = transaction.keys().next().cloned().unwrap_or_default();
     let request = Some(request_id).filter(|id| !id.is_empty()).zip(anchor);
-    let mut retries = Retries::new(budget.clone());
     loop {
         let attempt = retries.begin().await?;
-        let succeeded = all_hold(&attempt, &transaction.compares).await?;
+        // As within one shard, the caller also needs the rights for what is not executed.
+        let permitted = check_rights(budget, &first_key, footprint(&[], &otherwise));
+        let (succeeded, ()) = try_join(all_hold(&attempt, compares), permitted).await?;
+        if !succeeded {
+            check_rights(budget, &first_key, footprint(compares, &then)).await?;
+        }
         let acts = if succeeded { &then } else { &otherwise };
         let read = evaluate(&attempt, acts).await?;
         let done = match retries
@@ -99,6 +112,43 @@ async fn over_shards(
             results: results.unwrap_or_default(),
         };
         return Ok((done.revision, result));
+    }
+}
+
+fn footprint(compares: &[Compare], acts: &[Act]) -> Footprint {
+    let read = acts.iter().filter_map(|act| match act {
+        Act::Get(get) => Some(single(&get.key)),
+        Act::Scan(scan) => Some(between(&scan.start, &scan.end)),
+        Act::Put(put) => put.return_previous.then(|| single(&put.key)),
+        Act::Delete(delete) => delete.return_previous.then(|| single(&delete.key)),
+        Act::DeleteRange(_) => None,
+    });
+    let compared = compares.iter().map(|compare| single(&compare.key));
+    Footprint {
+        reads: compared.chain(read).map(|range| (range, ())).collect(),
+        writes: acts
+            .iter()
+            .filter_map(written_by)
+            .map(|range| (range, ()))
+            .collect(),
+    }
+}
+
+/// A transaction races if it overwrites the very state that it expects.
+fn contender(compares: &[Compare], then: &[Act]) -> Contender {
+    let written = footprint(&[], then).writes;
+    let is_swap = |compare: &Compare| {
+        compare.relation() == Relation::Equal
+            && matches!(
+                compare.operand,
+                Some(Operand::Value(_) | Operand::Version(1..) | Operand::ModRevision(1..))
+            )
+            && written.at(&compare.key).is_some()
+    };
+    if compares.iter().any(is_swap) {
+        Contender::Racing
+    } else {
+        Contender::Queuing
     }
 }
 

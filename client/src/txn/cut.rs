@@ -34,7 +34,7 @@ pub(crate) struct Cut(pub(super) RangeMap<u64>);
 /// The gates over some ranges. They are opened when this is dropped.
 pub(super) struct Gates {
     client: Client,
-    pub(super) token: u64,
+    token: u64,
     ranges: RangeMap<u64>,
     were_closed: bool,
 }
@@ -58,9 +58,9 @@ impl Gates {
     }
 
     /// For a transaction that keeps them closed until it has committed.
-    pub(super) fn of_writer(client: &Client, ranges: Vec<KeyRange>) -> Self {
+    pub(super) fn of_writer(client: &Client, ranges: Vec<KeyRange>, ticket: u64) -> Self {
         let mut gates = Self::of_reader(client, ranges);
-        gates.token |= 1 << 63;
+        gates.token = ticket;
         gates
     }
 

@@ -1,6 +1,6 @@
 //! Transactions and snapshots over shards. The client coordinates; see `docs/internals/transactions.md`.
 //!
-//! - [`tx`]: one attempt's reads and buffered writes. [`run`]: retries.
+//! - [`tx`]: one attempt's reads and buffered writes. [`run`]: retries. [`queue`]: waiting for busy keys.
 //! - [`conditional`]: `transact` on top of both.
 //! - [`commit`]: two-phase commit. [`cleanup`]: what follows the outcome.
 //! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them.
@@ -11,6 +11,7 @@ mod commit;
 mod conditional;
 mod cut;
 mod error;
+mod queue;
 mod run;
 mod snapshot;
 mod spans;

@@ -1,8 +1,8 @@
 //! Retries of a transaction.
 //!
-//! Optimistic attempts can starve on busy keys. After a few conflicts an attempt therefore begins with a cut
-//! over the keys of the one before. If it only reads there, it cannot conflict; if it writes, the cut's gates
-//! stay closed until it has committed.
+//! Optimistic attempts collapse on busy keys. After a conflict a writer therefore queues for the keys of its
+//! last attempt. Plain writes do not queue, so after another conflict it also closes gates against them until
+//! it has committed. A reader instead begins with a cut over those keys, where it cannot conflict.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,20 +13,39 @@ use super::budget::Budget;
 use super::commit::{Committed, Terms, commit};
 use super::cut::{Cut, Gates};
 use super::error::TxError;
+use super::queue::{Footprint, Place};
 use super::tx::{Attempt, Tx};
 use crate::client::Client;
 use crate::error::{End, Failure};
 use crate::proto::Hold;
 
-/// Attempts without a cut. A writer's gates cost others more than a reader's.
+/// A reader's attempts without a cut.
 const OPTIMISTIC_READS: u32 = 2;
-const OPTIMISTIC_WRITES: u32 = 5;
+/// A [`Contender::Racing`] writer's attempts outside the queues.
+const RACING_WRITES: u32 = 3;
+/// The longest pause, in multiples of the client's longest backoff.
+const BACKOFFS_MAX: u32 = 5;
+
+/// What a writer gains by waiting.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Contender {
+    /// It commits after those ahead of it.
+    Queuing,
+    /// A compare-and-set, of which only one can win. In a queue the losers would learn that one at a time.
+    Racing,
+}
 
 pub(super) struct Retries {
     budget: Budget,
+    contender: Contender,
     attempts: u32,
+    /// Those that began at the head of the queues.
+    queued_attempts: u32,
     /// The latest attempt, and the time that was left when it began.
     latest: Option<(Arc<Attempt>, Duration)>,
+    place: Place,
+    /// Whether the queues have admitted the next attempt.
+    is_admitted: bool,
     gates: Option<Gates>,
 }
 
@@ -53,7 +72,7 @@ impl Client {
         F: Future<Output = Result<T, TxError>>,
     {
         self.shared().counters.transactions.add(1);
-        let mut retries = Retries::new(Budget::new(self));
+        let mut retries = Retries::new(Budget::new(self), Contender::Queuing);
         loop {
             let attempt = retries.begin().await.map_err(|failure| self.failed(failure))?;
             let running = body.clone()(Tx(Arc::clone(&attempt)));
@@ -79,26 +98,46 @@ impl Client {
 }
 
 impl Retries {
-    pub(super) fn new(budget: Budget) -> Self {
+    pub(super) fn new(budget: Budget, contender: Contender) -> Self {
         Self {
+            place: Place::new(budget.clone()),
             budget,
+            contender,
             attempts: 0,
+            queued_attempts: 0,
             latest: None,
+            is_admitted: false,
             gates: None,
         }
+    }
+
+    /// Queues before any conflict if the keys' shards were busy lately. True if it had to wait.
+    pub(super) async fn queue_if_busy(&mut self, keys: impl Fn() -> Footprint) -> Result<bool, Failure> {
+        if self.contender == Contender::Racing || self.queued_attempts > 0 || !self.place.expects_wait(&keys)
+        {
+            return Ok(false);
+        }
+        self.is_admitted = true;
+        self.place.wait(&keys(), self.attempts).await
     }
 
     /// The first attempt, or the next after a conflict.
     pub(super) fn begin(&mut self) -> BoxFuture<'_, Result<Arc<Attempt>, Failure>> {
         Box::pin(async move {
             self.gates = None;
-            let mut cut = Cut::default();
-            if let Some((failed, left)) = self.latest.take() {
-                self.pause(left.saturating_sub(self.budget.left())).await?;
-                cut = self.escalate(&failed).await?;
-            }
+            let cut = match self.latest.take() {
+                Some((failed, left)) if !self.is_admitted => {
+                    self.escalate(&failed, left.saturating_sub(self.budget.left()))
+                        .await?
+                }
+                _ => Cut::default(),
+            };
             self.attempts += 1;
-            let attempt = Attempt::new(self.budget.clone(), cut);
+            self.queued_attempts += u32::from(self.is_admitted);
+            let attempt = match std::mem::take(&mut self.is_admitted) {
+                true => Attempt::queued(self.budget.clone(), cut),
+                false => Attempt::new(self.budget.clone(), cut),
+            };
             self.latest = Some((Arc::clone(&attempt), self.budget.left()));
             Ok(attempt)
         })
@@ -106,26 +145,62 @@ impl Retries {
 
     /// `None`: the attempt conflicts.
     pub(super) fn commit<'a>(
-        &self,
+        &'a mut self,
         attempt: &'a Attempt,
         terms: Terms,
     ) -> BoxFuture<'a, Result<Option<Committed>, Failure>> {
-        Box::pin(commit(
-            attempt,
-            terms,
-            self.gates.as_ref().map_or(0, |gates| gates.token),
-        ))
+        Box::pin(async move {
+            // Those that it waited for have probably changed what it read.
+            if attempt.has_writes() && self.queue_if_busy(|| attempt.footprint()).await? {
+                self.budget.client.shared().counters.retries.add(1);
+                return Ok(None);
+            }
+            self.is_admitted = false;
+            let done = commit(attempt, terms, self.place.ticket()).await?;
+            if attempt.has_writes() && done.as_ref().is_some_and(|done| done.results.is_some()) {
+                self.place.note_commit(|| attempt.footprint());
+            }
+            Ok(done)
+        })
     }
 
-    /// Backs off in units of the failed attempt's duration, which suits both near and far shards.
-    async fn pause(&self, took: Duration) -> Result<(), Failure> {
+    /// Prepares the attempt after a conflict, and returns the cut at which it reads.
+    async fn escalate(&mut self, failed: &Attempt, took: Duration) -> Result<Cut, Failure> {
+        let queues =
+            failed.has_writes() && (self.contender == Contender::Queuing || self.attempts >= RACING_WRITES);
+        let pause = self.next_pause(took)?;
+        if !queues {
+            self.place.leave();
+        }
+        // The queue and then the gates each get one attempt without a pause, which would delay the whole queue.
+        if !queues || self.queued_attempts > 1 {
+            self.budget.sleep(pause).await;
+        }
+        if queues {
+            self.place.wait(&failed.footprint(), self.attempts).await?;
+            self.is_admitted = true;
+        }
+        let client = &self.budget.client;
+        let read = Vec::from_iter(failed.reads().iter().map(|(range, _)| range.clone()));
+        if !failed.has_writes() && self.attempts >= OPTIMISTIC_READS {
+            Gates::of_reader(client, read)
+                .cut(&self.budget, Hold::Writes)
+                .await
+        } else if queues && self.queued_attempts > 0 && !read.is_empty() {
+            let gates = Gates::of_writer(client, read, self.place.ticket());
+            self.gates.insert(gates).cut(&self.budget, Hold::Writes).await
+        } else {
+            Ok(Cut::default())
+        }
+    }
+
+    /// Backs off in units of the failed attempt's duration, which suits both near and far shards. Fails if
+    /// no time or attempt is left.
+    fn next_pause(&self, took: Duration) -> Result<Duration, Failure> {
         let shared = self.budget.client.shared();
         let retry = &shared.config.retry;
-        let longest = (took.max(Duration::from_millis(1)) * self.attempts).min(
-            retry
-                .backoff_max
-                .saturating_mul(self.attempts.min(OPTIMISTIC_WRITES)),
-        );
+        let longest = (took.max(Duration::from_millis(1)) * self.attempts)
+            .min(retry.backoff_max.saturating_mul(self.attempts.min(BACKOFFS_MAX)));
         let pause = longest
             .min(self.budget.left() / 4)
             .mul_f64(shared.random_fraction());
@@ -139,26 +214,6 @@ impl Retries {
             });
         }
         shared.counters.retries.add(1);
-        self.budget.sleep(pause).await;
-        Ok(())
-    }
-
-    async fn escalate(&mut self, failed: &Attempt) -> Result<Cut, Failure> {
-        let client = &self.budget.client;
-        let read = Vec::from_iter(failed.reads().iter().map(|(range, _)| range.clone()));
-        match (failed.writes().is_empty(), self.attempts) {
-            (true, OPTIMISTIC_READS..) => {
-                Gates::of_reader(client, read)
-                    .cut(&self.budget, Hold::Writes)
-                    .await
-            }
-            (false, OPTIMISTIC_WRITES..) if !read.is_empty() => {
-                self.gates
-                    .insert(Gates::of_writer(client, read))
-                    .cut(&self.budget, Hold::Writes)
-                    .await
-            }
-            _ => Ok(Cut::default()),
-        }
+        Ok(pause)
     }
 }

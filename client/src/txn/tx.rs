@@ -10,7 +10,9 @@ use futures_util::future::BoxFuture;
 use super::budget::Budget;
 use super::cut::{Cut, pass};
 use super::error::TxError;
+use super::queue::Footprint;
 use super::spans::{RangeMap, has_keys, rest_from, single, written_by};
+use crate::config::ReadMode;
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
 use crate::proto::action::Act;
@@ -28,6 +30,8 @@ pub struct Tx(pub(super) Arc<Attempt>);
 #[derive(Debug)]
 pub(super) struct Attempt {
     pub(super) budget: Budget,
+    /// For reads that count only once they are validated.
+    unconfirmed: Option<Budget>,
     /// Keys that lie in it are read there.
     cut: Cut,
     log: Mutex<Log>,
@@ -87,6 +91,18 @@ impl Attempt {
     pub(super) fn new(budget: Budget, cut: Cut) -> Arc<Self> {
         Arc::new(Self {
             budget,
+            unconfirmed: None,
+            cut,
+            log: Mutex::default(),
+        })
+    }
+
+    /// An attempt that others wait for. Its reads save the round to a quorum by using the leader's lease. They
+    /// are always validated, so nothing depends on clocks.
+    pub(super) fn queued(budget: Budget, cut: Cut) -> Arc<Self> {
+        Arc::new(Self {
+            unconfirmed: Some(budget.with_read_mode(ReadMode::Lease)),
+            budget,
             cut,
             log: Mutex::default(),
         })
@@ -97,7 +113,7 @@ impl Attempt {
         Box::pin(async move {
             let range = single(&key);
             let mut at = self.cut.first_piece(&range).map(|(_, revision)| revision);
-            let mut found = self.budget.get(key.clone(), at).await;
+            let mut found = self.reader(at).get(key.clone(), at).await;
             if is_compacted(&found) {
                 (at, found) = (None, self.budget.get(key, None).await);
             }
@@ -133,7 +149,10 @@ impl Attempt {
     /// The first visible pairs of a range, and where the keys end that this has read.
     async fn page(&self, range: &KeyRange, limit: usize) -> Result<(Vec<KeyValue>, Bytes), Failure> {
         let (piece, mut at) = self.cut.first_piece(range).unzip();
-        let mut page = self.budget.page(piece.as_ref().unwrap_or(range), limit, at).await;
+        let mut page = self
+            .reader(at)
+            .page(piece.as_ref().unwrap_or(range), limit, at)
+            .await;
         if is_compacted(&page) {
             (at, page) = (None, self.budget.page(range, limit, None).await);
         }
@@ -175,16 +194,36 @@ impl Attempt {
         self.log().writes.iter().cloned().collect()
     }
 
+    pub(super) fn has_writes(&self) -> bool {
+        self.log().writes.iter().next().is_some()
+    }
+
+    pub(super) fn footprint(&self) -> Footprint {
+        let log = self.log();
+        Footprint {
+            reads: log.reads.iter().map(|(range, _)| (range.clone(), ())).collect(),
+            writes: log.writes.iter().map(|(range, _)| (range.clone(), ())).collect(),
+        }
+    }
+
     /// Whether all reads held at one instant.
     pub(super) fn is_consistent(&self) -> BoxFuture<'_, Result<bool, Failure>> {
         let log = self.log();
-        let is_one_read = log.reads.len() <= 1 || log.reads.len() == log.reads_at_cut;
+        let is_one_read =
+            log.reads.len() == 1 && self.unconfirmed.is_none() || log.reads.len() == log.reads_at_cut;
         Box::pin(async move {
             Ok(is_one_read
                 || pass(&self.budget, &self.reads(), 0, Hold::Nothing)
                     .await?
                     .is_current)
         })
+    }
+
+    fn reader(&self, at_cut: Option<u64>) -> &Budget {
+        self.unconfirmed
+            .as_ref()
+            .filter(|_| at_cut.is_none())
+            .unwrap_or(&self.budget)
     }
 
     fn log(&self) -> MutexGuard<'_, Log> {

@@ -64,6 +64,19 @@ impl KeySet {
             .all(|range| self.covers(&range.start, range.end.as_deref()))
     }
 
+    /// Whether some key lies in both.
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.0.iter().any(|range| {
+            let later = other.0.partition_point(|theirs| theirs.start <= range.start);
+            other.contains(&range.start) || other.0.get(later).is_some_and(|next| range.contains(&next.start))
+        })
+    }
+
+    /// The number of ranges that it consists of.
+    pub fn range_count(&self) -> usize {
+        self.0.len()
+    }
+
     /// Adds the keys of `other`.
     pub fn add(&mut self, other: &Self) {
         if !self.includes(other) {

@@ -24,12 +24,13 @@ pub enum Kind {
     RevokeLease,
     TransactionStep,
     Validate,
+    Enqueue,
     Unknown,
 }
 
 impl Kind {
     /// Every kind, at the place of its number.
-    pub(super) const ALL: [Kind; 16] = [
+    pub(super) const ALL: [Kind; 17] = [
         Kind::Get,
         Kind::Scan,
         Kind::History,
@@ -45,6 +46,7 @@ impl Kind {
         Kind::RevokeLease,
         Kind::TransactionStep,
         Kind::Validate,
+        Kind::Enqueue,
         Kind::Unknown,
     ];
 
@@ -56,6 +58,7 @@ impl Kind {
             Some(Op::LeaseStatus(_)) => Kind::LeaseStatus,
             Some(Op::Mutation(encoded)) => of_mutation(encoded),
             Some(Op::Validate(_)) => Kind::Validate,
+            Some(Op::Enqueue(_)) => Kind::Enqueue,
             None => Kind::Unknown,
         }
     }
@@ -77,6 +80,7 @@ impl Kind {
             Kind::RevokeLease => "revoke_lease",
             Kind::TransactionStep => "transaction_step",
             Kind::Validate => "validate",
+            Kind::Enqueue => "enqueue",
             Kind::Unknown => "unknown",
         }
     }

@@ -92,7 +92,8 @@ impl Act {
 }
 
 impl Part {
-    pub(super) fn footprint(&self) -> Footprint {
+    /// The keys that it reads and writes.
+    pub fn footprint(&self) -> Footprint {
         Footprint {
             reads: self.reads.iter().map(|read| read.keys()).collect(),
             writes: self.acts().map(Act::keys).collect(),

@@ -15,10 +15,11 @@ use super::cleanups::{self, Cleanups};
 use super::fresh::Freshness;
 use super::gates::Gates;
 use super::lane::Lane;
+use super::queue::Queue;
 use super::reads::read_in_turn;
 use super::spread::Part;
 use super::writes::mutate_in_turn;
-use super::{reply, steps, waits};
+use super::{contention, reply, steps, waits};
 use crate::host::{Host, LocalShard, adds_data};
 
 /// How long requests wait here for the end of an election before they are sent on.
@@ -37,6 +38,7 @@ pub(crate) struct Lanes {
     reads_anywhere: Arc<Lane<Part>>,
     pub(super) freshness: Freshness,
     pub(super) gates: Gates,
+    pub(super) queue: Mutex<Queue>,
     pub(super) cleanups: Cleanups,
     turns: Mutex<Turns>,
 }
@@ -88,6 +90,10 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
             _ if request.r#gen != generation || is_frozen => &mut stale,
             _ if !accepts_steps && steps::is_premature(host, &request) => &mut premature,
             Some(Op::Mutation(_)) => &mut mutations,
+            Some(Op::Enqueue(_)) => {
+                contention::enqueue(host, &local, part.of(vec![request]));
+                continue;
+            }
             _ => match request.read_mode() {
                 ReadMode::Index => &mut by_index,
                 ReadMode::Lease => &mut by_lease,
@@ -133,6 +139,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         part.of(adding)
             .answer(|request| reply::error(request.id, Code::Overloaded, message.clone()));
     }
+    let resolves = contention::order_steps(host, &local, &part, &mut mutations);
     cleanups::defer(host, &local, &part, &mut mutations);
     waits::delay_at_gates(host, &local, &part, &mut mutations);
     let lanes = Lanes::of(&local);
@@ -141,6 +148,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     {
         host.spawn(mutate_in_turn(host.clone(), local.clone(), turn));
     }
+    contention::note_resolves(&local, &resolves);
     let reads = [
         (&lanes.reads_by_index, by_index, at_home),
         (&lanes.reads_by_lease, by_lease, at_home),

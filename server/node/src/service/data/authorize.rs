@@ -7,13 +7,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::proto::request::Op;
-use client::proto::{Code, Error, Reply, Request, Validate, reply::Result as Answer};
-use placement::auth::{KeySet, Mode, Permissions};
+use client::proto::{Code, Enqueue, Error, Reply, Request, Validate, reply::Result as Answer};
+use placement::KeyRange;
+use placement::auth::{ClusterRole, KeySet, Mode, Permissions};
 use prost::Message;
 use ring::digest::{Context, Digest, SHA256};
 use storage::shard::command::{Act, Action, KeyRun, Mutation, Operation, Transaction};
 use storage::shard::intents::{Step, StepKind};
 
+use super::allowance::Reader;
 use super::reply;
 use crate::host::Host;
 use crate::security::Verb::{self, Read, Write};
@@ -51,6 +53,7 @@ impl<'a> Guard<'a> {
             Some(Op::History(history)) => ("history", self.key(Read, &history.key)),
             Some(Op::Scan(scan)) => ("scan", self.range(Read, &scan.start, &scan.end)),
             Some(Op::Validate(validate)) => ("validate", self.validate(validate)),
+            Some(Op::Enqueue(enqueue)) => ("transaction", self.enqueue(enqueue)),
             // Its keys are checked in the reply.
             Some(Op::LeaseStatus(_)) => ("lease status", self.lease(Read)),
             Some(Op::Mutation(encoded)) => ("write", self.mutation(encoded)),
@@ -87,6 +90,22 @@ impl<'a> Guard<'a> {
             _ if self.mode < Mode::Require => KeySet::all(),
             Ok(permissions) => permissions.read.clone(),
             Err(_) => KeySet::default(),
+        }
+    }
+
+    /// Whether the caller can write these keys in the present mode.
+    pub(super) fn may_write(&self, keys: &KeyRange) -> bool {
+        self.mode < Mode::Require
+            || self
+                .permissions()
+                .is_ok_and(|granted| granted.write.covers(&keys.start, keys.end.as_deref()))
+    }
+
+    /// Who pays for the caller's gates.
+    pub(super) fn reader(&self) -> Reader {
+        match (self.actor.user(), &self.permissions) {
+            (Some(user), Ok(granted)) if !granted.has(ClusterRole::Backup) => Reader::User(user.name.clone()),
+            _ => Reader::Trusted(self.actor.remote),
         }
     }
 
@@ -189,6 +208,18 @@ impl<'a> Guard<'a> {
             .spans
             .iter()
             .try_for_each(|span| self.range(Read, &span.start, &span.end))
+    }
+
+    fn enqueue(&self, enqueue: &Enqueue) -> Result<(), Denied> {
+        self.permissions()?;
+        enqueue
+            .reads
+            .iter()
+            .try_for_each(|run| self.range(Read, &run.start, &run.end))?;
+        enqueue
+            .writes
+            .iter()
+            .try_for_each(|run| self.range(Write, &run.start, &run.end))
     }
 
     /// A step's id is bound to its user, so it reaches only parts that passed this check. The anchor needs

@@ -2,21 +2,30 @@
 //!
 //! They let a cut's passes agree, and keep a stream of prepares from starving a request that waits for a
 //! lock. No outcome depends on them. A write waits only for the gates that were closed when it arrived, and
-//! for [`CLOSED_MAX`] at most, so gates cannot starve writes either.
+//! for [`CLOSED_MAX`] at most, so gates cannot starve writes either. The delay is charged to the
+//! [`Allowance`] of whoever closed the gate, unless that turns out to be a writer.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use client::proto::Hold;
+use storage::shard::ShardRange;
 use storage::shard::command::{KeyRun, Operation};
 use storage::shard::intents::{Footprint, StepKind};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
+use super::allowance::{Allowance, Reader};
+
 /// A gate opens by itself after this long.
-const CLOSED_MAX: Duration = Duration::from_secs(1);
+pub(super) const CLOSED_MAX: Duration = Duration::from_secs(1);
+/// Lower tokens are those of readers.
+pub(super) const WRITER_TOKEN_MIN: u64 = 1 << 63;
 /// Further gates of a shard stay open.
 const GATES_MAX: usize = 256;
+/// One reader cannot take them all.
+const READER_GATES_MAX: usize = GATES_MAX / 2;
 
 #[derive(Default)]
 pub(super) struct Gates {
@@ -27,6 +36,7 @@ pub(super) struct Gates {
 #[derive(Default)]
 struct State {
     closed: Vec<Gate>,
+    allowances: BTreeMap<Reader, Allowance>,
     newest: u64,
 }
 
@@ -37,6 +47,13 @@ struct Gate {
     hold: Hold,
     spans: Vec<KeyRun>,
     until: Instant,
+    /// `None` for a waiting request's gate.
+    reader: Option<Reader>,
+    /// Since when a write has waited for it.
+    delays_since: Option<Instant>,
+    charged: Duration,
+    /// Its transaction is committing.
+    is_free: bool,
 }
 
 /// A mutation before the gates.
@@ -56,18 +73,35 @@ impl Gates {
     }
 
     /// Closes, changes or opens a client's gate.
-    pub(super) fn set(&self, token: u64, hold: Hold, spans: Vec<KeyRun>) {
+    pub(super) fn set(&self, reader: &Reader, token: u64, hold: Hold, spans: Vec<KeyRun>) {
         let mut state = self.state();
-        let earlier = state.closed.extract_if(.., |gate| gate.token == token).next();
+        let is_same = |gate: &mut Gate| gate.token == token && gate.reader.as_ref() == Some(reader);
+        let earlier = state.closed.extract_if(.., is_same).next();
         if hold != Hold::Nothing {
-            state.close(earlier.map(|gate| gate.serial), token, hold, spans);
+            state.close(earlier, Some(reader.clone()), token, hold, spans);
         }
         self.changed.notify_waiters();
     }
 
+    /// How long a reader should wait before its next cut.
+    pub(super) fn pause(&self, reader: &Reader) -> Duration {
+        self.state()
+            .allowances
+            .get(reader)
+            .map_or(Duration::ZERO, |allowance| allowance.pause(Instant::now()))
+    }
+
+    /// Whether the mutation is delayed by a gate over the whole shard, of a reader who may take backups.
+    pub(super) fn is_held_for_backup(&self, arrival: &Arrival, shard: &ShardRange) -> bool {
+        let whole = [KeyRun::new(&shard.start, &shard.end.clone().unwrap_or_default())];
+        self.state().closed.iter().any(|gate| {
+            matches!(gate.reader, Some(Reader::Trusted(_))) && gate.spans == whole && gate.delays(arrival)
+        })
+    }
+
     /// Delays new locks on these keys.
     pub(super) fn claim(&self, spans: Vec<KeyRun>) -> Precedence<'_> {
-        Precedence(self, self.state().close(None, 0, Hold::Prepares, spans))
+        Precedence(self, self.state().close(None, None, 0, Hold::Prepares, spans))
     }
 
     /// `None`: no gate delays the operation.
@@ -81,6 +115,9 @@ impl Gates {
         } else {
             footprint.writes
         };
+        if token >= WRITER_TOKEN_MIN && matches!(operation, Operation::Step(step) if step.part().is_some()) {
+            self.state().refund(token);
+        }
         let newest = self.state().newest;
         Some(Arrival {
             is_prepare,
@@ -103,32 +140,85 @@ impl Gates {
         }
     }
 
+    /// Also starts to charge for the gates that delay the mutation.
     fn closed_until(&self, arrival: &Arrival) -> Option<Instant> {
-        self.state()
-            .closed
-            .iter()
-            .find(|gate| gate.delays(arrival))
-            .map(|gate| gate.until)
+        let mut until = None;
+        for gate in self.state().closed.iter_mut().filter(|gate| gate.delays(arrival)) {
+            gate.delays_since.get_or_insert_with(Instant::now);
+            until = until.max(Some(gate.until));
+        }
+        until
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         let mut state = self.state.lock().expect("no panic under this lock");
-        state.closed.retain(|gate| gate.until > Instant::now());
+        if !state.closed.is_empty() {
+            state.advance(Instant::now());
+        }
         state
     }
 }
 
 impl State {
-    fn close(&mut self, serial: Option<u64>, token: u64, hold: Hold, spans: Vec<KeyRun>) -> u64 {
+    /// Charges the delays until now, and opens the gates that have expired or whose readers are suspended.
+    fn advance(&mut self, now: Instant) {
+        self.closed.retain_mut(|gate| {
+            if let (Some(reader), Some(since)) = (&gate.reader, gate.delays_since)
+                && !gate.is_free
+            {
+                let allowance = self
+                    .allowances
+                    .entry(reader.clone())
+                    .or_insert_with(|| Allowance::new(since));
+                gate.charged += allowance.charge(since, now.min(gate.until));
+            }
+            let allowance = gate
+                .reader
+                .as_ref()
+                .and_then(|reader| self.allowances.get(reader));
+            gate.until > now && !allowance.is_some_and(|allowance| allowance.is_suspended(now))
+        });
+        self.allowances
+            .retain(|_, allowance| !allowance.is_forgotten(now));
+    }
+
+    /// A transaction that goes on to commit has only taken its turn among the writers.
+    fn refund(&mut self, token: u64) {
+        for gate in self.closed.iter_mut().filter(|gate| gate.token == token) {
+            gate.is_free = true;
+            if let Some(allowance) = gate
+                .reader
+                .as_ref()
+                .and_then(|reader| self.allowances.get_mut(reader))
+            {
+                allowance.refund(std::mem::take(&mut gate.charged));
+            }
+        }
+    }
+
+    fn close(
+        &mut self,
+        earlier: Option<Gate>,
+        reader: Option<Reader>,
+        token: u64,
+        hold: Hold,
+        spans: Vec<KeyRun>,
+    ) -> u64 {
         self.newest += 1;
-        let serial = serial.unwrap_or(self.newest);
-        if self.closed.len() < GATES_MAX {
+        let (serial, charged) =
+            earlier.map_or((self.newest, Duration::ZERO), |gate| (gate.serial, gate.charged));
+        let own = self.closed.iter().filter(|gate| gate.reader == reader).count();
+        if self.closed.len() < GATES_MAX && own < READER_GATES_MAX {
             self.closed.push(Gate {
                 serial,
                 token,
                 hold,
                 spans,
                 until: Instant::now() + CLOSED_MAX,
+                reader,
+                delays_since: None,
+                charged,
+                is_free: false,
             });
         }
         serial
@@ -152,5 +242,65 @@ impl Drop for Precedence<'_> {
     fn drop(&mut self) {
         self.0.state().closed.retain(|gate| gate.serial != self.1);
         self.0.changed.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::shard::command::Put;
+    use storage::shard::intents::{Commit, Step};
+    use tokio::time::advance;
+
+    use super::*;
+
+    const TICK: Duration = Duration::from_millis(100);
+
+    /// Closes a gate, and returns whether a put has to wait.
+    fn holds(gates: &Gates, user: &str, token: u64) -> bool {
+        let writes = vec![KeyRun::single(b"k")];
+        gates.set(
+            &Reader::User(user.to_owned()),
+            token,
+            Hold::Writes,
+            writes.clone(),
+        );
+        gates
+            .arrive(
+                &Operation::Put(Put::default()),
+                Footprint {
+                    reads: Vec::new(),
+                    writes,
+                },
+            )
+            .is_some()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reader_that_keeps_gates_closed_loses_them_and_others_do_not() {
+        for tokens in [1, 1_000] {
+            let (gates, mut held) = (Gates::default(), Vec::new());
+            for tick in 0..3_000 {
+                held.extend(holds(&gates, "zoe", 1 + tick % tokens).then_some(tick));
+                advance(TICK).await;
+            }
+            assert_eq!(held[29..31], [29, 150]);
+            assert_eq!(held.len(), 150);
+            assert!(holds(&gates, "ann", 1));
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn transactions_that_commit_keep_their_gates() {
+        let gates = Gates::default();
+        for gate in (WRITER_TOKEN_MIN..).take(100) {
+            assert!(holds(&gates, "ann", gate));
+            advance(TICK).await;
+            let step = Step {
+                gate,
+                kind: Some(StepKind::Commit(Commit::default())),
+                ..Step::default()
+            };
+            gates.arrive(&Operation::Step(Box::new(step)), Footprint::default());
+        }
     }
 }

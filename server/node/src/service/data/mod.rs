@@ -1,13 +1,16 @@
 //! The data path: client streams, unary calls and watches, batched and executed per shard.
 
 pub(super) mod admission;
+mod allowance;
 mod authorize;
 mod cleanups;
+mod contention;
 pub(super) mod exchange;
 pub(super) mod fresh;
 mod gates;
 pub(super) mod kv;
 pub(super) mod lane;
+mod queue;
 mod reads;
 pub(super) mod record;
 mod refusal;

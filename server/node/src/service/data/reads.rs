@@ -70,7 +70,12 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
         Some(Op::Get(get)) if get.revision == 0 && local.store.is_write_locked(&get.key) => return None,
         Some(Op::History(history)) if local.store.is_write_locked(&history.key) => return None,
         Some(Op::LeaseStatus(asked)) if local.store.is_lease_write_locked(asked.lease) => return None,
-        Some(Op::Validate(validate)) => steps::validate(local, request.id, validate),
+        Some(Op::Validate(validate)) => steps::validate(
+            local,
+            &Guard::new(host, &caller.actor).reader(),
+            request.id,
+            validate,
+        ),
         Some(Op::Get(get)) => match local.store.get_in_range(&get.key, at(get.revision)) {
             Ok(Some(found)) => {
                 let bytes = found.pair.as_ref().map_or(0, |pair| pair.value.len()) + get.key.len();

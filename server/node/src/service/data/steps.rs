@@ -7,6 +7,7 @@ use placement::ClusterVersion;
 use storage::shard::intents::{ReadSpan, StepOutcome, Validity};
 
 use super::admission::Lanes;
+use super::allowance::Reader;
 use super::reply::error;
 use crate::host::{Host, LocalShard};
 use crate::metrics::RequestKind;
@@ -41,7 +42,7 @@ pub(super) fn premature(host: &Host, request: &Request) -> Reply {
     error(request.id, code, message)
 }
 
-pub(super) fn validate(local: &LocalShard, id: u64, request: &Validate) -> Reply {
+pub(super) fn validate(local: &LocalShard, reader: &Reader, id: u64, request: &Validate) -> Reply {
     let spans = Vec::from_iter(request.spans.iter().map(|span| ReadSpan {
         start: span.start.clone(),
         end: span.end.clone(),
@@ -59,9 +60,12 @@ pub(super) fn validate(local: &LocalShard, id: u64, request: &Validate) -> Reply
         // Each write is compared with every span of a gate.
         let is_small = spans.len() as u64 <= local.store.limits().transaction_pairs_max;
         let hold = if is_small { request.hold() } else { Hold::Nothing };
-        Lanes::of(local)
-            .gates
-            .set(request.gate, hold, spans.iter().map(ReadSpan::keys).collect());
+        Lanes::of(local).gates.set(
+            reader,
+            request.gate,
+            hold,
+            spans.iter().map(ReadSpan::keys).collect(),
+        );
     }
     let result = ValidateResult {
         current: validity == Validity::Current,

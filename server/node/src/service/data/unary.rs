@@ -135,6 +135,7 @@ fn routed_key(request: &Request) -> Option<Bytes> {
         Op::Scan(scan) => Some(scan.start.clone()),
         Op::History(history) => Some(history.key.clone()),
         Op::Validate(validate) => validate.spans.first().map(|span| span.start.clone()),
+        Op::Enqueue(enqueue) => Some(enqueue.key.clone()),
         Op::LeaseStatus(status) => Some(status.key.clone()),
         Op::Mutation(mutation) => match client::proto::Mutation::decode(mutation.clone()).ok()?.op? {
             Change::Put(put) => Some(put.key),

@@ -7,14 +7,16 @@
 use std::time::Duration;
 
 use client::proto::request::Op;
-use client::proto::{Code, Reply, Request};
+use client::proto::{Code, Hold, Reply, Request, reply::Result as Answer};
 use prost::Message;
 use storage::shard::command::{KeyRun, Mutation, Operation};
 use storage::shard::intents::StepOutcome;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::admission::Lanes;
 use super::admission::{home_in_map, queue_mutations};
+use super::authorize::Guard;
+use super::gates::{CLOSED_MAX, WRITER_TOKEN_MIN};
 use super::reads::serve_read;
 use super::spread::{Part, deadline_of};
 use super::{cleanups, reply, steps};
@@ -27,13 +29,35 @@ const FOLLOWER_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves reads that were confirmed, at once or when their keys are released.
 pub(super) fn serve_reads(host: &Host, local: &LocalShard, part: &Part) {
-    for locked in part.answer_reads(|request| serve_read(host, local, &part.caller, request)) {
+    let serve = |request: &Request| {
+        serve_read(host, local, &part.caller, request)
+            .filter(|reply| !precedes_cut(request, reply) || pause(host, local, part).is_zero())
+    };
+    for locked in part.answer_reads(serve) {
         host.spawn(read_later(host.clone(), local.clone(), locked));
     }
 }
 
+/// Whether this is a reader that holds no gate now, and is likely to close some next.
+fn precedes_cut(request: &Request, reply: &Reply) -> bool {
+    matches!(
+        (&request.op, &reply.result),
+        (Some(Op::Validate(asked)), Some(Answer::Validate(found)))
+            if asked.hold() == Hold::Nothing && asked.gate < WRITER_TOKEN_MIN && !found.current
+    )
+}
+
+fn pause(host: &Host, local: &LocalShard, part: &Part) -> Duration {
+    Lanes::of(local)
+        .gates
+        .pause(&Guard::new(host, &part.caller.actor).reader())
+}
+
 /// The confirmation still holds: any later state is one of the time of the request.
 async fn read_later(host: Host, local: LocalShard, part: Part) {
+    if let Some(Op::Validate(_)) = part.requests[0].op {
+        sleep_until(give_up_at(&part).min(Instant::now() + pause(&host, &local, &part))).await;
+    }
     let spans = match &part.requests[0].op {
         Some(Op::Get(get)) => vec![KeyRun::single(&get.key)],
         Some(Op::History(history)) => vec![KeyRun::single(&history.key)],
@@ -88,7 +112,16 @@ pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutat
         }
         let (owner, local) = (host.clone(), local.clone());
         host.spawn(async move {
-            Lanes::of(&local).gates.pass(&arrival, give_up_at(&part)).await;
+            let gates = &Lanes::of(&local).gates;
+            gates.pass(&arrival, give_up_at(&part)).await;
+            // If short deadlines let writes through early, the passes of a distant backup would never agree.
+            if deadline_of(&part.requests[0]) <= CLOSED_MAX
+                && gates.is_held_for_backup(&arrival, &local.store.range())
+            {
+                return part.answer(|request| {
+                    reply::error(request.id, Code::Overloaded, "writes are paused for a backup")
+                });
+            }
             queue_mutations(&owner, &local, part);
         });
         false
@@ -126,7 +159,7 @@ async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, 
     }
 }
 
-fn give_up_at(part: &Part) -> Instant {
+pub(super) fn give_up_at(part: &Part) -> Instant {
     part.received + deadline_of(&part.requests[0]) / 2
 }
 

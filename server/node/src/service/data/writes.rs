@@ -11,7 +11,7 @@ use super::lane::Turn;
 use super::reads::confirm_leading;
 use super::record::record_mutation;
 use super::spread::Part;
-use super::{reply, request_ids, steps, waits};
+use super::{contention, reply, request_ids, steps, waits};
 use crate::host::{Host, LocalShard};
 
 pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
@@ -51,6 +51,7 @@ async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
                 ..
             }) => None,
             Some(outcome) => {
+                contention::note_outcome(local, &part, request, &outcome);
                 record_mutation(host, local, &part.caller, request, &outcome);
                 Some(super::refusal::explained(request, outcome, &local.store))
             }

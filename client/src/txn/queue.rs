@@ -1,0 +1,210 @@
+//! A transaction's place in the queues of its shards.
+//!
+//! Its *ticket* is the time at which it began, and stays the same over all attempts. Every shard admits lower
+//! tickets first, so all queues are joined at once without a deadlock. No outcome depends on a queue or on
+//! the clocks: the commit validates as always.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+
+use super::budget::Budget;
+use super::spans::{RangeMap, pieces};
+use crate::error::{End, Failure};
+use crate::operation::KeyRange;
+use crate::proto::{Enqueue, EnqueueResult, KeyRun, reply};
+use crate::request::Operation;
+use crate::setback::Refusal;
+
+const TIME_MS_MAX: u64 = (1 << 42) - 1;
+const RANDOM_BITS: u32 = 18;
+/// A transaction stops waiting with this fraction of its deadline left. Otherwise an overlong queue would
+/// admit only those that have no time to commit.
+const RESERVE_DIVISOR: u32 = 8;
+
+impl Enqueue {
+    /// The lowest ticket. Other values of `TxnStep.gate` are only tokens of gates.
+    pub const TICKET_MIN: u64 = 0xf << 60;
+}
+
+/// The keys that a transaction may read and write.
+#[derive(Default)]
+pub(super) struct Footprint {
+    pub(super) reads: RangeMap<()>,
+    pub(super) writes: RangeMap<()>,
+}
+
+/// The transaction leaves its queues when this is dropped.
+pub(super) struct Place {
+    budget: Budget,
+    began: Duration,
+    ticket: Option<u64>,
+    /// A key of each shard in whose queue it may be.
+    joined: BTreeMap<u64, Bytes>,
+}
+
+impl Place {
+    pub(super) fn new(budget: Budget) -> Self {
+        Self {
+            began: budget.client.config().clock.now(),
+            budget,
+            ticket: None,
+            joined: BTreeMap::new(),
+        }
+    }
+
+    /// Until a host has reported its clock, the transaction counts as the youngest.
+    pub(super) fn ticket(&mut self) -> u64 {
+        let shared = self.budget.client.shared();
+        self.ticket = self.ticket.or_else(|| {
+            let time_ms = shared.hints.latest_clock_ms(self.began)?.min(TIME_MS_MAX);
+            Some(Enqueue::TICKET_MIN | (time_ms << RANDOM_BITS) | (shared.random() >> (64 - RANDOM_BITS)))
+        });
+        self.ticket.unwrap_or(u64::MAX)
+    }
+
+    /// Whether this client had to wait when it last queued at a shard of these keys.
+    pub(super) fn expects_wait(&self, keys: impl FnOnce() -> Footprint) -> bool {
+        let contended = self.budget.client.cluster.coordinator.contended().clone();
+        !contended.is_empty() && self.divide(&keys()).keys().any(|shard| contended.contains(shard))
+    }
+
+    /// Waits until all shards admit the transaction. True if another was ahead of it.
+    pub(super) async fn wait(&mut self, keys: &Footprint, attempts: u32) -> Result<bool, Failure> {
+        let (ticket, requests) = (self.ticket(), self.divide(keys));
+        self.joined.retain(|shard, _| !requests.contains_key(shard));
+        self.leave();
+        self.joined.extend(
+            requests
+                .iter()
+                .map(|(shard, request)| (*shard, request.key.clone())),
+        );
+        let (budget, mut has_waited) = (&self.budget, false);
+        // Each round also renews the places at the shards that have admitted it.
+        loop {
+            let calls = Vec::from_iter(requests.values().map(|request| {
+                send(
+                    budget,
+                    Enqueue {
+                        ticket,
+                        ..request.clone()
+                    },
+                )
+            }));
+            let results = try_join_all(calls).await?;
+            let mut contended = budget.client.cluster.coordinator.contended();
+            has_waited |= results.iter().any(|result| result.waited);
+            for (shard, result) in requests.keys().zip(&results) {
+                if result.waited {
+                    contended.insert(*shard);
+                } else if !has_waited {
+                    contended.remove(shard);
+                }
+            }
+            if results.iter().all(|result| !result.blocked) {
+                return Ok(has_waited);
+            }
+            if budget.left() <= budget.client.deadline() / RESERVE_DIVISOR {
+                let cause = "older transactions are still queued for its keys".to_owned();
+                return Err(Failure {
+                    end: End::Conflict,
+                    attempts,
+                    cause,
+                });
+            }
+        }
+    }
+
+    /// Notes a commit. The shards that took part in it end the place by themselves.
+    pub(super) fn note_commit(&mut self, keys: impl FnOnce() -> Footprint) {
+        if !self.joined.is_empty() {
+            let parts = self.divide(&keys());
+            self.joined.retain(|shard, _| !parts.contains_key(shard));
+        }
+    }
+
+    pub(super) fn leave(&mut self) {
+        for key in std::mem::take(&mut self.joined).into_values() {
+            let request = Enqueue {
+                key,
+                ticket: self.ticket(),
+                ..Enqueue::default()
+            };
+            let budget = self.budget.client.cleanup_budget();
+            self.budget
+                .client
+                .detach(Box::pin(async move { send(&budget, request).await.map(drop) }));
+        }
+    }
+
+    fn divide(&self, keys: &Footprint) -> BTreeMap<u64, Enqueue> {
+        let table = self.budget.client.cluster.routes.table();
+        let mut requests = BTreeMap::<u64, Enqueue>::new();
+        for (ranges, is_written) in [(&keys.reads, false), (&keys.writes, true)] {
+            for (shard, KeyRange { start, end }) in
+                ranges.iter().flat_map(|(range, ())| pieces(&table, range))
+            {
+                let request = requests.entry(shard).or_default();
+                request.key = start.clone();
+                let list = if is_written {
+                    &mut request.writes
+                } else {
+                    &mut request.reads
+                };
+                list.push(KeyRun { start, end });
+            }
+        }
+        requests
+    }
+}
+
+impl Drop for Place {
+    fn drop(&mut self) {
+        self.leave();
+    }
+}
+
+/// Fails unless the caller has the rights for these keys. Any shard can answer; `key` selects it.
+pub(super) async fn check_rights(budget: &Budget, key: &Bytes, keys: Footprint) -> Result<(), Failure> {
+    let runs = |ranges: &RangeMap<()>| {
+        Vec::from_iter(
+            ranges
+                .iter()
+                .cloned()
+                .map(|(KeyRange { start, end }, ())| KeyRun { start, end }),
+        )
+    };
+    let (reads, writes) = (runs(&keys.reads), runs(&keys.writes));
+    if !reads.is_empty() || !writes.is_empty() {
+        send(
+            budget,
+            Enqueue {
+                key: key.clone(),
+                ticket: 0,
+                reads,
+                writes,
+            },
+        )
+        .await?;
+    }
+    Ok(())
+}
+
+/// A host of an older release has no queues, and so admits everybody. So does one that finds the keys too long.
+async fn send(budget: &Budget, request: Enqueue) -> Result<EnqueueResult, Failure> {
+    match budget
+        .send(Operation::Enqueue(request))
+        .await
+        .map(|answer| answer.result)
+    {
+        Ok(reply::Result::Enqueue(result)) => Ok(result),
+        Ok(_) => Err(crate::client::misread()),
+        Err(Failure {
+            end: End::Refused(Refusal::Incompatible | Refusal::TooLarge),
+            ..
+        }) => Ok(EnqueueResult::default()),
+        Err(failure) => Err(failure),
+    }
+}

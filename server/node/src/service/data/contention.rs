@@ -1,0 +1,220 @@
+//! Serves `Enqueue`, and makes the steps of transactions respect the shard's [`Queue`].
+//!
+//! A place lives as long as the task of its latest request. That task keeps the request's share of the host's
+//! memory, and ends the place of a client that has gone silent.
+
+use std::sync::MutexGuard;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::proto::request::Op;
+use client::proto::{Enqueue, EnqueueResult, Reply, Request, reply::Result as Answer};
+use placement::KeyRange;
+use prost::Message;
+use storage::shard::command::{KeyRun, Mutation, Operation};
+use storage::shard::intents::{Step, StepKind, StepOutcome};
+use storage::shard::{Outcome, OutcomeKind};
+use tokio::time::{timeout, timeout_at};
+
+use super::admission::{Lanes, queue_mutations};
+use super::authorize::Guard;
+use super::queue::{Claim, Queue, Signal, Verdict};
+use super::spread::Part;
+use super::waits::{delay_at_gates, give_up_at, operation_of};
+use super::{cleanups, reply, steps};
+use crate::host::{Host, LocalShard};
+use crate::metrics::RequestKind;
+
+/// A request waits no longer, so that its client can renew its places in other shards.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A place ends this long after its latest reply.
+const SILENCE_MAX: Duration = Duration::from_secs(2);
+
+/// Serves a part with one `Enqueue`.
+pub(super) fn enqueue(host: &Host, local: &LocalShard, part: Part) {
+    let Some(Op::Enqueue(asked)) = &part.requests[0].op else {
+        return;
+    };
+    let (ticket, actor) = (asked.ticket, &part.caller.actor);
+    if !local.group.is_leader() {
+        let home = local
+            .group
+            .leader_host()
+            .and_then(|leader| host.map().address(leader));
+        return part.answer(|request| reply::not_home(request.id, home.clone()));
+    }
+    if ticket < Enqueue::TICKET_MIN {
+        return answer(&part, EnqueueResult::default());
+    }
+    let reads = asked.reads.iter().map(|run| range(&run.start, &run.end));
+    let wanted = Claim {
+        reads: reads.clone().collect(),
+        writes: asked
+            .writes
+            .iter()
+            .map(|run| range(&run.start, &run.end))
+            .collect(),
+    };
+    // Whoever may only read a key waits for its writers, but never makes them wait.
+    let guard = Guard::new(host, actor);
+    let held = Claim {
+        reads: reads.filter(|keys| guard.may_write(keys)).collect(),
+        writes: wanted.writes.clone(),
+    };
+    let place = queue(local).join(ticket, &actor.principal, held);
+    let local = local.clone();
+    host.spawn(async move {
+        answer(&part, wait_for_turn(&local, &part, ticket, &wanted).await);
+        if let Some(place) = place {
+            expire(&local, &part, ticket, place).await;
+        }
+    });
+}
+
+async fn wait_for_turn(local: &LocalShard, part: &Part, ticket: u64, claim: &Claim) -> EnqueueResult {
+    let until = give_up_at(part).min(part.received + WAIT_MAX);
+    let (mut result, blocker) = (EnqueueResult::default(), || queue(local).blocker(ticket, claim));
+    while !result.blocked
+        && let Some(mut ahead) = blocker()
+    {
+        result.waited = true;
+        result.blocked = timeout_at(until, ahead.changed()).await.is_err();
+    }
+    result
+}
+
+async fn expire(local: &LocalShard, part: &Part, ticket: u64, mut place: Signal) {
+    if !part.replies.is_closed() {
+        let _ = timeout(SILENCE_MAX, async { while place.changed().await.is_ok() {} }).await;
+    }
+    let mut queue = queue(local);
+    // Otherwise the place has ended, or belongs to a later request.
+    if place.has_changed().is_ok() {
+        queue.leave(ticket, &part.caller.actor.principal);
+    }
+}
+
+/// Takes out or cancels the steps that may not run now. Returns the resolves, for [`note_resolves`].
+pub(super) fn order_steps(
+    host: &Host,
+    local: &LocalShard,
+    part: &Part,
+    mutations: &mut Vec<Request>,
+) -> Vec<Step> {
+    let mut resolves = Vec::new();
+    if mutations.is_empty() || queue(local).is_empty() {
+        return resolves;
+    }
+    mutations.retain_mut(|request| match step_of(request) {
+        Some(step) if matches!(step.kind, Some(StepKind::Resolve(_))) => {
+            resolves.push(step);
+            true
+        }
+        Some(step) if step.gate >= Enqueue::TICKET_MIN => order_step(host, local, part, request, &step),
+        _ => true,
+    });
+    resolves
+}
+
+/// Whether the request goes on now.
+fn order_step(host: &Host, local: &LocalShard, part: &Part, request: &mut Request, step: &Step) -> bool {
+    let footprint = step.part().map(|own| own.footprint()).unwrap_or_default();
+    let keys = |runs: &[KeyRun]| runs.iter().map(|run| range(&run.start, &run.end)).collect();
+    let claim = Claim {
+        reads: keys(&footprint.reads),
+        writes: keys(&footprint.writes),
+    };
+    let verdict = queue(local).judge(step.gate, &claim);
+    match verdict {
+        Verdict::Proceed => return true,
+        Verdict::Yield if matches!(step.kind, Some(StepKind::Commit(_))) => {
+            cancel(request);
+            return true;
+        }
+        Verdict::Yield => {
+            host.metrics().transactions.conflicts.inc();
+            part.of(vec![request.clone()])
+                .answer(|request| steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 }));
+        }
+        Verdict::Wait(_) => {
+            let part = part.of(vec![request.clone()]);
+            host.spawn(step_later(host.clone(), local.clone(), part, step.gate, claim));
+        }
+    }
+    false
+}
+
+/// Only the log may make a commit conflict: another copy of it may have succeeded, or still be on its way.
+fn cancel(request: &mut Request) {
+    if let Some(Op::Mutation(encoded)) = &mut request.op
+        && let Ok(mut mutation) = Mutation::decode(encoded.clone())
+        && let Some(Operation::Step(step)) = &mut mutation.operation
+    {
+        step.kind = Some(StepKind::Cancel(()));
+        *encoded = mutation.encode_to_vec().into();
+    }
+}
+
+async fn step_later(host: Host, local: LocalShard, part: Part, ticket: u64, claim: Claim) {
+    let judge = || queue(&local).judge(ticket, &claim);
+    while let Verdict::Wait(mut ahead) = judge()
+        && timeout_at(give_up_at(&part), ahead.changed()).await.is_ok()
+    {}
+    let mut mutations = part.requests.clone();
+    cleanups::flush(&host, &local);
+    delay_at_gates(&host, &local, &part, &mut mutations);
+    if !mutations.is_empty() {
+        queue_mutations(&host, &local, part);
+    }
+}
+
+/// Call this once the resolves are queued for the log, so that the steps which it releases follow them.
+pub(super) fn note_resolves(local: &LocalShard, resolves: &[Step]) {
+    for step in resolves {
+        match step.kind {
+            Some(StepKind::Resolve(true)) => queue(local).note_commit(&step.id),
+            _ => queue(local).note_abort(&step.id),
+        }
+    }
+}
+
+/// Admits the next transaction after a successful prepare or commit.
+pub(super) fn note_outcome(local: &LocalShard, part: &Part, request: &Request, outcome: &Outcome) {
+    if matches!(outcome.kind, OutcomeKind::Transacted { .. })
+        && !queue(local).is_empty()
+        && let Some(step) = step_of(request)
+    {
+        let owner = &part.caller.actor.principal;
+        match step.kind {
+            Some(StepKind::Prepare(_)) => queue(local).note_prepare(step.gate, owner, step.id),
+            _ => queue(local).leave(step.gate, owner),
+        }
+    }
+}
+
+fn step_of(request: &Request) -> Option<Step> {
+    let is_step = RequestKind::of(request) == RequestKind::TransactionStep;
+    match is_step.then(|| operation_of(request))?? {
+        Operation::Step(step) => Some(*step),
+        _ => None,
+    }
+}
+
+fn answer(part: &Part, result: EnqueueResult) {
+    part.answer(|request| Reply {
+        id: request.id,
+        revision: 0,
+        result: Some(Answer::Enqueue(result)),
+    });
+}
+
+fn range(start: &Bytes, end: &Bytes) -> KeyRange {
+    KeyRange {
+        start: start.to_vec(),
+        end: (!end.is_empty()).then(|| end.to_vec()),
+    }
+}
+
+fn queue(local: &LocalShard) -> MutexGuard<'_, Queue> {
+    Lanes::of(local).queue.lock().expect("no panic under this lock")
+}
