@@ -14,6 +14,7 @@ use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, ServerConfig};
 
+use crate::callers::{CallerVerifier, key_id};
 use crate::verify::{HostVerifier, check_name, server_name};
 use crate::{Certificate, Error, Files, Identity, KeyPairFiles, Problem, read_certificates, read_key};
 
@@ -168,14 +169,9 @@ impl Credentials {
     /// For a listener that offers these ALPN protocols. Callers may come without a certificate.
     pub fn server_config(&self, protocols: &[&str]) -> Result<Arc<ServerConfig>, Problem> {
         let (_, key) = self.own.as_ref().ok_or(Problem::NoCertificate)?;
-        let roots = self
-            .authorities
-            .iter()
-            .flat_map(|set| set.roots.roots.clone())
-            .collect();
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(self.client_verifier(Arc::new(roots))?)
+            .with_client_cert_verifier(Arc::new(self.caller_verifier()?))
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -200,6 +196,20 @@ impl Credentials {
             algorithms: self.provider.signature_verification_algorithms,
             checks_name: !self.is_host,
         }
+    }
+
+    fn caller_verifier(&self) -> Result<CallerVerifier, Problem> {
+        let roots = self.authorities.iter().flat_map(|set| set.roots.roots.clone());
+        let by_key_id = self.authorities.iter().flat_map(|set| {
+            let verifier = self.client_verifier(set.roots.clone()).ok();
+            set.certificates
+                .iter()
+                .filter_map(move |ca| key_id(&ca.der).zip(verifier.clone()))
+        });
+        Ok(CallerVerifier {
+            any: self.client_verifier(Arc::new(roots.collect()))?,
+            by_key_id: by_key_id.collect(),
+        })
     }
 
     fn client_verifier(&self, roots: Arc<RootCertStore>) -> Result<Arc<dyn ClientCertVerifier>, Problem> {

@@ -3,6 +3,7 @@
 //! [`Files`] names the files, [`Credentials`] is one checked reading of them, and [`Reloading`] keeps the
 //! latest good one. This crate opens no socket and knows no users or roles.
 
+mod callers;
 mod certificate;
 mod credentials;
 mod error;

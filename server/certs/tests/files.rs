@@ -1,11 +1,13 @@
 //! Issued and foreign certificates, as a host reads them.
 #![allow(clippy::unwrap_used)]
 
+use std::collections::VecDeque;
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
 use std::time::Duration;
 
 use godwit_certs::{Authority, Existing, Subject};
+use godwit_tls::rustls::{ClientConnection, Connection, ServerConnection};
 use godwit_tls::{CertsDir, Credentials, Files, KeyPairFiles, read_certificates};
 use proptest::test_runner::TestRunner;
 
@@ -123,4 +125,57 @@ fn openssl_and_godwit_use_each_others_certificates() {
     .unwrap();
     issue(&directory, Subject::User("ann", None)).unwrap();
     shell("openssl verify -purpose sslclient -CAfile ca.crt client.ann.crt");
+}
+
+#[test]
+fn the_last_of_many_tenants_connects_although_all_their_authorities_have_one_name() {
+    let (_scratch, directory, host) = with_host();
+    let mut params = rcgen::CertificateParams::default();
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    params
+        .distinguished_name
+        .push(rcgen::DnType::CommonName, "long name ".repeat(60));
+    for tenant in 100..=220 {
+        let (files, key) = (
+            directory.ca(Some(&tenant.to_string())),
+            rcgen::KeyPair::generate().unwrap(),
+        );
+        std::fs::write(&files.certificate, params.self_signed(&key).unwrap().pem()).unwrap();
+        std::fs::write(&files.key, key.serialize_pem()).unwrap();
+        std::fs::set_permissions(&files.key, PermissionsExt::from_mode(0o600)).unwrap();
+    }
+    let last = Authority::open(&directory.ca(Some("220"))).unwrap();
+    let user = last
+        .issue(&directory, Subject::User("ann", None), DAY, Existing::Refuse)
+        .unwrap();
+    let read = |own, address| {
+        Credentials::read(
+            &Files {
+                ca: directory.ca(None).certificate,
+                own: Some(own),
+            },
+            address,
+        )
+        .unwrap()
+    };
+    let client = ClientConnection::new(read(user, None).client_config(), "db.test".try_into().unwrap());
+    let server = ServerConnection::new(read(host, Some("db.test:1")).server_config(&[]).unwrap());
+    let (mut from, mut to) = (
+        Connection::from(client.unwrap()),
+        Connection::from(server.unwrap()),
+    );
+    while from.wants_write() {
+        let mut flight = VecDeque::new();
+        while from.write_tls(&mut flight).unwrap() > 0 {}
+        while !flight.is_empty() {
+            to.read_tls(&mut flight).unwrap();
+            to.process_new_packets().unwrap();
+        }
+        std::mem::swap(&mut from, &mut to);
+    }
+    assert!(
+        [from, to]
+            .iter()
+            .all(|side| !side.is_handshaking() && side.peer_certificates().is_some())
+    );
 }
