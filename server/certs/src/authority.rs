@@ -110,6 +110,7 @@ impl Authority {
         if !has_key {
             write_key(&files.key, &key)?;
         }
+        crate::replaced::keep(&files.certificate)?;
         write_certificates(&files.certificate, [&made.der()[..]])?;
         Ok(files)
     }
@@ -126,7 +127,7 @@ fn signing_key(path: &Path) -> Result<KeyPair, Error> {
     KeyPair::try_from(&read_key(path)?).map_err(|_| Error::KeyFormat(path.to_owned()))
 }
 
-fn body(der: &[u8]) -> Option<TbsCertificate> {
+pub(crate) fn body(der: &[u8]) -> Option<TbsCertificate> {
     Some(x509_cert::Certificate::from_der(der).ok()?.tbs_certificate)
 }
 

@@ -2,11 +2,13 @@
 
 mod authority;
 mod output;
+mod replaced;
 mod subject;
 
 use std::path::PathBuf;
 
 pub use authority::{Authority, Existing};
+pub use replaced::predecessors;
 pub use subject::Subject;
 
 /// Why nothing was issued.

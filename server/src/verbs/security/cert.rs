@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::proto::change_rights_request::Change;
 use client::tls::TlsConnector;
 use client::{AdminClient, ClientConfig};
-use godwit_certs::{Authority, Existing, Subject};
+use godwit_certs::{Authority, Existing, Subject, predecessors};
 use godwit_tls::{
     Certificate, CertsDir, Credentials, Files, Identity, KeyPairFiles, parse_serial, read_certificates,
 };
@@ -76,21 +76,23 @@ pub(crate) async fn cert(
             list(&directory, &ca.certificate, revoked.as_deref())
         }
         CertVerb::Revoke { certificate, undo } => {
-            let (target, serial) = (
-                Target::new(hosts, None, "godwit security status")?,
-                serial_of(certificate)?,
-            );
-            let (text, change) = match undo {
-                true => (
-                    format!("reinstated certificate {serial}"),
-                    Change::ReinstateCertificate(serial),
-                ),
-                false => (
-                    format!("revoked certificate {serial}"),
-                    Change::RevokeCertificate(serial),
-                ),
+            let target = Target::new(hosts, None, "godwit security status")?;
+            let (serial, mut earlier) = serials_of(certificate)?;
+            let (verb, change): (_, fn(String) -> Change) = match undo {
+                true => ("reinstated", Change::ReinstateCertificate),
+                false => ("revoked", Change::RevokeCertificate),
             };
-            target.change(text, change).await
+            let mut text = format!("{verb} certificate {serial}");
+            let mut output = target.change(text.clone(), change(serial)).await?;
+            if *undo && !earlier.is_empty() {
+                let rights = target.admin.rights(None).await.map_err(target.failed())?;
+                earlier.retain(|serial| rights.revoked_serials.contains(serial));
+            }
+            for serial in earlier {
+                text += &format!("\n{verb} the earlier certificate {serial} of the same key");
+                output = target.change(text.clone(), change(serial)).await?;
+            }
+            Ok(output)
         }
     }
 }
@@ -131,14 +133,20 @@ async fn revoked_serials(
     )
 }
 
-fn serial_of(text: &str) -> Result<String, SecurityError> {
+/// The serial number that `text` names and, for a file, those of earlier certificates of the same key.
+fn serials_of(text: &str) -> Result<(String, Vec<String>), SecurityError> {
     if let Some(serial) = parse_serial(text).filter(|_| !Path::new(text).exists()) {
-        return Ok(serial);
+        return Ok((serial, Vec::new()));
     }
     let leaf = read_certificates(Path::new(text))?
         .into_iter()
         .find(|found| found.identity != Identity::Authority);
-    Ok(leaf.ok_or(SecurityError::RevokesAuthority)?.serial)
+    let leaf = leaf.ok_or(SecurityError::RevokesAuthority)?;
+    let earlier = predecessors(Path::new(text), &leaf)?;
+    Ok((
+        leaf.serial,
+        earlier.into_iter().map(|found| found.serial).collect(),
+    ))
 }
 
 fn written(files: &KeyPairFiles) -> Result<Output, SecurityError> {
