@@ -237,7 +237,7 @@ fn check_base(source: &Source, base: &Manifest) -> Result<(), CreateError> {
 }
 
 fn make_folder(folder: &Path) -> Result<(), CreateError> {
-    let made = std::fs::create_dir_all(folder).and_then(|()| std::fs::read_dir(folder));
+    let made = crate::private::create_private_directory(folder).and_then(|()| std::fs::read_dir(folder));
     let mut names = made.map_err(|source| failed(folder, source))?;
     match names.next() {
         None => Ok(()),

@@ -118,7 +118,7 @@ impl FrameWriter {
     fn with_frames_of(frame_bytes: usize, path: &Path) -> io::Result<Self> {
         let mut writer = Self {
             path: path.to_owned(),
-            file: Some(File::create(path)?),
+            file: Some(crate::create_private_file(path)?),
             written: Written::default(),
             pending: Vec::new(),
             pending_bytes: 0,

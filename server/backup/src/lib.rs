@@ -19,6 +19,7 @@ mod format;
 mod keyspace;
 mod manifest;
 mod merge;
+mod private;
 mod restore;
 mod revisions;
 mod verify;
@@ -29,6 +30,7 @@ pub use format::FormatError;
 pub use keyspace::KeyspaceFile;
 pub use manifest::{Base, Manifest, ManifestError, Run, Shard};
 pub use merge::{Merged, ReadRunError};
+pub use private::create_private_file;
 pub use restore::{RestoreError, RestoreOptions, Restored, restore};
 pub use verify::{Faults, Verified, verify};
 

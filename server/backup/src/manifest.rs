@@ -167,7 +167,7 @@ impl Manifest {
     pub(super) fn write(mut self, folder: &Path) -> io::Result<Self> {
         self.checksum = self.expected_checksum();
         let temporary = folder.join(TEMPORARY_NAME);
-        let mut file = File::create(&temporary)?;
+        let mut file = crate::create_private_file(&temporary)?;
         file.write_all(&self.text())?;
         file.sync_all()?;
         // The files' names are durable before a manifest speaks of them.

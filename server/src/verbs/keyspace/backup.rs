@@ -1,6 +1,5 @@
 //! Keyspaces in backups: one snapshot each, complete also in an incremental backup.
 
-use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
@@ -14,7 +13,7 @@ use serde_json::json;
 use super::KeyspaceError;
 use super::import::{in_file, load, revision_after_restore};
 use super::manage::Output;
-use crate::backup::{Backup, KeyspaceFile, RestoreOptions};
+use crate::backup::{Backup, KeyspaceFile, RestoreOptions, create_private_file};
 
 /// Exports of a keyspace that a compaction may overtake.
 const ATTEMPTS: u32 = 3;
@@ -68,7 +67,7 @@ async fn save(admin: &Admin, keyspace: &KeyspaceInfo, path: &Path) -> Result<Sum
     let export = Export::begin(admin.open(keyspace.shard))
         .await
         .map_err(unreadable)?;
-    let (summary, mut file) = (export.summary(), File::create(path).map_err(unwritable)?);
+    let (summary, mut file) = (export.summary(), create_private_file(path).map_err(unwritable)?);
     let mut pieces = snapshot::write(&keyspace.settings, export);
     while let Some(piece) = pieces.try_next().await.map_err(unreadable)? {
         file.write_all(&piece).map_err(unwritable)?;
