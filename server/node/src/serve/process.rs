@@ -18,6 +18,7 @@ use storage::disk::{Disk, RealDisk};
 use storage::failpoint::{Action, Failpoints, Firing, HostFailpoints};
 use storage::seeded_bug;
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::SubscriberExt;
@@ -349,6 +350,8 @@ fn stop_on_signals(shutdown: CancellationToken) -> Result<(), ServeError> {
         what: "signal handler",
         source,
     };
+    // SIGHUP reloads certificates, and must not end a host that has none. The handler outlasts its stream.
+    drop(signal(SignalKind::hangup()).map_err(system)?);
     let told = process::told_to_end().map_err(system)?;
     tokio::spawn(async move {
         told.await;

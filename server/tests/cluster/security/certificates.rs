@@ -8,7 +8,7 @@ use godwit_etcd::Endpoint;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::support::{Load, PASSWORD, Secure, put, refused};
-use crate::harness::{PATIENCE, eventually, godwit, until};
+use crate::harness::{Cluster, PATIENCE, eventually, godwit, until};
 
 /// Makes a change of the files, and waits until every host has logged `text` once more.
 async fn change_files(secure: &Secure, text: &str, change: impl FnOnce()) {
@@ -200,4 +200,11 @@ async fn a_host_enforces_changes_it_missed_and_loses_its_certificate_when_it_lea
     })
     .await;
     secure.cluster.hosts[3].wait_for_end();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_without_certificates_survives_the_signal_to_reload_them() {
+    let cluster = Cluster::start(1, 1).await;
+    cluster.hosts[0].signal("HUP");
+    cluster.client().await.put("k", "v").await.unwrap();
 }
