@@ -1,6 +1,9 @@
 //! Nobody starves on busy keys, and every view of them adds up.
 
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
 use client::{Client, KeyRange, KeyValue, TxError};
+use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
@@ -104,4 +107,25 @@ async fn a_transaction_commits_although_a_key_that_it_reads_is_always_being_writ
         assert_eq!(client.get("Copy").await.unwrap().pair.unwrap().version, round);
     }
     assert!(writers.try_join_next().is_none(), "a plain put failed");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn separate_clients_on_hot_keys_queue_instead_of_retrying() {
+    const CLIENTS: usize = 60;
+    let (cluster, attempts) = (Cluster::start(1, 8).await, AtomicUsize::new(0));
+    let clients = join_all((0..CLIENTS).map(|_| cluster.client())).await;
+    let increments = clients.iter().map(|client| {
+        client.run(async |tx| {
+            attempts.fetch_add(1, Relaxed);
+            for key in ["A", "a"] {
+                tx.put(key, (sum(tx.get(key).await?.as_slice()) + 1).to_string());
+            }
+            Ok(())
+        })
+    });
+    join_all(increments).await.into_iter().for_each(Result::unwrap);
+    let pairs = clients[0].scan(KeyRange::all(), 10).collect().await.unwrap();
+    assert_eq!(sum(&pairs), 2 * CLIENTS as i64);
+    // One attempt finds the conflict, and the next commits. The rest allows for places that time out.
+    assert!(attempts.load(Relaxed) <= 4 * CLIENTS, "{attempts:?}");
 }
