@@ -77,6 +77,7 @@ mod tests {
                 low_water: 0,
                 request_id: Default::default(),
                 unwritable: Vec::new(),
+                user: Default::default(),
                 r#gen: 0,
                 operation: Some(operation),
             };

@@ -237,6 +237,7 @@ fn mutation(sequence: u64, operation: Operation) -> Bytes {
         low_water: sequence,
         request_id: Default::default(),
         unwritable: Vec::new(),
+        user: Default::default(),
         r#gen: 0,
         operation: Some(operation),
     };

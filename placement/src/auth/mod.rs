@@ -97,6 +97,12 @@ impl Auth {
     pub fn realm(&self, keyspace: Option<&str>) -> Option<&Realm> {
         keyspace.map_or(Some(&self.cluster), |name| self.keyspaces.get(name))
     }
+
+    /// Why a change of a realm would be refused now, given that its keyspace exists.
+    pub fn refusal(&self, keyspace: Option<&str>, change: &RealmChange) -> Option<AuthError> {
+        let realm = self.realm(keyspace).cloned().unwrap_or_default();
+        realm.changed(change.clone(), self.revision + 1).err()
+    }
 }
 
 /// A change of [`Auth`].

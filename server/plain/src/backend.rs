@@ -22,7 +22,9 @@ const REPLY_MARGIN_MAX: Duration = Duration::from_millis(50);
 const USER_HEADER: &str = "godwit-user";
 
 /// Callers whose clients are kept. Each has connections to the hosts that it uses.
-const CLIENTS_MAX: usize = 64;
+const CLIENTS_MAX: usize = 1_024;
+/// A client that was not used for this long is dropped when a new caller comes.
+const CLIENT_IDLE_MAX: Duration = Duration::from_secs(60);
 
 type Delegation = (Bytes, Arc<dyn Connector>);
 /// By caller: when it last called, and its client.
@@ -34,6 +36,8 @@ pub struct Backend {
     pub client: ClientConfig,
     /// A key for a request's caller, and a connector that has only that caller's rights.
     pub delegate: Box<dyn Fn(&Extensions) -> Delegation + Send + Sync>,
+    /// The name of a request's authenticated user.
+    pub user_name: fn(&Extensions) -> Option<String>,
     /// The largest request, encoded as protobuf.
     pub request_bytes_max: usize,
     /// The cluster version from which shards honor request ids.
@@ -52,6 +56,7 @@ pub(crate) struct Proxy {
 
 /// One call in progress.
 pub(crate) struct Call {
+    pub(crate) user_name: Option<String>,
     proxy: Proxy,
     client: Client,
     deadline: Instant,
@@ -86,6 +91,7 @@ impl Proxy {
             None => client,
         };
         let call = Call {
+            user_name: (self.backend.user_name)(&extensions),
             proxy: self.clone(),
             client,
             deadline,
@@ -100,20 +106,12 @@ impl Proxy {
         }
     }
 
-    fn client_of(&self, caller: Bytes) -> Arc<OnceCell<Client>> {
-        let mut clients = self.clients.lock().expect("no panic under this lock");
-        if clients.len() > CLIENTS_MAX {
-            let oldest = clients.values().map(|(used, _)| *used).min();
-            clients.retain(|_, (used, _)| Some(*used) != oldest);
-        }
-        let now = Instant::now();
-        let (used, client) = clients.entry(caller).or_insert_with(|| (now, Arc::default()));
-        *used = now;
-        client.clone()
-    }
-
     async fn connect(&self, (caller, connector): Delegation, deadline: Instant) -> Result<Client, CallError> {
-        let client = self.client_of(caller);
+        let client = client_of(
+            &mut self.clients.lock().expect("no panic under this lock"),
+            caller,
+            Instant::now(),
+        );
         let connecting = client.get_or_try_init(|| async {
             match (self.backend.unready_reason)() {
                 Some(reason) => Err(CallError::NotReady(reason)),
@@ -156,5 +154,39 @@ impl Call {
             }
         };
         self.proxy.has_request_ids.get_or_try_init(check).await.copied()
+    }
+}
+
+/// A full cache evicts at random: if callers take turns, the least recently used is the next to call.
+fn client_of(clients: &mut Clients, caller: Bytes, now: Instant) -> Arc<OnceCell<Client>> {
+    if !clients.contains_key(&caller) {
+        clients.retain(|_, (used, _)| now < *used + CLIENT_IDLE_MAX);
+        if clients.len() >= CLIENTS_MAX
+            && let Some(evicted) = clients.keys().nth(rand::random_range(0..CLIENTS_MAX)).cloned()
+        {
+            clients.remove(&evicted);
+        }
+    }
+    let (used, client) = clients.entry(caller).or_insert_with(|| (now, Arc::default()));
+    *used = now;
+    client.clone()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn most_callers_who_take_turns_keep_their_clients() {
+        let (mut clients, now) = (Clients::new(), Instant::now());
+        let mut call = |user: usize| client_of(&mut clients, user.to_string().into(), now);
+        let first = Vec::from_iter((0..1_100).map(&mut call));
+        let kept = (0..1_100)
+            .filter(|&user| Arc::ptr_eq(&first[user], &call(user)))
+            .count();
+        assert!(kept > 550, "{kept}");
+        assert_eq!(clients.len(), CLIENTS_MAX);
+        client_of(&mut clients, "late".into(), now + CLIENT_IDLE_MAX);
+        assert_eq!(clients.len(), 1);
     }
 }

@@ -29,7 +29,8 @@ pub(crate) async fn grant(call: Call, request: LeaseGrantRequest) -> Result<Leas
         }
         .into());
     }
-    let digest = &request_id::of(&call, &request.request_id, &request).await?;
+    let digest = request_id::of(&call, &request.request_id, &request).await?;
+    let digest = &request_id::for_lease(digest, call.user_name.as_deref());
     let bits = digest
         .first_chunk()
         .map_or_else(rand::random, |name| u64::from_be_bytes(*name));

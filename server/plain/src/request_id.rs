@@ -10,6 +10,7 @@ use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
 
 const BYTES_MAX: usize = 128;
+const NAME_BYTES: usize = 16;
 
 /// Checks a request id and returns the value of `Mutation.request_id`; empty if there is no id.
 pub(crate) async fn of(call: &Call, id: &str, request: &impl Message) -> Result<Bytes, CallError> {
@@ -24,9 +25,19 @@ pub(crate) async fn of(call: &Call, id: &str, request: &impl Message) -> Result<
     }
 }
 
+/// A lease's id is taken from its grant's digest, which must therefore differ between users. Hosts of release
+/// 0.2 leave the user out, so a retry there grants a second lease, and the unused one expires.
+pub(crate) fn for_lease(digest: Bytes, user: Option<&str>) -> Bytes {
+    let Some(((name, content), user)) = digest.split_at_checked(NAME_BYTES).zip(user) else {
+        return digest;
+    };
+    let name = Sha256::digest([name, user.as_bytes()].concat());
+    [&name[..NAME_BYTES], content].concat().into()
+}
+
 fn digest(id: &str, request: &impl Message) -> Bytes {
     let (name, content) = (Sha256::digest(id), Sha256::digest(request.encode_to_vec()));
-    [&name[..16], &content[..8]].concat().into()
+    [&name[..NAME_BYTES], &content[..8]].concat().into()
 }
 
 #[cfg(test)]

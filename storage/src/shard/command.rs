@@ -44,6 +44,9 @@ pub struct Mutation {
     /// Added by the host: the mutation is refused if it uses a lease with a key in one of these ranges.
     #[prost(message, repeated, tag = "70")]
     pub unwritable: Vec<KeyRun>,
+    /// Added by the host: the name of the user who owns a lease that this creates.
+    #[prost(bytes = "bytes", tag = "71")]
+    pub user: Bytes,
     /// What to do. `None`: an operation that this program does not know.
     #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80")]
     pub operation: Option<Operation>,
@@ -564,6 +567,7 @@ mod tests {
             low_water: 1,
             request_id: Default::default(),
             unwritable: Vec::new(),
+            user: Default::default(),
             r#gen: 7,
             operation: Some(operation),
         }

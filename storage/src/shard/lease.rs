@@ -50,6 +50,8 @@ struct Lease {
     extent: Extent,
     /// The logged time since the last renewal.
     age_ms: u64,
+    /// The user who granted it; empty if unknown.
+    owner: Vec<u8>,
 }
 
 /// The leases of a shard.
@@ -107,7 +109,7 @@ impl Leases {
 
     /// Makes a lease in a shard of this range, or on a run of its keys; false: one of this id lives there. One that lives
     /// elsewhere in the shard begins anew, and lives there too.
-    pub(crate) fn grant(&mut self, grant: &GrantLease, range: &ShardRange) -> bool {
+    pub(crate) fn grant(&mut self, grant: &GrantLease, owner: &[u8], range: &ShardRange) -> bool {
         let id = grant.lease;
         let (lives, extent) = match &grant.on {
             None => (self.lives_at(id, &grant.key), Extent::Whole),
@@ -117,7 +119,10 @@ impl Leases {
             }
         };
         if !lives {
-            let lease = self.by_id.entry(id).or_insert_with(Lease::nowhere);
+            let lease = self.by_id.entry(id).or_insert_with(|| Lease {
+                owner: owner.to_vec(),
+                ..Lease::nowhere()
+            });
             lease.ttl_ms = lease.ttl_ms.max(grant.ttl_ms);
             lease.renewals = lease.renewals.max(self.count_floor);
             lease.renew();
@@ -136,7 +141,12 @@ impl Leases {
     }
 
     /// Whether a grant makes sense, and has room.
-    pub(crate) fn check_grant(&self, grant: &GrantLease, limits: &Limits) -> Result<(), Refusal> {
+    pub(crate) fn check_grant(
+        &self,
+        grant: &GrantLease,
+        owner: &[u8],
+        limits: &Limits,
+    ) -> Result<(), Refusal> {
         if grant.lease == 0 || grant.ttl_ms == 0 || grant.ttl_ms > TTL_MS_MAX {
             return Err(Refusal::Invalid);
         }
@@ -145,10 +155,23 @@ impl Leases {
         {
             return Err(Refusal::Invalid);
         }
-        match self.by_id.contains_key(&grant.lease) || self.count() < limits.leases_max {
+        match self.by_id.contains_key(&grant.lease) || self.has_room_for(owner, limits) {
             true => Ok(()),
             false => Err(Refusal::TooManyLeases),
         }
+    }
+
+    /// A full shard has a reserve for users who hold few leases, so that no user can lock out the others.
+    fn has_room_for(&self, owner: &[u8], limits: &Limits) -> bool {
+        let Some(excess) = self.count().checked_sub(limits.leases_max) else {
+            return true;
+        };
+        let own = self.by_id.values().filter(|lease| lease.owner == owner);
+        !owner.is_empty() && excess < limits.leases_max / 10 && (own.count() as u64) < limits.leases_max / 100
+    }
+
+    pub(crate) fn owner(&self, id: u64) -> Option<&[u8]> {
+        Some(&self.by_id.get(&id)?.owner[..]).filter(|owner| !owner.is_empty())
     }
 
     /// Whether what is to be kept makes sense, and lives. A shard can tell of its own keys only.
@@ -264,6 +287,7 @@ impl Leases {
             ttl_ms: body.ttl_ms,
             renewals: body.renewals,
             age_ms: body.age_ms,
+            owner: body.owner.clone(),
             keys: BTreeSet::new(),
             extent: Extent::restore(&body.extent),
         };
@@ -279,6 +303,7 @@ impl Leases {
                 ttl_ms: lease.ttl_ms,
                 renewals: lease.renewals,
                 age_ms: lease.age_ms,
+                owner: lease.owner.clone(),
                 extent: lease.extent.split_off(key)?,
                 keys: lease.keys.split_off(key),
             };
@@ -324,6 +349,10 @@ impl Leases {
                     ours.ttl_ms = ours.ttl_ms.max(theirs.ttl_ms);
                     ours.renewals = ours.renewals.max(theirs.renewals) + 1;
                     ours.age_ms = ours.age_ms.min(theirs.age_ms);
+                    // Neither of two users may lose a lease to the other.
+                    if ours.owner != theirs.owner {
+                        ours.owner.clear();
+                    }
                     ours.keys.extend(theirs.keys);
                     let joined = std::mem::take(&mut ours.extent).with(theirs.extent);
                     ours.extent = joined.simplified(&whole);
@@ -339,6 +368,7 @@ impl Leases {
             ttl_ms: lease.ttl_ms,
             renewals: lease.renewals,
             age_ms: lease.age_ms,
+            owner: lease.owner.clone(),
             extent: lease.extent.parts().to_vec(),
         };
         self.by_id.iter().map(body).collect()
@@ -358,6 +388,7 @@ impl Leases {
             .fold(print.number(self.count()), |print, (id, lease)| {
                 let print = print.number(*id).number(lease.ttl_ms).number(lease.renewals);
                 let print = lease.extent.fingerprint(print);
+                let print = self.owner(*id).map_or(print, |owner| print.bytes(owner));
                 let keys = lease.keys.iter();
                 keys.fold(print.number(lease.keys.len() as u64), |print, key| {
                     print.bytes(key)
@@ -380,6 +411,7 @@ impl Lease {
             ttl_ms: 0,
             renewals: 0,
             age_ms: 0,
+            owner: Vec::new(),
             keys: BTreeSet::new(),
             extent: Extent::Parts(Vec::new()),
         }
@@ -412,7 +444,7 @@ mod tests {
             ttl_ms,
             on: None,
         };
-        leases.grant(&grant, &range())
+        leases.grant(&grant, b"ann", &range())
     }
 
     fn range() -> ShardRange {
@@ -458,6 +490,41 @@ mod tests {
         assert_eq!(leases.end(1, Some(1)), None);
         assert_eq!(leases.states().next().unwrap().renewals, 2);
         assert_eq!(names(leases.end(1, Some(2))).unwrap().len(), 0);
+    }
+
+    #[test]
+    fn the_owner_outlasts_splits_merges_and_checkpoints() {
+        let (mut lower, mut restored) = (Leases::default(), Leases::default());
+        grant(&mut lower, 1, 10);
+        let upper = lower.split_off(b"m");
+        let below = ShardRange {
+            end: Some("m".into()),
+            ..range()
+        };
+        lower.absorb(
+            &below,
+            upper,
+            &ShardRange {
+                start: "m".into(),
+                ..range()
+            },
+        );
+        restored.restore(&lower.bodies()[0]);
+        assert_eq!(restored.owner(1), Some(&b"ann"[..]));
+    }
+
+    #[test]
+    fn one_user_cannot_take_all_leases() {
+        let (mut leases, limits) = (
+            Leases::default(),
+            Limits {
+                leases_max: 100,
+                ..Limits::default()
+            },
+        );
+        assert!((1..=100).all(|id| grant(&mut leases, id, 10)));
+        let has_room = ["ann", "", "zoe"].map(|user| leases.has_room_for(user.as_bytes(), &limits));
+        assert_eq!(has_room, [false, false, true]);
     }
 
     #[test]

@@ -215,7 +215,8 @@ enum Change<'m> {
     Compact(&'m Compact),
     SkipRevisions(u64),
     Transaction(&'m Transaction),
-    GrantLease(&'m GrantLease),
+    /// With its owner.
+    GrantLease(&'m GrantLease, &'m [u8]),
     KeepLease(&'m KeepLease),
     RevokeLease(&'m RevokeLease),
     Step(&'m Step),
@@ -392,7 +393,7 @@ impl State {
                     });
                 }
                 self.check_range_version(mutation)?;
-                let change = self.check_change(operation)?;
+                let change = self.check_change(operation, self.owner_in(mutation))?;
                 self.check_confinement(mutation)?;
                 // Steps conflict instead of waiting, which rules out deadlocks.
                 if !matches!(change, Change::Step(_)) && self.is_blocked(operation) {
@@ -420,7 +421,7 @@ impl State {
         }
     }
 
-    fn check_change<'m>(&self, operation: &'m Operation) -> Result<Change<'m>, Refusal> {
+    fn check_change<'m>(&self, operation: &'m Operation, owner: &'m [u8]) -> Result<Change<'m>, Refusal> {
         let (key, value, change) = match operation {
             Operation::Put(put) => {
                 self.leases.check(put.lease, &put.key, &self.limits)?;
@@ -445,8 +446,8 @@ impl State {
             }
             Operation::SkipRevisions(skip) => (&skip.key, None, Change::SkipRevisions(skip.revision)),
             Operation::GrantLease(grant) => {
-                self.leases.check_grant(grant, &self.limits)?;
-                (&grant.key, None, Change::GrantLease(grant))
+                self.leases.check_grant(grant, owner, &self.limits)?;
+                (&grant.key, None, Change::GrantLease(grant, owner))
             }
             Operation::KeepLease(keep) => (&keep.key, None, Change::KeepLease(keep)),
             Operation::RevokeLease(revoke) => (&revoke.key, None, Change::RevokeLease(revoke)),
@@ -496,7 +497,7 @@ impl State {
             }
             Change::Transaction(transaction) => self.transact(transaction, stored),
             Change::Step(step) => self.apply_step(step).unwrap_or_else(OutcomeKind::Refused),
-            Change::GrantLease(grant) => match self.leases.grant(grant, &self.range) {
+            Change::GrantLease(grant, owner) => match self.leases.grant(grant, owner, &self.range) {
                 true => done(false),
                 false => OutcomeKind::CasFailed {
                     existed: true,

@@ -60,6 +60,7 @@ pub use command::{
     Batch, DecodeError, EndedLease, NewGroup, decode_batch, encode_batch, encode_ended_leases,
     encode_merge_step, encode_new_group, encode_scrub, encode_split, encode_step_batch, encoded_mutations,
 };
+pub use confine::LeaseUse;
 pub use file::OpenShardError;
 pub use lease::LeaseState;
 pub use limits::{Limits, UnknownLimit};

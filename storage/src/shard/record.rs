@@ -297,6 +297,9 @@ pub(crate) struct LeaseBody {
     /// The logged time since its last renewal.
     #[prost(uint64, tag = "5")]
     pub(crate) age_ms: u64,
+    /// The user who granted it; empty if unknown.
+    #[prost(bytes = "vec", tag = "6")]
+    pub(crate) owner: Vec<u8>,
 }
 
 /// See [`crate::shard::Limits`].

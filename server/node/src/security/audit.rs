@@ -134,9 +134,13 @@ pub(crate) async fn propose_for(
         action,
         outcome: "unknown outcome".to_owned(),
     };
-    let proposed = host
-        .propose_to_leader(attributed.as_ref().unwrap_or(command))
-        .await;
+    let proposed = match super::replicate::foreseen_refusal(host, command).await {
+        Some(refusal) => Ok(Response::Refused(refusal)),
+        None => {
+            host.propose_to_leader(attributed.as_ref().unwrap_or(command))
+                .await
+        }
+    };
     record.outcome = match &proposed {
         Ok(Response::Accepted(_)) => "applied".to_owned(),
         Ok(Response::Refused(refusal)) => format!("refused: {refusal}"),

@@ -95,6 +95,22 @@ pub(super) fn change_auth(
     })
 }
 
+/// Keeps a change of users or roles that would be refused out of the placement log, which all tenants share.
+/// The refusal counts only if this host's copy of the rights is confirmed to be the newest.
+pub(super) async fn foreseen_refusal(host: &Host, command: &Command) -> Option<Refusal> {
+    let Command::ChangeAuth {
+        change: AuthChange::Realm(keyspace, change),
+        ..
+    } = command
+    else {
+        return None;
+    };
+    let refusal = || host.security().rights().auth.refusal(keyspace.as_deref(), change);
+    refusal()?;
+    timeout(HOST_TIMEOUT, host.refresh_auth(true)).await.ok()?.ok()?;
+    refusal().map(Refusal::Auth)
+}
+
 pub(crate) fn auth_command(host: &Host, change: AuthChange) -> Command {
     Command::ChangeAuth {
         change,

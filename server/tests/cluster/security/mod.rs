@@ -9,5 +9,6 @@ mod logins;
 mod messages;
 mod methods;
 mod support;
+mod tenants;
 mod transactions;
 mod upgrade;

@@ -135,6 +135,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
             low_water,
             request_id: Default::default(),
             unwritable: Vec::new(),
+            user: Default::default(),
             r#gen: range_version,
             operation: Some(operation),
         }

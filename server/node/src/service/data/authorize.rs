@@ -8,10 +8,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::proto::request::Op;
 use client::proto::{Code, Enqueue, Error, Reply, Request, Validate, reply::Result as Answer};
-use placement::KeyRange;
 use placement::auth::{ClusterRole, KeySet, Mode, Permissions};
+use placement::{KeyRange, ShardId};
 use prost::Message;
 use ring::digest::{Context, Digest, SHA256};
+use storage::shard::LeaseUse;
 use storage::shard::command::{Act, Action, KeyRun, Mutation, Operation, Transaction};
 use storage::shard::intents::{Step, StepKind};
 
@@ -19,13 +20,14 @@ use super::allowance::Reader;
 use super::reply;
 use crate::host::Host;
 use crate::security::Verb::{self, Read, Write};
-use crate::security::{Actor, Denied, Security};
+use crate::security::{Actor, Denied, Security, User};
 
 /// The part of a request id that names the request.
 const REQUEST_NAME_BYTES: usize = 16;
 
 /// One caller's rights, looked up once for a frame of requests.
 pub(super) struct Guard<'a> {
+    host: &'a Host,
     security: &'a Security,
     actor: &'a Actor,
     mode: Mode,
@@ -36,6 +38,7 @@ impl<'a> Guard<'a> {
     pub(super) fn new(host: &'a Host, actor: &'a Actor) -> Self {
         let rights = host.security().rights();
         Self {
+            host,
             security: host.security(),
             actor,
             mode: rights.auth.mode,
@@ -56,7 +59,7 @@ impl<'a> Guard<'a> {
             Some(Op::Enqueue(enqueue)) => ("transaction", self.enqueue(enqueue)),
             // Its keys are checked in the reply.
             Some(Op::LeaseStatus(_)) => ("lease status", self.lease(Read)),
-            Some(Op::Mutation(encoded)) => ("write", self.mutation(encoded)),
+            Some(Op::Mutation(encoded)) => ("write", self.mutation(ShardId(request.shard_id), encoded)),
             None => ("unknown", Err(Denied::Unknown)),
         };
         Some(reply::failure(request.id, self.enforce(action, checked).err()?))
@@ -162,7 +165,7 @@ impl<'a> Guard<'a> {
         }
     }
 
-    fn mutation(&self, encoded: &mut Bytes) -> Result<(), Denied> {
+    fn mutation(&self, shard: ShardId, encoded: &mut Bytes) -> Result<(), Denied> {
         let mutation = Mutation::decode(encoded.clone()).map_err(|_| Denied::Unknown)?;
         let operation = mutation.operation.as_ref().ok_or(Denied::Unknown)?;
         // In every mode, since a retry must name the same session after the mode has changed.
@@ -177,6 +180,7 @@ impl<'a> Guard<'a> {
             overrides.encode(&mut amended).map_err(|_| Denied::Unknown)?;
             *encoded = amended.into();
         }
+        self.lease_owners(shard, operation)?;
         match operation {
             Operation::Put(put) => self.change(&put.key, put.return_previous),
             Operation::Delete(delete) => self.change(&delete.key, delete.return_previous),
@@ -189,6 +193,38 @@ impl<'a> Guard<'a> {
             Operation::Step(step) => self.step(step),
             Operation::OpenSession(_) => self.permissions().map(drop),
         }
+    }
+
+    /// In other shards a lease can hold any key that its owner may write, so controlling it takes all of the
+    /// owner's write grants. A key that the owner may not write would keep the owner from renewing.
+    fn lease_owners(&self, shard: ShardId, operation: &Operation) -> Result<(), Denied> {
+        for (lease, usage) in operation.lease_uses() {
+            let owner = self
+                .host
+                .native_shard(shard)
+                .and_then(|local| local.store.lease_owner(lease));
+            let Some(name) = owner else { continue };
+            let (rights, owner) = (
+                self.security.rights(),
+                User {
+                    name,
+                    keyspace: None,
+                    password_version: None,
+                },
+            );
+            let Ok(owners) = rights.of_user(&owner, None) else {
+                continue;
+            };
+            let is_harmless = match usage {
+                LeaseUse::Attach(key) => owners.write.contains(key),
+                LeaseUse::Renew => true,
+                LeaseUse::Control => false,
+            };
+            if !is_harmless && !self.permissions()?.write.includes(&owners.write) {
+                return Err(Denied::Lease(Write));
+            }
+        }
+        Ok(())
     }
 
     fn transaction(&self, transaction: &Transaction) -> Result<(), Denied> {
@@ -266,7 +302,7 @@ impl<'a> Guard<'a> {
 }
 
 /// The session, request and transaction ids in a namespace of the user's own, so that nobody
-/// can replay or block another's.
+/// can replay or block another's. A new lease gets the user as its owner.
 fn bound_ids(user: &str, mutation: &Mutation) -> Mutation {
     let mut bound = Mutation::default();
     if mutation.session != 0 {
@@ -277,6 +313,9 @@ fn bound_ids(user: &str, mutation: &Mutation) -> Mutation {
         let mut step = Box::<Step>::default();
         step.id.owner = number(&digest(user, &[]));
         bound.operation = Some(Operation::Step(step));
+    }
+    if let Some(Operation::GrantLease(_)) = mutation.operation {
+        bound.user = Bytes::copy_from_slice(user.as_bytes());
     }
     if let Some((name, content)) = mutation.request_id.split_at_checked(REQUEST_NAME_BYTES) {
         bound.request_id = [&digest(user, name).as_ref()[..REQUEST_NAME_BYTES], content]
