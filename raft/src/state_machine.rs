@@ -498,6 +498,11 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if let Some(put_off) = &self.put_off {
             // A replica that is closed takes none.
             self.cell.closed.run_until_cancelled(put_off.over()).await;
+            if put_off.take_reuse()
+                && let Some(mark) = self.cell.durable()
+            {
+                return Ok(self.snapshot_at(&mark));
+            }
         }
         // Also one that is due for its policy: the log behind it is purged, and the longer it takes, the likelier a replica
         // that is sent the one before needs that log.
@@ -505,10 +510,16 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         if let Some(put_off) = &self.put_off {
             put_off.settle();
         }
-        Ok(Snapshot {
-            meta: meta_of(&mark),
+        Ok(self.snapshot_at(&mark))
+    }
+}
+
+impl SnapshotBuilder {
+    fn snapshot_at(&self, mark: &Mark) -> RaftSnapshot {
+        Snapshot {
+            meta: meta_of(mark),
             snapshot: SnapshotContent::Local(self.cell.clone()),
-        })
+        }
     }
 }
 

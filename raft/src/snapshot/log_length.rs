@@ -9,7 +9,7 @@ use openraft::errors::Fatal;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::ProgressResponder;
 
-use crate::core::GodwitRaft;
+use crate::core::{GodwitRaft, Metrics};
 use crate::group::{Group, ProposeError};
 use crate::types::{Command, LogId, TypeConfig};
 
@@ -20,8 +20,75 @@ const ASK_AGAIN: Duration = Duration::from_millis(50);
 const REPLAY_BYTES_MAX: u64 = 4 << 20;
 /// How long a new replica, or a group that is to hibernate, waits for a log to be left behind.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Fewer bytes are not worth a purge, which wakes a hibernating group.
+const TRIM_BYTES_MIN: u64 = 256 << 10;
+/// How long a trim waits for its snapshot. The next one purges behind a slower snapshot.
+const TRIM_TIMEOUT: Duration = Duration::from_millis(100);
 
 impl Group {
+    /// Purges the checkpointed entries before the newest `kept_percent` of the log's bytes. A leader keeps what a member
+    /// lacks. A hibernating replica keeps only its last entry, so that it is woken once.
+    pub async fn trim_log(&self, kept_percent: u64) -> Result<(), ProposeError> {
+        let (log, replica) = (self.log(), self.registered());
+        let Some(unneeded) = self.last_unneeded(kept_percent) else {
+            return Ok(());
+        };
+        let durable = replica.cell.durable().and_then(|mark| mark.applied);
+        let durable = durable.map_or(0, |id| id.index());
+        // Entries that change little, such as failed comparisons, cause no checkpoint by themselves.
+        let needs_checkpoint =
+            log.bytes_of(durable + 1..unneeded + 1) > 2 * self.dirty_bytes() + REPLAY_BYTES_MAX;
+        let upto = if needs_checkpoint {
+            unneeded
+        } else {
+            unneeded.min(durable)
+        };
+        if log.bytes_of(0..upto + 1) < TRIM_BYTES_MIN {
+            return Ok(());
+        }
+        let core = self.core_for_upkeep().await?;
+        let is_covered = move |seen: &Metrics| seen.snapshot.is_some_and(|id| id.index() >= upto);
+        if !replica.core.see(is_covered) {
+            if !needs_checkpoint {
+                replica.put_off.reuse_checkpoint();
+            }
+            core.trigger().snapshot().await.map_err(ProposeError::stopped)?;
+            let mut metrics = core.metrics();
+            let covered = async { while !replica.core.see(is_covered) && metrics.changed().await.is_ok() {} };
+            drop(tokio::time::timeout(TRIM_TIMEOUT, covered).await);
+        }
+        // openraft purges no further than its snapshot.
+        core.trigger()
+            .purge_log(upto)
+            .await
+            .map_err(ProposeError::stopped)
+    }
+
+    /// The last entry that is not kept for other replicas.
+    fn last_unneeded(&self, kept_percent: u64) -> Option<u64> {
+        let live_bytes = self.log().live_bytes();
+        if live_bytes < TRIM_BYTES_MIN || self.raft_host().transfers().is_bringing(self.id().0) {
+            return None;
+        }
+        let kept_bytes = if self.hibernates() {
+            0
+        } else {
+            live_bytes * kept_percent / 100
+        };
+        let before_kept = self.log().first_of_newest(kept_bytes)?.checked_sub(1)?;
+        if !self.is_leader() {
+            return Some(before_kept);
+        }
+        let slowest = |seen: &Metrics| {
+            seen.replication
+                .as_ref()?
+                .values()
+                .map(|id| id.map(|id| id.index()))
+                .min()?
+        };
+        Some(before_kept.min(self.registered().core.see(slowest)?))
+    }
+
     /// Takes a snapshot and purges the log behind it, to free the log space that an idle group holds.
     pub async fn release_log(&self) -> Result<(), ProposeError> {
         self.take_snapshot().await?;
@@ -107,4 +174,54 @@ pub(crate) fn purge_behind_snapshot(core: &GodwitRaft, keep_entries: u64) {
 async fn append_blank(core: &GodwitRaft) -> Result<(), Fatal<TypeConfig>> {
     let (responder, _) = ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
     core.write(Command(Bytes::new())).responder(responder).await
+}
+
+#[cfg(test)]
+mod tests {
+    use storage::shard::encode_batch;
+
+    use super::*;
+    use crate::test_cluster::{Cluster, PATIENCE, options};
+    use crate::{RaftOptions, Urgency};
+
+    async fn write(leader: &Group) -> u64 {
+        let entry = encode_batch(1, [Bytes::from(vec![0; TRIM_BYTES_MIN as usize])]);
+        leader.propose(entry).await.expect("it leads").0.index
+    }
+
+    async fn trim_to(group: &Group, index: u64) {
+        let purged = || group.log().purged().map(|(index, _)| index);
+        let trimming = async {
+            while purged() < Some(index) {
+                group.trim_log(0).await.expect("it runs");
+                tokio::time::sleep(ASK_AGAIN).await;
+            }
+        };
+        tokio::time::timeout(PATIENCE, trimming).await.expect("in time");
+        assert_eq!(purged(), Some(index));
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_trim_keeps_what_is_unsaved_and_what_a_member_lacks() {
+        let mut cluster = Cluster::start_with(RaftOptions {
+            hibernate_after: Duration::ZERO,
+            ..options()
+        })
+        .await;
+        let leader = cluster.leader().await.clone();
+        let saved = write(&leader).await;
+        leader.checkpoint(Urgency::Awaited).await.expect("a checkpoint");
+        write(&leader).await;
+        let shared = write(&leader).await;
+        trim_to(&leader, saved).await;
+        let durable = leader.registered().cell.durable().and_then(|mark| mark.applied);
+        assert_eq!(durable.map(|id| id.index()), Some(saved), "no further checkpoint");
+
+        let follower = cluster.groups.iter().find(|group| !group.is_leader()).cloned();
+        cluster.lose(&follower.expect("a follower")).await;
+        write(&leader).await;
+        write(&leader).await;
+        assert!(leader.last_unneeded(0) <= Some(shared));
+        cluster.end().await;
+    }
 }

@@ -22,6 +22,7 @@ pub(crate) struct PutOff {
     transfers: Transfers,
     log: LogHub,
     is_asked: AtomicBool,
+    reuses_checkpoint: AtomicBool,
 }
 
 impl PutOff {
@@ -32,12 +33,23 @@ impl PutOff {
             transfers,
             log,
             is_asked: AtomicBool::new(false),
+            reuses_checkpoint: AtomicBool::new(false),
         }
     }
 
     /// The next snapshot, or one that waits, is not put off.
     pub(crate) fn ask(&self) {
         self.is_asked.store(true, Ordering::Relaxed);
+    }
+
+    /// Lets the next snapshot be the newest checkpoint, which costs no write.
+    pub(crate) fn reuse_checkpoint(&self) {
+        self.reuses_checkpoint.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this snapshot may be that: nobody has asked for one of the present state.
+    pub(crate) fn take_reuse(&self) -> bool {
+        self.reuses_checkpoint.swap(false, Ordering::Relaxed) && !self.is_asked.load(Ordering::Relaxed)
     }
 
     /// A snapshot was taken: whoever asked for one, before it or meanwhile, hurries no other.

@@ -142,6 +142,28 @@ impl GroupLog {
         self.hub.lock().segments.live_bytes_of(self.group)
     }
 
+    /// Bytes of the entries with these indexes.
+    pub fn bytes_of(&self, indexes: Range<u64>) -> u64 {
+        let state = self.hub.lock();
+        state.groups.get(&self.group).map_or(0, |index| {
+            index.slots(indexes).map(|(_, slot)| u64::from(slot.bytes)).sum()
+        })
+    }
+
+    /// The index of the entry in which the newest `bytes` of the log begin; `None` if the log is shorter.
+    pub fn first_of_newest(&self, bytes: u64) -> Option<u64> {
+        let (state, mut seen_bytes) = (self.hub.lock(), 0);
+        let (index, _) = state
+            .groups
+            .get(&self.group)?
+            .slots(0..u64::MAX)
+            .rfind(|(_, slot)| {
+                seen_bytes += u64::from(slot.bytes);
+                seen_bytes >= bytes
+            })?;
+        Some(index)
+    }
+
     /// The last purged index and the mark given with it.
     pub fn purged(&self) -> Option<(u64, Bytes)> {
         self.hub.lock().groups.get(&self.group)?.purged.clone()

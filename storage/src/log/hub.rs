@@ -31,8 +31,7 @@ pub struct LogOptions {
     /// So many of a segment's latest bytes stay in the system's page cache, and up to a mebibyte more. With less than its
     /// largest page, a commit may have to read the one that it begins in.
     pub page_cache_bytes: u64,
-    /// Above this many bytes of records the log moves the entries of idle groups forward, and
-    /// [`LogHub::pinning_groups`] names the groups to purge.
+    /// Above this many bytes of records [`LogHub::pinning_groups`] names the groups to purge.
     pub live_bytes_max: u64,
 }
 
@@ -161,6 +160,15 @@ impl LogHub {
     pub fn release_spares(&self) -> io::Result<()> {
         let files = self.hub.lock().files.clone();
         files.map_or(Ok(()), |files| files.spares.release())
+    }
+
+    /// Removes all but one of the spare files that were not needed since the last call. Waits for the disk.
+    ///
+    /// # Errors
+    /// As for [`release_spares`](Self::release_spares).
+    pub fn release_unused_spares(&self) -> io::Result<()> {
+        let files = self.hub.lock().files.clone();
+        files.map_or(Ok(()), |files| files.spares.release_unused())
     }
 
     /// The log's figures.

@@ -87,7 +87,7 @@ impl GroupIndex {
     }
 
     /// The slots of an index range, as far as there are any.
-    pub(super) fn slots(&self, range: Range<u64>) -> impl Iterator<Item = (u64, &Slot)> {
+    pub(super) fn slots(&self, range: Range<u64>) -> impl DoubleEndedIterator<Item = (u64, &Slot)> {
         let start = range.start.max(self.first);
         let end = range.end.min(self.end());
         (start..end.max(start)).filter_map(|index| self.slot(index).map(|slot| (index, slot)))

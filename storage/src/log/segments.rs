@@ -116,13 +116,21 @@ impl Segments {
     }
 
     /// The sequences of the oldest segment, when moving its live entries forward pays: the log is
-    /// over its limit and at least half of it is dead, so each byte moved frees at least one.
-    pub(super) fn worth_rewriting(&self, live_bytes_max: u64) -> Option<std::ops::Range<u64>> {
-        if self.bytes <= live_bytes_max || self.live_bytes > self.bytes / 2 {
+    /// over `bytes_min` and at least half of it is dead, so each byte moved frees at least one.
+    pub(super) fn worth_rewriting(&self, bytes_min: u64) -> Option<std::ops::Range<u64>> {
+        if self.bytes <= bytes_min || self.live_bytes > self.bytes / 2 {
             return None;
         }
         let mut firsts = self.by_first.keys();
         Some(*firsts.next()?..*firsts.next()?)
+    }
+
+    /// The groups with live entries in the oldest segment.
+    pub(super) fn groups_in_oldest(&self) -> impl Iterator<Item = &LogGroup> {
+        self.by_first
+            .values()
+            .take(1)
+            .flat_map(|segment| segment.live.keys())
     }
 
     /// The groups with live entries in the oldest segments, those beyond the newest

@@ -8,6 +8,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use crate::disk::Disk;
@@ -21,6 +22,8 @@ pub(super) struct Spares {
     count_max: u64,
     /// Never locked while the disk is waited for.
     paths: Mutex<Vec<PathBuf>>,
+    /// The fewest that there were since [`Spares::release_unused`].
+    unused: AtomicUsize,
 }
 
 impl Spares {
@@ -29,6 +32,7 @@ impl Spares {
             disk,
             count_max,
             paths: Mutex::default(),
+            unused: AtomicUsize::new(0),
         }
     }
 
@@ -47,7 +51,18 @@ impl Spares {
 
     /// A spare, which is the caller's from now on.
     pub(super) fn take(&self) -> Option<PathBuf> {
-        self.paths().pop()
+        let mut paths = self.paths();
+        let spare = paths.pop();
+        self.unused.fetch_min(paths.len(), Ordering::Relaxed);
+        spare
+    }
+
+    /// Removes all but one of those that were not needed since the last call.
+    pub(super) fn release_unused(&self) -> io::Result<()> {
+        let unused = self.unused.swap(self.paths().len(), Ordering::Relaxed);
+        (1..unused)
+            .map_while(|_| self.take())
+            .try_for_each(|spare| self.disk.remove(&spare))
     }
 
     /// Removes all that there are now.

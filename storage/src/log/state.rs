@@ -73,6 +73,8 @@ pub(super) struct Batch {
     pub(super) dead: Vec<u64>,
     /// Records in sequence order.
     pub(super) records: Vec<Record>,
+    /// Bytes of those that are not copies.
+    pub(super) requested_bytes: u64,
     /// Callbacks in queue order.
     pub(super) dones: Vec<Done>,
     /// The callbacks wait for the guard.
@@ -285,16 +287,17 @@ impl LogState {
     }
 
     /// Takes all that is queued as one batch, with the `moved` entries that are still live rewritten
-    /// at its end; there must be none if no record is queued. None when nothing asks for a commit.
+    /// at its end. None when nothing is moved and nothing asks for a commit.
     pub(super) fn drain(&mut self, segment_bytes: u64, moved: Vec<Record>) -> Option<Batch> {
-        if !self.is_due() {
+        if !self.is_due() && moved.is_empty() {
             return None;
         }
-        if self.queue.records.is_empty() {
-            debug_assert!(moved.is_empty(), "entries were read that no commit moves");
+        // An entry that was removed since it was read has left a record in the queue, so a commit is never empty.
+        if self.queue.records.is_empty() && moved.is_empty() {
             // Callbacks alone, of empty appends: all before them is durable already.
             return Some(Batch::without_records(std::mem::take(&mut self.queue).dones));
         }
+        let requested_bytes = self.queue.records.iter().map(Record::bytes).sum();
         let rolled = self
             .segments
             .newest()
@@ -333,6 +336,7 @@ impl LogState {
             oldest,
             dead,
             records,
+            requested_bytes,
             dones,
             guarded,
         })
@@ -514,6 +518,7 @@ impl Batch {
             oldest: 0,
             dead: Vec::new(),
             records: Vec::new(),
+            requested_bytes: 0,
             dones,
             guarded: false,
         }

@@ -16,7 +16,7 @@ use super::files::LogFiles;
 use super::guard::{Guard, Guarded, INTERVAL_MS};
 use super::hub::{Hub, LogOptions};
 use super::record::{Kind, Record};
-use super::rewrite::Rewrite;
+use super::rewrite::{next_piece, read_piece};
 use super::state::Batch;
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
@@ -33,7 +33,9 @@ pub struct LogWriter {
     /// What the guard remembers.
     guarded_sequence: u64,
     guarded_at_ms: u64,
-    rewrite: Rewrite,
+    /// The newest sequence before the last commit that somebody asked for. Only older segments are rewritten, so that a
+    /// writer that has nothing else to do does not move its own copies again.
+    requested_sequence: u64,
     last_batch_bytes: u64,
     /// A frame's bytes, kept to be used again.
     buffer: Vec<u8>,
@@ -42,6 +44,9 @@ pub struct LogWriter {
     /// Seeded bug B5: when the last sync was.
     synced_at_ms: u64,
 }
+
+/// A log of up to so many segments is not rewritten.
+const REWRITE_SEGMENTS_MIN: u64 = 4;
 
 /// Memory for frames that is kept from one to the next.
 const BUFFER_BYTES_KEPT: usize = 1 << 20;
@@ -70,7 +75,6 @@ impl LogWriter {
     pub(super) fn new(hub: Arc<Hub>, files: Arc<LogFiles>, guard: Guard, options: LogOptions) -> LogWriter {
         let guarded_sequence = hub.lock().flushed_sequence;
         let guarded_at_ms = options.clock.now_ms();
-        let rewrite = Rewrite::default();
         LogWriter {
             hub,
             files,
@@ -78,7 +82,7 @@ impl LogWriter {
             guard,
             guarded_sequence,
             guarded_at_ms,
-            rewrite,
+            requested_sequence: 0,
             last_batch_bytes: 0,
             buffer: Vec::new(),
             without_space: false,
@@ -156,19 +160,21 @@ impl LogWriter {
 
     /// Reads the entries of the oldest segment that the next batch moves forward.
     fn read_ahead(&mut self) -> Result<Vec<Record>, LogFault> {
-        let segment = {
+        let bytes_min = self.options.segment_bytes.saturating_mul(REWRITE_SEGMENTS_MIN);
+        let (first, sequences) = {
             let state = self.hub.lock();
-            // Callbacks alone make no commit, and an entry that is read for none is not read again.
-            let commits = state.is_due() && state.queued() > 0;
-            state
+            if state.is_due() && state.queued() > 0 {
+                self.requested_sequence = state.flushed_sequence;
+            }
+            let oldest = state
                 .segments
-                .worth_rewriting(self.options.live_bytes_max)
-                .filter(|_| commits)
+                .worth_rewriting(bytes_min.min(self.options.live_bytes_max));
+            match oldest.filter(|oldest| oldest.start <= self.requested_sequence && state.check().is_ok()) {
+                Some(oldest) => (oldest.start, next_piece(&state, &oldest, self.last_batch_bytes)),
+                None => return Ok(Vec::new()),
+            }
         };
-        let Some(segment) = segment else {
-            return Ok(Vec::new());
-        };
-        let piece = self.rewrite.read(&self.files, segment, self.last_batch_bytes)?;
+        let piece = read_piece(&self.files, first, &sequences).map_err(fault)?;
         failpoint!(self.options.failpoints, "log.before_move").map_err(fault)?;
         let mut state = self.hub.lock();
         for record in piece.damaged {
@@ -216,7 +222,7 @@ impl LogWriter {
         }
         let points = &self.options.failpoints;
         pass_before_commit(points, batch).map_err(fault)?;
-        self.last_batch_bytes = batch.records.iter().map(Record::bytes).sum();
+        self.last_batch_bytes = batch.requested_bytes;
         if batch.rolled {
             self.files.begin(batch.segment).map_err(fault)?;
         }
@@ -330,6 +336,6 @@ fn is_full(fault: &LogFault) -> bool {
         .any(|known| text.contains(known))
 }
 
-fn fault(error: io::Error) -> LogFault {
+fn fault(error: impl std::error::Error) -> LogFault {
     LogFault::Failed(error.to_string().into())
 }

@@ -421,3 +421,24 @@ fn a_thread_that_runs_the_writer_serves_many_callers() {
         assert_eq!(all(&hub.group(LogGroup(group))), entries(1..50, group));
     }
 }
+
+#[test]
+fn a_log_far_below_its_limit_shrinks_after_the_last_write() {
+    let disk = SimDisk::new(1);
+    let mut options = small_options(&Arc::new(ManualClock::at(0)));
+    options.live_bytes_max = u64::MAX;
+    let (hub, mut writer) = open(&disk, options).unwrap();
+    for round in 1..=30 {
+        hub.group(LogGroup(1))
+            .append(entries(round..round + 1, 1), ignore());
+        hub.group(LogGroup(2))
+            .append(entries(round * 40..(round + 1) * 40, 2), ignore());
+        drive(&mut writer);
+    }
+    assert!(hub.stats().segments > 12);
+    hub.group(LogGroup(2)).purge(31 * 40 - 1, Bytes::new(), ignore());
+    drive(&mut writer);
+    assert!(hub.stats().segments <= 5, "{:?}", hub.stats());
+    shut(hub, writer);
+    assert_eq!(all(&open_small(&disk).0.group(LogGroup(1))), entries(1..31, 1));
+}

@@ -108,3 +108,13 @@ fn a_damaged_salt_is_refused() {
         assert!(matches!(opened, Err(OpenLogError::NotALog)), "byte {byte}");
     }
 }
+
+#[test]
+fn spares_that_stay_unused_are_released() {
+    let disk = SimDisk::new(1);
+    let (hub, _writer) = purged(&disk, 9);
+    for left in [4, 1, 1] {
+        hub.release_unused_spares().unwrap();
+        assert_eq!(spares(&disk), left);
+    }
+}
