@@ -24,6 +24,7 @@ mod exhaustion;
 mod explains;
 mod failing_disk;
 mod following;
+mod garbage;
 mod harness;
 mod http;
 mod input_files;

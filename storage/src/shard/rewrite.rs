@@ -40,7 +40,7 @@ pub struct RewriteLimits {
 impl Default for RewriteLimits {
     fn default() -> RewriteLimits {
         RewriteLimits {
-            file_bytes_min: 64 << 20,
+            file_bytes_min: 8 << 20,
             live_percent_min: 50,
         }
     }

@@ -182,6 +182,8 @@ pub(crate) struct Inner {
     pub(super) has_uncounted_rows: bool,
     /// Rows that left the index and are still in the file, or on their way there.
     pub(crate) unremoved: Vec<(u64, Key)>,
+    /// Bytes of the rows that left the index since the last capture.
+    pub(super) swept_bytes: u64,
     /// The file's rows as of the newest checkpoint.
     pub(crate) rows: Arc<RowTable>,
     /// The newest checkpoint as a whole. A view opened now may have a part of the next one.
@@ -517,6 +519,7 @@ impl Inner {
             state: loaded.state,
             frozen: None,
             unremoved: Vec::new(),
+            swept_bytes: 0,
             rows: Arc::new(loaded.rows),
             newest: Arc::new(loaded.view),
             engine: Arc::new(engine),

@@ -1,7 +1,7 @@
 //! A replica's size, alarms and garbage collection.
 //!
-//! The home checks the quota before it proposes, against its own replica. Replicas collect garbage at
-//! different times, so the state machine could not. Alarms are derived, and clear with their cause.
+//! The home checks the quota before it proposes. Compacted versions do not count, even while they are still
+//! in the file. Alarms are derived, and clear with their cause.
 
 use std::time::Duration;
 

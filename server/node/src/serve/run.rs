@@ -290,6 +290,8 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(host.clone().keep_files_dense());
     host.spawn(host.clone().keep_caches_in_use());
     host.spawn(host.clone().keep_log_short());
+    host.spawn(host.clone().trim_wal());
+    host.spawn(host.clone().expire_versions());
     host.spawn(host.clone().watch_space());
     host.spawn(host.clone().run_scrubs());
     host.spawn(host.clone().scrub_by_the_clock());

@@ -87,7 +87,7 @@ async fn a_full_keyspace_refuses_puts_until_it_is_compacted_or_enlarged() {
         .await
         .unwrap();
     assert_eq!(alarms().await, 0);
-    fill(2).await;
+    fill(3).await;
     served.run("keyspace update other --quota-bytes 140000").unwrap();
     fill(1).await;
 }
@@ -108,6 +108,25 @@ async fn a_retention_compacts_by_itself() {
         past.err()
             .filter(|status| status.message().ends_with("compacted"))
             .ok_or("it is readable".to_owned())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn history_expires_without_writes() {
+    let served = Served::start(1, &[]).await;
+    served.run("keyspace create other --retention-ms 1000").unwrap();
+    write(&served.other, "a", &"v".repeat(30_000)).await;
+    write(&served.other, "a", "v").await;
+    eventually("only the current version counts", || async {
+        let status = served
+            .other
+            .call(pb::StatusRequest {})
+            .await
+            .map_err(|e| e.to_string())?;
+        (status.db_size_in_use < 100)
+            .then_some(())
+            .ok_or(format!("{status:?}"))
     })
     .await;
 }

@@ -71,10 +71,10 @@ impl ShardStore {
         self.shared.read().state.revisions()
     }
 
-    /// Bytes of all versions that this replica holds, obsolete ones included until a checkpoint removes them.
+    /// Bytes of the versions that are not compacted. Equal on all replicas, whatever garbage each still holds.
     pub fn used_bytes(&self) -> u64 {
-        let inner = self.shared.read();
-        inner.live_bytes + inner.state.fresh.bytes() + inner.frozen.as_ref().map_or(0, |rows| rows.bytes())
+        let state = &self.shared.read().state;
+        (state.keys.stored() - state.keys.garbage(state.revisions().compacted)).bytes
     }
 
     /// The next events of `keys` after a revision.

@@ -6,19 +6,22 @@
 //!
 //! Which of the dead a replica still has is its own affair: no reader sees them, and a file that is opened finds them dying again.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
+use super::amount::Amount;
 use super::dying::Dying;
 
 /// Revisions whose dead are taken together.
 const STRETCH_REVISIONS: u64 = 256;
+/// The most that are taken at once: a single revision can delete any number of keys.
+const TAKEN_MAX: usize = 512;
 
 /// The dead, by where they lie.
 #[derive(Debug, Clone, Default)]
 pub(in crate::shard) struct Dead {
     /// By a version's revision, divided by [`STRETCH_REVISIONS`].
-    stretches: BTreeMap<u64, Vec<Dying>>,
-    count: u64,
+    stretches: BTreeMap<u64, VecDeque<Dying>>,
+    amount: Amount,
     /// The stretch that the sweep comes to next.
     hand: u64,
 }
@@ -26,20 +29,29 @@ pub(in crate::shard) struct Dead {
 impl Dead {
     pub(in crate::shard) fn push(&mut self, dead: Dying) {
         let stretch = self.stretches.entry(dead.revision / STRETCH_REVISIONS);
-        stretch.or_default().push(dead);
-        self.count += 1;
+        self.amount += dead.amount();
+        stretch.or_default().push_back(dead);
     }
 
-    /// Takes out the next stretch, if there are more dead than `left_max`.
-    pub(in crate::shard) fn sweep(&mut self, left_max: u64) -> Option<Vec<Dying>> {
-        if self.count <= left_max {
+    pub(in crate::shard) fn amount(&self) -> Amount {
+        self.amount
+    }
+
+    /// Takes out the next stretch or a part of it, if there are more dead than `left_max`.
+    pub(in crate::shard) fn sweep(&mut self, left_max: Amount) -> Option<Vec<Dying>> {
+        if !self.amount.exceeds(left_max) {
             return None;
         }
         let ahead = self.stretches.range(self.hand..).next();
         let next = *ahead.or(self.stretches.first_key_value())?.0;
-        let swept = self.stretches.remove(&next)?;
-        self.hand = next + 1;
-        self.count -= swept.len() as u64;
+        let stretch = self.stretches.get_mut(&next)?;
+        let swept: Vec<Dying> = stretch.drain(..stretch.len().min(TAKEN_MAX)).collect();
+        self.hand = next;
+        if stretch.is_empty() {
+            self.stretches.remove(&next);
+            self.hand += 1;
+        }
+        self.amount -= swept.iter().map(Dying::amount).sum();
         Some(swept)
     }
 
@@ -59,11 +71,12 @@ mod tests {
             revision: stretch * STRETCH_REVISIONS,
             died_at: u64::MAX,
             key: Key::from(&b"k"[..]),
+            value_len: 0,
         });
     }
 
     fn sweep(dead: &mut Dead, left_max: u64) -> Option<u64> {
-        Some(dead.sweep(left_max)?[0].revision / STRETCH_REVISIONS)
+        Some(dead.sweep(Amount::of(left_max, left_max))?[0].revision / STRETCH_REVISIONS)
     }
 
     #[test]
@@ -73,9 +86,17 @@ mod tests {
             .into_iter()
             .for_each(|stretch| push(&mut dead, stretch));
         assert_eq!(sweep(&mut dead, 4), None);
-        assert_eq!((sweep(&mut dead, 3), dead.count), (Some(2), 2));
+        assert_eq!((sweep(&mut dead, 3), dead.amount.rows), (Some(2), 2));
         push(&mut dead, 1);
         let rest: Vec<_> = std::iter::from_fn(|| sweep(&mut dead, 0)).collect();
         assert_eq!(rest, [5, 9, 1]);
+    }
+
+    #[test]
+    fn a_mass_deletion_is_swept_in_parts() {
+        let mut dead = Dead::default();
+        (0..=2 * TAKEN_MAX).for_each(|_| push(&mut dead, 1));
+        let parts = std::iter::from_fn(|| dead.sweep(Amount::NONE)).map(|part| part.len());
+        assert!(parts.eq([TAKEN_MAX, TAKEN_MAX, 1]));
     }
 }

@@ -4,7 +4,9 @@
 //! doubles would hold room for as many again.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
+use super::amount::Amount;
 use super::key::Key;
 
 /// Entries in one piece.
@@ -16,9 +18,14 @@ pub(in crate::shard) struct Dying {
     pub(in crate::shard) revision: u64,
     pub(in crate::shard) died_at: u64,
     pub(in crate::shard) key: Key,
+    pub(in crate::shard) value_len: u32,
 }
 
 impl Dying {
+    pub(in crate::shard) fn amount(&self) -> Amount {
+        Amount::of(1, self.key.len() as u64 + u64::from(self.value_len))
+    }
+
     pub(in crate::shard) fn is_deletion(&self) -> bool {
         self.revision == self.died_at
     }
@@ -28,44 +35,90 @@ impl Dying {
 #[derive(Debug, Clone, Default)]
 pub(in crate::shard) struct DyingQueue {
     /// None of them is empty.
-    pieces: VecDeque<VecDeque<Dying>>,
+    pieces: VecDeque<Piece>,
+    amount: Amount,
+}
+
+#[derive(Debug, Clone)]
+struct Piece {
+    versions: VecDeque<Dying>,
+    amount: Amount,
+}
+
+impl Piece {
+    fn is_dead(&self, floor: u64) -> bool {
+        self.versions.back().is_some_and(|last| last.died_at <= floor)
+    }
+
+    fn dead_at(&self, floor: u64) -> Amount {
+        if self.is_dead(floor) {
+            return self.amount;
+        }
+        let dead = self.versions.iter().take_while(|dying| dying.died_at <= floor);
+        dead.map(Dying::amount).sum()
+    }
 }
 
 impl DyingQueue {
     pub(in crate::shard) fn push(&mut self, dying: Dying) {
+        let amount = dying.amount();
+        self.amount += amount;
         match self.pieces.back_mut() {
-            Some(piece) if piece.len() < PIECE => piece.push_back(dying),
-            _ => self.pieces.push_back(VecDeque::from([dying])),
+            Some(piece) if piece.versions.len() < PIECE => {
+                piece.versions.push_back(dying);
+                piece.amount += amount;
+            }
+            _ => self.pieces.push_back(Piece {
+                versions: VecDeque::from([dying]),
+                amount,
+            }),
         }
     }
 
     /// The next one that is dead at `floor`.
     pub(in crate::shard) fn pop_dead(&mut self, floor: u64) -> Option<Dying> {
         let piece = self.pieces.front_mut()?;
-        let dead = piece.pop_front_if(|dying| dying.died_at <= floor);
-        if piece.is_empty() {
+        let dead = piece.versions.pop_front_if(|dying| dying.died_at <= floor)?;
+        piece.amount -= dead.amount();
+        self.amount -= dead.amount();
+        if piece.versions.is_empty() {
             self.pieces.pop_front();
         }
-        dead
+        Some(dead)
     }
 
     /// Whether [`DyingQueue::pop_dead`] would give one.
     pub(in crate::shard) fn has_dead(&self, floor: u64) -> bool {
-        let first = self.pieces.front().and_then(VecDeque::front);
+        let first = self.pieces.front().and_then(|piece| piece.versions.front());
         first.is_some_and(|dying| dying.died_at <= floor)
     }
 
-    /// How many [`DyingQueue::pop_dead`] would give.
-    pub(in crate::shard) fn count_dead(&self, floor: u64) -> u64 {
-        let pieces = self.pieces.iter();
-        let dead = pieces.map(|piece| piece.partition_point(|dying| dying.died_at <= floor) as u64);
-        dead.take_while(|count| *count > 0).sum()
+    /// How much [`DyingQueue::pop_dead`] would give.
+    pub(in crate::shard) fn dead_at(&self, floor: u64) -> Amount {
+        let dead = self.pieces.iter().map(|piece| piece.dead_at(floor));
+        dead.take_while(|amount| amount.rows > 0).sum()
+    }
+
+    pub(in crate::shard) fn amount(&self) -> Amount {
+        self.amount
+    }
+
+    /// The lowest and the highest `died_at` above `floor`.
+    pub(in crate::shard) fn deaths_above(&self, floor: u64) -> Option<RangeInclusive<u64>> {
+        let piece = self.pieces.partition_point(|piece| piece.is_dead(floor));
+        let versions = &self.pieces.get(piece)?.versions;
+        let first = versions.get(versions.partition_point(|dying| dying.died_at <= floor))?;
+        Some(first.died_at..=self.pieces.back()?.versions.back()?.died_at)
+    }
+
+    fn into_versions(self) -> impl Iterator<Item = Dying> {
+        self.pieces.into_iter().flat_map(|piece| piece.versions)
     }
 
     /// Those of the keys from `key` on, which are taken out.
     pub(in crate::shard) fn split_off(&mut self, key: &[u8]) -> DyingQueue {
         let (mut upper, mut lower) = (DyingQueue::default(), DyingQueue::default());
-        for dying in std::mem::take(&mut self.pieces).into_iter().flatten() {
+        for dying in std::mem::take(self).into_versions() {
             match *dying.key >= *key {
                 true => upper.push(dying),
                 false => lower.push(dying),
@@ -77,8 +130,8 @@ impl DyingQueue {
 
     /// Takes in those of another queue, each in its place.
     pub(in crate::shard) fn absorb(&mut self, other: DyingQueue) {
-        let own = std::mem::take(&mut self.pieces).into_iter().flatten();
-        let (mut own, mut other) = (own.peekable(), other.pieces.into_iter().flatten().peekable());
+        let own = std::mem::take(self).into_versions();
+        let (mut own, mut other) = (own.peekable(), other.into_versions().peekable());
         while let (Some(one), Some(another)) = (own.peek(), other.peek()) {
             let next = match one.died_at <= another.died_at {
                 true => own.next(),
@@ -105,6 +158,7 @@ mod tests {
             revision: 0,
             died_at,
             key: Key::from(name.as_bytes()),
+            value_len: 0,
         }
     }
 
@@ -123,7 +177,7 @@ mod tests {
         assert!(queue.pop_dead(0).is_none());
         let early = PIECE as u64 + 5;
         assert_eq!(
-            [0, early, u64::MAX].map(|floor| queue.count_dead(floor)),
+            [0, early, u64::MAX].map(|floor| queue.dead_at(floor).rows),
             [0, early, count]
         );
         for died_at in 1..=early {

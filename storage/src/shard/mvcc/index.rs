@@ -2,8 +2,8 @@
 //!
 //! Rows lie in the file by revision, so that a checkpoint appends; this index is what finds a key.
 //! It is rebuilt at open by recording every row, as `apply` did but many at a time.
-//! A key costs about 150 bytes and what it is longer than [`Key`] holds itself, and each older
-//! version that is retained some 50: values stay out.
+//! A key costs about 160 bytes and what it is longer than [`Key`] holds itself, and each older
+//! version that is retained some 60: values stay out.
 //!
 //! A version is dead when nobody can see it: superseded at or before the retention's floor, or a
 //! deletion itself that old. [`KeyIndex::condemn`] finds those in the order in which they died
@@ -11,17 +11,22 @@
 //!
 //! What must hold: a deletion leaves no sooner than the versions before it, or the last of those would be the key's again.
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
-use std::ops::Bound;
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::{Bound, RangeInclusive};
 
 use bytes::Bytes;
 
+use super::amount::Amount;
 use super::dead::Dead;
 use super::dying::{Dying, DyingQueue};
 use super::key::Key;
 use crate::shard::fingerprint::Fingerprint;
 use crate::shard::record::Row;
+
+/// Removing a version shifts the older ones of its key. If there are more than this, they are removed with it, since they
+/// are dead too. A version therefore costs constant time in whatever order the sweep finds it.
+const SHIFTED_MAX: usize = 32;
 
 /// A key's newest version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,7 +60,7 @@ impl Head {
 struct Versions {
     head: Head,
     /// Superseded revisions, ascending.
-    older: Vec<Stamp>,
+    older: VecDeque<Stamp>,
 }
 
 /// A version's revision, and in the lowest bit whether it is live: counting keys in the past reads no rows.
@@ -97,7 +102,7 @@ impl Versions {
         if self.older.len() == self.older.capacity() {
             self.older.reserve_exact(2 + self.older.len() / 2);
         }
-        self.older.push(Stamp::of(head));
+        self.older.push_back(Stamp::of(head));
     }
 }
 
@@ -107,7 +112,7 @@ pub(crate) struct KeyIndex {
     keys: BTreeMap<Key, Versions>,
     /// Ascending in `died_at`.
     dying: DyingQueue,
-    /// Also some that have left with a later deletion.
+    /// Also some that have left with a later version of their key.
     dead: Dead,
     /// How many of `versions` are condemned.
     condemned: u64,
@@ -168,7 +173,7 @@ impl KeyIndex {
             }
             Entry::Vacant(free) => {
                 let (own, head) = (free.key().clone(), next(None));
-                let older = Vec::new();
+                let older = VecDeque::new();
                 free.insert(Versions { head, older });
                 (own, head, None)
             }
@@ -329,12 +334,13 @@ impl KeyIndex {
         }
     }
 
-    /// Drops condemned versions until at most `left_max` are left or at least `rows_max` have gone, and names them.
-    pub(crate) fn sweep(&mut self, left_max: u64, rows_max: u64) -> Vec<(u64, Key)> {
-        let mut gone = Vec::new();
-        while (gone.len() as u64) < rows_max
+    /// Drops condemned versions until at most `left_max` are left or at least `rows_max` were visited, and names them.
+    pub(crate) fn sweep(&mut self, left_max: Amount, rows_max: u64) -> Vec<(u64, Key)> {
+        let (mut gone, mut visited) = (Vec::new(), 0);
+        while (gone.len().max(visited) as u64) < rows_max
             && let Some(swept) = self.dead.sweep(left_max)
         {
+            visited += swept.len();
             swept.iter().for_each(|dead| self.remove(dead, &mut gone));
         }
         self.versions -= gone.len() as u64;
@@ -344,12 +350,27 @@ impl KeyIndex {
 
     /// Whether there is a version that nobody sees at `floor` or above.
     pub(crate) fn has_dead(&self, floor: u64) -> bool {
-        self.condemned > 0 || self.dying.has_dead(floor)
+        self.dead.amount().rows > 0 || self.dying.has_dead(floor)
     }
 
     /// How many versions nobody sees at `floor` or above, with all that are condemned.
     pub(crate) fn dead_at(&self, floor: u64) -> u64 {
-        self.condemned + self.dying.count_dead(floor)
+        self.condemned + self.dying.dead_at(floor).rows
+    }
+
+    /// All versions that the sweep has not visited yet.
+    pub(crate) fn stored(&self) -> Amount {
+        Amount::of(self.live_keys, self.live_bytes) + self.dying.amount() + self.dead.amount()
+    }
+
+    /// Those of them that nobody sees at `floor` or above.
+    pub(crate) fn garbage(&self, floor: u64) -> Amount {
+        self.dead.amount() + self.dying.dead_at(floor)
+    }
+
+    /// The floors at which the first and the last of the old versions that are visible at `floor` become garbage.
+    pub(crate) fn deaths_above(&self, floor: u64) -> Option<RangeInclusive<u64>> {
+        self.dying.deaths_above(floor)
     }
 
     /// How many versions are condemned and not swept yet.
@@ -394,13 +415,13 @@ impl KeyIndex {
         }
     }
 
-    /// Takes out a version, if it is still there, and with a deletion all before it.
+    /// Takes out a version, if it is still there, and with a deletion all before it. See also [`SHIFTED_MAX`].
     fn remove(&mut self, dead: &Dying, gone: &mut Vec<(u64, Key)>) {
         let Some(Versions { head, older }) = self.keys.get_mut(&dead.key) else {
             return;
         };
         let end = older.partition_point(|stamp| stamp.revision() <= dead.revision);
-        let start = match dead.is_deletion() {
+        let start = match dead.is_deletion() || end > SHIFTED_MAX {
             true => 0,
             false => older.partition_point(|stamp| stamp.revision() < dead.revision),
         };
@@ -412,8 +433,8 @@ impl KeyIndex {
         if head.mod_revision == dead.revision {
             gone.push((dead.revision, dead.key.clone()));
             self.keys.remove(&dead.key);
-        } else if older.is_empty() {
-            *older = Vec::new();
+        } else if older.len() <= older.capacity() / 4 {
+            older.shrink_to(older.len() * 2);
         }
     }
 
@@ -438,6 +459,7 @@ fn ended_by(key: &Key, head: &Head, superseded: Option<Head>) -> impl Iterator<I
         revision: version.mod_revision,
         died_at: head.mod_revision,
         key: key.clone(),
+        value_len: version.value_len,
     })
 }
 
@@ -495,7 +517,7 @@ mod tests {
 
     fn reclaim(index: &mut KeyIndex, floor: u64) -> Vec<(u64, Key)> {
         index.condemn(floor, u64::MAX);
-        index.sweep(0, u64::MAX)
+        index.sweep(Amount::NONE, u64::MAX)
     }
 
     fn names(gone: Vec<(u64, Key)>) -> Vec<u64> {
@@ -571,11 +593,11 @@ mod tests {
         index.record(b"a", head(1_000, 0));
         index.record(b"a", head(2_000, 1));
         index.condemn(1_500, u64::MAX);
-        assert_eq!(names(index.sweep(1, u64::MAX)), [1, 1_000]);
+        assert_eq!(names(index.sweep(Amount::of(1, 100), u64::MAX)), [1, 1_000]);
         assert_eq!((index.revision_at(b"a", 1_500), index.condemned()), (None, 0));
         let upper = index.clone().split_off(b"a");
         assert_eq!((upper.versions(), upper.condemned()), (2, 0));
-        assert_eq!(names(index.sweep(0, u64::MAX)), []);
+        assert_eq!(names(index.sweep(Amount::NONE, u64::MAX)), []);
     }
 
     #[test]
@@ -584,9 +606,9 @@ mod tests {
         lower.condemn(5, u64::MAX);
         let upper = lower.split_off(b"b");
         assert_eq!((lower.condemned(), upper.condemned()), (1, 2));
-        assert_eq!(names(upper.clone().sweep(0, u64::MAX)), [2, 4]);
+        assert_eq!(names(upper.clone().sweep(Amount::NONE, u64::MAX)), [2, 4]);
         lower.absorb(upper);
-        assert_eq!(names(lower.sweep(0, u64::MAX)), [1, 2, 4]);
+        assert_eq!(names(lower.sweep(Amount::NONE, u64::MAX)), [1, 2, 4]);
         assert_eq!((lower.versions(), lower.condemned()), (2, 0));
     }
 
@@ -637,5 +659,64 @@ mod tests {
         assert_eq!(keys("b", Some("d")), "b");
         assert_eq!(keys("d", Some("a")), "");
         assert_eq!(keys("a", Some("a")), "");
+    }
+
+    #[test]
+    fn a_sweep_that_begins_amid_the_versions_of_a_hot_key_shifts_none() {
+        let mut index = KeyIndex::default();
+        index.record(b"a", head(5_000, 1));
+        index.record(b"a", head(5_001, 2));
+        reclaim(&mut index, 5_001);
+        let mut hot = KeyIndex::default();
+        (1..=10_000).for_each(|revision| hot.record(b"hot", head(revision, revision)));
+        index.absorb(hot);
+        index.condemn(9_990, u64::MAX);
+        assert!(
+            names(index.sweep(Amount::NONE, u64::MAX))
+                .into_iter()
+                .eq(1..9_990)
+        );
+        assert!(index.keys[&b"hot"[..]].older.capacity() <= 40);
+    }
+
+    #[test]
+    fn what_is_visible_and_its_size_do_not_depend_on_the_sweep() {
+        for seed in 0..8 {
+            let mut chance = crate::seed::SplitMix64::new(seed);
+            let (mut index, mut floor) = (KeyIndex::default(), 0);
+            let mut model = BTreeMap::<[u8; 1], Vec<Head>>::new();
+            for revision in 1..=6_000 {
+                let key = [chance.below(1 << seed) as u8];
+                let head = Head {
+                    value_len: 1 << chance.below(20),
+                    ..head(revision, chance.below(200))
+                };
+                index.record(&key, head);
+                model.entry(key).or_default().push(head);
+                if !chance.one_in(100) {
+                    continue;
+                }
+                floor += chance.below(revision - floor) / 8;
+                index.condemn(floor, chance.below(300));
+                index.sweep(index.stored().percent(chance.below(40)), chance.below(300));
+                let upper = index.split_off(&key);
+                index.absorb(upper);
+                let mut retained = Amount::NONE;
+                for (key, heads) in &model {
+                    let (past, later) =
+                        heads.split_at(heads.partition_point(|head| head.mod_revision <= floor));
+                    for head in past.last().filter(|head| head.is_live()).into_iter().chain(later) {
+                        assert!(index.has(key, head.mod_revision), "seed {seed}");
+                        retained += Amount::of(1, 1 + u64::from(head.value_len));
+                    }
+                }
+                assert_eq!(index.stored() - index.garbage(floor), retained, "seed {seed}");
+                assert_eq!(
+                    index.versions() - index.dead_at(floor),
+                    retained.rows,
+                    "seed {seed}"
+                );
+            }
+        }
     }
 }

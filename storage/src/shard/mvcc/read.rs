@@ -156,7 +156,10 @@ impl ShardStore {
             let oldest = inner.state.retention.floor_of(key);
             let wanted = |revision: &u64| before.is_none_or(|before| *revision < before);
             let revisions = inner.state.keys.revisions_above(key, oldest);
-            let wanted = revisions.into_iter().filter(wanted);
+            let wanted = revisions
+                .into_iter()
+                .filter(wanted)
+                .take(limit.max(1).saturating_add(1));
             let located: Vec<_> = wanted.map(|revision| inner.locate(key, revision)).collect();
             (located, oldest, inner.state.revision)
         };

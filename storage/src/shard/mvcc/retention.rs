@@ -9,6 +9,7 @@
 //! version may be kept up to a sixty-fourth of the retention longer.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -16,6 +17,8 @@ use crate::shard::fingerprint::Fingerprint;
 use crate::shard::record::{AgeBody, StrainBody};
 
 const AGES_MAX: u64 = 64;
+/// Empty entries that an idle shard needs in one retention period, at most. Each wakes its group.
+const IDLE_ENTRIES_MAX: u64 = 8;
 
 /// Where the shard stood at a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -92,6 +95,19 @@ impl Retention {
             self.ages.pop_front();
         }
         self.drop_outgrown();
+    }
+
+    /// When an entry should follow the one at `clock_ms`, so that the floor passes `revisions`; `None` if it never does.
+    ///
+    /// The last writes before a pause may have no age yet. The first entry then gives them one.
+    pub(crate) fn due_ms(&self, clock_ms: u64, revisions: RangeInclusive<u64>) -> Option<u64> {
+        clock_ms.checked_add(self.retention_ms)?;
+        let earliest_ms = clock_ms + self.retention_ms / IDLE_ENTRIES_MAX;
+        let age_of = |revision: &u64| self.ages.iter().find(|age| age.revision >= *revision);
+        Some(match age_of(revisions.end()).and(age_of(revisions.start())) {
+            Some(oldest) => earliest_ms.max(oldest.at_ms.saturating_add(self.retention_ms)),
+            None => earliest_ms,
+        })
     }
 
     /// Forgets what was superseded at or before `revision`, whatever its age. Nothing is remembered again.

@@ -9,6 +9,7 @@
 //! What must hold: a row that has left the index is in none of the fresh ones, and is among the unremoved for as long as it is in
 //! the file or on its way there.
 
+use super::amount::Amount;
 use super::key::Key;
 use crate::shard::store::{Inner, ShardStore};
 
@@ -18,13 +19,17 @@ const DEAD_PER_ROW: u64 = 4;
 const DRAIN_ROWS: u64 = 8_192;
 /// How many are seen to ahead of a checkpoint at a time: half a millisecond.
 const SLICE_ROWS: u64 = 256;
+/// How many that have just died a capture removes at most, unless as many were written. Slices do the rest.
+const CAPTURE_ROWS_MAX: u64 = 32_768;
+/// About what a version takes in the index.
+const INDEX_ROW_BYTES: u64 = 64;
 
 /// How many dead rows may stay in a shard's file while the shard is written to. One that is left alone gives them all up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SweepLimits {
     /// A file with fewer rows keeps none: it has few pages to write.
     pub rows_min: u64,
-    /// Their share of the file's rows, 0 to 100.
+    /// Their share of the file's rows, and of its bytes, 0 to 100.
     pub dead_percent_max: u64,
 }
 
@@ -38,21 +43,40 @@ impl Default for SweepLimits {
 }
 
 impl SweepLimits {
-    /// How many dead stay in a file of so many `rows`, to which `written` are added.
-    fn left_max(&self, rows: u64, written: u64) -> u64 {
-        match written > 0 && rows >= self.rows_min {
-            true => rows.saturating_mul(self.dead_percent_max) / 100,
-            false => 0,
+    /// How many dead stay among the `stored` versions, to which `written` rows are added.
+    fn left_max(&self, stored: Amount, written: u64) -> Amount {
+        match written > 0 && stored.rows >= self.rows_min {
+            true => stored.percent(self.dead_percent_max),
+            false => Amount::NONE,
         }
     }
 }
 
 impl ShardStore {
+    /// About how many bytes of the file and the index the next checkpoints would free.
+    pub fn collectable_bytes(&self) -> u64 {
+        let inner = self.shared.read();
+        let garbage = inner.state.keys.garbage(inner.state.retention.floor());
+        let due = garbage - inner.dead_left_max(&self.shared.sweep);
+        inner.swept_bytes + due.bytes + due.rows * INDEX_ROW_BYTES
+    }
+
+    /// The time on the shard's clock at which it needs an entry, an empty one if nothing is written, for old versions to
+    /// expire. `None` if it has none that will.
+    pub fn retention_due_ms(&self) -> Option<u64> {
+        let state = &self.shared.read().state;
+        let deaths = state.keys.deaths_above(state.retention.floor())?;
+        state
+            .retention
+            .due_ms(state.clock_ms, deaths)
+            .filter(|_| !state.is_frozen)
+    }
+
     /// Does a slice of what the next capture would do while requests wait; false if there was nothing to do. Waits for no disk.
     pub fn sweep_ahead(&self) -> bool {
         let mut inner = self.shared.write();
         let left_max = inner.dead_left_max(&self.shared.sweep);
-        if left_max == 0 {
+        if left_max == Amount::NONE {
             inner.reclaimed = inner.state.retention.floor();
         }
         inner.sweep(left_max, SLICE_ROWS)
@@ -62,8 +86,8 @@ impl ShardStore {
 impl Inner {
     /// Does the part of an entry that has written so many rows.
     pub(in crate::shard) fn sweep_behind_entry(&mut self, limits: &SweepLimits, written: u64) {
-        let left_max = limits.left_max(self.state.keys.versions(), written);
-        if left_max > 0 {
+        let left_max = limits.left_max(self.state.keys.stored(), written);
+        if left_max != Amount::NONE {
             self.sweep(left_max, written * DEAD_PER_ROW);
         }
     }
@@ -74,16 +98,17 @@ impl Inner {
         let seen_to = (self.state.fresh.count() * DEAD_PER_ROW).max(self.unremoved.len() as u64);
         let drain_rows = DRAIN_ROWS.saturating_sub(seen_to);
         match self.dead_left_max(limits) {
-            0 => {
+            Amount::NONE => {
                 let died = keys.dead_at(floor) - keys.dead_at(self.reclaimed.min(floor));
                 self.reclaimed = floor;
-                self.sweep(0, died + drain_rows);
+                self.sweep(Amount::NONE, died.min(CAPTURE_ROWS_MAX.max(seen_to)) + drain_rows);
             }
             left_max => {
                 self.sweep(left_max, drain_rows);
                 self.reclaimed = floor;
             }
         }
+        self.swept_bytes = 0;
         std::mem::take(&mut self.unremoved)
     }
 
@@ -97,20 +122,22 @@ impl Inner {
     }
 
     /// How many dead the next checkpoint leaves.
-    fn dead_left_max(&self, limits: &SweepLimits) -> u64 {
-        limits.left_max(self.state.keys.versions(), self.state.fresh.count())
+    fn dead_left_max(&self, limits: &SweepLimits) -> Amount {
+        limits.left_max(self.state.keys.stored(), self.state.fresh.count())
     }
 
     /// Takes about `rows_max` dead out of the index at most, and leaves `left_max`; false if there was nothing to do.
-    fn sweep(&mut self, left_max: u64, rows_max: u64) -> bool {
+    fn sweep(&mut self, left_max: Amount, rows_max: u64) -> bool {
         let keys = &mut self.state.keys;
         let condemned_before = keys.condemned();
         keys.condemn(self.reclaimed, rows_max);
         let has_found = keys.condemned() > condemned_before;
+        let stored_before = keys.stored();
         let gone = keys.sweep(left_max, rows_max);
-        let has_swept = !gone.is_empty();
+        let swept = stored_before - keys.stored();
+        self.swept_bytes += swept.bytes;
         self.remove_later(gone);
-        has_found || has_swept
+        has_found || swept.rows > 0
     }
 }
 
@@ -121,8 +148,9 @@ mod tests {
     #[test]
     fn a_share_is_left_of_what_is_large_and_written_to() {
         let limits = SweepLimits::default();
-        assert_eq!(limits.left_max(1_000_000, 1), 250_000);
-        assert_eq!(limits.left_max(1_000, 1), 0);
-        assert_eq!(limits.left_max(1_000_000, 0), 0);
+        let rows = |rows| Amount::of(rows, rows * 100);
+        assert_eq!(limits.left_max(rows(1_000_000), 1), rows(250_000));
+        assert_eq!(limits.left_max(rows(1_000), 1), Amount::NONE);
+        assert_eq!(limits.left_max(rows(1_000_000), 0), Amount::NONE);
     }
 }

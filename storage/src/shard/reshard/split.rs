@@ -227,11 +227,11 @@ impl ShardStore {
 impl Inner {
     /// Divides the state, and keeps the upper part for the replica that succeeds this one.
     pub(in crate::shard) fn split(&mut self, split: &Split, replica_id: u64) {
-        let versions_before = self.state.keys.versions().max(1);
+        let bytes_before = self.state.keys.stored().bytes.max(1);
         let live_before = self.live_bytes;
         let state = self.state.split_off(split);
-        let kept = self.state.keys.versions();
-        self.live_bytes = (u128::from(live_before) * u128::from(kept) / u128::from(versions_before)) as u64;
+        let kept = self.state.keys.stored().bytes;
+        self.live_bytes = (u128::from(live_before) * u128::from(kept) / u128::from(bytes_before)) as u64;
         let staged = self.staged.take().filter(|staged| staged.is_for(split));
         let successor = split
             .successors

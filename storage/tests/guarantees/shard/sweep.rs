@@ -234,3 +234,43 @@ fn the_dead_of_a_shard_that_is_left_alone_can_leave_in_slices() {
     checkpoint(&lazy.store);
     assert_eq!(versions(&lazy.reopened()), versions(&eager));
 }
+
+#[test]
+fn a_few_large_versions_among_many_small_keys_are_collected() {
+    const LARGE: u64 = 100_000;
+    let store = Replica::new(25).store;
+    apply(&store, 0, &[open_session(1)]);
+    let small = (1..=1_000).map(|number| put(1, number, &format!("k{number}"), b"v"));
+    apply(&store, 0, &small.collect::<Vec<_>>());
+    for sequence in (2_000..2_040).step_by(2) {
+        apply(&store, 0, &[put(1, sequence, "large", &vec![7; LARGE as usize])]);
+        apply(&store, 0, &[compact(1, sequence + 1, "large", store.revision())]);
+        assert!(store.used_bytes() < 2 * LARGE);
+        assert_eq!(store.collectable_bytes() > 0, sequence > 2_000);
+        checkpoint(&store);
+        assert!(store.file_size().unwrap().live_bytes < 3 * LARGE);
+    }
+}
+
+#[test]
+fn a_few_empty_entries_expire_all_history_and_then_none_is_due() {
+    let retention_ms = options().limits.retention_ms;
+    for seed in 0..20 {
+        let replica = Replica::new(25);
+        let (mut writer, store) = (Writer::begin(seed, 10, &[&replica]), &replica.store);
+        assert_eq!(store.retention_due_ms(), None);
+        for _ in 0..=seed {
+            writer.clock_ms += writer.chance.below(1 + seed * 4);
+            apply(store, writer.clock_ms, &writer.batch(b"value"));
+        }
+        for _ in 0..10 {
+            if let Some(due_ms) = store.retention_due_ms() {
+                apply(store, due_ms, &[]);
+            }
+        }
+        assert_eq!(store.retention_due_ms(), None);
+        assert!((retention_ms..=retention_ms * 5 / 4).contains(&(store.clock_ms() - writer.clock_ms)));
+        checkpoint(store);
+        assert_eq!(store.stats().versions, store.stats().keys);
+    }
+}

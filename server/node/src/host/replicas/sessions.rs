@@ -121,9 +121,15 @@ impl Drop for Ceiling<'_> {
 impl LocalShard {
     /// The timestamp for a new entry in this shard's log.
     pub fn next_timestamp_ms(&self, host: &Host) -> u64 {
-        let timestamps = &self.timestamps;
-        let running_ms = timestamps.running_clock_ms(self.store.clock_ms(), host.uptime());
-        timestamps.next(host.now_ms().max(running_ms))
+        self.timestamps.next(self.now_ms(host))
+    }
+
+    /// The present time on this shard's clock.
+    pub(crate) fn now_ms(&self, host: &Host) -> u64 {
+        let running_ms = self
+            .timestamps
+            .running_clock_ms(self.store.clock_ms(), host.uptime());
+        host.now_ms().max(running_ms)
     }
 
     /// The rules for a new batch. A restarted host may know them from the shard alone.

@@ -22,7 +22,6 @@ use client::proto::mutation::Op as Change;
 use client::proto::{Action, action};
 use placement::{HostId, ShardId};
 use prost::Message;
-use storage::shard::encode_batch;
 
 use crate::config::StorageConfig;
 use crate::control::SpaceNotice;
@@ -32,10 +31,6 @@ use crate::host::Host;
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
 /// Files whose size is read in a round, on average, where there is no quota.
 const FILES_PER_ROUND: usize = 256;
-/// How often a shard's time is moved on while what adds data to it is refused.
-const TICK_PAUSE: Duration = Duration::from_secs(10);
-/// How long that may take.
-const TICK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a notice counts.
 const NOTICE_LIFE: Duration = Duration::from_secs(5);
 /// How long telling one host may take.
@@ -245,7 +240,6 @@ impl Host {
 
     /// Looks at the disk, and tells others when there is no space.
     pub(crate) async fn watch_space(self) {
-        let mut ticked = self.uptime();
         for round in 0.. {
             let looking = self.clone();
             let looked = self.blocking(move || looking.look_in_round(round)).await;
@@ -256,34 +250,7 @@ impl Host {
             let now = self.uptime();
             self.shared.resources.space.forget_old(now);
             self.shared.resources.memory.forget_old(now);
-            if now.saturating_sub(ticked) >= TICK_PAUSE {
-                ticked = now;
-                self.move_time_on();
-            }
             tokio::time::sleep(LOOK_PAUSE).await;
-        }
-    }
-
-    /// Old versions are forgotten by the time in a shard's log, which stands still where nothing is written: what was deleted
-    /// would take its space until somebody compacts.
-    fn move_time_on(&self) {
-        let led = self.shards().into_iter();
-        let led = led.filter(|local| {
-            self.short_of_space(local.group.id())
-                .or(self.short_of_memory(local.group.id()))
-                .is_some()
-        });
-        for local in led {
-            let Some(term) = local.group.leading_term() else {
-                continue;
-            };
-            let entry = encode_batch(self.entry_timestamp_ms(local.group.id()), []);
-            self.spawn(async move {
-                let proposing = local.group.propose_in_term(entry, term);
-                if let Ok(Err(error)) = tokio::time::timeout(TICK_TIMEOUT, proposing).await {
-                    tracing::debug!(shard = %local.group.id(), %error, "its time was not moved on");
-                }
-            });
         }
     }
 

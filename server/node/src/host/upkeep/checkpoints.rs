@@ -1,4 +1,4 @@
-//! Checkpoint scheduling: by unsaved bytes first, and by age at a bounded rate.
+//! Checkpoint scheduling: by unsaved bytes and garbage first, and by age at a bounded rate.
 //!
 //! A checkpoint costs about 100 KB of writes and an fsync however little changed, and competes with the WAL
 //! for the disk. The WAL makes writes durable, so a later checkpoint only costs memory and replay time.
@@ -11,8 +11,8 @@ use placement::ShardId;
 
 use crate::config::CheckpointConfig;
 
-/// Unsaved bytes that are worth a checkpoint.
-const SHARD_BYTES: u64 = 4 << 20;
+/// Unsaved bytes, or bytes of garbage, that are worth a checkpoint.
+pub(super) const SHARD_BYTES: u64 = 4 << 20;
 /// Unsaved bytes of a host above which its largest replicas are checkpointed.
 const HOST_BYTES_MAX: u64 = 256 << 20;
 /// The interval of a busy shard, of the placement group, and of every shard while disk space is short.
@@ -27,6 +27,8 @@ pub(super) struct Unsaved {
     pub(super) bytes: u64,
     /// The age of the oldest change.
     pub(super) age: Duration,
+    /// For how long it has had [`SHARD_BYTES`] of garbage. Watchers get a moment to read what was just compacted.
+    pub(super) garbage_age: Option<Duration>,
 }
 
 /// The interval for replicas that should not wait for the configured one.
@@ -44,7 +46,7 @@ pub(super) fn due(config: &CheckpointConfig, interval: Duration, mut unsaved: Ve
         let is_frequent =
             replica.bytes >= SHARD_BYTES || replica.shard == ShardId::PLACEMENT || interval <= short;
         let is_full = replica.bytes >= config.dirty_bytes_max || host_bytes > HOST_BYTES_MAX;
-        if is_full || is_frequent && replica.age >= short {
+        if is_full || is_frequent && replica.age >= short || replica.garbage_age >= Some(short) {
             host_bytes -= replica.bytes;
             due.push(replica);
         } else if replica.age >= interval {
@@ -68,6 +70,7 @@ mod tests {
             shard: ShardId(shard),
             bytes,
             age: Duration::from_secs(age),
+            garbage_age: None,
         });
         let due = due(&CheckpointConfig::default(), interval, unsaved.collect());
         due.iter().map(|replica| replica.shard.0).collect()
@@ -97,5 +100,22 @@ mod tests {
         let quiet = || (1..=100).map(|shard| (shard, 1, 60 + shard));
         assert_eq!(chosen(MINUTE, quiet()), [100, 99]);
         assert_eq!(chosen(SHORT_INTERVAL, quiet()).len(), 100);
+    }
+
+    #[test]
+    fn garbage_makes_a_checkpoint_due_after_a_moment() {
+        let count = |garbage_age| {
+            let replica = Unsaved {
+                shard: ShardId(1),
+                bytes: 1,
+                age: MINUTE / 2,
+                garbage_age,
+            };
+            due(&CheckpointConfig::default(), MINUTE, vec![replica]).len()
+        };
+        assert_eq!(
+            [None, Some(Duration::ZERO), Some(SHORT_INTERVAL)].map(count),
+            [0, 0, 1]
+        );
     }
 }

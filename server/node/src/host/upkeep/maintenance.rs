@@ -59,6 +59,7 @@ impl Host {
         let config = self.config().checkpoint.clone();
         // Measured by the runtime's clock: after a jump back of the wall clock nothing would be due for as long.
         let mut dirty: BTreeMap<ShardId, (Instant, u64)> = BTreeMap::new();
+        let mut garbage_since: BTreeMap<ShardId, Instant> = BTreeMap::new();
         let mut cursor = ChangeCursor::default();
         let Some(raft) = self.raft() else { return };
         let mut saved = Vec::new();
@@ -74,11 +75,20 @@ impl Host {
                     0 => drop(dirty.remove(&shard)),
                     bytes => dirty.entry(shard).or_insert((now, 0)).1 = bytes,
                 }
+                let garbage = self
+                    .shard(shard)
+                    .map_or(0, |local| local.store.collectable_bytes());
+                if garbage >= checkpoints::SHARD_BYTES {
+                    garbage_since.entry(shard).or_insert(now);
+                } else {
+                    garbage_since.remove(&shard);
+                }
             }
             let unsaved = dirty.iter().map(|(&shard, &(since, bytes))| Unsaved {
                 shard,
                 bytes,
                 age: now - since,
+                garbage_age: garbage_since.get(&shard).map(|since| now - *since),
             });
             let unsaved: Vec<Unsaved> = unsaved.collect();
             let interval = match self.space().own().1 {
@@ -88,6 +98,7 @@ impl Host {
             };
             for replica in checkpoints::due(&config, interval, unsaved) {
                 dirty.insert(replica.shard, (Instant::now(), replica.bytes));
+                garbage_since.remove(&replica.shard);
                 saved.push(replica.shard);
                 match self.checkpoint(replica.shard, now.elapsed()).await {
                     Err(e) if !e.is_harmless() => return self.replica_failed(replica.shard, e.to_string()),

@@ -6,8 +6,10 @@ pub(super) mod lease_ages;
 pub(super) mod leases;
 pub(super) mod maintenance;
 pub(super) mod quorums;
+mod retention;
 pub(crate) mod scrub;
 pub(super) mod transactions;
+mod wal;
 
 use super::Host;
 use scrub::Scrubs;
