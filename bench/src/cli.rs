@@ -66,6 +66,19 @@ pub(crate) enum Measurement {
     },
     /// Measures commits over shards, alone and under contention, and the CPU time of plain operations.
     Transactions(TransactionsArgs),
+    /// Runs a mixed load well past the retention period, and checks that throughput holds and memory and disk level off.
+    Soak(SoakArgs),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SoakArgs {
+    #[command(flatten)]
+    pub(crate) options: bench::soak::SoakOptions,
+    /// Writes a plot of the run.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) svg: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) measurement: MeasurementArgs,
 }
 
 #[derive(Debug, Args)]
@@ -442,6 +455,7 @@ mod tests {
             "profile",
             "secure",
             "transactions",
+            "soak",
         ] {
             let line = format!("bench {verb} --json f.json --data d --set a=1 --set b=2");
             let parsed = Cli::try_parse_from(line.split(' ')).expect("the line is understood");
@@ -459,6 +473,7 @@ mod tests {
                 Measurement::Profile(args) => args.measurement,
                 Measurement::Secure { measurement, .. } => measurement,
                 Measurement::Transactions(args) => args.measurement,
+                Measurement::Soak(args) => args.measurement,
             };
             assert_eq!(measurement.json, Some(PathBuf::from("f.json")));
             assert_eq!(measurement.data, PathBuf::from("d"));

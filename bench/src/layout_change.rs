@@ -211,7 +211,7 @@ async fn drain(admin: &AdminClient, host_id: u64) -> anyhow::Result<()> {
     }
 }
 
-async fn wait_for(
+pub(crate) async fn wait_for(
     admin: &AdminClient,
     reply: &MigrationReply,
     began: Instant,

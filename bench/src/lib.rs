@@ -18,6 +18,7 @@ pub mod process;
 pub mod profile;
 pub mod restart;
 pub mod scale;
+pub mod soak;
 mod steal;
 pub mod training;
 pub mod transactions;

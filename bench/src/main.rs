@@ -15,6 +15,7 @@ use bench::placement::{PlacementOptions, default_traces, placement};
 use bench::profile::{ProfileOptions, profile, render};
 use bench::restart::{RestartOptions, restart};
 use bench::scale::{ScaleOptions, scale};
+use bench::soak::{SoakReport, soak};
 use bench::training::{TrainingOptions, training};
 use bench::transactions::{TransactionOptions, transactions};
 use bench::watch::{WatchLoad, watch};
@@ -95,7 +96,35 @@ async fn measure(measurement: Measurement) -> anyhow::Result<()> {
         Measurement::Watch(args) => watched(&args).await,
         Measurement::Profile(args) => profiled(&args).await,
         Measurement::Transactions(args) => measure_transactions(args).await,
+        Measurement::Soak(args) => Box::pin(run_soak(args)).await,
     }
+}
+
+async fn run_soak(args: cli::SoakArgs) -> anyhow::Result<()> {
+    let (json, svg) = (args.measurement.json.as_deref(), args.svg.as_deref());
+    json.into_iter().chain(svg).try_for_each(output::check)?;
+    let progress = |report: &SoakReport| {
+        if let Some(interval) = report.intervals.last() {
+            eprintln!("{interval}");
+        }
+        if let Err(e) = output::keep_json(json, report) {
+            eprintln!("bench: {e:#}");
+        }
+    };
+    let report = soak(
+        &args.options,
+        &args.measurement.data,
+        &args.measurement.settings,
+        progress,
+    )
+    .await?;
+    print!("{report}");
+    write_json(json, &report)?;
+    if let Some(file) = svg {
+        output::write(file, &report.plot())?;
+    }
+    anyhow::ensure!(report.wrong_reads == 0, "reads returned wrong data");
+    Ok(())
 }
 
 async fn measure_transactions(args: cli::TransactionsArgs) -> anyhow::Result<()> {

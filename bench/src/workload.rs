@@ -12,7 +12,7 @@ pub const SCAN_PAIRS: usize = 100;
 /// The length of a lease, in seconds: it is ended long before.
 pub const LEASE_S: u16 = 60;
 /// As YCSB's default: the hottest of 100,000 keys gets about 8 % of the accesses.
-const ZIPF_EXPONENT: f64 = 0.99;
+pub(crate) const ZIPF_EXPONENT: f64 = 0.99;
 /// Values are cut out of random bytes of this length, so that nothing can be compressed or told by its content.
 const RANDOM_BYTES: usize = 1 << 20;
 
@@ -116,7 +116,7 @@ fn place(number: u64) -> u64 {
 
 /// Where a scan from the key with this number ends: a tenth more keys lie before that than it asks for. However few those are,
 /// etcd walks its index to the end of a range.
-fn scan_end(number: u64, key_count: u64) -> Bytes {
+pub(crate) fn scan_end(number: u64, key_count: u64) -> Bytes {
     let keys = (SCAN_PAIRS + SCAN_PAIRS / 10) as u64;
     let length = (u64::MAX / key_count).saturating_mul(keys);
     let end = place(number).saturating_add(length);

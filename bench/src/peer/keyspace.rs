@@ -17,8 +17,32 @@ const RETENTION_MS: u64 = 300_000;
 #[derive(Clone, Debug)]
 pub struct Keyspace(pub Godwit);
 
+impl Keyspace {
+    pub(crate) async fn start_retaining(
+        &self,
+        folder: &Path,
+        hosts: usize,
+        retention_ms: u64,
+    ) -> anyhow::Result<Cluster> {
+        let mut godwit = self.0.clone();
+        godwit.settings.push("etcd.listen=127.0.0.1:0".to_owned());
+        let cluster = godwit.start(folder, hosts).await?;
+        let settings = placement::Keyspace {
+            quota_bytes: etcd::QUOTA_BYTES,
+            retention_ms: Some(retention_ms),
+            ..placement::Keyspace::named(placement::Keyspace::DEFAULT)
+        };
+        Admin::connect(&cluster.endpoints)
+            .await?
+            .create(&settings)
+            .await?;
+        until("all hosts serve the keyspace", || endpoints(&cluster)).await?;
+        Ok(cluster)
+    }
+}
+
 /// The etcd addresses, in the order of the cluster's hosts.
-async fn endpoints(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+pub(crate) async fn endpoints(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
     let admin = Admin::connect(&cluster.endpoints).await?;
     let keyspace = admin
         .find(placement::Keyspace::DEFAULT)
@@ -54,20 +78,7 @@ impl Peer for Keyspace {
     }
 
     async fn start(&self, folder: &Path, hosts: usize) -> anyhow::Result<Cluster> {
-        let mut godwit = self.0.clone();
-        godwit.settings.push("etcd.listen=127.0.0.1:0".to_owned());
-        let cluster = godwit.start(folder, hosts).await?;
-        let settings = placement::Keyspace {
-            quota_bytes: etcd::QUOTA_BYTES,
-            retention_ms: Some(RETENTION_MS),
-            ..placement::Keyspace::named(placement::Keyspace::DEFAULT)
-        };
-        Admin::connect(&cluster.endpoints)
-            .await?
-            .create(&settings)
-            .await?;
-        until("all hosts serve the keyspace", || endpoints(&cluster)).await?;
-        Ok(cluster)
+        self.start_retaining(folder, hosts, RETENTION_MS).await
     }
 
     async fn leader(&self, cluster: &Cluster) -> anyhow::Result<usize> {

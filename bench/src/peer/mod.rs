@@ -5,7 +5,7 @@
 
 pub(crate) mod etcd;
 mod godwit;
-mod keyspace;
+pub(crate) mod keyspace;
 mod unary;
 mod watched;
 

@@ -49,6 +49,35 @@ pub struct Mark {
 
 /// Lines over a shared horizontal axis; `x_labels` names its places, empty where a name would crowd.
 pub fn lines(title: &str, unit: &str, x_labels: &[String], series: &[Series]) -> String {
+    let names: Vec<(usize, &str)> = series
+        .iter()
+        .map(|line| (line.colour, line.name.as_str()))
+        .collect();
+    figure(title, unit, &axes_and_lines(x_labels, series), &legend(&names))
+}
+
+/// A standalone SVG with one panel for each series, titled by its name, on a white background.
+pub fn panels(x_labels: &[String], series: &[Series]) -> String {
+    const STYLE: &str = "text{font:13px Helvetica,Arial,sans-serif;fill:#1c1e21}.grid{stroke:#d8dee4}\
+        .line{fill:none;stroke:#0969da;stroke-width:2}";
+    const TITLE_HEIGHT: f64 = 24.0;
+    let (mut body, mut height) = (String::new(), 0.0);
+    for line in series {
+        let title = text(LEFT, 0.0, "start", &line.name);
+        let plot = axes_and_lines(x_labels, std::slice::from_ref(line));
+        height += TITLE_HEIGHT;
+        body += &format!("<g transform=\"translate(0 {height})\">{title}{plot}</g>\n");
+        height += HEIGHT;
+    }
+    let width = WIDTH + RIGHT;
+    format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" width=\"{width}\" height=\"{height}\" \
+         viewBox=\"0 0 {width} {height}\" role=\"img\">\n<style>{STYLE}</style>\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"#fff\"/>\n{body}</svg>\n"
+    )
+}
+
+fn axes_and_lines(x_labels: &[String], series: &[Series]) -> String {
     let values = series
         .iter()
         .flat_map(|line| line.values.iter().copied().flatten());
@@ -60,16 +89,7 @@ pub fn lines(title: &str, unit: &str, x_labels: &[String], series: &[Series]) ->
     let labels: String = labelled
         .map(|(place, label)| text(x(place), HEIGHT - 8.0, "middle", label))
         .collect();
-    let names: Vec<(usize, &str)> = series
-        .iter()
-        .map(|line| (line.colour, line.name.as_str()))
-        .collect();
-    figure(
-        title,
-        unit,
-        &format!("{}{paths}{labels}", scale.grid()),
-        &legend(&names),
-    )
+    format!("{}{paths}{labels}", scale.grid())
 }
 
 /// One bar each, with an optional bound across them.

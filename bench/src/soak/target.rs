@@ -1,0 +1,153 @@
+//! The same operations on native shards and on a keyspace.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::{Action, Client, ClientConfig, KeyRange, Transaction};
+use godwit_etcd::pb::request_op::Request;
+use godwit_etcd::{Endpoint, pb};
+
+use crate::peer::{Access, Route, Store, connect};
+
+/// Leases are never renewed.
+pub(super) const LEASE_TTL: Duration = Duration::from_secs(5);
+const PAGE_PAIRS: i64 = 1_000;
+
+pub(super) struct Target {
+    /// For puts, watches and lists, which are those of the other benchmarks.
+    pub(super) store: Arc<dyn Store>,
+    api: Api,
+}
+
+enum Api {
+    Native(Client),
+    Keyspace(Box<godwit_etcd::Client>),
+}
+
+impl Target {
+    /// A keyspace is reached through the first endpoint, which forwards while its home is elsewhere.
+    pub(super) async fn connect(route: Route, endpoints: Vec<String>) -> anyhow::Result<Arc<Self>> {
+        let api = match route {
+            Route::Etcd => Api::Keyspace(Box::new(godwit_etcd::Client::new(&endpoints[0])?)),
+            Route::Stream | Route::Unary => {
+                Api::Native(Client::connect(ClientConfig::new(&endpoints)).await?)
+            }
+        };
+        let access = Access {
+            route,
+            endpoints,
+            connections: 1,
+            certs_dir: None,
+        };
+        let store = connect(&access).await?.remove(0);
+        Ok(Arc::new(Self { store, api }))
+    }
+
+    pub(super) async fn get(&self, key: Bytes) -> anyhow::Result<Option<Bytes>> {
+        Ok(match &self.api {
+            Api::Native(client) => client.get(key).await?.pair.map(|pair| pair.value),
+            Api::Keyspace(client) => {
+                let request = pb::RangeRequest {
+                    key,
+                    ..Default::default()
+                };
+                client.call(request).await?.kvs.pop().map(|pair| pair.value)
+            }
+        })
+    }
+
+    pub(super) async fn delete(&self, key: Bytes) -> anyhow::Result<()> {
+        match &self.api {
+            Api::Native(client) => {
+                client.delete(key).await?;
+            }
+            Api::Keyspace(client) => {
+                client
+                    .call(pb::DeleteRangeRequest {
+                        key,
+                        ..Default::default()
+                    })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets two keys atomically.
+    pub(super) async fn put_both(&self, keys: [Bytes; 2], value: Bytes) -> anyhow::Result<()> {
+        match &self.api {
+            Api::Native(client) => {
+                let [first, second] = keys.map(|key| Action::put(key, value.clone()));
+                client
+                    .transact(Transaction::new().then(first).then(second))
+                    .await?;
+            }
+            Api::Keyspace(client) => {
+                let success = Vec::from(keys.map(|key| pb::RequestOp {
+                    request: Some(Request::RequestPut(put(key, value.clone(), 0))),
+                }));
+                client
+                    .call(pb::TxnRequest {
+                        success,
+                        ..Default::default()
+                    })
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sets a key under a new lease.
+    pub(super) async fn put_leased(&self, key: Bytes, value: Bytes) -> anyhow::Result<()> {
+        match &self.api {
+            Api::Native(client) => {
+                client.lease(LEASE_TTL).put(key, value).await?;
+            }
+            Api::Keyspace(client) => {
+                let ttl = LEASE_TTL.as_secs().cast_signed();
+                let lease = client.call(pb::LeaseGrantRequest { id: 0, ttl }).await?.id;
+                client.call(put(key, value, lease)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_all(&self) -> anyhow::Result<BTreeMap<Bytes, Bytes>> {
+        match &self.api {
+            Api::Native(client) => {
+                let pairs = client.scan(KeyRange::all(), usize::MAX).collect().await?;
+                Ok(pairs.into_iter().map(|pair| (pair.key, pair.value)).collect())
+            }
+            Api::Keyspace(client) => read_keyspace(client).await,
+        }
+    }
+}
+
+async fn read_keyspace(client: &godwit_etcd::Client) -> anyhow::Result<BTreeMap<Bytes, Bytes>> {
+    let mut pairs = BTreeMap::<Bytes, Bytes>::new();
+    loop {
+        let last = pairs.keys().next_back().cloned().unwrap_or_default();
+        let request = pb::RangeRequest {
+            key: [&last[..], &[0]].concat().into(),
+            range_end: Bytes::from_static(&[0]),
+            limit: PAGE_PAIRS,
+            ..Default::default()
+        };
+        let page = client.call(request).await?;
+        pairs.extend(page.kvs.into_iter().map(|pair| (pair.key, pair.value)));
+        if !page.more {
+            return Ok(pairs);
+        }
+    }
+}
+
+fn put(key: Bytes, value: Bytes, lease: i64) -> pb::PutRequest {
+    pb::PutRequest {
+        key,
+        value,
+        lease,
+        ..Default::default()
+    }
+}
