@@ -274,7 +274,7 @@ pub(crate) fn apply_batch(
     if let Some(new_group) = &batch.new_group {
         outcomes.push(state.begin_group(new_group));
     }
-    state.retention.observe(state.clock_ms, state.revision);
+    state.expire_history();
     state.applied = Some(at);
     outcomes
 }

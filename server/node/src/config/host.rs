@@ -256,7 +256,8 @@ pub struct RaftTimings {
     pub hibernate_after_ms: u64,
     /// Entries after which a group takes a snapshot and purges its log.
     pub snapshot_entries: u64,
-    /// Entries kept behind a snapshot; a replica further behind is sent the snapshot.
+    /// Entries kept behind a snapshot; a replica further behind is sent the snapshot. Above two WAL segments of
+    /// live entries, a host keeps fewer unless it leads a replica that lacks them.
     pub keep_entries: u64,
 }
 
@@ -313,8 +314,8 @@ impl Default for SnapshotConfig {
 pub struct LogConfig {
     /// Size of a WAL segment. Segments are preallocated.
     pub segment_bytes: u64,
-    /// Purged WAL segments kept for recycling, which makes commits cheaper. They are deleted at startup and
-    /// when disk space is low.
+    /// Purged WAL segments kept for recycling, which makes commits cheaper. They are deleted at startup,
+    /// when disk space is low, and down to one when they stay unused.
     pub spare_segments_max: u64,
     /// Above this many live bytes the groups that pin the oldest segments are checkpointed and purged.
     pub live_bytes_max: u64,
@@ -378,8 +379,8 @@ pub struct CheckpointConfig {
     /// Size of the row cache that all of the host's shards share. `godwit serve` defaults to a quarter of
     /// `limits.memory_bytes_max`, or an eighth below 1 GiB. 0: no cache.
     pub row_cache_bytes: u64,
-    /// Percentage of obsolete versions in a busy shard's file that starts MVCC garbage collection. Higher
-    /// values trade disk space for fewer writes.
+    /// Percentage of obsolete versions in a busy shard's file, by rows or by bytes, that starts MVCC garbage
+    /// collection. Higher values trade disk space for fewer writes.
     pub dead_percent_max: u64,
     /// In files with fewer rows, obsolete versions are collected without delay.
     pub sweep_rows_min: u64,

@@ -260,8 +260,7 @@ impl State {
         if revision.max(1) <= self.revisions().compacted {
             return Err(Error::Compacted);
         }
-        self.compacted = revision;
-        self.retention.forget(revision.saturating_sub(1));
+        self.compact_at(revision);
         Ok(Effect::Done)
     }
 

@@ -1,7 +1,8 @@
 //! A keyspace's past: which revisions can be read, and their events.
 //!
 //! Compaction at R puts the retention floor at R - 1, because a watch from R still needs R's deletions.
-//! Retention by age, a load and a forced recovery raise the floor themselves.
+//! From [`Rules::V6`] on, a mass deletion is the exception, and retention by age compacts alike. A load and a forced
+//! recovery raise the floor themselves.
 
 use godwit_etcdpb::event::EventType;
 use godwit_etcdpb::{Event, KeyValue};
@@ -9,10 +10,13 @@ use prost::Message;
 
 use super::{Error, Interval};
 use crate::shard::machine::State;
-use crate::shard::{ChangeQuery, ReadError, ShardStore};
+use crate::shard::{ChangeQuery, ReadError, Rules, ShardStore};
 
 const PAGE_ROWS: usize = 8_192;
 const PAGE_BYTES: usize = 1 << 20;
+/// A compaction at a revision that deleted or replaced this much drops that revision's events too. Otherwise "delete,
+/// compact, defragment" would free nothing until the next compaction.
+const MASS_DELETION_BYTES: u64 = 4 << 20;
 
 /// The bounds of a keyspace's history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,6 +59,27 @@ impl Revisions {
 }
 
 impl State {
+    /// Applies the retention period at the end of an entry.
+    pub(in crate::shard) fn expire_history(&mut self) {
+        if self.rules < Rules::V6 || !self.limits.is_keyspace() {
+            return self.retention.observe(self.clock_ms, self.revision);
+        }
+        let expired = self.retention.expire(self.clock_ms, self.revision);
+        if expired > self.revisions().compacted {
+            self.compact_at(expired);
+        }
+    }
+
+    /// `revision` must not be compacted yet. No replica has then collected what it ended, so all measure the same.
+    pub(super) fn compact_at(&mut self, revision: u64) {
+        let before = revision.saturating_sub(1);
+        let ended = self.keys.garbage(revision) - self.keys.garbage(before);
+        let is_mass_deletion = self.rules >= Rules::V6 && ended.bytes >= MASS_DELETION_BYTES;
+        self.compacted = revision;
+        self.retention
+            .compact(if is_mass_deletion { revision } else { before });
+    }
+
     pub(super) fn revisions(&self) -> Revisions {
         let floor = self.retention.floor();
         Revisions {
@@ -83,10 +108,13 @@ impl ShardStore {
     /// [`Error::Compacted`] if some are gone. Those below a client's compaction are served while they last.
     pub fn events(&self, keys: &Interval<'_>, after: u64, previous: Previous) -> Result<EventPage, Error> {
         let page = self.read_events(keys, after, previous);
-        let Revisions { compacted, floor, .. } = self.revisions();
+        let state = &self.shared.read().state;
+        let Revisions { compacted, floor, .. } = state.revisions();
         match page {
             // After a load or a recovery, the rows below the floor are not the whole history.
-            _ if after < floor && floor == compacted => Err(Error::Compacted),
+            _ if after < floor && floor == compacted && !state.retention.is_compacted() => {
+                Err(Error::Compacted)
+            }
             Err(ReadError::Compacted { .. }) => Err(Error::Compacted),
             page => Ok(page?),
         }

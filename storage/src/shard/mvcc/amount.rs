@@ -4,6 +4,7 @@ use std::iter::Sum;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
 
 /// About what a row takes in the file besides its key and value: revision, checksum and counters.
+/// A keyspace's compactions depend on it, so a change needs a cluster version.
 const ROW_OVERHEAD_BYTES: u64 = 20;
 
 /// A number of versions and their size in the file.

@@ -41,6 +41,8 @@ pub(crate) struct Retention {
     /// Ascending in time and revision; every revision up to `revision` was written by `at_ms`.
     ages: VecDeque<Age>,
     floor: u64,
+    /// Not replicated.
+    compacted_floor: u64,
     /// Ascending in `start`. Of merged shards, one may have forgotten more than another; none once the floor has passed
     /// what any of them had forgotten.
     strains: Vec<Strain>,
@@ -52,6 +54,7 @@ impl Retention {
             retention_ms,
             ages: VecDeque::new(),
             floor: 0,
+            compacted_floor: 0,
             strains: Vec::new(),
         }
     }
@@ -74,12 +77,20 @@ impl Retention {
             retention_ms,
             ages: ages.iter().map(age).collect(),
             floor,
+            compacted_floor: 0,
             strains: strains.iter().map(strain).collect(),
         }
     }
 
     /// Takes note that the shard stands at `revision` at `clock_ms`, which never goes back.
     pub(crate) fn observe(&mut self, clock_ms: u64, revision: u64) {
+        let expired = self.expire(clock_ms, revision);
+        self.forget(expired);
+    }
+
+    /// The same, but leaves the floor to the caller. Returns the revision that has just expired, or 0.
+    pub(crate) fn expire(&mut self, clock_ms: u64, revision: u64) -> u64 {
+        let mut expired = 0;
         let step_ms = self.retention_ms / AGES_MAX;
         let due = |last: &Age| clock_ms >= last.at_ms.saturating_add(step_ms);
         if self.ages.back().is_none_or(due) {
@@ -91,10 +102,21 @@ impl Retention {
         while let Some(oldest) = self.ages.front()
             && oldest.at_ms.saturating_add(self.retention_ms) <= clock_ms
         {
-            self.floor = self.floor.max(oldest.revision);
+            expired = expired.max(oldest.revision);
             self.ages.pop_front();
         }
-        self.drop_outgrown();
+        expired
+    }
+
+    /// As [`Retention::forget`], where the rows below the new floor are a true history until they are swept.
+    pub(crate) fn compact(&mut self, revision: u64) {
+        self.forget(revision);
+        self.compacted_floor = revision;
+    }
+
+    /// Whether [`Retention::compact`] has set the floor since this replica was opened.
+    pub(crate) fn is_compacted(&self) -> bool {
+        self.compacted_floor == self.floor
     }
 
     /// When an entry should follow the one at `clock_ms`, so that the floor passes `revisions`; `None` if it never does.

@@ -65,7 +65,9 @@ impl ShardStore {
     /// expire. `None` if it has none that will.
     pub fn retention_due_ms(&self) -> Option<u64> {
         let state = &self.shared.read().state;
-        let deaths = state.keys.deaths_above(state.retention.floor())?;
+        let deaths = state
+            .keys
+            .deaths_above(state.retention.floor().max(state.compacted))?;
         state
             .retention
             .due_ms(state.clock_ms, deaths)

@@ -9,7 +9,7 @@ use prost::Message;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use storage::shard::keyspace::{Interval, Previous, encode_entry};
-use storage::shard::{Limits, ShardIdentity, ShardOptions, ShardStore};
+use storage::shard::{Limits, Rules, ShardIdentity, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
 
 use super::support::{at, checkpoint, identity, options, reopen};
@@ -18,6 +18,10 @@ const PATH: &str = "/keyspace";
 const LOADED: i64 = 50;
 
 fn create(disk: Arc<SimDisk>) -> ShardStore {
+    create_retaining(disk, None)
+}
+
+fn create_retaining(disk: Arc<SimDisk>, retention_ms: Option<u64>) -> ShardStore {
     let identity = ShardIdentity {
         start: Bytes::new(),
         end: None,
@@ -28,11 +32,79 @@ fn create(disk: Arc<SimDisk>) -> ShardStore {
         Path::new(PATH),
         identity,
         ShardOptions {
-            limits: Limits::of_keyspace(None),
+            limits: Limits::of_keyspace(retention_ms),
             ..options()
         },
     )
     .unwrap()
+}
+
+fn write(store: &ShardStore, rules: Rules, write: Write) {
+    let command = pb::Command {
+        write: Some(write),
+        ..Default::default()
+    };
+    let entry = rules.encode_entry(0, vec![command.encode_to_vec().into()]);
+    let next = at(store.applied().map_or(1, |applied| applied.index + 1));
+    assert!(store.apply_commands(next, &entry).unwrap()[0].effect.is_ok());
+}
+
+/// Five keys are written, and deleted at revision 7.
+fn deleted(rules: Rules, value_bytes: usize) -> ShardStore {
+    let store = create_retaining(Arc::new(SimDisk::new(1)), Some(1_000));
+    let puts = (1..=5).map(|key| {
+        Request::RequestPut(pb::PutRequest {
+            key: vec![key].into(),
+            value: vec![7; value_bytes].into(),
+            ..Default::default()
+        })
+    });
+    let delete = Request::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: vec![1].into(),
+        range_end: vec![6].into(),
+        prev_kv: false,
+    });
+    for request in puts.chain([delete]).map(Some) {
+        write(&store, rules, Write::Op(pb::RequestOp { request }));
+    }
+    store
+}
+
+#[test]
+fn a_compaction_at_a_mass_deletion_frees_it_under_the_new_rules() {
+    for (rules, value_bytes, kept) in [
+        (Rules::V6, 1 << 20, 0),
+        (Rules::V6, 1, 10),
+        (Rules::V5, 1 << 20, 10),
+    ] {
+        let store = deleted(rules, value_bytes);
+        write(
+            &store,
+            rules,
+            Write::Compact(pb::CompactionRequest {
+                revision: 7,
+                physical: false,
+            }),
+        );
+        assert_eq!(store.used_bytes(), 0);
+        let events = || store.events(&Interval::new(&[1], &[6]), 6, Previous::Omitted);
+        assert_eq!(events().unwrap().events.len(), 5, "a running watch gets them");
+        checkpoint(&store);
+        assert_eq!((store.stats().versions, events().is_ok()), (kept, kept > 0));
+    }
+}
+
+#[test]
+fn an_idle_keyspace_keeps_the_events_of_its_current_revision_under_the_new_rules() {
+    for (rules, floor) in [(Rules::V6, 6), (Rules::V5, 7)] {
+        let store = deleted(rules, 1);
+        for index in 7..9 {
+            let entry = rules.encode_batch(store.retention_due_ms().unwrap(), []);
+            store.apply(at(index), Some(&entry)).unwrap();
+        }
+        assert_eq!((store.retention_due_ms(), store.used_bytes()), (None, 0));
+        assert_eq!((store.revisions().compacted, store.revisions().floor), (7, floor));
+    }
 }
 
 fn key(rng: &mut ChaCha8Rng) -> Bytes {

@@ -1,13 +1,13 @@
 //! Expiry of old versions in shards that nobody writes to.
 //!
 //! Retention follows the timestamps in a shard's log, so that replicas agree on it. Without writes that time stands
-//! still, so the home proposes an empty batch when versions are due. Every release applies one alike. A shard
+//! still, so the home proposes an empty batch when versions are due. A shard
 //! hibernates between these entries, and gets none once it has only current versions.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use storage::shard::encode_batch;
+use storage::shard::{Rules, encode_batch};
 
 use crate::host::replicas::worklist::Worklist;
 use crate::host::{Host, LocalShard};
@@ -36,10 +36,28 @@ impl Host {
         local.group.is_leader()
             && local.store.retention_due_ms().is_some_and(is_due)
             && self.has_quorum(local.group.id())
+            && !self.waits_for_upgrade(local)
+    }
+
+    /// Under the earlier rules, a keyspace whose history has all expired refuses a watch from its current revision.
+    /// Only a host that is out of space or memory justifies that.
+    fn waits_for_upgrade(&self, local: &LocalShard) -> bool {
+        let shard = local.group.id();
+        local.store.limits().is_keyspace()
+            && local.rules(self) < Rules::V6
+            && self
+                .short_of_space(shard)
+                .or(self.short_of_memory(shard))
+                .is_none()
     }
 
     async fn propose_empty_entry(&self, local: LocalShard) {
-        let entry = encode_batch(local.next_timestamp_ms(self), []);
+        let stamped_ms = local.next_timestamp_ms(self);
+        let entry = match local.rules(self) {
+            // Release 0.1 knows only the plain batch.
+            Rules::V5 => encode_batch(stamped_ms, []),
+            rules => rules.encode_batch(stamped_ms, []),
+        };
         if let Ok(Err(error)) = tokio::time::timeout(PROPOSAL_TIMEOUT, local.group.propose(entry)).await {
             tracing::debug!(shard = %local.group.id(), %error, "the shard's clock was not advanced");
         }
