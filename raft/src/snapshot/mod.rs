@@ -4,6 +4,7 @@ pub(crate) mod catch_up;
 pub(crate) mod growth;
 pub(crate) mod log_length;
 pub(crate) mod pacing;
+mod pieces;
 pub(crate) mod put_off;
 pub(crate) mod receive;
 pub(crate) mod send;

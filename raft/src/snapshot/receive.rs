@@ -13,6 +13,7 @@ use crate::env::Env;
 use crate::host::Registered;
 use crate::machine::{Imported, Machine, MachineFault};
 use crate::proto;
+use crate::snapshot::pieces::Pieces;
 use crate::snapshot::transfers::Receiving;
 use crate::state_machine::{SnapshotContent, meta_of};
 use crate::types::TypeConfig;
@@ -31,7 +32,15 @@ pub(crate) async fn receive(
         .mark
         .ok_or_else(|| Status::invalid_argument("a snapshot without its mark"))?;
     let mark = Mark::from_proto(mark).map_err(malformed)?;
-    let (imported, later) = import(env, replica.cell.machine().clone(), &receiving, frames).await?;
+    let (imported, later) = import(env, replica.cell.machine().clone(), &receiving, frames)
+        .await
+        .inspect_err(|status| {
+            tracing::warn!(
+                group = head.group,
+                error = status.message(),
+                "cannot receive a snapshot"
+            );
+        })?;
     let mark = later.map_or(Ok(mark), Mark::from_proto).map_err(malformed)?;
     let content = SnapshotContent::Received {
         imported,
@@ -65,13 +74,16 @@ async fn import(
         .background(move || machine.begin_import())
         .await
         .map_err(failed)?;
-    let mut later = None;
-    while let Some(message) = frames.message().await? {
-        later = message.later.or(later);
+    let (mut later, mut pieces) = (None, Pieces::default());
+    while let Some(mut message) = frames.message().await? {
+        later = message.later.take().or(later);
         receiving.note(message.frame.len());
+        let Some(frame) = pieces.push(message)? else {
+            continue;
+        };
         let (back, pushed) = env
             .background(move || {
-                let pushed = sink.push(message.frame);
+                let pushed = sink.push(frame);
                 (sink, pushed)
             })
             .await;

@@ -27,6 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint, Uri};
 
 use super::growth::Growth;
+use super::pieces;
 use crate::convert::{self, Mark};
 use crate::machine::{MachineFault, SnapshotSource};
 use crate::peer::MESSAGE_BYTES_MAX;
@@ -164,6 +165,8 @@ impl Outgoing {
             .map_err(Unreachable::from_string)?;
         let machine = self.cell.machine().clone();
         let opened = self.peers.env().background(move || machine.export()).await;
+        let (group, host) = (self.group, self.host);
+        let opened = opened.inspect_err(|error| tracing::error!(group, %error, "cannot read a snapshot"));
         let source = opened.map_err(|e| StorageError::read_snapshot(None, storage_source(&e)))?;
         tracing::debug!(
             group = self.group,
@@ -175,7 +178,9 @@ impl Outgoing {
         let (frames, rest) = mpsc::channel(1);
         let all = stream::iter([self.head(source.as_ref())?]).chain(ReceiverStream::new(rest));
         let reply = async move {
-            let reply = client.install_snapshot(all).await;
+            let reply = client.install_snapshot(all).await.inspect_err(|status| {
+                tracing::warn!(group, host, error = status.message(), "cannot send a snapshot");
+            });
             let reply = reply.map_err(|status| NetworkError::from_string(status.message()))?;
             Ok(reply.into_inner())
         };
@@ -217,8 +222,7 @@ impl Outgoing {
         };
         Ok(proto::SnapshotFrame {
             head: Some(head),
-            frame: Bytes::new(),
-            later: None,
+            ..Default::default()
         })
     }
 
@@ -239,15 +243,15 @@ impl Outgoing {
                     return Ok(Round::Last(mark.applied));
                 }
             };
-            feed.sending.pace(frame.len(), self.least_rate(&feed)).await;
-            let message = proto::SnapshotFrame {
-                head: None,
-                frame,
-                later: later.take(),
-            };
-            if feed.frames.send(message).await.is_err() {
-                // The reply says why nobody takes it.
-                return Ok(Round::Last(None));
+            for mut message in pieces::split(frame) {
+                feed.sending
+                    .pace(message.frame.len(), self.least_rate(&feed))
+                    .await;
+                message.later = later.take();
+                if feed.frames.send(message).await.is_err() {
+                    // The reply says why nobody takes it.
+                    return Ok(Round::Last(None));
+                }
             }
         }
     }
@@ -273,7 +277,8 @@ impl Outgoing {
             .background(move || (ask(source.as_mut()), source));
         let (read, source) = reading.await;
         feed.source = source;
-        let read = read.inspect_err(|e| tracing::error!(error = %e, "cannot read a snapshot"));
+        let read =
+            read.inspect_err(|e| tracing::error!(group = self.group, error = %e, "cannot read a snapshot"));
         Ok((feed, read.map_err(|e| NetworkError::new(&e))?))
     }
 }

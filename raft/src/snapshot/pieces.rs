@@ -1,0 +1,80 @@
+//! Snapshot frames that are too large for one message.
+//!
+//! A machine may put any amount of its state into one frame. Only a frame that cannot travel whole is divided,
+//! because release 0.2 does not join pieces.
+
+use bytes::{Bytes, BytesMut};
+use tonic::Status;
+
+use crate::peer::MESSAGE_BYTES_MAX;
+use crate::proto::SnapshotFrame;
+
+/// Leaves room for a mark.
+const WHOLE_BYTES_MAX: usize = MESSAGE_BYTES_MAX - (16 << 10);
+const PIECE_BYTES: usize = 1 << 20;
+/// More than any record that a shard's file can hold.
+const FRAME_BYTES_MAX: usize = u32::MAX as usize;
+
+/// The messages that carry a frame.
+pub(super) fn split(frame: Bytes) -> Vec<SnapshotFrame> {
+    let step = if frame.len() <= WHOLE_BYTES_MAX {
+        WHOLE_BYTES_MAX
+    } else {
+        PIECE_BYTES
+    };
+    let piece = |start: usize| SnapshotFrame {
+        frame: frame.slice(start..frame.len().min(start + step)),
+        continues: start + step < frame.len(),
+        ..SnapshotFrame::default()
+    };
+    (0..frame.len().max(1)).step_by(step).map(piece).collect()
+}
+
+/// The beginning of a frame.
+#[derive(Default)]
+pub(super) struct Pieces(BytesMut);
+
+impl Pieces {
+    /// Returns the frame that this message completes.
+    pub(super) fn push(&mut self, message: SnapshotFrame) -> Result<Option<Bytes>, Status> {
+        if self.0.is_empty() && !message.continues {
+            return Ok(Some(message.frame));
+        }
+        if message.frame.len() > FRAME_BYTES_MAX - self.0.len() {
+            return Err(Status::invalid_argument("a snapshot frame exceeds 4 GiB"));
+        }
+        self.0.extend_from_slice(&message.frame);
+        Ok((!message.continues).then(|| std::mem::take(&mut self.0).freeze()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn frames_of_any_size_arrive_in_messages_that_fit() {
+        let bytes = Bytes::from(Vec::from_iter(0..251_u8).repeat(MESSAGE_BYTES_MAX / 250));
+        let mut pieces = Pieces::default();
+        for length in [0, WHOLE_BYTES_MAX, MESSAGE_BYTES_MAX, bytes.len(), 1] {
+            let messages = split(bytes.slice(..length));
+            assert_eq!(messages.len() == 1, length <= WHOLE_BYTES_MAX);
+            assert!(
+                messages
+                    .iter()
+                    .all(|message| message.encoded_len() <= MESSAGE_BYTES_MAX)
+            );
+            let frames = Vec::from_iter(
+                messages
+                    .into_iter()
+                    .filter_map(|message| pieces.push(message).unwrap()),
+            );
+            assert!(
+                frames == [bytes.slice(..length)],
+                "a frame of {length} bytes differs"
+            );
+        }
+    }
+}
