@@ -19,7 +19,7 @@ pub const FORMAT_VERSION: u8 = 1;
 
 const KIND_COMMAND: u8 = 1;
 const KIND_STATE: u8 = 2;
-const HEADER_BYTES: usize = 6;
+pub(crate) const HEADER_BYTES: usize = 6;
 
 /// Why bytes could not be read. The replica that meets it stops.
 #[derive(Debug, Error)]

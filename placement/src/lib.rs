@@ -46,6 +46,7 @@ mod rejoin;
 mod repair;
 mod response;
 mod rules;
+mod sizes;
 mod splitting;
 mod spread;
 mod state;
@@ -81,6 +82,7 @@ pub use response::{Accepted, Refusal, Response, Slot, Tombstone};
 pub use rules::{
     Limits, LimitsChange, Origin, REPLICATION_FACTOR_MAX, Rules, SETTING_MAX, SnapshotRate, Spread, Timeouts,
 };
+pub use sizes::{COMMAND_BYTES_MAX, FIRST_ENTRY_BYTES_MAX, check_sizes};
 pub use splitting::{Boundary, SplitCause, Splitting, SplittingChange};
 pub use state::{Controller, ENDED_MAX, Placement, Route};
 pub use trust::{

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use placement::{Command, HostId, Response};
+use placement::{COMMAND_BYTES_MAX, Command, FIRST_ENTRY_BYTES_MAX, HostId, Response};
 use raft::ProposeError;
 
 use crate::control::ProposeRequest;
@@ -64,6 +64,15 @@ impl Host {
         let Some(local) = self.placement() else {
             return Ok(None);
         };
+        let is_first = local.machine.state().cluster_id().is_none();
+        let bytes_max = if is_first {
+            FIRST_ENTRY_BYTES_MAX
+        } else {
+            COMMAND_BYTES_MAX
+        };
+        if let Err(refusal) = placement::check_sizes(&command, bytes_max) {
+            return Ok(Some(Response::Refused(refusal)));
+        }
         // A leader that is cut off would keep its caller waiting for the whole partition.
         let proposed = tokio::time::timeout(PROPOSE_DEADLINE, local.group.propose(command)).await;
         match proposed

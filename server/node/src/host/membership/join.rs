@@ -118,6 +118,9 @@ impl Host {
         let cluster_id = format!("{:016x}{:016x}", random.next_u64(), random.next_u64());
         let command = self.first_entry(self.bootstrap_command(&cluster_id, request)?);
         let encoded = placement::encode(&command).map_err(|e| InitError::Invalid(e.to_string()))?;
+        // Now, because the identity cannot be taken back.
+        placement::check_sizes(&encoded, placement::FIRST_ENTRY_BYTES_MAX)
+            .map_err(|refusal| InitError::Invalid(refusal.to_string()))?;
         if !self.config().join.is_empty() {
             self.claim_seeds().await?;
         }
