@@ -30,7 +30,7 @@ use crate::seeded_bug;
 use crate::setback::Refusal;
 
 /// All prepares must finish before the hosts take the first for abandoned.
-const SHARDS_MAX: usize = 1_024;
+pub(super) const SHARDS_MAX: usize = 1_024;
 
 /// What a client's transactions share.
 #[derive(Default)]

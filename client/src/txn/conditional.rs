@@ -1,7 +1,8 @@
 //! Conditional transactions over any keys.
 //!
 //! One that lies in one shard is a single mutation. Otherwise the client evaluates it as a shard would, and
-//! commits the result. Writes read nothing, since each shard reports their results.
+//! commits the result. Each shard reports the results of its writes, so a write reads its key only to count
+//! a previous value against the limit.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join, try_join_all};
 
 use super::budget::Budget;
-use super::commit::{Committed, Terms, anchor_in, cancel};
+use super::commit::{Committed, SHARDS_MAX, Terms, anchor_in, cancel};
 use super::queue::{Footprint, check_rights};
 use super::run::{Contender, Retries};
 use super::spans::{RangeMap, between, has_keys, single, written_by};
@@ -30,6 +31,11 @@ use crate::setback::Refusal;
 /// The limits of a transaction's results, as within a shard.
 const RESULT_BYTES_MAX: usize = 4 << 20;
 const SCAN_PAIRS_MAX: usize = 1_000;
+const RESULT_PAIRS_MAX: usize = 128 * SCAN_PAIRS_MAX;
+/// Comparisons and actions: the default of one shard, in as many shards as a transaction can span.
+const ACTIONS_MAX: usize = 128 * SHARDS_MAX;
+/// Even a scan without pairs returns a key.
+const SCANS_MAX: usize = SHARDS_MAX;
 /// Bounds the values in memory.
 const GETS_AT_ONCE: usize = 32;
 
@@ -58,6 +64,8 @@ async fn over_shards(
     transaction: &Transaction,
     request_id: Bytes,
 ) -> Result<(u64, TransactionResult), Failure> {
+    let actions = transaction.compares.len() + transaction.then.len() + transaction.otherwise.len();
+    check_count("comparisons and actions", actions, ACTIONS_MAX)?;
     let (then, otherwise) = (checked(&transaction.then)?, checked(&transaction.otherwise)?);
     // A retry must find its request id whichever list it takes, and however the shards have changed.
     let anchor = then
@@ -175,10 +183,19 @@ async fn earlier_outcome(
     Err(failure)
 }
 
+fn check_count(what: &str, count: usize, limit: usize) -> Result<(), Failure> {
+    let cause = || format!("the transaction has {count} {what}; the limit over shards is {limit}");
+    (count <= limit)
+        .then_some(())
+        .ok_or_else(|| Failure::refused(Refusal::TooLarge, cause()))
+}
+
 fn checked(list: &[Action]) -> Result<Vec<Act>, Failure> {
     let invalid = |cause| Failure::refused(Refusal::Invalid, cause);
     let acts: Option<Vec<Act>> = list.iter().map(|action| action.act.clone()).collect();
     let acts = acts.ok_or_else(|| invalid("an action is empty"))?;
+    let scans = acts.iter().filter(|act| matches!(act, Act::Scan(_)));
+    check_count("scans in one branch", scans.count(), SCANS_MAX)?;
     let mut changed = RangeMap::default();
     for range in acts.iter().filter_map(written_by) {
         if !has_keys(&range) {
@@ -237,20 +254,23 @@ fn holds(compare: &Compare, pair: Option<KeyValue>) -> bool {
 /// Buffers a list's writes, and returns the results of its reads.
 async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>, Failure> {
     let (mut results, mut get_bytes, mut scan_bytes) = (Vec::new(), 0, RESULT_BYTES_MAX);
+    let mut pairs_left = RESULT_PAIRS_MAX;
     for acts in acts.chunks(GETS_AT_ONCE) {
-        let gets = Vec::from_iter(acts.iter().filter_map(|act| match act {
-            Act::Get(get) => Some(attempt.stored(get.key.clone())),
-            _ => None,
-        }));
+        let gets = Vec::from_iter(
+            acts.iter()
+                .filter_map(|act| Some(attempt.stored(returned_key(act)?.clone()))),
+        );
         let mut stored = try_join_all(gets).await?.into_iter();
         for act in acts {
+            let pair = returned_key(act).and_then(|key| attempt.visible(key, stored.next().flatten()));
+            get_bytes += pair.as_ref().map_or(0, |pair| pair.value.len());
             results.push(match act {
-                Act::Get(get) => {
-                    let pair = attempt.visible(&get.key, stored.next().flatten());
-                    get_bytes += pair.as_ref().map_or(0, |pair| pair.value.len());
-                    Some(Acted::Get(GetResult { pair }))
+                Act::Get(_) => Some(Acted::Get(GetResult { pair })),
+                Act::Scan(range) => {
+                    let page = scan(attempt, range, pairs_left, &mut scan_bytes).await?;
+                    pairs_left -= page.pairs.len();
+                    Some(Acted::Scan(page))
                 }
-                Act::Scan(range) => Some(Acted::Scan(scan(attempt, range, &mut scan_bytes).await?)),
                 write => {
                     attempt.write(write.clone());
                     None
@@ -272,11 +292,27 @@ async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>,
     Ok(results)
 }
 
-async fn scan(attempt: &Attempt, scan: &Scan, bytes_left: &mut usize) -> Result<ScanResult, Failure> {
+/// The single key whose value an action returns.
+fn returned_key(act: &Act) -> Option<&Bytes> {
+    match act {
+        Act::Get(get) => Some(&get.key),
+        Act::Put(put) => put.return_previous.then_some(&put.key),
+        Act::Delete(delete) => delete.return_previous.then_some(&delete.key),
+        Act::Scan(_) | Act::DeleteRange(_) => None,
+    }
+}
+
+async fn scan(
+    attempt: &Attempt,
+    scan: &Scan,
+    pairs_left: usize,
+    bytes_left: &mut usize,
+) -> Result<ScanResult, Failure> {
     let limit = match scan.limit {
         0 => SCAN_PAIRS_MAX,
         limit => SCAN_PAIRS_MAX.min(limit as usize),
     };
+    let limit = limit.min(pairs_left);
     let pairs = attempt
         .scan(between(&scan.start, &scan.end), limit + 1, *bytes_left)
         .await?;
@@ -285,6 +321,14 @@ async fn scan(attempt: &Attempt, scan: &Scan, bytes_left: &mut usize) -> Result<
         next: Bytes::new(),
     };
     truncate(&mut page, limit, bytes_left);
+    // Slices of the reply would keep the pairs that were cut off in memory.
+    for pair in &mut page.pairs {
+        (pair.key, pair.value) = (
+            Bytes::copy_from_slice(&pair.key),
+            Bytes::copy_from_slice(&pair.value),
+        );
+    }
+    page.pairs.shrink_to_fit();
     Ok(page)
 }
 
