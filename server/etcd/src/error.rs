@@ -98,7 +98,9 @@ fn code_of(refusal: &keyspace::Error) -> Code {
     use keyspace::Error::*;
     match refusal {
         EmptyKey | KeyNotFound | ValueProvided | LeaseProvided | TooManyOperations | DuplicateKey
-        | TooDeep(_) | Malformed => Code::InvalidArgument,
+        | TooDeep(_) | RequestTooLarge | VisitsTooManyKeys(_) | ReadsTooMuch(_) | Malformed => {
+            Code::InvalidArgument
+        }
         Compacted | FutureRevision | LeaseTtlTooLarge => Code::OutOfRange,
         PermissionDenied => Code::PermissionDenied,
         LeaseNotFound => Code::NotFound,

@@ -18,6 +18,7 @@ mod daily_pattern;
 mod demo;
 mod dev;
 mod distances;
+mod entries;
 mod etcd;
 mod examples;
 mod exhaustion;

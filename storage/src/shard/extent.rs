@@ -31,7 +31,7 @@ pub(crate) struct Span {
 }
 
 impl Span {
-    fn of(range: &ShardRange) -> Span {
+    pub(crate) fn of(range: &ShardRange) -> Span {
         Span {
             start: range.start.clone(),
             end: range.end.clone(),
@@ -50,9 +50,14 @@ impl Span {
         Span {
             start: match is_first || *start < range.start {
                 true => range.start.clone(),
-                false => start.clone(),
+                // Copies, since slices would hold the whole log entry in memory for as long as the lease lives.
+                false => Bytes::copy_from_slice(start),
             },
-            end: end.into_iter().chain(&range.end).min().cloned(),
+            end: end
+                .into_iter()
+                .chain(&range.end)
+                .min()
+                .map(|end| Bytes::copy_from_slice(end)),
         }
     }
 

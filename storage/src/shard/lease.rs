@@ -260,6 +260,18 @@ impl Leases {
         self.by_id.get(&id).into_iter().flat_map(|lease| &lease.keys)
     }
 
+    pub(crate) fn key_count(&self, id: u64) -> u64 {
+        self.by_id.get(&id).map_or(0, |lease| lease.keys.len() as u64)
+    }
+
+    pub(crate) fn extent(&self, id: u64) -> Option<&Extent> {
+        self.by_id.get(&id).map(|lease| &lease.extent)
+    }
+
+    pub(crate) fn extents(&self) -> impl Iterator<Item = &Extent> {
+        self.by_id.values().map(|lease| &lease.extent)
+    }
+
     pub(crate) fn renewals(&self, id: u64) -> Option<u64> {
         self.by_id.get(&id).map(|lease| lease.renewals)
     }

@@ -25,13 +25,14 @@ use super::fingerprint::Fingerprint;
 use super::intents::{Intents, Step, StepOutcome};
 use super::lease::Leases;
 use super::limits::Limits;
-use super::mvcc::fresh::{FreshRow, FreshRows};
+use super::mvcc::fresh::{FreshRow, FreshRows, unpinned};
 use super::mvcc::index::{Head, KeyIndex};
 use super::mvcc::key::Key;
 use super::mvcc::retention::Retention;
 use super::mvcc::values::StoredValues;
 use super::record::{LimitsBody, Row};
 use super::request_ids::RequestIds;
+use super::results::Results;
 use super::rules::Rules;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::transaction::Acted;
@@ -97,7 +98,8 @@ pub struct Outcome {
     pub revision: u64,
     /// What it did.
     pub kind: OutcomeKind,
-    /// It was executed earlier, and this is what is remembered of it: pairs are not.
+    /// It was executed earlier, and this is what is remembered of it: pairs are not. Also set where the
+    /// entry had no room for its results.
     pub replayed: bool,
 }
 
@@ -230,6 +232,7 @@ pub(crate) fn apply_batch(
     at: Position,
     batch: &Batch,
     stored: &StoredValues,
+    mut results: Results,
 ) -> Vec<Outcome> {
     if state.is_frozen && !state.is_thawed_by(batch) {
         return state.stay_frozen(at, batch);
@@ -255,7 +258,11 @@ pub(crate) fn apply_batch(
     state.request_ids.expire(state.clock_ms);
     state.intents.is_enabled |= batch.enables_steps;
     let apply = |mutation: &Option<Mutation>| match mutation {
-        Some(mutation) => state.apply_mutation(mutation, stored),
+        Some(mutation) => {
+            let mut outcome = state.apply_mutation(mutation, stored, results);
+            results.charge(&mut outcome);
+            outcome
+        }
         None => state.refused(Refusal::Invalid),
     };
     let mut outcomes: Vec<Outcome> = batch.mutations.iter().map(apply).collect();
@@ -329,7 +336,7 @@ impl State {
         self.leases.fingerprint(print).finish()
     }
 
-    fn apply_mutation(&mut self, mutation: &Mutation, stored: &StoredValues) -> Outcome {
+    fn apply_mutation(&mut self, mutation: &Mutation, stored: &StoredValues, results: Results) -> Outcome {
         match self.admit(mutation) {
             Err(refusal) => self.refused(refusal),
             Ok(Admission::Replay(remembered)) => replay(remembered),
@@ -345,7 +352,7 @@ impl State {
             }
             Ok(Admission::Open) => self.open_session(mutation.session),
             Ok(Admission::Execute(change)) => {
-                let kind = self.execute(&change, stored);
+                let kind = self.execute(&change, stored, results);
                 self.remember(mutation, &kind);
                 self.executed(kind)
             }
@@ -460,6 +467,10 @@ impl State {
         };
         self.check_pair(key, value)?;
         match change {
+            Change::Put(Put { lease, .. }) | Change::CompareAndSet(CompareAndSet { lease, .. }, _) => {
+                self.check_lease_keys([(*lease, key)]).map(|()| change)
+            }
+            Change::GrantLease(grant, _) => self.check_lease_ranges(grant).map(|()| change),
             Change::Compact(compact) if compact.revision > self.revision => Err(Refusal::FutureRevision),
             Change::KeepLease(keep) => self.leases.check_keep(keep, &self.range).map(|()| change),
             Change::RevokeLease(revoke) if !self.leases.lives_at(revoke.lease, &revoke.key) => {
@@ -483,7 +494,7 @@ impl State {
         }
     }
 
-    fn execute(&mut self, change: &Change<'_>, stored: &StoredValues) -> OutcomeKind {
+    fn execute(&mut self, change: &Change<'_>, stored: &StoredValues, results: Results) -> OutcomeKind {
         match change {
             Change::Put(put) => {
                 let previous = self.pair_if(put.return_previous, &put.key);
@@ -495,7 +506,7 @@ impl State {
                 let existed = self.remove(&delete.key);
                 OutcomeKind::Applied { existed, previous }
             }
-            Change::Transaction(transaction) => self.transact(transaction, stored),
+            Change::Transaction(transaction) => self.transact(transaction, stored, results),
             Change::Step(step) => self.apply_step(step).unwrap_or_else(OutcomeKind::Refused),
             Change::GrantLease(grant, owner) => match self.leases.grant(grant, owner, &self.range) {
                 true => done(false),
@@ -541,7 +552,7 @@ impl State {
         let mut row = Row {
             create_revision: revision,
             version: 1,
-            value,
+            value: unpinned(value),
             lease,
             ordinal: 0,
         };

@@ -6,6 +6,7 @@
 //! from there.
 //!
 //! - [`command`]: what an entry of a shard's log carries, as bytes.
+//! - [`admission`]: the limits that a leader checks before it proposes.
 //! - [`machine`]: `apply`, pure: mutations, revisions, range checks. Sessions make a retried
 //!   mutation apply once.
 //! - [`keyspace`]: etcd's requests, for a shard that is a store of its own.
@@ -25,6 +26,7 @@
 //!
 //! It does not know who proposes, what a host is, or what the caller's mark means.
 
+pub mod admission;
 mod bounds;
 pub mod checkpoint;
 pub mod command;
@@ -39,12 +41,14 @@ mod idle;
 pub mod intents;
 pub mod keyspace;
 mod lease;
+mod lease_limits;
 mod limits;
 pub mod machine;
 mod mvcc;
 mod record;
 mod request_ids;
 mod reshard;
+mod results;
 pub mod rewrite;
 mod rules;
 pub mod scrub;
@@ -63,6 +67,7 @@ pub use command::{
 pub use confine::LeaseUse;
 pub use file::OpenShardError;
 pub use lease::LeaseState;
+pub use lease_limits::{LEASE_RANGE_BYTES_MAX, LEASE_RANGES_MAX};
 pub use limits::{Limits, UnknownLimit};
 pub use machine::{KeyValue, Outcome, OutcomeKind, Position, Refusal, ShardRange};
 pub use mvcc::changes;

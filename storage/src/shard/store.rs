@@ -21,6 +21,7 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 
 use bytes::Bytes;
 
+use super::admission::Pending;
 use super::command::{Batch, DecodeError, decode_batch};
 use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, write_meta};
 use super::folder::{
@@ -40,6 +41,7 @@ use super::record::IdentityBody;
 use super::reshard::merge::{Dowry, MergeStep};
 use super::reshard::split::Heir;
 use super::reshard::stage::Staged;
+use super::results::Results;
 use super::rewrite::{FileSize, RewriteLimits};
 use super::scrub::ScrubPoint;
 use crate::disk::Disk;
@@ -167,6 +169,8 @@ pub(crate) struct Shared {
     stage: Mutex<()>,
     /// Asked for by an entry, and not taken yet.
     scrub: Mutex<Option<ScrubPoint>>,
+    /// Taken after `inner`.
+    pub(super) pending: Mutex<Pending>,
 }
 
 /// The state and where its rows lie.
@@ -315,6 +319,7 @@ impl ShardStore {
             inner: RwLock::new(Inner::new(engine, loaded)),
             stage: Mutex::default(),
             scrub: Mutex::default(),
+            pending: Mutex::default(),
         };
         Ok(ShardStore {
             shared: Arc::new(shared),
@@ -333,22 +338,20 @@ impl ShardStore {
     /// Applies the entry at `at` and answers its mutations in order. `None`: an entry that is none
     /// of the machine's (blank, or a membership); the position advances.
     pub fn apply(&self, at: Position, payload: Option<&Bytes>) -> Result<Vec<Outcome>, ApplyError> {
-        self.apply_and(at, payload, |outcomes, answers| {
-            self.read_answers(outcomes, answers)
-        })
+        self.apply_and(at, payload, Results::FULL)
     }
 
-    /// The same where nobody waits for the answers, as on a follower: the pairs in the outcomes lack their values, which are
-    /// not read. So a damaged one keeps no replica from going on.
+    /// The same where nobody waits for the answers, as on a follower: the outcomes have no pairs, and nothing is
+    /// read for them. So a damaged value keeps no replica from going on.
     pub fn apply_unheard(&self, at: Position, payload: Option<&Bytes>) -> Result<Vec<Outcome>, ApplyError> {
-        self.apply_and(at, payload, |_, _| Ok(()))
+        self.apply_and(at, payload, Results::NONE)
     }
 
     fn apply_and(
         &self,
         at: Position,
         payload: Option<&Bytes>,
-        answer: impl FnOnce(&mut [Outcome], Vec<Located>) -> Result<(), ReadError>,
+        results: Results,
     ) -> Result<Vec<Outcome>, ApplyError> {
         let _turn = self.shared.turn();
         self.check_order(at)?;
@@ -358,8 +361,8 @@ impl ShardStore {
         };
         let batch = decode_batch(payload.clone())?;
         let stored = self.read_compared(&batch)?;
-        let (mut outcomes, answers) = self.change(at, &batch, &stored)?;
-        if let Err(error) = answer(&mut outcomes, answers) {
+        let (mut outcomes, answers) = self.change(at, &batch, &stored, results)?;
+        if let Err(error) = self.read_answers(&mut outcomes, answers) {
             // The caller takes the entry for not applied: its mark would not fit a checkpoint that holds it.
             self.shared.write().activity = Activity::Stopped;
             return Err(error.into());
@@ -382,6 +385,7 @@ impl ShardStore {
         at: Position,
         batch: &Batch,
         stored: &StoredValues,
+        results: Results,
     ) -> Result<(Vec<Outcome>, Vec<Located>), ApplyError> {
         let mut inner = self.shared.write();
         if batch
@@ -392,7 +396,7 @@ impl ShardStore {
             return Err(ApplyError::Unprepared);
         }
         let fresh_before = inner.state.fresh.count();
-        let mut outcomes = apply_batch(&mut inner.state, at, batch, stored);
+        let mut outcomes = apply_batch(&mut inner.state, at, batch, stored, results);
         let answers = inner.locate_answers(&mut outcomes);
         let written = inner.state.fresh.count().saturating_sub(fresh_before);
         inner.sweep_behind_entry(&self.shared.sweep, written);

@@ -21,6 +21,7 @@ use super::machine::{KeyValue, OutcomeKind, Refusal, State};
 use super::mvcc::index::Head;
 use super::mvcc::key::Key;
 use super::mvcc::values::StoredValues;
+use super::results::Results;
 use crate::seeded_bug;
 
 /// What one action of a transaction did.
@@ -51,7 +52,7 @@ pub enum Acted {
 
 impl Transaction {
     /// Comparisons and actions.
-    fn size(&self) -> usize {
+    pub(super) fn size(&self) -> usize {
         self.compares.len() + self.then.len() + self.otherwise.len()
     }
 }
@@ -132,7 +133,11 @@ impl State {
                 return Err(Refusal::Invalid);
             }
         }
-        check_ranges(list, &changed)
+        check_ranges(list, &changed)?;
+        self.check_lease_keys(list.iter().filter_map(|action| match &action.act {
+            Some(Act::Put(put)) => Some((put.lease, &put.key)),
+            _ => None,
+        }))
     }
 
     /// The key that an action changes.
@@ -174,7 +179,12 @@ impl State {
     }
 
     /// Does what a transaction says that was checked.
-    pub(super) fn transact(&mut self, transaction: &Transaction, stored: &StoredValues) -> OutcomeKind {
+    pub(super) fn transact(
+        &mut self,
+        transaction: &Transaction,
+        stored: &StoredValues,
+        results: Results,
+    ) -> OutcomeKind {
         let mut compares = transaction.compares.iter();
         // Seeded bug B28: comparisons are taken to hold.
         let succeeded = compares.all(|compare| self.compare(compare, stored) || seeded_bug::is_on("B28"));
@@ -189,6 +199,15 @@ impl State {
         // Of all its changes: none of them knows whether it is the first.
         let revision = self.revision + 1;
         let acts = actions.iter().filter_map(|action| action.act.as_ref());
+        if !results.are_wanted() {
+            for write in acts.filter(|act| !matches!(act, Act::Get(_) | Act::Scan(_))) {
+                self.act(write, revision, &mut 0);
+            }
+            return OutcomeKind::Transacted {
+                succeeded,
+                acted: None,
+            };
+        }
         let acted = acts.map(|act| self.act(act, revision, &mut scan_bytes));
         let acted = Some(acted.collect());
         OutcomeKind::Transacted { succeeded, acted }
@@ -278,7 +297,7 @@ impl State {
         Acted::Scanned { pairs, next: None }
     }
 
-    fn scan_limit(&self, scan: &Scan) -> usize {
+    pub(super) fn scan_limit(&self, scan: &Scan) -> usize {
         let most = self.limits.transaction_pairs_max;
         let limit = match u64::from(scan.limit) {
             0 => most,

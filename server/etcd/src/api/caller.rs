@@ -10,6 +10,7 @@ use godwit_node::security::Actor;
 use http::HeaderMap;
 use placement::auth::Mode;
 use prost::Message;
+use storage::shard::admission::WRITE_BYTES_MAX;
 use storage::shard::keyspace::{leaves, validate};
 use tokio::time::timeout;
 use tonic::Status;
@@ -24,8 +25,6 @@ use crate::rpc::Request;
 use crate::store::Store;
 use crate::{Endpoint, Method, home};
 
-/// etcd's default.
-const WRITE_BYTES_MAX: usize = 3 << 19;
 /// How long a call that requires a leader waits to learn whether an outage is over.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 

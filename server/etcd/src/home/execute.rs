@@ -6,6 +6,7 @@ use bytes::Bytes;
 use godwit_node::host::LocalShard;
 use placement::HostId;
 use storage::shard::ShardStore;
+use storage::shard::admission::check_command;
 use storage::shard::keyspace::{self, Applied, Effect, Interval, Previous, Selection, leaves};
 use tokio::time::{Instant, timeout};
 
@@ -72,6 +73,7 @@ impl Replica<'_> {
 
     async fn write(&self, command: &pb::Command) -> Outcome {
         let write = command.write.as_ref().ok_or(Error::NoMessage)?;
+        check_command(command)?;
         if self.lacks_space_for(write) && self.local.group.is_leader() {
             return Err(Error::NoSpace.into());
         }

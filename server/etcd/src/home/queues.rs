@@ -4,16 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use godwit_node::host::Host;
+use godwit_node::host::{Host, LocalShard};
 use godwit_node::keyspace::{Lane, Outcomes, Turn};
 use placement::{HostId, ReplicaId, ShardId};
+use prost::Message;
 use raft::{ProposeError, ReadError};
-use storage::shard::keyspace::Applied;
+use storage::shard::admission::{Workload, has_ranges};
+use storage::shard::keyspace::{self, Applied};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::error::Error;
 use crate::front::lock;
+use crate::pb::{Command, command::Write};
 use crate::store::{AttemptError, REQUEST_TIMEOUT, Store};
 
 const ENTRY_BYTES_MAX: u64 = 4 << 20;
@@ -26,9 +29,12 @@ const PIPELINE_FAR: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Queues {
-    writes: Arc<Lane<(Bytes, Responder<Applied>)>>,
+    writes: Arc<Lane<Queued>>,
     reads: Arc<Lane<Responder<()>>>,
 }
+
+/// An encoded command, and who waits for it.
+type Queued = (Bytes, Responder<Applied>);
 
 /// Dropped if the outcome is unknown.
 type Responder<T> = oneshot::Sender<Result<T, NotLeader>>;
@@ -88,26 +94,72 @@ impl Store {
     }
 }
 
-async fn commit_batches(host: Host, shard: ShardId, mut turn: Turn<(Bytes, Responder<Applied>)>) {
-    while let Some(mut batch) = turn.take(ENTRY_BYTES_MAX, |(command, _)| command.len() as u64) {
-        batch.retain(|(_, responder)| !responder.is_closed());
-        if batch.is_empty() {
-            continue;
-        }
-        let (commands, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
-        let responders = responders.into_iter();
-        match propose(&host, shard, commands).await {
-            Ok(outcomes) => responders
-                .zip(outcomes)
-                .for_each(|(to, applied)| drop(to.send(Ok(applied)))),
-            Err(refusal) => responders.for_each(|to| drop(to.send(Err(refusal)))),
+async fn commit_batches(host: Host, shard: ShardId, mut turn: Turn<Queued>) {
+    while let Some(batch) = turn.take(ENTRY_BYTES_MAX, |(command, _)| command.len() as u64) {
+        let mut waiting = batch.into_iter();
+        while waiting.len() > 0 {
+            commit_entry(&host, shard, &mut waiting).await;
         }
     }
 }
 
+/// Commits as many of the waiting commands as one entry has room for.
+async fn commit_entry(host: &Host, shard: ShardId, waiting: &mut std::vec::IntoIter<Queued>) {
+    let Some(local) = host.shard(shard) else {
+        return waiting.for_each(|(_, to)| drop(to.send(Err(NotLeader(None)))));
+    };
+    let mut workload = Workload::new(&local.store);
+    let (mut commands, mut responders) = (Vec::new(), Vec::new());
+    while !workload.is_full()
+        && let Some((command, responder)) = waiting.find(|(_, to)| !to.is_closed())
+    {
+        let added;
+        (workload, added) = add_command(host, workload, command.clone()).await;
+        match added {
+            Ok(()) => {
+                commands.push(command);
+                responders.push(responder);
+            }
+            Err(error) => drop(responder.send(Ok(Applied {
+                revision: local.store.revision(),
+                effect: Err(error),
+            }))),
+        }
+    }
+    if commands.is_empty() {
+        return;
+    }
+    let responders = responders.into_iter();
+    match propose(host, &local, commands).await {
+        Ok(outcomes) => responders
+            .zip(outcomes)
+            .for_each(|(to, applied)| drop(to.send(Ok(applied)))),
+        Err(refusal) => responders.for_each(|to| drop(to.send(Err(refusal)))),
+    }
+}
+
+/// Ranges are walked off the runtime's threads.
+async fn add_command(
+    host: &Host,
+    mut workload: Workload,
+    encoded: Bytes,
+) -> (Workload, Result<(), keyspace::Error>) {
+    let command = Command::decode(encoded).unwrap_or_default();
+    let may_take_long = matches!(&command.write, Some(Write::Op(op)) if has_ranges(op));
+    let add = move || {
+        let added = workload.add_command(&command);
+        (workload, added)
+    };
+    if may_take_long {
+        host.env().blocking(add).await
+    } else {
+        add()
+    }
+}
+
 /// The commands' outcomes; none if they are unknown.
-async fn propose(host: &Host, shard: ShardId, commands: Vec<Bytes>) -> Result<Vec<Applied>, NotLeader> {
-    let local = host.shard(shard).ok_or(NotLeader(None))?;
+async fn propose(host: &Host, local: &LocalShard, commands: Vec<Bytes>) -> Result<Vec<Applied>, NotLeader> {
+    let shard = local.group.id();
     // A leader that is cut off would append the entry, and leave its outcome unknown.
     if local.group.is_leader() && !host.has_quorum(shard) {
         read_index(host, shard).await?;

@@ -10,3 +10,4 @@ mod recipes;
 mod support;
 mod totals;
 mod watches;
+mod work;

@@ -1,5 +1,7 @@
 //! What each step does to a shard's state, and how locks hold back other mutations.
 
+use prost::Message;
+
 use super::read::Validity;
 use super::step::{Commit, Part, Step, StepKind, StepOutcome, TxnId};
 use crate::seeded_bug;
@@ -73,10 +75,10 @@ impl State {
     }
 
     fn prepare(&mut self, id: &TxnId, part: &Part) -> Result<OutcomeKind, Refusal> {
-        if !self.accepts(id, part)? || self.intents.is_full() || self.touches_ending_lease(part) {
+        if !self.accepts(id, part)? || self.intents.is_full(self.rules) || self.touches_ending_lease(part) {
             return Ok(self.conflict());
         }
-        self.intents.add_part(id.clone(), part.clone());
+        self.intents.add_part(copied(id), copied(part));
         let acted = Some(part.acts().map(|act| self.foresee(act)).collect());
         Ok(OutcomeKind::Transacted {
             succeeded: true,
@@ -89,10 +91,11 @@ impl State {
             return Ok(self.conflict());
         }
         if !commit.others.is_empty() {
-            if !self.intents.fences.admit(id) || self.intents.is_full() {
+            if !self.intents.fences.admit(id) || self.intents.is_full(self.rules) {
                 return Ok(self.conflict());
             }
-            self.intents.add_record(id.clone(), commit.others.clone());
+            self.intents
+                .add_record(copied(id), commit.others.iter().map(copied).collect());
         }
         let acted = Some(self.write_part(&commit.part));
         Ok(OutcomeKind::Transacted {
@@ -138,10 +141,9 @@ impl State {
         self.intents.ending.keys().any(|&lease| {
             let footprint = part.footprint();
             part.leases().any(|named| named == lease)
-                || self
-                    .leases
-                    .keys_of(lease)
-                    .any(|key| footprint.spans().any(|span| span.contains(key)))
+                || footprint
+                    .spans()
+                    .any(|span| self.leases.holds_any(lease, &span.start, &span.end))
         })
     }
 
@@ -170,4 +172,9 @@ impl State {
             fence: self.intents.fences.newest(),
         })
     }
+}
+
+/// A deep copy. A clone would hold the whole log entry in memory until the transaction is finished.
+fn copied<M: Message + Default + Clone>(message: &M) -> M {
+    M::decode(&message.encode_to_vec()[..]).unwrap_or_else(|_| message.clone())
 }

@@ -74,7 +74,7 @@ impl KeyRun {
         bounds::end(&self.end)
     }
 
-    pub(super) fn is_single(&self) -> bool {
+    pub(in crate::shard) fn is_single(&self) -> bool {
         self.end.strip_suffix(&[0]) == Some(&self.start[..])
     }
 }

@@ -74,6 +74,14 @@ impl Locks {
         self.leases.contains_key(&lease)
     }
 
+    pub(super) fn puts_on(&self, lease: u64) -> usize {
+        self.leases.get(&lease).copied().unwrap_or(0)
+    }
+
+    pub(super) fn range_count(&self) -> usize {
+        self.read_ranges.len()
+    }
+
     fn is_read(&self, span: &KeyRun) -> bool {
         let mut from_start = self
             .read_keys

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use super::footprint::Footprint;
 use super::step::{ReadSpan, TxnId};
 use crate::seeded_bug;
+use crate::shard::admission::SHARDS_MAX;
 use crate::shard::command::{KeyRun, Operation};
 use crate::shard::machine::State;
 use crate::shard::store::ShardStore;
@@ -38,7 +39,7 @@ pub struct Intent {
     pub id: TxnId,
     /// Which of the two.
     pub stage: Stage,
-    /// The locks of a part; of a record, the ranges of the other parts.
+    /// The locks of a part; of a record, ranges that cover the other parts.
     pub spans: Vec<KeyRun>,
 }
 
@@ -137,7 +138,12 @@ impl ShardStore {
         let records = intents.records().iter().map(|(id, others)| Intent {
             id: id.clone(),
             stage: Stage::Committed,
-            spans: others.clone(),
+            // Release 0.2 stored any number. Resolving in a shard that has no part does nothing.
+            spans: if others.len() <= SHARDS_MAX {
+                others.clone()
+            } else {
+                vec![KeyRun::default()]
+            },
         });
         parts.chain(records).collect()
     }

@@ -11,11 +11,16 @@ use super::step::{Part, TxnId};
 use crate::seeded_bug;
 use crate::shard::command::{EndedLease, KeyRun};
 use crate::shard::fingerprint::Fingerprint;
+use crate::shard::rules::Rules;
 
 /// Every checkpoint writes all parts and records, and a snapshot sends them in one frame.
 const BYTES_MAX: usize = 8 << 20;
 /// Counted for each part and record, which bounds their number.
 const OVERHEAD_BYTES: usize = 256;
+/// Keys and ranges in all parts and records. A short one takes far more memory than its encoding.
+const SPANS_MAX: usize = 1 << 17;
+/// Every write is compared with each range that is locked for reading.
+const RANGE_LOCKS_MAX: usize = 4_096;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Intents {
@@ -27,9 +32,10 @@ pub(crate) struct Intents {
     pub(super) ending: BTreeMap<u64, u64>,
     parts: BTreeMap<TxnId, Part>,
     records: BTreeMap<TxnId, Vec<KeyRun>>,
-    /// Derived from the parts and records, as is `bytes`.
+    /// Derived from the parts and records, as are `bytes` and `spans`.
     locks: Locks,
     bytes: usize,
+    spans: usize,
 }
 
 /// [`Intents`] in a checkpoint.
@@ -67,7 +73,7 @@ impl Intents {
         (!self.parts.is_empty()).then_some(&self.locks)
     }
 
-    pub(super) fn parts(&self) -> &BTreeMap<TxnId, Part> {
+    pub(in crate::shard) fn parts(&self) -> &BTreeMap<TxnId, Part> {
         &self.parts
     }
 
@@ -75,8 +81,17 @@ impl Intents {
         &self.records
     }
 
-    pub(super) fn is_full(&self) -> bool {
+    pub(in crate::shard) fn prepared_puts(&self, lease: u64) -> usize {
+        self.locks.puts_on(lease)
+    }
+
+    pub(in crate::shard) fn range_locks(&self) -> usize {
+        self.locks.range_count()
+    }
+
+    pub(super) fn is_full(&self, rules: Rules) -> bool {
         self.bytes >= BYTES_MAX
+            || rules >= Rules::V6 && (self.spans >= SPANS_MAX || self.range_locks() >= RANGE_LOCKS_MAX)
     }
 
     /// After a merge, two parts of one transaction can meet in a shard. They become one.
@@ -87,6 +102,7 @@ impl Intents {
         }
         if part != Part::default() {
             self.bytes += weight(&id, std::slice::from_ref(&part));
+            self.spans += part.reads.len() + part.writes.len();
             self.locks.acquire(&part);
             self.parts.insert(id, part);
         }
@@ -95,6 +111,7 @@ impl Intents {
     pub(super) fn take_part(&mut self, id: &TxnId) -> Option<Part> {
         let part = self.parts.remove(id)?;
         self.bytes -= weight(id, std::slice::from_ref(&part));
+        self.spans -= part.reads.len() + part.writes.len();
         self.locks.release(&part);
         Some(part)
     }
@@ -102,11 +119,15 @@ impl Intents {
     pub(super) fn add_record(&mut self, id: TxnId, others: Vec<KeyRun>) {
         self.forget(&id);
         self.bytes += weight(&id, &others);
+        self.spans += others.len();
         self.records.insert(id, others);
     }
 
     pub(super) fn forget(&mut self, id: &TxnId) {
-        self.bytes -= self.records.remove(id).map_or(0, |others| weight(id, &others));
+        if let Some(others) = self.records.remove(id) {
+            self.bytes -= weight(id, &others);
+            self.spans -= others.len();
+        }
     }
 
     /// Parts are divided by key; records and fences go with their anchors.

@@ -13,11 +13,12 @@ use super::plan::{Plan, plan};
 use super::select::{Budget, Selected, select_range};
 use super::{Error, Interval, Selection, leaves, validate};
 use crate::shard::machine::{State, apply_batch};
-use crate::shard::mvcc::fresh::FreshRow;
+use crate::shard::mvcc::fresh::{FreshRow, unpinned};
 use crate::shard::mvcc::index::Head;
 use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::values::StoredValues;
 use crate::shard::record::{Kind, Row, kind_of, unseal};
+use crate::shard::results::Results;
 use crate::shard::store::{Activity, Inner};
 use crate::shard::{ApplyError, Batch, DecodeError, Position, Rules, ShardStore};
 
@@ -112,6 +113,7 @@ impl ShardStore {
             at,
             &Batch::empty(entry.stamped_ms),
             &StoredValues::new(),
+            Results::NONE,
         );
         let written = inner.state.fresh.count().saturating_sub(rows_before);
         inner.sweep_behind_entry(&self.shared.sweep, written);
@@ -181,7 +183,7 @@ impl Writer<'_> {
                 let row = Row {
                     create_revision: self.revision,
                     version: 1,
-                    value,
+                    value: unpinned(value),
                     lease,
                     ordinal: self.next_ordinal(),
                 };

@@ -30,6 +30,12 @@ pub enum Error {
     LeaseExists,
     #[error("etcdserver: permission denied")]
     PermissionDenied,
+    #[error("etcdserver: request is too large")]
+    RequestTooLarge,
+    #[error("godwit: the ranges of a transaction that writes can cover at most {0} keys together")]
+    VisitsTooManyKeys(u64),
+    #[error("godwit: a transaction that writes can compare, keep and select at most {0} bytes")]
+    ReadsTooMuch(u64),
     #[error("godwit: transactions can be nested at most {0} deep")]
     TooDeep(usize),
     #[error("godwit: a keyspace can have at most {0} leases")]

@@ -22,4 +22,5 @@ pub use error::Error;
 pub use history::{EventPage, Previous, Revisions};
 pub use interval::Interval;
 pub use select::Selection;
+pub(super) use select::versions_needed;
 pub use validate::{leaves, validate};

@@ -125,7 +125,7 @@ pub(super) fn limit(request: &RangeRequest) -> usize {
 }
 
 /// The limit applies to the index where the rows decide neither order nor membership. One more shows `more`.
-fn versions_needed(request: &RangeRequest) -> usize {
+pub(in crate::shard) fn versions_needed(request: &RangeRequest) -> usize {
     let filters = [
         request.min_mod_revision,
         request.max_mod_revision,

@@ -8,11 +8,25 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
 
+use bytes::Bytes;
+
 use super::key::Key;
 use crate::shard::record::Row;
 
 /// What a row costs in memory beside its key and value, in bytes, roughly.
 const ROW_OVERHEAD_BYTES: u64 = 96;
+
+/// Smaller values are copied out of their log entry.
+const SHARED_BYTES_MIN: usize = 256 << 10;
+
+/// A value to keep. As a slice, a small one would hold its whole log entry in memory, uncounted.
+pub(crate) fn unpinned(value: Bytes) -> Bytes {
+    if value.len() < SHARED_BYTES_MIN {
+        Bytes::copy_from_slice(&value)
+    } else {
+        value
+    }
+}
 
 /// One row on its way to the file.
 #[derive(Debug, Clone, PartialEq)]

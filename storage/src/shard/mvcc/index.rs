@@ -281,9 +281,17 @@ impl KeyIndex {
         start: &'a [u8],
         end: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
-        let keys = self.range(start, end);
-        keys.map(|(key, versions)| (key, &versions.head))
-            .filter(|(_, head)| head.is_live())
+        self.heads(start, end).filter(|(_, head)| head.is_live())
+    }
+
+    /// The same with the deleted keys that are still in the index.
+    pub(crate) fn heads<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+    ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
+        self.range(start, end)
+            .map(|(key, versions)| (key, &versions.head))
     }
 
     /// The keys of `[start, end)` that had a version at `revision`, a deletion perhaps, and that version's revision.

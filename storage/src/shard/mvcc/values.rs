@@ -13,6 +13,7 @@ use super::key::Key;
 use super::read::{Located, ReadError};
 use crate::shard::command::{Batch, Expectation, Operand, Operation};
 use crate::shard::machine::{KeyValue, Outcome, OutcomeKind, State};
+use crate::shard::results::Results;
 use crate::shard::store::{Inner, ShardStore};
 use crate::shard::transaction::Acted;
 
@@ -45,9 +46,14 @@ impl ShardStore {
         outcomes: &mut [Outcome],
         located: Vec<Located>,
     ) -> Result<(), ReadError> {
-        let pairs = outcomes.iter_mut().flat_map(Outcome::pairs_mut);
-        for (pair, located) in pairs.zip(located) {
-            pair.value = located.read(&self.shared)?.value;
+        let (mut located, mut results) = (located.into_iter(), Results::FULL);
+        for outcome in outcomes {
+            if results.are_wanted() {
+                for (pair, located) in outcome.pairs_mut().into_iter().zip(&mut located) {
+                    pair.value = located.read(&self.shared)?.value;
+                }
+            }
+            results.charge(outcome);
         }
         Ok(())
     }
@@ -65,7 +71,7 @@ impl Inner {
 
 impl Outcome {
     /// The pairs that it answers with.
-    fn pairs_mut(&mut self) -> Vec<&mut KeyValue> {
+    pub(in crate::shard) fn pairs_mut(&mut self) -> Vec<&mut KeyValue> {
         match &mut self.kind {
             OutcomeKind::Applied { previous: pair, .. } | OutcomeKind::CasFailed { current: pair, .. } => {
                 pair.iter_mut().collect()

@@ -134,10 +134,9 @@ impl LocalShard {
 
     /// The rules for a new batch. A restarted host may know them from the shard alone.
     pub fn rules(&self, host: &Host) -> Rules {
-        if host.cluster_version() >= ClusterVersion::LOCALITY {
-            Rules::V6
-        } else {
-            self.store.rules()
+        match self.store.rules() {
+            Rules::V5 if host.cluster_version() >= ClusterVersion::LOCALITY => Rules::V6,
+            rules => rules,
         }
     }
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use placement::ClusterVersion;
+use storage::shard::admission::Workload;
 use storage::shard::{LeaseAge, LeaseState, Upkeep, encode_ended_leases};
 
 use super::lease_ages::Ages;
@@ -135,8 +136,14 @@ impl Host {
         } else {
             u64::MAX
         };
-        let expired = state.ages.expired(now, grace_ms, margin_max_ms);
+        let mut expired = state.ages.expired(now, grace_ms, margin_max_ms);
         if !expired.is_empty() {
+            let mut workload = Workload::new(&local.store);
+            expired.retain(|lease| {
+                let has_room = !workload.is_full();
+                workload.add_expiry(lease.id);
+                has_room
+            });
             return Some(encode_ended_leases(local.next_timestamp_ms(self), expired));
         }
         let due = state.ages.due(now);

@@ -6,8 +6,9 @@
 
 use std::time::Duration;
 
-use client::proto::{self, OpenTransaction};
+use client::proto::{self, OpenTransaction, ShardRoute};
 use client::{Client, ClientConfig, ConnectError, KeyRange};
+use storage::shard::command::KeyRun;
 use storage::shard::intents::{Intent, Stage, TxnId};
 
 use crate::host::Host;
@@ -22,7 +23,8 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Followers step in later, in case the shard has no leader and nothing else wakes it.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RECOVERY_DEADLINE: Duration = Duration::from_secs(5);
-const RECOVERIES_PER_POLL_MAX: usize = 512;
+/// Each takes a future and a request, and one record can need one for every shard.
+const RESOLVES_PER_POLL_MAX: usize = 512;
 
 impl Host {
     pub(crate) async fn recover_transactions(self) {
@@ -97,6 +99,7 @@ impl Host {
 
     fn overdue_intents(&self) -> Vec<Intent> {
         let (now, mut overdue) = (self.uptime(), Vec::new());
+        let (map, mut resolves) = (self.map(), 0);
         for local in self.shards_with_intents() {
             let (intents, leads) = (
                 local.store.intents(),
@@ -105,7 +108,7 @@ impl Host {
             let mut shards = self.transactions().shards();
             let timers = &mut shards.entry(local.group.id()).or_default().timers;
             let before = std::mem::take(timers);
-            for intent in intents {
+            for mut intent in intents {
                 let key = (intent.stage, intent.id.clone());
                 let mut timer = before.get(&key).copied().unwrap_or(Timer {
                     seen_at: now,
@@ -116,10 +119,10 @@ impl Host {
                     Stage::Prepared => PART_TIMEOUT,
                     Stage::Committed => RECORD_TIMEOUT,
                 };
-                if now >= timer.busy_until.max(timer.seen_at + timeout)
-                    && overdue.len() < RECOVERIES_PER_POLL_MAX
-                {
+                if now >= timer.busy_until.max(timer.seen_at + timeout) && resolves < RESOLVES_PER_POLL_MAX {
                     timer.busy_until = now + RECOVERY_DEADLINE;
+                    intent.spans = shards_touched(&map.shards, &intent.spans);
+                    resolves += intent.spans.len();
                     overdue.push(intent);
                 }
                 timers.insert(key, timer);
@@ -158,12 +161,60 @@ impl Host {
         let recovered = match (intent.stage, ranges.first().cloned()) {
             // A resolve covers its whole shard. What a split has taken is recovered there.
             (Stage::Prepared, Some(first)) => client.recover_part(id, first).await,
-            (Stage::Prepared, None) => return,
-            (Stage::Committed, _) => client.recover_record(id, ranges).await,
+            // The host has no shard map yet.
+            (_, None) => return,
+            (Stage::Committed, Some(_)) => client.recover_record(id, ranges).await,
         };
         match recovered {
             Ok(()) => self.metrics().transactions.recoveries.inc(),
             Err(error) => tracing::debug!(%error, "an abandoned transaction is not recovered yet"),
+        }
+    }
+}
+
+/// The range of each shard in which a span begins or has keys, once. An outdated map still covers the spans.
+fn shards_touched(shards: &[ShardRoute], spans: &[KeyRun]) -> Vec<KeyRun> {
+    let mut runs = Vec::from_iter(spans.iter().map(|span| {
+        let after_first = shards.partition_point(|shard| shard.start <= span.start);
+        let end = shards.partition_point(|shard| span.end.is_empty() || shard.start < span.end);
+        (after_first.saturating_sub(1), end.max(after_first))
+    }));
+    runs.sort_unstable();
+    let (mut touched, mut next) = (Vec::new(), 0);
+    for (first, end) in runs {
+        touched.extend((first.max(next)..end).map(|at| KeyRun::new(&shards[at].start, &shards[at].end)));
+        next = next.max(end);
+    }
+    touched
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_two_spans_give_each_of_their_shards_once() {
+        let run = |start: &'static str, end: &'static str| KeyRun::new(&start.into(), &end.into());
+        let ranges = [run("", "b"), run("b", "d"), run("d", "")];
+        let shards = ranges.clone().map(|KeyRun { start, end }| ShardRoute {
+            start,
+            end,
+            ..Default::default()
+        });
+        let keys = ["", "a", "b", "c", "d", "e"];
+        let all = keys.map(|start| keys.map(|end| run(start, end))).concat();
+        for spans in all
+            .iter()
+            .flat_map(|a| all.iter().map(|b| [a.clone(), b.clone()]))
+        {
+            let mut expected = ranges.to_vec();
+            expected.retain(|range| {
+                spans
+                    .iter()
+                    .any(|span| range.overlaps(span) || range.contains(&span.start))
+            });
+            assert_eq!(shards_touched(&shards, &spans), expected, "{spans:?}");
+            assert_eq!(shards_touched(&[], &spans), []);
         }
     }
 }

@@ -19,7 +19,7 @@ use super::queue::Queue;
 use super::reads::read_in_turn;
 use super::spread::Part;
 use super::writes::mutate_in_turn;
-use super::{contention, reply, steps, waits};
+use super::{contention, entry_limits, reply, steps, waits};
 use crate::host::{Host, LocalShard, adds_data};
 
 /// How long requests wait here for the end of an election before they are sent on.
@@ -121,6 +121,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     } else {
         usize::MAX
     };
+    entry_limits::reject_oversized(host, &local, &part, &mut mutations);
     if let Some(full) = host.short_of_space(part.shard) {
         let (adding, others) = mutations.into_iter().partition(adds);
         mutations = others;

@@ -5,6 +5,7 @@ mod allowance;
 mod authorize;
 mod cleanups;
 mod contention;
+mod entry_limits;
 pub(super) mod exchange;
 pub(super) mod fresh;
 mod gates;

@@ -6,31 +6,23 @@
 use std::collections::BTreeSet;
 
 use client::proto::{
-    Action, Code, Mutation, Reply, Request, Transaction, TxnStep, action::Act, mutation::Op, request,
+    Action, Code, Mutation, Reply, Request, Transaction, action::Act, mutation::Op, request,
 };
 use prost::Message;
-use storage::shard::{Limits, Outcome, OutcomeKind, Refusal, ShardStore};
+use storage::shard::{LEASE_RANGE_BYTES_MAX, LEASE_RANGES_MAX, Outcome, OutcomeKind, Refusal, ShardStore};
 
 use super::reply;
 
 #[derive(Debug, thiserror::Error)]
 enum Cause {
-    #[error("the key has {0} bytes; the limit is {1} (limits.key_bytes_max)")]
-    Key(u64, u64),
-    #[error("the value has {0} bytes; the limit is {1} (limits.value_bytes_max)")]
-    Value(u64, u64),
-    #[error("the transaction has {0} comparisons and actions; the limit is {1}")]
-    Actions(u64, u64),
-    #[error("the transaction has {0} writes in one shard; the limit is {1}")]
-    Writes(u64, u64),
-    #[error("the transaction reads {0} keys and ranges in one shard; the limit is {1}")]
-    Reads(u64, u64),
     #[error("the transaction deletes more than {0} keys by range, or returns more than {1} bytes")]
     RangeOrResult(u64, u64),
     #[error("the transaction returns more than the limit of {0} bytes")]
     Result(u64),
     #[error("lease {0} has reached the limit of {1} keys")]
     LeaseKeys(u64, u64),
+    #[error("in one shard, a lease can have {0} ranges, and the ranges of all leases {1} bytes")]
+    LeaseRanges(usize, usize),
     #[error("the shard has reached the limit of {0} leases")]
     Leases(u64),
     #[error("a key must not be empty")]
@@ -72,46 +64,22 @@ pub(super) fn explained(request: &Request, outcome: Outcome, store: &ShardStore)
     }
 }
 
+/// Sizes were checked before the proposal, so the cause lies in what the shard holds.
 fn too_large(op: &Op, store: &ShardStore) -> Option<Cause> {
-    let limits = store.limits();
-    for (key, value_bytes, lease) in operands(op) {
-        if key.len() as u64 > limits.key_bytes_max {
-            return Some(Cause::Key(key.len() as u64, limits.key_bytes_max));
-        }
-        if value_bytes as u64 > limits.value_bytes_max {
-            return Some(Cause::Value(value_bytes as u64, limits.value_bytes_max));
-        }
-        let (found, _) = store.lease(lease, key, 0);
-        if found.is_some_and(|(state, _)| state.keys >= limits.lease_keys_max) {
-            return Some(Cause::LeaseKeys(lease, limits.lease_keys_max));
-        }
+    let (limits, operands) = (store.limits(), operands(op));
+    if let Some(lease) = store.overfull_lease(operands.into_iter().map(|(key, lease)| (lease, key))) {
+        return Some(Cause::LeaseKeys(lease, limits.lease_keys_max));
     }
     match op {
-        Op::Step(step) => large_step(step, &limits),
-        Op::Transaction(transaction) => Some(large_transaction(transaction, &limits)),
+        Op::GrantLease(_) => Some(Cause::LeaseRanges(LEASE_RANGES_MAX, LEASE_RANGE_BYTES_MAX)),
+        Op::Transaction(transaction) if !acts(transaction).any(|act| matches!(act, Act::DeleteRange(_))) => {
+            Some(Cause::Result(limits.transaction_bytes_max))
+        }
+        Op::Transaction(_) | Op::Step(_) => Some(Cause::RangeOrResult(
+            limits.transaction_pairs_max,
+            limits.transaction_bytes_max,
+        )),
         _ => None,
-    }
-}
-
-fn large_step(step: &TxnStep, limits: &Limits) -> Option<Cause> {
-    let (writes, reads) = (step.part()?.writes.len() as u64, step.part()?.reads.len() as u64);
-    Some(if writes > limits.transaction_actions_max {
-        Cause::Writes(writes, limits.transaction_actions_max)
-    } else if reads > limits.transaction_pairs_max {
-        Cause::Reads(reads, limits.transaction_pairs_max)
-    } else {
-        Cause::RangeOrResult(limits.transaction_pairs_max, limits.transaction_bytes_max)
-    })
-}
-
-fn large_transaction(transaction: &Transaction, limits: &Limits) -> Cause {
-    let parts = (transaction.compares.len() + acts(transaction).count()) as u64;
-    if parts > limits.transaction_actions_max {
-        Cause::Actions(parts, limits.transaction_actions_max)
-    } else if acts(transaction).any(|act| matches!(act, Act::DeleteRange(_))) {
-        Cause::RangeOrResult(limits.transaction_pairs_max, limits.transaction_bytes_max)
-    } else {
-        Cause::Result(limits.transaction_bytes_max)
     }
 }
 
@@ -144,25 +112,22 @@ fn invalid_branch(actions: &[Action]) -> Option<Cause> {
     })
 }
 
-/// Each single key of an operation, with the size of its new value and its lease.
-fn operands(op: &Op) -> Vec<(&[u8], usize, u64)> {
+/// Each single key of an operation, with its lease.
+fn operands(op: &Op) -> Vec<(&[u8], u64)> {
     match op {
-        Op::Put(put) => vec![(&put.key, put.value.len(), put.lease)],
-        Op::CompareAndSet(swap) => vec![(&swap.key, swap.new_value.len(), swap.lease)],
-        Op::Delete(delete) => vec![(&delete.key, 0, 0)],
-        Op::Compact(compact) => vec![(&compact.key, 0, 0)],
-        Op::GrantLease(grant) => vec![(&grant.key, 0, 0)],
-        Op::KeepLease(keep) => vec![(&keep.key, 0, 0)],
-        Op::RevokeLease(revoke) => vec![(&revoke.key, 0, 0)],
+        Op::Put(put) => vec![(&put.key, put.lease)],
+        Op::CompareAndSet(swap) => vec![(&swap.key, swap.lease)],
+        Op::Delete(delete) => vec![(&delete.key, 0)],
+        Op::Compact(compact) => vec![(&compact.key, 0)],
+        Op::GrantLease(grant) => vec![(&grant.key, 0)],
+        Op::KeepLease(keep) => vec![(&keep.key, 0)],
+        Op::RevokeLease(revoke) => vec![(&revoke.key, 0)],
         Op::Transaction(transaction) => {
-            let compared = transaction
-                .compares
-                .iter()
-                .map(|compare| (&compare.key[..], 0, 0));
+            let compared = transaction.compares.iter().map(|compare| (&compare.key[..], 0));
             compared.chain(acts(transaction).filter_map(operand)).collect()
         }
         Op::Step(step) => {
-            let anchor = step.id.iter().map(|id| (&id.anchor[..], 0, 0));
+            let anchor = step.id.iter().map(|id| (&id.anchor[..], 0));
             let writes = step.part().into_iter().flat_map(|part| &part.writes);
             anchor
                 .chain(writes.filter_map(|action| operand(action.act.as_ref()?)))
@@ -172,11 +137,11 @@ fn operands(op: &Op) -> Vec<(&[u8], usize, u64)> {
     }
 }
 
-fn operand(act: &Act) -> Option<(&[u8], usize, u64)> {
+fn operand(act: &Act) -> Option<(&[u8], u64)> {
     match act {
-        Act::Put(put) => Some((&put.key, put.value.len(), put.lease)),
-        Act::Delete(delete) => Some((&delete.key, 0, 0)),
-        Act::Get(get) => Some((&get.key, 0, 0)),
+        Act::Put(put) => Some((&put.key, put.lease)),
+        Act::Delete(delete) => Some((&delete.key, 0)),
+        Act::Get(get) => Some((&get.key, 0)),
         _ => None,
     }
 }

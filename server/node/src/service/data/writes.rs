@@ -11,7 +11,7 @@ use super::lane::Turn;
 use super::reads::confirm_leading;
 use super::record::record_mutation;
 use super::spread::Part;
-use super::{contention, reply, request_ids, steps, waits};
+use super::{contention, entry_limits, reply, request_ids, steps, waits};
 use crate::host::{Host, LocalShard};
 
 pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
@@ -23,10 +23,11 @@ pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn
 
 /// The mutations of some parts as one log entry.
 async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
-    let (parts, timeout) = in_time(parts);
+    let (mut parts, timeout) = in_time(parts);
     if parts.is_empty() {
         return;
     }
+    let _workload = entry_limits::fill_entry(host, local, &mut parts);
     let count: usize = parts.iter().map(|part| part.requests.len()).sum();
     tracing::trace!(target: "godwit::steps", count = count as u64, "proposed");
     let proposed = tokio::time::timeout(timeout, commit(host, local, &parts)).await;

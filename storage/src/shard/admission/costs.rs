@@ -1,0 +1,276 @@
+//! What each operation costs a replica. Both branches of a transaction count, since either may be taken.
+
+use bytes::Bytes;
+use godwit_etcdpb::command::Write;
+use godwit_etcdpb::compare::CompareTarget;
+use godwit_etcdpb::request_op::Request;
+use godwit_etcdpb::{Command, RequestOp};
+
+use super::workload::Pending;
+use crate::shard::bounds;
+use crate::shard::command::{Act, Action, GrantLease, Mutation, Operand, Operation, Put};
+use crate::shard::intents::{Step, StepKind};
+use crate::shard::keyspace::{Interval, leases_of, versions_needed};
+use crate::shard::machine::State;
+use crate::shard::results::ITEM_BYTES;
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Cost {
+    /// Decoded operations, results, and the stored values that are read.
+    pub(super) bytes: u64,
+    /// Deleted and imported rows. The data or the request bounds them, so they refuse no command.
+    pub(super) row_bytes: u64,
+    /// Keys and locks that are examined.
+    pub(super) visits: u64,
+    /// Ranges that the entry has locked so far.
+    range_locks: u64,
+    /// Leases that it has granted so far.
+    grants: u64,
+}
+
+pub(super) struct Estimate<'a> {
+    pub(super) state: &'a State,
+    pub(super) pending: &'a mut Pending,
+    pub(super) written: &'a mut Vec<Bytes>,
+    pub(super) cost: Cost,
+    /// Counting stops above this, which bounds the estimate's own work.
+    pub(super) visits_max: u64,
+}
+
+/// What is done with the live keys of a range.
+#[derive(Clone, Copy)]
+enum Use {
+    /// Up to this many are read with their values, and the walk ends there.
+    Read(usize),
+    /// Up to this many are selected without values, and the rest are counted.
+    Select(usize),
+    /// The same at a past revision, where deleted keys may still be live.
+    SelectPast(usize),
+    Delete,
+}
+
+impl Estimate<'_> {
+    pub(super) fn mutation(&mut self, mutation: &Mutation) {
+        self.items(1 + mutation.unwritable.len());
+        let Some(operation) = &mutation.operation else {
+            return;
+        };
+        self.cost.visits += (operation.leases().len() * mutation.unwritable.len()) as u64;
+        match operation {
+            Operation::Put(put) => self.put(put),
+            Operation::Delete(delete) => self.change(delete.return_previous.then_some(&delete.key)),
+            Operation::CompareAndSet(swap) => {
+                self.change(Some(&swap.key));
+                self.write(&swap.key, &swap.new_value);
+            }
+            Operation::Transaction(transaction) => {
+                self.items(transaction.compares.len());
+                for compare in &transaction.compares {
+                    if let Some(Operand::Value(_)) = compare.operand {
+                        self.read(&compare.key);
+                    }
+                }
+                self.actions(&transaction.then);
+                self.actions(&transaction.otherwise);
+            }
+            Operation::Step(step) => self.step(step),
+            Operation::RevokeLease(revoke) => self.end_lease(revoke.lease),
+            Operation::GrantLease(grant) => self.grant(grant),
+            Operation::KeepLease(_)
+            | Operation::OpenSession(_)
+            | Operation::Compact(_)
+            | Operation::SkipRevisions(_) => {}
+        }
+    }
+
+    pub(super) fn command(&mut self, command: &Command) {
+        self.items(1 + command.unwritable.len());
+        let Some(write) = &command.write else { return };
+        self.cost.visits += (leases_of(write).len() * command.unwritable.len()) as u64;
+        match write {
+            Write::Op(op) => self.request(op),
+            Write::Revoke(revoke) => self.end_lease(revoke.id.cast_unsigned()),
+            Write::Load(load) => {
+                self.cost.row_bytes += (load.pairs.len() + load.leases.len()) as u64 * ITEM_BYTES
+            }
+            Write::Compact(_) | Write::Grant(_) | Write::Renew(_) => {}
+        }
+    }
+
+    pub(super) fn end_lease(&mut self, lease: u64) {
+        let keys = self.state.leases.key_count(lease);
+        self.cost.row_bytes += keys * ITEM_BYTES;
+        self.check_locks(keys);
+    }
+
+    /// A grant on part of the shard, or in a full one, goes through all leases.
+    fn grant(&mut self, grant: &GrantLease) {
+        self.cost.grants += 1;
+        let leases = self.state.leases.count() + self.cost.grants;
+        if leases > self.state.limits.leases_max || grant.partial_span(&self.state.range).is_some() {
+            self.cost.visits += leases;
+        }
+    }
+
+    fn step(&mut self, step: &Step) {
+        if let Some(part) = step.part() {
+            self.items(part.reads.len());
+            for read in &part.reads {
+                self.walk(&read.start, bounds::end(&read.end), Use::Select(0));
+            }
+            self.actions(&part.writes);
+        }
+        match &step.kind {
+            Some(StepKind::Commit(commit)) => self.items(commit.others.len()),
+            Some(StepKind::Prepare(part)) => {
+                self.cost.range_locks +=
+                    part.reads.iter().filter(|read| !read.keys().is_single()).count() as u64;
+            }
+            Some(StepKind::Resolve(true)) => {
+                if let Some(part) = self.state.intents.parts().get(&step.id) {
+                    self.actions(&part.writes);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn actions(&mut self, actions: &[Action]) {
+        self.items(actions.len());
+        for act in actions.iter().flat_map(|action| &action.act) {
+            match act {
+                Act::Put(put) => self.put(put),
+                Act::Delete(delete) => self.change(delete.return_previous.then_some(&delete.key)),
+                Act::Get(get) => self.read(&get.key),
+                Act::Scan(scan) => {
+                    self.walk(
+                        &scan.start,
+                        bounds::end(&scan.end),
+                        Use::Read(self.state.scan_limit(scan)),
+                    );
+                }
+                Act::DeleteRange(range) => {
+                    self.check_locks(1);
+                    self.walk(&range.start, bounds::end(&range.end), Use::Delete);
+                }
+            }
+        }
+    }
+
+    /// The values of a response are read after the entry, outside the lock.
+    fn request(&mut self, op: &RequestOp) {
+        self.items(1);
+        match &op.request {
+            Some(Request::RequestRange(range)) => {
+                let select = if range.revision > 0 {
+                    Use::SelectPast
+                } else {
+                    Use::Select
+                };
+                self.interval(&range.key, &range.range_end, select(versions_needed(range)));
+            }
+            Some(Request::RequestPut(put)) if put.ignore_value => self.read(&put.key),
+            Some(Request::RequestPut(put)) => self.write(&put.key, &put.value),
+            Some(Request::RequestDeleteRange(delete)) => {
+                self.interval(&delete.key, &delete.range_end, Use::Delete)
+            }
+            Some(Request::RequestTxn(txn)) => {
+                self.items(txn.compare.len());
+                for compare in &txn.compare {
+                    let usage = match compare.target() {
+                        CompareTarget::Value => Use::Read(usize::MAX),
+                        _ => Use::Select(0),
+                    };
+                    self.interval(&compare.key, &compare.range_end, usage);
+                }
+                txn.success
+                    .iter()
+                    .chain(&txn.failure)
+                    .for_each(|op| self.request(op));
+            }
+            None => {}
+        }
+    }
+
+    fn interval(&mut self, key: &[u8], range_end: &[u8], usage: Use) {
+        match (range_end, usage) {
+            ([], Use::Read(_)) => self.read(key),
+            ([], _) => {}
+            _ => self.walk(key, Interval::new(key, range_end).end(), usage),
+        }
+    }
+
+    fn put(&mut self, put: &Put) {
+        self.change(put.return_previous.then_some(&put.key));
+        self.write(&put.key, &put.value);
+    }
+
+    /// A change of one key, which may return its previous value.
+    fn change(&mut self, returned: Option<&Bytes>) {
+        self.check_locks(1);
+        if let Some(key) = returned {
+            self.read(key);
+        }
+    }
+
+    /// Each written key is compared with every locked range.
+    fn check_locks(&mut self, keys: u64) {
+        self.cost.visits += keys * (self.state.intents.range_locks() as u64 + self.cost.range_locks);
+    }
+
+    fn write(&mut self, key: &Bytes, value: &[u8]) {
+        self.pending.insert(key.clone(), value.len() as u64);
+        self.written.push(key.clone());
+    }
+
+    fn read(&mut self, key: &[u8]) {
+        let stored = self
+            .state
+            .keys
+            .live(key)
+            .map_or(0, |head| u64::from(head.value_len));
+        self.cost.bytes += ITEM_BYTES + stored.max(self.pending.value_bytes(key));
+    }
+
+    fn items(&mut self, count: usize) {
+        self.cost.bytes += count as u64 * ITEM_BYTES;
+    }
+
+    fn walk(&mut self, start: &[u8], end: Option<&[u8]>, usage: Use) {
+        let stored = self.state.keys.heads(start, end);
+        let stored =
+            stored.map(|(key, head)| (key.len(), head.is_live().then_some(u64::from(head.value_len))));
+        self.cost.walk(stored, usage, self.visits_max);
+        let pending = self
+            .pending
+            .range(start, end)
+            .map(|(key, bytes)| (key.len(), Some(bytes)));
+        self.cost.walk(pending, usage, self.visits_max);
+    }
+}
+
+impl Cost {
+    /// Takes the size of each key and of its value. A deleted key has none, but must be passed too.
+    fn walk(&mut self, sizes: impl Iterator<Item = (usize, Option<u64>)>, usage: Use, visits_max: u64) {
+        let mut taken = 0;
+        for (key_bytes, value_bytes) in sizes {
+            self.visits += 1;
+            let item_bytes = ITEM_BYTES + key_bytes as u64;
+            match (usage, value_bytes) {
+                _ if self.visits > visits_max => return,
+                (Use::Read(limit), Some(_)) if taken == limit => {
+                    // The key at which the scan would go on.
+                    self.bytes += item_bytes;
+                    return;
+                }
+                (Use::Read(_), Some(value_bytes)) => self.bytes += item_bytes + value_bytes,
+                (Use::Select(limit), Some(_)) | (Use::SelectPast(limit), _) if taken < limit => {
+                    self.bytes += item_bytes
+                }
+                (Use::Delete, Some(_)) => self.row_bytes += item_bytes,
+                _ => continue,
+            }
+            taken += 1;
+        }
+    }
+}

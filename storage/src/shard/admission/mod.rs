@@ -1,0 +1,15 @@
+//! What a leader checks before it proposes, so that no entry can harm a replica.
+//!
+//! - `sizes`: the limit of every field and list. It needs no state.
+//! - `workload`: an estimate of what applying costs, which decides where an entry ends.
+//! - `costs`: that estimate for each operation.
+//!
+//! Nothing here is replicated, so it can change without a cluster version.
+
+mod costs;
+mod sizes;
+mod workload;
+
+pub use sizes::{Field, Rejection, SHARDS_MAX, WRITE_BYTES_MAX, check_command};
+pub(super) use workload::Pending;
+pub use workload::{Workload, has_ranges};

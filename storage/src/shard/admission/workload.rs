@@ -1,0 +1,168 @@
+//! The work of one entry, estimated while the leader fills it.
+//!
+//! A few bytes can ask for a million keys, so an entry's size does not bound its cost. The estimate comes from the
+//! index and from the puts that are proposed but not yet applied. It reads no row.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::ops::Bound::{Included, Unbounded};
+use std::sync::{MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use godwit_etcdpb::request_op::Request;
+use godwit_etcdpb::{Command, RequestOp};
+use prost::Message;
+
+use super::costs::{Cost, Estimate};
+use crate::shard::command::Mutation;
+use crate::shard::keyspace::Error;
+use crate::shard::{ShardStore, bounds};
+
+/// An entry ends with the request that reaches one of these.
+const ENTRY_BYTES: u64 = 16 << 20;
+const ENTRY_VISITS: u64 = 1 << 18;
+/// etcd's API does not limit ranges, so a single command needs limits too.
+const COMMAND_BYTES_MAX: u64 = 64 << 20;
+/// Beside two passes over the whole keyspace, one for each branch.
+const COMMAND_VISITS_MAX: u64 = 1 << 22;
+
+/// The work of an entry that is being proposed. Keep it until the entry is applied or given up.
+pub struct Workload {
+    store: ShardStore,
+    cost: Cost,
+    /// Its share of [`Pending`].
+    written: Vec<Bytes>,
+}
+
+/// The puts of all [`Workload`]s of a shard, by key.
+#[derive(Debug, Default)]
+pub(in crate::shard) struct Pending(BTreeMap<Bytes, Puts>);
+
+#[derive(Debug, Default)]
+struct Puts {
+    count: usize,
+    value_bytes_max: u64,
+}
+
+impl Workload {
+    /// The work of an empty entry.
+    pub fn new(store: &ShardStore) -> Self {
+        Self {
+            store: store.clone(),
+            cost: Cost::default(),
+            written: Vec::new(),
+        }
+    }
+
+    /// The memory that its decoded requests and their results will take, roughly.
+    pub fn result_bytes(&self) -> u64 {
+        self.cost.bytes
+    }
+
+    /// Whether further requests belong in another entry.
+    pub fn is_full(&self) -> bool {
+        self.cost.bytes + self.cost.row_bytes >= ENTRY_BYTES || self.cost.visits >= ENTRY_VISITS
+    }
+
+    /// Adds a mutation that has passed [`Limits::check`](crate::shard::Limits::check), which bounds its own work.
+    pub fn add_mutation(&mut self, encoded: &Bytes) {
+        let mutation = Mutation::decode(encoded.clone()).unwrap_or_default();
+        self.cost = self.estimate(self.cost, ENTRY_VISITS, |estimate| estimate.mutation(&mutation));
+    }
+
+    /// Adds the end of a lease.
+    pub fn add_expiry(&mut self, lease: u64) {
+        self.cost = self.estimate(self.cost, ENTRY_VISITS, |estimate| estimate.end_lease(lease));
+    }
+
+    /// Adds a keyspace's command. This can take long if it [`has_ranges`].
+    ///
+    /// # Errors
+    /// If the command alone is too much work. It must not be proposed.
+    pub fn add_command(&mut self, command: &Command) -> Result<(), Error> {
+        let visits_max = COMMAND_VISITS_MAX + 2 * self.store.shared.read().state.keys.versions();
+        let cost = self.estimate(Cost::default(), visits_max, |estimate| estimate.command(command));
+        // Also if it is refused: the commands before it must not wait for many such estimates.
+        self.cost.visits += cost.visits;
+        if cost.visits > visits_max {
+            return Err(Error::VisitsTooManyKeys(visits_max));
+        }
+        if cost.bytes > COMMAND_BYTES_MAX {
+            return Err(Error::ReadsTooMuch(COMMAND_BYTES_MAX));
+        }
+        self.cost.bytes += cost.bytes;
+        self.cost.row_bytes += cost.row_bytes;
+        Ok(())
+    }
+
+    fn estimate(&mut self, cost: Cost, visits_max: u64, add: impl FnOnce(&mut Estimate<'_>)) -> Cost {
+        let inner = self.store.shared.read();
+        let mut pending = pending(&self.store);
+        let mut estimate = Estimate {
+            state: &inner.state,
+            pending: &mut pending,
+            written: &mut self.written,
+            cost,
+            visits_max,
+        };
+        add(&mut estimate);
+        estimate.cost
+    }
+}
+
+impl Drop for Workload {
+    fn drop(&mut self) {
+        let mut pending = pending(&self.store);
+        self.written.drain(..).for_each(|key| pending.remove(key));
+    }
+}
+
+impl Pending {
+    pub(super) fn insert(&mut self, key: Bytes, value_bytes: u64) {
+        let puts = self.0.entry(key).or_default();
+        puts.count += 1;
+        puts.value_bytes_max = puts.value_bytes_max.max(value_bytes);
+    }
+
+    pub(super) fn value_bytes(&self, key: &[u8]) -> u64 {
+        self.0.get(key).map_or(0, |puts| puts.value_bytes_max)
+    }
+
+    /// The keys of `[start, end)`, each with the size of its largest value.
+    pub(super) fn range(&self, start: &[u8], end: Option<&[u8]>) -> impl Iterator<Item = (&[u8], u64)> {
+        self.0
+            .range::<[u8], _>((Included(start), Unbounded))
+            .take_while(move |(key, _)| bounds::contains(start, end, key))
+            .map(|(key, puts)| (&key[..], puts.value_bytes_max))
+    }
+
+    fn remove(&mut self, key: Bytes) {
+        if let Entry::Occupied(mut puts) = self.0.entry(key) {
+            puts.get_mut().count -= 1;
+            if puts.get().count == 0 {
+                puts.remove();
+            }
+        }
+    }
+}
+
+/// Whether a request compares, reads or deletes more than single keys.
+pub fn has_ranges(op: &RequestOp) -> bool {
+    match &op.request {
+        Some(Request::RequestRange(range)) => !range.range_end.is_empty(),
+        Some(Request::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
+        Some(Request::RequestTxn(txn)) => {
+            txn.compare.iter().any(|compare| !compare.range_end.is_empty())
+                || txn.success.iter().chain(&txn.failure).any(has_ranges)
+        }
+        Some(Request::RequestPut(_)) | None => false,
+    }
+}
+
+fn pending(store: &ShardStore) -> MutexGuard<'_, Pending> {
+    store
+        .shared
+        .pending
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+}
