@@ -72,7 +72,7 @@ pub struct DemoArgs {
     #[arg(long, conflicts_with_all = ["quick", "seed"])]
     pub cold: bool,
     /// With --cold: how many times faster than the wall clock the trace runs. Lower it on a slow machine
-    #[arg(long, value_name = "N", requires = "cold", default_value_t = 600)]
+    #[arg(long, value_name = "N", requires = "cold", default_value_t = 480)]
     #[arg(value_parser = clap::value_parser!(u32).range(1..))]
     pub clock_speed: u32,
     /// With --cold: the length of a window, in minutes of the trace
