@@ -1,6 +1,10 @@
 //! Compiles the protocols that Godwit adds around etcd's.
 
 use std::error::Error;
+use std::path::Path;
+use std::{env, fs};
+
+use protox::prost::Message;
 
 const ETCD_PROTOS: &str = "../../storage/etcdpb/proto";
 
@@ -15,6 +19,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     {
         file.service.clear();
     }
+    fs::write(
+        Path::new(&env::var("OUT_DIR")?).join("keyspaces.bin"),
+        files.encode_to_vec(),
+    )?;
     tonic_prost_build::configure()
         .bytes(".")
         .extern_path(".etcdserverpb", "::godwit_etcdpb")

@@ -28,6 +28,7 @@ pub(crate) fn plain_backend(host: &Host) -> Backend {
         delegate: Box::new(move |extensions| delegating.connector_for(&Actor::of(extensions))),
         user_name: |extensions| Some(Actor::of(extensions).user()?.name.clone()),
         request_bytes_max,
+        watch_bytes_max: host.config().watch.queue_bytes_max,
         request_ids_version: ClusterVersion::SHARD_RULES.0,
         unready_reason: Box::new(move || host.unready_reason()),
     }

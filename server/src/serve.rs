@@ -26,7 +26,9 @@ pub async fn serve(args: ServeArgs) -> Result<(), ServeError> {
         if let Some(console) = console {
             front_ends::start_console(host, console);
         }
-        listeners.start(host, godwit_plain::routes(front_ends::plain_backend(host)))
+        let mut front_end = listeners.start(host, godwit_plain::routes(front_ends::plain_backend(host)));
+        front_end.schemas.push(&godwit_plain::SCHEMA);
+        front_end
     }))
     .await
 }

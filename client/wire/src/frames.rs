@@ -10,7 +10,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
@@ -52,10 +52,29 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     /// # Errors
     /// When the connection breaks, or carries what is no such message or a longer one than may be.
     pub async fn next<M: Message + Default>(&mut self) -> io::Result<Option<M>> {
+        Ok(self.next_encoded().await?.map(M::decode).transpose()?)
+    }
+
+    /// Like [`Self::next`], but leaves the message encoded.
+    pub async fn next_encoded(&mut self) -> io::Result<Option<Bytes>> {
+        let frame_bytes = self.receive_up_to(usize::MAX).await?;
+        Ok(frame_bytes.map(|bytes| self.take_message(bytes).freeze()))
+    }
+
+    /// The length of the next message, once all of it or its first 32 KiB have arrived. Cancel safe.
+    pub async fn peek_length(&mut self) -> io::Result<Option<usize>> {
+        Ok(self
+            .receive_up_to(CHUNK_BYTES)
+            .await?
+            .map(|bytes| bytes - LENGTH_BYTES))
+    }
+
+    /// Returns the size of the next frame when it is complete or has `enough` bytes.
+    async fn receive_up_to(&mut self, enough: usize) -> io::Result<Option<usize>> {
         loop {
             let frame_bytes = self.frame_bytes()?;
-            if self.received.len() >= frame_bytes {
-                return Ok(Some(M::decode(self.take_message(frame_bytes).freeze())?));
+            if self.received.len() >= frame_bytes.min(enough) {
+                return Ok(Some(frame_bytes));
             }
             if self.receive(frame_bytes).await? == 0 {
                 return match self.received.is_empty() {
@@ -270,7 +289,7 @@ mod tests {
         let mut reader = Reader::new(far, MESSAGE_BYTES_MAX);
         for bytes in [10, CHUNK_BYTES, 2 * BATCH_BYTES_MAX] {
             writer.send_all([vec![7_u8; bytes]].into_iter()).await.unwrap();
-            let message: bytes::Bytes = reader.next().await.unwrap().unwrap();
+            let message: Bytes = reader.next().await.unwrap().unwrap();
             assert!(reader.next::<String>().now_or_never().is_none());
             assert!(message.len() == bytes && message.is_unique());
             assert_eq!((reader.received.capacity(), writer.queued.capacity()), (0, 0));

@@ -1,6 +1,9 @@
 //! A gRPC codec that leaves messages encoded, so that one code path serves every call.
 
+use std::sync::LazyLock;
+
 use bytes::{Buf, BufMut, Bytes};
+use godwit_http::cost::Schema;
 use prost::Message;
 use tonic::Status;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -10,6 +13,12 @@ use crate::error::Error;
 /// Allocated for each call, in each direction. Most messages are small.
 const BUFFER_BYTES: usize = 512;
 const FLUSH_BYTES: usize = 32 << 10;
+
+/// The messages of etcd's API.
+pub(crate) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::new(crate::pb::DESCRIPTORS));
+/// Those of the admin service.
+pub(crate) static ADMIN_SCHEMA: LazyLock<Schema> =
+    LazyLock::new(|| Schema::new(tonic::include_file_descriptor_set!("keyspaces")));
 
 pub(crate) fn encode(message: &impl Message) -> Bytes {
     message.encode_to_vec().into()

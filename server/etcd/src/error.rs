@@ -17,6 +17,9 @@ pub(crate) enum Error {
     TooLarge,
     #[error("etcdserver: too many requests")]
     Overloaded,
+    /// The call was not executed.
+    #[error("godwit: {0}")]
+    NoMemory(#[from] godwit_http::budget::Exhausted),
     #[error("etcdserver: mvcc: database space exceeded")]
     NoSpace,
     #[error("etcdserver: authentication is not enabled")]
@@ -73,9 +76,12 @@ impl Error {
     pub(crate) fn code(&self) -> Code {
         match self {
             Self::Refused(refusal) => code_of(refusal),
-            Self::NoLeader | Self::TimedOut | Self::Dropped | Self::NoCluster | Self::Propose(_) => {
-                Code::Unavailable
-            }
+            Self::NoLeader
+            | Self::NoMemory(_)
+            | Self::TimedOut
+            | Self::Dropped
+            | Self::NoCluster
+            | Self::Propose(_) => Code::Unavailable,
             Self::TooLarge | Self::NoMessage | Self::Malformed(_) | Self::Json(_) => Code::InvalidArgument,
             Self::Overloaded | Self::NoSpace | Self::TooManyConnections(_) => Code::ResourceExhausted,
             Self::AuthDisabled | Self::BadTransferee | Self::NoKeyspace(_) | Self::Placement(_) => {

@@ -26,8 +26,6 @@ const LONG_READS_MAX: usize = 16;
 pub(crate) struct Front {
     pub(crate) host: Host,
     pub(crate) links: Links,
-    /// Bytes of writes that may wait for this host's logs.
-    pub(crate) write_bytes: Semaphore,
     long_reads: Arc<Semaphore>,
     /// The client URLs of this host, by keyspace.
     urls: BTreeMap<String, Vec<String>>,
@@ -46,13 +44,16 @@ pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("no panic under this lock")
 }
 
+/// The name under which all of a keyspace's clients share in the memory budget.
+pub(crate) fn tenant(keyspace: &str) -> String {
+    format!("keyspace {keyspace}")
+}
+
 impl Front {
     pub(crate) fn start(host: &Host, urls: BTreeMap<String, Vec<String>>) -> Arc<Self> {
-        let write_bytes = usize::try_from(host.config().limits.in_flight_bytes_max).unwrap_or(usize::MAX);
         let front = Arc::new(Self {
             host: host.clone(),
             links: Links::default(),
-            write_bytes: Semaphore::new(write_bytes.min(Semaphore::MAX_PERMITS)),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             urls,
             stores: Mutex::default(),

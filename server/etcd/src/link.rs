@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::ByteStream;
+use godwit_http::budget::Stage;
 use godwit_node::host::Host;
 use placement::{HostId, ShardId};
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf, split};
@@ -240,7 +241,11 @@ async fn receive_calls(
         let (store, origin, replies) = (front.store(ShardId(shard)), origin.clone(), replies.clone());
         // Every call ends by itself, so it needs no stop signal.
         drop(front.host.env().spawn(async move {
-            let outcome = home::execute(&store, &origin, &call).await;
+            let payer = home::Payer {
+                account: &store.account,
+                stage: Stage::Reply,
+            };
+            let outcome = home::execute(&store, payer, &origin, &call).await;
             drop(replies.send(reply(id, outcome)).await);
             drop(permit);
         }));

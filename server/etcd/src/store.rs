@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use godwit_http::budget::{Account, Stage};
 use godwit_node::keyspace::KeyspaceRoute;
 use placement::{HostId, ShardId};
 use prost::Message;
@@ -17,10 +18,9 @@ use storage::seeded_bug;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::codec::decode;
 use crate::error::Error;
-use crate::front::{Front, lock};
-use crate::home::{self, Queues};
+use crate::front::{Front, lock, tenant};
+use crate::home::{self, Payer, Queues};
 use crate::pb::{self, command::Write};
 use crate::proto::{Answer, forwarded::Call};
 use crate::watch::Feed;
@@ -35,6 +35,8 @@ const REROUTE_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) struct Store {
     pub(crate) front: Arc<Front>,
     pub(crate) shard: ShardId,
+    /// For work that no connection of this host pays for.
+    pub(crate) account: Account,
     pub(crate) queues: Queues,
     pub(crate) feed: Feed,
     /// What each host last reported, so that one that is down stays a member.
@@ -77,7 +79,13 @@ impl Store {
             front.host.cluster_id().unwrap_or_default(),
             shard.0
         ));
+        let map = front.host.map();
+        let name = map
+            .keyspaces
+            .get(&shard)
+            .map_or("", |keyspace| &keyspace.settings.name);
         Self {
+            account: front.host.budget().open(&tenant(name), None),
             front,
             shard,
             queues: Queues::default(),
@@ -118,18 +126,24 @@ impl Store {
     pub(crate) async fn insist<M: Message + Default>(&self, call: Call) -> Result<M, Error> {
         loop {
             match self.call(&call).await {
-                Err(Error::NoLeader | Error::TimedOut) => {}
-                answer => return decode(answer?.body),
+                Err(Error::NoLeader | Error::TimedOut | Error::NoMemory(_)) => {}
+                // Copies, so that a queued event does not keep its whole page in memory.
+                answer => return Ok(M::decode(&answer?.body[..])?),
             }
         }
     }
 
     pub(crate) async fn call(&self, call: &Call) -> Result<Answer, Error> {
+        self.call_for(&self.account, call).await
+    }
+
+    /// Makes a call, and returns its answer once `account` has room for it.
+    pub(crate) async fn call_for(&self, account: &Account, call: &Call) -> Result<Answer, Error> {
         let mut target = self.first_target(call)?;
         let (mut failing_since, mut backoff) = (None, Duration::ZERO);
         let mut voters_tried = 0;
         loop {
-            let named = match self.attempt(target, call).await {
+            let named = match self.attempt(account, target, call).await {
                 Ok(answer) => {
                     self.answered(call, &answer, failing_since.map(|_| target));
                     return Ok(answer);
@@ -176,11 +190,28 @@ impl Store {
         Ok(redirect.map_or(mapped, |redirect| redirect.actual))
     }
 
-    async fn attempt(&self, target: HostId, call: &Call) -> Result<Answer, AttemptError> {
+    async fn attempt(&self, account: &Account, target: HostId, call: &Call) -> Result<Answer, AttemptError> {
         let host = &self.front.host;
         if target == host.id() {
-            return home::execute(self, &host.config().zone, call).await;
+            let payer = Payer {
+                account,
+                stage: Stage::Response,
+            };
+            return home::execute(self, payer, &host.config().zone, call).await;
         }
+        let forward = || self.forward(target, call);
+        match call {
+            // A write cannot be repeated, and a watch has reserved for its page.
+            Call::Write(_) | Call::Events(_) => forward().await,
+            _ => Ok(account
+                .fetch(Stage::Response, forward, |answer| answer.body.len())
+                .await?
+                .0),
+        }
+    }
+
+    async fn forward(&self, target: HostId, call: &Call) -> Result<Answer, AttemptError> {
+        let host = &self.front.host;
         let mut reply = pin!(self.front.links.call(host, target, self.shard, call.clone()));
         if !call.is_idempotent() {
             return reply.await;

@@ -2,7 +2,7 @@
 //! and the form of its errors.
 
 use std::convert::Infallible;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -31,9 +31,21 @@ pub enum ReadError {
     #[error("cannot read a body of up to {limit} bytes: length limit exceeded")]
     TooLarge { bytes: usize, limit: usize },
     #[error("cannot read the body: {}", .0.message())]
-    Transport(#[from] Status),
+    Transport(Status),
+    /// By the [meter](crate::meter).
+    #[error("{}", .0.message())]
+    Refused(Status),
     #[error(transparent)]
     Malformed(#[from] serde_json::Error),
+}
+
+impl From<Status> for ReadError {
+    fn from(status: Status) -> Self {
+        match status.code() {
+            Code::Unavailable | Code::InvalidArgument => Self::Refused(status),
+            _ => Self::Transport(status),
+        }
+    }
 }
 
 /// The JSON documents of a request's body, as encoded messages.
@@ -144,7 +156,7 @@ pub fn drain_later(body: &mut Body) -> impl Future<Output = ()> + use<> {
     let shared = Arc::new(Mutex::new(BodyStream::new(std::mem::take(body).fuse())));
     let [handled, rest] = [shared.clone(), shared].map(|shared| {
         stream::poll_fn(move |context| {
-            let mut frames = shared.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut frames = crate::lock(&shared);
             frames.poll_next_unpin(context)
         })
     });

@@ -1,9 +1,17 @@
-//! HTTP for a host's front ends: the JSON [`gateway`] of both APIs, and the small [`server`] of the console
-//! and the metrics. It knows no API, host or user.
+//! What a host's front ends share: the memory [`budget`], the JSON [`gateway`] of both APIs, and the small
+//! [`server`] of the console and the metrics. It knows no API, host or user.
 
+pub mod budget;
+pub mod cost;
 pub mod gateway;
+pub mod grpc;
+pub mod http2;
+pub mod meter;
 pub mod server;
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
 use http::{HeaderValue, StatusCode, header};
 use tonic::body::Body;
 
@@ -16,10 +24,27 @@ pub const TEXT: &str = "text/plain; charset=utf-8";
 pub const JSON: &str = "application/json";
 
 /// A response with a complete body.
-pub fn response(status: StatusCode, content_type: &'static str, body: impl Into<bytes::Bytes>) -> Response {
+pub fn response(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response {
     let mut response = Response::new(Body::new(http_body_util::Full::new(body.into())));
     *response.status_mut() = status;
     let content_type = HeaderValue::from_static(content_type);
     response.headers_mut().insert(header::CONTENT_TYPE, content_type);
     response
+}
+
+/// Keeps `guard` for as long as any part of `bytes`.
+pub fn with_guard(bytes: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<G>(Bytes, G);
+
+    impl<G> AsRef<[u8]> for Guarded<G> {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+
+    Bytes::from_owner(Guarded(bytes, guard))
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,6 +1,7 @@
 //! What a host offers to the etcd front end, which is a crate above this one.
 
 use client::ByteStream;
+use godwit_http::cost::Schema;
 use tonic::service::Routes;
 
 pub use crate::host::KeyspaceRoute;
@@ -12,6 +13,8 @@ pub use crate::service::{Lane, Turn};
 pub struct FrontEnd {
     /// Their gRPC services.
     pub routes: Routes,
+    /// The messages of those services.
+    pub schemas: Vec<&'static Schema>,
     /// Takes a connection that began with [`wire::KEYSPACE_STREAM`].
     pub accept: Box<dyn Fn(Box<dyn ByteStream>) + Send + Sync>,
 }
@@ -21,6 +24,7 @@ impl Default for FrontEnd {
     fn default() -> Self {
         Self {
             routes: Routes::default(),
+            schemas: Vec::new(),
             accept: Box::new(drop),
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::grpc::{TIMEOUT_HEADER, parse_timeout};
 use client::{AdminClient, Client, ClientConfig, Connector};
+use godwit_http::budget::Account;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Extensions, Request, Response, Status};
@@ -40,6 +41,8 @@ pub struct Backend {
     pub user_name: fn(&Extensions) -> Option<String>,
     /// The largest request, encoded as protobuf.
     pub request_bytes_max: usize,
+    /// The size of the events that are queued for one watch.
+    pub watch_bytes_max: u64,
     /// The cluster version from which shards honor request ids.
     pub request_ids_version: u32,
     /// Why the host is not ready; `None` if it is.
@@ -57,6 +60,7 @@ pub(crate) struct Proxy {
 /// One call in progress.
 pub(crate) struct Call {
     pub(crate) user_name: Option<String>,
+    pub(crate) account: Account,
     proxy: Proxy,
     client: Client,
     deadline: Instant,
@@ -92,6 +96,7 @@ impl Proxy {
         };
         let call = Call {
             user_name: (self.backend.user_name)(&extensions),
+            account: Account::of(&extensions)?,
             proxy: self.clone(),
             client,
             deadline,

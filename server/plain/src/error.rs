@@ -36,6 +36,8 @@ pub(crate) enum CallError {
     #[error("the shard returned the result of another operation")]
     UnexpectedResult,
     #[error(transparent)]
+    NoMemory(#[from] godwit_http::budget::Exhausted),
+    #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]
     Read(#[from] ReadError),
@@ -94,6 +96,7 @@ impl CallError {
             | Self::Watch(WatchError::Invalid { .. }) => Code::InvalidArgument,
             Self::NotReady(_)
             | Self::NoShardMap
+            | Self::NoMemory(_)
             | Self::UnknownVersion(_)
             | Self::Connect(_)
             | Self::Read(Read::Unavailable { .. })

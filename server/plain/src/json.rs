@@ -6,6 +6,7 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use godwit_http::gateway::{self, Documents, ReadError, http_status};
+use godwit_http::grpc::Messages;
 use godwit_http::{JSON, Response, response};
 use prost::Message;
 use prost_reflect::{MessageDescriptor, MethodDescriptor, SerializeOptions};
@@ -16,7 +17,7 @@ use tonic::body::Body;
 use crate::backend::Proxy;
 use crate::proto::store_server::{SERVICE_NAME, Store};
 use crate::service::DESCRIPTORS;
-use crate::watch::Responses;
+use crate::watch;
 
 pub(crate) async fn serve(State(proxy): State<Proxy>, request: Request) -> Response {
     if request.method() != Method::POST {
@@ -38,7 +39,7 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
         "Delete" => call.reply(proxy.delete(call.request()?).await?),
         "Scan" => call.reply(proxy.scan(call.request()?).await?),
         "Txn" => call.reply(proxy.txn(call.request()?).await?),
-        "Watch" => Ok(call.stream(proxy.watch(call.request()?).await?.into_inner())),
+        "Watch" => Ok(call.stream(watch::open(proxy, call.request()?).await?)),
         "LeaseGrant" => call.reply(proxy.lease_grant(call.request()?).await?),
         "LeaseKeepAlive" => call.reply(proxy.lease_keep_alive(call.request()?).await?),
         "LeaseRevoke" => call.reply(proxy.lease_revoke(call.request()?).await?),
@@ -66,6 +67,7 @@ impl JsonCall {
         let documents = Documents::new(Body::new(body), method.input(), Default::default(), bytes_max);
         let message = documents.only().await.map_err(|error| match error {
             ReadError::TimedOut => Status::deadline_exceeded(error.to_string()),
+            ReadError::Refused(status) => status,
             _ => Status::invalid_argument(format!("invalid {}: {error}", method.input().name())),
         })?;
         Ok(Self {
@@ -82,14 +84,14 @@ impl JsonCall {
     }
 
     fn reply(&self, reply: tonic::Response<impl Message>) -> Result<Response, Status> {
-        let mut line = to_json(self.method.output(), reply.get_ref())?;
+        let mut line = to_json(self.method.output(), reply.into_inner().encode_to_vec().into())?;
         line.push(b'\n');
         Ok(response(StatusCode::OK, JSON, line))
     }
 
-    fn stream(&self, responses: Responses) -> Response {
+    fn stream(&self, responses: Messages) -> Response {
         let output = self.method.output();
-        let documents = responses.map(move |response| to_json(output.clone(), &response?));
+        let documents = responses.map(move |response| to_json(output.clone(), response?));
         gateway::lines("application/x-ndjson", documents.map_err(error_json))
     }
 }
@@ -107,9 +109,9 @@ fn method_named(name: &str) -> Result<MethodDescriptor, Status> {
     })
 }
 
-fn to_json(descriptor: MessageDescriptor, message: &impl Message) -> Result<Vec<u8>, Status> {
+fn to_json(descriptor: MessageDescriptor, message: Bytes) -> Result<Vec<u8>, Status> {
     let options = SerializeOptions::new().skip_default_fields(false);
-    gateway::to_json(descriptor, message.encode_to_vec().into(), &options)
+    gateway::to_json(descriptor, message, &options)
 }
 
 fn error_json(status: Status) -> Value {

@@ -3,6 +3,8 @@
 use bytes::Bytes;
 use client::grpc::PageBudget;
 use client::proto::{self as wire, mutation, reply};
+use godwit_http::budget::{Reservation, Stage};
+use prost::Message;
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
@@ -16,14 +18,17 @@ const SCAN_LIMIT_DEFAULT: u32 = 1_000;
 
 pub(crate) async fn get(call: Call, request: GetRequest) -> Result<GetResponse, CallError> {
     let key = range::key(&request.key)?;
-    let found = match request.revision {
-        0 => call.client().get(key).await?,
-        revision => call.client().get_at(key, revision).await?,
+    let read = || async {
+        let found = match request.revision {
+            0 => call.client().get(key.clone()).await?,
+            revision => call.client().get_at(key.clone(), revision).await?,
+        };
+        Ok(GetResponse {
+            pair: found.pair.map(Into::into),
+            revision: found.revision,
+        })
     };
-    Ok(GetResponse {
-        pair: found.pair.map(Into::into),
-        revision: found.revision,
-    })
+    Ok(call.read(read, Message::encoded_len).await?.0)
 }
 
 pub(crate) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, CallError> {
@@ -53,6 +58,7 @@ async fn write(
     id: Bytes,
     previous_of: Option<Bytes>,
 ) -> Result<PutResponse, CallError> {
+    let _room = call.reserve_values(previous_of.iter().len()).await?;
     let (revision, reply::Result::Mutation(mut result)) = call.client().execute(op, id).await? else {
         return Err(CallError::UnexpectedResult);
     };
@@ -68,7 +74,7 @@ async fn write(
     })
 }
 
-/// Reads shard after shard until the page is full or half of the time is used.
+/// Reads shard after shard until the page is full, half of the time is used, or memory is short.
 pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanResponse, CallError> {
     let mut rest = match range::select(&request.prefix, &request.start, &request.end) {
         Err(InvalidRequest::EmptyRange) => return Ok(ScanResponse::default()),
@@ -80,9 +86,28 @@ pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanRespons
         request.limit
     };
     let (mut pairs, mut budget, reserve) = (Vec::new(), PageBudget::default(), call.time_left() / 2);
+    let mut rooms = Vec::<Reservation>::new();
     loop {
-        let mut page = call.client().scan_page(&rest, wanted).await?;
-        request.project(&mut page);
+        let read = || async {
+            let mut page = call.client().scan_page(&rest, wanted).await?;
+            request.project(&mut page);
+            Ok::<_, CallError>(page)
+        };
+        let (mut page, room) = if pairs.is_empty() {
+            call.read(read, page_bytes).await?
+        } else {
+            let page = read().await?;
+            match call.account.try_reserve(Stage::Response, page_bytes(&page)) {
+                Ok(room) => (page, room),
+                Err(_) => {
+                    return Ok(ScanResponse {
+                        pairs,
+                        next: rest.start,
+                    });
+                }
+            }
+        };
+        rooms.push(room);
         let is_full = budget.truncate(&mut page);
         wanted = wanted.saturating_sub(page.pairs.len() as u32);
         pairs.extend(page.pairs.into_iter().map(KeyValue::from));
@@ -94,6 +119,13 @@ pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanRespons
         }
         rest.start = page.next;
     }
+}
+
+fn page_bytes(page: &wire::ScanResult) -> usize {
+    page.pairs
+        .iter()
+        .map(|pair| pair.encoded_len() + size_of::<KeyValue>())
+        .sum()
 }
 
 impl ScanRequest {

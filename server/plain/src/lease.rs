@@ -98,7 +98,13 @@ pub(crate) async fn revoke(call: Call, lease: Lease) -> Result<LeaseRevokeRespon
 }
 
 pub(crate) async fn time_to_live(call: Call, lease: Lease) -> Result<LeaseTimeToLiveResponse, CallError> {
-    let (call, lease) = (&call, &lease);
+    Ok(call
+        .read(|| status(&call, &lease), prost::Message::encoded_len)
+        .await?
+        .0)
+}
+
+async fn status(call: &Call, lease: &Lease) -> Result<LeaseTimeToLiveResponse, CallError> {
     // With an old map, a merged shard would be counted twice.
     call.client().refresh_map().await?;
     let parts = on_each_shard(call, lease, |part| async move {

@@ -4,7 +4,7 @@
 //! routing, batching, sessions and retries. What must outlive a host is in the shards (request ids, leases)
 //! or with the caller (scan positions, resume tokens), so consecutive calls may go to different hosts.
 //!
-//! This crate knows nothing of a host but its [`Backend`].
+//! This crate knows nothing of a host but its [`Backend`], and the memory account that comes with each request.
 
 mod backend;
 mod error;
@@ -12,6 +12,7 @@ mod health;
 mod json;
 mod kv;
 mod lease;
+mod memory;
 mod range;
 mod request_id;
 mod service;
@@ -19,7 +20,7 @@ mod txn;
 mod watch;
 
 pub use backend::Backend;
-pub use service::routes;
+pub use service::{SCHEMA, routes};
 
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 pub mod proto {

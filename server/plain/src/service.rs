@@ -2,6 +2,8 @@
 
 use std::sync::LazyLock;
 
+use godwit_http::cost::Schema;
+use godwit_http::grpc::{Messages, stream_response};
 use prost_reflect::DescriptorPool;
 use tonic::service::Routes;
 use tonic::{Request, Response, Status};
@@ -30,6 +32,9 @@ pub(crate) static DESCRIPTORS: LazyLock<DescriptorPool> = LazyLock::new(|| {
     pool
 });
 
+/// The messages of [`routes`].
+pub static SCHEMA: LazyLock<Schema> = LazyLock::new(|| Schema::new(&DESCRIPTOR_SETS.concat()));
+
 /// The store over gRPC and JSON, health checks, and both versions of server reflection.
 pub fn routes(backend: Backend) -> Routes {
     let proxy = Proxy::new(backend);
@@ -55,7 +60,7 @@ type Reply<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Store for Proxy {
-    type WatchStream = watch::Responses;
+    type WatchStream = Messages<proto::WatchResponse>;
 
     async fn get(&self, request: Request<proto::GetRequest>) -> Reply<proto::GetResponse> {
         self.serve(request, kv::get).await
@@ -77,8 +82,8 @@ impl Store for Proxy {
         self.serve(request, txn::txn).await
     }
 
-    async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<watch::Responses> {
-        self.serve(request, watch::watch).await
+    async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Self::WatchStream> {
+        Ok(stream_response(watch::open(self, request).await?))
     }
 
     async fn lease_grant(&self, request: Request<proto::LeaseGrantRequest>) -> Reply<proto::Lease> {

@@ -30,6 +30,13 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         return Err(InvalidRequest::Missing("a comparison or an operation").into());
     }
     let id = request_id::of(&call, &request.request_id, &request).await?;
+    let values = request
+        .success
+        .iter()
+        .chain(&request.failure)
+        .map(values_returned)
+        .fold(0, usize::saturating_add);
+    let _room = call.reserve_values(values).await?;
     loop {
         let (revision, result) = execute(&call.client(), &transaction, id.clone()).await?;
         let list = if result.succeeded {
@@ -98,6 +105,17 @@ fn crossed_boundary(client: &Client, transaction: &wire::Transaction) -> Option<
             .range_ends()
             .any(|end| end.is_empty() || *end > boundary);
     (crosses && !boundary.is_empty()).then_some(boundary)
+}
+
+/// How many values an operation may return.
+fn values_returned(operation: &Operation) -> usize {
+    match &operation.kind {
+        Some(Kind::Scan(_)) => usize::MAX,
+        Some(Kind::Get(_)) => 1,
+        Some(Kind::Put(put)) => put.return_previous.into(),
+        Some(Kind::Delete(delete)) => delete.return_previous.into(),
+        Some(Kind::DeleteRange(_)) | None => 0,
+    }
 }
 
 fn compare(compare: &Compare) -> Result<wire::Compare, InvalidRequest> {

@@ -33,6 +33,7 @@ mod kills;
 mod leases;
 mod leaving;
 mod membership;
+mod memory;
 mod merges;
 mod migrations;
 mod model_ranges;

@@ -56,9 +56,11 @@ impl Keyspaces for Service {
 
     async fn execute(&self, request: Request<ExecuteRequest>) -> Result<Response<ExecuteReply>, Status> {
         let actor = godwit_node::security::Actor::of(request.extensions());
+        let account = godwit_http::budget::Account::of(request.extensions())?;
         let ExecuteRequest { shard, path, request } = request.into_inner();
         let method = Method::at_path(&path).ok_or(Error::Unsupported(path))?;
-        let response = Caller::operator(self.store(shard)?, actor)?
+        crate::codec::SCHEMA.check(method.path(), &request)?;
+        let response = Caller::operator(self.store(shard)?, actor, account)?
             .unary(method, request)
             .await?;
         Ok(Response::new(ExecuteReply { response }))

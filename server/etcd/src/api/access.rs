@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use godwit_http::budget::Account;
 use godwit_node::host::Host;
 use godwit_node::security::Verb::{self, Read, Write};
 use godwit_node::security::{Actor, Connection, Denied, Event, Rights, User};
@@ -16,6 +17,7 @@ use crate::rpc::Request;
 /// A caller's credentials. Its rights are looked up anew for every message.
 pub(crate) struct Access {
     pub(super) host: Host,
+    pub(crate) account: Account,
     pub(super) keyspace: String,
     /// The principal of the connection.
     certified: Actor,
@@ -46,15 +48,17 @@ impl Access {
             keyspace: keyspace.to_owned(),
             certified,
             token,
+            account: connection.account(host, &crate::front::tenant(keyspace)),
             connection: Some(connection.clone()),
         }
     }
 
-    pub(crate) fn of_operator(host: &Host, keyspace: String, certified: Actor) -> Self {
+    pub(crate) fn of_operator(host: &Host, keyspace: String, certified: Actor, account: Account) -> Self {
         Self {
             host: host.clone(),
             keyspace,
             certified,
+            account,
             token: None,
             connection: None,
         }

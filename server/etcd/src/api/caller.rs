@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use godwit_http::budget::Account;
 use godwit_node::security::Actor;
 use http::HeaderMap;
 use placement::auth::Mode;
@@ -73,10 +74,10 @@ impl Caller {
     }
 
     /// A client of the admin service.
-    pub(crate) fn operator(store: Arc<Store>, actor: Actor) -> Result<Self, Error> {
+    pub(crate) fn operator(store: Arc<Store>, actor: Actor, account: Account) -> Result<Self, Error> {
         let name = store.in_map(|keyspace| keyspace.settings.name.clone())?;
         Ok(Self {
-            access: Arc::new(Access::of_operator(&store.front.host, name, actor)),
+            access: Arc::new(Access::of_operator(&store.front.host, name, actor, account)),
             store,
             requires_leader: false,
         })
@@ -109,11 +110,15 @@ impl Caller {
         if let Call::Write(command) = &mut call {
             self.access.confine(command)?;
         }
-        let answer = self.store.call(&call).await.inspect_err(|error| {
-            if error.code() == tonic::Code::PermissionDenied {
-                self.access.record_refusal(method.names().1, error);
-            }
-        })?;
+        let answer = self
+            .store
+            .call_for(&self.access.account, &call)
+            .await
+            .inspect_err(|error| {
+                if error.code() == tonic::Code::PermissionDenied {
+                    self.access.record_refusal(method.names().1, error);
+                }
+            })?;
         if let Call::TimeToLive(_) = call {
             self.access.authorize_listing(&decode(answer.body.clone())?)?;
         }

@@ -1,19 +1,22 @@
 //! What each call does at a replica.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use godwit_http::budget::Stage;
 use godwit_node::host::LocalShard;
 use placement::HostId;
 use storage::shard::ShardStore;
 use storage::shard::admission::check_command;
-use storage::shard::keyspace::{self, Applied, Effect, Interval, Previous, Selection, leaves};
+use storage::shard::keyspace::{self, Applied, Effect, Interval, Previous, leaves};
 use tokio::time::{Instant, timeout};
 
+use super::responses::{Payer, Thread};
 use super::{accesses, maintenance};
 use crate::codec::encode;
 use crate::error::Error;
-use crate::pb::{self, command::Write, request_op::Request, response_op::Response};
+use crate::pb::{self, command::Write, request_op::Request};
 use crate::proto::{Answer, Bounds, Events, EventsRequest, StaleRead, forwarded::Call};
 use crate::store::{AttemptError, Store};
 
@@ -24,7 +27,12 @@ const POLL_WAIT: Duration = Duration::from_secs(1);
 type Outcome = Result<(u64, Bytes), AttemptError>;
 
 /// `origin` is the zone of the host that the client is connected to.
-pub(crate) async fn execute(store: &Store, origin: &str, call: &Call) -> Result<Answer, AttemptError> {
+pub(crate) async fn execute(
+    store: &Store,
+    payer: Payer<'_>,
+    origin: &str,
+    call: &Call,
+) -> Result<Answer, AttemptError> {
     if let Call::Member(keyspace) = call {
         return Ok(Answer {
             body: encode(&store.front.member(keyspace)),
@@ -38,6 +46,7 @@ pub(crate) async fn execute(store: &Store, origin: &str, call: &Call) -> Result<
     let other_home = Some(home).filter(|home| *home != host.id());
     let replica = Replica {
         store,
+        payer,
         local: host.shard(store.shard).ok_or(AttemptError::NotHome(other_home))?,
     };
     let outcome = match call {
@@ -49,7 +58,14 @@ pub(crate) async fn execute(store: &Store, origin: &str, call: &Call) -> Result<
         }) if replica.is_fresh(*revision_min) => replica.read(op).await,
         Call::StaleRead(_) => Err(AttemptError::NotHome(other_home)),
         Call::Events(request) => Box::pin(replica.events(request)).await,
-        _ => Box::pin(replica.inspect(call)).await,
+        _ => {
+            let fetch = payer
+                .account
+                .fetch(payer.stage, || replica.inspect(call), |(_, body)| body.len());
+            Box::pin(fetch)
+                .await
+                .map(|((revision, body), room)| (revision, room.attach(body)))
+        }
     };
     let answer = outcome.map(|(revision, body)| Answer {
         revision,
@@ -62,6 +78,7 @@ pub(crate) async fn execute(store: &Store, origin: &str, call: &Call) -> Result<
 
 struct Replica<'a> {
     store: &'a Store,
+    payer: Payer<'a>,
     local: LocalShard,
 }
 
@@ -77,10 +94,9 @@ impl Replica<'_> {
         if self.lacks_space_for(write) && self.local.group.is_leader() {
             return Err(Error::NoSpace.into());
         }
-        let Applied { revision, effect } = self.store.commit(encode(command)).await?;
+        let Applied { revision, effect } = self.store.commit(self.payer.account, encode(command)).await?;
         let body = match effect? {
-            Effect::Executed(selection) if selection.is_small() => respond(&self.local.store, selection)?,
-            Effect::Executed(selection) => self.long_read(|shard| respond(shard, selection)).await?,
+            Effect::Executed(selection) => self.results(selection).await?,
             // A keep-alive's response has the same fields.
             Effect::Leased { id, ttl } => encode(&pb::LeaseGrantResponse {
                 header: None,
@@ -93,6 +109,29 @@ impl Replica<'_> {
             Box::pin(maintenance::reclaim(self.store, &self.local)).await;
         }
         Ok((revision, body))
+    }
+
+    /// The response to a write that has taken effect.
+    async fn results(&self, selection: keyspace::Selection) -> Result<Bytes, AttemptError> {
+        let account = self.payer.account;
+        let (thread, _waiting) = match selection.is_small() {
+            true => (Thread::Current, None),
+            false if account.is_overdrawn(Stage::Request) => return Err(AttemptError::Unknown),
+            false => (
+                Thread::Own,
+                Some(account.charge(Stage::Request, selection.bytes())),
+            ),
+        };
+        let selection = Arc::new(selection);
+        let select = move |_: &ShardStore, limit| Ok((0, selection.within(limit)?));
+        match self
+            .payer
+            .respond(&self.store.front, &self.local.store, thread, select)
+            .await
+        {
+            Err(Error::NoMemory(_)) => Err(AttemptError::Unknown),
+            response => Ok(response?.1),
+        }
     }
 
     fn is_full(&self) -> bool {
@@ -132,15 +171,16 @@ impl Replica<'_> {
     }
 
     async fn read(&self, op: &pb::RequestOp) -> Outcome {
-        let read = |shard: &ShardStore, op: &pb::RequestOp| {
-            let (revision, selection) = shard.select(op)?;
-            Ok((revision, respond(shard, selection)?))
+        let thread = match &op.request {
+            Some(Request::RequestRange(range)) if range.range_end.is_empty() => Thread::Current,
+            _ => Thread::Own,
         };
-        if matches!(&op.request, Some(Request::RequestRange(range)) if range.range_end.is_empty()) {
-            return read(&self.local.store, op);
-        }
         let op = op.clone();
-        self.long_read(move |shard| read(shard, &op)).await
+        let select = move |shard: &ShardStore, limit| shard.select(&op, limit);
+        Ok(self
+            .payer
+            .respond(&self.store.front, &self.local.store, thread, select)
+            .await?)
     }
 
     async fn events(&self, request: &EventsRequest) -> Outcome {
@@ -236,21 +276,6 @@ impl Replica<'_> {
             ..unknown
         }
     }
-}
-
-fn respond(shard: &ShardStore, selection: Selection) -> Result<Bytes, keyspace::Error> {
-    Ok(match shard.respond(selection)? {
-        Response::ResponseRange(range) => encode(&pb::RangeResponse {
-            header: None,
-            ..range
-        }),
-        Response::ResponsePut(put) => encode(&pb::PutResponse { header: None, ..put }),
-        Response::ResponseDeleteRange(delete) => encode(&pb::DeleteRangeResponse {
-            header: None,
-            ..delete
-        }),
-        Response::ResponseTxn(txn) => encode(&pb::TxnResponse { header: None, ..txn }),
-    })
 }
 
 fn read_events(shard: &ShardStore, request: &EventsRequest) -> Outcome {

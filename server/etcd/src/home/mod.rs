@@ -4,7 +4,9 @@ mod accesses;
 mod execute;
 mod maintenance;
 mod queues;
+mod responses;
 
 pub(crate) use execute::execute;
 pub(crate) use maintenance::{ETCD_VERSION, defragment, status};
 pub(crate) use queues::Queues;
+pub(crate) use responses::Payer;

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use godwit_http::budget::{Account, Stage};
 use godwit_node::host::{Host, LocalShard};
 use godwit_node::keyspace::{Lane, Outcomes, Turn};
 use placement::{HostId, ReplicaId, ShardId};
@@ -44,13 +45,13 @@ struct NotLeader(Option<(ReplicaId, HostId)>);
 
 impl Store {
     /// Commits and applies an encoded command.
-    pub(super) async fn commit(&self, command: Bytes) -> Result<Applied, AttemptError> {
-        let bytes = u32::try_from(command.len() + WRITE_OVERHEAD_BYTES).map_err(|_| Error::TooLarge)?;
-        let _room = self
-            .front
-            .write_bytes
-            .try_acquire_many(bytes)
+    pub(super) async fn commit(&self, account: &Account, command: Bytes) -> Result<Applied, AttemptError> {
+        let room = account.wait_for(Stage::Request, command.len() + WRITE_OVERHEAD_BYTES);
+        let room = timeout(REQUEST_TIMEOUT, room)
+            .await
             .map_err(|_| Error::Overloaded)?;
+        // The command stays queued if its call is cancelled.
+        let command = godwit_http::with_guard(command, room);
         let (responder, outcome) = oneshot::channel();
         if let Some(turn) = self.queues.writes.push((command, responder), self.pipeline()) {
             self.front

@@ -4,6 +4,7 @@ use std::future::ready;
 use std::sync::LazyLock;
 
 use futures_util::stream::{self, StreamExt, TryStreamExt};
+use godwit_http::budget::Stage;
 use godwit_http::gateway::{self, Documents, ReadError, http_status};
 use godwit_http::{JSON, TEXT, response};
 use http::{Request, Response, StatusCode};
@@ -14,6 +15,7 @@ use tonic::body::Body;
 
 use super::{grpc, health};
 use crate::api::{Access, Caller};
+use crate::codec::SCHEMA;
 use crate::error::Error;
 use crate::front::Binding;
 use crate::{Method, pb};
@@ -53,6 +55,7 @@ async fn call(
     request: Request<Body>,
 ) -> Result<Response<Body>, Error> {
     let (head, body) = request.into_parts();
+    let account = access.account.clone();
     let caller = Caller::identify(binding, access, method, &head.headers).await?;
     let descriptor = descriptor(method);
     let lenient = DeserializeOptions::new().deny_unknown_fields(false);
@@ -65,6 +68,7 @@ async fn call(
     let requests = stream::once(ready(Ok(first))).chain(rest).boxed();
     let mut responses = caller.open(method, requests).await?;
     let options = SerializeOptions::new().use_proto_field_name(true);
+    let output = SCHEMA.shape(descriptor.output().full_name());
     let to_json = move |message| gateway::to_json(descriptor.output(), message, &options);
     if method.is_streaming() {
         let results =
@@ -72,6 +76,12 @@ async fn call(
         return Ok(gateway::lines(JSON, results.map_err(last_line)));
     }
     let message = responses.try_next().await?.unwrap_or_default();
+    // The conversion takes about twice as much as decoding does.
+    let bytes = 2 * output.map_or(0, |shape| shape.cost(&message).memory_bytes());
+    if bytes > account.budget().reservation_bytes_max() {
+        return Err(storage::shard::keyspace::Error::ResponseTooLarge.into());
+    }
+    let _converting = account.charge(Stage::Response, bytes);
     Ok(response(StatusCode::OK, JSON, to_json(message)?))
 }
 
@@ -91,6 +101,7 @@ impl From<ReadError> for Error {
             ReadError::TimedOut => Self::TimedOut,
             ReadError::TooLarge { bytes, limit } => grpc::too_large(bytes, limit),
             ReadError::Transport(status) => Status::cancelled(status.message()).into(),
+            ReadError::Refused(status) => status.into(),
             ReadError::Malformed(error) => error.into(),
         }
     }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use hyper::body::Incoming;
+use godwit_http::grpc::stream_response;
 use tonic::body::Body;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Code, Status, Streaming};
@@ -23,7 +23,7 @@ const OPEN_BYTES_MAX: usize = 8 << 10;
 pub(super) async fn serve(
     binding: &Binding,
     access: Access,
-    request: http::Request<Incoming>,
+    request: http::Request<Body>,
 ) -> http::Response<Body> {
     let path = request.uri().path();
     if let Some(method) = Method::at_path(path) {
@@ -69,9 +69,11 @@ impl StreamingService<Bytes> for Service {
         let (caller, method) = (self.caller.clone(), self.method);
         let requests = request.into_inner().map_err(as_in_grpc_go).boxed();
         Box::pin(async move {
-            Ok(tonic::Response::new(
-                caller.open(method, requests).await?.err_into().boxed(),
-            ))
+            let responses = caller.open(method, requests).await?.err_into().boxed();
+            Ok(match method.is_streaming() {
+                true => stream_response(responses),
+                false => tonic::Response::new(responses),
+            })
         })
     }
 }

@@ -8,13 +8,15 @@ use std::time::Duration;
 
 use client::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
+use godwit_http::budget::Stage;
+use godwit_http::http2;
+use godwit_http::meter::{self, Encoding, Meter};
 use godwit_node::config::EtcdConfig;
 use godwit_node::host::Host;
 use godwit_node::keyspace::FrontEnd;
 use godwit_node::net::{AcceptOptions, incoming};
 use godwit_node::security::{Port, Secured};
 use godwit_node::serve::{ServeError, listen};
-use http::header::CONTENT_TYPE;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -27,6 +29,7 @@ use tonic::transport::server::Connected;
 use super::select::Selector;
 use super::{cork, gateway, grpc};
 use crate::api::Access;
+use crate::codec::{ADMIN_SCHEMA, SCHEMA};
 use crate::error::Error;
 use crate::front::{Binding, Front};
 use crate::{admin, link};
@@ -35,7 +38,6 @@ use crate::{admin, link};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// Clients that are stopped in a debugger or a long collection must not lose their connection.
 const KEEPALIVE: Duration = Duration::from_secs(120);
-const STREAMS_MAX: u32 = 16_384;
 
 /// A host's etcd listeners, bound before it starts so that a taken port fails early.
 pub struct Listeners(Vec<Listener>);
@@ -91,6 +93,7 @@ impl Listeners {
         }
         FrontEnd {
             routes: admin::add_to(routes, front.clone()),
+            schemas: vec![&ADMIN_SCHEMA],
             accept: Box::new(move |stream| front.host.spawn(link::serve(front.clone(), stream))),
         }
     }
@@ -151,17 +154,19 @@ async fn serve(
     builder
         .http1()
         .timer(TokioTimer::new())
+        .max_buf_size(http2::FRAME_BYTES_MAX as usize)
         .header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
-        .max_concurrent_streams(STREAMS_MAX)
-        // Clients cancel many calls at once when a deadline passes.
-        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
-        .initial_stream_window_size(2 << 20)
-        .initial_connection_window_size(8 << 20);
+        .initial_stream_window_size(http2::STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES)
+        .max_frame_size(http2::FRAME_BYTES_MAX)
+        .max_concurrent_streams(http2::STREAMS_MAX)
+        .max_pending_accept_reset_streams(http2::STREAMS_MAX as usize)
+        .max_header_list_size(http2::HEADER_BYTES_MAX);
     let service = service_fn(move |request| route(selector.admit(&request, peer), request).boxed());
     let (socket, cork) = cork::cork(stream);
     let connection = builder.serve_connection(TokioIo::new(socket), service).boxed();
@@ -172,22 +177,31 @@ async fn route(
     admitted: Result<(Arc<Binding>, Access), Error>,
     request: http::Request<Incoming>,
 ) -> Result<http::Response<Body>, Infallible> {
-    let content_type = request.headers().get(CONTENT_TYPE);
-    let is_grpc = content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
-    Ok(match admitted {
-        Ok((binding, access)) if is_grpc => grpc::serve(&binding, access, request).await,
-        Err(error) if is_grpc => tonic::Status::from(error).into_http(),
-        admitted => {
-            let mut request = request.map(Body::new);
-            let drain = godwit_http::gateway::drain_later(request.body_mut());
-            let response = match admitted {
-                Ok((binding, access)) => Box::pin(gateway::serve(&binding, access, request)).await,
-                Err(error) => gateway::failure(&error),
-            };
-            if !response.status().is_success() {
-                drain.await;
-            }
-            response
-        }
-    })
+    let mut request = request.map(Body::new);
+    if meter::is_grpc(request.headers()) {
+        let encoding = Encoding::Grpc(SCHEMA.shape(request.uri().path()));
+        let served = serve_metered(admitted, encoding, request).await;
+        return Ok(served.unwrap_or_else(|error| tonic::Status::from(error).into_http()));
+    }
+    let drain = godwit_http::gateway::drain_later(request.body_mut());
+    let served = serve_metered(admitted, Encoding::Json, request).await;
+    let response = served.unwrap_or_else(|error| gateway::failure(&error));
+    if !response.status().is_success() {
+        drain.await;
+    }
+    Ok(response)
+}
+
+async fn serve_metered(
+    admitted: Result<(Arc<Binding>, Access), Error>,
+    encoding: Encoding,
+    mut request: http::Request<Body>,
+) -> Result<http::Response<Body>, Error> {
+    let (binding, access) = admitted?;
+    let meter = Meter::admit(access.account.clone(), encoding, &mut request)?;
+    let response = match encoding {
+        Encoding::Grpc(_) => grpc::serve(&binding, access, request).await,
+        Encoding::Json => Box::pin(gateway::serve(&binding, access, request)).await,
+    };
+    Ok(meter.respond(Stage::Response, response))
 }

@@ -3,23 +3,20 @@
 //! Invariant: under the feed's lock, every subscribed watch has all its events up to `position` in its inbox.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use client::KeyRange;
+use godwit_http::budget::{Slot, Window};
 use godwit_node::keyspace::Ranges;
-use prost::Message;
 use tokio::sync::{Notify, watch};
 
-use super::watcher::{Watcher, revision_of};
+use super::watcher::{Watcher, memory_bytes, revision_of};
 use crate::front::lock;
 use crate::pb::Event;
 use crate::proto::{Events, EventsRequest, forwarded::Call};
 use crate::store::Store;
-
-/// Above this, a stream's watches are unsubscribed as their next events come. They catch up later.
-const INBOX_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Default)]
 pub(crate) struct Feed {
@@ -45,15 +42,15 @@ struct Subscriber {
 }
 
 /// What the feed has for the watches of one stream, by their numbers.
-#[derive(Default)]
 pub(super) struct Inbox {
     deliveries: Mutex<Vec<(u64, Delivery)>>,
-    bytes: AtomicUsize,
+    /// A watch whose events have no room is unsubscribed, and catches up later.
+    window: Window,
     pub(super) filled: Notify,
 }
 
 pub(super) enum Delivery {
-    Events(Vec<Event>),
+    Events(Vec<Event>, Slot),
     /// The watch must fetch the events after this revision by itself.
     Unsubscribed {
         after: u64,
@@ -61,6 +58,14 @@ pub(super) enum Delivery {
 }
 
 impl Inbox {
+    pub(super) fn new(window: Window) -> Self {
+        Self {
+            deliveries: Mutex::default(),
+            window,
+            filled: Notify::new(),
+        }
+    }
+
     fn push(&self, number: u64, delivery: Delivery) {
         lock(&self.deliveries).push((number, delivery));
         self.filled.notify_one();
@@ -115,7 +120,6 @@ impl Feed {
     /// Empties an inbox, and returns the revision up to which that completes its subscribed watches.
     pub(super) fn collect(&self, inbox: &Inbox) -> (u64, Vec<(u64, Delivery)>) {
         let _state = lock(&self.state);
-        inbox.bytes.store(0, Ordering::Relaxed);
         (
             *self.position.borrow(),
             std::mem::take(&mut lock(&inbox.deliveries)),
@@ -151,20 +155,20 @@ impl Feed {
                 inbox,
                 ..
             } = &state.subscribers[&number];
-            if *wants_previous && !request.with_previous
-                || inbox.bytes.load(Ordering::Relaxed) > INBOX_BYTES_MAX
-            {
+            if *wants_previous && !request.with_previous {
                 state.evict(number, request.after);
                 continue;
             }
             events.retain(|event| revision_of(event) > *after);
-            let bytes: usize = events
-                .iter()
-                .map(|event| event.encoded_len() + size_of::<Event>())
-                .sum();
-            if bytes > 0 {
-                inbox.bytes.fetch_add(bytes, Ordering::Relaxed);
-                inbox.push(number, Delivery::Events(events.into_iter().cloned().collect()));
+            if events.is_empty() {
+                continue;
+            }
+            match inbox.window.try_reserve(memory_bytes(events.iter().copied())) {
+                Some(room) => inbox.push(
+                    number,
+                    Delivery::Events(events.into_iter().cloned().collect(), room),
+                ),
+                None => state.evict(number, request.after),
             }
         }
         self.position.send_replace(page.through);

@@ -7,8 +7,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::stream::{BoxStream, StreamExt};
+use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
+use godwit_http::budget::{Reservation, SMALL_BYTES, Stage, Window};
 use godwit_node::security::Rights;
+use prost::Message;
 use storage::seeded_bug;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -16,7 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::feed::{Delivery, Feed, Inbox};
-use super::watcher::{Watcher, revision_of};
+use super::watcher::{Watcher, memory_bytes, revision_of};
 use crate::api::Access;
 use crate::error::{Error, WatchRefusal};
 use crate::pb::watch_request::RequestUnion;
@@ -31,21 +33,28 @@ const RESPONSES_QUEUED: usize = 32;
 /// Requests that share one round trip to the home.
 const REQUESTS_AT_ONCE: usize = 256;
 const FETCHES_MAX: usize = 8;
+/// Reserved for a page of past events, until its size is known.
+const PAGE_BYTES: usize = 2 << 20;
 
 /// Serves a stream until its responses are dropped. The end of the requests does not end it.
 pub(crate) fn open(
     store: Arc<Store>,
     access: Arc<Access>,
     requests: BoxStream<'static, Result<RequestUnion, Error>>,
-) -> ReceiverStream<Result<WatchResponse, Error>> {
+) -> impl Stream<Item = Result<WatchResponse, Error>> {
     let (out, responses) = mpsc::channel(RESPONSES_QUEUED);
     let host = store.front.host.clone();
+    let window = Window::new(
+        access.account.clone(),
+        Stage::Response,
+        host.config().watch.queue_bytes_max,
+    );
     let stream = WatchStream {
         store,
         access,
         rights: host.security().changes(),
         out: out.clone(),
-        inbox: Arc::default(),
+        inbox: Arc::new(Inbox::new(window)),
         watchers: BTreeMap::new(),
         numbers: BTreeMap::new(),
         next_id: 0,
@@ -61,7 +70,7 @@ pub(crate) fn open(
             () = out.closed() => {}
         }
     }));
-    ReceiverStream::new(responses)
+    ReceiverStream::new(responses).map_ok(|(response, _)| response)
 }
 
 struct WatchStream {
@@ -69,7 +78,7 @@ struct WatchStream {
     access: Arc<Access>,
     /// Changed if the watches have yet to be checked against new rights.
     rights: watch::Receiver<Arc<Rights>>,
-    out: mpsc::Sender<Result<WatchResponse, Error>>,
+    out: mpsc::Sender<Result<(WatchResponse, Reservation), Error>>,
     inbox: Arc<Inbox>,
     watchers: BTreeMap<u64, Watcher>,
     /// The feed's numbers, by the client's ids.
@@ -78,7 +87,7 @@ struct WatchStream {
     /// The watches that the feed does not serve. Each is in `to_fetch` or in `fetches`.
     behind: BTreeSet<u64>,
     to_fetch: VecDeque<u64>,
-    fetches: JoinSet<(u64, Result<Events, Error>)>,
+    fetches: JoinSet<(u64, Result<Events, Error>, Reservation)>,
     /// The keyspace's revision at the oldest unanswered progress request.
     progress_wanted: Option<u64>,
 }
@@ -97,7 +106,7 @@ impl WatchStream {
                 _ = positions.changed(), if self.progress_wanted.is_some() => {}
                 Some(batch) = requests.next() => Box::pin(self.serve(batch)).await?,
                 Some(fetched) = self.fetches.join_next() => {
-                    let (number, page) = fetched.map_err(|_| Error::TimedOut)?;
+                    let (number, page, _room) = fetched.map_err(|_| Error::TimedOut)?;
                     self.catch_up(number, page?).await;
                 }
                 _ = notifications.tick() => self.notify_idle().await,
@@ -109,8 +118,13 @@ impl WatchStream {
     }
 
     async fn send(&self, response: WatchResponse) {
+        let bytes = memory_bytes(&response.events);
+        // Only short responses queue behind others.
+        let places = if bytes > SMALL_BYTES { RESPONSES_QUEUED } else { 1 };
         // `open` notices that the client has gone.
-        drop(self.out.send(Ok(response)).await);
+        if let Some(place) = self.out.reserve_many(places).await.into_iter().flatten().next() {
+            place.send(Ok((response, self.access.account.charge(Stage::Response, bytes))));
+        }
     }
 
     fn response(&self, watch_id: i64, revision: u64) -> WatchResponse {
@@ -170,7 +184,12 @@ impl WatchStream {
     }
 
     fn new_watcher(&self, request: WatchCreateRequest, current: u64) -> Result<Watcher, WatchRefusal> {
-        let watcher = Watcher::new(request, current, self.store.front.host.watch_slot()?);
+        let slot = self
+            .store
+            .front
+            .host
+            .watch_slot(&self.access.account, request.encoded_len())?;
+        let watcher = Watcher::new(request, current, slot);
         self.access.authorize_watch(&watcher.request)?;
         match watcher.request.watch_id {
             _ if !watcher.has_keys() => Err(WatchRefusal::EmptyRange),
@@ -257,8 +276,13 @@ impl WatchStream {
         {
             if let Some(watcher) = self.watchers.get(&number) {
                 let (store, call) = (self.store.clone(), Call::Events(watcher.next_page()));
-                self.fetches
-                    .spawn(async move { (number, store.insist(call).await) });
+                let account = self.access.account.clone();
+                self.fetches.spawn(async move {
+                    let mut room = account.wait_for(Stage::Response, PAGE_BYTES).await;
+                    let page = store.insist::<Events>(call).await;
+                    room.resize(memory_bytes(page.iter().flat_map(|page| &page.events)));
+                    (number, page, room)
+                });
             }
         }
     }
@@ -295,7 +319,7 @@ impl WatchStream {
                     watcher.after = after;
                     self.fall_behind(number);
                 }
-                Delivery::Events(events) => {
+                Delivery::Events(events, _room) => {
                     for response in by_revision(&self.store, watcher, events) {
                         self.send(response).await;
                     }

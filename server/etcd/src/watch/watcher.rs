@@ -30,13 +30,24 @@ pub(super) fn revision_of(event: &Event) -> u64 {
         .map_or(0, |pair| pair.mod_revision.cast_unsigned())
 }
 
+/// The memory of queued events.
+pub(super) fn memory_bytes<'a>(events: impl IntoIterator<Item = &'a Event>) -> usize {
+    events
+        .into_iter()
+        .map(|event| event.encoded_len() + size_of::<Event>())
+        .sum()
+}
+
 impl Watcher {
     pub(super) fn new(mut request: WatchCreateRequest, current: u64, slot: WatchSlot) -> Self {
+        // Copies, since a slice would keep its whole message in memory.
+        (request.key, request.range_end) = (request.key.to_vec().into(), request.range_end.to_vec().into());
         if request.key.is_empty() {
             request.key = Bytes::from_static(&[0]);
         }
         request.filters.sort_unstable();
         request.filters.dedup();
+        request.filters.shrink_to_fit();
         let after = match request.start_revision {
             0 => current,
             start => start.max(1).cast_unsigned() - 1,

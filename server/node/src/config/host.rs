@@ -145,13 +145,14 @@ pub struct Limits {
     /// How long superseded versions and deletions stay readable, by the leader's clock. Bounds how far back a
     /// read, a watch or an incremental backup can start, and how long a full backup can read one revision.
     pub retention_ms: u64,
-    /// Maximum size of all requests that the host has accepted and not yet answered.
+    /// Maximum memory of one user's or keyspace's queued requests, if the memory budget allows that much.
     pub in_flight_bytes_max: u64,
     /// Connections above which new clients are refused; peers and operators still get in. The host lowers it
     /// to fit its limit of open files, and lowers the default with less than 4 GiB of memory.
     pub connections_max: u64,
     /// Memory that the host may use. At 75% of it the host raises NOMEMORY and refuses writes that add data.
-    /// `godwit serve` defaults to its cgroup's or machine's memory, and sizes caches by it. 0: unlimited.
+    /// `godwit serve` defaults to its cgroup's or machine's memory, and sizes caches and the clients' memory
+    /// budget by it. 0: unlimited.
     pub memory_bytes_max: u64,
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use godwit_http::budget::Stage;
 use rustix::time::{ClockId, clock_gettime};
 
 use super::families::Families;
@@ -62,7 +63,40 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
         &[],
         log_writer::dropped_lines() as f64,
     );
+    budget(host, into);
     process(host, into);
+}
+
+fn budget(host: &Host, into: &mut Families) {
+    let budget = host.budget();
+    for stage in Stage::ALL {
+        let pool = format!("{stage:?}").to_lowercase();
+        let labels = [("pool", pool.as_str())];
+        into.gauge(
+            "godwit_memory_reserved_bytes",
+            "Memory reserved for clients.",
+            &labels,
+            budget.used_bytes(stage) as f64,
+        );
+        into.gauge(
+            "godwit_memory_budget_bytes",
+            "Memory for clients. One tenant can reserve half.",
+            &labels,
+            budget.limit_bytes(stage) as f64,
+        );
+    }
+    into.counter(
+        "godwit_memory_shortages_total",
+        "Reservations that had to wait or were refused.",
+        &[],
+        budget.shortages() as f64,
+    );
+    into.counter(
+        "godwit_connections_evicted_total",
+        "Connections closed for the memory that they held.",
+        &[],
+        budget.evictions() as f64,
+    );
 }
 
 fn process(host: &Host, into: &mut Families) {

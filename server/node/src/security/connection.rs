@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use client::ByteStream;
 use futures_util::task::AtomicWaker;
+use godwit_http::budget::{Account, Socket};
 use godwit_tls::Certificate;
 use godwit_tls::rustls::pki_types::CertificateDer;
 use placement::auth::{Auth, Mode};
@@ -24,6 +25,7 @@ use tonic::transport::server::Connected;
 
 use super::certificates::Tls;
 use super::{Actor, Denied, lock};
+use crate::host::Host;
 
 const STRANGER_LIFE: Duration = Duration::from_secs(10);
 /// Reading pauses here, and goes on if a token among these bytes turns out to be good.
@@ -46,6 +48,9 @@ pub struct Connection {
     pub(super) is_web: AtomicBool,
     is_closed: AtomicBool,
     requests: AtomicU32,
+    transferred_bytes: AtomicU64,
+    /// By tenant: each request may bring other credentials.
+    accounts: Mutex<BTreeMap<String, Account>>,
     reader: AtomicWaker,
     writer: AtomicWaker,
 }
@@ -99,9 +104,27 @@ impl Connection {
             is_web: false.into(),
             is_closed: false.into(),
             requests: 0.into(),
+            transferred_bytes: 0.into(),
+            accounts: Mutex::default(),
             reader: AtomicWaker::new(),
             writer: AtomicWaker::new(),
         })
+    }
+
+    /// Its account in the host's memory budget, for a user or a keyspace.
+    pub fn account(self: &Arc<Self>, host: &Host, tenant: &str) -> Account {
+        let mut accounts = lock(&self.accounts);
+        if !accounts.contains_key(tenant) {
+            accounts.retain(|_, account| account.is_in_use());
+            let socket = Arc::downgrade(self);
+            accounts.insert(tenant.to_owned(), host.budget().open(tenant, Some(socket)));
+        }
+        accounts[tenant].clone()
+    }
+
+    fn count_transfer(&self, bytes: usize) -> usize {
+        self.transferred_bytes.fetch_add(bytes as u64, SeqCst);
+        bytes
     }
 
     pub(crate) fn remote(&self) -> Option<SocketAddr> {
@@ -209,6 +232,18 @@ impl Connection {
                         .get()
                         .is_none_or(|since| since.elapsed() < DISTRUST_GRACE)
             })
+    }
+}
+
+impl Socket for Connection {
+    fn transferred_bytes(&self) -> u64 {
+        self.transferred_bytes.load(SeqCst)
+    }
+
+    fn disconnect(&self) -> bool {
+        let was_open = !self.is_closed.load(SeqCst);
+        self.close();
+        was_open
     }
 }
 
@@ -350,15 +385,16 @@ impl AsyncRead for Secured {
             buffer.put_slice(&[first]);
             return Poll::Ready(Ok(()));
         }
-        if !self.connection.is_stranger.load(SeqCst) {
-            return Pin::new(&mut self.stream).poll_read(context, buffer);
-        }
-        if self.stranger_bytes >= STRANGER_BYTES_MAX {
+        let is_stranger = self.connection.is_stranger.load(SeqCst);
+        if is_stranger && self.stranger_bytes >= STRANGER_BYTES_MAX {
             return Poll::Pending;
         }
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        self.stranger_bytes += buffer.filled().len() - before;
+        let bytes = self.connection.count_transfer(buffer.filled().len() - before);
+        if is_stranger {
+            self.stranger_bytes += bytes;
+        }
         Poll::Ready(Ok(()))
     }
 }
@@ -369,7 +405,9 @@ impl AsyncWrite for Secured {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.sink(context)?.poll_write(context, bytes)
+        self.sink(context)?
+            .poll_write(context, bytes)
+            .map_ok(|bytes| self.connection.count_transfer(bytes))
     }
 
     fn poll_write_vectored(
@@ -377,7 +415,9 @@ impl AsyncWrite for Secured {
         context: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.sink(context)?.poll_write_vectored(context, parts)
+        self.sink(context)?
+            .poll_write_vectored(context, parts)
+            .map_ok(|bytes| self.connection.count_transfer(bytes))
     }
 
     fn is_write_vectored(&self) -> bool {

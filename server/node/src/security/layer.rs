@@ -8,7 +8,6 @@ use placement::auth::{ClusterRole, Mode};
 use tonic::Status;
 use tonic::body::Body;
 use tonic::metadata::{MetadataMap, MetadataValue};
-use tower::{Service, ServiceExt};
 
 use super::methods::{self, Need};
 use super::{Actor, Connection, Denied, Event, Security};
@@ -132,16 +131,13 @@ async fn admit_call(host: &Host, head: &mut http::request::Parts) -> Result<Opti
 }
 
 /// Passes a request to `inner` if its caller may make it.
-pub(crate) async fn authorize<S>(
+pub(crate) async fn authorize<E, F: Future<Output = Result<Response<Body>, E>>>(
     host: Host,
     request: Request<Body>,
-    inner: S,
-) -> Result<Response<Body>, S::Error>
-where
-    S: Service<Request<Body>, Response = Response<Body>>,
-{
+    inner: impl FnOnce(Request<Body>) -> F,
+) -> Result<Response<Body>, E> {
     let (mut head, body) = request.into_parts();
-    let call = |head| inner.oneshot(Request::from_parts(head, body));
+    let call = |head| inner(Request::from_parts(head, body));
     match admit_call(&host, &mut head).await {
         Ok(Some(actor)) => actor.attribute(call(head)).await,
         Ok(None) => call(head).await,
@@ -150,10 +146,7 @@ where
 }
 
 fn refusal(headers: &HeaderMap, denied: Denied) -> Response<Body> {
-    if headers
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
-    {
+    if godwit_http::meter::is_grpc(headers) {
         return Status::from(denied).into_http();
     }
     let error = serde_json::json!({"error": {"code": denied.code() as i32, "message": denied.to_string()}});

@@ -40,7 +40,8 @@ impl Dispatcher {
                 .map(|()| actor)
         });
         if mark == wire::CLIENT_STREAM {
-            return host.spawn(serve_client(self.kv.clone(), remote, actor, stream));
+            let account = connection.account(host, &actor.clone().unwrap_or_default().principal.to_string());
+            return host.spawn(serve_client(self.kv.clone(), remote, actor, account, stream));
         }
         if actor.is_ok() {
             host.connections().raise(remote, Rank::Peer);

@@ -213,11 +213,23 @@ fn serve(
     host: &Host,
     controller: &ControllerSlot,
     accepted: Accepted,
-    FrontEnd { routes, accept }: FrontEnd,
+    FrontEnd {
+        routes,
+        schemas,
+        accept,
+    }: FrontEnd,
 ) -> tokio::task::JoinHandle<Result<(), tonic::transport::Error>> {
     host.spawn(host.clone().budget_descriptors());
+    host.spawn(host.clone().evict_stalled_clients());
     let kv = KvService::new(host.clone());
-    let router = service::router(Server::builder(), host, controller, kv.clone(), routes);
+    let router = service::router(
+        Server::builder(),
+        host,
+        controller,
+        kv.clone(),
+        routes,
+        schemas.into(),
+    );
     let (http, mut opened) = tokio::sync::mpsc::channel(1);
     let dispatcher = Arc::new(super::listen::Dispatcher {
         host: host.clone(),

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use client::{AdminClient, BoxFuture};
 use godwit_http::{TEXT, response};
-use http::{HeaderValue, Request, Response, StatusCode, header};
+use http::{HeaderValue, Request, Response, StatusCode};
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -94,8 +94,7 @@ where
 }
 
 fn refusal(request: &Request<Body>, full: TooManyConnections) -> Response<Body> {
-    let content_type = request.headers().get(header::CONTENT_TYPE);
-    if content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc")) {
+    if godwit_http::meter::is_grpc(request.headers()) {
         return Status::resource_exhausted(full.to_string()).into_http();
     }
     response(StatusCode::SERVICE_UNAVAILABLE, TEXT, full.to_string())

@@ -1,4 +1,4 @@
-//! Middleware around every service of the host's port, which has each request authorized.
+//! Middleware around every service of the host's port, which has each request authorized and metered.
 //!
 //! It reports an expired `grpc-timeout` as `DEADLINE_EXCEEDED`, where tonic would report `CANCELLED`. And it
 //! confines HTTP/1 to the JSON gateway: tonic ignores the content type, so a web page could otherwise make a
@@ -16,24 +16,25 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
+use super::metering::{self, Schemas};
 use crate::host::Host;
 use crate::security::{Connection, Denied, authorize};
 
-const GATEWAY_PREFIX: &str = "/v1/";
+pub(super) const GATEWAY_PREFIX: &str = "/v1/";
 
 #[derive(Clone)]
-pub(crate) struct MiddlewareLayer(pub(super) Host);
+pub(crate) struct MiddlewareLayer(pub(super) Host, pub(super) Schemas);
 
 impl<S> Layer<S> for MiddlewareLayer {
     type Service = Middleware<S>;
 
     fn layer(&self, inner: S) -> Middleware<S> {
-        Middleware(inner, self.0.clone())
+        Middleware(inner, self.0.clone(), self.1.clone())
     }
 }
 
 #[derive(Clone)]
-pub(crate) struct Middleware<S>(S, Host);
+pub(crate) struct Middleware<S>(S, Host, Schemas);
 
 impl<S> Service<Request<Body>> for Middleware<S>
 where
@@ -71,7 +72,10 @@ where
         let header = request.headers().get(TIMEOUT_HEADER);
         let timeout = header.and_then(|value| parse_timeout(value.as_bytes()));
         let drain = is_gateway.then(|| gateway::drain_later(request.body_mut()));
-        let call = authorize(self.1.clone(), request, self.0.clone());
+        let Self(inner, host, schemas) = self.clone();
+        let call = authorize(host.clone(), request, move |request| {
+            metering::serve(host, schemas, request, inner)
+        });
         let call = match timeout {
             None => call.left_future(),
             // Started before tonic's own timer, and polled before it.

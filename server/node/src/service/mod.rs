@@ -6,6 +6,7 @@ mod data;
 mod gate;
 mod inspect;
 mod load;
+mod metering;
 mod middleware;
 mod report;
 mod reshape;
@@ -19,6 +20,7 @@ pub(crate) use data::kv::KvService;
 pub use data::lane::{Lane, Turn};
 pub(crate) use data::reply::{key_value, led_elsewhere, problem, unreadable};
 pub use gate::{Gate, GateLayer};
+use godwit_http::http2;
 use middleware::MiddlewareLayer;
 use raft::PeerService;
 use tonic::Status;
@@ -30,17 +32,6 @@ use tower::layer::util::{Identity, Stack};
 use crate::controller::ControllerSlot;
 use crate::host::Host;
 use crate::security::sync_server;
-
-/// HTTP/2 windows of a connection: enough for large batches to flow without waiting.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// The largest HTTP/2 frame that others may send: a frame of a snapshot in one. Each is a call of the system and a wake-up on both
-/// sides, and the protocol's default is 16 KiB.
-const FRAME_BYTES_MAX: u32 = 512 << 10;
-/// Streams of one connection: watches, snapshots and unary calls.
-const CONCURRENT_STREAMS_MAX: u32 = 1024;
-/// Request headers carry nothing of ours.
-const HEADER_BYTES_MAX: u32 = 16 << 10;
 
 /// Does what was asked to its end, even if whoever asked goes away. `Err`: the host's runtime ended first, or the job panicked.
 async fn carry_out<T: Send + 'static>(
@@ -60,6 +51,7 @@ pub(crate) fn router(
     controller: &ControllerSlot,
     kv: KvService,
     extra: Routes,
+    schemas: metering::Schemas,
 ) -> Router<Layers> {
     let admin = admin::rpc::AdminService {
         host: host.clone(),
@@ -70,14 +62,15 @@ pub(crate) fn router(
         controller: controller.clone(),
     };
     server
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .max_frame_size(FRAME_BYTES_MAX)
-        .max_concurrent_streams(CONCURRENT_STREAMS_MAX)
-        .http2_max_header_list_size(HEADER_BYTES_MAX)
+        .initial_stream_window_size(http2::STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES)
+        .max_frame_size(http2::FRAME_BYTES_MAX)
+        .max_concurrent_streams(http2::STREAMS_MAX)
+        .http2_max_pending_accept_reset_streams(Some(http2::STREAMS_MAX as usize))
+        .http2_max_header_list_size(http2::HEADER_BYTES_MAX)
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
         .accept_http1(true)
-        .layer(MiddlewareLayer(host.clone()))
+        .layer(MiddlewareLayer(host.clone(), schemas))
         .layer(GateLayer(host.clone()))
         .add_routes(extra)
         .add_service(PeerService::server(host.raft_slot()))

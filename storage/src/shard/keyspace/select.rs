@@ -19,6 +19,7 @@ pub struct Selection {
     pub(super) budget: Budget,
 }
 
+#[derive(Clone)]
 pub(super) enum Selected {
     Range {
         request: Box<RangeRequest>,
@@ -61,6 +62,22 @@ impl Budget {
 }
 
 impl Selection {
+    /// Its own memory, roughly.
+    pub fn bytes(&self) -> usize {
+        self.root.versions() * VERSION_BYTES
+    }
+
+    /// A copy whose response may take `bytes_max` bytes.
+    pub fn within(&self, bytes_max: usize) -> Result<Self, Error> {
+        let room = bytes_max
+            .checked_sub(self.bytes())
+            .ok_or(Error::ResponseTooLarge)?;
+        Ok(Self {
+            root: self.root.clone(),
+            budget: Budget(self.budget.0.map(|left| left.min(room))),
+        })
+    }
+
     /// Whether it has so few versions that reading them needs no thread of its own.
     pub fn is_small(&self) -> bool {
         self.budget
@@ -69,11 +86,25 @@ impl Selection {
     }
 }
 
+impl Selected {
+    fn versions(&self) -> usize {
+        match self {
+            Self::Range { versions, .. }
+            | Self::Delete {
+                previous: versions, ..
+            } => versions.len(),
+            Self::Put { previous, .. } => usize::from(previous.is_some()),
+            Self::Txn { steps, .. } => steps.iter().map(Self::versions).sum(),
+        }
+    }
+}
+
 impl ShardStore {
-    /// Executes a request that only reads, and returns the revision at which it did.
-    pub fn select(&self, op: &RequestOp) -> Result<(u64, Selection), Error> {
+    /// Executes a request that only reads, and returns the revision at which it did. Its response may take
+    /// `bytes_max` bytes.
+    pub fn select(&self, op: &RequestOp, bytes_max: usize) -> Result<(u64, Selection), Error> {
         let inner = self.shared.read();
-        let mut budget = Budget::FULL;
+        let mut budget = Budget(Some(bytes_max.min(RESPONSE_BYTES_MAX)));
         let root = select(&inner, plan(&self.shared, &inner, op)?, &mut budget)?;
         Ok((inner.state.revision, Selection { root, budget }))
     }

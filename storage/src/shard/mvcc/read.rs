@@ -96,12 +96,14 @@ pub struct ShardStats {
 }
 
 /// A version and where its row lies.
+#[derive(Clone)]
 pub(crate) struct Located {
     pub(crate) key: Bytes,
     pub(crate) revision: u64,
     place: Place,
 }
 
+#[derive(Clone)]
 enum Place {
     Memory(Row),
     File(Arc<RowTable>),

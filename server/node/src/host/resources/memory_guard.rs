@@ -5,6 +5,7 @@
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
+use godwit_http::budget::{EVICTION_INTERVAL, Pressure};
 use placement::{HostId, ShardId};
 
 use super::space::{Look, Resource, Turn};
@@ -16,6 +17,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// The rest is for requests in flight, checkpoints, sockets and the program's code.
 const ALARM_PERCENT: u64 = 75;
+/// From here on, stalled clients lose their connections, whose buffers the budget does not see.
+const EVICTION_PERCENT: u64 = 65;
 /// A written byte is held several times over: in the request, the WAL's tail, the memtable and a checkpoint.
 const COPIES: u64 = 8;
 
@@ -53,6 +56,26 @@ impl Host {
     pub(crate) fn is_memory_scarce(&self) -> bool {
         let limit = self.config().limits.memory_bytes_max;
         limit > 0 && self.shared.resources.memory.own().0.used_bytes > limit / 2
+    }
+
+    pub(crate) async fn evict_stalled_clients(self) {
+        let (budget, mut logged) = (self.budget(), 0);
+        let threshold = self.config().limits.memory_bytes_max / 100 * EVICTION_PERCENT;
+        loop {
+            tokio::time::sleep(EVICTION_INTERVAL).await;
+            budget.evict(match self.memory().own().0.used_bytes > threshold {
+                true => Pressure::Process,
+                false => Pressure::Budget,
+            });
+            let count = budget.evictions() - logged;
+            if count > 0 {
+                logged += count;
+                tracing::warn!(
+                    count,
+                    "closed connections that held memory and did not read or send"
+                );
+            }
+        }
     }
 
     pub(crate) async fn watch_memory(self) {

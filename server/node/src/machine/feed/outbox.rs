@@ -1,6 +1,6 @@
 //! What one client's watches are told, on its way there.
 //!
-//! It has room for so many bytes. Whoever tells many clients offers, and goes on where there is no room; whoever tells one
+//! It is a window on the memory budget. Whoever tells many clients offers, and goes on where there is no room; whoever tells one
 //! waits for room. Room comes back when HTTP/2 takes a frame, which it does as fast as the client reads.
 //!
 //! Where a watch starts, and that it is over, is said whether there is room or not. A client that leaves many such answers
@@ -9,8 +9,9 @@
 use std::sync::Arc;
 
 use client::proto::watch_reply::Reply;
-use client::proto::{Error, WatchEnded, WatchReplies, WatchReply, WatchStarted};
+use client::proto::{Error, Event, WatchEnded, WatchReplies, WatchReply, WatchStarted};
 use futures_util::{Stream, stream};
+use godwit_http::budget::{Account, Slot, Stage, Window};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tonic::Status;
@@ -26,8 +27,7 @@ const REPLY_OVERHEAD_BYTES: usize = 128;
 #[derive(Debug, Clone)]
 pub(crate) struct Outbox {
     queue: mpsc::UnboundedSender<Queued>,
-    room: Arc<Semaphore>,
-    bytes_max: u32,
+    window: Window,
     /// Places for what is always said.
     answers: Arc<Semaphore>,
 }
@@ -36,7 +36,8 @@ pub(crate) struct Outbox {
 struct Queued {
     reply: WatchReply,
     /// Given back when the reply leaves.
-    _room: Option<OwnedSemaphorePermit>,
+    _room: Option<Slot>,
+    _place: Option<OwnedSemaphorePermit>,
 }
 
 /// Where the replies come out.
@@ -44,14 +45,11 @@ pub(crate) struct Outgoing(mpsc::UnboundedReceiver<Queued>);
 
 impl Outbox {
     /// A way with room for `bytes_max` bytes; a single larger reply has room when there is nothing else.
-    pub(crate) fn new(bytes_max: u64) -> (Self, Outgoing) {
+    pub(crate) fn new(account: Account, bytes_max: u64) -> (Self, Outgoing) {
         let (queue, outgoing) = mpsc::unbounded_channel();
-        let most = u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX);
-        let bytes_max = u32::try_from(bytes_max).unwrap_or(most).clamp(1, most);
         let outbox = Self {
             queue,
-            room: Arc::new(Semaphore::new(bytes_max as usize)),
-            bytes_max,
+            window: Window::new(account, Stage::Reply, bytes_max),
             answers: Arc::new(Semaphore::new(ANSWERS_MAX)),
         };
         (outbox, Outgoing(outgoing))
@@ -59,17 +57,36 @@ impl Outbox {
 
     /// Sends if there is room; false: there is none, or the client has gone.
     pub(crate) fn offer(&self, reply: WatchReply) -> bool {
-        let room = self.room.clone().try_acquire_many_owned(self.cost(&reply));
-        room.is_ok_and(|room| self.queue(reply, Some(room)))
+        self.try_reserve(Self::cost(&reply))
+            .is_some_and(|room| self.send(reply, room))
     }
 
-    /// Sends as soon as there is room; false: the client has gone.
-    pub(crate) async fn send(&self, reply: WatchReply) -> bool {
-        let acquiring = self.room.clone().acquire_many_owned(self.cost(&reply));
+    pub(crate) fn account(&self) -> &Account {
+        self.window.account()
+    }
+
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<Slot> {
+        self.window.try_reserve(bytes)
+    }
+
+    /// Waits for room; `None`: the client has gone.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Option<Slot> {
         tokio::select! {
-            () = self.queue.closed() => false,
-            room = acquiring => room.is_ok_and(|room| self.queue(reply, Some(room))),
+            biased;
+            () = self.queue.closed() => None,
+            room = self.window.reserve(bytes) => Some(room),
         }
+    }
+
+    /// False: the client has gone.
+    pub(crate) fn send(&self, reply: WatchReply, room: Slot) -> bool {
+        self.queue
+            .send(Queued {
+                reply,
+                _room: Some(room),
+                _place: None,
+            })
+            .is_ok()
     }
 
     /// Waits until the client may be answered another call; false: it has gone.
@@ -95,7 +112,11 @@ impl Outbox {
     fn answer(&self, id: u64, reply: Reply) {
         let place = self.answers.clone().try_acquire_owned().ok();
         let reply = Some(reply);
-        self.queue(WatchReply { id, reply }, place);
+        drop(self.queue.send(Queued {
+            reply: WatchReply { id, reply },
+            _room: None,
+            _place: place,
+        }));
     }
 
     /// Completes when the client has gone.
@@ -103,13 +124,21 @@ impl Outbox {
         self.queue.closed().await;
     }
 
-    fn queue(&self, reply: WatchReply, room: Option<OwnedSemaphorePermit>) -> bool {
-        self.queue.send(Queued { reply, _room: room }).is_ok()
+    /// The memory of a queued reply.
+    pub(crate) fn cost(reply: &WatchReply) -> usize {
+        let events = match &reply.reply {
+            Some(Reply::Events(page)) => page.events.len(),
+            _ => 0,
+        };
+        reply.encoded_len() + REPLY_OVERHEAD_BYTES + events * size_of::<Event>()
     }
 
-    fn cost(&self, reply: &WatchReply) -> u32 {
-        let bytes = reply.encoded_len() + REPLY_OVERHEAD_BYTES;
-        u32::try_from(bytes).unwrap_or(u32::MAX).min(self.bytes_max)
+    #[cfg(test)]
+    pub(super) fn with_own_budget(bytes_max: u64) -> (Self, Outgoing) {
+        Self::new(
+            godwit_http::budget::Budget::new(0, usize::MAX).open("", None),
+            bytes_max,
+        )
     }
 }
 
@@ -145,21 +174,21 @@ mod tests {
 
     #[tokio::test]
     async fn a_full_way_takes_no_offer_and_has_room_once_it_is_read() {
-        let (outbox, outgoing) = Outbox::new(300);
+        let (outbox, outgoing) = Outbox::with_own_budget(300);
         let mut frames = std::pin::pin!(replies(outgoing));
         assert!(outbox.offer(told(1)) && outbox.offer(told(2)));
         assert!(!outbox.offer(told(3)), "no room for a third");
         outbox.started(4, 9);
-        assert!(outbox.send(told(5)).now_or_never().is_none());
+        assert!(outbox.reserve(100).now_or_never().is_none());
         let frame = frames.next().await.unwrap().unwrap();
         let ids: Vec<u64> = frame.replies.iter().map(|reply| reply.id).collect();
         assert_eq!(ids, [1, 2, 4]);
-        assert!(outbox.send(told(5)).await);
+        assert!(outbox.reserve(100).await.is_some());
     }
 
     #[test]
     fn who_leaves_many_answers_unread_gets_no_other() {
-        let (outbox, outgoing) = Outbox::new(300);
+        let (outbox, outgoing) = Outbox::with_own_budget(300);
         let mut frames = std::pin::pin!(replies(outgoing));
         for id in 0..ANSWERS_MAX as u64 {
             assert_eq!(outbox.may_answer().now_or_never(), Some(true));
@@ -177,11 +206,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_has_gone_is_noticed() {
-        let (outbox, outgoing) = Outbox::new(1);
-        assert!(outbox.send(told(1)).await, "larger than the way, which is empty");
-        let waiting = outbox.send(told(2));
+        let (outbox, outgoing) = Outbox::with_own_budget(1);
+        assert!(outbox.offer(told(1)), "larger than the way, which is empty");
+        let waiting = outbox.reserve(100);
         drop(outgoing);
-        assert!(!waiting.await);
+        assert!(waiting.await.is_none());
         assert!(!outbox.offer(told(3)));
     }
 }

@@ -332,7 +332,7 @@ mod tests {
     /// A watch that came while the pump was about to rest would be told nothing for ever.
     #[test]
     fn whoever_finds_nobody_pumping_pumps() {
-        let (outbox, _outgoing) = Outbox::new(1 << 20);
+        let (outbox, _outgoing) = Outbox::with_own_budget(1 << 20);
         let feed = Feed::new(5);
         let (first, must_pump) = feed.join(&watch(&outbox, 5), 5);
         assert!(
@@ -355,7 +355,7 @@ mod tests {
     /// What the shard had forgotten since would end each watch that came, as long as the one that is behind is there.
     #[test]
     fn who_comes_after_all_have_ended_is_told_what_comes() {
-        let (outbox, _outgoing) = Outbox::new(1 << 20);
+        let (outbox, _outgoing) = Outbox::with_own_budget(1 << 20);
         let feed = Feed::new(5);
         let (_behind, must_pump) = feed.join(&watch(&outbox, 3), 5);
         assert!(must_pump);

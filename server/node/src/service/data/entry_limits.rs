@@ -2,13 +2,14 @@
 
 use client::proto::request::Op;
 use client::proto::{Code, Reply, Request};
+use godwit_http::budget::{NEGLIGIBLE_BYTES, Reservation, Stage};
 use storage::shard::admission::{Field, Rejection, Workload};
 use storage::shard::command::Operation;
 use storage::shard::intents::{StepOutcome, Validity};
 
 use super::admission::{home_in_map, queue_mutations};
 use super::spread::Part;
-use super::{reply, steps, waits};
+use super::{reply, results, steps, waits};
 use crate::host::{Host, LocalShard};
 
 /// Answers and takes out the mutations that must not be proposed.
@@ -35,27 +36,52 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &Part, mut
 
 /// Leaves in `parts` what one entry has room for, and queues the rest again. The part that fills the entry goes
 /// last, so that a costly frame delays other clients by one entry at a time.
-pub(super) fn fill_entry(host: &Host, local: &LocalShard, parts: &mut Vec<Part>) -> Workload {
-    let mut workload = Workload::new(&local.store);
-    let mut fills = |request: &Request| {
-        if let Some(Op::Mutation(encoded)) = &request.op {
-            workload.add_mutation(encoded);
+///
+/// Reserves memory for the results, and refuses the mutations whose clients have no room for theirs.
+pub(super) fn fill_entry(
+    host: &Host,
+    local: &LocalShard,
+    parts: &mut Vec<Part>,
+) -> (Workload, Vec<Reservation>) {
+    let (mut workload, mut reserved) = (Workload::new(&local.store), Vec::new());
+    let (mut waiting, mut rest) = (std::mem::take(parts).into_iter(), None);
+    while !workload.is_full()
+        && let Some(mut part) = waiting.next()
+    {
+        let (mut taken, account) = (0, part.replies.account());
+        let refused = Vec::from_iter(part.requests.extract_if(.., |request| {
+            if workload.is_full() {
+                return false;
+            }
+            let bytes = add(&mut workload, request);
+            let has_room = bytes <= NEGLIGIBLE_BYTES
+                || account
+                    .try_reserve(Stage::Reply, bytes)
+                    .map(|room| reserved.push(room))
+                    .is_ok();
+            taken += usize::from(has_room);
+            !has_room
+        }));
+        if !refused.is_empty() {
+            part.of(refused).answer(results::overloaded);
         }
-        workload.is_full()
-    };
-    let last = parts
-        .iter()
-        .enumerate()
-        .find_map(|(at, part)| Some((at, part.requests.iter().position(&mut fills)?)));
-    if let Some((at, request)) = last {
-        let rest = parts[at].requests.split_off(request + 1);
-        let rest = (!rest.is_empty()).then(|| parts[at].of(rest));
-        parts
-            .drain(at + 1..)
-            .chain(rest)
-            .for_each(|part| queue_mutations(host, local, part));
+        let later = part.requests.split_off(taken);
+        rest = (!later.is_empty()).then(|| part.of(later));
+        parts.extend((taken > 0).then_some(part));
     }
-    workload
+    waiting
+        .chain(rest)
+        .for_each(|part| queue_mutations(host, local, part));
+    (workload, reserved)
+}
+
+/// Returns the estimated size of the request's results.
+fn add(workload: &mut Workload, request: &Request) -> usize {
+    let before = workload.result_bytes();
+    if let Some(Op::Mutation(encoded)) = &request.op {
+        workload.add_mutation(encoded);
+    }
+    (workload.result_bytes() - before) as usize
 }
 
 fn refusal(host: &Host, local: &LocalShard, request: &Request, rejection: Rejection) -> Reply {

@@ -8,12 +8,14 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use client::proto::{ClientFrame, Hello, Request, ServerFrame};
+use client::proto::{Hello, Request, ServerFrame};
+use godwit_http::budget::{Account, Reservation};
 use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::time::Instant;
 use wire::{Reader, Writer};
 
 use super::admission::submit;
+use super::frames;
 use super::kv::KvService;
 use super::replies::{Answers, Replies};
 use super::spread::{Caller, spread};
@@ -38,13 +40,14 @@ pub(crate) async fn serve(
     kv: KvService,
     remote: SocketAddr,
     actor: Result<Actor, Denied>,
+    account: Account,
     stream: impl AsyncRead + AsyncWrite,
 ) {
     let (source, sink) = split(stream);
     let reader = Reader::new(source, kv.frame_bytes_max());
     let stop = kv.host.stop().clone();
     tokio::select! {
-        ended = exchange(kv, remote, actor, reader, Writer::new(sink, usize::MAX)) => {
+        ended = exchange(kv, remote, actor, account, reader, Writer::new(sink, usize::MAX)) => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "a client's stream broke");
             }
@@ -57,11 +60,12 @@ async fn exchange(
     kv: KvService,
     remote: SocketAddr,
     actor: Result<Actor, Denied>,
+    account: Account,
     mut reader: Reader<impl AsyncRead + Unpin>,
     mut writer: Writer<impl AsyncWrite + Unpin>,
 ) -> io::Result<()> {
-    let greeting = tokio::time::timeout(GREETING_TIMEOUT, reader.next::<ClientFrame>());
-    let Some(first) = greeting.await?? else {
+    let greeting = tokio::time::timeout(GREETING_TIMEOUT, frames::next(&mut reader, &account));
+    let Some((first, memory)) = greeting.await?? else {
         return Ok(());
     };
     let hello = first.hello.unwrap_or_default();
@@ -69,7 +73,7 @@ async fn exchange(
     let admitted = match kv.host.connections().admit_client(remote) {
         Ok(()) => actor
             .map_err(tonic::Status::from)
-            .and_then(|actor| kv.admit(hello, actor)),
+            .and_then(|actor| kv.admit(hello, actor, &account)),
         Err(full) => Err(tonic::Status::resource_exhausted(full.to_string())),
     };
     let refused = admitted.as_ref().err().map(|status| status.message().to_owned());
@@ -85,7 +89,7 @@ async fn exchange(
     let Ok(caller) = admitted else {
         return Ok(());
     };
-    let (replies, answers) = Replies::channel();
+    let (replies, answers) = Replies::channel(account.clone());
     let host = kv.host.clone();
     let answered = Mutex::new(None);
     let incoming = Incoming {
@@ -100,8 +104,8 @@ async fn exchange(
         }
     };
     tokio::select! {
-        ended = incoming.run(first.requests, reader) => ended,
-        ended = send(&host, &answered, answers, writer) => ended,
+        ended = incoming.run(first.requests, memory, reader) => ended,
+        ended = send(&host, &account, &answered, answers, writer) => ended,
         () = announce_maps(&host, &answered, &replies) => Ok(()),
         () = wire::silence(&pulse, every, SILENCES_MAX * every, say) => Err(io::ErrorKind::TimedOut.into()),
     }
@@ -131,6 +135,7 @@ async fn announce_maps(host: &Host, answered: &Answered, replies: &Replies) {
 
 async fn send(
     host: &Host,
+    account: &Account,
     answered: &Answered,
     mut answers: Answers,
     mut writer: Writer<impl AsyncWrite + Unpin>,
@@ -141,6 +146,7 @@ async fn send(
             true => frame.clock_ms = host.now_ms(),
             false => *answered.lock().expect("no panic under this lock") = Some(Instant::now()),
         }
+        let _awaited = account.await_client();
         writer.push(&frame).await?;
         writer.send().await?;
     }
@@ -157,31 +163,32 @@ impl Incoming {
     async fn run(
         mut self,
         first: Vec<Request>,
+        memory: Reservation,
         mut reader: Reader<impl AsyncRead + Unpin>,
     ) -> io::Result<()> {
-        self.dispatch(first);
-        while let Some(frame) = reader.next::<ClientFrame>().await? {
+        self.dispatch(first, memory);
+        while let Some((frame, memory)) = frames::next(&mut reader, self.replies.account()).await? {
             self.replies.unread().room().await;
             if let Some(hello) = frame.hello {
                 self.caller = Arc::new(
                     self.kv
-                        .admit(hello, self.caller.actor.clone())
+                        .admit(hello, self.caller.actor.clone(), self.replies.account())
                         .map_err(io::Error::other)?,
                 );
             }
             match frame.requests.is_empty() {
                 true => self.replies.sign_of_life(),
-                false => self.dispatch(frame.requests),
+                false => self.dispatch(frame.requests, memory),
             }
         }
         Ok(())
     }
 
-    fn dispatch(&self, requests: Vec<Request>) {
+    fn dispatch(&self, requests: Vec<Request>, memory: Reservation) {
         self.replies.unread().add(requests.len());
         tracing::trace!(target: "godwit::steps", count = requests.len() as u64, "frame received");
-        let KvService { host, in_flight } = &self.kv;
-        for part in spread(host, in_flight, &self.caller, &self.replies, requests) {
+        let host = &self.kv.host;
+        for part in spread(host, memory, &self.caller, &self.replies, requests) {
             submit(host, part);
         }
     }

@@ -3,10 +3,11 @@
 use client::grpc::{HOST_ID_HEADER, MAP_SINCE_HEADER, TIMEOUT_HEADER, fit_message, parse_timeout};
 use client::proto::kv_server::{Kv, KvServer};
 use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
+use godwit_http::budget::{Account, Stage};
 use tonic::{Request, Response, Status};
 
 use super::reply;
-use super::spread::{Caller, InFlight, deadline_of};
+use super::spread::{Caller, deadline_of};
 use super::unary;
 use crate::host::Host;
 use crate::security::Actor;
@@ -15,13 +16,11 @@ use crate::security::Actor;
 #[derive(Clone)]
 pub(crate) struct KvService {
     pub(in crate::service) host: Host,
-    pub(in crate::service) in_flight: InFlight,
 }
 
 impl KvService {
     pub(crate) fn new(host: Host) -> Self {
-        let in_flight = InFlight::new(host.config().limits.in_flight_bytes_max);
-        Self { host, in_flight }
+        Self { host }
     }
 
     pub(crate) fn server(self) -> KvServer<Self> {
@@ -39,13 +38,19 @@ impl KvService {
     }
 
     /// Who calls, if this is the cluster that is meant.
-    pub(in crate::service) fn admit(&self, hello: Hello, actor: Actor) -> Result<Caller, Status> {
+    pub(in crate::service) fn admit(
+        &self,
+        hello: Hello,
+        actor: Actor,
+        account: &Account,
+    ) -> Result<Caller, Status> {
         check_cluster(&self.host, &hello)?;
         let origin = match hello.origin.is_empty() {
             true => self.host.config().zone.clone(),
             false => hello.origin,
         };
         Ok(Caller {
+            _names: account.try_reserve(Stage::Call, origin.len() + hello.user_id.len())?,
             actor,
             origin_id: self.host.profiler().map(|profiler| profiler.origin(&origin)),
             origin,
@@ -71,13 +76,14 @@ impl Kv for KvService {
     async fn call(&self, request: Request<UnaryRequest>) -> Result<Response<Reply>, Status> {
         let timeout = request.metadata().get(TIMEOUT_HEADER);
         let timeout = timeout.and_then(|value| parse_timeout(value.as_bytes()));
+        let account = Account::of(request.extensions())?;
         let actor = Actor::of(request.extensions());
         let request = request.into_inner();
         let hello = request.hello.unwrap_or_default();
         let Some(mut request) = request.request else {
             return Ok(Response::new(reply::error(0, Code::Invalid, "no request")));
         };
-        let caller = match self.admit(hello, actor) {
+        let caller = match self.admit(hello, actor, &account) {
             Err(refused) if refused.code() == tonic::Code::PermissionDenied => {
                 let reply = reply::error(request.id, Code::WrongCluster, refused.message());
                 return Ok(Response::new(reply));
@@ -87,7 +93,7 @@ impl Kv for KvService {
         if let Some(shorter) = timeout.filter(|timeout| *timeout < deadline_of(&request)) {
             request.deadline_ms = u32::try_from(shorter.as_millis() + 1).unwrap_or(u32::MAX);
         }
-        let mut reply = unary::call(&self.host, &self.in_flight, &caller.into(), request).await;
+        let mut reply = unary::call(&self.host, &account, &caller.into(), request).await;
         if let Some(result) = &mut reply.result {
             fit_message(result);
         }

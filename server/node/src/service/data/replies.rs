@@ -1,19 +1,19 @@
 //! Answers on their way to one client.
 //!
 //! Whoever answers never waits for the client: a shard's turn answers many clients, and a slow one must not hold up the
-//! rest. Instead a client that leaves answers unread is not read from any more, and what it still wants to read is refused.
+//! rest. Instead a client that leaves answers unread is not read from any more, and its answers count against its share of
+//! the memory budget until they are written.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use client::proto::{Reply, ServerFrame};
+use godwit_http::budget::{Account, Reservation, Stage};
 use prost::Message;
 use tokio::sync::{Notify, mpsc};
 
 /// Requests of one client that are unanswered, or whose answers are unread, beyond which no more are read.
 const UNREAD_MAX: usize = 8 * 1024;
-/// Bytes of unread answers beyond which no more requests are read, and reads are refused.
-const UNREAD_BYTES_MAX: usize = 64 << 20;
 /// Batches of answers in one frame.
 const FRAME_BATCHES_MAX: usize = 256;
 /// Bytes of answers in one frame, but for an answer that is longer: clients refuse frames of 64 MiB.
@@ -24,6 +24,8 @@ const FRAME_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Batch {
     pub(crate) replies: Vec<Reply>,
     bytes: usize,
+    memory_bytes: usize,
+    memory: Option<Reservation>,
 }
 
 impl Batch {
@@ -31,7 +33,7 @@ impl Batch {
     pub(crate) fn with_capacity(replies: usize) -> Self {
         Self {
             replies: Vec::with_capacity(replies),
-            bytes: 0,
+            ..Self::default()
         }
     }
 
@@ -41,6 +43,7 @@ impl Batch {
         let is_full = !self.replies.is_empty() && self.bytes + bytes > FRAME_BYTES_MAX;
         let full = is_full.then(|| std::mem::take(self));
         self.bytes += bytes;
+        self.memory_bytes += super::results::memory_bytes(&reply, bytes);
         self.replies.push(reply);
         full
     }
@@ -50,26 +53,33 @@ impl Batch {
 #[derive(Clone)]
 pub(crate) struct Replies {
     queue: mpsc::UnboundedSender<Batch>,
+    account: Account,
     unread: Unread,
 }
 
 impl Replies {
     /// A way for answers, and where they come out.
-    pub(crate) fn channel() -> (Self, Answers) {
+    pub(crate) fn channel(account: Account) -> (Self, Answers) {
         let (sender, queue) = mpsc::unbounded_channel();
         let unread = Unread::default();
         let answers = Answers {
             queue,
             kept: None,
+            sending: Vec::new(),
             unread: unread.clone(),
         };
         (
             Self {
                 queue: sender,
+                account,
                 unread,
             },
             answers,
         )
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.account
     }
 
     /// What this client has not read yet.
@@ -94,16 +104,19 @@ impl Replies {
     }
 
     /// Sends what travels together.
-    pub(crate) fn push(&self, batch: Batch) {
+    pub(crate) fn push(&self, mut batch: Batch) {
         if !batch.replies.is_empty() {
-            self.unread.0.bytes.fetch_add(batch.bytes, Ordering::Relaxed);
+            batch.replies.shrink_to_fit();
+            batch.memory = Some(self.account.charge(Stage::Reply, batch.memory_bytes));
             drop(self.queue.send(batch));
         }
     }
 
     /// Has a frame sent, whatever it holds.
     pub(crate) fn sign_of_life(&self) {
-        drop(self.queue.send(Batch::default()));
+        if !self.unread.0.has_sign_of_life.swap(true, Ordering::Relaxed) {
+            drop(self.queue.send(Batch::default()));
+        }
     }
 }
 
@@ -114,8 +127,8 @@ pub(crate) struct Unread(Arc<Count>);
 #[derive(Default)]
 struct Count {
     requests: AtomicUsize,
-    /// Of answers that are on their way.
-    bytes: AtomicUsize,
+    /// One is queued. More would pile up for a client that does not read.
+    has_sign_of_life: AtomicBool,
     fewer: Notify,
 }
 
@@ -125,20 +138,15 @@ impl Unread {
         self.0.requests.fetch_add(requests, Ordering::Relaxed);
     }
 
-    fn remove(&self, replies: usize, bytes: usize) {
+    fn remove(&self, replies: usize) {
         self.0.requests.fetch_sub(replies, Ordering::Relaxed);
-        self.0.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.0.has_sign_of_life.store(false, Ordering::Relaxed);
         self.0.fewer.notify_one();
-    }
-
-    /// Whether the answers on their way are so long that no more should be read from the store.
-    pub(crate) fn is_long(&self) -> bool {
-        self.0.bytes.load(Ordering::Relaxed) >= UNREAD_BYTES_MAX
     }
 
     /// Waits until the client may be read from.
     pub(crate) async fn room(&self) {
-        while self.0.requests.load(Ordering::Relaxed) >= UNREAD_MAX || self.is_long() {
+        while self.0.requests.load(Ordering::Relaxed) >= UNREAD_MAX {
             // A notification that comes before this one waits is kept for it: there is one who waits.
             self.0.fewer.notified().await;
         }
@@ -150,12 +158,15 @@ pub(crate) struct Answers {
     queue: mpsc::UnboundedReceiver<Batch>,
     /// What the last frame had no room for.
     kept: Option<Batch>,
+    /// The memory of the last frame, until the next is asked for.
+    sending: Vec<Reservation>,
     unread: Unread,
 }
 
 impl Answers {
     /// As [`Self::next`], after other shards that are about to answer have done so: they share a system call.
     pub(crate) async fn next_batched(&mut self) -> Option<ServerFrame> {
+        self.sending.clear();
         if self.kept.is_none() {
             let first = self.kept.insert(self.queue.recv().await?);
             if self.unread.0.requests.load(Ordering::Relaxed) > first.replies.len() {
@@ -167,13 +178,17 @@ impl Answers {
 
     /// As many as are ready and fit, in one frame; waits for some, and is `None` once there can be none any more.
     pub(crate) async fn next(&mut self) -> Option<ServerFrame> {
+        self.sending.clear();
         let Batch {
             mut replies,
             mut bytes,
+            memory,
+            ..
         } = match self.kept.take() {
             Some(kept) => kept,
             None => self.queue.recv().await?,
         };
+        self.sending.extend(memory);
         for _ in 1..FRAME_BATCHES_MAX {
             let Ok(batch) = self.queue.try_recv() else { break };
             if bytes + batch.bytes > FRAME_BYTES_MAX {
@@ -182,8 +197,9 @@ impl Answers {
             }
             bytes += batch.bytes;
             replies.extend(batch.replies);
+            self.sending.extend(batch.memory);
         }
-        self.unread.remove(replies.len(), bytes);
+        self.unread.remove(replies.len());
         tracing::trace!(target: "godwit::steps", count = replies.len() as u64, "replies sent");
         Some(ServerFrame {
             replies,
@@ -198,6 +214,10 @@ mod tests {
 
     use super::*;
 
+    fn channel() -> (Replies, Answers) {
+        Replies::channel(godwit_http::budget::Budget::new(1 << 30, usize::MAX).open("", None))
+    }
+
     fn replies(ids: std::ops::Range<u64>) -> Vec<Reply> {
         ids.map(|id| Reply {
             id,
@@ -208,7 +228,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_ready_travels_together() {
-        let (sender, mut answers) = Replies::channel();
+        let (sender, mut answers) = channel();
         sender.unread().add(5);
         sender.send(Vec::new());
         sender.send(replies(0..2));
@@ -225,7 +245,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_that_does_not_read_is_not_read_from() {
-        let (sender, mut answers) = Replies::channel();
+        let (sender, mut answers) = channel();
         let unread = sender.unread().clone();
         unread.add(UNREAD_MAX);
         assert!(unread.room().now_or_never().is_none());
@@ -253,14 +273,11 @@ mod tests {
             })),
             ..Reply::default()
         };
-        let (sender, mut answers) = Replies::channel();
+        let (sender, mut answers) = channel();
         sender.unread().add(60);
         sender.send((0..20).map(long).collect());
         (20..60).for_each(|id| sender.send(vec![long(id)]));
-        assert!(
-            sender.unread().room().now_or_never().is_none(),
-            "too much is unread"
-        );
+        assert!(!sender.account().has_room(Stage::Reply), "too much is unread");
         let mut ids = Vec::new();
         while ids.len() < 60 {
             let frame = answers.next().await.expect("a frame");
@@ -272,6 +289,6 @@ mod tests {
             ids.extend(frame.replies.iter().map(|reply| reply.id));
         }
         assert_eq!(ids, (0..60).collect::<Vec<_>>());
-        assert!(sender.unread().room().now_or_never().is_some());
+        assert!(sender.account().has_room(Stage::Reply));
     }
 }

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use client::proto::request::Op;
 use client::proto::{Code, Get, History, Reply, Request};
+use godwit_http::budget::Reservation;
 use placement::ShardId;
-use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::frames::SCHEMA;
 use super::replies::{Batch, Replies};
 use super::reply;
 use crate::host::Host;
@@ -18,30 +18,9 @@ use crate::profiler::OriginId;
 
 /// Requests without a deadline are given this one.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
-/// A permit stands for this many bytes.
-const PERMIT_BYTES: u64 = 256;
-
-/// Bytes of requests that were accepted and not yet answered.
-#[derive(Clone)]
-pub(crate) struct InFlight(Arc<Semaphore>);
-
-impl InFlight {
-    pub(crate) fn new(bytes_max: u64) -> Self {
-        let permits = usize::try_from(bytes_max / PERMIT_BYTES).unwrap_or(Semaphore::MAX_PERMITS);
-        Self(Arc::new(Semaphore::new(permits.clamp(1, Semaphore::MAX_PERMITS))))
-    }
-
-    fn admit(&self, bytes: u64) -> Option<OwnedSemaphorePermit> {
-        let permits = bytes.div_ceil(PERMIT_BYTES).max(1);
-        self.0
-            .clone()
-            .try_acquire_many_owned(u32::try_from(permits).ok()?)
-            .ok()
-    }
-}
 
 /// Who sends a request.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub(crate) struct Caller {
     /// Whose rights count. The other fields are statistics.
     pub(crate) actor: crate::security::Actor,
@@ -51,6 +30,8 @@ pub(crate) struct Caller {
     pub(crate) origin_id: Option<OriginId>,
     /// The application's user.
     pub(crate) user: String,
+    /// The memory of `origin` and `user`, whose lengths the client chooses.
+    pub(super) _names: Reservation,
 }
 
 /// Requests of one frame for one shard, and who waits for the answers.
@@ -62,8 +43,8 @@ pub(crate) struct Part {
     pub(in crate::service) replies: Replies,
     /// Where its answers are counted.
     measured: Arc<RequestMetrics>,
-    /// What the host has room for until they are answered; shared by the parts of this part.
-    room: Arc<OwnedSemaphorePermit>,
+    /// The memory of its frame, held until all requests of that are answered.
+    room: Arc<Reservation>,
 }
 
 impl Part {
@@ -142,26 +123,6 @@ impl Part {
             .map(|at| self.of(vec![self.requests[at].clone()]))
             .collect()
     }
-
-    /// Answers reads, of which each may bring a page: nothing is read for a client that has gone, and no more for one that
-    /// leaves too much unread.
-    pub(in crate::service) fn answer_reads(
-        &self,
-        mut read: impl FnMut(&Request) -> Option<Reply>,
-    ) -> Vec<Self> {
-        if self.replies.is_closed() {
-            return Vec::new();
-        }
-        let unread = self.replies.unread();
-        self.answer_some(|request| match unread.is_long() {
-            true => Some(reply::error(
-                request.id,
-                Code::Overloaded,
-                "too many answers are unread",
-            )),
-            false => read(request),
-        })
-    }
 }
 
 pub(in crate::service) fn deadline_of(request: &Request) -> Duration {
@@ -174,14 +135,14 @@ pub(in crate::service) fn deadline_of(request: &Request) -> Duration {
 /// Spreads a frame's requests over their shards, and answers those that no shard would accept.
 pub(crate) fn spread(
     host: &Host,
-    in_flight: &InFlight,
+    memory: Reservation,
     caller: &Arc<Caller>,
     replies: &Replies,
     requests: Vec<Request>,
 ) -> Vec<Part> {
     let received = tokio::time::Instant::now();
     let measured = &host.metrics().requests;
-    let mut by_shard: BTreeMap<u64, (u64, Vec<Request>)> = BTreeMap::new();
+    let mut by_shard: BTreeMap<u64, Vec<Request>> = BTreeMap::new();
     let mut refused = Vec::new();
     let guard = super::authorize::Guard::new(host, &caller.actor);
     for mut request in requests {
@@ -190,20 +151,10 @@ pub(crate) fn spread(
             refused.push(refusal);
             continue;
         }
-        let (bytes, requests) = by_shard.entry(request.shard_id).or_default();
-        *bytes += request.encoded_len() as u64;
-        requests.push(request);
+        by_shard.entry(request.shard_id).or_default().push(request);
     }
-    let mut parts = Vec::with_capacity(by_shard.len());
-    for (shard, (bytes, requests)) in by_shard {
-        let Some(room) = in_flight.admit(bytes) else {
-            for request in &requests {
-                let refusal = overloaded(request);
-                measured.note(request, &refusal, received.elapsed());
-                refused.push(refusal);
-            }
-            continue;
-        };
+    let (mut parts, room) = (Vec::with_capacity(by_shard.len()), Arc::new(memory));
+    for (shard, requests) in by_shard {
         parts.push(Part {
             shard: ShardId(shard),
             requests,
@@ -211,19 +162,15 @@ pub(crate) fn spread(
             caller: caller.clone(),
             replies: replies.clone(),
             measured: measured.clone(),
-            room: Arc::new(room),
+            room: room.clone(),
         });
     }
     replies.send(refused);
     parts
 }
 
-fn overloaded(request: &Request) -> Reply {
-    reply::error(request.id, Code::Overloaded, "too much in flight on this host")
-}
-
 /// The answer to what no shard would accept.
-fn refusal(host: &Host, request: &Request) -> Option<Reply> {
+pub(super) fn refusal(host: &Host, request: &Request) -> Option<Reply> {
     let limits = &host.config().limits;
     let (code, message) = match &request.op {
         None => (
@@ -237,84 +184,11 @@ fn refusal(host: &Host, request: &Request) -> Option<Reply> {
             Code::TooLarge,
             format!("a request may have {} bytes", limits.batch_bytes_max),
         ),
+        Some(Op::Mutation(mutation)) => (
+            Code::TooLarge,
+            SCHEMA.check("godwit.v1.Mutation", mutation).err()?.to_string(),
+        ),
         Some(_) => return None,
     };
     Some(reply::error(request.id, code, message))
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use client::proto::reply::Result as Answer;
-    use client::proto::{GetResult, KeyValue};
-    use futures_util::FutureExt;
-
-    use super::*;
-    use crate::metrics::Metrics;
-
-    const READS: usize = 100;
-
-    fn reads(replies: &Replies) -> Part {
-        replies.unread().add(READS);
-        let request = |id| Request {
-            id,
-            op: Some(Op::Get(Get::default())),
-            ..Request::default()
-        };
-        let caller = Caller {
-            actor: Default::default(),
-            origin: String::new(),
-            origin_id: None,
-            user: String::new(),
-        };
-        Part {
-            shard: ShardId(1),
-            requests: (0..READS as u64).map(request).collect(),
-            received: tokio::time::Instant::now(),
-            caller: Arc::new(caller),
-            replies: replies.clone(),
-            measured: Metrics::new().requests,
-            room: Arc::new(InFlight::new(PERMIT_BYTES).admit(1).expect("room for one")),
-        }
-    }
-
-    /// A hundred times a megabyte, which exists once. Answers with how many were read.
-    fn answer_with_much(part: &Part) -> usize {
-        let value = Bytes::from(vec![0; 1 << 20]);
-        let mut read = 0;
-        part.answer_reads(|request| {
-            read += 1;
-            let pair = KeyValue {
-                value: value.clone(),
-                ..KeyValue::default()
-            };
-            let found = GetResult { pair: Some(pair) };
-            Some(Reply {
-                id: request.id,
-                revision: 1,
-                result: Some(Answer::Get(found)),
-            })
-        });
-        read
-    }
-
-    /// Pages are much longer than what asks for them: one client could have a host keep more than it has memory.
-    #[test]
-    fn no_more_is_read_than_a_client_may_leave_unread() {
-        let (replies, mut answers) = Replies::channel();
-        let part = reads(&replies);
-        let read = answer_with_much(&part);
-        assert!((64..70).contains(&read), "{read} MiB were read");
-        let mut told = Vec::new();
-        while let Some(Some(frame)) = answers.next().now_or_never() {
-            told.extend(frame.replies);
-        }
-        assert!(told.iter().map(|reply| reply.id).eq(0..READS as u64));
-        let is_refused = |reply: &&Reply| matches!(reply.result, Some(Answer::Error(_)));
-        assert_eq!(told.iter().filter(is_refused).count(), READS - read);
-
-        assert!(answer_with_much(&reads(&replies)) > 0, "it has read everything");
-        drop(answers);
-        assert_eq!(answer_with_much(&part), 0, "the client has gone");
-    }
 }

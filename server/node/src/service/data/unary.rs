@@ -5,14 +5,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use client::proto::request::Op;
 use client::proto::{Code, Reply, Request, UnaryRequest};
+use godwit_http::budget::{Account, Exhausted, Stage};
 use placement::ShardId;
 use prost::Message;
 
 use super::admission::submit;
 use super::authorize::Guard;
 use super::replies::Replies;
-use super::reply;
-use super::spread::{Caller, InFlight, deadline_of, spread};
+use super::spread::{Caller, deadline_of, refusal, spread};
+use super::{reply, results};
 use crate::host::{Host, MESSAGE_BYTES_MAX};
 
 const NO_KEY: &str = "no key to route by: set shard_id to open a session, or use godwit.store.v1.Store";
@@ -21,11 +22,12 @@ const NO_SESSION: &str = "a write through Kv.Call needs a session; godwit.store.
 /// Executes one request that came alone. Without a `gen` this host finds the shard and, if need be, asks its home.
 pub(crate) async fn call(
     host: &Host,
-    in_flight: &InFlight,
+    account: &Account,
     caller: &Arc<Caller>,
     mut request: Request,
 ) -> Reply {
-    if request.r#gen == 0 {
+    // What is to be refused must not be decoded for routing.
+    if request.r#gen == 0 && (request.op.is_none() || refusal(host, &request).is_none()) {
         let map = host.map();
         if lacks_session(&request) {
             return reply::error(request.id, Code::Invalid, NO_SESSION);
@@ -51,22 +53,31 @@ pub(crate) async fn call(
             *mutation = with_generation(mutation, route.r#gen);
         }
         let received = tokio::time::Instant::now();
-        let here = execute_one(host, in_flight, caller, request.clone()).await;
+        let here = execute_one(host, account, caller, request.clone()).await;
         let left = deadline_of(&request).saturating_sub(received.elapsed());
         request.deadline_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
         return match forward_to(&here) {
-            Some(address) => forward(host, caller, request, &address).await.unwrap_or(here),
+            Some(address) => forward(host, account, caller, request, &address)
+                .await
+                .unwrap_or(here),
             None => here,
         };
     }
-    execute_one(host, in_flight, caller, request).await
+    execute_one(host, account, caller, request).await
 }
 
-async fn execute_one(host: &Host, in_flight: &InFlight, caller: &Arc<Caller>, request: Request) -> Reply {
+async fn execute_one(host: &Host, account: &Account, caller: &Arc<Caller>, request: Request) -> Reply {
     let id = request.id;
-    let (replies, mut answers) = Replies::channel();
+    // The request stays queued if its call is cancelled.
+    let Ok(memory) = account
+        .reserve(Stage::Request, size_of::<Request>() + request.encoded_len())
+        .await
+    else {
+        return results::overloaded(&request);
+    };
+    let (replies, mut answers) = Replies::channel(account.clone());
     replies.unread().add(1);
-    for part in spread(host, in_flight, caller, &replies, vec![request]) {
+    for part in spread(host, memory, caller, &replies, vec![request]) {
         submit(host, part);
     }
     drop(replies);
@@ -84,7 +95,13 @@ fn forward_to(reply: &Reply) -> Option<String> {
 }
 
 /// Asks the shard's home, once: the request now names its shard, so it is not passed on again.
-async fn forward(host: &Host, caller: &Caller, mut request: Request, address: &str) -> Option<Reply> {
+async fn forward(
+    host: &Host,
+    account: &Account,
+    caller: &Caller,
+    mut request: Request,
+    address: &str,
+) -> Option<Reply> {
     // The home trusts this host, so the caller's rights are applied here.
     let guard = Guard::new(host, &caller.actor);
     if let Some(refusal) = guard.refusal(&mut request) {
@@ -107,6 +124,14 @@ async fn forward(host: &Host, caller: &Caller, mut request: Request, address: &s
         request: Some(request),
     });
     match tokio::time::timeout(timeout, call).await {
+        Ok(Ok(reply))
+            if is_read
+                && account
+                    .try_reserve(Stage::Reply, reply.get_ref().encoded_len())
+                    .is_err() =>
+        {
+            Some(reply::error(id, Code::Overloaded, Exhausted.to_string()))
+        }
         Ok(Ok(reply)) => Some(guard.screen(reply.into_inner())),
         _ if is_read => Some(reply::error(
             id,

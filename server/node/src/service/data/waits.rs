@@ -18,6 +18,7 @@ use super::admission::{home_in_map, queue_mutations};
 use super::authorize::Guard;
 use super::gates::{CLOSED_MAX, WRITER_TOKEN_MIN};
 use super::reads::serve_read;
+use super::results::answer_reads;
 use super::spread::{Part, deadline_of};
 use super::{cleanups, reply, steps};
 use crate::host::{Host, LocalShard};
@@ -33,7 +34,7 @@ pub(super) fn serve_reads(host: &Host, local: &LocalShard, part: &Part) {
         serve_read(host, local, &part.caller, request)
             .filter(|reply| !precedes_cut(request, reply) || pause(host, local, part).is_zero())
     };
-    for locked in part.answer_reads(serve) {
+    for locked in answer_reads(host, local, part, serve) {
         host.spawn(read_later(host.clone(), local.clone(), locked));
     }
 }
@@ -64,10 +65,8 @@ async fn read_later(host: Host, local: LocalShard, part: Part) {
         Some(Op::Scan(scan)) => vec![KeyRun::new(&scan.start, &scan.end)],
         _ => Vec::new(),
     };
-    let serve = || {
-        part.answer_reads(|request| serve_read(&host, &local, &part.caller, request))
-            .is_empty()
-    };
+    let read = |request: &Request| serve_read(&host, &local, &part.caller, request);
+    let serve = || answer_reads(&host, &local, &part, read).is_empty();
     wait(&host, &local, &part, spans, serve).await;
 }
 

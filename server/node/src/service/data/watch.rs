@@ -1,14 +1,16 @@
 //! The watch service: one client's stream of watches.
 
 use std::collections::BTreeMap;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::proto::watch_call::Call;
 use client::proto::watch_server::{Watch, WatchServer};
 use client::proto::{Code, WatchCall, WatchFrame, WatchReplies};
-use futures_util::{Stream, StreamExt, TryStreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use godwit_http::budget::Account;
+use godwit_http::grpc::{Messages, stream_response};
+use prost::Message;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::kv::check_cluster;
@@ -27,19 +29,20 @@ pub(crate) struct WatchService {
 
 impl WatchService {
     pub(crate) fn server(host: Host) -> WatchServer<Self> {
-        WatchServer::new(Self { host }).max_encoding_message_size(usize::MAX)
+        WatchServer::new(Self { host })
     }
 }
 
 #[tonic::async_trait]
 impl Watch for WatchService {
-    type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchReplies, Status>> + Send>>;
+    type WatchStream = Messages<WatchReplies>;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchFrame>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         let rights = WatchRights::new(self.host.clone(), Actor::of(request.extensions()));
+        let account = Account::of(request.extensions())?;
         let mut frames = request.into_inner();
         let first = frames.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("an empty stream"))?;
@@ -47,7 +50,7 @@ impl Watch for WatchService {
             .hello
             .ok_or_else(|| Status::invalid_argument("the first frame must say hello"))?;
         check_cluster(&self.host, &hello)?;
-        let (outbox, outgoing) = Outbox::new(self.host.config().watch.queue_bytes_max);
+        let (outbox, outgoing) = Outbox::new(account, self.host.config().watch.queue_bytes_max);
         let watches = Watches {
             host: self.host.clone(),
             outbox,
@@ -59,11 +62,16 @@ impl Watch for WatchService {
         let stop = self.host.stop().clone().cancelled_owned();
         let frames = rights.guard(replies(outgoing).take_until(stop).boxed());
         // Every release of the SDK sets this. It accepts large frames, and relies on whole revisions.
-        if hello.sign_of_life_ms > 0 {
-            return Ok(Response::new(frames.boxed()));
-        }
-        let frames = frames.map_ok(|frame| stream::iter(split(frame)).map(Ok));
-        Ok(Response::new(frames.try_flatten().boxed()))
+        let frames = match hello.sign_of_life_ms > 0 {
+            true => frames,
+            false => frames
+                .map_ok(|frame| stream::iter(split(frame)).map(Ok))
+                .try_flatten()
+                .boxed(),
+        };
+        Ok(stream_response(
+            frames.map_ok(|frame| frame.encode_to_vec().into()).boxed(),
+        ))
     }
 }
 

@@ -24,10 +24,11 @@ pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn
 /// The mutations of some parts as one log entry.
 async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     let (mut parts, timeout) = in_time(parts);
+    let _in_flight = entry_limits::fill_entry(host, local, &mut parts);
     if parts.is_empty() {
-        return;
+        // A long queue of refusals must not keep the thread.
+        return tokio::task::yield_now().await;
     }
-    let _workload = entry_limits::fill_entry(host, local, &mut parts);
     let count: usize = parts.iter().map(|part| part.requests.len()).sum();
     tracing::trace!(target: "godwit::steps", count = count as u64, "proposed");
     let proposed = tokio::time::timeout(timeout, commit(host, local, &parts)).await;

@@ -1,12 +1,13 @@
 //! A watch that is behind: it walks by itself, as fast as its client reads, until it has arrived.
 
 use client::proto::{Error, Event};
+use godwit_http::budget::Slot;
 use storage::shard::{ChangePage, ReadError};
 
 use super::event::{events, page, told};
 use super::pump::obstacle;
 use crate::host::{Host, LocalShard};
-use crate::machine::feed::{Watch, range_changed};
+use crate::machine::feed::{Outbox, Watch, range_changed};
 use crate::service::unreadable;
 
 /// Why a watch that is behind ends.
@@ -19,9 +20,10 @@ enum End {
 
 /// Tells a watch what it has missed.
 pub(super) async fn catch_up(host: Host, local: LocalShard, number: u64, mut watch: Watch) {
+    let mut room = None;
     while !local.feed.arrive(number, &watch) {
-        match step(&host, &local, number, &mut watch).await {
-            Ok(()) => {}
+        match step(&host, &local, number, &mut watch, room).await {
+            Ok(next) => room = next,
             Err(End::Unwanted) => return local.feed.stop(number),
             Err(End::Told { error, oldest }) => {
                 local.feed.stop(number);
@@ -31,7 +33,14 @@ pub(super) async fn catch_up(host: Host, local: LocalShard, number: u64, mut wat
     }
 }
 
-async fn step(host: &Host, local: &LocalShard, number: u64, watch: &mut Watch) -> Result<(), End> {
+/// Sends one page. Without room it drops the page, and returns room for reading it again.
+async fn step(
+    host: &Host,
+    local: &LocalShard,
+    number: u64,
+    watch: &mut Watch,
+    room: Option<Slot>,
+) -> Result<Option<Slot>, End> {
     if !local.feed.is_behind(number) {
         return Err(End::Unwanted);
     }
@@ -48,13 +57,24 @@ async fn step(host: &Host, local: &LocalShard, number: u64, watch: &mut Watch) -
     watch.generation = missed.range.r#gen;
     // Who has come to the present hears of it, though nothing of its own was changed last: no note of progress would tell.
     let is_news = !events.is_empty() || missed.through >= missed.newest;
-    if is_news && !watch.outbox.send(told(watch.id, events, missed.through)).await {
-        return Err(End::Unwanted);
+    let through = missed.through;
+    drop(missed);
+    if is_news {
+        let reply = told(watch.id, events, through);
+        let bytes = Outbox::cost(&reply);
+        let Some(mut room) = room.or_else(|| watch.outbox.try_reserve(bytes)) else {
+            drop(reply);
+            return watch.outbox.reserve(bytes).await.map(Some).ok_or(End::Unwanted);
+        };
+        room.reservation.resize(bytes);
+        if !watch.outbox.send(reply, room) {
+            return Err(End::Unwanted);
+        }
     }
-    watch.after = missed.through;
+    watch.after = through;
     // Others are served between two pages of a long past.
     tokio::task::yield_now().await;
-    Ok(())
+    Ok(None)
 }
 
 fn missed(host: &Host, local: &LocalShard, watch: &Watch) -> Result<(ChangePage, Vec<Event>), ReadError> {

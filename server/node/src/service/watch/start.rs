@@ -62,7 +62,7 @@ pub(crate) fn start(host: &Host, outbox: &Outbox, id: u64, call: StartWatch) -> 
         return Err(NotStarted::new(problem(Code::StaleRoute, message)));
     }
     let slot = host
-        .watch_slot()
+        .watch_slot(outbox.account(), range.start.len() + range.end.len())
         .map_err(|full| NotStarted::new(problem(Code::Overloaded, full.to_string())))?;
     let watch = Watch {
         _slot: Some(slot),
@@ -113,9 +113,10 @@ fn range_of(shard: &ShardRange, call: &StartWatch) -> Result<KeyRange, NotStarte
     if !end.is_empty() && end <= call.start {
         return Err(NotStarted::new(problem(Code::Invalid, "a range without a key")));
     }
+    // Copies, since a slice would keep its whole frame in memory.
     Ok(KeyRange {
-        start: call.start.clone(),
-        end,
+        start: call.start.to_vec().into(),
+        end: end.to_vec().into(),
     })
 }
 

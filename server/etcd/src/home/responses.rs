@@ -1,0 +1,92 @@
+//! Builds responses within the memory budget.
+//!
+//! The size of a range is known only once it is read. So it is tried with a low limit, which needs no
+//! reservation because few reads run at once, and then with higher limits that are reserved first.
+
+use bytes::Bytes;
+use godwit_http::budget::{Account, NEGLIGIBLE_BYTES, Reservation, Stage};
+use storage::shard::ShardStore;
+use storage::shard::keyspace::{self, Selection};
+
+use crate::codec::encode;
+use crate::error::Error;
+use crate::front::Front;
+use crate::pb::{self, response_op::Response};
+
+/// A response exists decoded and encoded.
+const COPIES: usize = 2;
+/// The ratio of each of the three limits to the one before.
+const GROWTH: usize = 8;
+
+/// Whose budget a response takes.
+#[derive(Clone, Copy)]
+pub(crate) struct Payer<'a> {
+    pub(crate) account: &'a Account,
+    pub(crate) stage: Stage,
+}
+
+/// Where rows are read.
+#[derive(Clone, Copy)]
+pub(super) enum Thread {
+    Current,
+    Own,
+}
+
+impl Payer<'_> {
+    /// Returns a revision and the encoded response, without its header. `select` takes the limit in bytes.
+    pub(super) async fn respond(
+        self,
+        front: &Front,
+        shard: &ShardStore,
+        thread: Thread,
+        select: impl Fn(&ShardStore, usize) -> Result<(u64, Selection), keyspace::Error> + Clone + Send + 'static,
+    ) -> Result<(u64, Bytes), Error> {
+        let build = move |shard: &ShardStore, limit: usize| {
+            let (revision, selection) = select(shard, limit)?;
+            Ok::<_, keyspace::Error>((revision, without_header(shard.respond(selection)?)))
+        };
+        let highest = self.account.budget().reservation_bytes_max() / COPIES;
+        let (mut limit, mut reserved) = (highest.div_ceil(GROWTH * GROWTH), None::<Reservation>);
+        loop {
+            let (built, room) = match thread {
+                Thread::Current => (build(shard, limit), reserved),
+                Thread::Own => {
+                    // The thread keeps the reservation, since it goes on if the call is cancelled.
+                    let (build, shard) = (build.clone(), shard.clone());
+                    front.long_read(move || (build(&shard, limit), reserved)).await
+                }
+            };
+            let bytes = match built {
+                Ok((revision, body)) if body.len() <= NEGLIGIBLE_BYTES => return Ok((revision, body)),
+                Ok((revision, body)) => {
+                    match room.or_else(|| self.account.try_reserve(self.stage, body.len()).ok()) {
+                        Some(room) => return Ok((revision, room.attach(body))),
+                        None => body.len(),
+                    }
+                }
+                Err(keyspace::Error::ResponseTooLarge) if limit < highest => {
+                    drop(room);
+                    limit = highest.min(limit * GROWTH);
+                    limit
+                }
+                Err(error) => return Err(error.into()),
+            };
+            reserved = Some(self.account.reserve(self.stage, COPIES * bytes).await?);
+        }
+    }
+}
+
+fn without_header(response: Response) -> Bytes {
+    match response {
+        Response::ResponseRange(range) => encode(&pb::RangeResponse {
+            header: None,
+            ..range
+        }),
+        Response::ResponsePut(put) => encode(&pb::PutResponse { header: None, ..put }),
+        Response::ResponseDeleteRange(delete) => encode(&pb::DeleteRangeResponse {
+            header: None,
+            ..delete
+        }),
+        Response::ResponseTxn(txn) => encode(&pb::TxnResponse { header: None, ..txn }),
+    }
+}

@@ -1,0 +1,253 @@
+//! The pools, their queues, and eviction.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::account::{Account, Holder, Reservation, SMALL_BYTES, Socket};
+use crate::lock;
+
+/// How often [`Budget::evict`] is to be called.
+pub const EVICTION_INTERVAL: Duration = Duration::from_millis(500);
+/// Assumed for a host without a memory limit.
+const MEMORY_BYTES_DEFAULT: usize = 16 << 30;
+
+/// What memory is used for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Stage {
+    /// The state of open calls and watches.
+    Call,
+    /// gRPC and JSON requests, from their first byte to their response.
+    Upload,
+    /// Long frames of the SDK's streams, until they are decoded.
+    Frame,
+    /// Requests in the queues of shards and keyspaces.
+    Request,
+    /// Results and events of the native protocol, and those for other hosts.
+    Reply,
+    /// Results and events of the other services.
+    Response,
+    /// Small reservations whose own stage is full.
+    Spare,
+}
+
+impl Stage {
+    /// Every stage.
+    pub const ALL: [Self; 7] = [
+        Self::Call,
+        Self::Upload,
+        Self::Frame,
+        Self::Request,
+        Self::Reply,
+        Self::Response,
+        Self::Spare,
+    ];
+
+    /// Of the host's memory. Together they make half.
+    fn percent(self) -> usize {
+        match self {
+            Self::Call => 6,
+            Self::Upload => 12,
+            Self::Frame => 3,
+            Self::Request => 5,
+            Self::Reply => 8,
+            Self::Response => 14,
+            Self::Spare => 2,
+        }
+    }
+}
+
+/// Which stalled connections to evict.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Pressure {
+    /// Those that hold memory which others lack.
+    Budget,
+    /// All, because the process is near its limit.
+    Process,
+}
+
+/// Bytes by stage.
+#[derive(Debug, Default)]
+pub(super) struct Held([AtomicUsize; Stage::ALL.len()]);
+
+impl Held {
+    pub(super) fn counter(&self, stage: Stage) -> &AtomicUsize {
+        &self.0[stage as usize]
+    }
+
+    pub(super) fn bytes(&self, stage: Stage) -> usize {
+        self.counter(stage).load(SeqCst)
+    }
+}
+
+/// The memory that a host's clients share.
+#[derive(Default)]
+pub struct Budget {
+    memory_bytes: usize,
+    pools: [Pool; Stage::ALL.len()],
+    pub(super) held: Held,
+    tenants: Mutex<BTreeMap<String, Weak<Held>>>,
+    accounts: Mutex<Vec<Weak<Holder>>>,
+    shortages: AtomicU64,
+    pub(super) evictions: AtomicU64,
+}
+
+#[derive(Default)]
+struct Pool {
+    limit_bytes: usize,
+    queue: Mutex<Queue>,
+    has_waiters: AtomicBool,
+    /// Since the last round of evictions.
+    was_short: AtomicBool,
+}
+
+/// Serves the oldest and the newest waiter alternately: nobody starves, and a flood delays no later request for long.
+#[derive(Default)]
+struct Queue {
+    waiters: VecDeque<Waiter>,
+    is_newest_next: bool,
+}
+
+pub(super) struct Waiter {
+    pub(super) account: Account,
+    pub(super) stage: Stage,
+    pub(super) bytes: usize,
+    pub(super) granted: oneshot::Sender<Reservation>,
+}
+
+impl Budget {
+    /// For a host that may use `memory_bytes`, or any amount if that is 0. One tenant's share of
+    /// [`Stage::Request`] is at most `in_flight_bytes`.
+    pub fn new(memory_bytes: usize, in_flight_bytes: usize) -> Arc<Self> {
+        let memory_bytes = if memory_bytes == 0 {
+            MEMORY_BYTES_DEFAULT
+        } else {
+            memory_bytes
+        };
+        let mut pools = Stage::ALL.map(|stage| Pool {
+            limit_bytes: memory_bytes.div_ceil(100) * stage.percent(),
+            ..Pool::default()
+        });
+        let requests = &mut pools[Stage::Request as usize].limit_bytes;
+        *requests = in_flight_bytes.saturating_mul(2).min(*requests);
+        Arc::new(Self {
+            memory_bytes,
+            pools,
+            ..Self::default()
+        })
+    }
+
+    /// Opens an account for a user or a keyspace. One without a socket is never evicted.
+    pub fn open(self: &Arc<Self>, tenant: &str, socket: Option<Weak<dyn Socket>>) -> Account {
+        let mut tenants = lock(&self.tenants);
+        let known = tenants.entry(tenant.to_owned()).or_default();
+        let held = known.upgrade().unwrap_or_default();
+        *known = Arc::downgrade(&held);
+        let account = Account::new(self.clone(), held, socket);
+        lock(&self.accounts).push(Arc::downgrade(&account.0));
+        account
+    }
+
+    /// The size of a pool.
+    pub fn limit_bytes(&self, stage: Stage) -> usize {
+        self.pools[stage as usize].limit_bytes
+    }
+
+    /// What is reserved in a pool.
+    pub fn used_bytes(&self, stage: Stage) -> usize {
+        self.held.bytes(stage)
+    }
+
+    /// The most that building one response may take.
+    pub fn reservation_bytes_max(&self) -> usize {
+        self.memory_bytes / 4
+    }
+
+    /// How often a reservation could not be made at once.
+    pub fn shortages(&self) -> u64 {
+        self.shortages.load(SeqCst)
+    }
+
+    /// How many connections were closed for the memory that they held.
+    pub fn evictions(&self) -> u64 {
+        self.evictions.load(SeqCst)
+    }
+
+    /// Closes stalled connections, and forgets the accounts and waiters that are gone.
+    pub fn evict(&self, pressure: Pressure) {
+        let contested = Vec::from_iter(Stage::ALL.into_iter().filter(|stage| {
+            let pool = &self.pools[*stage as usize];
+            let mut queue = lock(&pool.queue);
+            queue.waiters.retain(|waiter| !waiter.granted.is_closed());
+            pool.was_short.swap(false, SeqCst) || !queue.waiters.is_empty()
+        }));
+        lock(&self.tenants).retain(|_, held| held.strong_count() > 0);
+        let mut accounts = Vec::new();
+        lock(&self.accounts)
+            .retain(|known| known.upgrade().map(|open| accounts.push(Account(open))).is_some());
+        // All are judged before the first eviction frees memory.
+        accounts.retain(|account| {
+            account.check_stalled()
+                && (pressure == Pressure::Process || contested.iter().any(|stage| account.crowds(*stage)))
+        });
+        accounts.iter().for_each(Account::evict);
+    }
+
+    /// Records that work was delayed or refused, which allows evictions.
+    pub(super) fn note_shortage(&self, stage: Stage) {
+        self.shortages.fetch_add(1, SeqCst);
+        self.pools[stage as usize].was_short.store(true, SeqCst);
+    }
+
+    pub(super) fn enqueue(&self, waiter: Waiter) {
+        let stage = if waiter.bytes <= SMALL_BYTES {
+            Stage::Spare
+        } else {
+            waiter.stage
+        };
+        let pool = &self.pools[stage as usize];
+        let mut queue = lock(&pool.queue);
+        queue.waiters.push_back(waiter);
+        pool.has_waiters.store(true, SeqCst);
+        drop(queue);
+        // Memory may have been released since the waiter found none.
+        self.grant(stage);
+    }
+
+    /// Serves the waiters of a pool that have room now.
+    pub(super) fn grant(&self, stage: Stage) {
+        let pool = &self.pools[stage as usize];
+        if !pool.has_waiters.load(SeqCst) {
+            return;
+        }
+        let mut queue = lock(&pool.queue);
+        let grants = Vec::from_iter(std::iter::from_fn(|| queue.next_grant()));
+        pool.has_waiters.store(!queue.waiters.is_empty(), SeqCst);
+        // A reservation that nobody takes any more comes back here.
+        drop(queue);
+        for (waiter, reservation) in grants {
+            drop(waiter.granted.send(reservation));
+        }
+    }
+}
+
+impl Queue {
+    fn next_grant(&mut self) -> Option<(Waiter, Reservation)> {
+        let admit = |(at, waiter): (usize, &Waiter)| {
+            let pool = waiter.account.pool_for(waiter.stage, waiter.bytes)?;
+            (!waiter.granted.is_closed()).then_some((at, pool))
+        };
+        let mut waiters = self.waiters.iter().enumerate();
+        let (at, pool) = match self.is_newest_next {
+            true => waiters.rev().find_map(admit)?,
+            false => waiters.find_map(admit)?,
+        };
+        self.is_newest_next = !self.is_newest_next;
+        let waiter = self.waiters.remove(at)?;
+        let reservation = waiter.account.take(waiter.stage, pool, waiter.bytes);
+        Some((waiter, reservation))
+    }
+}

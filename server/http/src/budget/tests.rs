@@ -1,0 +1,115 @@
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+
+use futures_util::FutureExt;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+
+const MIB: usize = 1 << 20;
+const STAGE: Stage = Stage::Response;
+
+#[derive(Default)]
+struct FakeSocket {
+    transferred: AtomicU64,
+    is_closed: AtomicBool,
+}
+
+impl Socket for FakeSocket {
+    fn transferred_bytes(&self) -> u64 {
+        self.transferred.load(SeqCst)
+    }
+
+    fn disconnect(&self) -> bool {
+        !self.is_closed.swap(true, SeqCst)
+    }
+}
+
+/// With 140 MiB for [`STAGE`].
+fn budget() -> Arc<Budget> {
+    Budget::new(1_000 * MIB, usize::MAX)
+}
+
+fn connect(budget: &Arc<Budget>, tenant: &str) -> (Account, Arc<FakeSocket>) {
+    let socket = Arc::new(FakeSocket::default());
+    let weak = Arc::downgrade(&socket);
+    (budget.open(tenant, Some(weak)), socket)
+}
+
+fn fill(account: &Account, bytes: usize) -> Vec<Reservation> {
+    std::iter::from_fn(|| account.try_reserve(STAGE, bytes).ok()).collect()
+}
+
+#[test]
+fn a_connection_gets_a_third_a_tenant_half_and_small_requests_always_pass() {
+    let budget = budget();
+    let large = Vec::from_iter((0..50).map(|_| fill(&budget.open("ann", None), MIB)));
+    assert_eq!((large[0].len(), budget.used_bytes(STAGE)), (47, 70 * MIB));
+    let _small = Vec::from_iter((0..50).map(|_| fill(&budget.open("ann", None), SMALL_BYTES)));
+    assert_eq!(fill(&budget.open("ann", None), SMALL_BYTES / 4).len(), 4);
+    assert_eq!(fill(&budget.open("zoe", None), MIB).len(), 24);
+}
+
+#[test]
+fn only_a_stalled_holder_of_contested_memory_is_evicted() {
+    let budget = budget();
+    let clients = ["ann", "ann", "ann", "zoe"].map(|tenant| connect(&budget, tenant));
+    let [stalled, reading, waiting_for_host, other_tenant] = &clients;
+    let _held = clients
+        .each_ref()
+        .map(|(account, _)| account.charge(STAGE, 24 * MIB));
+    let _awaited = [stalled, reading, other_tenant].map(|(account, _)| account.await_client());
+    let closed_after_a_round = || {
+        stalled.1.transferred.fetch_add(1_000, SeqCst);
+        reading.1.transferred.fetch_add(MIB as u64, SeqCst);
+        budget.evict(Pressure::Budget);
+        clients
+            .each_ref()
+            .map(|(_, socket)| socket.is_closed.load(SeqCst))
+    };
+    (0..10).for_each(|_| assert_eq!(closed_after_a_round(), [false; 4]));
+    assert!(waiting_for_host.0.try_reserve(STAGE, MIB).is_err());
+    assert_eq!(closed_after_a_round(), [true, false, false, false]);
+    budget.evict(Pressure::Process);
+    assert_eq!(closed_after_a_round(), [true, false, false, true]);
+}
+
+#[test]
+fn charges_far_beyond_the_share_close_the_connection() {
+    let (account, socket) = connect(&budget(), "ann");
+    let charges = (0..1_000).map(|_| account.charge(STAGE, MIB));
+    let held = Vec::from_iter(charges.take_while(|_| !socket.is_closed.load(SeqCst)));
+    assert_eq!(held.len(), 70 + 250 + 1);
+}
+
+#[test]
+fn random_use_stays_within_the_limit_serves_every_waiter_and_leaks_nothing() {
+    for seed in 0..50 {
+        let (mut random, budget) = (StdRng::seed_from_u64(seed), budget());
+        let accounts = ["a", "a", "a", "b", "b", "c"].map(|tenant| budget.open(tenant, None));
+        let (mut held, mut waiting) = (Vec::<Reservation>::new(), Vec::new());
+        for step in 0..600 {
+            let (at, bytes) = (
+                random.random_range(0..1_000_usize),
+                1_usize << random.random_range(12..=25),
+            );
+            match random.random_range(0..6) {
+                _ if step >= 300 => held.clear(),
+                0 if !held.is_empty() => drop(held.swap_remove(at % held.len())),
+                1 if !waiting.is_empty() => drop(waiting.swap_remove(at % waiting.len())),
+                2 => held
+                    .iter_mut()
+                    .take(1)
+                    .for_each(|first| first.resize(first.bytes() / 2)),
+                _ => waiting.push(accounts[at % accounts.len()].wait_for(STAGE, bytes).boxed()),
+            }
+            waiting.retain_mut(|waiter| waiter.now_or_never().map(|granted| held.push(granted)).is_none());
+            let used = budget.used_bytes(STAGE);
+            assert!(used < budget.limit_bytes(STAGE) + 32 * MIB, "seed {seed}");
+            let reserved: usize = held.iter().map(Reservation::bytes).sum();
+            assert_eq!(used + budget.used_bytes(Stage::Spare), reserved, "seed {seed}");
+        }
+        assert!(waiting.is_empty() && budget.shortages() > 0, "seed {seed}");
+    }
+}

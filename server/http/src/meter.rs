@@ -1,0 +1,197 @@
+//! Passes an HTTP call through the [budget](crate::budget): its state, its request, and its unsent response.
+//!
+//! A request without room is refused and never waits. Its bytes would pile up in HTTP/2's buffers, and take the
+//! connection's window from the requests that could finish. A response is only counted here: a service reserves
+//! before it builds a large one, and releases that as it returns.
+
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, header};
+use hyper::body::{Body as HttpBody, Frame, SizeHint};
+use tonic::Status;
+use tonic::body::Body;
+
+use crate::budget::{Account, AwaitingClient, Exhausted, Reservation, SMALL_BYTES, Stage};
+use crate::cost::{Scanner, Shape};
+use crate::{Response, grpc, http2, lock, with_guard};
+
+/// The task, headers and buffers of a call, roughly.
+const CALL_BYTES: usize = 12 << 10;
+/// hyper may copy what it is given, and then the reservation would end too early.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// How a request's body will be decoded.
+#[derive(Clone, Copy)]
+pub enum Encoding {
+    /// As gRPC messages. Without a shape they must have no lists.
+    Grpc(Option<Shape>),
+    /// As JSON documents.
+    Json,
+}
+
+/// An admitted call.
+pub struct Meter {
+    account: Account,
+    _call: Reservation,
+    upload: Mutex<Reservation>,
+    is_answered: AtomicBool,
+}
+
+/// Whether a request's content type is gRPC.
+pub fn is_grpc(headers: &HeaderMap) -> bool {
+    headers
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
+}
+
+impl Meter {
+    /// Admits a call, and meters its request.
+    pub fn admit(
+        account: Account,
+        encoding: Encoding,
+        request: &mut Request<Body>,
+    ) -> Result<Arc<Self>, Exhausted> {
+        let method = request.uri().path().rsplit('/').next().unwrap_or_default();
+        if method.eq_ignore_ascii_case("watch") && !may_watch(&account) {
+            return Err(Exhausted);
+        }
+        let meter = Arc::new(Self {
+            _call: account.try_reserve(Stage::Call, CALL_BYTES)?,
+            upload: Mutex::new(account.try_reserve(Stage::Upload, 0)?),
+            account,
+            is_answered: false.into(),
+        });
+        *request.body_mut() = Body::new(Upload {
+            body: std::mem::take(request.body_mut()),
+            scanner: match encoding {
+                Encoding::Grpc(shape) => Scanner::grpc(shape),
+                Encoding::Json => Scanner::json(),
+            },
+            meter: meter.clone(),
+            awaited: None,
+        });
+        Ok(meter)
+    }
+
+    /// Charges the response to `stage` until it is written to the socket.
+    pub fn respond(self: Arc<Self>, stage: Stage, mut response: Response) -> Response {
+        self.is_answered.store(true, Relaxed);
+        grpc::install_body(&mut response);
+        response.map(|body| {
+            Body::new(Download {
+                body,
+                rest: Bytes::new(),
+                stage,
+                meter: self,
+            })
+        })
+    }
+}
+
+/// Watches last, so they must leave streams and spare memory to the connection's other calls.
+fn may_watch(account: &Account) -> bool {
+    account.held_bytes(Stage::Call) < http2::WATCH_STREAMS_MAX * CALL_BYTES
+        && (account.has_room(Stage::Call) || account.held_bytes(Stage::Spare) < CALL_BYTES)
+}
+
+struct Upload {
+    body: Body,
+    scanner: Scanner,
+    meter: Arc<Meter>,
+    awaited: Option<AwaitingClient>,
+}
+
+type Polled = Poll<Option<Result<Frame<Bytes>, Status>>>;
+
+impl HttpBody for Upload {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let Self {
+            body,
+            scanner,
+            meter,
+            awaited,
+        } = self.get_mut();
+        let (mut reservation, is_stream) = (lock(&meter.upload), meter.is_answered.load(Relaxed));
+        if is_stream {
+            reservation.resize(scanner.retained_bytes());
+        }
+        let polled = Pin::new(body).poll_frame(context);
+        // A stream may pause between messages, also before its response has begun.
+        let is_due = polled.is_pending()
+            && (scanner.is_within_message() || !is_stream && reservation.bytes() > SMALL_BYTES);
+        *awaited = is_due.then(|| meter.account.await_client());
+        if let Poll::Ready(Some(Ok(frame))) = &polled
+            && let Some(piece) = frame.data_ref().filter(|piece| !piece.is_empty())
+        {
+            let added = scanner.feed(piece).map_err(Status::from);
+            // A refused request must not make others fail while its error is on the way.
+            added
+                .and_then(|bytes| Ok(reservation.try_grow(bytes)?))
+                .inspect_err(|_| reservation.resize(0))?;
+        }
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+}
+
+struct Download {
+    body: Body,
+    /// Of the body's last frame.
+    rest: Bytes,
+    stage: Stage,
+    meter: Arc<Meter>,
+}
+
+impl HttpBody for Download {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
+        let Self {
+            body,
+            rest,
+            stage,
+            meter,
+        } = self.get_mut();
+        if rest.is_empty() {
+            let bytes = match ready!(Pin::new(body).poll_frame(context)?).map(Frame::into_data) {
+                Some(Ok(bytes)) => bytes,
+                Some(Err(trailers)) => return Poll::Ready(Some(Ok(trailers))),
+                None => return Poll::Ready(None),
+            };
+            let account = &meter.account;
+            let guard = (
+                account.charge(*stage, bytes.len()),
+                account.await_client(),
+                meter.clone(),
+            );
+            *rest = with_guard(bytes, guard);
+        }
+        let piece = match rest.len() > PIECE_BYTES {
+            true => rest.split_to(PIECE_BYTES),
+            false => std::mem::take(rest),
+        };
+        Poll::Ready(Some(Ok(Frame::data(piece))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let exact = self.body.size_hint().exact();
+        exact.map_or_else(SizeHint::new, |bytes| {
+            SizeHint::with_exact(bytes + self.rest.len() as u64)
+        })
+    }
+}
