@@ -29,6 +29,7 @@ async fn until_all(monitors: &[String], metric: &str, holds: fn(f64) -> bool) {
 async fn an_idle_shard_collects_its_garbage_and_hibernates() {
     let (cluster, monitors) = start(&[
         "limits.retention_ms=2000",
+        "watch.progress_interval_ms=1000",
         "checkpoint.interval_ms=200",
         "raft.hibernate_after_ms=2000",
     ])

@@ -270,6 +270,8 @@ fn a_few_empty_entries_expire_all_history_and_then_none_is_due() {
         }
         assert_eq!(store.retention_due_ms(), None);
         assert!((retention_ms..=retention_ms * 5 / 4).contains(&(store.clock_ms() - writer.clock_ms)));
+        // The first one saves the writes, and leaves their share of garbage.
+        checkpoint(store);
         checkpoint(store);
         assert_eq!(store.stats().versions, store.stats().keys);
     }
