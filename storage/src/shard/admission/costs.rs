@@ -137,6 +137,7 @@ impl Estimate<'_> {
 
     fn actions(&mut self, actions: &[Action]) {
         self.items(actions.len());
+        let before = self.cost;
         for act in actions.iter().flat_map(|action| &action.act) {
             match act {
                 Act::Put(put) => self.put(put),
@@ -155,6 +156,15 @@ impl Estimate<'_> {
                 }
             }
         }
+        // A list is refused, or its scans are cut, at the limit of its results.
+        let limits = &self.state.limits;
+        let overhead = actions.len() as u64 * (ITEM_BYTES + limits.key_bytes_max)
+            + (self.cost.visits - before.visits) * ITEM_BYTES;
+        self.cost.bytes = self.cost.bytes.min(
+            limits
+                .transaction_bytes_max
+                .saturating_add(before.bytes + overhead),
+        );
     }
 
     /// The values of a response are read after the entry, outside the lock.

@@ -202,6 +202,11 @@ fn a_large_value_fills_only_the_entries_that_read_it() {
     let mut shard = Shard::new(Rules::V6);
     let mut in_flight = Workload::new(&shard.leader);
     in_flight.add_mutation(&shard.encode(transaction([put(0, 1 << 20, 0)])));
+    in_flight.add_mutation(&shard.encode(transaction(vec![scan(0, 0); 128])));
+    assert!(
+        in_flight.result_bytes() < 5 << 20,
+        "scans end at the transaction's limit"
+    );
     let mut room_for = |number| {
         let mut workload = Workload::new(&shard.leader);
         (1..10_000).find(|_| {
