@@ -13,7 +13,7 @@ pub const COMMAND_BYTES_MAX: usize = 1 << 20;
 /// The size of a cluster's first entry, which holds all initial split keys.
 pub const FIRST_ENTRY_BYTES_MAX: usize = 17 << 20;
 const TEXT_BYTES_MAX: usize = 4 << 10;
-/// The longest key that can be configured, and its successor. Split keys are encoded as lists.
+/// The longest key that can be configured, and its successor. Initial split keys are encoded as lists.
 const LIST_ITEMS_MAX: usize = (64 << 10) + 1;
 
 /// Checks the result of [`encode`](crate::encode).
@@ -34,15 +34,12 @@ fn check_field(name: &str, value: &Value) -> Result<(), Refusal> {
         Value::String(text) => match name {
             "file" => check_length("the model", text.len(), MODEL_BYTES_MAX),
             // In hexadecimal.
+            "at" => check_length("a split key", text.len() / 2, LIST_ITEMS_MAX),
             "start" | "end" => check_length("a key", text.len() / 2, LIST_ITEMS_MAX),
             _ => check_length(name, text.len(), TEXT_BYTES_MAX),
         },
         Value::Array(items) => {
-            let name = if matches!(name, "at" | "SplitAt") {
-                "a split key"
-            } else {
-                name
-            };
+            let name = if name == "SplitAt" { "a split key" } else { name };
             check_length(name, items.len(), LIST_ITEMS_MAX)?;
             items.iter().try_for_each(|item| check_field(name, item))
         }

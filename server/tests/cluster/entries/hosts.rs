@@ -41,6 +41,11 @@ async fn oversized_commits_admin_requests_and_results_over_shards_are_refused() 
     let refused = split(&cluster, client.locate(b"k").shard_id, &"k".repeat(70_000)).await;
     assert!(refused.contains("a split key has a length of 70000"), "{refused}");
 
+    assert_eq!(
+        split(&cluster, client.locate(b"k").shard_id, &"k".repeat(4_096)).await,
+        ""
+    );
+
     let (mut deletes, large) = (Transaction::new(), Bytes::from(vec![0; 1 << 20]));
     for key in ["0", "1", "A", "B", "a"] {
         client.put(key, large.clone()).await.unwrap();
