@@ -24,7 +24,7 @@ pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn
 /// The mutations of some parts as one log entry.
 async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     let (mut parts, timeout) = in_time(parts);
-    let _in_flight = entry_limits::fill_entry(host, local, &mut parts);
+    let in_flight = entry_limits::fill_entry(host, local, &mut parts);
     if parts.is_empty() {
         // A long queue of refusals must not keep the thread.
         return tokio::task::yield_now().await;
@@ -32,6 +32,8 @@ async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     let count: usize = parts.iter().map(|part| part.requests.len()).sum();
     tracing::trace!(target: "godwit::steps", count = count as u64, "proposed");
     let proposed = tokio::time::timeout(timeout, commit(host, local, &parts)).await;
+    // The replies are charged by their real size, and must not count twice.
+    drop(in_flight);
     let outcomes = match proposed {
         Ok(Ok(outcomes)) => outcomes,
         Ok(Err(e)) => {
