@@ -151,7 +151,7 @@ impl Replica<'_> {
                 .store
                 .front
                 .host
-                .charge_memory(self.store.shard, write.encoded_len())
+                .charge_memory(self.store.shard, self.local.store.bytes_added(write))
                 .is_some()
     }
 

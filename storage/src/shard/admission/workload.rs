@@ -9,13 +9,14 @@ use std::ops::Bound::{Included, Unbounded};
 use std::sync::{MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use godwit_etcdpb::command::Write;
 use godwit_etcdpb::request_op::Request;
 use godwit_etcdpb::{Command, RequestOp};
 use prost::Message;
 
 use super::costs::{Cost, Estimate};
 use crate::shard::command::Mutation;
-use crate::shard::keyspace::Error;
+use crate::shard::keyspace::{Error, leaves};
 use crate::shard::{ShardStore, bounds};
 
 /// An entry ends with the request that reaches one of these.
@@ -114,6 +115,26 @@ impl Drop for Workload {
     fn drop(&mut self) {
         let mut pending = pending(&self.store);
         self.written.drain(..).for_each(|key| pending.remove(key));
+    }
+}
+
+impl ShardStore {
+    /// The bytes that a write adds to a keyspace: its own, and the values that `ignore_value` stores again.
+    pub fn bytes_added(&self, write: &Write) -> usize {
+        let Write::Op(op) = write else {
+            return write.encoded_len();
+        };
+        let kept = leaves(op).filter_map(|leaf| match leaf {
+            Request::RequestPut(put) if put.ignore_value => self
+                .shared
+                .read()
+                .state
+                .keys
+                .live(&put.key)
+                .map(|head| u64::from(head.value_len)),
+            _ => None,
+        });
+        write.encoded_len() + kept.sum::<u64>().min(COMMAND_BYTES_MAX) as usize
     }
 }
 

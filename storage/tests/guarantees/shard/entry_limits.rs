@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use godwit_etcdpb::{PutRequest, RequestOp, command::Write, request_op::Request};
 use prost::Message;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -330,4 +331,19 @@ fn rules_survive_older_batches_and_a_restart() {
     checkpoint(&shard.leader);
     drop(shard.leader);
     assert_eq!(reopen(shard.disk, Path::new(PATH)).rules(), Rules::V6);
+}
+
+#[test]
+fn a_put_that_keeps_its_value_is_charged_for_it() {
+    let mut shard = Shard::new(Rules::V6);
+    shard.accepted([transaction([put(0, 1 << 20, 0)])]);
+    let mebibytes = [false, true].map(|ignore_value| {
+        let request = Some(Request::RequestPut(PutRequest {
+            key: key(0),
+            ignore_value,
+            ..PutRequest::default()
+        }));
+        shard.leader.bytes_added(&Write::Op(RequestOp { request })) >> 20
+    });
+    assert_eq!(mebibytes, [0, 1]);
 }
