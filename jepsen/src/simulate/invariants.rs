@@ -114,7 +114,10 @@ impl Invariants {
             {
                 found.push(format!("its log cannot be read: {e}"));
             }
-            memory.check_state(&host, &group, &vitals, &mut found);
+            // The placement state is costly to encode, and only entries change it.
+            if group.id() != ShardId::PLACEMENT || before.is_none_or(|old| old.applied != vitals.applied) {
+                memory.check_state(&host, &group, &vitals, &mut found);
+            }
             if self.alone.contains(&hosts[number].name) {
                 check_term_alone(&group, before.as_ref(), &vitals, &mut found);
             }
