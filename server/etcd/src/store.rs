@@ -15,7 +15,7 @@ use placement::{HostId, ShardId};
 use prost::Message;
 use sha2::{Digest, Sha256};
 use storage::seeded_bug;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::error::Error;
@@ -31,6 +31,8 @@ pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 const REROUTE_INTERVAL: Duration = Duration::from_millis(500);
+/// Pages of past events that are read at once. A page has whole revisions, so its size has no limit.
+const PAGE_READS_MAX: usize = 2;
 
 pub(crate) struct Store {
     pub(crate) front: Arc<Front>,
@@ -39,6 +41,7 @@ pub(crate) struct Store {
     pub(crate) account: Account,
     pub(crate) queues: Queues,
     pub(crate) feed: Feed,
+    pub(crate) page_reads: Semaphore,
     /// What each host last reported, so that one that is down stays a member.
     pub(crate) members: Mutex<BTreeMap<HostId, pb::Member>>,
     pub(crate) is_leaderless: watch::Sender<bool>,
@@ -90,6 +93,7 @@ impl Store {
             shard,
             queues: Queues::default(),
             feed: Feed::default(),
+            page_reads: Semaphore::new(PAGE_READS_MAX),
             members: Mutex::default(),
             is_leaderless: watch::Sender::new(false),
             cluster_id: digest[..8].iter().fold(0, |id, byte| id << 8 | u64::from(*byte)),

@@ -95,7 +95,7 @@ impl Meter {
 /// Watches last, so they must leave streams and spare memory to the connection's other calls.
 fn may_watch(account: &Account) -> bool {
     account.held_bytes(Stage::Call) < http2::WATCH_STREAMS_MAX * CALL_BYTES
-        && (account.has_room(Stage::Call) || account.held_bytes(Stage::Spare) < CALL_BYTES)
+        && (account.has_room(Stage::Call) || account.held_bytes(Stage::Spare) < 2 * CALL_BYTES)
 }
 
 struct Upload {

@@ -20,12 +20,15 @@ impl Call {
     pub(crate) async fn reserve_values(&self, count: usize) -> Result<Option<Reservation>, Exhausted> {
         /// The default limit of a value.
         const VALUE_BYTES: usize = 1 << 20;
+        /// Most values are far smaller. If none is, the tenant still stays below an overdraft.
+        const OVERBOOKING: usize = 4;
         if count == 0 {
             return Ok(None);
         }
         let bytes = count
             .saturating_mul(VALUE_BYTES)
-            .min(client::grpc::MESSAGE_BYTES_MAX);
+            .min(client::grpc::MESSAGE_BYTES_MAX)
+            / OVERBOOKING;
         let reserved = timeout(
             self.time_left() / 2,
             self.account.wait_for(Stage::Response, bytes),

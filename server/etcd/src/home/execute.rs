@@ -19,6 +19,7 @@ use crate::error::Error;
 use crate::pb::{self, command::Write, request_op::Request};
 use crate::proto::{Answer, Bounds, Events, EventsRequest, StaleRead, forwarded::Call};
 use crate::store::{AttemptError, Store};
+use crate::watch::PAGE_BYTES;
 
 /// How long a poll for events waits. An empty response confirms that the home still leads.
 const POLL_WAIT: Duration = Duration::from_secs(1);
@@ -176,7 +177,7 @@ impl Replica<'_> {
             _ => Thread::Own,
         };
         let op = op.clone();
-        let select = move |shard: &ShardStore, limit| shard.select(&op, limit);
+        let select = move |shard: &ShardStore, limit| shard.select_within(&op, limit);
         Ok(self
             .payer
             .respond(&self.store.front, &self.local.store, thread, select)
@@ -196,19 +197,22 @@ impl Replica<'_> {
         if !(self.local.group.is_leader() && has_news()) {
             self.store.confirm().await?;
         }
+        // A feed, which alone asks without a key, must not queue behind the watches that catch up.
+        let is_feed = request.key.is_empty();
         let (shard, request) = (self.local.store.clone(), request.clone());
-        // Feeds must not queue behind lists; catching up from far back may.
-        match shard.revision().saturating_sub(request.after) < 1_024 {
-            true => {
-                self.store
-                    .front
-                    .host
-                    .env()
-                    .blocking(move || read_events(&shard, &request))
-                    .await
-            }
-            false => self.long_read(move |shard| read_events(shard, &request)).await,
+        let read = || {
+            self.store
+                .front
+                .host
+                .env()
+                .blocking(move || read_events(&shard, &request))
+        };
+        if is_feed {
+            return read().await;
         }
+        let _permit = self.store.page_reads.acquire().await;
+        let room = self.store.account.wait_for(Stage::Reply, PAGE_BYTES).await;
+        read().await.map(|(revision, page)| (revision, room.attach(page)))
     }
 
     async fn inspect(&self, call: &Call) -> Outcome {

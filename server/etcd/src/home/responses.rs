@@ -32,6 +32,12 @@ pub(super) enum Thread {
     Own,
 }
 
+enum Built {
+    Response(u64, Bytes),
+    /// It had this many bytes, and was dropped.
+    NoRoom(usize),
+}
+
 impl Payer<'_> {
     /// Returns a revision and the encoded response, without its header. `select` takes the limit in bytes.
     pub(super) async fn respond(
@@ -41,31 +47,35 @@ impl Payer<'_> {
         thread: Thread,
         select: impl Fn(&ShardStore, usize) -> Result<(u64, Selection), keyspace::Error> + Clone + Send + 'static,
     ) -> Result<(u64, Bytes), Error> {
-        let build = move |shard: &ShardStore, limit: usize| {
+        let (account, stage) = (self.account.clone(), self.stage);
+        // It settles the reservation itself: the call may be cancelled, or its task be run much later.
+        let build = move |shard: &ShardStore, limit: usize, room: Option<Reservation>| {
             let (revision, selection) = select(shard, limit)?;
-            Ok::<_, keyspace::Error>((revision, without_header(shard.respond(selection)?)))
+            let body = without_header(shard.respond(selection)?);
+            if body.len() <= NEGLIGIBLE_BYTES {
+                return Ok::<_, keyspace::Error>(Built::Response(revision, body));
+            }
+            Ok(
+                match room.or_else(|| account.try_reserve(stage, body.len()).ok()) {
+                    Some(room) => Built::Response(revision, room.attach(body)),
+                    None => Built::NoRoom(body.len()),
+                },
+            )
         };
         let highest = self.account.budget().reservation_bytes_max() / COPIES;
-        let (mut limit, mut reserved) = (highest.div_ceil(GROWTH * GROWTH), None::<Reservation>);
+        let (mut limit, mut reserved) = (highest.div_ceil(GROWTH * GROWTH), None);
         loop {
-            let (built, room) = match thread {
-                Thread::Current => (build(shard, limit), reserved),
+            let built = match thread {
+                Thread::Current => build(shard, limit, reserved),
                 Thread::Own => {
-                    // The thread keeps the reservation, since it goes on if the call is cancelled.
                     let (build, shard) = (build.clone(), shard.clone());
-                    front.long_read(move || (build(&shard, limit), reserved)).await
+                    front.long_read(move || build(&shard, limit, reserved)).await
                 }
             };
             let bytes = match built {
-                Ok((revision, body)) if body.len() <= NEGLIGIBLE_BYTES => return Ok((revision, body)),
-                Ok((revision, body)) => {
-                    match room.or_else(|| self.account.try_reserve(self.stage, body.len()).ok()) {
-                        Some(room) => return Ok((revision, room.attach(body))),
-                        None => body.len(),
-                    }
-                }
+                Ok(Built::Response(revision, body)) => return Ok((revision, body)),
+                Ok(Built::NoRoom(bytes)) => bytes,
                 Err(keyspace::Error::ResponseTooLarge) if limit < highest => {
-                    drop(room);
                     limit = highest.min(limit * GROWTH);
                     limit
                 }

@@ -9,4 +9,4 @@ mod stream;
 mod watcher;
 
 pub(crate) use feed::Feed;
-pub(crate) use stream::open;
+pub(crate) use stream::{PAGE_BYTES, open};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, Stream, StreamExt, TryStreamExt};
-use godwit_http::budget::{Reservation, SMALL_BYTES, Stage, Window};
+use godwit_http::budget::{Account, Reservation, SMALL_BYTES, Stage, Window};
 use godwit_node::security::Rights;
 use prost::Message;
 use storage::seeded_bug;
@@ -34,7 +34,7 @@ const RESPONSES_QUEUED: usize = 32;
 const REQUESTS_AT_ONCE: usize = 256;
 const FETCHES_MAX: usize = 8;
 /// Reserved for a page of past events, until its size is known.
-const PAGE_BYTES: usize = 2 << 20;
+pub(crate) const PAGE_BYTES: usize = 2 << 20;
 
 /// Serves a stream until its responses are dropped. The end of the requests does not end it.
 pub(crate) fn open(
@@ -188,7 +188,8 @@ impl WatchStream {
             .store
             .front
             .host
-            .watch_slot(&self.access.account, request.encoded_len())?;
+            .watch_slot()?
+            .with_keys(&self.access.account, request.encoded_len())?;
         let watcher = Watcher::new(request, current, slot);
         self.access.authorize_watch(&watcher.request)?;
         match watcher.request.watch_id {
@@ -278,9 +279,7 @@ impl WatchStream {
                 let (store, call) = (self.store.clone(), Call::Events(watcher.next_page()));
                 let account = self.access.account.clone();
                 self.fetches.spawn(async move {
-                    let mut room = account.wait_for(Stage::Response, PAGE_BYTES).await;
-                    let page = store.insist::<Events>(call).await;
-                    room.resize(memory_bytes(page.iter().flat_map(|page| &page.events)));
+                    let (page, room) = fetch(&store, &account, call).await;
                     (number, page, room)
                 });
             }
@@ -355,6 +354,20 @@ impl WatchStream {
         }
         for id in due {
             self.send(self.response(id, position)).await;
+        }
+    }
+}
+
+/// Reads a page of past events. One that is larger than expected and has no room is read again later.
+async fn fetch(store: &Store, account: &Account, call: Call) -> (Result<Events, Error>, Reservation) {
+    let mut bytes = PAGE_BYTES;
+    loop {
+        let mut room = account.wait_for(Stage::Response, bytes).await;
+        let page = store.insist::<Events>(call.clone()).await;
+        bytes = memory_bytes(page.iter().flat_map(|page| &page.events));
+        if bytes <= 2 * room.bytes() || room.try_grow(bytes - room.bytes()).is_ok() {
+            room.resize(bytes);
+            return (page, room);
         }
     }
 }

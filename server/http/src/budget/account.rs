@@ -11,7 +11,7 @@ use tonic::Status;
 
 use super::pools::{Budget, Held, Stage, Waiter};
 
-/// The largest reservation that may use the spare pool. Each account may hold this much there even if it is full.
+/// The largest reservation that may use the spare pool. Each account may hold twice this there even if it is full.
 pub const SMALL_BYTES: usize = 32 << 10;
 /// A result of this size needs no reservation: that of its request covers it.
 pub const NEGLIGIBLE_BYTES: usize = 1 << 10;
@@ -192,8 +192,10 @@ impl Account {
     }
 
     fn has_room_without(&self, pool: Stage, own_bytes: usize) -> bool {
-        let held = self.levels().map(|held| held.bytes(pool) - own_bytes);
-        held.iter().sum::<usize>() < self.0.budget.limit_bytes(pool)
+        let [own, tenant, all] = self.levels().map(|held| held.bytes(pool) - own_bytes);
+        // Uploads cannot wait, so one connection may have its tenant's whole share.
+        let own = if pool == Stage::Upload { 0 } else { own };
+        own + tenant + all < self.0.budget.limit_bytes(pool)
     }
 
     /// Threads that ask at the same moment may each get the last room.
@@ -202,7 +204,7 @@ impl Account {
             return Some(stage);
         }
         let is_spared = bytes <= SMALL_BYTES
-            && (self.held_bytes(Stage::Spare) + bytes <= SMALL_BYTES || self.has_room(Stage::Spare));
+            && (self.held_bytes(Stage::Spare) + bytes <= 2 * SMALL_BYTES || self.has_room(Stage::Spare));
         is_spared.then_some(Stage::Spare)
     }
 
@@ -221,6 +223,11 @@ impl Account {
     pub(super) fn crowds(&self, pool: Stage) -> bool {
         let [own, tenant, all] = self.levels().map(|held| held.bytes(pool));
         own > 0 && tenant + all >= self.0.budget.limit_bytes(pool)
+    }
+
+    /// The bytes that it has transferred, unless it is behind with reading or sending.
+    pub(super) fn record(&self) -> Option<u64> {
+        (self.0.awaited.load(SeqCst) == 0).then(|| self.0.transferred_bytes.load(SeqCst))
     }
 
     /// To be called once in each eviction interval.

@@ -46,12 +46,12 @@ impl Stage {
         Self::Spare,
     ];
 
-    /// Of the host's memory. Together they make half.
+    /// Of the host's memory. Together they make 60.
     fn percent(self) -> usize {
         match self {
-            Self::Call => 6,
-            Self::Upload => 12,
-            Self::Frame => 3,
+            Self::Call => 9,
+            Self::Upload => 20,
+            Self::Frame => 2,
             Self::Request => 5,
             Self::Reply => 8,
             Self::Response => 14,
@@ -104,11 +104,19 @@ struct Pool {
     was_short: AtomicBool,
 }
 
-/// Serves the oldest and the newest waiter alternately: nobody starves, and a flood delays no later request for long.
 #[derive(Default)]
 struct Queue {
     waiters: VecDeque<Waiter>,
-    is_newest_next: bool,
+    next: Choice,
+}
+
+/// Which waiter is served. They alternate, so that nobody starves and a flood delays others only briefly.
+#[derive(Default)]
+enum Choice {
+    #[default]
+    Oldest,
+    Newest,
+    BestReader,
 }
 
 pub(super) struct Waiter {
@@ -240,12 +248,16 @@ impl Queue {
             let pool = waiter.account.pool_for(waiter.stage, waiter.bytes)?;
             (!waiter.granted.is_closed()).then_some((at, pool))
         };
-        let mut waiters = self.waiters.iter().enumerate();
-        let (at, pool) = match self.is_newest_next {
-            true => waiters.rev().find_map(admit)?,
-            false => waiters.find_map(admit)?,
+        let mut admitted = self.waiters.iter().enumerate().filter_map(admit);
+        let ((at, pool), next) = match self.next {
+            Choice::Oldest => (admitted.next()?, Choice::Newest),
+            Choice::Newest => (admitted.next_back()?, Choice::BestReader),
+            Choice::BestReader => (
+                admitted.max_by_key(|(at, _)| self.waiters[*at].account.record())?,
+                Choice::Oldest,
+            ),
         };
-        self.is_newest_next = !self.is_newest_next;
+        self.next = next;
         let waiter = self.waiters.remove(at)?;
         let reservation = waiter.account.take(waiter.stage, pool, waiter.bytes);
         Some((waiter, reservation))

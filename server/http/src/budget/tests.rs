@@ -47,7 +47,7 @@ fn a_connection_gets_a_third_a_tenant_half_and_small_requests_always_pass() {
     let large = Vec::from_iter((0..50).map(|_| fill(&budget.open("ann", None), MIB)));
     assert_eq!((large[0].len(), budget.used_bytes(STAGE)), (47, 70 * MIB));
     let _small = Vec::from_iter((0..50).map(|_| fill(&budget.open("ann", None), SMALL_BYTES)));
-    assert_eq!(fill(&budget.open("ann", None), SMALL_BYTES / 4).len(), 4);
+    assert_eq!(fill(&budget.open("ann", None), SMALL_BYTES / 4).len(), 8);
     assert_eq!(fill(&budget.open("zoe", None), MIB).len(), 24);
 }
 

@@ -117,7 +117,7 @@ async fn unfinished_uploads_give_way() {
     let json = [head.as_bytes(), &vec![b'A'; MIB]].concat();
     for (path, start) in [("/v3", &json[..]), ("", &prefixed(2, &vec![0; MIB])[..40_000])] {
         let (evicted, mut unfinished) = (host.metric(EVICTIONS), Vec::new());
-        for _ in 0..16 {
+        for _ in 0..24 {
             let mut stream = TcpStream::connect(host.address_of(path)).await.unwrap();
             drop(stream.write_all(start).await);
             unfinished.push(stream);

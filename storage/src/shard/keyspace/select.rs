@@ -100,9 +100,13 @@ impl Selected {
 }
 
 impl ShardStore {
-    /// Executes a request that only reads, and returns the revision at which it did. Its response may take
-    /// `bytes_max` bytes.
-    pub fn select(&self, op: &RequestOp, bytes_max: usize) -> Result<(u64, Selection), Error> {
+    /// Executes a request that only reads, and returns the revision at which it did.
+    pub fn select(&self, op: &RequestOp) -> Result<(u64, Selection), Error> {
+        self.select_within(op, RESPONSE_BYTES_MAX)
+    }
+
+    /// Like [`Self::select`], for a response of at most `bytes_max` bytes.
+    pub fn select_within(&self, op: &RequestOp, bytes_max: usize) -> Result<(u64, Selection), Error> {
         let inner = self.shared.read();
         let mut budget = Budget(Some(bytes_max.min(RESPONSE_BYTES_MAX)));
         let root = select(&inner, plan(&self.shared, &inner, op)?, &mut budget)?;

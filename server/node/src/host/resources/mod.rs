@@ -6,7 +6,7 @@ pub(super) mod space;
 
 use std::sync::Arc;
 
-use godwit_http::budget::{Account, Budget, Stage};
+use godwit_http::budget::Budget;
 use space::Space;
 use tokio::sync::Semaphore;
 
@@ -14,9 +14,6 @@ use super::Host;
 use crate::config::HostConfig;
 use crate::machine::feed::{TooManyWatches, WatchSlot};
 use crate::net::ConnectionLimit;
-
-/// Longer keys are not covered by the limit on the number of watches.
-const WATCH_KEY_BYTES_FREE: usize = 512;
 
 pub(super) struct State {
     budget: Arc<Budget>,
@@ -55,18 +52,18 @@ impl Host {
         &self.shared.resources.budget
     }
 
-    /// Counts a new watch, whose range has `key_bytes`, against the host's limits.
-    pub fn watch_slot(&self, account: &Account, key_bytes: usize) -> Result<WatchSlot, TooManyWatches> {
-        let take = || {
-            let permit = self.shared.resources.watch_slots.clone().try_acquire_owned();
-            let permit = permit.map_err(|_| TooManyWatches::Count(self.config().watch.host_watches_max))?;
-            let keys =
-                (key_bytes > WATCH_KEY_BYTES_FREE).then(|| account.try_reserve(Stage::Call, 2 * key_bytes));
-            Ok(WatchSlot {
-                _held: Arc::new((permit, keys.transpose()?)),
-            })
-        };
-        take().inspect_err(|_| self.metrics().refused_watches.inc())
+    /// Counts a new watch against the host's limit.
+    pub fn watch_slot(&self) -> Result<WatchSlot, TooManyWatches> {
+        match self.shared.resources.watch_slots.clone().try_acquire_owned() {
+            Ok(permit) => Ok(WatchSlot {
+                _permit: Arc::new(permit),
+                _keys: None,
+            }),
+            Err(_) => {
+                self.metrics().refused_watches.inc();
+                Err(TooManyWatches::Count(self.config().watch.host_watches_max))
+            }
+        }
     }
 
     pub(crate) fn memory(&self) -> &Space {

@@ -163,7 +163,7 @@ impl Incoming {
     async fn run(
         mut self,
         first: Vec<Request>,
-        memory: Reservation,
+        memory: Option<Reservation>,
         mut reader: Reader<impl AsyncRead + Unpin>,
     ) -> io::Result<()> {
         self.dispatch(first, memory);
@@ -184,7 +184,7 @@ impl Incoming {
         Ok(())
     }
 
-    fn dispatch(&self, requests: Vec<Request>, memory: Reservation) {
+    fn dispatch(&self, requests: Vec<Request>, memory: Option<Reservation>) {
         self.replies.unread().add(requests.len());
         tracing::trace!(target: "godwit::steps", count = requests.len() as u64, "frame received");
         let host = &self.kv.host;

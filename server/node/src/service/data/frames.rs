@@ -2,13 +2,20 @@
 
 use std::io;
 use std::sync::LazyLock;
+use std::time::Duration;
 
 use client::proto::ClientFrame;
 use godwit_http::budget::{Account, Reservation, SMALL_BYTES, Stage};
 use godwit_http::cost::{Schema, Shape};
 use prost::Message;
 use tokio::io::AsyncRead;
+use tokio::time::timeout;
 use wire::Reader;
+
+/// A shard without a quorum can hold a client's whole share, and its small requests to others must still be read.
+const WAIT_MAX: Duration = Duration::from_millis(100);
+/// Refusals take memory too, so a frame with more requests waits.
+const REFUSALS_MAX: usize = 4 << 10;
 
 /// The native protocol.
 pub(in crate::service) static SCHEMA: LazyLock<Schema> =
@@ -16,11 +23,11 @@ pub(in crate::service) static SCHEMA: LazyLock<Schema> =
 static FRAME: LazyLock<Shape> =
     LazyLock::new(|| SCHEMA.shape("godwit.v1.ClientFrame").expect("it is in kv.proto"));
 
-/// The next frame, and the memory for its requests. `None` at the end of the stream.
+/// The next frame, and the memory for its requests unless they are to be refused. `None` at the end of the stream.
 pub(super) async fn next(
     reader: &mut Reader<impl AsyncRead + Unpin>,
     account: &Account,
-) -> io::Result<Option<(ClientFrame, Reservation)>> {
+) -> io::Result<Option<(ClientFrame, Option<Reservation>)>> {
     let Some(bytes) = reader.peek_length().await? else {
         return Ok(None);
     };
@@ -34,6 +41,10 @@ pub(super) async fn next(
     let encoded = reader.next_encoded().await?.unwrap_or_default();
     drop(awaited);
     let cost = FRAME.cost(&encoded).check().map_err(io::Error::other)?;
-    let memory = account.wait_for(Stage::Request, cost.memory_bytes()).await;
+    let room = account.wait_for(Stage::Request, cost.memory_bytes());
+    let memory = match cost.elements <= REFUSALS_MAX {
+        true => timeout(WAIT_MAX, room).await.ok(),
+        false => Some(room.await),
+    };
     Ok(Some((ClientFrame::decode(encoded)?, memory)))
 }

@@ -53,7 +53,7 @@ pub(super) fn answer_reads(
         let has_room = account.has_room(Stage::Reply);
         // Reading thousands of pages only to drop them would hold up the shard.
         let is_paged = matches!(request.op, Some(Op::Scan(_) | Op::History(_)));
-        if !has_room && is_paged && account.held_bytes(Stage::Reply) > SMALL_BYTES {
+        if !has_room && is_paged && (matches!(needs.last(), Some(Some(_))) || is_long_scan(local, request)) {
             needs.push(Some(host.config().limits.scan_bytes_max as usize));
             return None;
         }
@@ -80,6 +80,29 @@ pub(super) fn answer_reads(
         }
     }
     locked
+}
+
+/// Reads only the start of the page.
+fn is_long_scan(local: &LocalShard, request: &Request) -> bool {
+    let Some(Op::Scan(scan)) = &request.op else {
+        return false;
+    };
+    let end = (!scan.end.is_empty()).then_some(&scan.end[..]);
+    let at = if scan.revision == 0 {
+        local.store.revision()
+    } else {
+        scan.revision
+    };
+    let small = SMALL_BYTES / size_of::<KeyValue>();
+    let pairs = if scan.limit == 0 {
+        small
+    } else {
+        small.min(scan.limit as usize)
+    };
+    local
+        .store
+        .scan_at(&scan.start, end, pairs, SMALL_BYTES, at)
+        .is_ok_and(|page| page.next.is_some() && page.pairs.len() != scan.limit as usize)
 }
 
 async fn read_with_room(host: Host, local: LocalShard, part: Part, bytes: usize) {

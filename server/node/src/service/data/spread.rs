@@ -132,16 +132,26 @@ pub(in crate::service) fn deadline_of(request: &Request) -> Duration {
     }
 }
 
-/// Spreads a frame's requests over their shards, and answers those that no shard would accept.
+/// Spreads a frame's requests over their shards, and answers those that no shard would accept. Without `memory`
+/// all are refused.
 pub(crate) fn spread(
     host: &Host,
-    memory: Reservation,
+    memory: Option<Reservation>,
     caller: &Arc<Caller>,
     replies: &Replies,
     requests: Vec<Request>,
 ) -> Vec<Part> {
     let received = tokio::time::Instant::now();
     let measured = &host.metrics().requests;
+    let Some(memory) = memory else {
+        let refuse = |request| {
+            let refusal = super::results::overloaded(request);
+            measured.note(request, &refusal, Duration::ZERO);
+            refusal
+        };
+        replies.send(requests.iter().map(refuse).collect());
+        return Vec::new();
+    };
     let mut by_shard: BTreeMap<u64, Vec<Request>> = BTreeMap::new();
     let mut refused = Vec::new();
     let guard = super::authorize::Guard::new(host, &caller.actor);

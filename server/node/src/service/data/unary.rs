@@ -12,8 +12,8 @@ use prost::Message;
 use super::admission::submit;
 use super::authorize::Guard;
 use super::replies::Replies;
+use super::reply;
 use super::spread::{Caller, deadline_of, refusal, spread};
-use super::{reply, results};
 use crate::host::{Host, MESSAGE_BYTES_MAX};
 
 const NO_KEY: &str = "no key to route by: set shard_id to open a session, or use godwit.store.v1.Store";
@@ -69,12 +69,10 @@ pub(crate) async fn call(
 async fn execute_one(host: &Host, account: &Account, caller: &Arc<Caller>, request: Request) -> Reply {
     let id = request.id;
     // The request stays queued if its call is cancelled.
-    let Ok(memory) = account
+    let memory = account
         .reserve(Stage::Request, size_of::<Request>() + request.encoded_len())
         .await
-    else {
-        return results::overloaded(&request);
-    };
+        .ok();
     let (replies, mut answers) = Replies::channel(account.clone());
     replies.unread().add(1);
     for part in spread(host, memory, caller, &replies, vec![request]) {
