@@ -57,6 +57,7 @@ impl Meter {
     ) -> Result<Arc<Self>, Exhausted> {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
         if method.eq_ignore_ascii_case("watch") && !may_watch(&account) {
+            account.budget().note_shortage(Stage::Call);
             return Err(Exhausted);
         }
         let meter = Arc::new(Self {

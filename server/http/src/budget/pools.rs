@@ -14,6 +14,9 @@ use crate::lock;
 pub const EVICTION_INTERVAL: Duration = Duration::from_millis(500);
 /// Assumed for a host without a memory limit.
 const MEMORY_BYTES_DEFAULT: usize = 16 << 30;
+/// Calls and uploads cannot wait, so their pools grow by this factor while the process has memory to spare.
+const AMPLE_FACTOR: usize = 3;
+const AMPLE_BELOW_PERCENT: usize = 40;
 
 /// What memory is used for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -87,6 +90,7 @@ impl Held {
 #[derive(Default)]
 pub struct Budget {
     memory_bytes: usize,
+    is_ample: AtomicBool,
     pools: [Pool; Stage::ALL.len()],
     pub(super) held: Held,
     tenants: Mutex<BTreeMap<String, Weak<Held>>>,
@@ -161,7 +165,14 @@ impl Budget {
 
     /// The size of a pool.
     pub fn limit_bytes(&self, stage: Stage) -> usize {
-        self.pools[stage as usize].limit_bytes
+        let is_raised = matches!(stage, Stage::Call | Stage::Upload) && self.is_ample.load(SeqCst);
+        self.pools[stage as usize].limit_bytes * if is_raised { AMPLE_FACTOR } else { 1 }
+    }
+
+    /// Takes a sample of the memory that the process uses.
+    pub fn note_usage(&self, bytes: usize) {
+        self.is_ample
+            .store(bytes < self.memory_bytes / 100 * AMPLE_BELOW_PERCENT, SeqCst);
     }
 
     /// What is reserved in a pool.
@@ -205,7 +216,7 @@ impl Budget {
     }
 
     /// Records that work was delayed or refused, which allows evictions.
-    pub(super) fn note_shortage(&self, stage: Stage) {
+    pub(crate) fn note_shortage(&self, stage: Stage) {
         self.shortages.fetch_add(1, SeqCst);
         self.pools[stage as usize].was_short.store(true, SeqCst);
     }

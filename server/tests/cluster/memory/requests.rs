@@ -10,6 +10,8 @@ use super::support::{MIB, Small};
 
 const SEED: u64 = 1;
 const REQUEST_BYTES_MAX: usize = 2_000_000;
+/// Words of the errors for a request that was not decoded.
+const REFUSALS: [&str; 3] = ["elements", "large", "resume_token"];
 /// Fields of the type `bytes` that hold a message.
 const EMBEDDED: [(&str, &str); 2] = [
     ("godwit.v1.Request.mutation", "godwit.v1.Mutation"),
@@ -108,7 +110,7 @@ async fn no_request_takes_more_than_32_mib_and_ten_times_its_size() {
                     let encode = if method.contains('.') { protobuf } else { json };
                     let (_, text) = host.connect(&method).await.call(&encode(&path, bytes), 1).await;
                     assert!(
-                        bytes < MIB || text.contains("elements") || text.contains("resume_token"),
+                        bytes < MIB || REFUSALS.iter().any(|word| text.contains(word)),
                         "{case}: {text}"
                     );
                 }

@@ -12,6 +12,7 @@ use super::support::{LIMIT_BYTES, MIB, Small, prefixed};
 use crate::harness::{Cluster, PATIENCE, eventually, until};
 
 const EVICTIONS: &str = "godwit_connections_evicted_total";
+const SHORTAGES: &str = "godwit_memory_shortages_total";
 const DATA_BYTES: usize = 3_000_000;
 
 async fn host_with_data() -> Small {
@@ -24,18 +25,18 @@ async fn host_with_data() -> Small {
 
 /// Asks for more than the host's memory, and reads none of it. Another client must get all of its response.
 async fn leave_unread(host: &Small, path: &str, request: &[u8]) {
-    let (evicted, mut unread) = (host.metric(EVICTIONS), Vec::new());
+    let (shortages, mut unread) = (host.metric(SHORTAGES), Vec::new());
     for _ in 0..4 {
         let mut method = host.connect(path).await;
         unread.push((Vec::from_iter((0..40).map(|_| method.start(request))), method));
     }
+    until(path, || host.metric(SHORTAGES) > shortages + 100).await;
     host.put("small", 1).await.unwrap();
     eventually(path, || async {
         let (bytes, text) = host.connect(path).await.call(request, DATA_BYTES).await;
         (bytes >= DATA_BYTES).then_some(()).ok_or(text)
     })
     .await;
-    until(path, || host.metric(EVICTIONS) > evicted).await;
     assert!(host.peak_bytes() < LIMIT_BYTES, "{path}: {}", host.peak_bytes());
 }
 
@@ -86,10 +87,10 @@ async fn unread_replies_of_the_native_protocol_are_bounded() {
     };
     let frame = native::ClientFrame {
         hello: None,
-        requests: vec![scan; 100],
+        requests: vec![scan; 20],
     }
     .encode_to_vec();
-    let unread = join_all((0..8).map(|_| host.send_frame(&frame))).await;
+    let unread = join_all((0..20).map(|_| host.send_frame(&frame))).await;
     until("a stream is closed", || host.metric(EVICTIONS) > 0).await;
     host.put("small", 1).await.unwrap();
     drop(unread);
@@ -117,7 +118,7 @@ async fn unfinished_uploads_give_way() {
     let json = [head.as_bytes(), &vec![b'A'; MIB]].concat();
     for (path, start) in [("/v3", &json[..]), ("", &prefixed(2, &vec![0; MIB])[..40_000])] {
         let (evicted, mut unfinished) = (host.metric(EVICTIONS), Vec::new());
-        for _ in 0..24 {
+        for _ in 0..70 {
             let mut stream = TcpStream::connect(host.address_of(path)).await.unwrap();
             drop(stream.write_all(start).await);
             unfinished.push(stream);

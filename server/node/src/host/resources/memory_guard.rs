@@ -89,6 +89,7 @@ impl Host {
             && let Some(usage) = memory::usage()
         {
             let used_bytes = usage.anonymous;
+            self.budget().note_usage(used_bytes as usize);
             let budget = quota.quota_bytes.saturating_sub(used_bytes) / COPIES;
             self.shared
                 .resources
