@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use client::proto::request::Op;
 use client::proto::{Code, Get, History, Reply, Request};
-use godwit_http::budget::Reservation;
+use godwit_http::budget::{Reservation, Stage};
+use godwit_http::cost::Cost;
 use placement::ShardId;
+use prost::Message;
 
 use super::frames::SCHEMA;
 use super::replies::{Batch, Replies};
@@ -18,6 +20,8 @@ use crate::profiler::OriginId;
 
 /// Requests without a deadline are given this one.
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
+/// Room for the longest key.
+const DETACHED_BYTES_MAX: usize = 8 << 10;
 
 /// Who sends a request.
 #[derive(Debug)]
@@ -58,6 +62,25 @@ impl Part {
             room: self.room.clone(),
             ..*self
         }
+    }
+
+    /// A part for one request that has to wait. A short one is copied, so that it does not keep its whole frame.
+    fn detached(&self, request: &Request) -> Self {
+        let mut part = self.of(vec![request.clone()]);
+        let cost = Cost {
+            bytes: request.encoded_len(),
+            elements: 1,
+        };
+        if cost.bytes <= DETACHED_BYTES_MAX
+            && let Ok(room) = self
+                .replies
+                .account()
+                .try_reserve(Stage::Request, cost.memory_bytes())
+            && let Ok(copy) = Request::decode(&request.encode_to_vec()[..])
+        {
+            (part.requests, part.room) = (vec![copy], Arc::new(room));
+        }
+        part
     }
 
     /// Bytes of mutations.
@@ -120,7 +143,7 @@ impl Part {
         send(batch, &deferred);
         deferred
             .into_iter()
-            .map(|at| self.of(vec![self.requests[at].clone()]))
+            .map(|at| self.detached(&self.requests[at]))
             .collect()
     }
 }
