@@ -76,21 +76,17 @@ async fn over_shards(
         .map(anchor_in);
     let compares = &transaction.compares;
     let mut retries = Retries::new(budget.clone(), contender(compares, &then));
-    if anchor.is_some() {
-        retries
-            .queue_if_busy(|| footprint(compares, &[&then[..], &otherwise].concat()))
-            .await?;
-    }
+    let keys = || footprint(compares, &[&then[..], &otherwise].concat());
+    let has_waited = anchor.is_some() && retries.queue_if_busy(keys).await?;
+    // As within one shard, the caller also needs the rights for what is not executed. Queues check them too.
+    let has_choice = !compares.is_empty() || !otherwise.is_empty();
+    let mut unchecked = (has_choice && !has_waited).then(keys);
     let first_key = transaction.keys().next().cloned().unwrap_or_default();
     let request = Some(request_id).filter(|id| !id.is_empty()).zip(anchor);
     loop {
         let attempt = retries.begin().await?;
-        // As within one shard, the caller also needs the rights for what is not executed.
-        let permitted = check_rights(budget, &first_key, footprint(&[], &otherwise));
+        let permitted = check_rights(budget, &first_key, unchecked.take().unwrap_or_default());
         let (succeeded, ()) = try_join(all_hold(&attempt, compares), permitted).await?;
-        if !succeeded {
-            check_rights(budget, &first_key, footprint(compares, &then)).await?;
-        }
         let acts = if succeeded { &then } else { &otherwise };
         let read = evaluate(&attempt, acts).await?;
         let done = match retries

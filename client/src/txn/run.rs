@@ -11,7 +11,7 @@ use futures_util::future::BoxFuture;
 
 use super::budget::Budget;
 use super::commit::{Committed, Terms, commit};
-use super::cut::{Cut, Gates};
+use super::cut::{Cut, Gates, pass};
 use super::error::TxError;
 use super::queue::{Footprint, Place};
 use super::tx::{Attempt, Tx};
@@ -187,6 +187,14 @@ impl Retries {
                 .cut(&self.budget, Hold::Writes)
                 .await
         } else if queues && self.queued_attempts > 0 && !read.is_empty() {
+            // Gates over keys that it only reads are rationed. Shards pause a reader at a pass that holds nothing.
+            let written = failed.footprint().writes;
+            if read
+                .iter()
+                .any(|range| written.at(&range.start).is_none_or(|(own, ())| own != range))
+            {
+                pass(&self.budget, &failed.reads(), 0, Hold::Nothing).await?;
+            }
             let gates = Gates::of_writer(client, read, self.place.ticket());
             self.gates.insert(gates).cut(&self.budget, Hold::Writes).await
         } else {

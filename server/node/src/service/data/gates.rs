@@ -3,9 +3,9 @@
 //! They let a cut's passes agree, and keep a stream of prepares from starving a request that waits for a
 //! lock. No outcome depends on them. A write waits only for the gates that were closed when it arrived, and
 //! for [`CLOSED_MAX`] at most, so gates cannot starve writes either. The delay is charged to the
-//! [`Allowance`] of whoever closed the gate, unless that turns out to be a writer.
+//! [`Allowance`] of whoever closed the gate, unless that one goes on to write the same keys.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -51,8 +51,10 @@ struct Gate {
     reader: Option<Reader>,
     /// Since when a write has waited for it.
     delays_since: Option<Instant>,
+    /// The spans that writes have waited for.
+    contested: BTreeSet<KeyRun>,
     charged: Duration,
-    /// Its transaction is committing.
+    /// Its transaction is writing all of its keys.
     is_free: bool,
 }
 
@@ -110,14 +112,14 @@ impl Gates {
             Operation::Step(step) => (matches!(step.kind, Some(StepKind::Prepare(_))), step.gate),
             _ => (false, 0),
         };
+        if token >= WRITER_TOKEN_MIN && !footprint.writes.is_empty() {
+            self.state().refund(token, &footprint.writes);
+        }
         let spans = if is_prepare {
             footprint.spans().cloned().collect()
         } else {
             footprint.writes
         };
-        if token >= WRITER_TOKEN_MIN && matches!(operation, Operation::Step(step) if step.part().is_some()) {
-            self.state().refund(token);
-        }
         let newest = self.state().newest;
         Some(Arrival {
             is_prepare,
@@ -145,6 +147,11 @@ impl Gates {
         let mut until = None;
         for gate in self.state().closed.iter_mut().filter(|gate| gate.delays(arrival)) {
             gate.delays_since.get_or_insert_with(Instant::now);
+            let met = gate
+                .spans
+                .iter()
+                .filter(|own| arrival.spans.iter().any(|span| own.overlaps(span)));
+            gate.contested.extend(met.cloned());
             until = until.max(Some(gate.until));
         }
         until
@@ -182,10 +189,19 @@ impl State {
             .retain(|_, allowance| !allowance.is_forgotten(now));
     }
 
-    /// A transaction that goes on to commit has only taken its turn among the writers.
-    fn refund(&mut self, token: u64) {
-        for gate in self.closed.iter_mut().filter(|gate| gate.token == token) {
-            gate.is_free = true;
+    /// A transaction that writes the contested keys itself has only taken its turn among the writers.
+    fn refund(&mut self, token: u64, writes: &[KeyRun]) {
+        let is_written = |span: &KeyRun| {
+            writes
+                .iter()
+                .any(|own| own.intersection(span).as_ref() == Some(span))
+        };
+        for gate in self
+            .closed
+            .iter_mut()
+            .filter(|gate| gate.token == token && gate.contested.iter().all(is_written))
+        {
+            gate.is_free = gate.spans.iter().all(is_written);
             if let Some(allowance) = gate
                 .reader
                 .as_ref()
@@ -205,8 +221,12 @@ impl State {
         spans: Vec<KeyRun>,
     ) -> u64 {
         self.newest += 1;
-        let (serial, charged) =
-            earlier.map_or((self.newest, Duration::ZERO), |gate| (gate.serial, gate.charged));
+        let serial = earlier.as_ref().map_or(self.newest, |gate| gate.serial);
+        // A debt for other keys cannot be refunded.
+        let renewed = earlier.filter(|gate| gate.spans == spans);
+        let (charged, contested) = renewed
+            .map(|gate| (gate.charged, gate.contested))
+            .unwrap_or_default();
         let own = self.closed.iter().filter(|gate| gate.reader == reader).count();
         if self.closed.len() < GATES_MAX && own < READER_GATES_MAX {
             self.closed.push(Gate {
@@ -217,6 +237,7 @@ impl State {
                 until: Instant::now() + CLOSED_MAX,
                 reader,
                 delays_since: None,
+                contested,
                 charged,
                 is_free: false,
             });
@@ -290,17 +311,24 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn transactions_that_commit_keep_their_gates() {
-        let gates = Gates::default();
-        for gate in (WRITER_TOKEN_MIN..).take(100) {
-            assert!(holds(&gates, "ann", gate));
-            advance(TICK).await;
-            let step = Step {
-                gate,
-                kind: Some(StepKind::Commit(Commit::default())),
-                ..Step::default()
-            };
-            gates.arrive(&Operation::Step(Box::new(step)), Footprint::default());
+    async fn a_transaction_pays_for_its_gates_unless_it_writes_their_keys() {
+        for (written, expected) in [(b"k", 100), (b"x", 30)] {
+            let (gates, mut held) = (Gates::default(), 0);
+            for gate in (WRITER_TOKEN_MIN..).take(100) {
+                held += u32::from(holds(&gates, "ann", gate));
+                advance(TICK).await;
+                let step = Step {
+                    gate,
+                    kind: Some(StepKind::Commit(Commit::default())),
+                    ..Step::default()
+                };
+                let footprint = Footprint {
+                    reads: Vec::new(),
+                    writes: vec![KeyRun::single(written)],
+                };
+                gates.arrive(&Operation::Step(Box::new(step)), footprint);
+            }
+            assert_eq!(held, expected);
         }
     }
 }
