@@ -355,7 +355,11 @@ impl<'a> Call<'a> {
         let bytes = self.operation.bytes() + REQUEST_OVERHEAD_BYTES;
         let mut ticket = link.enqueue(place, self.request(route, op), bytes, deadline)?;
         let limit = deadline.saturating_sub(config.clock.now());
-        let usual = limit.min(config.retry.attempt_timeout / 8);
+        let usual = match self.operation {
+            // It is meant to wait, and a probe of the host by every waiter would slow the queue down.
+            Operation::Enqueue(_) => limit,
+            _ => limit.min(config.retry.attempt_timeout / 8),
+        };
         match within(&config.clock, usual, ticket.reply()).await {
             Ok(delivery) => result_of(delivery?),
             Err(_) => result_of(Box::pin(self.await_late(route, link, ticket, deadline)).await?),

@@ -14,7 +14,7 @@ use prost::Message;
 use storage::shard::command::{KeyRun, Mutation, Operation};
 use storage::shard::intents::{Step, StepKind, StepOutcome};
 use storage::shard::{Outcome, OutcomeKind};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::admission::{Lanes, queue_mutations};
 use super::authorize::Guard;
@@ -25,8 +25,9 @@ use super::{cleanups, reply, steps};
 use crate::host::{Host, LocalShard};
 use crate::metrics::RequestKind;
 
-/// A request waits no longer, so that its client can renew its places in other shards.
-const WAIT_MAX: Duration = Duration::from_secs(1);
+/// A request waits until the next multiple of this at most, so that its client can renew its places in other
+/// shards. All waiters then do so together, and share frames.
+const RENEWAL_INTERVAL_MS: u64 = 1_000;
 /// A place ends this long after its latest reply.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
@@ -62,17 +63,18 @@ pub(super) fn enqueue(host: &Host, local: &LocalShard, part: Part) {
         writes: wanted.writes.clone(),
     };
     let place = queue(local).join(ticket, &actor.principal, held);
+    let wait_ms = RENEWAL_INTERVAL_MS - host.now_ms() % RENEWAL_INTERVAL_MS;
+    let until = give_up_at(&part).min(Instant::now() + Duration::from_millis(wait_ms));
     let local = local.clone();
     host.spawn(async move {
-        answer(&part, wait_for_turn(&local, &part, ticket, &wanted).await);
+        answer(&part, wait_for_turn(&local, until, ticket, &wanted).await);
         if let Some(place) = place {
             expire(&local, &part, ticket, place).await;
         }
     });
 }
 
-async fn wait_for_turn(local: &LocalShard, part: &Part, ticket: u64, claim: &Claim) -> EnqueueResult {
-    let until = give_up_at(part).min(part.received + WAIT_MAX);
+async fn wait_for_turn(local: &LocalShard, until: Instant, ticket: u64, claim: &Claim) -> EnqueueResult {
     let (mut result, blocker) = (EnqueueResult::default(), || queue(local).blocker(ticket, claim));
     while !result.blocked
         && let Some(mut ahead) = blocker()
