@@ -124,7 +124,6 @@ impl Retries {
     /// The first attempt, or the next after a conflict.
     pub(super) fn begin(&mut self) -> BoxFuture<'_, Result<Arc<Attempt>, Failure>> {
         Box::pin(async move {
-            self.gates = None;
             let cut = match self.latest.take() {
                 Some((failed, left)) if !self.is_admitted => {
                     self.escalate(&failed, left.saturating_sub(self.budget.left()))
@@ -169,6 +168,16 @@ impl Retries {
         let queues =
             failed.has_writes() && (self.contender == Contender::Queuing || self.attempts >= RACING_WRITES);
         let pause = self.next_pause(took)?;
+        // A write that was already in the log can spoil the first attempt behind gates. Opening them would let
+        // in the next, so they stay closed for one more.
+        let kept = self
+            .gates
+            .take()
+            .filter(|_| queues && self.queued_attempts.is_multiple_of(2));
+        if let Some(gates) = kept {
+            self.is_admitted = true;
+            return self.gates.insert(gates).cut(&self.budget, Hold::Writes).await;
+        }
         if !queues {
             self.place.leave();
         }
