@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use serde_json::Value;
 
 use super::harness::{Cluster, eventually, godwit};
@@ -33,7 +34,8 @@ async fn serve_until(cluster: &Cluster, done: impl Fn(&Value) -> bool) -> Value 
     eventually("the models are as they should be", || async {
         for _ in 0..20 {
             for (client, key) in &clients {
-                client.get(*key).await.unwrap();
+                // Several at once: validation needs its accesses however slow a round trip is.
+                try_join_all((0..8).map(|_| client.get(*key))).await.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
