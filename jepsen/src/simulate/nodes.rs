@@ -219,10 +219,18 @@ async fn operate(plan: Plan, line: &Line) {
         };
         tokio::spawn(second.change_placement(plan.clone(), line.clone()))
     });
-    while line.now() == Stage::Faults {
-        let pause = plan.move_pause.as_millis() as u64;
-        tokio::time::sleep(Duration::from_millis(pause / 2 + operator.chance.below(pause))).await;
-        operator.ask(&plan, line).await;
+    let asking = async {
+        while line.now() == Stage::Faults {
+            let pause = plan.move_pause.as_millis() as u64;
+            tokio::time::sleep(Duration::from_millis(pause / 2 + operator.chance.below(pause))).await;
+            operator.ask(&plan, line).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = asking => {}
+        // With tenants a pause lasts seconds, which must not count toward the cluster's recovery.
+        () = line.reached(Stage::Healed), if plan.tenants => {}
     }
     changing.iter().for_each(tokio::task::JoinHandle::abort);
     operator.watch_recovery(&plan, line).await;
