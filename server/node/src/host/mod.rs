@@ -3,6 +3,7 @@
 //! [`run`] is what `main`, the tests and the demo call. Everything a host takes from the outside (disk, clock, random
 //! numbers, blocking work, connections) is handed to it as a [`HostEnv`].
 
+mod alarms;
 mod channels;
 mod folder;
 mod membership;
@@ -15,6 +16,7 @@ mod routing;
 mod state;
 mod upkeep;
 
+pub(crate) use alarms::AlarmKind;
 pub(crate) use channels::MESSAGE_BYTES_MAX;
 pub use channels::{Channels, ControlError, PeerConnector};
 pub(crate) use folder::FORMAT;

@@ -57,6 +57,7 @@ pub(super) struct Shared {
     pub(super) upkeep: upkeep::State,
     pub(super) resources: resources::State,
     pub(super) profiling: profiling::State,
+    pub(super) alarms: super::alarms::State,
     /// Creating and destroying replicas, and changing the identity, one at a time.
     pub(super) changing: tokio::sync::Mutex<()>,
 }
@@ -124,6 +125,7 @@ impl Host {
             upkeep: Default::default(),
             resources: resources::State::new(&config),
             profiling: Default::default(),
+            alarms: Default::default(),
             changing: Default::default(),
             config,
             address,
