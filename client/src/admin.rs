@@ -187,6 +187,13 @@ impl AdminClient {
             .await
     }
 
+    /// The status of the host at `address`, which need not be among the configured endpoints.
+    pub async fn status_of(&self, address: &str) -> Result<StatusReply, AdminError> {
+        let ask = |mut admin: Admin| async move { admin.status(StatusRequest {}).await };
+        self.ask_one(address, self.shared.config.deadline, Effect::Looks, ask)
+            .await
+    }
+
     /// What one host takes of its disk, and its alarms. Asks the host at `address` and no other; it need not be among the
     /// configured endpoints.
     pub async fn usage_of(&self, address: &str) -> Result<UsageReply, AdminError> {

@@ -36,6 +36,7 @@ mod operation;
 mod origin;
 mod placement_admin;
 mod pool;
+mod relay;
 mod request;
 mod retry;
 mod routes;

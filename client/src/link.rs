@@ -33,7 +33,7 @@ use crate::{
     setback::{Kind, Refusal, Setback},
     shared::Shared,
     tls::Rejection,
-    transport::{channel, dial},
+    relay::{self, Path},transport::channel,
 };
 
 /// What a frame's requests may have before the host has said how much it takes.
@@ -196,8 +196,8 @@ impl Link {
     }
 
     async fn exchange(&self) -> Closed {
-        let stream = match dial(&self.address, &self.shared).await {
-            Ok(stream) => stream,
+        let (stream, path) = match relay::connect(&self.address, &self.shared).await {
+            Ok(connected) => connected,
             Err(error) if matches!(Rejection::find(&error), Some(Rejection::Credentials(_))) => {
                 return Closed {
                     sent: Kind::Refused(Refusal::Denied),
@@ -215,6 +215,9 @@ impl Link {
             Err(error) = self.send(sink) => Closed::lost(error.to_string()),
             closed = self.read(reader) => closed,
             () = wire::silence(&pulse, every, every + timeout, |_| self.ask()) => Closed::lost("the host is silent"),
+            () = relay::until_direct(&self.address, &self.shared), if path == Path::Relayed => {
+                Closed::lost("the host no longer needs a relay")
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use tonic::{
 };
 
 use crate::{
+    relay,
     seam::{BoxFuture, ByteStream, within},
     setback::{Refusal, Setback},
     shared::Shared,
@@ -65,7 +66,7 @@ fn dialer(address: &str, shared: &Arc<Shared>) -> impl FnMut(Uri) -> BoxFuture<D
     let (address, shared) = (address.to_owned(), Arc::clone(shared));
     move |_| {
         let (address, shared) = (address.clone(), Arc::clone(&shared));
-        Box::pin(async move { dial(&address, &shared).await.map(TokioIo::new) })
+        Box::pin(async move { Ok(TokioIo::new(relay::connect(&address, &shared).await?.0)) })
     }
 }
 

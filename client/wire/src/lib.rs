@@ -23,3 +23,5 @@ pub const CLIENT_STREAM: u8 = 2;
 pub const KEYSPACE_STREAM: u8 = 4;
 /// The first byte of a greeting inside TLS. After its reply, the connection begins anew with any other byte.
 pub const GREETING: u8 = 5;
+/// The first byte of a request to relay the connection to another host, and the answer once that is connected.
+pub const RELAY: u8 = 6;

@@ -25,8 +25,10 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The status of exactly this host.
 pub(super) async fn status_of(address: &str) -> Result<StatusReply, AdminError> {
-    let calls = AdminClient::new(super::security::client_config(&[address.to_owned()]))?;
-    timeout(STATUS_TIMEOUT, Box::pin(calls.status()))
+    let mut config = super::security::client_config(&[address.to_owned()]);
+    config.endpoints.extend_from_slice(super::security::relays());
+    let calls = AdminClient::new(config)?;
+    timeout(STATUS_TIMEOUT, Box::pin(calls.status_of(address)))
         .await
         .map_err(|_| AdminError::Unreachable {
             cause: format!("{address}: no answer within {} s", STATUS_TIMEOUT.as_secs()),

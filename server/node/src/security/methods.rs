@@ -102,6 +102,7 @@ pub(crate) fn of_stream(mark: u8) -> Option<(&'static str, Need)> {
         wire::PEER_STREAM => Some(("peer stream", Need::Host)),
         wire::KEYSPACE_STREAM => Some(("keyspace stream", Need::Host)),
         wire::CLIENT_STREAM => Some(("client stream", Need::User)),
+        wire::RELAY => Some(("relay", Need::User)),
         _ => None,
     }
 }

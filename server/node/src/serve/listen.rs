@@ -43,7 +43,10 @@ impl Dispatcher {
             let account = connection.account(host, &actor.clone().unwrap_or_default().principal.to_string());
             return host.spawn(serve_client(self.kv.clone(), remote, actor, account, stream));
         }
-        if actor.is_ok() {
+        let Ok(actor) = actor else { return };
+        if mark == wire::RELAY {
+            host.spawn(super::relay::serve(host.clone(), actor, remote, stream));
+        } else {
             host.connections().raise(remote, Rank::Peer);
             let raft = host.raft_slot();
             match mark {

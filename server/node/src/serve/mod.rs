@@ -2,6 +2,7 @@
 
 mod listen;
 mod process;
+mod relay;
 pub(crate) mod run;
 #[cfg(test)]
 pub(crate) mod testing;

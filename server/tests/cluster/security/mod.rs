@@ -8,6 +8,7 @@ mod grants;
 mod logins;
 mod messages;
 mod methods;
+mod relays;
 mod support;
 mod tenants;
 mod transactions;

@@ -109,7 +109,8 @@ impl ConnectionLimit {
         self.lock().counts
     }
 
-    fn count<S>(&self, stream: S, remote: SocketAddr) -> Counted<S> {
+    /// Counts a socket of the client at `remote` while it is open.
+    pub(crate) fn count<S>(&self, stream: S, remote: SocketAddr) -> Counted<S> {
         let mut state = self.lock();
         let reserved = (!state.has_room()).then(|| {
             state.evict_if_full();
@@ -194,7 +195,7 @@ impl<L: Listener> Listener for Limited<L> {
 }
 
 /// A stream that is counted while it lives, and fails once it is evicted.
-struct Counted<S> {
+pub(crate) struct Counted<S> {
     stream: S,
     limit: ConnectionLimit,
     reserved: Option<(u64, Pin<Box<WaitForCancellationFutureOwned>>)>,

@@ -1,0 +1,147 @@
+//! Connections to a host that the client cannot reach, relayed by one that it can.
+//!
+//! The relaying host only copies bytes, so every protocol works through a port forward or a load balancer. A
+//! direct connection always has a head start, and a relayed stream ends once one succeeds again.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use futures_util::future::{Either, select, select_ok};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::seam::{ByteStream, within};
+use crate::shared::Shared;
+use crate::tls::Rejection;
+use crate::transport::dial;
+
+const HEAD_START: Duration = Duration::from_millis(300);
+/// The hosts that are asked at once.
+const RELAYS_MAX: usize = 3;
+/// A host that no relay reached is probably down. For this long its failure is reported without asking them.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// The same for a host that was reached directly until now, so that a failover does not wait for relays.
+const FAILOVER_PAUSE: Duration = Duration::from_millis(300);
+const DIRECT_INTERVAL: Duration = Duration::from_secs(30);
+
+type Stream = Box<dyn ByteStream>;
+
+/// How a connection reaches its host.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Path {
+    Direct,
+    Relayed,
+}
+
+/// What a client's earlier connections have shown.
+#[derive(Default)]
+pub(crate) struct Reachability(Mutex<Known>);
+
+#[derive(Default)]
+struct Known {
+    /// Addresses whose last direct connection succeeded, the latest first.
+    direct: VecDeque<String>,
+    /// Until when no relay is asked for an address.
+    paused: BTreeMap<String, Duration>,
+}
+
+impl Known {
+    /// True if the address was reached until now.
+    fn forget(&mut self, address: &str) -> bool {
+        let position = self.direct.iter().position(|known| known == address);
+        position.and_then(|at| self.direct.remove(at)).is_some()
+    }
+}
+
+/// Connects to a host, directly if possible.
+pub(crate) async fn connect(address: &str, shared: &Shared) -> io::Result<(Stream, Path)> {
+    let mut direct = Box::pin(connect_directly(address, shared));
+    let relayed = Box::pin(connect_by_relay(address, shared));
+    let first = match within(&shared.config.clock, HEAD_START, &mut direct).await {
+        Ok(outcome) => Either::Left((outcome, relayed)),
+        Err(_) => select(direct, relayed).await,
+    };
+    match first {
+        Either::Left((Err(error), relayed)) if Rejection::find(&error).is_none() => {
+            Ok((relayed.await.ok_or(error)?, Path::Relayed))
+        }
+        Either::Left((outcome, _)) => Ok((outcome?, Path::Direct)),
+        Either::Right((None, direct)) => Ok((direct.await?, Path::Direct)),
+        Either::Right((Some(stream), _)) => {
+            known(shared).forget(address);
+            Ok((stream, Path::Relayed))
+        }
+    }
+}
+
+/// Completes when a direct connection to the host succeeds.
+pub(crate) async fn until_direct(address: &str, shared: &Shared) {
+    loop {
+        shared.config.clock.sleep(DIRECT_INTERVAL).await;
+        if connect_directly(address, shared).await.is_ok() {
+            return;
+        }
+    }
+}
+
+async fn connect_directly(address: &str, shared: &Shared) -> io::Result<Stream> {
+    let outcome = dial(address, shared).await;
+    let was_reached = known(shared).forget(address);
+    if outcome.is_ok() {
+        known(shared).direct.push_front(address.to_owned());
+    } else if was_reached {
+        pause(address, FAILOVER_PAUSE, shared);
+    }
+    outcome
+}
+
+async fn connect_by_relay(address: &str, shared: &Shared) -> Option<Stream> {
+    let relays = relays_for(address, shared);
+    if relays.is_empty() {
+        return None;
+    }
+    let asked = Vec::from_iter(relays.iter().map(|relay| Box::pin(ask(relay, address, shared))));
+    let config = &shared.config;
+    let first = within(&config.clock, config.transport.connect_timeout, select_ok(asked)).await;
+    let Ok(Ok((stream, _))) = first else {
+        pause(address, RETRY_PAUSE, shared);
+        return None;
+    };
+    tracing::debug!(address, "connected through another host");
+    Some(stream)
+}
+
+fn relays_for(address: &str, shared: &Shared) -> Vec<String> {
+    let (now, mut known) = (shared.config.clock.now(), known(shared));
+    known.paused.retain(|_, until| now < *until);
+    if known.paused.contains_key(address) {
+        return Vec::new();
+    }
+    let endpoints = shared.config.endpoints.iter();
+    let untried = endpoints.filter(|endpoint| !known.direct.contains(endpoint));
+    let others = known.direct.iter().chain(untried).filter(|relay| *relay != address);
+    others.take(RELAYS_MAX).cloned().collect()
+}
+
+async fn ask(relay: &str, address: &str, shared: &Shared) -> io::Result<Stream> {
+    let length = u16::try_from(address.len()).map_err(io::Error::other)?;
+    let request = [&[wire::RELAY][..], &length.to_be_bytes(), address.as_bytes()].concat();
+    let mut stream = connect_directly(relay, shared).await?;
+    stream.write_all(&request).await?;
+    stream.flush().await?;
+    // A host of release 0.2 answers in HTTP, or not at all.
+    match stream.read_u8().await? {
+        wire::RELAY => Ok(stream),
+        _ => Err(io::ErrorKind::Unsupported.into()),
+    }
+}
+
+fn pause(address: &str, duration: Duration, shared: &Shared) {
+    let until = shared.config.clock.now() + duration;
+    known(shared).paused.insert(address.to_owned(), until);
+}
+
+fn known(shared: &Shared) -> MutexGuard<'_, Known> {
+    shared.reachability.0.lock().expect("no panic under this lock")
+}
