@@ -29,11 +29,12 @@ use wire::{CLIENT_STREAM, Reader, Writer};
 use crate::{
     config::Limits,
     proto::{ClientFrame, Reply, Request, ServerFrame},
+    relay::{self, Path},
     seam::within,
     setback::{Kind, Refusal, Setback},
     shared::Shared,
     tls::Rejection,
-    relay::{self, Path},transport::channel,
+    transport::channel,
 };
 
 /// What a frame's requests may have before the host has said how much it takes.

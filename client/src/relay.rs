@@ -120,7 +120,11 @@ fn relays_for(address: &str, shared: &Shared) -> Vec<String> {
     }
     let endpoints = shared.config.endpoints.iter();
     let untried = endpoints.filter(|endpoint| !known.direct.contains(endpoint));
-    let others = known.direct.iter().chain(untried).filter(|relay| *relay != address);
+    let others = known
+        .direct
+        .iter()
+        .chain(untried)
+        .filter(|relay| *relay != address);
     others.take(RELAYS_MAX).cloned().collect()
 }
 

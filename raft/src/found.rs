@@ -76,6 +76,7 @@ mod tests {
                 sequence,
                 low_water: 0,
                 request_id: Default::default(),
+                is_within_share: None,
                 unwritable: Vec::new(),
                 user: Default::default(),
                 r#gen: 0,

@@ -236,6 +236,7 @@ fn mutation(sequence: u64, operation: Operation) -> Bytes {
         sequence,
         low_water: sequence,
         request_id: Default::default(),
+        is_within_share: None,
         unwritable: Vec::new(),
         user: Default::default(),
         r#gen: 0,

@@ -41,6 +41,9 @@ pub struct Mutation {
     /// Deduplicates across sessions: 16 bytes that name the request and 8 that digest it. Empty: none.
     #[prost(bytes = "bytes", tag = "60")]
     pub request_id: Bytes,
+    /// Set by the host: the user has sent few request ids, so this one may use the shard's reserve.
+    #[prost(bool, optional, tag = "69")]
+    pub is_within_share: Option<bool>,
     /// Added by the host: the mutation is refused if it uses a lease with a key in one of these ranges.
     #[prost(message, repeated, tag = "70")]
     pub unwritable: Vec<KeyRun>,
@@ -566,6 +569,7 @@ mod tests {
             sequence: 2,
             low_water: 1,
             request_id: Default::default(),
+            is_within_share: None,
             unwritable: Vec::new(),
             user: Default::default(),
             r#gen: 7,

@@ -31,7 +31,7 @@ use super::mvcc::key::Key;
 use super::mvcc::retention::Retention;
 use super::mvcc::values::StoredValues;
 use super::record::{LimitsBody, Row};
-use super::request_ids::RequestIds;
+use super::request_ids::{REQUEST_IDS_RESERVE, RequestIds};
 use super::results::Results;
 use super::rules::Rules;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
@@ -393,7 +393,11 @@ impl State {
             // Seeded bug B8: a mutation that was executed before is executed again.
             Standing::Executed(remembered) if !seeded_bug::is_on("B8") => Ok(Admission::Replay(remembered)),
             Standing::New | Standing::Executed(_) => {
-                if let Some(remembered) = self.request_ids.admit(self.request_id_of(mutation))? {
+                let reserve = match mutation.is_within_share {
+                    Some(true) if self.rules >= Rules::V6 => REQUEST_IDS_RESERVE,
+                    _ => 0,
+                };
+                if let Some(remembered) = self.request_ids.admit(self.request_id_of(mutation), reserve)? {
                     return Ok(match operation {
                         Operation::Step(_) => Admission::Duplicate(remembered),
                         _ => Admission::Replay(remembered),

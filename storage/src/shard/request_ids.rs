@@ -18,6 +18,8 @@ use super::session::{Remembered, effect, effect_code};
 pub const REQUEST_ID_LIFE_MS: u64 = 5 * 60 * 1_000;
 /// How many request ids a shard accepts within that time.
 pub const REQUEST_IDS_MAX: usize = 500_000;
+/// Further ids for users who have sent few, so that one user cannot lock out the others.
+pub(crate) const REQUEST_IDS_RESERVE: usize = 250_000;
 /// Bounds the time that one entry spends on expiry after the shard was idle.
 const EXPIRED_PER_ENTRY_MAX: usize = 4_096;
 const NAME_BYTES: usize = 16;
@@ -58,7 +60,7 @@ pub(crate) struct RequestIds {
 
 impl RequestIds {
     /// The outcome to replay, or `None` if the mutation may be executed. An empty `id` is no id.
-    pub(crate) fn admit(&self, id: &[u8]) -> Result<Option<Remembered>, Refusal> {
+    pub(crate) fn admit(&self, id: &[u8], reserve: usize) -> Result<Option<Remembered>, Refusal> {
         if id.is_empty() {
             return Ok(None);
         }
@@ -72,7 +74,7 @@ impl RequestIds {
         if self.outcomes.range(first..=last).next().is_some() {
             return Err(Refusal::RequestIdReused);
         }
-        match self.outcomes.len() < REQUEST_IDS_MAX {
+        match self.outcomes.len() < REQUEST_IDS_MAX + reserve {
             true => Ok(None),
             false => Err(Refusal::TooManyRequestIds),
         }
@@ -197,12 +199,13 @@ mod tests {
             ..RequestIds::default()
         };
         assert_eq!(
-            full.admit(&id(REQUEST_IDS_MAX, 0)),
+            full.admit(&id(REQUEST_IDS_MAX, 0), 0),
             Err(Refusal::TooManyRequestIds)
         );
-        assert_eq!(full.admit(&id(0, 0)), Ok(Some(outcome(1))));
-        assert_eq!(full.admit(b""), Ok(None));
-        assert_eq!(full.admit(b"short"), Err(Refusal::Invalid));
+        assert_eq!(full.admit(&id(0, 0), 0), Ok(Some(outcome(1))));
+        assert_eq!(full.admit(&id(REQUEST_IDS_MAX, 0), 1), Ok(None));
+        assert_eq!(full.admit(b"", 0), Ok(None));
+        assert_eq!(full.admit(b"short", 0), Err(Refusal::Invalid));
     }
 
     proptest! {
@@ -221,7 +224,7 @@ mod tests {
                     Some((first, at_ms)) if *first == content => Ok(Some(outcome(*at_ms))),
                     Some(_) => Err(Refusal::RequestIdReused),
                 };
-                prop_assert_eq!(table.admit(&id(name, content)), expected);
+                prop_assert_eq!(table.admit(&id(name, content), 0), expected);
                 if expected == Ok(None) {
                     let mut sibling = table.clone();
                     sibling.remember(&id(name, content), now_ms, outcome(now_ms));

@@ -22,6 +22,7 @@ pub mod methods;
 mod passwords;
 mod principal;
 mod replicate;
+mod request_ids;
 mod rights;
 mod tokens;
 
@@ -65,6 +66,7 @@ pub struct Security {
     passwords: passwords::Passwords,
     dial_epoch: AtomicU64,
     warned: Mutex<Option<Instant>>,
+    pub(crate) request_ids: Mutex<request_ids::RecentIds>,
 }
 
 impl Security {
@@ -85,6 +87,7 @@ impl Security {
             passwords: Default::default(),
             dial_epoch: AtomicU64::new(0),
             warned: Mutex::default(),
+            request_ids: Mutex::default(),
         })
     }
 

@@ -38,7 +38,12 @@ pub(super) async fn serve(host: Host, actor: Actor, remote: SocketAddr, mut call
     }
 }
 
-async fn open(host: &Host, actor: &Actor, remote: SocketAddr, caller: &mut Secured) -> io::Result<Box<dyn ByteStream>> {
+async fn open(
+    host: &Host,
+    actor: &Actor,
+    remote: SocketAddr,
+    caller: &mut Secured,
+) -> io::Result<Box<dyn ByteStream>> {
     let mut named = vec![0; caller.read_u16().await?.min(ADDRESS_BYTES_MAX).into()];
     caller.read_exact(&mut named).await?;
     let address = str::from_utf8(&named).map_err(io::Error::other)?;

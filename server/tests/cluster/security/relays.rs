@@ -31,7 +31,9 @@ impl Connector for PortForward {
 
 async fn ask_relay(stream: &mut Box<dyn ByteStream>, target: &str) -> io::Result<u8> {
     let length = u8::try_from(target.len()).unwrap();
-    stream.write_all(&[&[RELAY, 0, length], target.as_bytes()].concat()).await?;
+    stream
+        .write_all(&[&[RELAY, 0, length], target.as_bytes()].concat())
+        .await?;
     stream.flush().await?;
     stream.read_u8().await
 }
@@ -57,15 +59,25 @@ async fn a_port_forward_reaches_all_hosts_with_the_callers_rights() {
         refused(ann.put("b", "no").await, "ann");
 
         let [root, ann] = ["client.root", "client.ann"].map(|stem| AdminClient::new(config(stem)).unwrap());
-        let status = eventually("a relayed status", || root.status_of(other)).await;
+        let status = eventually("a relayed status", || async {
+            root.status_of(other).await.map_err(|error| error.to_string())
+        })
+        .await;
         assert_eq!(status.address, *other);
         refused(ann.usage_of(other).await, "needs the role");
     }
 
     let connect = async |stem| secure.tls(stem).connect(secure.address()).await.unwrap();
-    assert!(ask_relay(&mut connect("").await, other).await.is_err(), "anonymous");
+    assert!(
+        ask_relay(&mut connect("").await, other).await.is_err(),
+        "anonymous"
+    );
     let no_member = &secure.etcd[0];
-    assert!(ask_relay(&mut connect("client.ann").await, no_member).await.is_err());
+    assert!(
+        ask_relay(&mut connect("client.ann").await, no_member)
+            .await
+            .is_err()
+    );
     let mut relayed = connect("client.ann").await;
     assert_eq!(ask_relay(&mut relayed, other).await.unwrap(), RELAY);
     assert!(ask_relay(&mut relayed, secure.address()).await.is_err(), "nested");

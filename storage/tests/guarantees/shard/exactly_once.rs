@@ -134,6 +134,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
             sequence: if opens { sequence / 6 } else { sequence },
             low_water,
             request_id: Default::default(),
+            is_within_share: None,
             unwritable: Vec::new(),
             user: Default::default(),
             r#gen: range_version,

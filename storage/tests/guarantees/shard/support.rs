@@ -74,6 +74,7 @@ pub(crate) fn mutation(session: u64, sequence: u64, operation: Operation) -> Mut
         sequence,
         low_water: 0,
         request_id: Default::default(),
+        is_within_share: None,
         unwritable: Vec::new(),
         user: Default::default(),
         r#gen: 3,

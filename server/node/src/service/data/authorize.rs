@@ -172,6 +172,9 @@ impl<'a> Guard<'a> {
         if let Some(user) = self.actor.user() {
             let overrides = Mutation {
                 unwritable: self.unwritable(operation),
+                is_within_share: (!mutation.request_id.is_empty()).then(|| {
+                    crate::sync::lock(&self.security.request_ids).count(&user.name, self.host.now_ms())
+                }),
                 ..bound_ids(&user.name, &mutation)
             };
             let mut amended = Vec::with_capacity(encoded.len() + overrides.encoded_len());
