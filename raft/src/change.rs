@@ -125,6 +125,11 @@ impl Group {
         if matches!(request, ChangeMembers::AddNodes(_)) {
             self.leave_long_log_behind().await;
         }
+        // A quorum of the new voters need not include anyone who has promised.
+        let _recall = match request {
+            ChangeMembers::ReplaceAllVoters(_) => Some(self.recall_read_leases().await),
+            _ => None,
+        };
         let preconditions = [Precondition::LastMembershipLogId {
             last_membership_log_id: *effective.log_id(),
         }];

@@ -32,6 +32,8 @@ use storage::seeded_bug;
 use tokio::sync::oneshot;
 
 use crate::host::{Lookup, RaftHost, Registered};
+use crate::lease::exchange::promise;
+use crate::lease::state::Leader;
 use crate::peer::Peers;
 use crate::proto;
 use crate::proto::message::Body;
@@ -47,6 +49,8 @@ pub(crate) struct Claim {
     membership: Arc<StoredMembership>,
     /// The last entry that anybody may have seen the effect of.
     pub(crate) seen: u64,
+    /// For how long a voter that confirms it must elect no other leader.
+    promise_ms: u32,
 }
 
 impl Claim {
@@ -71,7 +75,16 @@ impl Claim {
             leader,
             membership,
             seen: applied.index().max(told.committed()),
+            promise_ms: 0,
         })
+    }
+
+    /// The same claim as the basis of [read leases](crate::lease). `None` in a joint configuration and for a leader
+    /// without a vote: openraft leaves both without a recall.
+    pub(crate) fn with_promise(self, leader: Leader, promise_ms: u32) -> Option<Self> {
+        let configs = self.membership.membership().get_joint_config();
+        let is_stable = matches!(&configs[..], [voters] if voters.contains(&leader.replica));
+        (is_stable && leader == Leader::from(&self.leader)).then_some(Self { promise_ms, ..self })
     }
 
     #[cfg(test)]
@@ -81,6 +94,7 @@ impl Claim {
             leader,
             membership,
             seen: 0,
+            promise_ms: 0,
         }
     }
 
@@ -194,7 +208,7 @@ impl Confirmations {
 
 /// What was asked of one voter: which question it belongs to, and who it is.
 type Asked = (usize, u64);
-type Answers = (Vec<Asked>, Vec<bool>);
+type Answers = (Vec<Asked>, proto::ClaimsReply);
 
 /// Questions that travel together.
 struct Round {
@@ -216,6 +230,7 @@ impl Round {
                     voter,
                     term: leader.term,
                     leader: leader.node_id,
+                    promise_ms: question.claim.promise_ms,
                 });
             }
         }
@@ -234,9 +249,9 @@ impl Round {
                     Err(e) => Err(e),
                 };
                 match answer {
-                    Ok(Body::ClaimsReply(reply)) => (asked, reply.confirmed),
+                    Ok(Body::ClaimsReply(reply)) => (asked, reply),
                     // A host of an older build, or one that cannot be reached: it confirms nothing.
-                    Ok(_) | Err(_) => (asked, Vec::new()),
+                    Ok(_) | Err(_) => (asked, proto::ClaimsReply::default()),
                 }
             }) as Pin<Box<dyn Future<Output = Answers> + Send>>);
         }
@@ -252,11 +267,13 @@ impl Round {
     /// Waits until every question is answered. May be broken off and called again.
     async fn decide(&mut self) {
         while self.questions.iter().any(Option::is_some) {
-            let Some((asked, confirmed)) = self.calls.next().await else {
+            let Some((asked, reply)) = self.calls.next().await else {
                 break;
             };
-            for ((number, voter), confirmed) in asked.into_iter().zip(confirmed) {
-                if let Some(question) = self.questions[number].as_mut().filter(|_| confirmed) {
+            for ((number, voter), confirmed) in asked.into_iter().zip(reply.confirmed) {
+                if let Some(question) = self.questions[number].as_mut().filter(|_| confirmed)
+                    && (question.claim.promise_ms == 0 || reply.has_promised)
+                {
                     question.confirmed.push(voter);
                     self.settle(number);
                 }
@@ -287,11 +304,24 @@ pub(crate) fn check(host: &RaftHost, claims: &proto::Claims) -> proto::ClaimsRep
             term: claim.term,
             node_id: claim.leader,
         };
+        if claim.promise_ms > 0 {
+            return promise(
+                host,
+                &replica,
+                Leader::from(&leader),
+                Duration::from_millis(claim.promise_ms.into()),
+            );
+        }
         // Seeded bug B27: a voter confirms whoever asks.
         replica.told.follows(leader) || seeded_bug::is_on("B27")
     };
     proto::ClaimsReply {
         confirmed: claims.claims.iter().map(confirms).collect(),
+        has_promised: claims.claims.iter().any(|claim| claim.promise_ms > 0),
+        uptime_us: claims
+            .claims
+            .is_empty()
+            .then(|| host.env().context.uptime().as_micros() as u64),
     }
 }
 

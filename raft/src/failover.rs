@@ -108,6 +108,8 @@ async fn campaign_after_lease(
     // The first candidate waits a little too, since the other voters' leases may end later than its own.
     let jitter = heartbeat / 16 * (100 + host.env().context.random_below(100) as u32) / 100;
     let spread = heartbeat / 4 * rank + jitter;
+    // A leader that renews the promise meanwhile is not lost, but may be stuck.
+    drop(tokio::time::timeout(host.lease(), group.registered().fence.outlast_promise()).await);
     let lease_over = heard + host.lease();
     tokio::time::sleep(lease_over.saturating_duration_since(HostInstant::now()) + spread).await;
     // A hibernating replica has no election timer, so this campaign must wait rather than give up.

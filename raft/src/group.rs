@@ -377,6 +377,7 @@ impl Group {
     /// Stops the replica, to the end even if whoever waits for it goes away: those that ask a core which has stopped wait for
     /// the first of them, and openraft panics where that was dropped.
     pub(crate) async fn stop(&self) {
+        self.registered.fence.close();
         let registered = self.registered.clone();
         let stopping = self.host.env().spawn(async move {
             let stopped = registered.core.close().await;

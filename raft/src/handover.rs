@@ -7,12 +7,13 @@
 use std::time::Duration;
 
 use placement::ReplicaId;
+use storage::seeded_bug;
 
 use crate::core::{GodwitRaft, Metrics};
 use crate::group::{Group, GroupStatus};
 use crate::proto::{self, message::Body};
 use crate::runtime::HostInstant;
-use crate::types::LogId;
+use crate::types::{LeaderId, LogId};
 
 /// How many entries a target may lack at most.
 const TRANSFER_LAG_MAX: u64 = 64;
@@ -78,8 +79,22 @@ impl Group {
             return Ok(());
         }
         self.check_target(&status, target)?;
+        // Seeded bug B73: leadership is transferred while a read lease is out.
+        let _recall = match seeded_bug::is_on("B73") {
+            true => None,
+            false => Some(self.recall_read_leases().await),
+        };
         self.ask_whether_it_would(&status, target).await?;
-        self.registered().core.cadence().note_transfer(self.status().term);
+        if self.leading_term() != Some(status.term) {
+            return Err(TransferError::NotLeader {
+                leader: self.leader(),
+            });
+        }
+        self.registered().fence.release(&LeaderId {
+            term: status.term,
+            node_id: self.replica().0,
+        });
+        self.registered().core.cadence().note_transfer(status.term);
         let asked = core.trigger().transfer_leader(target.0).await;
         asked.map_err(is_stopped)?;
         let led_by_target = |metrics: &Metrics| metrics.current_leader == Some(target.0);

@@ -22,6 +22,9 @@ use crate::core::{Core, CoreParts};
 use crate::env::Env;
 use crate::failover::{self, Campaigns, QUEUED_ELECTIONS_MAX};
 use crate::group::Group;
+use crate::lease::drift::Sample;
+use crate::lease::exchange::Upkeep;
+use crate::lease::fence::Fence;
 use crate::log_store::{LogStore, Told};
 use crate::machine::Machine;
 use crate::peer::{CallError, Link, NetworkFactory, Peers};
@@ -101,6 +104,7 @@ pub(crate) struct Registered {
     pub(crate) put_off: Arc<PutOff>,
     /// What its log was told last.
     pub(crate) told: Arc<Told>,
+    pub(crate) fence: Arc<Fence>,
     pub(crate) campaigns: Campaigns,
 }
 
@@ -125,6 +129,7 @@ pub(crate) struct Shared {
     congestion: Congestion,
     elections: Semaphore,
     has_short_lease: AtomicBool,
+    lease_upkeep: Upkeep,
 }
 
 /// Runs the groups of one host. A cheap handle.
@@ -152,6 +157,7 @@ impl RaftHost {
             congestion: Congestion::default(),
             elections: Semaphore::new(QUEUED_ELECTIONS_MAX),
             has_short_lease: AtomicBool::new(false),
+            lease_upkeep: Upkeep::default(),
         };
         let shared = Arc::new(shared);
         let beating = pulse::keep(Arc::downgrade(&shared), shared.options.heartbeat);
@@ -190,7 +196,7 @@ impl RaftHost {
         };
         let log = LogStore::new(self.shared.log.group(LogGroup(replica)), self.shared.env.clone())
             .map_err(|e| failed(e.to_string()))?;
-        let told = log.told();
+        let (told, fence) = (log.told(), log.fence());
         let gate = FlushGate::Closed(log.flushed());
         let cell =
             Cell::open(start.machine, gate, self.shared.env.clone()).map_err(|e| failed(e.to_string()))?;
@@ -208,6 +214,7 @@ impl RaftHost {
             cell: cell.clone(),
             replica,
             told: told.clone(),
+            fence: fence.clone(),
             probes: Arc::new(Probes::new(self.shared.env.context.clone())),
             reply_timeout: APPEND_REPLY_TIMEOUT,
             transfers: self.shared.transfers.clone(),
@@ -244,6 +251,7 @@ impl RaftHost {
             cell,
             put_off,
             told,
+            fence,
             campaigns: Campaigns::default(),
         });
         let handle = Group::new(start.group, self.clone(), registered);
@@ -263,6 +271,10 @@ impl RaftHost {
 
     pub(crate) fn congestion(&self) -> &Congestion {
         &self.shared.congestion
+    }
+
+    pub(crate) fn lease_upkeep(&self) -> &Upkeep {
+        &self.shared.lease_upkeep
     }
 
     pub(crate) fn elections(&self) -> &Semaphore {
@@ -392,15 +404,30 @@ impl RaftHost {
         self.shared.log.group(group)
     }
 
-    /// Times one empty message on the stream to a peer; `None` without a reply within `timeout`.
+    /// Times one empty message on the stream to a peer, and compares clocks; `None` without a reply within `timeout`.
     pub async fn ping(&self, host: HostId, timeout: Duration) -> Option<Duration> {
         let message = proto::Message {
             body: Some(Body::Claims(proto::Claims::default())),
             ..Default::default()
         };
-        let sent = tokio::time::Instant::now();
-        self.link(host).call(message, timeout).await.ok()?;
-        Some(sent.elapsed())
+        let (began, sent) = (tokio::time::Instant::now(), self.env().context.uptime());
+        let reply = self.link(host).call(message, timeout).await.ok()?;
+        if let Body::ClaimsReply(reply) = reply
+            && let Some(peer) = reply.uptime_us.map(Duration::from_micros)
+        {
+            let received = self.env().context.uptime();
+            self.shared
+                .peers
+                .drift()
+                .record(host.0, Sample { sent, peer, received });
+        }
+        Some(began.elapsed())
+    }
+
+    /// By how much this host's clock runs fast (positive) or slow, if it is over 5 % off most of the peers that it
+    /// [pings](Self::ping). The host then holds, grants and backs no read lease.
+    pub fn clock_drift_percent(&self) -> Option<i64> {
+        self.shared.peers.drift().percent()
     }
 
     /// The leader lease that this host and all its peers honor.
@@ -682,6 +709,7 @@ mod tests {
             voter,
             term: leader.0,
             leader: leader.1,
+            promise_ms: 0,
         };
         confirm::check(host, &proto::Claims { claims: vec![claim] }).confirmed == [true]
     }

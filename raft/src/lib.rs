@@ -31,6 +31,7 @@ mod hibernation;
 mod host;
 mod inspect;
 mod keepalive;
+mod lease;
 mod log_store;
 mod machine;
 mod peer;
@@ -62,6 +63,7 @@ pub use group::{Group, GroupStatus, ProposeError, ReplicaProgress};
 pub use handover::TransferError;
 pub use host::{DestroyError, HostIdentity, OpenGroupError, RaftHost, StartGroup};
 pub use inspect::{EntryPrint, Role, Vitals};
+pub use lease::serve::{HeldRead, LeaseVitals};
 pub use machine::{
     Captured, Imported, Machine, MachineFault, Preparation, Release, Response, SnapshotSink, SnapshotSource,
 };

@@ -21,6 +21,7 @@ use tokio::sync::{oneshot, watch};
 
 use crate::convert;
 use crate::env::Env;
+use crate::lease::fence::Fence;
 use crate::proto;
 use crate::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
 
@@ -34,6 +35,7 @@ pub(crate) struct LogStore {
     env: Env,
     flushed: Arc<watch::Sender<Option<u64>>>,
     told: Arc<Told>,
+    fence: Arc<Fence>,
     #[cfg(feature = "seeded-bugs")]
     seeded: Seeded,
 }
@@ -101,8 +103,10 @@ impl LogStore {
     pub(crate) fn new(log: GroupLog, env: Env) -> io::Result<Self> {
         let flushed = Arc::new(watch::Sender::new(log.flushed_index()));
         let told = Told::default();
-        told.lock().vote = stored_vote(&log)?;
+        let vote = stored_vote(&log)?;
+        told.lock().vote = vote;
         Ok(Self {
+            fence: Arc::new(Fence::new(env.context.clone(), vote)),
             log,
             env,
             flushed,
@@ -115,6 +119,10 @@ impl LogStore {
     /// Follows what openraft tells this log.
     pub(crate) fn told(&self) -> Arc<Told> {
         self.told.clone()
+    }
+
+    pub(crate) fn fence(&self) -> Arc<Fence> {
+        self.fence.clone()
     }
 
     #[cfg(feature = "seeded-bugs")]
@@ -253,6 +261,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         self.told.lock().vote = Some(*vote);
+        self.fence.admit_vote(vote).await;
         let vote: Bytes = convert::vote_to_proto(vote).encode_to_vec().into();
         #[cfg(feature = "seeded-bugs")]
         match storage::seeded_bug::chosen() {

@@ -20,6 +20,7 @@ use crate::group::Group;
 use crate::hibernation;
 use crate::host::{RaftHost, Shared};
 use crate::keepalive;
+use crate::lease;
 use crate::runtime::HostInstant;
 use crate::snapshot::log_length::purge_behind_snapshot;
 
@@ -49,6 +50,9 @@ pub(crate) async fn keep(host: Weak<Shared>, heartbeat: Duration) {
             failover::peer_lost(&host, lost);
         }
         hibernation::wake_for_returned(&host);
+        if part == 0 {
+            lease::exchange::renew(&host);
+        }
         let mut round = Round::default();
         let awake = host.activity().awake().into_iter();
         let due = awake.filter(|group| group.0 % u64::from(PARTS) == u64::from(part));

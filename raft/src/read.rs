@@ -13,11 +13,9 @@ use storage::seeded_bug;
 use crate::confirm::Claim;
 use crate::group::Group;
 use crate::host::{RaftHost, Registered};
+use crate::lease::state::LEASE_SHARE;
 use crate::proto;
 use crate::proto::message::Body;
-
-/// The part of the lease that a lease read relies on; the rest is for clocks that run apart.
-const LEASE_SHARE: f64 = 0.8;
 
 /// How long heartbeats keep the lease fresh after a lease read.
 const LEASE_UPKEEP: Duration = Duration::from_secs(10);
@@ -61,6 +59,9 @@ impl Group {
     pub async fn read_lease(&self) -> Result<(), ReadError> {
         if seeded_bug::is_on("B3") && self.trusts_an_old_lease().await {
             return Ok(());
+        }
+        if self.raft_host().clock_drift_percent().is_some() {
+            return self.read_index().await;
         }
         self.registered().core.cadence().go_direct_for(LEASE_UPKEEP);
         let age = self.raft_host().common_lease().mul_f64(LEASE_SHARE);
@@ -143,7 +144,7 @@ impl Group {
     }
 
     /// Waits until this replica has applied as much.
-    async fn has_applied(&self, index: u64) -> Result<(), ReadError> {
+    pub(crate) async fn has_applied(&self, index: u64) -> Result<(), ReadError> {
         let applied = self.registered().cell.position().0;
         if applied.is_some_and(|applied| applied.index() >= index) {
             return Ok(());

@@ -121,6 +121,8 @@ impl RaftHost {
     /// # Errors
     /// When the old log or the machine cannot be used, or the disk refuses. The old replica's log is as it was.
     pub async fn succeed(&self, succession: Succession) -> Result<Bytes, SuccessionError> {
+        // No election precedes the new group, so nothing else waits for the read leases of the old one.
+        self.outlast_promises().await;
         let (old, new) = (succession.from.0, succession.to.0);
         let old_log = self.log_of(LogGroup(old));
         let host = self.identity().host;

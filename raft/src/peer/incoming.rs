@@ -29,6 +29,7 @@ use crate::handover::UNAPPLIED_MAX;
 use crate::hibernation;
 use crate::host::{Lookup, RaftHost, Registered};
 use crate::keepalive;
+use crate::lease::exchange;
 use crate::proto;
 use crate::proto::message::Body;
 use crate::proto::refusal::Kind;
@@ -160,6 +161,14 @@ impl Incoming {
         }
         if let Some(Body::Keepalives(batch)) = &message.body {
             return to.send(Body::KeepalivesReply(keepalive::receive(&self.host, batch)));
+        }
+        if let Some(Body::LeaseRequests(batch)) = message.body {
+            let host = self.host.clone();
+            let granting = async move {
+                let grants = exchange::grant_all(&host, batch).await;
+                to.send(Body::LeaseGrants(grants));
+            };
+            return drop(self.host.env().spawn(granting));
         }
         let replica = match self.host.lookup(message.group, message.to_replica) {
             Lookup::Here(replica) => replica,
@@ -336,6 +345,7 @@ async fn answer(host: RaftHost, group: u64, replica: Arc<Registered>, body: Body
             .await
             .map(|stopped| Body::HibernateReply(proto::HibernateReply { stopped }))
             .map_err(|e| e.to_string()),
+        Body::Recall(proto::Recall {}) => Ok(Body::RecallReply(exchange::give_back(&replica))),
         Body::Rouse(proto::Rouse {}) => Ok(Body::RouseReply(proto::RouseReply {
             leads: hibernation::speak(&replica).await,
         })),
@@ -393,6 +403,10 @@ async fn vote(
         ballot.last.as_ref().map(convert::log_id_from_proto),
     );
     request.leadership_transfer = ballot.leadership_transfer;
+    // The ballot may overtake the order. The candidate's last entry is of the leader that gave it.
+    if let Some(last) = request.last_log_id.filter(|_| ballot.leadership_transfer) {
+        replica.fence.release(last.committed_leader_id());
+    }
     let response = match pre_vote {
         true => core.pre_vote(request).await,
         false => core.vote(request).await,
@@ -433,6 +447,7 @@ async fn accept_transfer(replica: &Registered, transfer: proto::Transfer) -> Res
         transfer.to_replica,
         transfer.last.as_ref().map(convert::log_id_from_proto),
     );
+    replica.fence.release(request.from_leader().leader_id());
     let response = core.handle_transfer_leader(request).await;
     let response = response.map_err(|e| e.to_string())?;
     let (accepted, reason) = match response {

@@ -193,7 +193,7 @@ impl LinkActor {
         let greeted = async {
             let stream = self.peers.env().connector.connect(address).await?;
             let (ends, lease_ms) = greet(stream, &self.peers.hello(self.host)).await?;
-            self.peers.note_lease(self.host, lease_ms);
+            self.peers.note_greeting(self.host, lease_ms);
             io::Result::Ok(ends)
         };
         match tokio::time::timeout(CONNECT_TIMEOUT, greeted).await {

@@ -14,7 +14,7 @@ mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, RwLock};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock};
 use std::time::Duration;
 
 pub use incoming::serve_peer;
@@ -24,6 +24,7 @@ pub use service::PeerService;
 
 use crate::env::Env;
 use crate::host::HostIdentity;
+use crate::lease::drift::Drift;
 use crate::proto;
 
 /// The version of the peer protocol; hosts of another version are refused.
@@ -49,6 +50,7 @@ struct PeersShared {
     /// The leader lease that each peer promised in its latest greeting, in milliseconds.
     leases_ms: RwLock<BTreeMap<u64, u64>>,
     requests: AtomicU64,
+    drift: Mutex<Drift>,
 }
 
 impl Peers {
@@ -61,6 +63,7 @@ impl Peers {
             lost: Mutex::default(),
             leases_ms: RwLock::default(),
             requests: AtomicU64::new(0),
+            drift: Mutex::default(),
         };
         Self {
             shared: Arc::new(shared),
@@ -139,7 +142,12 @@ impl Peers {
         self.shared.requests.fetch_add(count as u64, Ordering::Relaxed);
     }
 
-    fn note_lease(&self, host: u64, lease_ms: u64) {
+    pub(crate) fn drift(&self) -> MutexGuard<'_, Drift> {
+        self.shared.drift.lock().expect("no panic under this lock")
+    }
+
+    fn note_greeting(&self, host: u64, lease_ms: u64) {
+        self.drift().note_connected(host, self.env().context.uptime());
         self.shared
             .leases_ms
             .write()

@@ -29,6 +29,8 @@ use super::Peers;
 use super::pipeline::{last_of, pipeline};
 use crate::cadence::Cadence;
 use crate::convert;
+use crate::lease::fence::Fence;
+use crate::lease::state::Leader;
 use crate::log_store::Told;
 use crate::probes::Probes;
 use crate::proto;
@@ -63,6 +65,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) replica: u64,
     pub(crate) cell: Arc<Cell>,
     pub(crate) told: Arc<Told>,
+    pub(crate) fence: Arc<Fence>,
     pub(crate) probes: Arc<Probes>,
     pub(crate) cadence: Arc<Cadence>,
     /// How long a reply may take before its stream is given up.
@@ -85,6 +88,7 @@ impl NetworkFactory {
             lane,
             cell: self.cell.clone(),
             told: self.told.clone(),
+            fence: self.fence.clone(),
             probes: self.probes.clone(),
             cadence: self.cadence.clone(),
             reply_timeout: self.reply_timeout,
@@ -119,6 +123,7 @@ pub(crate) struct Sender {
     lane: Lane,
     cell: Arc<Cell>,
     told: Arc<Told>,
+    fence: Arc<Fence>,
     probes: Arc<Probes>,
     cadence: Arc<Cadence>,
     reply_timeout: Duration,
@@ -239,7 +244,7 @@ impl NetStreamAppend<TypeConfig> for Sender {
     {
         let sender = &*self;
         let start = move |request: AppendEntriesRequest<TypeConfig>| {
-            let last = last_of(&request);
+            let (last, leader) = (last_of(&request), Leader::from(request.vote.leader_id()));
             if let Some(commit) = &request.leader_commit {
                 sender.told.note_committed(commit.index());
             }
@@ -251,6 +256,14 @@ impl NetStreamAppend<TypeConfig> for Sender {
                 // Seeded bug B14: a replica that did not answer is counted among those that have the entries.
                 if seeded_bug::is_on("B14") && replied.is_err() && sender.lane == Lane::Append {
                     return Ok(Ok(last));
+                }
+                if sender.fence.tracks_holders()
+                    && sender.lane == Lane::Append
+                    && let Ok(Ok(Some(matched))) = &replied
+                {
+                    Box::pin(sender.fence.admit_match(leader, sender.to, matched.index())).await;
+                    // Reads at holders wait for the commit.
+                    sender.cadence.go_direct();
                 }
                 replied
             }
