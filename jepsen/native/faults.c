@@ -1237,12 +1237,17 @@ EXPORT ssize_t sendfile(int to, int from, off_t *from_at, size_t n)
 static void delay_sync(void)
 {
 	uint64_t delay = ORDER(sync_delay_ns);
-	struct timespec left = { .tv_sec = delay / SECOND, .tv_nsec = delay % SECOND };
 	if (!delay)
 		return;
 	COUNT(syncs_delayed);
-	while (NEXT(nanosleep)(&left, &left) && errno == EINTR)
-		;
+	// In steps, so that a stall ends when it is called off.
+	while (delay && ORDER(sync_delay_ns)) {
+		uint64_t step = delay < SECOND / 10 ? delay : SECOND / 10;
+		struct timespec left = { .tv_nsec = step };
+		while (NEXT(nanosleep)(&left, &left) && errno == EINTR)
+			;
+		delay -= step;
+	}
 }
 
 static void lose_held(struct file *file)

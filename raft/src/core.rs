@@ -105,7 +105,7 @@ enum State {
 }
 
 /// Whether a group has no other voter.
-fn is_alone(metrics: &Metrics) -> bool {
+pub(crate) fn is_alone(metrics: &Metrics) -> bool {
     let mut voters = metrics
         .membership_config
         .membership()

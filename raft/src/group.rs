@@ -179,6 +179,9 @@ impl Group {
             let reason = format!("a command of {bytes} bytes, where {COMMAND_BYTES_MAX} are allowed");
             return Err(ProposeError::Stopped(reason));
         }
+        if self.is_withdrawn() {
+            return Err(ProposeError::NotLeader { leader: None });
+        }
         let core = self.registered.core.for_proposal().await;
         let core = core.map_err(ProposeError::stopped)?;
         if announce == Announce::AtOnce {
@@ -234,6 +237,9 @@ impl Group {
 
     /// Waits until this replica leads or has heard from who does; `None` if that takes longer than `timeout`.
     pub async fn wait_for_leader(&self, timeout: Duration) -> Option<ReplicaId> {
+        if self.is_withdrawn() {
+            return None;
+        }
         let _core = self.core().await.ok()?;
         self.demand_leader();
         let core = self.registered.core.clone();

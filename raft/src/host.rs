@@ -277,6 +277,10 @@ impl RaftHost {
         &self.shared.lease_upkeep
     }
 
+    pub(crate) fn disk_healths(&self) -> &watch::Sender<crate::DiskHealth> {
+        self.shared.peers.disk_healths()
+    }
+
     pub(crate) fn elections(&self) -> &Semaphore {
         &self.shared.elections
     }

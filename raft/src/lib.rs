@@ -22,6 +22,7 @@ mod conformance;
 mod congestion;
 mod convert;
 mod core;
+mod disk_health;
 mod env;
 mod failover;
 mod found;
@@ -57,6 +58,7 @@ pub mod proto {
 pub use activity::ChangeCursor;
 pub use change::{ChangeError, MemberChange};
 pub use config::{RaftOptions, RaftOptionsError};
+pub use disk_health::DiskHealth;
 pub use env::{Connecting, Connector, Env, Executor, IoStream, LogEnded, TokioExecutor};
 pub use found::{founding_mark, founding_mark_with_learners};
 pub use group::{Group, GroupStatus, ProposeError, ReplicaProgress};

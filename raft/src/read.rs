@@ -80,6 +80,9 @@ impl Group {
 
     /// Asks openraft for a quorum's acknowledgement that is at most `age_max` old.
     async fn confirm(&self, age_max: Duration) -> Result<(), ReadError> {
+        if self.is_withdrawn() {
+            return Err(ReadError::NotLeader { leader: None });
+        }
         let probes = self.registered().core.probes();
         probes.confirm(age_max, |how| self.ask_core(how)).await
     }

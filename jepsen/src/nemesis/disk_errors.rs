@@ -14,9 +14,19 @@ use super::proof::{attached, seen, take_attached};
 use crate::native::{Space, SyncFailure, UnsyncedWrites};
 use crate::process::Expected;
 
-pub(super) const NAMES: [&str; 4] = ["slow-disk", "sync-error", "disk-full", "read-bit-flips"];
+pub(super) const NAMES: [&str; 5] = [
+    "slow-disk",
+    "stalled-disk",
+    "sync-error",
+    "disk-full",
+    "read-bit-flips",
+];
 
 const SYNC_MS: (u64, u64) = (50, 951);
+/// How long a host may take to notice that its disk hangs.
+const STALL_NOTICED: Duration = Duration::from_secs(7);
+/// Longer than any fault lasts.
+const STALL: Duration = Duration::from_secs(3_600);
 /// How long an order may take to show. A host that leads nothing has little to write.
 const PROOF_LIMIT: Duration = Duration::from_secs(4);
 /// How long a host may take to end after its disk failed it.
@@ -38,7 +48,8 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     };
     field.begin(name, host_names(&taken));
     match name {
-        "slow-disk" => slow_down(name, field, number).await?,
+        "slow-disk" => slow_down(name, field, number, field.length(SYNC_MS)).await?,
+        "stalled-disk" => stall(name, field, number).await?,
         "sync-error" => fail_sync(name, field, number).await?,
         _ => fill(name, field, number).await?,
     }
@@ -49,10 +60,16 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     }))
 }
 
-async fn slow_down(name: &str, field: &Field<'_>, number: usize) -> anyhow::Result<()> {
+async fn stall(name: &str, field: &Field<'_>, number: usize) -> anyhow::Result<()> {
+    slow_down(name, field, number, STALL).await?;
+    tokio::time::sleep(STALL_NOTICED).await;
+    Ok(())
+}
+
+async fn slow_down(name: &str, field: &Field<'_>, number: usize, delay: Duration) -> anyhow::Result<()> {
     let faults = field.cluster.faults(number)?;
     let before = faults.counters()?;
-    faults.slow_sync(field.length(SYNC_MS))?;
+    faults.slow_sync(delay)?;
     if seen(&faults, PROOF_LIMIT, |now| {
         now.syncs_delayed > before.syncs_delayed
     })

@@ -31,6 +31,8 @@ pub enum FaultClass {
     Slow,
     /// A sync fails once.
     SyncError,
+    /// The disk of a host that leads some group hangs, for long enough to be noticed.
+    StalledDisk,
     /// A disk is full for a while.
     DiskFull,
     /// A host loses its disk, once, and joins with an empty one.
@@ -115,6 +117,7 @@ impl FaultClass {
             Self::IsolateLeader => "isolate-leader",
             Self::Slow => "slow",
             Self::SyncError => "sync-error",
+            Self::StalledDisk => "stalled-disk",
             Self::DiskFull => "disk-full",
             Self::Wipe => "wipe",
             Self::BitRot => "bit-rot",

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -85,13 +85,35 @@ impl AsyncWrite for SimStream {
 pub(super) struct SimExecutor {
     chance: Mutex<Chance>,
     sync_max: Duration,
+    stall: Stall,
+}
+
+/// While it lasts, none of a host's blocking work ends.
+#[derive(Clone, Default)]
+pub(super) struct Stall(Arc<AtomicBool>);
+
+impl Stall {
+    pub(super) fn begin(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn end(&self) {
+        self.0.store(false, Ordering::Relaxed);
+    }
+
+    async fn wait(&self) {
+        while self.0.load(Ordering::Relaxed) {
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    }
 }
 
 impl SimExecutor {
-    pub(super) fn new(seed: u64, sync_max: Duration) -> Self {
+    pub(super) fn new(seed: u64, sync_max: Duration, stall: Stall) -> Self {
         Self {
             chance: Mutex::new(Chance::new(seed)),
             sync_max,
+            stall,
         }
     }
 }
@@ -112,19 +134,22 @@ impl raft::Executor for SimExecutor {
             &mut self.chance.lock().expect("no panic while drawing"),
             self.sync_max,
         );
+        let stall = self.stall.clone();
         drop(tokio::spawn(async move {
             tokio::time::sleep(delay).await;
+            stall.wait().await;
             job();
         }));
     }
 
     fn write_log(&self, mut writer: LogWriter, ended: LogEnded) {
         let mut chance = Chance::new(self.chance.lock().expect("no panic while drawing").draw());
-        let sync_max = self.sync_max;
+        let (sync_max, stall) = (self.sync_max, self.stall.clone());
         drop(tokio::spawn(async move {
             // What arrives during the delay is written with one sync at its end, and nothing is durable before.
             loop {
                 tokio::time::sleep(delay(&mut chance, sync_max)).await;
+                stall.wait().await;
                 if writer.step() == Step::Stopped {
                     break;
                 }

@@ -22,6 +22,9 @@ const ACTIVE_MAX: usize = 2;
 const AIMED_PERMILLE: u64 = 300;
 const AIMED_HOPS_MAX: u64 = 12;
 
+/// How long a host may take to notice that its disk hangs.
+const STALL_NOTICED: Duration = Duration::from_secs(7);
+
 /// Fail points that are armed together.
 const POINTS_ARMED: usize = 4;
 
@@ -59,6 +62,8 @@ struct Active {
     armed: Vec<Armed>,
     /// The host whose wall clock is ahead.
     ahead: Option<usize>,
+    /// The host whose disk hangs.
+    stalled: Option<usize>,
 }
 
 impl Active {
@@ -71,6 +76,7 @@ impl Active {
             links: Vec::new(),
             armed: Vec::new(),
             ahead: None,
+            stalled: None,
         }
     }
 
@@ -79,7 +85,12 @@ impl Active {
             .armed
             .iter()
             .map(|(host, point)| format!("{}:{point}", name(*host)));
-        let hosts = self.hosts.iter().chain(&self.ahead).map(|host| name(*host));
+        let hosts = self
+            .hosts
+            .iter()
+            .chain(&self.ahead)
+            .chain(&self.stalled)
+            .map(|host| name(*host));
         let links = self.links.iter().map(|(a, b)| format!("{a}-{b}"));
         hosts.chain(links).chain(points).collect()
     }
@@ -208,6 +219,12 @@ impl Weather {
                 world.kill_process(victim);
                 checks.host_died(victim);
                 fault.hosts.push(victim);
+            }
+            FaultClass::StalledDisk if self.active.iter().any(|fault| fault.class == class) => return,
+            FaultClass::StalledDisk => {
+                let leader = leader(&mut self.chance, world).unwrap_or(victim);
+                world.hosts[leader].stall.begin();
+                (fault.stalled, fault.until) = (Some(leader), now + STALL_NOTICED + lasts / 2);
             }
             FaultClass::ClockJump => {
                 world.hosts[victim].set_clock_jump(YEAR_MS);
@@ -380,6 +397,9 @@ impl Weather {
     fn undo(&mut self, fault: Active, world: &mut World<'_>, checks: &mut Invariants, recorder: &Recorder) {
         for (host, point) in &fault.armed {
             world.hosts[*host].points.disarm(0, point);
+        }
+        if let Some(host) = fault.stalled {
+            world.hosts[host].stall.end();
         }
         if let Some(host) = fault.ahead {
             world.hosts[host].set_clock_jump(0);

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use turmoil::{Builder, Sim};
 
 use super::plan::{FaultClass, Plan};
-use super::seams::{PORT, SimConnector, SimExecutor, SimListener, SimTime, SimWallClock};
+use super::seams::{PORT, SimConnector, SimExecutor, SimListener, SimTime, SimWallClock, Stall};
 use crate::generate::Chance;
 
 /// Longer than any schedule: the driver decides when it is over.
@@ -34,6 +34,7 @@ pub(super) struct SimHost {
     /// Its name in the simulated network.
     pub(super) name: String,
     pub(super) disk: SimDisk,
+    pub(super) stall: Stall,
     /// Its fail points. The power goes off where one fires.
     pub(super) points: Failpoints,
     /// The points that fired.
@@ -64,6 +65,7 @@ impl SimHost {
         Self {
             name,
             disk,
+            stall: Stall::default(),
             points,
             fired,
             shared: Arc::default(),
@@ -145,6 +147,7 @@ impl<'a> World<'a> {
                 seed: chance.draw(),
                 sync_max: plan.sync_max,
                 disk: host.disk.clone(),
+                stall: host.stall.clone(),
                 points: host.points.clone(),
                 time: time.clone(),
                 shared: host.shared.clone(),
@@ -294,6 +297,7 @@ struct Start {
     seed: u64,
     sync_max: Duration,
     disk: SimDisk,
+    stall: Stall,
     points: Failpoints,
     time: SimTime,
     shared: Arc<Mutex<Running>>,
@@ -322,7 +326,7 @@ impl Start {
         let env = HostEnv {
             raft: raft::Env {
                 context: HostContext::new(seed, self.skew),
-                executor: Arc::new(SimExecutor::new(seed, self.sync_max)),
+                executor: Arc::new(SimExecutor::new(seed, self.sync_max, self.stall)),
                 connector: Arc::new(PeerConnector(connector.clone())),
             },
             connector,

@@ -24,6 +24,7 @@ use super::service::{absence, check, member};
 use super::{MESSAGE_BYTES_MAX, batch};
 use crate::confirm;
 use crate::convert::{self, Malformed};
+use crate::disk_health::{DiskHealth, HUNG, until_hung};
 use crate::env::IoStream;
 use crate::handover::UNAPPLIED_MAX;
 use crate::hibernation;
@@ -110,6 +111,7 @@ async fn converse(
     tokio::select! {
         ended = incoming.run(reader) => ended,
         ended = send_replies(queue, writer) => ended,
+        () = until_hung(host.disk_healths()) => io::Error::other(HUNG),
         () = wire::silence(&pulse, SIGN_OF_LIFE, PATIENCE, say) => {
             io::Error::new(io::ErrorKind::TimedOut, format!("host {from_host} is silent"))
         }
@@ -337,7 +339,7 @@ async fn answer(host: RaftHost, group: u64, replica: Arc<Registered>, body: Body
         Body::Heartbeat(append) => heartbeat(&replica, append).await,
         Body::Vote(ballot) => Box::pin(vote(&host, group, &replica, ballot, false)).await,
         Body::PreVote(ballot) => Box::pin(vote(&host, group, &replica, ballot, true)).await,
-        Body::Transfer(transfer) => Box::pin(accept_transfer(&replica, transfer)).await,
+        Body::Transfer(transfer) => Box::pin(accept_transfer(&host, &replica, transfer)).await,
         Body::ReadIndex(proto::ReadIndex {}) => Ok(Body::ReadIndexReply(
             Box::pin(answer_read_index(&host, group, &replica)).await,
         )),
@@ -424,13 +426,19 @@ async fn vote(
     }))
 }
 
-async fn accept_transfer(replica: &Registered, transfer: proto::Transfer) -> Result<Body, String> {
+async fn accept_transfer(
+    host: &RaftHost,
+    replica: &Registered,
+    transfer: proto::Transfer,
+) -> Result<Body, String> {
     let core = replica.core.running().await.map_err(|e| e.to_string())?;
     let last = replica.core.see(|seen| seen.last_log_index.unwrap_or(0));
     let applied = replica.cell.position().0.map_or(0, |id| id.index());
     let unapplied = last.saturating_sub(applied);
     let obstacle = if !replica.core.may_join_transfer() {
         Some("restarted a moment ago: it does not campaign yet".to_owned())
+    } else if transfer.only_asks && host.disk_health() != DiskHealth::Sound {
+        Some("its disk is slow".to_owned())
     } else if transfer.only_asks && unapplied > UNAPPLIED_MAX {
         Some(format!("it has {unapplied} entries to apply"))
     } else {

@@ -16,6 +16,7 @@ use wire::{PEER_STREAM, Reader, Writer};
 
 use super::health::Health;
 use super::{MESSAGE_BYTES_MAX, Peers, batch};
+use crate::disk_health::{DiskHealth, HUNG, until_hung};
 use crate::env::IoStream;
 use crate::proto;
 use crate::proto::message::Body;
@@ -189,6 +190,9 @@ impl LinkActor {
     }
 
     async fn connect(&self) -> Result<Ends, String> {
+        if *self.peers.disk_healths().borrow() == DiskHealth::Hung {
+            return Err(HUNG.into());
+        }
         let address = self.peers.address(self.host).ok_or("its address is not known")?;
         let greeted = async {
             let stream = self.peers.env().connector.connect(address).await?;
@@ -220,6 +224,7 @@ impl LinkActor {
                 Err(error) => error.to_string(),
             },
             () = wire::silence(&pulse, SIGN_OF_LIFE, PATIENCE, |_| self.ask()) => "the peer is silent".into(),
+            () = until_hung(self.peers.disk_healths()) => HUNG.into(),
         }
     }
 

@@ -21,7 +21,9 @@ pub use incoming::serve_peer;
 pub(crate) use link::{CallError, Link};
 pub(crate) use network::NetworkFactory;
 pub use service::PeerService;
+use tokio::sync::watch;
 
+use crate::disk_health::DiskHealth;
 use crate::env::Env;
 use crate::host::HostIdentity;
 use crate::lease::drift::Drift;
@@ -50,6 +52,7 @@ struct PeersShared {
     /// The leader lease that each peer promised in its latest greeting, in milliseconds.
     leases_ms: RwLock<BTreeMap<u64, u64>>,
     requests: AtomicU64,
+    disk_healths: watch::Sender<DiskHealth>,
     drift: Mutex<Drift>,
 }
 
@@ -63,6 +66,7 @@ impl Peers {
             lost: Mutex::default(),
             leases_ms: RwLock::default(),
             requests: AtomicU64::new(0),
+            disk_healths: watch::Sender::default(),
             drift: Mutex::default(),
         };
         Self {
@@ -72,6 +76,10 @@ impl Peers {
 
     pub(crate) fn env(&self) -> &Env {
         &self.shared.env
+    }
+
+    pub(crate) fn disk_healths(&self) -> &watch::Sender<DiskHealth> {
+        &self.shared.disk_healths
     }
 
     pub(crate) fn set_address(&self, host: u64, address: String) {

@@ -9,6 +9,7 @@ use storage::seeded_bug;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{MESSAGE_BYTES_MAX, PROTOCOL};
+use crate::disk_health::{DiskHealth, HUNG};
 use crate::host::{Lookup, RaftHost};
 use crate::proto;
 use crate::proto::peer_server::{Peer, PeerServer};
@@ -59,6 +60,9 @@ pub(super) fn check(host: &RaftHost, hello: Option<proto::Hello>) -> Result<u64,
             "this is host {}, not host {}",
             identity.host, hello.to_host
         )));
+    }
+    if host.disk_health() == DiskHealth::Hung {
+        return Err(Status::unavailable(HUNG));
     }
     Ok(hello.from_host)
 }

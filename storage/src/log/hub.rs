@@ -194,6 +194,17 @@ impl LogHub {
         self.hub.lock().check()
     }
 
+    /// Calls `done` after the next sync. A log with nothing to commit rewrites its guard for that.
+    pub fn probe(&self, done: Done) {
+        let mut state = self.hub.lock();
+        if let Err(fault) = state.check() {
+            drop(state);
+            return done(Err(fault));
+        }
+        state.probe(done);
+        self.hub.wake();
+    }
+
     /// Refuses further operations. The writer commits what is queued and ends.
     pub fn close(&self) {
         self.hub.lock().closed = true;

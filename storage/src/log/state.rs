@@ -51,6 +51,8 @@ struct Queue {
     urgent: bool,
     /// A vote or a destroy is among the records: its callback waits for the guard too.
     guarded: bool,
+    /// A callback waits for a sync even if there are no records.
+    probed: bool,
 }
 
 /// The payloads held in memory, by sequence, up to a limit.
@@ -251,6 +253,11 @@ impl LogState {
         self.queue.dones.push(done);
     }
 
+    pub(super) fn probe(&mut self, done: Done) {
+        self.queue.dones.push(done);
+        (self.queue.urgent, self.queue.probed) = (true, true);
+    }
+
     /// Makes a commit due if a callback waits for one. Returns whether the writer must be woken.
     pub(super) fn request_commit(&mut self) -> bool {
         !self.queue.dones.is_empty() && !std::mem::replace(&mut self.queue.urgent, true)
@@ -295,7 +302,7 @@ impl LogState {
         // An entry that was removed since it was read has left a record in the queue, so a commit is never empty.
         if self.queue.records.is_empty() && moved.is_empty() {
             // Callbacks alone, of empty appends: all before them is durable already.
-            return Some(Batch::without_records(std::mem::take(&mut self.queue).dones));
+            return Some(Batch::without_records(std::mem::take(&mut self.queue)));
         }
         let requested_bytes = self.queue.records.iter().map(Record::bytes).sum();
         let rolled = self
@@ -511,7 +518,7 @@ impl LogState {
 }
 
 impl Batch {
-    fn without_records(dones: Vec<Done>) -> Batch {
+    fn without_records(queue: Queue) -> Batch {
         Batch {
             segment: 0,
             rolled: false,
@@ -519,8 +526,8 @@ impl Batch {
             dead: Vec::new(),
             records: Vec::new(),
             requested_bytes: 0,
-            dones,
-            guarded: false,
+            dones: queue.dones,
+            guarded: queue.probed,
         }
     }
 }

@@ -166,6 +166,7 @@ impl Controller {
 
     fn in_control(&self) -> bool {
         self.local.group.leading_term() == Some(self.raft_term)
+            && !self.local.group.is_withdrawn()
             && self.local.machine.state().controller_term() == self.term
     }
 

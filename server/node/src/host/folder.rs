@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use placement::auth::{Auth, Mode};
 use placement::{ReplicaId, ShardId};
@@ -119,6 +120,7 @@ pub struct FencedBy {
 pub struct DataFolder {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    is_hung: AtomicBool,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -144,6 +146,7 @@ impl DataFolder {
         Ok(Self {
             disk,
             path: path.to_owned(),
+            is_hung: AtomicBool::new(false),
             _lock: lock,
         })
     }
@@ -347,8 +350,18 @@ impl DataFolder {
             .map_err(|e| corrupt(&e.to_string()))
     }
 
+    /// Small files are written on the runtime's threads, so their writes fail while the disk hangs.
+    pub(super) fn note_disk_health(&self, health: raft::DiskHealth) {
+        self.is_hung
+            .store(health == raft::DiskHealth::Hung, Ordering::Relaxed);
+    }
+
     fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), FolderError> {
         let path = self.path.join(name);
+        if self.is_hung.load(Ordering::Relaxed) {
+            let source = io::ErrorKind::TimedOut.into();
+            return Err(FolderError::Io { path, source });
+        }
         let body = serde_json::to_string(value).map_err(|e| FolderError::Corrupt {
             path: path.clone(),
             reason: e.to_string(),

@@ -7,6 +7,7 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, Registry};
 use raft::HostContext;
@@ -20,11 +21,36 @@ pub(super) struct DiskMetrics {
     syncs: HistogramVec,
     written: IntCounterVec,
     read: IntCounterVec,
+    file_syncs: Arc<SyncCounts>,
+}
+
+#[derive(Debug, Default)]
+struct SyncCounts {
+    begun: AtomicU64,
+    ended: AtomicU64,
+}
+
+impl SyncCounts {
+    fn count(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.begun.fetch_add(1, Relaxed);
+        let synced = sync();
+        self.ended.fetch_add(1, Relaxed);
+        synced
+    }
+}
+
+impl super::Metrics {
+    /// While a shard file is being synced, how many such syncs have ended. It stands still if the disk hangs.
+    pub(crate) fn awaited_file_sync(&self) -> Option<u64> {
+        let SyncCounts { begun, ended } = &*self.disk.file_syncs;
+        Some(ended.load(Relaxed)).filter(|ended| *ended < begun.load(Relaxed))
+    }
 }
 
 impl DiskMetrics {
     pub(super) fn new(registry: &Registry) -> Self {
         Self {
+            file_syncs: Arc::default(),
             syncs: durations(
                 registry,
                 "godwit_disk_sync_duration_seconds",
@@ -48,6 +74,7 @@ impl DiskMetrics {
 
     fn of(&self, owner: &str) -> FileMetrics {
         FileMetrics {
+            counts: Arc::default(),
             syncs: self.syncs.with_label_values(&[owner]),
             written: self.written.with_label_values(&[owner]),
             read: self.read.with_label_values(&[owner]),
@@ -57,6 +84,7 @@ impl DiskMetrics {
 
 #[derive(Debug, Clone)]
 struct FileMetrics {
+    counts: Arc<SyncCounts>,
     syncs: Histogram,
     written: IntCounter,
     read: IntCounter,
@@ -85,7 +113,10 @@ impl MeasuredDisk {
             context,
             log,
             of_log: metrics.disk.of("log"),
-            of_shards: metrics.disk.of("shards"),
+            of_shards: FileMetrics {
+                counts: metrics.disk.file_syncs.clone(),
+                ..metrics.disk.of("shards")
+            },
         }
     }
 }
@@ -184,7 +215,7 @@ impl BlockFile for MeasuredFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let began = self.context.uptime();
-        let synced = self.file.sync_data();
+        let synced = self.metrics.counts.count(|| self.file.sync_data());
         let took = self.context.uptime().saturating_sub(began);
         self.metrics.syncs.observe(took.as_secs_f64());
         synced
@@ -192,7 +223,7 @@ impl BlockFile for MeasuredFile {
 
     /// Not measured: the rest behind it is not the disk's.
     fn sync_in_turn(&self) -> io::Result<()> {
-        self.file.sync_in_turn()
+        self.metrics.counts.count(|| self.file.sync_in_turn())
     }
 
     fn uncache(&self, offsets: Range<u64>) {

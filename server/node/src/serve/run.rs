@@ -305,6 +305,8 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(host.clone().trim_wal());
     host.spawn(host.clone().expire_versions());
     host.spawn(host.clone().watch_space());
+    host.spawn(host.clone().watch_disk());
+    host.spawn(host.clone().resign_while_disk_is_slow());
     host.spawn(host.clone().run_scrubs());
     host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().announce_homes());

@@ -279,6 +279,10 @@ impl Control for ControlService {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         self.check_host(request.to_host)?;
+        if self.host.is_disk_hung() && request.from_host != request.to_host {
+            // It then counts as down, and is replaced like any failed host.
+            return Err(Status::unavailable("this host's disk hangs"));
+        }
         self.host.note_poll(&request);
         if let Some(Err(error)) = request
             .prune

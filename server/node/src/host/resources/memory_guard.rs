@@ -116,7 +116,8 @@ impl Host {
             let is_short = self.shared.resources.memory.own().1.is_some();
             if change != Turn::Same || is_short && self.uptime() >= notified + NOTICE_INTERVAL {
                 notified = self.uptime();
-                let host = self.clone();
+                // A host that does not replicate is no reason for the others to refuse writes.
+                let (host, is_short) = (self.clone(), is_short && !self.is_disk_hung());
                 self.spawn(async move { host.tell_neighbours(Resource::Memory, is_short).await });
             }
             tokio::time::sleep(SAMPLE_INTERVAL).await;

@@ -3,6 +3,7 @@
 pub(super) mod descriptors;
 pub(super) mod memory_guard;
 pub(super) mod space;
+mod stall;
 
 use std::sync::Arc;
 

@@ -24,7 +24,7 @@ pub(super) struct Ages(BTreeMap<u64, Timed>);
 #[derive(Debug, Clone, Copy)]
 struct Timed {
     timer: LeaseTimer,
-    /// The lease was `age_ms` old at this uptime.
+    /// The lease was `age_ms` old at this reading of the shard's clock.
     at: Duration,
     age_ms: u64,
 }

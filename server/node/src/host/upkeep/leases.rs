@@ -13,6 +13,7 @@ use storage::shard::admission::Workload;
 use storage::shard::{LeaseAge, LeaseState, Upkeep, encode_ended_leases};
 
 use super::lease_ages::Ages;
+use super::quorum_clock::QuorumClock;
 use crate::host::Host;
 use crate::host::replicas::local::LocalShard;
 use crate::host::replicas::worklist::Worklist;
@@ -37,6 +38,8 @@ pub(crate) struct LeaseClock(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     ages: Ages,
+    /// What `ages` are measured by. The other times here are uptimes.
+    clock: QuorumClock,
     /// Whether the ages were measured in an upgraded shard, and so outlast the term.
     is_upgraded: bool,
     /// The term in which this replica leads.
@@ -50,7 +53,9 @@ struct State {
 impl LeaseClock {
     /// How much of a lease's length is left; all of it, where that was not measured.
     pub(crate) fn left_ms(&self, host: &Host, lease: &LeaseState) -> u64 {
-        let age_ms = self.state().ages.age_ms(lease.id, lease.renewals, host.uptime());
+        let state = self.state();
+        let now = state.clock.now(host.uptime());
+        let age_ms = state.ages.age_ms(lease.id, lease.renewals, now);
         lease.ttl_ms.saturating_sub(age_ms)
     }
 
@@ -88,7 +93,9 @@ impl Host {
     pub(crate) async fn log_lease_ages(&self, local: &LocalShard) {
         let ages = {
             let state = local.lease_clock.state();
-            state.is_upgraded.then(|| state.ages.unlogged(self.uptime()))
+            state
+                .is_upgraded
+                .then(|| state.ages.unlogged(state.clock.now(self.uptime())))
         };
         if let Some(ages) = ages.filter(|ages| !ages.is_empty()) {
             drop(tokio::time::timeout(LOG_TIMEOUT, local.group.propose(self.upkeep(local, ages))).await);
@@ -115,7 +122,11 @@ impl Host {
             state.spared_until = now + OUTAGE_GRACE;
         }
         state.is_upgraded = is_upgraded;
-        state.ages.update(timers, now);
+        match local.group.is_in_contact() {
+            true => state.clock.run(now),
+            false => state.clock.stop(now),
+        }
+        state.ages.update(timers, state.clock.now(now));
     }
 
     fn next_entry(&self, local: &LocalShard, state: &State, may_upgrade: bool) -> Option<Bytes> {
@@ -136,7 +147,7 @@ impl Host {
         } else {
             u64::MAX
         };
-        let mut expired = state.ages.expired(now, grace_ms, margin_max_ms);
+        let mut expired = state.ages.expired(state.clock.now(now), grace_ms, margin_max_ms);
         if !expired.is_empty() {
             let mut workload = Workload::new(&local.store);
             expired.retain(|lease| {
@@ -146,7 +157,7 @@ impl Host {
             });
             return Some(encode_ended_leases(local.next_timestamp_ms(self), expired));
         }
-        let due = state.ages.due(now);
+        let due = state.ages.due(state.clock.now(now));
         (state.is_upgraded && !due.is_empty()).then(|| self.upkeep(local, due))
     }
 

@@ -5,6 +5,7 @@ pub(super) mod homes;
 pub(super) mod lease_ages;
 pub(super) mod leases;
 pub(super) mod maintenance;
+mod quorum_clock;
 pub(super) mod quorums;
 mod retention;
 pub(crate) mod scrub;
