@@ -118,6 +118,7 @@ impl World {
                 admission: Admission::Open,
                 moves_in: 0,
                 moves_out: 0,
+                spare_bytes: None,
             };
             placement.hosts.insert(HostId(host), view);
             for other in 1..host {

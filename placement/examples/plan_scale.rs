@@ -171,6 +171,7 @@ fn placement_of(draw: &mut Draw, size: Size) -> PlacementView {
         admission: Admission::Open,
         moves_in: 0,
         moves_out: 0,
+        spare_bytes: None,
     };
     PlacementView {
         hosts: (0..size.hosts)

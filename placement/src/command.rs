@@ -303,6 +303,15 @@ pub enum Command {
         /// The corrected time.
         now_ms: u64,
     },
+    /// A host's alarms or free space have changed.
+    SetCondition {
+        /// The host.
+        host: HostId,
+        /// Its condition from now on.
+        condition: crate::Condition,
+        /// Mechanism time.
+        now_ms: u64,
+    },
     /// Announces or activates a cluster version.
     RaiseVersion {
         /// The versions from now on.
@@ -386,6 +395,7 @@ impl Command {
             | ChangeKeyspace { now_ms, .. }
             | JoinHost { now_ms, .. }
             | SetHostState { now_ms, .. }
+            | SetCondition { now_ms, .. }
             | SetAdmission { now_ms, .. }
             | DeclareDead { now_ms, .. }
             | AckTombstone { now_ms, .. }

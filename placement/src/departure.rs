@@ -147,6 +147,11 @@ impl Placement {
                 .all(|(_, host)| self.gives_away(host) || !self.may_hold(shard, host))
     }
 
+    /// Whether a voter of the shard can be moved. For a lone one that takes cluster version 6.
+    pub(crate) fn can_move_voter(&self, shard: &Shard) -> bool {
+        shard.voter_count() > 1 || self.supports(crate::ClusterVersion::LOCALITY)
+    }
+
     /// Whether a host gives away what it has.
     pub(crate) fn gives_away(&self, host: HostId) -> bool {
         self.hosts.get(&host).is_some_and(|host| host.admission.leaves())
@@ -172,9 +177,7 @@ impl Placement {
         let up = shard.voters().filter(|(_, host)| self.is_up(*host)).count();
         let taken: Vec<HostId> = shard.voter_hosts();
         let has_target = || {
-            let free = |other: &Host| {
-                other.accepts() && !taken.contains(&other.id) && self.may_hold(shard, other.id)
-            };
+            let free = |other: &Host| !taken.contains(&other.id) && self.check_takes(shard, other.id).is_ok();
             self.hosts.values().any(free)
         };
         // A group that is larger than it needs to be gives the replica up without a successor.

@@ -13,7 +13,7 @@ use crate::state::Placement;
 /// The rules as they apply to one shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardRule<'a> {
-    /// The survival goal. Without one, voters stay at least as spread over regions as they are.
+    /// The survival goal. Without one, voters spread over the regions that there are.
     pub survive: Option<Survival>,
     /// The regions that may hold it; `None` for all.
     pub regions: Option<&'a BTreeSet<Region>>,

@@ -29,6 +29,7 @@ pub mod auth;
 mod check;
 mod codec;
 mod command;
+mod condition;
 mod departure;
 mod fit;
 mod history;
@@ -45,17 +46,21 @@ mod recovery;
 mod rejoin;
 mod repair;
 mod response;
+mod room;
 mod rules;
+mod seeded_bug;
 mod sizes;
 mod splitting;
 mod spread;
 mod state;
+mod tolerance;
 mod trust;
 mod version;
 
 pub use check::{Invariant, Violation};
 pub use codec::{DecodeError, FORMAT_VERSION, decode, decode_state, encode, encode_state};
 pub use command::{Advance, Bootstrap, Command, NewHost, Partition, SHARDS_MAX};
+pub use condition::{Condition, DiskSpace, Reading, Readings};
 pub use departure::{Holdup, Remnant, emptied_hosts, remnants};
 pub use fit::ShardRule;
 pub use history::{Dropped, EVENTS_MAX, EventKind, History, HistoryEvent, HistoryLimits, Totals};
@@ -77,8 +82,9 @@ pub use procedure::{
     next_actions, strays,
 };
 pub use recovery::{LogEnd, Recovery, Succession, recovery_refusal};
-pub use repair::{Unmet, overdue_hosts, placement_group_target, repairs, unmet_rules};
+pub use repair::{Unmet, overdue_hosts, placement_group_target, repairs, repairs_within, unmet_rules};
 pub use response::{Accepted, Refusal, Response, Slot, Tombstone};
+pub use room::Room;
 pub use rules::{
     Limits, LimitsChange, Origin, REPLICATION_FACTOR_MAX, Rules, SETTING_MAX, SnapshotRate, Spread, Timeouts,
 };

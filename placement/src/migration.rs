@@ -365,6 +365,10 @@ pub enum AbortReason {
     TargetGone,
     /// The shard lost its majority, and is recovered by force.
     Superseded,
+    /// The new replica's host lacks disk space, or has an alarm. From cluster version 6 on.
+    NoRoom,
+    /// The group would survive fewer failures afterwards. From cluster version 6 on.
+    WouldWeaken,
 }
 
 /// What was seen in the world that lets a migration leave its state.
@@ -536,7 +540,7 @@ pub struct Migration {
     /// Where the shard was served from, of a move whose gain is to be measured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub before: Option<Layout>,
-    /// The move that it ends: the home follows the replica.
+    /// The move that it ends: the home follows the replica, or a lone voter makes way for its successor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub follows: Option<MigrationId>,
     /// What a recovery has found and does.
@@ -551,6 +555,13 @@ impl Migration {
     /// Whether it is about this shard: its own, the one that it makes, or the one that it takes in.
     pub fn concerns(&self, shard: ShardId) -> bool {
         self.shard == shard || self.other_shard() == Some(shard)
+    }
+
+    /// Whether a proposal of `origin` takes its place in the queue. The removal that ends a move keeps it, since
+    /// repair would see a voter too many and remove the new one.
+    pub(crate) fn gives_way_to(&self, origin: Origin) -> bool {
+        let ends_move = self.kind == MigrationKind::Remove && self.follows.is_some();
+        self.state == MigrationState::Proposed && origin < self.origin && !ends_move
     }
 
     /// The other shard of a split or a merge.

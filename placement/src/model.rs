@@ -124,6 +124,9 @@ pub struct Host {
     pub changed_index: u64,
     /// Mechanism time of the last change of `state`.
     pub changed_ms: u64,
+    /// Its alarms and free space, as last logged.
+    #[serde(default, skip_serializing_if = "crate::rules::is_default")]
+    pub condition: crate::Condition,
 }
 
 impl Host {

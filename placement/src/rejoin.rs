@@ -28,9 +28,8 @@ impl Placement {
     }
 
     fn move_beside(&self, lower: &Shard, upper: &Shard) -> Option<ProposalKind> {
-        let is_free = |host: HostId| {
-            upper.replica_on(host).is_none() && self.host(host).is_some_and(|host| host.accepts())
-        };
+        let is_free =
+            |host: HostId| upper.replica_on(host).is_none() && self.check_takes(upper, host).is_ok();
         let mut strays = upper
             .voters()
             .filter(|(_, host)| lower.replica_on(*host).is_none());

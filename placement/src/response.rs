@@ -138,6 +138,12 @@ pub enum Refusal {
     /// The host takes nothing new.
     #[error("host {0} takes no replicas or homes")]
     HostRefuses(HostId),
+    /// The host has an alarm.
+    #[error("host {0} {1}, and takes no replicas; see `godwit admin alarms`")]
+    HostUnfit(HostId, crate::Condition),
+    /// The change of voters would lower the group's fault tolerance (I11).
+    #[error("shard {0} would survive fewer failures than it does now")]
+    WouldWeaken(ShardId),
     /// Too few hosts to create the shards.
     #[error("no host can take replicas")]
     NoHosts,

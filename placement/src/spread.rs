@@ -11,6 +11,7 @@ use crate::ids::HostId;
 use crate::model::{Host, HostState, Shard};
 use crate::rules::Spread;
 use crate::state::Placement;
+use crate::version::ClusterVersion;
 
 /// Voters of the placement group once five hosts are there.
 const PLACEMENT_VOTERS_FULL: u32 = 5;
@@ -20,7 +21,8 @@ const PLACEMENT_VOTERS_SMALL: u32 = 3;
 impl Placement {
     /// How many voters the rules ask for.
     ///
-    /// The placement group grows with the cluster: 1, then 3, then 5 voters. Hosts that are being drained do not count,
+    /// The placement group grows with the cluster: 1, then 3, then 5 voters, as far as that is safe
+    /// (see `tolerance`). Hosts that are being drained do not count,
     /// or the last ones could not give up their voter. It never shrinks below 3 again: two voters stop with either, and
     /// a third that is dead is better replaced when a host comes.
     pub fn voters_wanted(&self, shard: &Shard) -> u32 {
@@ -33,10 +35,14 @@ impl Placement {
             return self.rules.replication_factor;
         }
         let stays = |host: &&Host| host.stays() && Some(host.id) != leaving;
-        match self.hosts.values().filter(stays).count() {
+        let wanted = match self.hosts.values().filter(stays).count() {
             0..=2 if shard.voter_count() < 3 => 1,
             0..=4 => PLACEMENT_VOTERS_SMALL,
             _ => PLACEMENT_VOTERS_FULL,
+        };
+        match self.supports(ClusterVersion::LOCALITY) {
+            true => self.placement_voters_reachable(shard, wanted),
+            false => wanted,
         }
     }
 
@@ -75,7 +81,7 @@ impl Placement {
         let free = |host: &&Host| host.accepts() && !taken.contains(&host.id);
         let candidates = self.hosts.values().filter(free);
         candidates
-            .min_by_key(|host| self.crowding(host, taken, loads))
+            .min_by_key(|host| (host.condition.is_alarm(), self.crowding(host, taken, loads)))
             .map(|host| host.id)
     }
 

@@ -72,6 +72,7 @@ impl Command {
                 ClusterVersion::STANDBYS
             }
             Command::ChangeSplitting { .. } => ClusterVersion::LOCALITY,
+            Command::SetCondition { .. } => ClusterVersion::LOCALITY,
             Command::RewindClock { .. } => ClusterVersion::SHARD_RULES,
             Command::ChangeKeyspace { .. } => ClusterVersion::KEYSPACES,
             Command::ChangeAuth { .. } | Command::By { .. } => ClusterVersion::SECURITY,

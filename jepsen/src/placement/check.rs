@@ -142,6 +142,21 @@ impl Picture {
                 };
                 self.step(*migration, entered);
             }
+            Showing::Automatic {
+                shard,
+                before,
+                after,
+                draining,
+            } => {
+                let has_surplus = self.rules.is_some_and(|(factor, ..)| before.len() > factor);
+                let is_asked = match shard {
+                    0 => *draining && (before.len() == 1 || after.len() < before.len()),
+                    _ => has_surplus && after.len() < before.len(),
+                };
+                if !is_asked || !after.iter().all(|host| self.eligible.contains(host)) {
+                    self.keeps_tolerance(*shard, before, after);
+                }
+            }
             Showing::Destroyed { shard, replica } => self.destroyed(*shard, *replica),
             Showing::ForcedRecovery { shard } => self.shards.entry(*shard).or_default().recovered = true,
             Showing::Absorbed { shard } => {
@@ -207,6 +222,20 @@ impl Picture {
                 id,
                 format!("{now} voters, {wanted} before, and {factor} wanted of hosts that can"),
             );
+        }
+    }
+
+    /// I11. An even number of voters tolerates no more than one voter fewer, and needs one more for its quorum. So
+    /// the placement group may grow to it only with all voters up, and with a host for the next step.
+    fn keeps_tolerance(&mut self, id: u64, before: &[u64], after: &[u64]) {
+        let up = |hosts: &[u64]| hosts.iter().filter(|host| self.eligible.contains(host)).count();
+        let spare = |hosts: &[u64]| up(hosts).checked_sub(hosts.len() / 2 + 1);
+        let grows_to_even = id == 0 && after.len() > before.len() && after.len().is_multiple_of(2);
+        let can_finish = up(after) == after.len() && self.eligible.len() > after.len();
+        if spare(after) < spare(before) || grows_to_even && !can_finish {
+            let up = &self.eligible;
+            let what = format!("the voters go from hosts {before:?} to {after:?} while only {up:?} are up");
+            self.broken(11, id, what);
         }
     }
 

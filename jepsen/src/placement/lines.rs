@@ -72,6 +72,18 @@ pub enum Showing {
         #[serde(default)]
         dst: Option<Placed>,
     },
+    /// The cluster decided by itself to change a group's voters. Group 0 is the placement group.
+    Automatic {
+        /// The group.
+        shard: u64,
+        /// The hosts of its voters.
+        before: Vec<u64>,
+        /// The same afterwards.
+        after: Vec<u64>,
+        /// Whether an operator is draining one of those hosts.
+        #[serde(default)]
+        draining: bool,
+    },
     /// A host destroyed a replica's data.
     Destroyed {
         /// The shard.

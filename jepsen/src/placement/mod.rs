@@ -1,4 +1,4 @@
-//! Invariants I1 to I8 and I10 of placement, over the lines of a placement history.
+//! Invariants I1 to I8, I10 and I11 of placement, over the lines of a placement history.
 //!
 //! Lines are JSON objects in the order of the placement log, with what shards' own logs and hosts showed in between
 //! (`PlacementLine`). The checker keeps its own small picture and shares no code with the state machine it judges.

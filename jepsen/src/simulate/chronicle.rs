@@ -245,6 +245,9 @@ impl Chronicle {
                         state,
                     });
                 }
+                if let Some(change) = automatic_change(placement, migration, step.index) {
+                    self.show(change);
+                }
                 if migration.shard == ShardId::PLACEMENT {
                     continue;
                 }
@@ -271,6 +274,35 @@ impl Chronicle {
             }
         }
     }
+}
+
+/// The change of voters that the cluster decided on at `index`. `None` also if hosts or voters have changed since,
+/// so that `placement` no longer shows what was known then.
+fn automatic_change(placement: &Placement, migration: &placement::Migration, index: u64) -> Option<Showing> {
+    let shard = placement.shard(migration.shard)?;
+    let decision = migration
+        .steps
+        .iter()
+        .find(|step| step.state == placement::MigrationState::Switching)?;
+    let is_current =
+        shard.epoch == migration.basis && placement.hosts().values().all(|host| host.changed_index < index);
+    if decision.index != index || !is_current || migration.origin == placement::Origin::Manual {
+        return None;
+    }
+    let is = |end: Option<placement::Placed>, id: ReplicaId| end.is_some_and(|end| end.replica == id);
+    let after = shard.replicas.iter().filter(|(id, _)| match migration.kind {
+        placement::MigrationKind::Shift => migration.voters.contains(*id),
+        _ => is(migration.dst, **id) || shard.is_voter(**id) && !is(migration.src, **id),
+    });
+    Some(Showing::Automatic {
+        shard: shard.id.0,
+        before: shard.voters().map(|(_, host)| host.0).collect(),
+        after: after.map(|(_, replica)| replica.host.0).collect(),
+        draining: shard
+            .voters()
+            .filter_map(|(_, host)| placement.host(host))
+            .any(|host| host.admission.leaves()),
+    })
 }
 
 fn placed(replica: ReplicaId, host: u64) -> Placed {

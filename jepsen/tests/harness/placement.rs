@@ -138,3 +138,25 @@ fn i8_three_migrations_out_of_one_host() {
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
     assert_eq!(broken(&after_start(&lines)), [8]);
 }
+
+#[test]
+fn i11_an_automatic_change_lowers_fault_tolerance() {
+    // Hosts 1 to 4 are up.
+    for (shard, before, after, is_harmful) in [
+        (7, "1,2,3", "1,2,4", false),
+        (7, "1,2,3", "1,2,9", true),
+        (7, "1,2,3,9", "1,2,3", false),
+        (7, "1,2,3,4,9", "1,2,3,9", true),
+        (7, "1,2,3", "1,2", true),
+        (0, "1", "1,2", false),
+        (0, "1,2,9", "1,2,9,4", true),
+        (0, "1,2,3", "1,2,3,4", true),
+    ] {
+        let line = format!(r#""shows":"automatic","shard":{shard},"before":[{before}],"after":[{after}]"#);
+        assert_eq!(
+            broken(&after_start(&[MOVE[0], &line])) == [11],
+            is_harmful,
+            "{line}"
+        );
+    }
+}

@@ -48,6 +48,9 @@ impl Placement {
             .get(&migration.shard)
             .ok_or(Refusal::UnknownShard(migration.shard))?;
         let effect = self.judge(stamp, migration, shard, next, evidence)?;
+        if next == MigrationState::Switching && self.would_weaken(migration, shard) {
+            return Err(Refusal::WouldWeaken(shard.id));
+        }
         self.take_effect(stamp, id, effect);
         self.enter_state(stamp, id, next, Some(controller_term), evidence);
         Ok(Accepted::Entered(next))
@@ -200,7 +203,7 @@ impl Placement {
         }
         match evidence {
             Evidence::Tombstone { host, replica } if doomed == (Placed { host, replica }) => Ok(Effect::None),
-            Evidence::HostDead { host } if doomed.host == host && self.host_is_lost(host) => {
+            Evidence::HostDead { host } if doomed.host == host && self.gives_up_on(shard.id, host) => {
                 Ok(Effect::Owed(doomed))
             }
             evidence => Err(weak(format!(

@@ -280,7 +280,7 @@ impl Placement {
             (_, dst) => {
                 shard.moved_window = Some(window);
                 if let Some(dst) = dst.filter(|_| migration.take_home) {
-                    self.propose_home_after(stamp, migration, dst);
+                    self.propose_second_half(stamp, migration, dst);
                 }
                 // A home that follows is on trial for both.
                 let settled = self

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Cause, Outcome, check_texts};
 use crate::command::{Bootstrap, NewHost};
+use crate::condition::Condition;
 use crate::history::EventKind;
 use crate::ids::{HostId, ReplicaId, ShardId};
 use crate::model::{Admission, Host, HostState, KeyRange, Replica, Role, Shard};
@@ -143,6 +144,7 @@ impl Placement {
             admission: Admission::Open,
             changed_index: stamp.index,
             changed_ms: stamp.now_ms,
+            condition: Condition::Sound,
         };
         self.hosts.insert(id, host);
         self.map_version += 1;
@@ -193,6 +195,20 @@ impl Placement {
             self.owed.remove(&id);
         }
         self.change_state(stamp, id, state);
+        Ok(Accepted::Applied)
+    }
+
+    pub(super) fn set_condition(&mut self, stamp: Stamp, id: HostId, condition: Condition) -> Outcome {
+        let host = self.hosts.get_mut(&id).ok_or(Refusal::UnknownHost(id))?;
+        if std::mem::replace(&mut host.condition, condition) == condition {
+            return Ok(Accepted::Unchanged);
+        }
+        self.record(
+            stamp,
+            EventKind::HostState,
+            About::host(id),
+            format!("{id} {condition}"),
+        );
         Ok(Accepted::Applied)
     }
 

@@ -22,14 +22,15 @@ impl Placement {
         self.data_shards().filter(|shard| shard.keyspace.is_none())
     }
 
-    /// The replicas of dropped keyspaces that hosts which are up have yet to destroy.
+    /// The replicas of dropped keyspaces, and former ones of the placement group, that hosts which are up have
+    /// yet to destroy.
     pub fn dropped_replicas(&self) -> Vec<(ShardId, Placed)> {
         let hosts = self.owed.keys().copied().filter(|host| self.is_up(*host));
         let owed = hosts.flat_map(|host| {
             self.owed_tombstones(host)
                 .map(move |(shard, replica)| (shard, Placed { replica, host }))
         });
-        owed.filter(|(shard, _)| self.dropped_keyspaces.contains(shard))
+        owed.filter(|(shard, _)| shard.is_placement() || self.dropped_keyspaces.contains(shard))
             .collect()
     }
 
@@ -101,7 +102,8 @@ impl Placement {
         self.keyspace_changed(stamp, id, detail)
     }
 
-    /// The home first. No replica ever starts outside the allowed regions.
+    /// The home first. No replica ever starts outside the allowed regions. Hosts with an alarm come last, but
+    /// are used rather than starting with too few voters.
     fn first_voters(&self, keyspace: &Keyspace) -> Vec<HostId> {
         let (rule, loads) = (keyspace.rule(self.intent.rule_at(&[])), self.replica_counts());
         let allowed = || {
@@ -114,11 +116,19 @@ impl Placement {
                 .filter(|shard| shard.home_host() == Some(host.id))
                 .count()
         };
-        let home = allowed().min_by_key(|host| (!rule.allows_home(&host.region), homes(host)));
+        let home = allowed().min_by_key(|host| {
+            (
+                host.condition.is_alarm(),
+                !rule.allows_home(&host.region),
+                host.condition,
+                homes(host),
+            )
+        });
         let mut voters = Vec::from_iter(home.map(|host| host.id));
         for _ in 1..self.rules.replication_factor {
             let free = allowed().filter(|host| !voters.contains(&host.id));
-            let next = free.min_by_key(|host| self.crowding(host, &voters, &loads));
+            let next =
+                free.min_by_key(|host| (host.condition.is_alarm(), self.crowding(host, &voters, &loads)));
             voters.extend(next.map(|host| host.id));
         }
         voters

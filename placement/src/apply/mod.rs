@@ -106,6 +106,7 @@ impl Placement {
             Command::JoinHost { host_id, host, .. } => self.join_host(stamp, host_id, host),
             Command::SetHostState { host, state, .. } => self.set_host_state(stamp, host, state),
             Command::SetAdmission { host, admission, .. } => self.set_admission(stamp, host, admission),
+            Command::SetCondition { host, condition, .. } => self.set_condition(stamp, host, condition),
             Command::DeclareDead { host, .. } => self.declare_dead(stamp, host),
             Command::AckTombstone { host, replica, .. } => self.ack_tombstone(stamp, host, replica),
             Command::CreateShards { .. } => self.create_shards(stamp),

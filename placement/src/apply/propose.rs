@@ -104,9 +104,8 @@ impl Placement {
             return Err(Refusal::ShardNotReady(shard.id));
         }
         let Some(active) = shard.active else { return Ok(()) };
-        let gives_way = |m: &Migration| m.state == MigrationState::Proposed && origin < m.origin;
         match self.migrations.get(&active) {
-            Some(migration) if gives_way(migration) => Ok(()),
+            Some(migration) if migration.gives_way_to(origin) => Ok(()),
             _ => Err(Refusal::ShardBusy(active)),
         }
     }
@@ -137,6 +136,15 @@ impl Placement {
                 merge: Some(self.plan_merge(shard, next)?),
                 ..target(MigrationKind::Merge, None, None)
             },
+            ProposalKind::Move { from, to, .. }
+                if lone_voter(shard).is_some_and(|lone| lone.replica == from && self.is_up(lone.host))
+                    && self.can_move_voter(shard) =>
+            {
+                Target {
+                    take_home: true,
+                    ..target(MigrationKind::Add, None, Some((None, to)))
+                }
+            }
             ProposalKind::Move { from, to, take_home } => Target {
                 take_home,
                 ..target(MigrationKind::Move, Some(source(from)?), Some((None, to)))
@@ -216,6 +224,12 @@ impl Placement {
                 let mut both = std::iter::once(shard).chain(self.shard(plan.shard));
                 both.try_for_each(|shard| self.check_quorum(shard))
             }
+            Target {
+                kind: MigrationKind::Add,
+                take_home: true,
+                dst,
+                ..
+            } => self.check_replicas(shard, lone_voter(shard), dst.map(|(_, host)| host), origin),
             Target { src, dst, .. } => self.check_replicas(shard, *src, dst.map(|(_, host)| host), origin),
         }
     }
@@ -259,7 +273,19 @@ impl Placement {
         self.check_accepts(host)?;
         match shard.replica_on(host) {
             Some(replica) => Err(Refusal::AlreadyThere { host, replica }),
-            None => self.check_region(shard, host),
+            None => self.check_takes(shard, host),
+        }
+    }
+
+    /// The part of [`Room::may_take`](crate::Room::may_take) that the log alone decides.
+    pub(crate) fn check_takes(&self, shard: &Shard, host: HostId) -> Result<(), Refusal> {
+        self.check_accepts(host)?;
+        self.check_region(shard, host)?;
+        match self.host(host).map(|known| known.condition) {
+            Some(condition) if condition.is_alarm() && !shard.id.is_placement() => {
+                Err(Refusal::HostUnfit(host, condition))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -420,37 +446,34 @@ impl Placement {
         ReplicaId(self.last.replica)
     }
 
-    /// A move that was to end with the new replica as home goes on with a home move of its own. It is exempt from
-    /// dwell: it is the second half of a change that was accepted.
-    pub(super) fn propose_home_after(&mut self, stamp: Stamp, moved: &Migration, dst: Placed) {
+    /// A move that was to end with the new replica as home goes on with a home move of its own, or with the removal
+    /// of the lone voter that it replaces. That is exempt from dwell: the whole change was accepted.
+    pub(super) fn propose_second_half(&mut self, stamp: Stamp, moved: &Migration, dst: Placed) {
         let Some(shard) = self.shards.get(&moved.shard) else {
             return;
         };
-        if shard.home == Some(dst.replica) && shard.route_home() == Some(dst.replica) {
+        let (kind, what) = match shard.voters().find(|(id, _)| *id != dst.replica) {
+            Some((from, _)) if moved.replaces_lone_voter() => {
+                (ProposalKind::Remove { from }, "the old replica leaves after")
+            }
+            _ if shard.home == Some(dst.replica) && shard.route_home() == Some(dst.replica) => return,
+            _ => (ProposalKind::Home { to: dst.host }, "the home follows"),
+        };
+        let Ok(target) = self.resolve(shard, &kind) else {
             return;
-        }
+        };
         let proposal = Proposal {
             shard: moved.shard,
-            kind: ProposalKind::Home { to: dst.host },
+            kind,
             basis: shard.epoch,
             origin: moved.origin,
             expires_ms: stamp.now_ms.saturating_add(self.limits.timeouts.switching_ms),
             reasons: Reasons {
-                text: format!("the home follows {}", moved.id),
+                text: format!("{what} {}", moved.id),
                 ..moved.reasons.clone()
             },
             window: moved.window,
             now_ms: stamp.now_ms,
-        };
-        let home = Some((Some(dst.replica), dst.host));
-        let target = Target {
-            kind: MigrationKind::Home,
-            src: None,
-            dst: home,
-            take_home: false,
-            split_at: None,
-            merge: None,
-            voters: BTreeSet::new(),
         };
         let id = self.create_migration(stamp, proposal, target);
         // What was predicted is what both together save.
@@ -504,7 +527,7 @@ impl Placement {
                 kind: *kind,
                 src: *src,
                 dst,
-                take_home: false,
+                take_home: migration.replaces_lone_voter(),
                 split_at: split.as_ref().map(|split| split.at.clone()),
                 merge: merge.clone(),
                 voters: migration.voters.clone(),
@@ -587,4 +610,9 @@ impl Placement {
         };
         self.enter_state(stamp, id, MigrationState::Rejected, None, evidence);
     }
+}
+
+fn lone_voter(shard: &Shard) -> Option<Placed> {
+    let (replica, host) = shard.voters().next()?;
+    (shard.voter_count() == 1).then_some(Placed { replica, host })
 }

@@ -41,8 +41,7 @@ impl Placement {
         for voter in &promoted {
             let standby = shard.standbys().find(|(id, _)| id == *voter);
             let (_, host) = standby.ok_or(Refusal::NotStandby(**voter))?;
-            self.check_accepts(host)?;
-            self.check_region(shard, host)?;
+            self.check_takes(shard, host)?;
         }
         // A leader cannot give up its own vote, so some voter must be in both sets.
         if promoted.is_empty()

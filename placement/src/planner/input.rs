@@ -62,6 +62,9 @@ pub struct HostView {
     pub moves_in: u32,
     /// Replicas on their way from it in active migrations.
     pub moves_out: u32,
+    /// Bytes of shards that its disk has room for, if that is measured; see [`Room`](crate::Room).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub spare_bytes: Option<u64>,
 }
 
 /// A shard, as far as planning is concerned.
@@ -249,6 +252,7 @@ impl From<&Host> for HostView {
             admission: host.admission,
             moves_in: 0,
             moves_out: 0,
+            spare_bytes: None,
         }
     }
 }

@@ -39,7 +39,11 @@ impl Loads {
             .topology
             .hosts
             .iter()
-            .map(|(_, host)| host.capacity_bytes.min(share_bytes));
+            .zip(&bytes)
+            .map(|((_, host), held)| {
+                let measured = held.saturating_add(host.spare_bytes.unwrap_or(u64::MAX));
+                host.capacity_bytes.min(share_bytes).min(measured)
+            });
         let bytes_max = capacities.collect();
         Self {
             accesses_milli,

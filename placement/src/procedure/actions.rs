@@ -9,6 +9,7 @@ use super::evidence::{caught_up, heirs, lag_now};
 use super::observation::{LeaderView, Observation};
 use super::recovery;
 use crate::command::{Advance, Command};
+use crate::condition::Condition;
 use crate::ids::{ControllerTerm, HostId, MigrationId, ReplicaId, ShardId};
 use crate::migration::{AbortReason, Evidence, Migration, MigrationKind, MigrationState, Placed, SplitPlan};
 use crate::model::{Predecessor, Shard};
@@ -269,6 +270,7 @@ impl Look<'_> {
             None => self.advance(next, Evidence::Start),
             Some(Refusal::LimitReached(_) | Refusal::Paused(_)) => self.wait(),
             Some(Refusal::Expired { .. }) => self.give_up(MigrationState::Rejected, AbortReason::Deadline),
+            Some(Refusal::HostUnfit(..)) => self.give_up(MigrationState::Rejected, AbortReason::NoRoom),
             Some(_) => self.give_up(MigrationState::Rejected, AbortReason::TargetGone),
         }
     }
@@ -317,6 +319,8 @@ impl Look<'_> {
         };
         let limits = self.placement.limits();
         if let Some(leader) = self.leader
+            && !self.would_weaken()
+            && !self.has_filled(dst)
             && let Some(evidence) = caught_up(self.migration, leader, limits)
         {
             let source_leads = leader.is_source_of(self.migration);
@@ -351,16 +355,17 @@ impl Look<'_> {
     }
 
     fn transfer(&self) -> Action {
+        let aborted = match self.migration.kind {
+            MigrationKind::Remove => MigrationState::Aborted,
+            _ => MigrationState::Aborting,
+        };
         match self.leader {
+            _ if self.would_weaken() => self.give_up(aborted, AbortReason::WouldWeaken),
             Some(leader) if self.is_staying_voter(leader) => {
                 self.advance(MigrationState::Switching, leads(leader))
             }
             _ if self.is_overdue() && self.may_abort_transfer() => {
-                let next = match self.migration.kind {
-                    MigrationKind::Remove => MigrationState::Aborted,
-                    _ => MigrationState::Aborting,
-                };
-                self.give_up(next, AbortReason::Deadline)
+                self.give_up(aborted, AbortReason::Deadline)
             }
             Some(leader) => self.hand_over(leader),
             None => self.wait(),
@@ -398,6 +403,10 @@ impl Look<'_> {
             _ if !self.shard.is_voter(dst.replica) || self.placement.host_is_lost(dst.host) => {
                 self.give_up(MigrationState::Aborted, AbortReason::TargetGone)
             }
+            // Waiting for it would keep the home from going elsewhere.
+            _ if self.migration.origin.is_speculative() && !self.placement.is_up(dst.host) => {
+                self.give_up(MigrationState::Aborted, AbortReason::TargetGone)
+            }
             _ if self.is_overdue() => self.give_up(MigrationState::Aborted, AbortReason::Deadline),
             Some(leader) => self.hand_over_to(leader, dst.replica),
             None => self.wait(),
@@ -431,7 +440,20 @@ impl Look<'_> {
         if self.is_overdue() && may_abort && leader.membership.conf_ver == self.shard.epoch.conf_ver {
             return self.give_up(MigrationState::Aborting, AbortReason::Deadline);
         }
+        if self.would_weaken() && leader.membership.conf_ver == self.shard.epoch.conf_ver {
+            return self.give_up(MigrationState::Aborting, AbortReason::WouldWeaken);
+        }
         self.order_switch()
+    }
+
+    fn would_weaken(&self) -> bool {
+        self.placement.would_weaken(self.migration, self.shard)
+    }
+
+    /// Whether the new replica's host is full. As a voter it would stop the shard's writes.
+    fn has_filled(&self, dst: Placed) -> bool {
+        let host = self.placement.host(dst.host);
+        !self.shard.id.is_placement() && host.is_some_and(|host| host.condition == Condition::Full)
     }
 
     /// The step past the point of no return, if the switch is seen committed.
@@ -575,7 +597,7 @@ impl Look<'_> {
         if self.observation.is_destroyed(doomed) {
             return self.advance(next, Evidence::Tombstone { host, replica });
         }
-        if self.placement.host_is_lost(host) {
+        if self.placement.gives_up_on(self.shard.id, host) {
             return self.advance(next, Evidence::HostDead { host });
         }
         Action::DestroyReplica { host, replica }
@@ -583,8 +605,15 @@ impl Look<'_> {
 
     /// Why the new replica cannot come to be, if so.
     fn hopeless(&self, dst: Placed) -> Option<AbortReason> {
-        if self.placement.host_is_lost(dst.host) {
+        if self.placement.gives_up_on(self.shard.id, dst.host) {
             return Some(AbortReason::DestinationLost);
+        }
+        if self.has_filled(dst) {
+            return Some(AbortReason::NoRoom);
+        }
+        // A host that is down may be back before the copy times out.
+        if self.placement.is_up(dst.host) && self.would_weaken() {
+            return Some(AbortReason::WouldWeaken);
         }
         self.is_overdue().then_some(AbortReason::Deadline)
     }

@@ -3,24 +3,24 @@
 //! Each step removes a bound from the shard's range, lowers the misfit of its voters, or brings the home
 //! nearer to its region at no higher misfit. So enforcement ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::needs::Need;
 use crate::command::SHARDS_MAX;
-use crate::ids::{HostId, ReplicaId};
+use crate::fit::Misfit;
+use crate::ids::{HostId, Region, ReplicaId};
 use crate::migration::{MigrationKind, ProposalKind};
 use crate::model::{Host, HostState, Shard};
+use crate::room::Room;
 use crate::rules::Origin;
 use crate::state::Placement;
 use crate::version::ClusterVersion;
 
-type ReplicaCounts = BTreeMap<HostId, u32>;
-
-pub(super) fn enforce(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> Option<Need> {
+pub(super) fn enforce(placement: &Placement, shard: &Shard, room: &Room) -> Option<Need> {
     let (kind, text) = (split_at_bound(placement, shard)
         .zip(Some("a prefix rule begins or ends within the shard")))
-    .or_else(|| improve_fit(placement, shard, loads).zip(Some("the voters are not where the rules ask")))
-    .or_else(|| bring_home(placement, shard, loads).zip(Some("the home is not in its preferred region")))?;
+    .or_else(|| improve_fit(placement, shard, room).zip(Some("the voters are not where the rules ask")))
+    .or_else(|| bring_home(placement, shard, room).zip(Some("the home is not in its preferred region")))?;
     Some(Need {
         origin: Origin::Rule,
         kind,
@@ -29,7 +29,7 @@ pub(super) fn enforce(placement: &Placement, shard: &Shard, loads: &ReplicaCount
 }
 
 /// Removes a standby that may not stay. The planner adds another if that pays.
-pub(super) fn drop_standby(placement: &Placement, shard: &Shard) -> Option<Need> {
+pub(super) fn drop_standby(placement: &Placement, shard: &Shard, room: &Room) -> Option<Need> {
     let max = placement.intent().standbys_max() as usize;
     shard.standbys().enumerate().find_map(|(number, (from, host))| {
         let (origin, why) = match placement.host(host)? {
@@ -38,6 +38,7 @@ pub(super) fn drop_standby(placement: &Placement, shard: &Shard) -> Option<Need>
             host if host.state == HostState::Down => return None,
             host if host.admission.leaves() => (Origin::Drain, "its host is draining"),
             _ if !placement.may_hold(shard, host) => (Origin::Rule, "its region may not hold the shard"),
+            _ if room.condition(host).sheds() => (Origin::Rule, "its host is short of disk space"),
             _ if number >= max => (Origin::Rule, "the shard has too many"),
             _ => return None,
         };
@@ -49,15 +50,17 @@ pub(super) fn drop_standby(placement: &Placement, shard: &Shard) -> Option<Need>
     })
 }
 
-/// The best host for a voter in place of `from`, or for one more: by fit, then a standby, which needs no copy.
+/// The best host for a voter in place of `from`, or for one more: by fit, then one with space to spare, then a
+/// standby, which needs no copy.
 pub(super) fn best_host(
     placement: &Placement,
     shard: &Shard,
     from: Option<ReplicaId>,
-    loads: &ReplicaCounts,
+    room: &Room,
+    origin: Origin,
 ) -> Option<HostId> {
-    best_host_among(placement, shard, from, loads, |host| {
-        placement.may_hold(shard, host.id)
+    best_host_among(placement, shard, from, room, |host| {
+        room.may_take(shard, host.id, origin)
     })
 }
 
@@ -68,6 +71,13 @@ pub(super) fn replace_voter(
     from: ReplicaId,
     to: HostId,
 ) -> ProposalKind {
+    // A shift needs a voter that stays. So the standby goes, and the next round moves the lone voter.
+    if let Some(standby) = shard
+        .replica_on(to)
+        .filter(|_| shard.voter_count() == 1 && placement.are_all_up(&shard.voter_hosts()))
+    {
+        return ProposalKind::RemoveStandby { from: standby };
+    }
     promote(placement, shard, Some(from), to).unwrap_or(ProposalKind::Move {
         from,
         to,
@@ -102,14 +112,13 @@ fn best_host_among(
     placement: &Placement,
     shard: &Shard,
     from: Option<ReplicaId>,
-    loads: &ReplicaCounts,
+    room: &Room,
     is_eligible: impl Fn(&Host) -> bool,
 ) -> Option<HostId> {
     let staying = hosts_after(shard, from, None);
     let has_standby = |host: &Host| shard.standbys().any(|(_, on)| on == host.id);
-    let is_free = |host: &&Host| {
-        host.accepts() && (shard.replica_on(host.id).is_none() || has_standby(host)) && is_eligible(host)
-    };
+    let is_free =
+        |host: &&Host| (shard.replica_on(host.id).is_none() || has_standby(host)) && is_eligible(host);
     // A standby that cannot catch up must not hold a repair back for ever.
     let avoids_standbys = shard.standbys().next().is_some() && last_shift_failed(placement, shard);
     let best = placement.hosts().values().filter(is_free).min_by_key(|host| {
@@ -117,8 +126,9 @@ fn best_host_among(
         (
             avoids_standbys && has_standby(host),
             placement.supports(ClusterVersion::STANDBYS).then(misfit),
+            !room.may_take(shard, host.id, Origin::Balance),
             !has_standby(host),
-            placement.crowding(host, &staying, loads),
+            placement.crowding(host, &staying, room.replica_counts()),
         )
     });
     best.map(|host| host.id)
@@ -135,7 +145,7 @@ fn last_shift_failed(placement: &Placement, shard: &Shard) -> bool {
     })
 }
 
-fn hosts_after(shard: &Shard, from: Option<ReplicaId>, to: Option<HostId>) -> Vec<HostId> {
+pub(super) fn hosts_after(shard: &Shard, from: Option<ReplicaId>, to: Option<HostId>) -> Vec<HostId> {
     shard
         .voters()
         .filter(|(id, _)| Some(*id) != from)
@@ -149,19 +159,25 @@ fn split_at_bound(placement: &Placement, shard: &Shard) -> Option<ProposalKind> 
     (placement.shards().len() <= SHARDS_MAX).then_some(ProposalKind::Split { at })
 }
 
-fn improve_fit(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> Option<ProposalKind> {
+fn improve_fit(placement: &Placement, shard: &Shard, room: &Room) -> Option<ProposalKind> {
     let (rule, before) = (
         placement.rule_of(shard),
         placement.misfit(shard, &shard.voter_hosts()),
     );
-    if !rule.demands(before, Default::default()) {
+    let spreads =
+        rule.survive.is_none() && before != Misfit::default() && has_emptier_region(placement, shard);
+    if !spreads && !rule.demands(before, Misfit::default()) {
         return None;
     }
     let steps = shard.voters().filter_map(|(from, _)| {
-        let to = best_host(placement, shard, Some(from), loads)?;
+        let to = best_host(placement, shard, Some(from), room, Origin::Rule)?;
         let after = placement.misfit(shard, &hosts_after(shard, Some(from), Some(to)));
-        rule.demands(before, after)
-            .then_some((after, shard.route_home() == Some(from), from, to))
+        (rule.demands(before, after) || spreads && after < before && after.is_within(before)).then_some((
+            after,
+            shard.route_home() == Some(from),
+            from,
+            to,
+        ))
     });
     let (.., from, to) = steps.min()?;
     Some(match shard.voter_count() {
@@ -170,9 +186,23 @@ fn improve_fit(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> O
     })
 }
 
-fn bring_home(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> Option<ProposalKind> {
+/// Whether a voter could move to a region that has fewer. Without a goal that is optional, and waits for all voters.
+fn has_emptier_region(placement: &Placement, shard: &Shard) -> bool {
+    let voters = shard.voter_hosts();
+    let regions = Vec::from_iter(
+        voters
+            .iter()
+            .filter_map(|host| Some(&placement.host(*host)?.region)),
+    );
+    let count = |region: &Region| regions.iter().filter(|other| **other == region).count();
+    let most = regions.iter().copied().map(count).max().unwrap_or(0);
+    let mut hosts = placement.hosts().values();
+    placement.are_all_up(&voters) && hosts.any(|host| host.accepts() && count(&host.region) + 1 < most)
+}
+
+fn bring_home(placement: &Placement, shard: &Shard, room: &Room) -> Option<ProposalKind> {
     let region = placement.rule_of(shard).home?;
-    if placement.may_lead(shard, shard.home_host()?) || shard.voter_count() < 2 {
+    if placement.may_lead(shard, shard.home_host()?) || !placement.can_move_voter(shard) {
         return None;
     }
     let voters = shard.voters().filter_map(|(_, host)| placement.host(host));
@@ -180,12 +210,17 @@ fn bring_home(placement: &Placement, shard: &Shard, loads: &ReplicaCounts) -> Op
     if !there.is_empty() {
         return there
             .iter()
-            .find(|host| host.accepts())
+            .find(|host| room.may_take_home(host.id))
             .map(|host| ProposalKind::Home { to: host.id });
+    }
+    if !placement.are_mostly_up(&shard.voter_hosts()) {
+        return None;
     }
     let before = placement.misfit(shard, &shard.voter_hosts());
     let steps = shard.voters().filter_map(|(from, _)| {
-        let to = best_host_among(placement, shard, Some(from), loads, |host| host.region == *region)?;
+        let to = best_host_among(placement, shard, Some(from), room, |host| {
+            host.region == *region && room.may_take(shard, host.id, Origin::Rule)
+        })?;
         let after = placement.misfit(shard, &hosts_after(shard, Some(from), Some(to)));
         after
             .is_within(before)

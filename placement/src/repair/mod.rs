@@ -2,7 +2,8 @@
 
 mod enforce;
 mod needs;
+mod shed;
 mod unmet;
 
-pub use needs::{overdue_hosts, placement_group_target, repairs};
+pub use needs::{overdue_hosts, placement_group_target, repairs, repairs_within};
 pub use unmet::{Unmet, unmet_rules};

@@ -3,15 +3,16 @@
 //! Pure functions of the state. The controller calls them each round and writes what they return; a proposal that is
 //! refused or overtaken comes again from the next round, so nothing is remembered here. In order of urgency for one
 //! shard: replace a voter on a dead host, add a missing voter, remove one too many, empty a host that leaves (its home
-//! first: that takes a few round trips, a replica's bytes may take hours), spread.
+//! first: that takes a few round trips, a replica's bytes may take hours), relieve a host that fills up, spread.
 //! Hosts that are merely down are left alone: they are expected back with their data.
 
-use std::collections::BTreeMap;
-
 use super::enforce::{add_voter, best_host, drop_standby, enforce, replace_voter};
+use super::shed::shed;
+use crate::condition::Readings;
 use crate::ids::{HostId, ReplicaId, ShardId};
 use crate::migration::{MigrationKind, MigrationState, Proposal, ProposalKind, Reasons};
 use crate::model::{HostState, Shard};
+use crate::room::Room;
 use crate::rules::Origin;
 use crate::state::Placement;
 use crate::version::ClusterVersion;
@@ -30,10 +31,22 @@ pub(super) struct Need {
 ///
 /// Shards with a migration under way, or with a proposal at least as urgent, are left out.
 pub fn repairs(placement: &Placement, now_ms: u64) -> Vec<Proposal> {
-    let mut loads = placement.replica_counts();
+    shard_repairs(placement, &mut Room::of(placement, &Readings::default()), now_ms)
+}
+
+/// [`placement_group_target`] and then [`repairs`], on hosts that have the room according to `readings`.
+pub fn repairs_within(placement: &Placement, readings: &Readings, now_ms: u64) -> Vec<Proposal> {
+    let group = placement.shard(ShardId::PLACEMENT);
+    let first =
+        group.and_then(|group| proposal_for(placement, group, &mut Room::of(placement, readings), now_ms));
+    let others = shard_repairs(placement, &mut Room::of(placement, readings), now_ms);
+    first.into_iter().chain(others).collect()
+}
+
+fn shard_repairs(placement: &Placement, room: &mut Room, now_ms: u64) -> Vec<Proposal> {
     let shards = placement.data_shards().filter(|shard| shard.ready);
     shards
-        .filter_map(|shard| proposal_for(placement, shard, &mut loads, now_ms))
+        .filter_map(|shard| proposal_for(placement, shard, room, now_ms))
         .collect()
 }
 
@@ -41,7 +54,12 @@ pub fn repairs(placement: &Placement, now_ms: u64) -> Vec<Proposal> {
 /// domains as hosts join, and replaces its dead. One change at a time, through the same states as any shard.
 pub fn placement_group_target(placement: &Placement, now_ms: u64) -> Option<Proposal> {
     let shard = placement.shard(ShardId::PLACEMENT)?;
-    proposal_for(placement, shard, &mut placement.replica_counts(), now_ms)
+    proposal_for(
+        placement,
+        shard,
+        &mut Room::of(placement, &Readings::default()),
+        now_ms,
+    )
 }
 
 /// Hosts that have been down for so long that they should be declared dead.
@@ -56,13 +74,8 @@ pub fn overdue_hosts(placement: &Placement, now_ms: u64) -> Vec<HostId> {
         .collect()
 }
 
-fn proposal_for(
-    placement: &Placement,
-    shard: &Shard,
-    loads: &mut BTreeMap<HostId, u32>,
-    now_ms: u64,
-) -> Option<Proposal> {
-    let Need { origin, kind, text } = need(placement, shard, loads)?;
+fn proposal_for(placement: &Placement, shard: &Shard, room: &mut Room, now_ms: u64) -> Option<Proposal> {
+    let Need { origin, kind, text } = need(placement, shard, room)?;
     // It would be refused, again and again.
     if placement.limits().paused.contains(&origin) {
         return None;
@@ -80,9 +93,7 @@ fn proposal_for(
     {
         return None;
     }
-    if let ProposalKind::Move { to, .. } | ProposalKind::Add { to } = kind {
-        *loads.entry(to).or_default() += 1;
-    }
+    room.reserve(shard, &kind);
     Some(Proposal {
         shard: shard.id,
         kind,
@@ -101,20 +112,21 @@ fn proposal_for(
 
 fn gives_way(placement: &Placement, active: crate::MigrationId, origin: Origin) -> bool {
     let migration = placement.migration(active);
-    migration.is_some_and(|m| m.state == MigrationState::Proposed && origin < m.origin)
+    migration.is_some_and(|m| m.gives_way_to(origin))
 }
 
-pub(super) fn need(placement: &Placement, shard: &Shard, loads: &BTreeMap<HostId, u32>) -> Option<Need> {
+pub(super) fn need(placement: &Placement, shard: &Shard, room: &Room) -> Option<Need> {
     let voters: Vec<(ReplicaId, HostId)> = shard.voters().collect();
     let wanted = usize::try_from(placement.voters_wanted(shard)).unwrap_or(usize::MAX);
-    replace_dead(placement, shard, &voters, loads)
-        .or_else(|| add_missing(placement, shard, &voters, wanted, loads))
-        .or_else(|| remove_surplus(placement, shard, &voters, wanted))
-        .or_else(|| drain(placement, shard, &voters, loads))
-        .or_else(|| drop_standby(placement, shard))
+    replace_dead(placement, shard, &voters, room)
+        .or_else(|| add_missing(placement, shard, &voters, wanted, room))
+        .or_else(|| remove_surplus(placement, shard, &voters, wanted, room))
+        .or_else(|| drain(placement, shard, &voters, room))
+        .or_else(|| drop_standby(placement, shard, room))
+        .or_else(|| shed(placement, shard, room))
         .or_else(|| match placement.supports(ClusterVersion::STANDBYS) {
-            true => enforce(placement, shard, loads),
-            false => spread(placement, shard, &voters, loads),
+            true => enforce(placement, shard, room),
+            false => spread(placement, shard, &voters, room),
         })
 }
 
@@ -122,12 +134,12 @@ fn replace_dead(
     placement: &Placement,
     shard: &Shard,
     voters: &[(ReplicaId, HostId)],
-    loads: &BTreeMap<HostId, u32>,
+    room: &Room,
 ) -> Option<Need> {
     let (from, host) = *voters.iter().find(|(_, host)| placement.host_is_lost(*host))?;
     let text = format!("{from} is on {host}, which is dead");
     // Without a host to take its place it stays a member: dropping it would let the group lose no more hosts than now.
-    let to = best_host(placement, shard, Some(from), loads)?;
+    let to = best_host(placement, shard, Some(from), room, Origin::Repair)?;
     let kind = replace_voter(placement, shard, from, to);
     Some(Need {
         origin: Origin::Repair,
@@ -141,12 +153,17 @@ fn add_missing(
     shard: &Shard,
     voters: &[(ReplicaId, HostId)],
     wanted: usize,
-    loads: &BTreeMap<HostId, u32>,
+    room: &Room,
 ) -> Option<Need> {
-    if voters.len() >= wanted {
+    // Before cluster version 6, `wanted` counts hosts that are down.
+    let reachable = match shard.id.is_placement() {
+        true => placement.placement_voters_reachable(shard, wanted as u32) as usize,
+        false => wanted,
+    };
+    if voters.len() >= reachable {
         return None;
     }
-    let to = best_host(placement, shard, None, loads)?;
+    let to = best_host(placement, shard, None, room, Origin::Repair)?;
     let text = format!("{} of {wanted} voters", voters.len());
     Some(Need {
         origin: Origin::Repair,
@@ -160,6 +177,7 @@ fn remove_surplus(
     shard: &Shard,
     voters: &[(ReplicaId, HostId)],
     wanted: usize,
+    room: &Room,
 ) -> Option<Need> {
     if voters.len() <= wanted || !may_shrink(placement, shard, voters.len()) {
         return None;
@@ -175,7 +193,15 @@ fn remove_surplus(
         let misfit = placement
             .supports(ClusterVersion::STANDBYS)
             .then(|| placement.misfit(shard, &left(*id)));
-        (is_up(*host), accepts(*host), misfit, excess(*id), is_home, *id)
+        (
+            is_up(*host),
+            accepts(*host),
+            misfit,
+            excess(*id),
+            !room.condition(*host).sheds(),
+            is_home,
+            *id,
+        )
     });
     let worst = worst.filter(|(id, _)| placement.are_mostly_up(&left(*id)));
     let text = format!("{} voters, {wanted} wanted", voters.len());
@@ -186,16 +212,11 @@ fn remove_surplus(
     })
 }
 
-fn drain(
-    placement: &Placement,
-    shard: &Shard,
-    voters: &[(ReplicaId, HostId)],
-    loads: &BTreeMap<HostId, u32>,
-) -> Option<Need> {
+fn drain(placement: &Placement, shard: &Shard, voters: &[(ReplicaId, HostId)], room: &Room) -> Option<Need> {
     let (from, host) = *voters.iter().find(|(_, host)| placement.gives_away(*host))?;
-    let home = drain_home(placement, shard, voters);
+    let home = drain_home(placement, shard, voters, room);
     let replica = || {
-        let to = best_host(placement, shard, Some(from), loads)?;
+        let to = best_host(placement, shard, Some(from), room, Origin::Drain)?;
         Some(match placement.lone_voter_leaves(shard) {
             // It has nobody to hand over to; once it has, it is one too many.
             true => add_voter(placement, shard, to),
@@ -216,13 +237,17 @@ fn drain(
 
 /// Hands the home over to a voter that stays. The placement group's goes with its replica: each change of its leader is
 /// a change of the controller.
-fn drain_home(placement: &Placement, shard: &Shard, voters: &[(ReplicaId, HostId)]) -> Option<ProposalKind> {
+fn drain_home(
+    placement: &Placement,
+    shard: &Shard,
+    voters: &[(ReplicaId, HostId)],
+    room: &Room,
+) -> Option<ProposalKind> {
     let home = shard.home_host().filter(|host| placement.gives_away(*host))?;
-    let accepts = |host: HostId| placement.host(host).is_some_and(|known| known.accepts());
     let heirs: Vec<HostId> = voters
         .iter()
         .map(|(_, host)| *host)
-        .filter(|host| *host != home && accepts(*host))
+        .filter(|host| *host != home && room.may_take_home(*host))
         .collect();
     // By number, so that the homes of one host go to all that can take them.
     let turn = shard.id.0.checked_rem(u64::try_from(heirs.len()).ok()?)?;
@@ -238,12 +263,7 @@ fn home_stayed(placement: &Placement, shard: &Shard) -> bool {
         .is_some_and(|last| last.kind == MigrationKind::Home && last.state == MigrationState::Aborted)
 }
 
-fn spread(
-    placement: &Placement,
-    shard: &Shard,
-    voters: &[(ReplicaId, HostId)],
-    loads: &BTreeMap<HostId, u32>,
-) -> Option<Need> {
+fn spread(placement: &Placement, shard: &Shard, voters: &[(ReplicaId, HostId)], room: &Room) -> Option<Need> {
     let wanted = placement.voters_wanted(shard);
     let hosts: Vec<HostId> = voters.iter().map(|(_, host)| *host).collect();
     let before = placement.spread_excess(&hosts, wanted);
@@ -258,7 +278,12 @@ fn spread(
     let home = shard.route_home();
     let mut moves: Vec<(ReplicaId, HostId)> = voters
         .iter()
-        .filter_map(|(from, _)| Some((*from, best_host(placement, shard, Some(*from), loads)?)))
+        .filter_map(|(from, _)| {
+            Some((
+                *from,
+                best_host(placement, shard, Some(*from), room, Origin::Rule)?,
+            ))
+        })
         .collect();
     moves.retain(|(from, to)| after(*from, *to) < before);
     let (from, to) = moves

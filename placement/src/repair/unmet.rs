@@ -32,11 +32,12 @@ pub fn unmet_rules(placement: &Placement) -> BTreeMap<Unmet, Vec<ShardId>> {
     let has_rule = |shard: &&Shard| {
         placement.intent().changed_ms().is_some() || placement.rule_of(shard) != crate::ShardRule::default()
     };
-    let loads = placement.replica_counts();
+    let readings = crate::Readings::default();
+    let room = crate::Room::of(placement, &readings);
     for shard in placement.data_shards().filter(has_rule) {
         let active = shard.active.and_then(|id| placement.migration(id));
         let is_mended = active.is_some_and(|active| !active.origin.is_speculative())
-            || need(placement, shard, &loads)
+            || need(placement, shard, &room)
                 .is_some_and(|need| !placement.limits().paused.contains(&need.origin));
         for rule in broken_rules(placement, shard).filter(|_| !is_mended) {
             unmet.entry(rule).or_default().push(shard.id);

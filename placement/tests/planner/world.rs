@@ -61,6 +61,7 @@ impl World {
             admission: Admission::Open,
             moves_in: 0,
             moves_out: 0,
+            spare_bytes: None,
         };
         self.placement.hosts.insert(HostId(id), host);
     }

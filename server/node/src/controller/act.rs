@@ -61,7 +61,11 @@ impl Controller {
         if let Some(other) = known.other_shard() {
             observation.add_other(self.observer.observation(other));
         }
-        let actions = placement::next_actions(&state, &known, &observation, self.term, self.clock.now_ms());
+        let mut actions =
+            placement::next_actions(&state, &known, &observation, self.term, self.clock.now_ms());
+        for action in &mut actions {
+            self.check_destination(&state, &known, action);
+        }
         tracing::trace!(%migration, ?actions, ?observation, "decided");
         Some((known, actions, observation.membership_index().unwrap_or(0)))
     }

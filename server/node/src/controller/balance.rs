@@ -17,8 +17,8 @@ use placement::planner::{
     Forecast, Mode, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions, PlannedMove,
 };
 use placement::{
-    Admission, ClusterVersion, Command, Host, HostAffinityScores, HostId, HostState, MigrationState,
-    Proposal, ProposalKind, Reasons, ShardId, WindowId, Zone,
+    ClusterVersion, Command, Host, HostAffinityScores, HostId, HostState, MigrationState, Proposal,
+    ProposalKind, Reasons, Room, ShardId, WindowId, Zone,
 };
 
 use super::forecast::{self, PolicyError};
@@ -424,11 +424,7 @@ impl Controller {
         for shard in self.merging().into_iter().chain(self.splitting(&state)) {
             view.shards.entry(shard).and_modify(|shard| shard.busy = true);
         }
-        for host in self.observer.short_of_space() {
-            view.hosts
-                .entry(host)
-                .and_modify(|host| host.admission = host.admission.max(Admission::Cordoned));
-        }
+        Room::of(&state, &self.observer.readings()).restrict(&mut view);
         let plan = PlanInput {
             placement: &view,
             forecast,

@@ -248,6 +248,7 @@ mod tests {
             admission: Admission::Open,
             moves_in: 0,
             moves_out: 0,
+            spare_bytes: None,
         }
     }
 

@@ -10,7 +10,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use placement::{
     ClusterVersion, Fenced, HostId, HostState, HostView, LagSample, LeaderView, LogEnd, Membership,
-    Migration, MigrationId, Observation, Origin, Placement, ReplicaId, ReplicaProgress, ShardId,
+    Migration, MigrationId, Observation, Origin, Placement, Reading, Readings, ReplicaId, ReplicaProgress,
+    ShardId,
 };
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -59,7 +60,7 @@ struct HostSeen {
     answered: Option<Instant>,
     asked_since: Option<Instant>,
     looked: bool,
-    short_of_space: bool,
+    gauge: super::space::Gauge,
     /// How far its wall clock is behind the controller's time.
     behind_ms: u64,
     tombstone_count: u64,
@@ -111,14 +112,27 @@ impl Observer {
         self.lock().hosts.get(&host).map_or(0, |seen| seen.behind_ms)
     }
 
-    /// The hosts that last reported a NOSPACE alarm.
-    pub(super) fn short_of_space(&self) -> BTreeSet<HostId> {
+    /// A host's alarms and free space; `None` if it has not answered in this term of control.
+    pub(super) fn reading(&self, host: HostId) -> Option<Reading> {
         self.lock()
             .hosts
-            .iter()
-            .filter(|(_, seen)| seen.short_of_space)
-            .map(|(host, _)| *host)
-            .collect()
+            .get(&host)
+            .filter(|seen| seen.looked)
+            .map(|seen| seen.gauge.reading)
+    }
+
+    /// The same for all hosts, with the sizes of the shards.
+    pub(super) fn readings(&self) -> Readings {
+        let mut readings = Readings::default();
+        for (host, seen) in &self.lock().hosts {
+            readings.hosts.insert(*host, seen.gauge.reading);
+            // A lost host's last report only gets older.
+            for (shard, (_, view)) in seen.groups.iter().filter(|_| !seen.gauge.reading.is_silent) {
+                let bytes = readings.shard_bytes.entry(*shard).or_default();
+                *bytes = view.bytes.max(view.retained_bytes).max(*bytes);
+            }
+        }
+        readings
     }
 
     /// Bytes of live data in each shard, as its leader says.
@@ -279,7 +293,11 @@ impl Observer {
             only_shard: only.map(|shard| shard.0),
             ..pace.unwrap_or_default()
         };
-        match tokio::time::timeout(LOOK_TIMEOUT, control.observe(request)).await {
+        let outcome = tokio::time::timeout(LOOK_TIMEOUT, control.observe(request)).await;
+        if !matches!(outcome, Ok(Ok(_))) {
+            self.lock().hosts.entry(host).or_default().gauge.reading.is_silent = true;
+        }
+        match outcome {
             Ok(Ok(reply)) if only.is_some() => reply
                 .into_inner()
                 .groups
@@ -302,6 +320,7 @@ impl Observer {
         }
         let now_ms = self.clock.now_ms();
         let mut seen = self.lock();
+        seen.hosts.entry(host).or_default().gauge.update(&reply);
         let mut before = std::mem::take(&mut seen.hosts.entry(host).or_default().groups);
         let mut groups = BTreeMap::new();
         for view in reply.groups {
@@ -330,7 +349,6 @@ impl Observer {
         known.fenced = reply.fenced;
         known.behind_ms = now_ms.saturating_sub(reply.clock_ms);
         known.tombstone_count = reply.tombstone_count;
-        known.short_of_space = reply.short_of_space;
         (known.answered, known.looked) = (Some(Instant::now()), true);
         drop(seen);
         self.looks.send_modify(|look| *look += 1);

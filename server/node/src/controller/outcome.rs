@@ -14,10 +14,9 @@ use super::Controller;
 
 impl Controller {
     pub(super) async fn propose_all(&self, proposals: Vec<Proposal>) -> Vec<Option<Response>> {
+        let admitted = self.admitted(proposals).into_iter();
         join_all(
-            proposals
-                .into_iter()
-                .map(|proposal| self.write_batched(Command::Propose(proposal))),
+            admitted.map(|proposal| async move { self.write_batched(Command::Propose(proposal?)).await }),
         )
         .await
     }

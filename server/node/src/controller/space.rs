@@ -1,40 +1,162 @@
-//! Keeps optional data off hosts that are short of disk space.
-//!
-//! A full voter stops its shard's writes. A full standby must not, so it is removed before they fill its disk.
+//! Applies the hosts' alarms and free space to placement; [`Room`] makes the decisions.
 
-use placement::{Origin, Proposal, ProposalKind, Reasons, Shard};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use placement::{
+    AbortReason, Action, ClusterVersion, Command, Condition, DiskSpace, Evidence, HostState, Migration,
+    MigrationState, Origin, Placement, Proposal, Reading, Room,
+};
+use tokio::time::Instant;
 
 use super::Controller;
-use super::balance::PROPOSAL_LIFE_MS;
+use crate::control::ObserveReply;
+use crate::reminder::Reminder;
+
+/// How long a host counts as impaired after its alarm. NOMEMORY can come and go several times a second.
+const IMPAIRED_FOR: Duration = Duration::from_secs(5);
+
+/// Derives a host's condition from its replies.
+#[derive(Default)]
+pub(super) struct Gauge {
+    pub(super) reading: Reading,
+    impaired_at: Option<Instant>,
+}
+
+impl Gauge {
+    pub(super) fn update(&mut self, reply: &ObserveReply) {
+        if reply.impaired {
+            self.impaired_at = Some(Instant::now());
+        }
+        let space = reply.room_bytes.map(|room_bytes| DiskSpace {
+            used_bytes: reply.used_bytes,
+            room_bytes,
+        });
+        let condition = if reply.short_of_space {
+            Condition::Full
+        } else if self.impaired_at.is_some_and(|at| at.elapsed() < IMPAIRED_FOR) {
+            Condition::Impaired
+        } else if space.is_some_and(|space| space.is_tight(self.reading.condition)) {
+            Condition::Tight
+        } else {
+            Condition::Sound
+        };
+        self.reading = Reading {
+            condition,
+            space,
+            is_silent: false,
+        };
+    }
+}
 
 impl Controller {
-    pub(super) async fn shed_standbys(&self) {
-        let (short, now_ms) = (self.observer.short_of_space(), self.clock.now_ms());
-        let proposals: Vec<Proposal> = {
-            let state = self.local.machine.state();
-            let removal = |shard: &Shard| {
-                let (from, host) = shard.standbys().find(|(_, host)| short.contains(host))?;
-                Some(Proposal {
-                    shard: shard.id,
-                    kind: ProposalKind::RemoveStandby { from },
-                    basis: shard.epoch,
-                    origin: Origin::Rule,
-                    expires_ms: now_ms + PROPOSAL_LIFE_MS,
-                    reasons: Reasons {
-                        policy: "rules".into(),
-                        text: format!("{host} is short of disk space"),
-                        ..Reasons::default()
-                    },
-                    window: state.window(),
+    /// Writes changed conditions to the placement log.
+    pub(super) async fn log_conditions(&self) {
+        if !self.supports(ClusterVersion::LOCALITY) {
+            return;
+        }
+        let logged = Vec::from_iter(
+            self.local
+                .machine
+                .state()
+                .hosts()
+                .values()
+                .map(|host| (host.id, host.condition)),
+        );
+        for (host, before) in logged {
+            if let Some(Reading { condition, .. }) = self.observer.reading(host)
+                && condition != before
+            {
+                tracing::info!(%host, ?condition, "a host's condition changed");
+                let now_ms = self.clock.now_ms();
+                self.write(&Command::SetCondition {
+                    host,
+                    condition,
                     now_ms,
                 })
-            };
-            state
-                .data_shards()
-                .filter(|shard| shard.active.is_none())
-                .filter_map(removal)
-                .collect()
+                .await;
+            }
+        }
+    }
+
+    /// The proposals in their order, with `None` for each that its destination may not take.
+    pub(super) fn admitted(&self, proposals: Vec<Proposal>) -> Vec<Option<Proposal>> {
+        if proposals
+            .iter()
+            .all(|proposal| proposal.kind.destination().is_none())
+        {
+            return proposals.into_iter().map(Some).collect();
+        }
+        let (readings, state) = (self.observer.readings(), self.local.machine.state());
+        let mut room = Room::of(&state, &readings);
+        proposals
+            .into_iter()
+            .map(|proposal| room.admit(&proposal).then_some(proposal))
+            .collect()
+    }
+
+    /// Holds back a step that relies on a silent host, until that answers or counts as down. Rejects a copy for which
+    /// there is no room when its turn comes.
+    pub(super) fn check_destination(&self, state: &Placement, migration: &Migration, action: &mut Action) {
+        let Action::Propose(command) = action else { return };
+        let (Command::Advance(step), Some(dst), Some(shard)) =
+            (&mut **command, migration.dst, state.shard(migration.shard))
+        else {
+            return;
         };
-        self.propose_all(proposals).await;
+        let relies_on_it = step.evidence == Evidence::Start || step.next == MigrationState::Switching;
+        let is_unconfirmed = state
+            .host(dst.host)
+            .is_some_and(|host| host.state == HostState::Up)
+            && self
+                .observer
+                .reading(dst.host)
+                .is_none_or(|reading| reading.is_silent);
+        if relies_on_it && is_unconfirmed {
+            *action = Action::Wait { until_ms: u64::MAX };
+        } else if step.next == MigrationState::Adding
+            && !Room::at_start(state, &self.observer.readings()).may_take(shard, dst.host, migration.origin)
+        {
+            let reason = match state.supports(ClusterVersion::LOCALITY) {
+                true => AbortReason::NoRoom,
+                false => AbortReason::TargetGone,
+            };
+            (step.next, step.evidence) = (
+                MigrationState::Rejected,
+                Evidence::GiveUp {
+                    reason,
+                    conf_ver: None,
+                },
+            );
+        }
+    }
+
+    /// Logs a repair, drain or rule that waits only because its shard fits on no host.
+    pub(super) fn warn_of_shortage(&self, reminder: &mut Reminder) {
+        let (now_ms, state) = (self.clock.now_ms(), self.local.machine.state());
+        let mut wanted = placement::repairs(&state, now_ms);
+        if wanted.is_empty()
+            || state
+                .active_migrations()
+                .any(|migration| migration.origin <= Origin::Rule)
+        {
+            return;
+        }
+        let mut readings = self.observer.readings();
+        readings.hosts.retain(|_, reading| !reading.is_silent);
+        let possible = placement::repairs_within(&state, &readings, now_ms);
+        let possible = BTreeSet::from_iter(possible.iter().map(|proposal| proposal.shard));
+        wanted.retain(|proposal| !possible.contains(&proposal.shard));
+        if let Some(first) = wanted.first()
+            && reminder.is_due(&first.reasons.text, self.host.uptime())
+        {
+            tracing::warn!(
+                shard = %first.shard,
+                bytes = readings.shard_bytes.get(&first.shard).copied(),
+                reason = first.reasons.text,
+                shards = wanted.len(),
+                "no host has room for a replica; add disk space or a host"
+            );
+        }
     }
 }

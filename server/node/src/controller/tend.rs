@@ -50,6 +50,7 @@ impl Controller {
         let mut scans = ScanPacer::default();
         loop {
             self.notice_hosts().await;
+            self.log_conditions().await;
             if self.is_scan_due(&mut scans) {
                 self.propose_repairs().await;
                 self.remove_emptied().await;
@@ -75,11 +76,12 @@ impl Controller {
     }
 
     async fn tend_shards(&self) {
+        let mut shortage = Reminder::default();
         loop {
             tokio::time::sleep(SHARDS_PAUSE).await;
             self.clear_strays().await;
             self.destroy_dropped().await;
-            self.shed_standbys().await;
+            self.warn_of_shortage(&mut shortage);
             self.split_large().await;
         }
     }
@@ -222,14 +224,8 @@ impl Controller {
     /// Proposes what the rules ask for, the placement group first.
     async fn propose_repairs(&self) {
         let now_ms = self.clock.now_ms();
-        let proposals = {
-            let state = self.local.machine.state();
-            let group = placement::placement_group_target(&state, now_ms);
-            group
-                .into_iter()
-                .chain(placement::repairs(&state, now_ms))
-                .collect::<Vec<_>>()
-        };
+        let readings = self.observer.readings();
+        let proposals = placement::repairs_within(&self.local.machine.state(), &readings, now_ms);
         self.propose_all(proposals).await;
         let expired = {
             let state = self.local.machine.state();

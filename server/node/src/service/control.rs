@@ -300,8 +300,13 @@ impl Control for ControlService {
         // All of them would be more with every replica that has ever been here.
         let asked = request.doomed.into_iter();
         let tombstones = asked.filter(|replica| self.host.has_tombstone(ReplicaId(*replica)));
+        let (disk, short_since_ms) = self.host.space().own();
         Ok(Response::new(ObserveReply {
-            short_of_space: self.host.space().own().1.is_some(),
+            short_of_space: short_since_ms.is_some(),
+            room_bytes: disk.room_bytes(&self.host.config().storage),
+            used_bytes: disk.used_bytes,
+            impaired: self.host.memory().own().1.is_some()
+                || self.host.has_alarm(crate::host::AlarmKind::SlowDisk),
             clock_ms: self.host.now_ms(),
             wal_records: self.host.log().stats().records,
             tombstone_count: self.host.tombstone_count(),
@@ -588,6 +593,7 @@ fn view(host: &Host, group: &Group) -> GroupView {
         progress: progress.collect(),
         purged: entries(status.purged_index),
         bytes: local.as_ref().map_or(0, |local| local.store.stats().bytes),
+        retained_bytes: local.as_ref().map_or(0, |local| local.store.used_bytes()),
         r#gen: local
             .as_ref()
             .map_or(0, |local| reported_generation(&local.store)),

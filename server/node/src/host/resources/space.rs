@@ -65,6 +65,16 @@ pub(crate) struct Look {
 }
 
 impl Look {
+    /// Bytes that can be added before the alarm; `None` before the first measurement.
+    pub(crate) fn room_bytes(self, config: &StorageConfig) -> Option<u64> {
+        let within_quota = match config.quota_bytes {
+            0 => u64::MAX,
+            quota => quota.saturating_sub(self.used_bytes),
+        };
+        let on_disk = self.free_bytes.saturating_sub(config.free_bytes_min);
+        (self != Self::default()).then_some(on_disk.min(within_quota))
+    }
+
     /// Whether the alarm is near, or raised. Free space counts half, since that of a removed file comes back slowly.
     pub(crate) fn is_scarce(self, config: &StorageConfig) -> bool {
         let free_bytes = self.free_bytes / 2;

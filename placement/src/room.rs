@@ -1,0 +1,186 @@
+//! Whether a host may take a replica or a home.
+//!
+//! [`Room::may_take`] decides from the host's state, its alarms, its free space and the shard's rule. Repair asks it
+//! when it chooses a host, and the planner gets its limits as a view. The controller asks it again for every proposal
+//! and before every copy starts, whoever chose the host.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::condition::{Condition, Reading, Readings};
+use crate::ids::{HostId, ShardId};
+use crate::migration::{AbortReason, Migration, MigrationState, Proposal, ProposalKind};
+use crate::model::{Admission, Host, Shard};
+use crate::planner::PlacementView;
+use crate::rules::Origin;
+use crate::state::Placement;
+
+/// What the hosts can still take, after the copies that are planned or in progress.
+pub struct Room<'a> {
+    placement: &'a Placement,
+    readings: &'a Readings,
+    replica_counts: BTreeMap<HostId, u32>,
+    incoming_bytes: BTreeMap<HostId, u64>,
+    outgoing: BTreeMap<HostId, u32>,
+    /// Copies that filled their destination: the shard takes more space than its size suggests.
+    overflowed: BTreeSet<(ShardId, HostId)>,
+}
+
+impl<'a> Room<'a> {
+    /// The room for new proposals.
+    pub fn of(placement: &'a Placement, readings: &'a Readings) -> Self {
+        Self::after(placement, readings, placement.active_migrations())
+    }
+
+    /// The room for a queued migration. The others in the queue do not count, or they would block each other.
+    pub fn at_start(placement: &'a Placement, readings: &'a Readings) -> Self {
+        let active = placement.active_migrations();
+        Self::after(
+            placement,
+            readings,
+            active.filter(|m| m.state != MigrationState::Proposed),
+        )
+    }
+
+    fn after(
+        placement: &'a Placement,
+        readings: &'a Readings,
+        counted: impl Iterator<Item = &'a Migration>,
+    ) -> Self {
+        let overflowed = placement.migrations().values().filter(|migration| {
+            migration.state == MigrationState::Aborted && migration.abort_reason == Some(AbortReason::NoRoom)
+        });
+        let mut room = Self {
+            placement,
+            readings,
+            replica_counts: placement.replica_counts(),
+            incoming_bytes: BTreeMap::new(),
+            outgoing: BTreeMap::new(),
+            overflowed: overflowed.filter_map(|m| Some((m.shard, m.dst?.host))).collect(),
+        };
+        for migration in counted {
+            let shard = placement.shard(migration.shard);
+            let from = migration
+                .src
+                .map(|src| src.host)
+                .or_else(|| shard.filter(|_| migration.replaces_lone_voter())?.home_host());
+            let to = migration.dst.filter(|_| migration.kind.copies());
+            room.count(migration.shard, from, to.map(|dst| dst.host));
+        }
+        room
+    }
+
+    /// Whether `origin` may give `host` a replica of `shard`, or give its standby there a vote.
+    ///
+    /// A copy for repair, a drain or an operator only has to fit. Any other must leave a reserve. The placement
+    /// group is small and no alarm stops its writes, so it may use any host that answers.
+    pub fn may_take(&self, shard: &Shard, host: HostId, origin: Origin) -> bool {
+        let is_required = matches!(origin, Origin::Repair | Origin::Drain | Origin::Manual)
+            && !self.overflowed.contains(&(shard.id, host));
+        let (worst, free_bytes) = match is_required {
+            true => (Condition::Tight, self.room_bytes(host)),
+            false => (Condition::Sound, self.spare_bytes(host)),
+        };
+        let fits =
+            shard.replica_on(host).is_some() || free_bytes.is_none_or(|free| self.bytes_of(shard.id) <= free);
+        self.is_open(host)
+            && self.placement.may_hold(shard, host)
+            && (shard.id.is_placement() || self.condition(host) <= worst && fits)
+    }
+
+    /// Whether an automatic move may bring a home to `host`.
+    pub fn may_take_home(&self, host: HostId) -> bool {
+        self.is_open(host) && !self.condition(host).is_alarm()
+    }
+
+    /// Whether the proposal's hosts may take what it brings. If so, it counts against later ones.
+    pub fn admit(&mut self, proposal: &Proposal) -> bool {
+        let Some(shard) = self.placement.shard(proposal.shard) else {
+            return false;
+        };
+        let takes = |host| self.may_take(shard, host, proposal.origin);
+        let is_admitted = match &proposal.kind {
+            ProposalKind::Home { to } => self.may_take_home(*to),
+            ProposalKind::Shift { voters, .. } => shard
+                .standbys()
+                .all(|(id, host)| !voters.contains(&id) || takes(host)),
+            kind => kind.destination().is_none_or(takes),
+        };
+        if is_admitted {
+            self.reserve(shard, &proposal.kind);
+        }
+        is_admitted
+    }
+
+    /// Limits the planner to what the hosts may take.
+    pub fn restrict(&self, view: &mut PlacementView) {
+        for (id, host) in &mut view.hosts {
+            host.spare_bytes = self.spare_bytes(*id);
+            if host.accepts() && !self.may_take_home(*id) {
+                host.admission = Admission::Cordoned;
+            }
+        }
+    }
+
+    /// The size of one replica; 0 if it is not known.
+    pub(crate) fn bytes_of(&self, shard: ShardId) -> u64 {
+        self.readings.shard_bytes.get(&shard).copied().unwrap_or(0)
+    }
+
+    /// Counts a change as planned.
+    pub(crate) fn reserve(&mut self, shard: &Shard, kind: &ProposalKind) {
+        let (from, to) = match *kind {
+            ProposalKind::Move { from, to, .. } => {
+                (shard.replicas.get(&from).map(|replica| replica.host), to)
+            }
+            ProposalKind::Add { to } | ProposalKind::AddStandby { to } => (None, to),
+            _ => return,
+        };
+        *self.replica_counts.entry(to).or_default() += 1;
+        self.count(shard.id, from, Some(to));
+    }
+
+    /// The worse of what is logged and what was last measured.
+    pub(crate) fn condition(&self, host: HostId) -> Condition {
+        let logged = self.placement.host(host).map(|host| host.condition);
+        self.reading(host).condition.max(logged.unwrap_or_default())
+    }
+
+    pub(crate) fn replica_counts(&self) -> &BTreeMap<HostId, u32> {
+        &self.replica_counts
+    }
+
+    /// How many replicas are leaving `host`.
+    pub(crate) fn outgoing(&self, host: HostId) -> u32 {
+        self.outgoing.get(&host).copied().unwrap_or(0)
+    }
+
+    fn count(&mut self, shard: ShardId, from: Option<HostId>, to: Option<HostId>) {
+        let bytes = self.bytes_of(shard);
+        if let Some(from) = from {
+            *self.outgoing.entry(from).or_default() += 1;
+        }
+        if let Some(to) = to {
+            *self.incoming_bytes.entry(to).or_default() += bytes;
+        }
+    }
+
+    fn is_open(&self, host: HostId) -> bool {
+        self.placement.host(host).is_some_and(Host::accepts) && !self.reading(host).is_silent
+    }
+
+    fn room_bytes(&self, host: HostId) -> Option<u64> {
+        Some(self.less_incoming(host, self.reading(host).space?.room_bytes))
+    }
+
+    fn spare_bytes(&self, host: HostId) -> Option<u64> {
+        Some(self.less_incoming(host, self.reading(host).space?.spare_bytes()))
+    }
+
+    fn less_incoming(&self, host: HostId, bytes: u64) -> u64 {
+        bytes.saturating_sub(self.incoming_bytes.get(&host).copied().unwrap_or(0))
+    }
+
+    fn reading(&self, host: HostId) -> Reading {
+        self.readings.hosts.get(&host).copied().unwrap_or_default()
+    }
+}
