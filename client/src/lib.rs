@@ -21,6 +21,7 @@ pub mod proto;
 pub mod tls;
 
 mod admin;
+mod alarms;
 mod client;
 mod cluster;
 mod config;
@@ -54,6 +55,7 @@ mod txn;
 mod watch;
 
 pub use admin::AdminClient;
+pub use alarms::Alarms;
 pub use client::{Client, Location};
 pub use config::{ClientConfig, Limits, ReadMode, RequestOptions, RetryPolicy, Transport};
 pub use error::{AdminError, ConnectError, MutationError, ReadError};

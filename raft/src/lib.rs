@@ -72,6 +72,7 @@ pub use machine::{
 pub use peer::{COMMAND_BYTES_MAX, PeerService, serve_peer};
 pub use read::ReadError;
 pub use runtime::{ClockSkew, HostContext};
+pub use snapshot::failures::FailingSnapshot;
 pub use snapshot::pacing::SnapshotRates;
 pub use snapshot::transfers::{SnapshotCounts, SnapshotLimits, SnapshotProgress};
 pub use state_machine::Urgency;

@@ -30,14 +30,89 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} shards have no leader or no quorum."
-          description: "They serve neither writes nor linearizable reads. `godwit admin shards` lists their hosts."
+          description: "They serve neither writes nor linearizable reads. `godwit admin alarms` lists them."
       - alert: GodwitShardsUnderReplicated
-        expr: max(godwit_shards_under_replicated) > 0
+        expr: max(godwit_alarms{kind="under_replicated"}) > 0 or max(godwit_shards_under_replicated) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $value }} shards have too few voters on hosts that are up."
-          description: "`godwit admin migrations` shows whether they are being repaired, `godwit admin hosts` who is missing."
+          description: "`godwit admin migrations` shows whether they are being repaired, `godwit admin alarms` which they are."
+      - alert: GodwitShardsUnavailable
+        expr: max(godwit_alarms{kind="unavailable"}) > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} shards have no quorum, as seen by at least one host."
+          description: "`godwit admin alarms` lists their ranges and the hosts to restart."
+      - alert: GodwitHostCutOff
+        expr: godwit_alarms{kind="no_controller"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no controller."
+          description: "Check its network, and whether most hosts of the placement group run."
+      - alert: GodwitMembersDown
+        expr: max(godwit_alarms{kind="host_down"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} hosts do not answer their peers."
+          description: "`godwit admin alarms` names them. Restart or decommission them."
+      - alert: GodwitRuleNotMet
+        expr: max(godwit_alarms{kind="rule"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} placement rules cannot be met."
+          description: "`godwit admin alarms` names them. Add hosts, or change the rules."
+      - alert: GodwitKeyspaceFull
+        expr: godwit_alarms{kind="quota"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} keyspaces led by {{ $labels.instance }} refuse puts."
+          description: "`godwit admin alarms` names them. Delete and compact, or raise the quota."
+      - alert: GodwitKeyspaceNearQuota
+        expr: godwit_alarms{kind="near_quota"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} keyspaces led by {{ $labels.instance }} use 80% of their quota."
+          description: "`godwit admin alarms` names them. Delete and compact, or raise the quota."
+      - alert: GodwitSnapshotsFail
+        expr: godwit_alarms{kind="snapshot"} > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Snapshots from {{ $labels.instance }} keep failing."
+          description: "`godwit admin alarms` has the receiver and the error."
+      - alert: GodwitDiskStalled
+        expr: godwit_alarms{kind="slow_disk"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is stalled."
+          description: "Check the volume, and replace the host if it does not recover."
+      - alert: GodwitClockRate
+        expr: godwit_alarms{kind="clock"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "The clock of {{ $labels.instance }} runs at the wrong rate."
+          description: "Check its time source and its hypervisor."
+      - alert: GodwitMergeStuck
+        expr: godwit_alarms{kind="stuck"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A replica on {{ $labels.instance }} cannot finish a merge."
+          description: "`godwit admin alarms` names it. Move it to another host."
+      - alert: GodwitRoundTripsFile
+        expr: godwit_alarms{kind="rtt"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The file of round trips on {{ $labels.instance }} is unusable or incomplete."
+          description: "`godwit admin alarms` has the error."
       - alert: GodwitNoSpace
         expr: godwit_alarms{kind="no_space"} > 0
         labels: {severity: critical}

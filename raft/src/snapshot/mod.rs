@@ -1,6 +1,7 @@
 //! Snapshot transfers: when one is needed, sending and receiving it, rate limits, and the log that follows.
 
 pub(crate) mod catch_up;
+pub(crate) mod failures;
 pub(crate) mod growth;
 pub(crate) mod log_length;
 pub(crate) mod pacing;

@@ -129,6 +129,7 @@ impl Outgoing {
             refused = &mut reply => (refused?, None),
         };
         let response = heed(reply, &transfer).await?;
+        self.transfers.failures().clear(self.group, self.host);
         match sent >= self.known {
             true => Ok(response),
             false => Err(NetworkError::from_string("an earlier snapshot has arrived").into()),
@@ -162,11 +163,17 @@ impl Outgoing {
         let address = address.ok_or_else(|| Unreachable::from_string("its address is not known"))?;
         let channel = connect(&self.peers, address)
             .await
+            .inspect_err(|error| {
+                // A host that is down has an alarm of its own.
+                if self.peers.is_connected(self.host) {
+                    self.transfers.note_failure(self.group, self.host, error);
+                }
+            })
             .map_err(Unreachable::from_string)?;
         let machine = self.cell.machine().clone();
         let opened = self.peers.env().background(move || machine.export()).await;
         let (group, host) = (self.group, self.host);
-        let opened = opened.inspect_err(|error| tracing::error!(group, %error, "cannot read a snapshot"));
+        let opened = opened.inspect_err(|error| self.note_unreadable(error));
         let source = opened.map_err(|e| StorageError::read_snapshot(None, storage_source(&e)))?;
         tracing::debug!(
             group = self.group,
@@ -177,9 +184,11 @@ impl Outgoing {
         let mut client = PeerClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (frames, rest) = mpsc::channel(1);
         let all = stream::iter([self.head(source.as_ref())?]).chain(ReceiverStream::new(rest));
+        let transfers = self.transfers.clone();
         let reply = async move {
             let reply = client.install_snapshot(all).await.inspect_err(|status| {
                 tracing::warn!(group, host, error = status.message(), "cannot send a snapshot");
+                transfers.note_failure(group, host, status.message());
             });
             let reply = reply.map_err(|status| NetworkError::from_string(status.message()))?;
             Ok(reply.into_inner())
@@ -196,6 +205,12 @@ impl Outgoing {
             feed,
             reply: reply.boxed(),
         })
+    }
+
+    fn note_unreadable(&self, error: &MachineFault) {
+        tracing::error!(group = self.group, %error, "cannot read a snapshot");
+        self.transfers
+            .note_failure(self.group, self.host, &error.to_string());
     }
 
     fn appended_bytes(&self) -> u64 {
@@ -277,8 +292,7 @@ impl Outgoing {
             .background(move || (ask(source.as_mut()), source));
         let (read, source) = reading.await;
         feed.source = source;
-        let read =
-            read.inspect_err(|e| tracing::error!(group = self.group, error = %e, "cannot read a snapshot"));
+        let read = read.inspect_err(|error| self.note_unreadable(error));
         Ok((feed, read.map_err(|e| NetworkError::new(&e))?))
     }
 }

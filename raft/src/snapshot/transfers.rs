@@ -18,6 +18,7 @@ use placement::ShardId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::runtime::HostContext;
+use crate::snapshot::failures::Failures;
 use crate::snapshot::pacing::{Pacing, SnapshotRates};
 
 /// How long a replica that was sent a snapshot, and is not held back, may take to get the log behind it.
@@ -102,6 +103,7 @@ struct Shared {
     under_way: Mutex<BTreeMap<Target, SnapshotProgress>>,
     /// Of each group, when a snapshot was installed last by whom it was sent to, or the log behind it held back.
     arrived: Mutex<BTreeMap<u64, Duration>>,
+    failures: Mutex<Failures>,
     totals: Totals,
 }
 
@@ -127,6 +129,7 @@ impl Transfers {
             pacing: Mutex::new(Pacing::new(limits.rates)),
             under_way: Mutex::default(),
             arrived: Mutex::default(),
+            failures: Mutex::default(),
             totals: Totals::default(),
         };
         Self {
@@ -167,6 +170,14 @@ impl Transfers {
     /// Changes the rates, and which replicas are to replace lost ones, for frames that are yet to be sent.
     pub(crate) fn set_pace(&self, rates: SnapshotRates, repairs: BTreeSet<u64>) {
         self.pacing().set(rates, repairs);
+    }
+
+    pub(crate) fn note_failure(&self, group: u64, host: u64, error: &str) {
+        self.failures().record(group, host, error, self.uptime());
+    }
+
+    pub(crate) fn failures(&self) -> MutexGuard<'_, Failures> {
+        self.shared.failures.lock().expect("no panic under this lock")
     }
 
     fn pacing(&self) -> MutexGuard<'_, Pacing> {

@@ -1,10 +1,14 @@
 // Migrations, and the forecaster with its track record.
 
-import { badge, clock, count, duration, el, note, percent, shardLink, show, table } from "./dom.js";
+import { badge, clock, count, duration, el, note, percent, sentence, shardLink, show, table } from "./dom.js";
 
 const KINDS = {
   move: "replica move", home: "home move", add: "new voter", remove: "voter removal", shift: "vote shift",
   addstandby: "new standby", removestandby: "standby removal", recover: "forced recovery",
+};
+const ORIGINS = {
+  manual: "Requested by an operator", model: "Based on a forecast", balance: "Proposed by the balancer",
+  rule: "Required by a rule", drain: "Required by a drain", repair: "Required by a repair",
 };
 const STEPS = { CatchingUp: "Catching up", CleaningDst: "Cleaning target" };
 
@@ -23,7 +27,7 @@ export function showBalancer(overview, topology) {
   show("model", forecaster(overview.status.balancer), trackRecord(overview.records), models(overview.models));
 }
 
-function migration({ status, steps, trial, predicted_gain_micros }, topology) {
+function migration({ status, reason, steps, trial, predicted_gain_micros }, topology) {
   const lastTone = !status.ended_ms ? "active" : status.state === "Done" ? "good" : "bad";
   const step = ({ state, at_ms }, index) => {
     const next = steps[index + 1];
@@ -39,7 +43,14 @@ function migration({ status, steps, trial, predicted_gain_micros }, topology) {
         status.to_host > 0 && [" to ", topology.hostLabel(status.to_host)]),
       el("small", `#${status.migration_id} · ${clock(status.started_ms)}`)),
     el("div.toolbar", el("ol.steps", steps.map(step)), el("span", gain)),
-    note(status.reason.replace(/: $/, "")));
+    note(why(status.origin, reason)));
+}
+
+/** A reason has the form "POLICY (FORECASTER): TEXT". */
+function why(origin, reason) {
+  const [, forecaster, text] = reason.match(/^[^ :]*(?: \((.*?)\))?(?:: (?:; )?)?(.*)$/s);
+  const source = origin === "model" && forecaster ? `Based on the forecast of ${forecaster}` : ORIGINS[origin];
+  return sentence([source, text].filter(Boolean).join(": "));
 }
 
 function forecaster(balancer) {
@@ -47,13 +58,13 @@ function forecaster(balancer) {
   return [
     el("p", balancer.forecaster ? [el("strong", balancer.forecaster), " is in charge"] : "Nothing forecasts",
       balancer.policy && [" under the policy ", el("code", balancer.policy)], "."),
-    note(`Reason: ${balancer.reason}.`),
+    note(sentence(balancer.reason)),
   ];
 }
 
 function trackRecord(records) {
   const rows = records.map((record) => [
-    [record.policy, el("div.muted", record.origin),
+    [record.model || record.policy, el("div.muted", `${record.origin} moves of the policy ${record.policy}`),
       record.distrusted_since_ms > 0 && badge("bad", "suspended")],
     [record.moves, record.shadows > 0 && el("div.muted", `${record.shadows} simulated`)],
     duration(record.predicted_micros),
@@ -63,7 +74,7 @@ function trackRecord(records) {
   ]);
   return [
     el("h3", "Latency saved ", el("small", "summed over accesses")),
-    rows.length ? table(["Policy", "Moves", "Predicted", "Measured"], rows)
+    rows.length ? table(["Last forecaster", "Moves", "Predicted", "Measured"], rows)
       : note("No move was measured yet."),
   ];
 }

@@ -1,6 +1,7 @@
-// The summary, alarms, regions and the matrix of accesses.
+// The summary, regions and the matrix of accesses.
 
-import { amount, badge, bytes, count, el, note, percent, shardLink, shares, show, styled, sum, table }
+import { shardsWith } from "./alarms.js";
+import { amount, badge, bytes, count, el, meter, note, percent, shares, show, styled, sum, table }
   from "./dom.js";
 
 const PLACE_COLORS = ["#2f7ed8", "#17a589", "#9b59d0", "#d6568f", "#8a9a1b", "#3fb2d6", "#a9744f"];
@@ -51,12 +52,13 @@ export function showCluster(overview, topology) {
   const { cluster_id, version } = overview.status;
   show("identity", cluster_id && `cluster ${cluster_id} · version ${version}`);
   show("summary", summary(overview, topology));
-  show("alarms", alarms(overview));
   show("hosts", topology.regions.map((name) => region(name, overview, topology)));
   show("flows", matrix(overview, topology));
 }
 
-function summary({ hosts, shards, flows, status, alarm_count }, topology) {
+function summary(overview, topology) {
+  const { hosts, shard_count, flows, status } = overview;
+  const [lost, degraded] = ["UNAVAILABLE", "UNDERREPLICATED"].map((kind) => shardsWith(overview, kind));
   const tile = (title, figure, detail, tone = "") =>
     el("div.tile", el("small", title), el(`strong.${tone}`, figure), el("small", detail));
   const up = hosts.filter(isUp).length;
@@ -67,27 +69,23 @@ function summary({ hosts, shards, flows, status, alarm_count }, topology) {
   return [
     tile("Hosts up", `${up} of ${hosts.length}`, `in ${count(topology.regions.length, "region")}`,
       up < hosts.length ? "bad" : ""),
-    tile("Shards", shards.total.toLocaleString("en"),
-      shards.degraded ? `${shards.degraded} with a voter missing` : "all voters reachable",
-      shards.degraded ? "warn" : ""),
+    tile("Shards available", up && !overview.alarms_omitted ? `${shard_count - lost} of ${shard_count}` : "–",
+      `${degraded} with a voter missing`, lost ? "bad" : degraded ? "warn" : ""),
     tile("Accesses", amount(total), "per second"),
     tile("Served in the client's region", inRegion, total ? `${inZone} in its zone` : "no accesses"),
     tile("Migrations", status.migrations_active, "in progress"),
-    tile("Alarms", alarm_count, "on reachable hosts", alarm_count ? "bad" : ""),
   ];
 }
 
-function alarms({ alarms, alarm_count, shards }) {
-  return [
-    shards.without_quorum > 0 &&
-      el("p.bad", `No majority of voters is reachable for ${count(shards.without_quorum, "shard")}.`),
-    alarms.map((alarm) => el("p.bad",
-      el("strong", alarm.kind),
-      alarm.host_id > 0 && ` · Host ${alarm.host_id}`,
-      alarm.shard_id > 0 && [" · ", shardLink(alarm.shard_id)],
-      ` · ${alarm.detail}`)),
-    alarm_count > alarms.length && el("p.bad", `"godwit admin alarms" lists all ${alarm_count} alarms.`),
+function resources({ cores, memory_bytes, memory_bytes_max, used_bytes, free_bytes, quota_bytes }) {
+  const row = (name, used, limit) => [
+    el("span", name), limit ? meter(used / limit) : el("span"),
+    el("span", bytes(used), limit > 0 && ` of ${bytes(limit)}`),
   ];
+  return el("div.shares.muted",
+    cores !== null && [el("span", "CPU"), el("span"), el("span", `${cores.toFixed(2)} cores`)],
+    memory_bytes > 0 && row("Memory", memory_bytes, memory_bytes_max),
+    row("Disk", used_bytes, Math.min(used_bytes + free_bytes, quota_bytes || Infinity)));
 }
 
 function region(name, { hosts, flows, status }, topology) {
@@ -102,8 +100,8 @@ function region(name, { hosts, flows, status }, topology) {
     el("div.members", members.map((host) => el("div.host",
       el("div.toolbar", el("strong", topology.hostLabel(host.host_id)), health(host)),
       el("div.muted", host.address, host.host_id === status.placement_leader && " · controller"),
-      el("div.muted", `${count(host.homes, "home")} · ${count(host.replicas, "replica")}`,
-        host.reachable && ` · ${bytes(host.used_bytes)}`),
+      el("div.muted", `${count(host.homes, "home")} · ${count(host.replicas, "replica")}`),
+      host.reachable && resources(host),
       host.reachable && !host.counted && el("div.warn", "Reports no access counts")))));
 }
 

@@ -51,6 +51,18 @@ export function shares(rows) {
   ]));
 }
 
+/** How much of a limit is used. */
+export function meter(fraction) {
+  const background = `var(--${fraction >= 0.95 ? "bad" : fraction >= 0.75 ? "warn" : "muted"})`;
+  return el("div.bar", styled("div", { width: percent(fraction), background }));
+}
+
+/** Adds a capital and a full stop, and shows `quoted` parts as code. */
+export function sentence(text) {
+  const whole = text.charAt(0).toUpperCase() + text.slice(1) + (text.endsWith(".") ? "" : ".");
+  return whole.split(/`([^`]+)`/).map((part, index) => (index % 2 ? el("code", part) : part));
+}
+
 export const badge = (tone, ...text) => el(`span.badge.${tone}`, text);
 export const note = (...text) => el("p.muted", text);
 export const link = (href, text) => Object.assign(el("a", text), { href });
@@ -70,5 +82,7 @@ function scaled(number, units) {
   return `${Number((number / size).toFixed(Math.abs(number / size) < 10 ? 1 : 0))} ${unit}`;
 }
 
-export const duration = (micros) => scaled(micros, [[36e8, "h"], [6e7, "min"], [1e6, "s"], [1e3, "ms"]]);
-export const bytes = (size) => scaled(size, [[2 ** 40, "TiB"], [2 ** 30, "GiB"], [2 ** 20, "MiB"]]);
+export const duration = (micros) =>
+  scaled(micros, [[36e8, "h"], [6e7, "min"], [1e6, "s"], [1e3, "ms"], [1, "µs"]]);
+export const bytes = (size) =>
+  scaled(size, [[2 ** 40, "TiB"], [2 ** 30, "GiB"], [2 ** 20, "MiB"], [2 ** 10, "KiB"]]);

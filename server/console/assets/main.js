@@ -1,10 +1,13 @@
 // Polling, navigation and the staleness banner.
 
+import { showAlarms } from "./alarms.js";
 import { showBalancer } from "./balancer.js";
+import { showCharts } from "./charts.js";
 import { showCluster, Topology } from "./cluster.js";
 import { badge, byId, duration, el, show } from "./dom.js";
 import { HeatMap } from "./heat.js";
 import { showBusiest, showShard } from "./shard.js";
+import { showTables } from "./tables.js";
 
 const [REFRESH_MS, TIMEOUT_MS, PLAN_TIMEOUT_MS] = [1000, 5000, 15000];
 const ALL_SHARDS = "0/0";
@@ -35,7 +38,10 @@ async function refresh() {
     const [overview, heat, shard] = await Promise.all(requests);
     if (number !== latestRefresh) return;
     const topology = new Topology(overview.hosts);
+    showAlarms(overview, topology);
+    showCharts(heat);
     showCluster(overview, topology);
+    showTables(overview, topology);
     showBusiest(overview, topology);
     showBalancer(overview, topology);
     heatMap.draw(heat, topology);

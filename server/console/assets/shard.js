@@ -2,7 +2,8 @@
 
 import { kindName, trialGain } from "./balancer.js";
 import { health } from "./cluster.js";
-import { amount, duration, el, keyRange, link, note, shardLink, shares, show, sum, table } from "./dom.js";
+import { amount, duration, el, keyRange, link, note, sentence, shardLink, shares, show, sum, table }
+  from "./dom.js";
 
 const ALTERNATIVES_MAX = 4;
 
@@ -25,6 +26,7 @@ export function showShard(id, shard, plan, topology) {
   const scores = plan?.affinities?.length ? plan.affinities : shard.affinities;
   show("shard", title, el("div.columns",
     el("div", el("h3", "Replicas"), replicas(shard, topology),
+      shard.holders_reason && note(sentence(`Read leases: ${shard.holders_reason}`)),
       el("h3", "Accesses now"), origins(shard, topology), splits(plan)),
     el("div", el("h3", "Forecast"), pending || forecast(plan),
       el("h3", "Affinity scores ", el("small", "expected share of accesses")), affinities(scores, topology)),
@@ -34,7 +36,7 @@ export function showShard(id, shard, plan, topology) {
 function replicas(shard, topology) {
   return table(["Host", "Role", "Health"], shard.replicas.map(({ host_id, role }) => [
     topology.hostLabel(host_id),
-    host_id === shard.home ? el("strong", "home") : role,
+    host_id === shard.home ? el("strong", "home") : [role, shard.holders.includes(host_id) && ", read lease"],
     topology.hosts.has(host_id) && health(topology.hosts.get(host_id)),
   ]));
 }
@@ -76,7 +78,8 @@ function explanation(plan, topology) {
   ].slice(0, ALTERNATIVES_MAX);
   const last = plan.trials[0] ?? plan.verdicts[0];
   return [
-    plan.moves.map((move) => el("p", `Proposes: ${kindName(move.kind)}`, target(move), `. ${move.reason}`)),
+    plan.moves.map((move) =>
+      el("p", `Proposes a ${kindName(move.kind)}`, target(move), ". ", sentence(move.reason))),
     plan.blocked.map((move) => el("p", "Holds back a move", target(move), `: ${move.constraint}.`)),
     !plan.moves.length && !plan.blocked.length && el("p", "Proposes no move."),
     plan.paused.length > 0 && el("p.warn", `Paused: ${plan.paused.join(", ")}.`),

@@ -1,47 +1,47 @@
 //! The JSON documents that the page reads. They are private to the page, and not a stable interface.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use client::proto::{ShardStatus, TrustReply};
+use client::Alarms;
+use client::proto::{Alarm, ExplainReply, HostStatus, RecentEvent, RulesReply, ShardStatus, TrustReply};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
 
 use crate::heat::STEPS_S;
 use crate::state::State;
+use crate::wording;
 
 /// Rows of the heat map. More shards share rows.
 const BANDS_MAX: usize = 64;
 const BUSIEST_MAX: usize = 8;
-const ALARMS_MAX: usize = 50;
+/// Of each kind of alarm, of rules, and of keyspaces.
+const ROWS_MAX: usize = 50;
 const KEY_BYTES_MAX: usize = 128;
 
 pub(crate) fn overview(state: &State, now: Duration) -> Value {
     let view = &state.view;
     let trust = view.trust.clone().unwrap_or_default();
-    let hosts = view.hosts.iter().map(|host| {
-        let sample = state.hosts.get(&host.host_id);
-        let mut host = message("HostStatus", host);
-        host["reachable"] = sample.is_some().into();
-        host["counted"] = sample.is_some_and(|sample| sample.counts.is_some()).into();
-        host["used_bytes"] = sample.map(|sample| sample.usage.used_bytes).into();
-        host
-    });
-    let alarms: Vec<_> = state.hosts.values().flat_map(|host| &host.usage.alarms).collect();
+    let hosts = view.hosts.iter().map(|status| host(state, status));
+    let alarms = Alarms::merge(state.hosts.values().map(|host| &host.usage));
     let flows = state.rates_by(|flow| Some((&flow.zone, flow.host))).into_iter();
     let flows = flows.map(|((zone, host), rate)| json!({"zone": zone, "host": host, "rate": rounded(rate)}));
-    let (degraded, without_quorum) = unhealthy_shards(state);
     json!({
         "stale": state.staleness(now).map(|reason| reason.to_string()),
         "age_s": state.confirmed_at.map(|at| now.saturating_sub(at).as_secs()),
         "status": message("StatusReply", &view.status.clone().unwrap_or_default()),
         "hosts": Value::from_iter(hosts),
-        "shards": {"total": state.shards().count(), "degraded": degraded, "without_quorum": without_quorum},
-        "alarm_count": alarms.len(),
-        "alarms": Value::from_iter(alarms.iter().take(ALARMS_MAX).map(|alarm| message("Alarm", *alarm))),
+        "shard_count": state.shards().count(),
+        "alarms": Value::from_iter(alarms.by_kind().map(alarms_of_kind)),
+        "alarms_omitted": alarms.omitted,
+        "events": Value::from_iter(view.events.iter().filter_map(event)),
+        "rules": view.rules.as_ref().map(rules),
+        "keyspace_count": view.keyspaces.len(),
+        "keyspaces": keyspaces(state),
         "flows": Value::from_iter(flows),
         "busiest": busiest(state),
         "migrations": migrations(state, &trust),
@@ -75,7 +75,8 @@ pub(crate) fn heat(state: &State, resolution: usize, positions: Range<usize>) ->
             "rates": Value::from_iter(rates.into_iter().map(|rate| rate.map(rounded))),
         })
     });
-    Some(json!({"step_s": step_s, "bands": Value::from_iter(bands)}))
+    let requests = state.history.points(resolution, state.sampled_at.as_secs());
+    Some(json!({"step_s": step_s, "requests": requests, "bands": Value::from_iter(bands)}))
 }
 
 pub(crate) fn shard(state: &State, id: u64) -> Option<Value> {
@@ -115,18 +116,99 @@ pub(crate) fn message(name: &str, message: &impl Message) -> Value {
     json.expect("every message has a JSON form")
 }
 
-/// How many shards have an unreachable voter, and how many have no reachable majority.
-fn unhealthy_shards(state: &State) -> (usize, usize) {
-    let (mut degraded, mut without_quorum) = (0, 0);
-    for shard in state.shards() {
-        let voters = || shard.replicas.iter().filter(|replica| replica.role == "voter");
-        let lost = voters()
-            .filter(|voter| !state.hosts.contains_key(&voter.host_id))
-            .count();
-        degraded += usize::from(lost > 0);
-        without_quorum += usize::from(2 * lost >= voters().count());
+pub(crate) fn plan(mut plan: ExplainReply) -> Value {
+    let reasons = plan.moves.iter_mut().map(|planned| &mut planned.reason);
+    let blocked = plan.blocked.iter_mut().map(|blocked| &mut blocked.constraint);
+    let places = plan.homes.iter_mut().chain(&mut plan.replicas);
+    for text in reasons
+        .chain(blocked)
+        .chain(places.map(|place| &mut place.constraint))
+    {
+        *text = wording::plain(text);
     }
-    (degraded, without_quorum)
+    message("ExplainReply", &plan)
+}
+
+fn host(state: &State, status: &HostStatus) -> Value {
+    let sample = state.hosts.get(&status.host_id);
+    let mut host = message("HostStatus", status);
+    host["reachable"] = sample.is_some().into();
+    host["counted"] = sample.is_some_and(|sample| sample.counts.is_some()).into();
+    host["cores"] = state.cores.get(&status.host_id).copied().map(rounded).into();
+    if let Some(usage) = sample.map(|sample| &sample.usage) {
+        host["used_bytes"] = usage.used_bytes.into();
+        host["free_bytes"] = usage.free_bytes.into();
+        host["quota_bytes"] = usage.quota_bytes.into();
+        host["memory_bytes"] = usage.memory_bytes.into();
+        host["memory_bytes_max"] = usage.memory_bytes_max.into();
+    }
+    host
+}
+
+fn alarms_of_kind(alarms: &[Alarm]) -> Value {
+    let rows = alarms.iter().take(ROWS_MAX).map(|alarm| {
+        let keys = alarm.shard.as_ref().map(|shard| {
+            json!({"start": key_text(&shard.start), "end": key_text(&shard.end), "keyspace": shard.keyspace})
+        });
+        json!({
+            "host_id": alarm.host_id,
+            "shard_id": alarm.shard_id,
+            "keys": keys,
+            "since_ms": alarm.since_ms,
+            "detail": alarm.detail,
+        })
+    });
+    json!({
+        "kind": alarms[0].kind,
+        "critical": alarms[0].critical,
+        "advice": alarms[0].advice,
+        "total": alarms.len(),
+        "shards": alarms.iter().filter(|alarm| alarm.shard_id != 0).count(),
+        "rows": Value::from_iter(rows),
+    })
+}
+
+fn event(recent: &RecentEvent) -> Option<Value> {
+    let event = recent.event.as_ref()?;
+    let mut row = message("HistoryEvent", event);
+    row["host_id"] = recent.host_id.into();
+    row["detail"] = wording::event_detail(event).into();
+    Some(row)
+}
+
+fn rules(rules: &RulesReply) -> Value {
+    let prefixes = rules.prefixes.iter().take(ROWS_MAX).map(|rule| {
+        json!({"prefix": key_text(&rule.prefix), "regions": rule.regions, "home_region": rule.home_region})
+    });
+    let together = rules.kept_together.iter().take(ROWS_MAX);
+    let mut document = message("RulesReply", rules);
+    document["prefix_count"] = (rules.prefixes.len() + rules.kept_together.len()).into();
+    document["prefixes"] = prefixes.collect();
+    document["kept_together"] = together.map(|prefix| key_text(prefix)).collect();
+    document
+}
+
+/// Those that no home reports come first, then the fullest.
+fn keyspaces(state: &State) -> Value {
+    let sizes = state.hosts.values().flat_map(|host| &host.usage.keyspaces);
+    let sizes = BTreeMap::from_iter(sizes.map(|size| (size.shard_id, size)));
+    let rates = state.rates_by(|flow| Some(flow.shard));
+    let mut rows = Vec::from_iter(state.view.keyspaces.iter().filter_map(|keyspace| {
+        let shard = keyspace.shard.as_ref()?;
+        Some((&keyspace.name, shard, sizes.get(&shard.shard_id).copied()))
+    }));
+    rows.sort_by_key(|(_, _, size)| {
+        size.map(|size| Reverse(size.used_bytes * 100 / size.quota_bytes.max(1)))
+    });
+    Value::from_iter(rows.into_iter().take(ROWS_MAX).map(|(name, shard, size)| {
+        json!({
+            "name": name,
+            "shard_id": shard.shard_id,
+            "home": shard.home,
+            "size": size.map(|size| message("KeyspaceUsage", size)),
+            "rate": rates.get(&shard.shard_id).copied().map_or(0.0, rounded),
+        })
+    }))
 }
 
 fn busiest(state: &State) -> Value {
@@ -151,6 +233,7 @@ fn migrations(state: &State, trust: &TrustReply) -> Value {
             .chain(&trust.verdicts)
             .find(|trial| Some(trial.migration_id) == id);
         let mut row = message("MigrationProgress", migration);
+        row["reason"] = migration.status.as_ref().map(wording::migration_reason).into();
         row["trial"] = trial.map(|trial| message("MoveTrial", trial)).into();
         row
     });
@@ -222,6 +305,7 @@ mod tests {
             };
             let sample = HostSample {
                 usage: Default::default(),
+                load: None,
                 counts: Some((1..=shards).map(count).collect()),
             };
             state.update_hosts(Duration::from_secs(5 * poll), [(1, sample)].into());

@@ -11,9 +11,13 @@ mod access;
 mod api;
 mod gate;
 mod heat;
+mod history;
 mod poll;
+mod served;
 mod server;
 mod state;
+pub mod wording;
 
 pub use gate::{Check, Gate, Opened};
+pub use served::Served;
 pub use server::Console;

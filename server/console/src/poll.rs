@@ -9,7 +9,7 @@ use client::proto::admin_client::AdminClient;
 use client::proto::kv_client::KvClient;
 use client::proto::overview_client::OverviewClient;
 use client::proto::{
-    AccessCountsRequest, ExplainReply, ExplainRequest, PlacementViewReply, PlacementViewRequest,
+    AccessCountsRequest, ExplainReply, ExplainRequest, LoadRequest, PlacementViewReply, PlacementViewRequest,
     ShardMapRequest, UsageRequest,
 };
 use futures_util::StreamExt;
@@ -97,7 +97,12 @@ impl Poller {
         let hosts = view
             .as_ref()
             .map_or_else(|_| self.state().view.hosts.clone(), |view| view.hosts.clone());
-        let samples = join_all(hosts.iter().map(|host| self.sample(&host.address))).await;
+        // Hosts report alarms even if no replica of the placement group is left.
+        let addresses = match hosts.is_empty() {
+            true => self.addresses().await,
+            false => hosts.into_iter().map(|host| host.address).collect(),
+        };
+        let samples = join_all(addresses.iter().map(|address| self.sample(address))).await;
         let samples = samples
             .into_iter()
             .flatten()
@@ -160,12 +165,15 @@ impl Poller {
 
     async fn sample(&self, address: &str) -> Result<HostSample, Status> {
         let (mut admin, mut overview) = (AdminClient::new(self.channel(address)?), self.overview(address)?);
-        let (usage, counts) = tokio::join!(
+        let mut loads = admin.clone();
+        let (load, usage, counts) = tokio::join!(
+            within(CALL_TIMEOUT, loads.load(LoadRequest {})),
             within(CALL_TIMEOUT, admin.usage(UsageRequest {})),
             within(CALL_TIMEOUT, overview.access_counts(AccessCountsRequest {})),
         );
         Ok(HostSample {
             usage: usage?,
+            load: load.ok(),
             counts: counts.ok().map(|reply| reply.counts),
         })
     }

@@ -24,7 +24,7 @@ const CONTENT_POLICY: &str = "default-src 'self'; base-uri 'none'; form-action '
 const CHALLENGE: &str = "Basic realm=\"Godwit\", charset=\"UTF-8\"";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
 /// Path, content type and content.
-const ASSETS: [(&str, &str, &str); 9] = [
+const ASSETS: [(&str, &str, &str); 12] = [
     (
         "/",
         "text/html; charset=utf-8",
@@ -35,6 +35,9 @@ const ASSETS: [(&str, &str, &str); 9] = [
     ("/main.js", SCRIPT, include_str!("../assets/main.js")),
     ("/dom.js", SCRIPT, include_str!("../assets/dom.js")),
     ("/cluster.js", SCRIPT, include_str!("../assets/cluster.js")),
+    ("/alarms.js", SCRIPT, include_str!("../assets/alarms.js")),
+    ("/charts.js", SCRIPT, include_str!("../assets/charts.js")),
+    ("/tables.js", SCRIPT, include_str!("../assets/tables.js")),
     ("/heat.js", SCRIPT, include_str!("../assets/heat.js")),
     ("/shard.js", SCRIPT, include_str!("../assets/shard.js")),
     ("/balancer.js", SCRIPT, include_str!("../assets/balancer.js")),
@@ -138,7 +141,7 @@ impl Site {
             ["locate", key] => api::locate(&poller.state(), key),
             ["shard", id] => api::shard(&poller.state(), id.parse().ok()?),
             ["plan", id] => Some(match poller.explain(id.parse().ok()?).await {
-                Ok(explanation) => api::message("ExplainReply", &explanation),
+                Ok(explanation) => api::plan(explanation),
                 Err(status) => json!({"error": status.message()}),
             }),
             _ => None,

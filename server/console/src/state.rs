@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::proto::{AccessCount, PlacementViewReply, ShardStatus, UsageReply};
+use client::proto::{AccessCount, LoadReply, PlacementViewReply, ShardStatus, UsageReply};
 
 use crate::heat::Heat;
+use crate::history::History;
+use crate::served::Served;
 
 /// The time constant of the moving average behind current rates.
 const SMOOTHING_S: f32 = 5.0;
@@ -17,6 +19,7 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 /// One host's answers to a poll.
 pub(crate) struct HostSample {
     pub(crate) usage: UsageReply,
+    pub(crate) load: Option<LoadReply>,
     /// `None` if the call failed, as it does at an older release.
     pub(crate) counts: Option<Vec<AccessCount>>,
 }
@@ -51,6 +54,9 @@ pub(crate) struct State {
     /// Accesses per second.
     pub(crate) rates: BTreeMap<Flow, f32>,
     pub(crate) heat: Heat,
+    pub(crate) history: History,
+    /// The cores that each host kept busy between the last two polls.
+    pub(crate) cores: BTreeMap<u64, f32>,
     problem: Option<Stale>,
 }
 
@@ -115,7 +121,26 @@ impl State {
             self.heat
                 .record(now.as_secs(), elapsed_s, &cells.collect::<Vec<_>>());
         }
+        self.measure(now, &hosts);
         (self.hosts, self.sampled_at) = (hosts, now);
+    }
+
+    fn measure(&mut self, now: Duration, hosts: &BTreeMap<u64, HostSample>) {
+        let elapsed_ms = (now.saturating_sub(self.sampled_at).as_millis() as u64).max(1);
+        let mut served = Vec::new();
+        self.cores.clear();
+        for (id, new) in hosts {
+            let Some(old) = self.hosts.get(id) else { continue };
+            if let Some(micros @ 1..) = new.usage.cpu_micros.checked_sub(old.usage.cpu_micros) {
+                self.cores.insert(*id, micros as f32 / 1e3 / elapsed_ms as f32);
+            }
+            if let (Some(old), Some(new)) = (&old.load, &new.load) {
+                served.extend(Served::between(old, new));
+            }
+        }
+        if !served.is_empty() {
+            self.history.record(now.as_secs(), elapsed_ms, &served);
+        }
     }
 
     /// Current rates, summed by a property of their flows. `None` leaves a flow out.

@@ -22,8 +22,10 @@ pub struct AdminArgs {
 pub enum AdminVerb {
     /// Show the cluster's status, as seen by the host that answers
     Status,
-    /// Probe every host for readiness, quorums and alarms; exits with 1 unless all are healthy
+    /// Probe every host for readiness, quorums and alarms; exits with 1 unless all are healthy and there is no alarm
     Health,
+    /// Check that every shard keeps a quorum of up-to-date voters without a host; exits with 1 if not
+    CanStop(super::CanStopArgs),
     /// List the shards with the most reads and writes right now
     Hot(super::HotArgs),
     /// List unfinished transactions over shards, and count conflicts and lock waits
@@ -40,7 +42,7 @@ pub enum AdminVerb {
     Shards(ShardsArgs),
     /// List every replica's applied index and state hash
     Replicas(ReplicasArgs),
-    /// List conditions that need an operator, such as full disks (NOSPACE) and diverged replicas (CORRUPT)
+    /// List what is wrong and what to do about it: unavailable shards, unmet rules, full disks and more
     Alarms,
     /// Compare the full contents of each shard's replicas at one log index; raises CORRUPT on a mismatch, and
     /// exits with 0 only if all match

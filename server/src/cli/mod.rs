@@ -55,6 +55,6 @@ pub use security::{
     RealmArgs, RoleVerb, SecurityArgs, SecurityVerb, UserVerb,
 };
 pub use serve::ServeArgs;
-pub use tools::{BundleArgs, HotArgs, ImportArgs, LockArgs, RangeArgs, VersionArgs};
+pub use tools::{BundleArgs, CanStopArgs, HotArgs, ImportArgs, LockArgs, RangeArgs, VersionArgs};
 pub use top::TopArgs;
 pub use windows::{DayArg, WindowAddArgs, WindowArgs, WindowRemoveArgs, WindowVerb};

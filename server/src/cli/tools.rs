@@ -21,6 +21,16 @@ pub struct RangeArgs {
     pub prefix: Option<String>,
 }
 
+/// Flags of `admin can-stop`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct CanStopArgs {
+    /// Host id or address [default: the first host of --connect]
+    pub host: Option<u64>,
+    /// How long to wait until the host can stop
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(..=604_800))]
+    pub timeout: u64,
+}
+
 /// Flags of `kv import`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ImportArgs {

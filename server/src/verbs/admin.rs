@@ -110,7 +110,8 @@ impl Operator<'_> {
             AdminVerb::Recover(args) => self.recover(args).await,
             AdminVerb::Shards(args) => self.shards(args).await,
             AdminVerb::Replicas(args) => self.replicas(args).await,
-            AdminVerb::Alarms => self.alarms().await,
+            AdminVerb::Alarms => Box::pin(self.alarms()).await.map(Listing::Report),
+            AdminVerb::CanStop(args) => Box::pin(self.can_stop(&args)).await.map(Listing::Report),
             AdminVerb::Scrub(args) => self.scrub(args).await,
             AdminVerb::Migrations(args) => self.migrations(args).await,
             AdminVerb::Move(args) => self.move_replica(args).await,
@@ -182,13 +183,6 @@ impl Operator<'_> {
             Some(shard) if replicas.is_empty() && silent.is_empty() => Err(VerbError::NoShard(shard)),
             _ => Ok(Listing::Replicas { replicas, silent }),
         }
-    }
-
-    async fn alarms(&self) -> Result<Listing, VerbError> {
-        let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
-        let (usage, silent) = self.usage_of(&hosts).await;
-        let alarms = usage.into_values().flat_map(|usage| usage.alarms).collect();
-        Ok(Listing::Alarms { alarms, silent })
     }
 
     /// Has each shard scrubbed by its home, one after another: they would be in each other's way.

@@ -98,6 +98,7 @@ pub(super) fn scrubbed((shard_id, reply): &(u64, Result<ScrubReply, String>)) ->
 }
 
 pub(super) fn alarm(alarm: &Alarm) -> Value {
+    let range = alarm.shard.as_ref().filter(|shard| shard.keyspace.is_empty());
     json!({
         "kind": alarm.kind,
         "host_id": alarm.host_id,
@@ -105,6 +106,11 @@ pub(super) fn alarm(alarm: &Alarm) -> Value {
         "replica_id": nonzero(alarm.replica_id),
         "since_ms": alarm.since_ms,
         "detail": alarm.detail,
+        "advice": alarm.advice,
+        "critical": alarm.critical,
+        "start": range.map(|range| octets(&range.start)),
+        "end": range.map(|range| octets(&range.end)),
+        "keyspace": alarm.shard.as_ref().map(|shard| &shard.keyspace).filter(|name| !name.is_empty()),
     })
 }
 

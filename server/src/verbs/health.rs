@@ -2,46 +2,20 @@
 
 use std::collections::BTreeSet;
 
-use client::proto::{Alarm, ScrubReply, ScrubbedReplica, UsageReply};
+use client::proto::{AlarmScope, ScrubReply, ScrubbedReplica, UsageReply};
 
 use super::listing::SilentHost;
-use super::text::{self, escaped, id, numbers, utc, words};
+use super::text::{self, escaped, numbers, words};
 
-/// The kinds of a host's alarms, each once.
+/// The kinds of a host's own alarms, each once.
 pub(super) fn alarm_kinds(usage: &UsageReply) -> String {
     let kinds: BTreeSet<String> = usage
         .alarms
         .iter()
+        .filter(|alarm| alarm.scope() == AlarmScope::Host)
         .map(|alarm| escaped(alarm.kind.as_bytes()))
         .collect();
     kinds.into_iter().collect::<Vec<_>>().join(", ")
-}
-
-/// Alarms, and who did not say whether it has any.
-pub(super) fn alarms_text(alarms: &[Alarm], silent: &[SilentHost]) -> String {
-    let columns = [
-        words("alarm"),
-        numbers("host"),
-        numbers("shard"),
-        numbers("replica"),
-        words("since"),
-        words("detail"),
-    ];
-    let row = |alarm: &Alarm| {
-        [
-            escaped(alarm.kind.as_bytes()),
-            alarm.host_id.to_string(),
-            id(alarm.shard_id),
-            id(alarm.replica_id),
-            utc(alarm.since_ms),
-            escaped(alarm.detail.as_bytes()),
-        ]
-    };
-    let table = match alarms.is_empty() {
-        true => "no alarms".to_owned(),
-        false => text::table(columns, alarms.iter().map(row)),
-    };
-    with_silent(table, silent)
 }
 
 /// Whether every replica of every shard was found to hold what the others do.
@@ -106,6 +80,7 @@ pub(super) fn with_silent(table: String, silent: &[SilentHost]) -> String {
 
 #[cfg(test)]
 pub(super) mod tests {
+    use client::proto::Alarm;
     use serde_json::Value;
 
     use super::super::listing::Listing;
@@ -119,28 +94,6 @@ pub(super) mod tests {
             detail: "full".into(),
             ..Alarm::default()
         }
-    }
-
-    #[test]
-    fn alarms_name_their_host_and_who_did_not_answer() {
-        let silent = || {
-            vec![SilentHost {
-                host_id: 3,
-                cause: "no answer".into(),
-            }]
-        };
-        let none = Listing::Alarms {
-            alarms: Vec::new(),
-            silent: silent(),
-        };
-        assert_eq!(none.text(), "no alarms\n host 3: no answer");
-        let one = Listing::Alarms {
-            alarms: vec![no_space()],
-            silent: Vec::new(),
-        };
-        let text = one.text();
-        assert!(text.contains("NOSPACE") && text.contains("full"), "{text}");
-        assert_eq!(one.document()["alarms"][0]["shard_id"], Value::Null);
     }
 
     #[test]

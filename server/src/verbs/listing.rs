@@ -6,7 +6,7 @@
 use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use client::proto::{
-    Affinity, Alarm, DepartureReply, DryRunReply, ExplainReply, HistoryReply, HostAffinity, HostStatus,
+    Affinity, DepartureReply, DryRunReply, ExplainReply, HistoryReply, HostAffinity, HostStatus,
     MigrationStatus, PlacementLimits, Replica, ReplicaState, RulesReply, ScrubReply, ShardStatus,
     StatusReply, TrustReply, UsageReply, WindowsReply,
 };
@@ -17,7 +17,7 @@ use super::{
     departure::{counts, host_state},
     documents,
     explain::{explained_document, explained_text, planned_document, planned_text},
-    health::{alarm_kinds, alarms_text, scrubbed_text, with_silent},
+    health::{alarm_kinds, scrubbed_text, with_silent},
     history::{history_document, history_text, totals_document, totals_text},
     limits::{limits_document, limits_text, paused_text},
     recover::Survey,
@@ -52,11 +52,6 @@ pub(super) enum Listing {
     Hosts {
         hosts: Vec<HostStatus>,
         usage: BTreeMap<u64, UsageReply>,
-    },
-    /// What the hosts that answered said, and those that did not.
-    Alarms {
-        alarms: Vec<Alarm>,
-        silent: Vec<SilentHost>,
     },
     Shards(Vec<ShardStatus>),
     /// What the hosts that answered said, and those that did not.
@@ -116,7 +111,6 @@ impl Listing {
             }
             Self::Hosts { hosts, .. } if hosts.is_empty() => "no hosts".to_owned(),
             Self::Hosts { hosts, usage } => hosts_text(hosts, usage),
-            Self::Alarms { alarms, silent } => alarms_text(alarms, silent),
             Self::Shards(shards) if shards.is_empty() => "no shards yet".to_owned(),
             Self::Shards(shards) => shards_text(shards),
             Self::Replicas { replicas, silent } => replicas_text(replicas, silent),
@@ -165,10 +159,6 @@ impl Listing {
                 let host = |host: &HostStatus| documents::used_host(host, usage.get(&host.host_id));
                 json!({ "hosts": documents::each(hosts, host) })
             }
-            Self::Alarms { alarms, silent } => json!({
-                "alarms": documents::each(alarms, documents::alarm),
-                "silent_hosts": documents::each(silent, documents::silent_host),
-            }),
             Self::Shards(shards) => json!({ "shards": documents::each(shards, documents::shard) }),
             Self::Replicas { replicas, silent } => json!({
                 "replicas": documents::each(replicas, documents::replica_state),

@@ -7,6 +7,7 @@
 
 mod access_splits;
 mod affinity;
+mod alarms;
 mod arrows;
 mod backups;
 mod bad_input;

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
-use std::sync::PoisonError;
 
-use client::proto::Alarm;
 use ml::KeyRanges;
 use ml::table::{Options, Reporter};
 use placement::planner::RttMatrix;
@@ -12,6 +10,7 @@ use placement::{Host, Zone};
 
 use super::Controller;
 use super::balance::BalanceError;
+use crate::host::AlarmKind;
 use crate::net::read_rtt_matrix_for;
 
 /// Round trips assumed where none are configured or measured, by whether zone or region are shared.
@@ -70,14 +69,6 @@ impl Controller {
         Ok(rtt)
     }
 
-    /// Raised if the file of round trips was unusable or incomplete when it was last read.
-    pub(crate) fn rtt_alarm(&self) -> Option<Alarm> {
-        self.rtt_alarm
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
-    }
-
     fn read_rtt(&self, path: &Path) -> Result<RttMatrix, BalanceError> {
         // The file is read for every window. Its warnings were logged when the host started.
         let options = Options {
@@ -94,16 +85,7 @@ impl Controller {
             }),
             Err(error) => Some(format!("no moves are planned: {error}")),
         };
-        let mut alarm = self.rtt_alarm.lock().unwrap_or_else(PoisonError::into_inner);
-        *alarm = detail.map(|detail| Alarm {
-            kind: "RTT".to_owned(),
-            host_id: self.host.id().0,
-            since_ms: alarm
-                .as_ref()
-                .map_or(self.host.now_ms(), |raised| raised.since_ms),
-            detail,
-            ..Alarm::default()
-        });
+        self.host.set_alarm(AlarmKind::Rtt, detail);
         Ok(read?.0)
     }
 }

@@ -129,7 +129,6 @@ pub(crate) struct Controller {
     needless: Arc<Mutex<merges::Needless>>,
     affinity_gain: Arc<Mutex<Option<cuts::AffinityGain>>>,
     models: Arc<Mutex<ModelKeeper>>,
-    rtt_alarm: Arc<Mutex<Option<client::proto::Alarm>>>,
     distances: Arc<Mutex<distances::Distances>>,
 }
 
@@ -159,7 +158,6 @@ impl Controller {
             needless: Arc::default(),
             affinity_gain: Arc::default(),
             models: Arc::default(),
-            rtt_alarm: Arc::default(),
             distances: Arc::default(),
         }
     }

@@ -16,7 +16,7 @@ mod routing;
 mod state;
 mod upkeep;
 
-pub(crate) use alarms::AlarmKind;
+pub(crate) use alarms::{AlarmKind, rule_alarms};
 pub(crate) use channels::MESSAGE_BYTES_MAX;
 pub use channels::{Channels, ControlError, PeerConnector};
 pub(crate) use folder::FORMAT;
@@ -26,7 +26,7 @@ pub use membership::restart::CloneError;
 pub(crate) use membership::version::version_of_joiner;
 pub use profiling::accesses::AccessOf;
 pub use propose::ProposeFailure;
-pub(crate) use readiness::{Check, checks};
+pub(crate) use readiness::{Check, checks, strict_checks};
 pub use replicas::local::{LocalShard, ReplicaError};
 pub(crate) use replicas::{LocalPlacement, local::Beginning, merges::Absorber};
 pub(crate) use resources::{descriptors::open_files_max, space::adds_data};

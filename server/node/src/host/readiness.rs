@@ -1,11 +1,12 @@
 //! Whether a host is ready.
 //!
-//! A host is ready when it can do its part: it belongs to a cluster, its replicas are open and none has given up, its log
-//! takes entries, it is in contact with the quorum of every group in which it votes, and it is not about to stop.
+//! A host is ready while it can serve any client request, itself or through another host. Otherwise a load balancer would
+//! turn the loss of one shard into the loss of all. The strict checks, for rolling restarts, also need every replica to
+//! do its part.
 
 use placement::ShardId;
 
-use crate::host::Host;
+use crate::host::{AlarmKind, Host};
 
 /// One thing that readiness rests on.
 #[derive(Debug, PartialEq, Eq)]
@@ -15,16 +16,45 @@ pub(crate) struct Check {
     pub(crate) problem: Option<String>,
 }
 
-/// All that readiness rests on.
+/// Whether the host can serve clients.
 pub(crate) fn checks(host: &Host) -> Vec<Check> {
+    checks_with(
+        host,
+        replicas_closed(host),
+        no_quorum(host).filter(|_| !reaches_a_shard(host)),
+    )
+}
+
+/// Whether the host does its part in every group in which it votes.
+pub(crate) fn strict_checks(host: &Host) -> Vec<Check> {
+    let replicas = replicas_closed(host).or_else(|| replica_failed(host));
+    let mut checks = checks_with(host, replicas, no_quorum(host));
+    checks.push(Check {
+        name: "disk",
+        problem: host
+            .has_alarm(AlarmKind::SlowDisk)
+            .then(|| "the disk is stalled".to_owned()),
+    });
+    checks
+}
+
+fn checks_with(host: &Host, replicas: Option<String>, quorum: Option<String>) -> Vec<Check> {
     let check = |name, problem| Check { name, problem };
     vec![
         check("running", stopping(host)),
         check("joined", not_joined(host)),
-        check("replicas", replicas_closed(host)),
+        check("replicas", replicas),
         check("log", host.log().check().err().map(|fault| fault.to_string())),
-        check("quorum", no_quorum(host)),
+        check("quorum", quorum),
     ]
+}
+
+fn reaches_a_shard(host: &Host) -> bool {
+    let (liveness, map) = (host.liveness(), host.map());
+    map.routes().any(|route| {
+        let shard = ShardId(route.shard_id);
+        host.has_quorum(shard) && liveness.has_majority(shard, &route.hosts)
+    })
 }
 
 impl Host {
@@ -66,9 +96,10 @@ fn not_joined(host: &Host) -> Option<String> {
 }
 
 fn replicas_closed(host: &Host) -> Option<String> {
-    if !host.is_member() {
-        return Some("the host's replicas are not open yet".to_owned());
-    }
+    (!host.is_member()).then(|| "the host's replicas are not open yet".to_owned())
+}
+
+fn replica_failed(host: &Host) -> Option<String> {
     if let Some((shard, _)) = host.neighbours().stuck().first_key_value() {
         return Some(format!("{shard}: stuck in a merge; see `godwit admin alarms`"));
     }

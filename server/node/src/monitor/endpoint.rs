@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use super::metrics;
-use crate::host::{Check, Host, checks};
+use crate::host::{Check, Host, checks, strict_checks};
 use crate::security::Port;
 
 /// Connections beyond those being answered. One more closes the oldest, so silent ones keep no probe out.
@@ -59,12 +59,18 @@ async fn answer<B>(host: &Host, request: &Request<B>) -> Answer {
     match request.uri().path() {
         "/metrics" => told_metrics(host).await,
         "/healthz" => plain(StatusCode::OK, "ok\n"),
+        "/readyz" if is_strict(request) => readiness(&strict_checks(host)),
         "/readyz" => readiness(&checks(host)),
         _ => plain(
             StatusCode::NOT_FOUND,
             "there are /metrics, /healthz and /readyz\n",
         ),
     }
+}
+
+fn is_strict<B>(request: &Request<B>) -> bool {
+    let mut pairs = request.uri().query().unwrap_or_default().split('&');
+    pairs.any(|pair| matches!(pair, "strict" | "strict=" | "strict=1" | "strict=true"))
 }
 
 async fn told_metrics(host: &Host) -> Answer {

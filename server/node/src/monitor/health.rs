@@ -1,7 +1,7 @@
 //! Metrics of readiness, identity and alarms.
 
 use super::families::Families;
-use crate::host::{Host, checks};
+use crate::host::{AlarmKind, Host, checks};
 
 pub(super) fn collect(host: &Host, into: &mut Families) {
     let ready = checks(host).iter().all(|check| check.problem.is_none());
@@ -31,21 +31,14 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
         &labels,
         1.0,
     );
-    let corrupt = host.scrubs().alarms().len();
-    let no_space = usize::from(host.space().own().1.is_some());
-    let no_memory = usize::from(host.memory().own().1.is_some());
-    let stuck = host.neighbours().stuck().len();
-    for (kind, raised) in [
-        ("no_space", no_space),
-        ("corrupt", corrupt),
-        ("no_memory", no_memory),
-        ("stuck", stuck),
-    ] {
+    let alarms = host.alarms();
+    for kind in AlarmKind::ALL {
+        let name = kind.name();
         into.gauge(
             "godwit_alarms",
-            "Alarms that this host has raised, by kind. Only `admin alarms` shows `RULE` and `RTT`.",
-            &[("kind", kind)],
-            raised as f64,
+            "Alarms that this host reports, by kind. The controller reports those of the cluster.",
+            &[("kind", kind.label())],
+            alarms.iter().filter(|alarm| alarm.kind == name).count() as f64,
         );
     }
 }

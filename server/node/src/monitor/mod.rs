@@ -19,3 +19,4 @@ mod trust;
 
 pub(crate) use endpoint::serve;
 pub(crate) use metrics::text as metrics_text;
+pub(crate) use resources::cpu_time;

@@ -99,13 +99,17 @@ fn budget(host: &Host, into: &mut Families) {
     );
 }
 
+/// User and system time of the process.
+pub(crate) fn cpu_time() -> Duration {
+    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+}
+
 fn process(host: &Host, into: &mut Families) {
-    let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
     into.counter(
         "process_cpu_seconds_total",
         "User and system CPU time.",
         &[],
-        cpu.as_secs_f64(),
+        cpu_time().as_secs_f64(),
     );
     into.gauge(
         "process_start_time_seconds",

@@ -315,6 +315,8 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(host.clone().resign_where_unfit());
     host.spawn(host.clone().watch_memory());
     host.spawn(host.clone().watch_quorums());
+    host.spawn(host.clone().ping_while_cut_off());
+    host.spawn(host.clone().log_alarms());
     host.spawn(host.clone().watch_placement_replay());
     host.spawn(host.clone().discover_members());
     host.spawn(host.clone().measure_round_trips());

@@ -321,6 +321,7 @@ impl Control for ControlService {
                 .collect(),
             tombstones: tombstones.collect(),
             fenced: self.host.fenced_replicas(),
+            cut_off: self.host.quorums().lost().iter().map(|shard| shard.0).collect(),
         }))
     }
 

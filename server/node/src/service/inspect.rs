@@ -14,7 +14,7 @@ use serde_json::Value;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use crate::host::{Host, LocalShard};
+use crate::host::{AlarmKind, Host, LocalShard};
 use crate::monitor;
 use crate::profiler::{Profiler, Totals};
 
@@ -34,8 +34,12 @@ pub(super) fn server(host: Host) -> InspectServer<InspectService> {
 #[tonic::async_trait]
 impl Inspect for InspectService {
     async fn host_health(&self, _: Request<InspectRequest>) -> Result<Response<HostHealthReply>, Status> {
-        let quorum = ("read_index", missing_quorums(&self.host).await);
-        let checks = crate::host::checks(&self.host)
+        let (mut current_shards, missing) = confirm_quorums(&self.host).await;
+        if self.host.unready_reason().is_some() || self.host.has_alarm(AlarmKind::SlowDisk) {
+            current_shards.clear();
+        }
+        let quorum = ("read_index", missing);
+        let checks = crate::host::strict_checks(&self.host)
             .into_iter()
             .map(|check| (check.name, check.problem));
         let failed = checks.chain([quorum]).filter_map(|(name, problem)| {
@@ -46,6 +50,8 @@ impl Inspect for InspectService {
         });
         Ok(Response::new(HostHealthReply {
             failed: failed.collect(),
+            host_id: self.host.id().0,
+            current_shards,
         }))
     }
 
@@ -110,7 +116,8 @@ impl Inspect for InspectService {
     }
 }
 
-async fn missing_quorums(host: &Host) -> Option<String> {
+/// The groups whose voter here has caught up with a quorum, and the problem if there are others.
+async fn confirm_quorums(host: &Host) -> (Vec<u64>, Option<String>) {
     let mut groups = host.groups();
     groups.retain(|group| group.is_voter());
     let confirmations = groups.iter().map(|group| {
@@ -118,14 +125,14 @@ async fn missing_quorums(host: &Host) -> Option<String> {
             while group.read_index_here().await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
+            group.id().0
         })
     });
-    let missing = join_all(confirmations)
-        .await
-        .into_iter()
-        .filter(Result::is_err)
-        .count();
-    (missing > 0).then(|| format!("no quorum in {missing} of its {} Raft groups", groups.len()))
+    let current = Vec::from_iter(join_all(confirmations).await.into_iter().flatten());
+    let missing = groups.len() - current.len();
+    let problem =
+        (missing > 0).then(|| format!("no quorum in {missing} of its {} Raft groups", groups.len()));
+    (current, problem)
 }
 
 /// `None` if no quorum confirms that this host leads the shard.

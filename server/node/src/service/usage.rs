@@ -1,22 +1,28 @@
 //! What this host takes of its disk, what its snapshots do, and what is wrong with it and with the shards it leads.
 
+use std::collections::BTreeMap;
+
 use client::proto::{Alarm, ScrubReply, ScrubbedReplica, SnapshotUsage, UsageReply};
 use placement::ShardId;
+use prost::Message;
 use raft::SnapshotCounts;
 
 use crate::config::StorageConfig;
-use crate::controller::Controller;
 use crate::host::Host;
 use crate::host::scrub::{Finding, Report, Scrubbed, Verdict, describe};
 
+/// Few kinds have an alarm for each shard, so a reply stays within gRPC's default limit of 4 MiB.
+const KIND_BYTES_MAX: usize = 1 << 20;
+
 /// The host as it stands.
-pub(super) fn usage(host: &Host, controller: Option<Controller>) -> UsageReply {
+pub(super) fn usage(host: &Host) -> UsageReply {
     let StorageConfig {
         quota_bytes,
         free_bytes_min,
     } = host.config().storage;
     let (look, _) = host.space().own();
     let snapshots = host.raft().map(raft::RaftHost::snapshot_counts);
+    let mut alarms = host.alarms();
     UsageReply {
         host_id: host.id().0,
         used_bytes: look.used_bytes,
@@ -24,7 +30,13 @@ pub(super) fn usage(host: &Host, controller: Option<Controller>) -> UsageReply {
         free_bytes: look.free_bytes,
         free_bytes_min,
         snapshots: snapshots.map(snapshot_usage),
-        alarms: alarms(host, controller),
+        alarms_omitted: truncate(&mut alarms),
+        alarms,
+        is_controller: host.leads_placement(),
+        cpu_micros: crate::monitor::cpu_time().as_micros() as u64,
+        memory_bytes: crate::memory::usage().map_or(0, |usage| usage.anonymous),
+        memory_bytes_max: host.config().limits.memory_bytes_max,
+        keyspaces: host.keyspace_usage(),
     }
 }
 
@@ -40,77 +52,15 @@ fn snapshot_usage(counts: SnapshotCounts) -> SnapshotUsage {
     }
 }
 
-/// The alarms of this host, in no order.
-fn alarms(host: &Host, controller: Option<Controller>) -> Vec<Alarm> {
-    let corrupt = host.scrubs().alarms().into_iter();
-    let corrupt = corrupt.map(|((shard, replica), corrupt)| Alarm {
-        kind: "CORRUPT".to_owned(),
-        host_id: corrupt.host.0,
-        shard_id: shard.0,
-        replica_id: replica.0,
-        since_ms: corrupt.since_ms,
-        detail: corrupt.detail,
+/// Returns how many alarms were dropped.
+fn truncate(alarms: &mut Vec<Alarm>) -> u64 {
+    let (count, mut bytes) = (alarms.len(), BTreeMap::<String, usize>::new());
+    alarms.retain(|alarm| {
+        let used = bytes.entry(alarm.kind.clone()).or_default();
+        *used += alarm.encoded_len();
+        *used <= KIND_BYTES_MAX
     });
-    let unmet = controller
-        .as_ref()
-        .and_then(|_| host.look_at_placement(super::admin::rules::alarms));
-    no_space(host)
-        .into_iter()
-        .chain(no_memory(host))
-        .chain(stuck(host))
-        .chain(corrupt)
-        .chain(controller.as_ref().and_then(|controller| controller.rtt_alarm()))
-        .chain(unmet.unwrap_or_default())
-        .collect()
-}
-
-fn no_memory(host: &Host) -> Option<Alarm> {
-    let (usage, since_ms) = host.memory().own();
-    Some(Alarm {
-        kind: "NOMEMORY".to_owned(),
-        host_id: host.id().0,
-        since_ms: since_ms?,
-        detail: format!(
-            "{} of {} bytes of memory are in use",
-            usage.used_bytes,
-            host.config().limits.memory_bytes_max
-        ),
-        ..Alarm::default()
-    })
-}
-
-fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {
-    host.neighbours()
-        .stuck()
-        .into_iter()
-        .map(|(shard, waited)| Alarm {
-            kind: "STUCK".to_owned(),
-            host_id: host.id().0,
-            shard_id: shard.0,
-            replica_id: host.shard(shard).map_or(0, |local| local.group.replica().0),
-            since_ms: host.now_ms().saturating_sub(waited.as_millis() as u64),
-            detail: "the replica lacks the shard that it must merge with; move it to another host".to_owned(),
-        })
-}
-
-fn no_space(host: &Host) -> Option<Alarm> {
-    let (look, since_ms) = host.space().own();
-    let config = &host.config().storage;
-    let quota = match config.quota_bytes {
-        0 => "without a quota".to_owned(),
-        quota => format!("of a quota of {quota}"),
-    };
-    Some(Alarm {
-        kind: "NOSPACE".to_owned(),
-        host_id: host.id().0,
-        shard_id: 0,
-        replica_id: 0,
-        since_ms: since_ms?,
-        detail: format!(
-            "{} bytes are used {quota}; {} are free on the disk, and the minimum is {}",
-            look.used_bytes, look.free_bytes, config.free_bytes_min
-        ),
-    })
+    (count - alarms.len()) as u64
 }
 
 /// What a scrub came to, as operators are told.

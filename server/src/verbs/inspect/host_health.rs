@@ -2,16 +2,18 @@
 
 use std::time::Instant;
 
-use client::AdminError;
+use client::proto::{AlarmScope, UsageReply};
+use client::{AdminError, Alarms};
 use futures_util::future::join_all;
 use serde::Serialize;
 use serde_json::json;
 
+use super::alarms::{SUMMARY_ROWS, alarms_text};
 use crate::output::notice;
 use crate::verbs::admin::Operator;
 use crate::verbs::listing::Report;
 use crate::verbs::text::{self, escaped, numbers, words};
-use crate::verbs::{Exit, probe};
+use crate::verbs::{Exit, documents, probe};
 
 #[derive(Default, Serialize)]
 struct Health {
@@ -21,6 +23,8 @@ struct Health {
     version: Option<String>,
     took_ms: u64,
     problems: Vec<String>,
+    #[serde(skip)]
+    usage: UsageReply,
 }
 
 impl Operator<'_> {
@@ -28,7 +32,8 @@ impl Operator<'_> {
         let members = self.members().await;
         let is_complete = members.iter().all(|(id, _)| id.is_some());
         let hosts = join_all(members.into_iter().map(|(id, address)| self.probe(id, address))).await;
-        let healthy = is_complete && hosts.iter().all(|host| host.healthy);
+        let alarms = Alarms::merge(hosts.iter().map(|host| &host.usage));
+        let healthy = is_complete && alarms.listed.is_empty() && hosts.iter().all(|host| host.healthy);
         let columns = [
             numbers("host"),
             words("address"),
@@ -47,9 +52,14 @@ impl Operator<'_> {
                 escaped(host.problems.join("; ").as_bytes()),
             ]
         });
+        let listed = documents::each(&alarms.listed, documents::alarm);
         Report {
-            text: text::table(columns, rows),
-            document: json!({ "healthy": healthy, "hosts": hosts }),
+            text: format!(
+                "{}\n\n{}",
+                text::table(columns, rows),
+                alarms_text(&alarms, SUMMARY_ROWS)
+            ),
+            document: json!({ "healthy": healthy, "hosts": hosts, "alarms": listed }),
             exit: if healthy { Exit::Ok } else { Exit::Unsound },
         }
     }
@@ -111,14 +121,10 @@ impl Operator<'_> {
                 .problems
                 .extend(reply?.failed.into_iter().map(|check| check.detail)),
         }
-        // An unmet placement rule is not the fault of the host that reports it.
-        let alarms = self
-            .calls
-            .usage_of(&health.address)
-            .await?
-            .alarms
-            .into_iter()
-            .filter(|alarm| alarm.kind != "RULE");
+        health.usage = self.calls.usage_of(&health.address).await?;
+        let alarms = health.usage.alarms.iter();
+        // Release 0.2 gives an unmet rule no scope.
+        let alarms = alarms.filter(|alarm| alarm.scope() == AlarmScope::Host && alarm.kind != "RULE");
         health
             .problems
             .extend(alarms.map(|alarm| format!("alarm {} for host {}", alarm.kind, alarm.host_id)));

@@ -1,11 +1,15 @@
 //! One frame of `godwit top`: what two looks at a cluster come to, as text.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use client::Alarms;
 use client::proto::{
-    HostStatus, KindLoad, LoadReply, MigrationStatus, PlacementLimits, ShardStatus, StatusReply, UsageReply,
+    HostStatus, LoadReply, MigrationStatus, PlacementLimits, ShardStatus, StatusReply, UsageReply,
 };
+use godwit_console::Served;
 
+use super::super::health::alarm_kinds;
+use super::super::inspect::alarms::{SUMMARY_ROWS, alarms_text};
 use super::super::text::{self, escaped, id, numbers, utc, words};
 use super::super::wording::migration_reason;
 
@@ -25,90 +29,10 @@ pub(super) struct Look {
     pub(super) loads: BTreeMap<u64, LoadReply>,
 }
 
-/// What a host served between two looks.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Served {
-    /// Milliseconds between the looks, by the host's own clock.
-    ms: u64,
-    origins: BTreeMap<String, u64>,
-    requests: u64,
-    sum_micros: u64,
-    /// Requests by the upper bound of their duration in microseconds; not cumulative.
-    buckets: BTreeMap<u64, u64>,
-}
-
-impl Served {
-    /// `None` for a host that was started again in between: what it counts began anew.
-    fn between(before: &LoadReply, after: &LoadReply) -> Option<Self> {
-        let ms = after.at_ms.checked_sub(before.at_ms).filter(|ms| *ms > 0)?;
-        let mut served = Served {
-            ms,
-            ..Served::default()
-        };
-        let earlier: BTreeMap<&str, u64> = before
-            .origins
-            .iter()
-            .map(|origin| (origin.zone.as_str(), origin.accesses))
-            .collect();
-        for origin in &after.origins {
-            let since = earlier.get(origin.zone.as_str()).copied().unwrap_or(0);
-            let accesses = origin.accesses.checked_sub(since)?;
-            served.origins.insert(origin.zone.clone(), accesses);
-        }
-        for kind in &after.kinds {
-            let since = before.kinds.iter().find(|known| known.kind == kind.kind);
-            served.add(since.unwrap_or(&KindLoad::default()), kind)?;
-        }
-        Some(served)
-    }
-
-    fn add(&mut self, before: &KindLoad, after: &KindLoad) -> Option<()> {
-        self.requests += after.requests.checked_sub(before.requests)?;
-        self.sum_micros += after.sum_micros.saturating_sub(before.sum_micros);
-        let mut below = 0;
-        for bucket in &after.buckets {
-            let since = before
-                .buckets
-                .iter()
-                .find(|known| known.up_to_micros == bucket.up_to_micros);
-            let up_to = bucket
-                .requests
-                .checked_sub(since.map_or(0, |known| known.requests))?;
-            *self.buckets.entry(bucket.up_to_micros).or_default() += up_to.saturating_sub(below);
-            below = up_to;
-        }
-        Some(())
-    }
-
-    fn per_s(&self, count: u64) -> f64 {
-        count as f64 * 1_000.0 / self.ms.max(1) as f64
-    }
-
-    fn accesses(&self) -> u64 {
-        self.origins.values().sum()
-    }
-
-    fn mean(&self) -> String {
-        match self.sum_micros.checked_div(self.requests) {
-            Some(micros) => millis(micros),
-            None => String::new(),
-        }
-    }
-
-    /// The bucket that holds the request which one in a hundred is slower than.
-    fn p99(&self) -> String {
-        let rank = self.requests - self.requests / 100;
-        let mut seen = 0;
-        for (up_to_micros, requests) in &self.buckets {
-            seen += requests;
-            if seen >= rank && rank > 0 {
-                return millis(*up_to_micros);
-            }
-        }
-        match rank {
-            0 => String::new(),
-            _ => "more".to_owned(),
-        }
+fn p99(served: &Served) -> String {
+    match served.requests {
+        0 => String::new(),
+        _ => served.p99_micros().map_or_else(|| "more".to_owned(), millis),
     }
 }
 
@@ -123,8 +47,10 @@ pub(super) fn frame(before: &Look, now: &Look) -> String {
         .iter()
         .filter_map(|(host, after)| Some((*host, Served::between(before.loads.get(host)?, after)?)))
         .collect();
+    let alarms = Alarms::merge(now.usage.values());
     [
-        head(now),
+        head(now, &alarms),
+        alarms_text(&alarms, SUMMARY_ROWS),
         hosts(now, &served),
         zones(now, &served),
         migrations(now),
@@ -132,12 +58,15 @@ pub(super) fn frame(before: &Look, now: &Look) -> String {
     .join("\n\n")
 }
 
-fn head(now: &Look) -> String {
+fn head(now: &Look, alarms: &Alarms) -> String {
     let paused = match now.limits.paused.is_empty() {
         true => "nothing".to_owned(),
         false => now.limits.paused.join(", "),
     };
-    let homeless = now.shards.iter().filter(|shard| shard.home == 0).count();
+    let unavailable = alarms.listed.iter().filter(|alarm| alarm.kind == "UNAVAILABLE");
+    let unavailable = BTreeSet::from_iter(unavailable.map(|alarm| alarm.shard_id));
+    let is_homeless = |shard: &&ShardStatus| shard.home == 0 || unavailable.contains(&shard.shard_id);
+    let homeless = now.shards.iter().filter(is_homeless).count();
     format!(
         "godwit top  {}  cluster {}  controller host {}  shards {} ({homeless} without a home)  migrations {}  paused {}",
         utc(now.at_ms),
@@ -165,10 +94,7 @@ fn hosts(now: &Look, served: &BTreeMap<u64, Served>) -> String {
     let row = |host: &HostStatus| {
         let usage = now.usage.get(&host.host_id);
         let served = served.get(&host.host_id);
-        let alarms = usage.map(|usage| {
-            let kinds = usage.alarms.iter().map(|alarm| alarm.kind.as_str());
-            kinds.collect::<Vec<_>>().join(",")
-        });
+        let alarms = usage.map(alarm_kinds);
         [
             host.host_id.to_string(),
             escaped(host.zone.as_bytes()),
@@ -181,8 +107,11 @@ fn hosts(now: &Look, served: &BTreeMap<u64, Served>) -> String {
             served
                 .map(|served| format!("{:.1}", served.per_s(served.requests)))
                 .unwrap_or_default(),
-            served.map(Served::mean).unwrap_or_default(),
-            served.map(Served::p99).unwrap_or_default(),
+            served
+                .and_then(Served::mean_micros)
+                .map(millis)
+                .unwrap_or_default(),
+            served.map(p99).unwrap_or_default(),
             alarms.unwrap_or_else(|| "silent".to_owned()),
         ]
     };
@@ -297,7 +226,7 @@ fn migrations(now: &Look) -> String {
 
 #[cfg(test)]
 mod tests {
-    use client::proto::{DurationBucket, OriginLoad};
+    use client::proto::{DurationBucket, KindLoad, OriginLoad};
 
     use super::*;
 
@@ -390,7 +319,7 @@ mod tests {
     fn one_slow_request_in_a_hundred_is_beyond_the_p99() {
         let served = |slow| {
             let (before, after) = (load(0, 0, 0, 0, 0), load(1, 0, 0, 100, slow));
-            Served::between(&before, &after).unwrap().p99()
+            p99(&Served::between(&before, &after).unwrap())
         };
         assert_eq!(
             (served(1), served(2)),

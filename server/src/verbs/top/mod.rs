@@ -77,20 +77,20 @@ impl Watcher<'_> {
     /// Asks everything; hosts that do not answer are left out.
     async fn look(&self) -> Result<Look, VerbError> {
         let calls = connect::responsive_operator(self.connect).await?;
-        let failed = || connect::failed(self.connect, "godwit admin status");
-        let status = calls.status().await.map_err(failed())?;
-        let hosts = calls.hosts().await.map_err(failed())?.hosts;
-        let shards = calls
-            .shards(ShardsRequest::default())
-            .await
-            .map_err(failed())?
-            .shards;
         let request = MigrationsRequest {
             include_ended: false,
             limit: self.migrations,
         };
-        let migrations = calls.migrations(request).await.map_err(failed())?.migrations;
-        let limits = calls.limits().await.map_err(failed())?.limits;
+        // At once, since each call waits for seconds while the placement group has no quorum.
+        let (status, hosts, shards, migrations, limits) = tokio::try_join!(
+            Box::pin(calls.status()),
+            Box::pin(calls.hosts()),
+            Box::pin(calls.shards(ShardsRequest::default())),
+            Box::pin(calls.migrations(request)),
+            Box::pin(calls.limits())
+        )
+        .map_err(connect::failed(self.connect, "godwit admin status"))?;
+        let hosts = hosts.hosts;
         let ((usage, _), (loads, _)) = tokio::join!(
             probe::call_each(&hosts, |address| calls.usage_of(address)),
             probe::call_each(&hosts, |address| calls.load_of(address))
@@ -99,9 +99,9 @@ impl Watcher<'_> {
             at_ms: SystemClock.now_ms(),
             status,
             hosts,
-            shards,
-            migrations,
-            limits: limits.unwrap_or_default(),
+            shards: shards.shards,
+            migrations: migrations.migrations,
+            limits: limits.limits.unwrap_or_default(),
             usage: usage.into_iter().collect(),
             loads: loads.into_iter().collect(),
         })

@@ -74,11 +74,20 @@ async fn the_page_follows_a_move_and_the_loss_of_hosts() {
         .expect("#summary", &["3 of 4", "with a voter missing"])
         .await;
     browser.expect("#freshness", &["Live"]).await;
+    browser
+        .expect("#alarms", &["1 host down", "under-replicated"])
+        .await;
+    browser.expect("#events", &["is down."]).await;
     browser.screenshot("host-down").await;
     cluster.hosts[2].kill();
     cluster.hosts[3].kill();
     browser.expect("#stale", &["No quorum", "Last confirmed"]).await;
-    browser.expect("#alarms", &["No majority", "3 shards"]).await;
+    browser
+        .expect(
+            "#alarms",
+            &["no controller", "3 shards unavailable", MARKUP, "admin recover"],
+        )
+        .await;
     browser.screenshot("no-quorum").await;
     cluster.hosts[0].kill();
     browser.expect("#stale", &["does not answer"]).await;
@@ -86,6 +95,10 @@ async fn the_page_follows_a_move_and_the_loss_of_hosts() {
 
 async fn explore(browser: &Browser) {
     browser.expect("#summary", &["3 of 3"]).await;
+    browser.expect("#alarms", &["No alarms."]).await;
+    browser.expect("#requests .name", &["p99", "s"]).await;
+    browser.expect(".host", &["cores", "Memory", "Disk"]).await;
+    browser.expect("#rules", &["3 voters"]).await;
     browser.expect("#flows", &["z2", MARKUP]).await;
     browser.expect("#model", &["is in charge"]).await;
     browser

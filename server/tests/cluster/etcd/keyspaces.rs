@@ -79,6 +79,8 @@ async fn a_full_keyspace_refuses_puts_until_it_is_compacted_or_enlarged() {
     fill(4).await;
     write(&served.client(0), "a", &value).await;
     assert_eq!(alarms().await, 1);
+    let listed = || served.run("admin alarms").unwrap()["alarms"][0].clone();
+    assert_eq!([&listed()["kind"], &listed()["keyspace"]], ["QUOTA", "other"]);
     client
         .call(pb::CompactionRequest {
             revision: 5,
@@ -87,8 +89,10 @@ async fn a_full_keyspace_refuses_puts_until_it_is_compacted_or_enlarged() {
         .await
         .unwrap();
     assert_eq!(alarms().await, 0);
+    assert!(listed().is_null());
     fill(3).await;
     served.run("keyspace update other --quota-bytes 140000").unwrap();
+    assert_eq!(listed()["kind"], "NEARQUOTA");
     fill(1).await;
 }
 

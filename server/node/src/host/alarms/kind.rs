@@ -1,6 +1,8 @@
 //! The kinds of alarm: their names, their severity, and what an operator does about each.
 
-/// A kind of alarm.
+use client::proto::{Alarm, AlarmScope};
+use placement::{HostId, ShardId};
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AlarmKind {
     NoController,
@@ -63,5 +65,110 @@ impl AlarmKind {
     /// The name in the API, in etcd's style: `NOSPACE`.
     pub(crate) fn name(self) -> String {
         self.label().replace('_', "").to_uppercase()
+    }
+
+    /// An alarm about a host.
+    pub(super) fn at(self, host: HostId, detail: String) -> Alarm {
+        Alarm {
+            kind: self.name(),
+            host_id: host.0,
+            detail,
+            advice: self.advice().to_owned(),
+            critical: self.is_critical(),
+            scope: self.scope().into(),
+            ..Alarm::default()
+        }
+    }
+
+    /// An alarm about a shard as a whole.
+    pub(super) fn of(self, shard: ShardId, detail: String) -> Alarm {
+        Alarm {
+            shard_id: shard.0,
+            ..self.at(HostId(0), detail)
+        }
+    }
+
+    /// These change how requests are served, and are logged at that moment.
+    pub(super) fn is_logged_at_source(self) -> bool {
+        matches!(self, Self::NoSpace | Self::NoMemory | Self::Corrupt | Self::Stuck)
+    }
+
+    fn is_critical(self) -> bool {
+        matches!(
+            self,
+            Self::NoController
+                | Self::Unavailable
+                | Self::Quota
+                | Self::NoSpace
+                | Self::NoMemory
+                | Self::SlowDisk
+                | Self::Corrupt
+        )
+    }
+
+    fn scope(self) -> AlarmScope {
+        match self {
+            Self::NoSpace
+            | Self::NoMemory
+            | Self::SlowDisk
+            | Self::Clock
+            | Self::Corrupt
+            | Self::Stuck
+            | Self::Rtt => AlarmScope::Host,
+            _ => AlarmScope::Cluster,
+        }
+    }
+
+    fn advice(self) -> &'static str {
+        match self {
+            Self::NoController => {
+                "Nothing is repaired or moved. Restart the hosts that are down, or mend the network. If \
+                 they are lost, see `godwit admin recover 0 --dry-run`."
+            }
+            Self::Unavailable => {
+                "Restart the hosts that are down, or mend the network, and these shards resume without \
+                 loss. If the hosts are lost, see `godwit admin recover SHARD --dry-run`."
+            }
+            Self::HostDown => {
+                "Restart the host. If it is lost, add another and run `godwit admin decommission HOST`."
+            }
+            Self::UnderReplicated => {
+                "These shards still serve. Restart the hosts that are down, and stop no other. A dead \
+                 host's replicas are rebuilt if another host can take them; see `godwit admin migrations`."
+            }
+            Self::Rule => "Add hosts where the rule needs them, or change it with `godwit admin rules`.",
+            Self::Quota => {
+                "Puts are refused. Delete keys and compact, or run `godwit keyspace update NAME \
+                 --quota-bytes SIZE`."
+            }
+            Self::NearQuota => {
+                "Delete keys and compact, or run `godwit keyspace update NAME --quota-bytes SIZE`."
+            }
+            Self::Snapshot => {
+                "The replica cannot catch up. Check the logs and disks of both hosts, and run `godwit admin \
+                 scrub SHARD`."
+            }
+            Self::NoSpace => {
+                "Writes that add data are refused. Free or add disk space, add a host, or delete keys and \
+                 compact."
+            }
+            Self::NoMemory => {
+                "Writes that add data are refused. Give the host more memory, add a host, or delete keys \
+                 and compact."
+            }
+            Self::SlowDisk => {
+                "Check the host's volume. If it does not recover, add another host and run `godwit admin \
+                 decommission HOST`."
+            }
+            Self::Clock => {
+                "Reads at this host use no lease, and are slower. Check its time source and its hypervisor."
+            }
+            Self::Corrupt => {
+                "Replace the replica with `godwit admin move`, check the host's disk and memory, and run \
+                 `godwit admin scrub SHARD`."
+            }
+            Self::Stuck => "Move the replica to another host with `godwit admin move`.",
+            Self::Rtt => "Correct the file of round trips on this host. It is read again in each window.",
+        }
     }
 }

@@ -7,19 +7,20 @@ use client::proto::admin_server::Admin;
 use client::proto::overview_server::{Overview, OverviewServer};
 use client::proto::{
     AccessCount, AccessCountsReply, AccessCountsRequest, KeyspaceShard, MigrationProgress, MigrationStep,
-    ModelsRequest, PlacementViewReply, PlacementViewRequest, StatusRequest,
+    ModelsRequest, PlacementViewReply, PlacementViewRequest, RecentEvent, StatusRequest,
 };
-use placement::{KeyRange, Migration, Placement};
+use placement::{EventKind, KeyRange, Migration, Placement};
 use tonic::{Request, Response, Status};
 
-use super::rpc::{AdminService, migration_status, shard_status};
-use super::{hosts, models, trust};
+use super::rpc::{AdminService, history_event, migration_status, shard_status};
+use super::{hosts, models, rules, trust};
 use crate::profiler::Profiler;
 
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// Clients choose the names.
 const ZONE_BYTES_MAX: usize = 64;
 const MIGRATIONS_MAX: usize = 50;
+const EVENTS_MAX: usize = 30;
 
 pub(in crate::service) fn server(admin: AdminService) -> OverviewServer<AdminService> {
     OverviewServer::new(admin)
@@ -47,6 +48,8 @@ impl Overview for AdminService {
                 .collect(),
             keyspaces: keyspaces(state),
             migrations: migrations(state),
+            rules: Some(rules::in_force(state)),
+            events: events(state),
             trust: Some(trust::told(state, MIGRATIONS_MAX as u32)),
             models: Some(models::told(state, &ModelsRequest::default())),
         })?;
@@ -77,6 +80,30 @@ pub(super) fn keyspaces(state: &Placement) -> Vec<KeyspaceShard> {
     Vec::from_iter(state.keyspaces().map(|(shard, keyspace)| KeyspaceShard {
         name: keyspace.name.clone(),
         shard: Some(shard_status(state, shard)),
+    }))
+}
+
+fn events(state: &Placement) -> Vec<RecentEvent> {
+    const ROUTINE: [EventKind; 10] = [
+        EventKind::AffinitiesRecorded,
+        EventKind::GainMeasured,
+        EventKind::HomeObserved,
+        EventKind::Proposed,
+        EventKind::Shadowed,
+        EventKind::ShardReady,
+        EventKind::ShardsCreated,
+        EventKind::Step,
+        EventKind::TombstoneAcked,
+        EventKind::WindowClosed,
+    ];
+    let notable = state
+        .history()
+        .events()
+        .rev()
+        .filter(|event| !ROUTINE.contains(&event.what));
+    Vec::from_iter(notable.take(EVENTS_MAX).map(|event| RecentEvent {
+        event: Some(history_event(event)),
+        host_id: event.host.map_or(0, |host| host.0),
     }))
 }
 

@@ -373,10 +373,7 @@ impl Admin for AdminService {
     }
 
     async fn usage(&self, _request: Request<UsageRequest>) -> Result<Response<UsageReply>, Status> {
-        Ok(Response::new(crate::service::usage::usage(
-            &self.host,
-            self.controller.current(),
-        )))
+        Ok(Response::new(crate::service::usage::usage(&self.host)))
     }
 
     async fn load(&self, _request: Request<LoadRequest>) -> Result<Response<LoadReply>, Status> {
@@ -902,7 +899,7 @@ fn history_reply(state: &Placement, events: Vec<HistoryEvent>) -> HistoryReply {
     }
 }
 
-fn history_event(event: &placement::HistoryEvent) -> HistoryEvent {
+pub(super) fn history_event(event: &placement::HistoryEvent) -> HistoryEvent {
     HistoryEvent {
         index: event.index,
         at_ms: event.at_ms,

@@ -6,12 +6,12 @@ use client::proto::change_replicas_request::Change;
 use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::placement_admin_server::{PlacementAdmin, PlacementAdminServer};
 use client::proto::{
-    self, Alarm, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
+    self, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
     MigrationReply, RulesReply, RulesRequest, Survive,
 };
 use placement::{
     Command, HostId, Placement, PrefixRule, ProposalKind, Region, RulesChange, ShardId, SplittingChange,
-    Survival, unmet_rules,
+    Survival,
 };
 use tonic::{Request, Response, Status};
 
@@ -26,23 +26,6 @@ struct NoReplica(u64);
 
 pub(in crate::service) fn server(admin: AdminService) -> PlacementAdminServer<AdminService> {
     PlacementAdminServer::new(admin)
-}
-
-/// One alarm for each rule that cannot be met, naming the first of its shards.
-pub(in crate::service) fn alarms(state: &Placement) -> Vec<Alarm> {
-    let unmet = unmet_rules(state).into_iter().map(|(rule, shards)| Alarm {
-        kind: "RULE".to_owned(),
-        host_id: state.controller().map_or(0, |controller| controller.host.0),
-        shard_id: shards.first().map_or(0, |shard| shard.0),
-        replica_id: 0,
-        since_ms: state.intent().changed_ms().unwrap_or(state.now_ms()),
-        detail: format!(
-            "{rule} ({} of {} shards)",
-            shards.len(),
-            state.data_shards().count()
-        ),
-    });
-    unmet.collect()
 }
 
 #[tonic::async_trait]
@@ -128,6 +111,13 @@ impl PlacementAdmin for AdminService {
 }
 
 fn rules(state: &Placement) -> RulesReply {
+    RulesReply {
+        unmet: crate::host::rule_alarms(state),
+        ..in_force(state)
+    }
+}
+
+pub(super) fn in_force(state: &Placement) -> RulesReply {
     let survive = match state.intent().survive() {
         None => Survive::Unspecified,
         Some(Survival::Zone) => Survive::Zone,
@@ -143,7 +133,6 @@ fn rules(state: &Placement) -> RulesReply {
         replication_factor: state.rules().replication_factor,
         standbys_max: state.intent().standbys_max(),
         prefixes: prefixes.collect(),
-        unmet: alarms(state),
         cluster_version: state.versions().active.0,
         partitions_by_affinity: state.partitions_by_affinity(),
         kept_together: state

@@ -1,0 +1,60 @@
+// Recent events, rules and keyspaces.
+
+import { amount, bytes, clock, count, el, link, meter, note, sentence, show, table } from "./dom.js";
+
+const lastState = (detail) => detail.replace(/^\w+ -> (\w+) ?/, (_, state) => `${state.toLowerCase()}, `)
+  .replace(/, $/, "");
+const EVENTS = {
+  Bootstrapped: () => "The cluster was created",
+  HostJoined: ({ host_id, detail }) => `Host ${host_id} joined ${detail}`,
+  HostRejoined: ({ host_id, detail }) => `Host ${host_id} rejoined ${detail}`,
+  HostState: ({ host_id, detail }) => `Host ${host_id} is ${lastState(detail)}`,
+  Admission: ({ host_id, detail }) => `Host ${host_id} is ${lastState(detail)}`,
+  HostDecommissioned: ({ host_id }) => `Host ${host_id} was decommissioned`,
+  ControlTaken: ({ host_id }) => `Host ${host_id} became the controller`,
+  RulesSet: ({ detail }) => `The rules changed: ${detail}`,
+  LimitsSet: ({ detail }) => `The limits changed: ${detail}`,
+};
+const GOALS = { SURVIVE_ZONE: "a zone", SURVIVE_REGION: "a region" };
+
+export function showTables(overview, topology) {
+  show("events", overview.events.length ? overview.events.map(event) : note("No recent events."));
+  show("rules", overview.rules ? rules(overview.rules) : note("No host has reported the rules."));
+  show("keyspaces", keyspaces(overview, topology));
+}
+
+function event(entry) {
+  const { what, shard_id, host_id, detail, at_ms } = entry;
+  const subject = shard_id ? `Shard ${shard_id}: ` : host_id ? `Host ${host_id}: ` : "";
+  return el("p", el("small", clock(at_ms)), " ", sentence(EVENTS[what]?.(entry) ?? subject + detail));
+}
+
+function rules({ survive, replication_factor, standbys_max, prefixes, kept_together, prefix_count }) {
+  const keys = (prefix) => (prefix ? ["Keys under ", el("code", prefix)] : "All keys");
+  const demands = ({ regions, home_region }) => [
+    regions.length && `stay in ${regions.join(", ")}`,
+    home_region && `have their home in ${home_region}`,
+  ].filter(Boolean).join(" and ");
+  return [
+    el("p", `Each shard has ${count(replication_factor, "voter")} and up to ${count(standbys_max, "standby")}.`),
+    el("p", GOALS[survive] ? `Shards must survive the loss of ${GOALS[survive]}.` : "No survival goal is set."),
+    prefixes.filter(demands).map((rule) => el("p", keys(rule.prefix), ` ${demands(rule)}.`)),
+    kept_together.map((prefix) => el("p", keys(prefix), " stay in one shard.")),
+    prefix_count > prefixes.length + kept_together.length && note(sentence("`godwit admin rules` lists all")),
+  ];
+}
+
+function keyspaces({ keyspaces, keyspace_count }, topology) {
+  if (!keyspace_count) return note("No keyspaces.");
+  const rows = keyspaces.map(({ name, shard_id, home, size, rate }) => [
+    link(`#shard=${shard_id}`, name),
+    home ? topology.hostLabel(home) : "none",
+    size ? `${bytes(size.used_bytes)} of ${bytes(size.quota_bytes)}` : el("span.warn", "not reported"),
+    size && meter(size.used_bytes / size.quota_bytes),
+    amount(rate),
+  ]);
+  return [
+    table(["Keyspace", "Home", "Size", "Quota used", "Per s"], rows),
+    keyspace_count > rows.length && note(sentence(`\`godwit keyspace list\` lists all ${keyspace_count}`)),
+  ];
+}

@@ -1,0 +1,63 @@
+//! The cluster's request rate and latency over time, in the columns of the heat map.
+
+use std::collections::BTreeMap;
+
+use serde_json::{Value, json};
+
+use crate::heat::{COLUMNS, STEPS_S};
+use crate::served::Served;
+
+/// For each resolution, the columns by their number since the console's start.
+#[derive(Default)]
+pub(crate) struct History([BTreeMap<u64, Served>; STEPS_S.len()]);
+
+impl History {
+    /// Records what the hosts served in the `elapsed_ms` up to `now_s`.
+    pub(crate) fn record(&mut self, now_s: u64, elapsed_ms: u64, hosts: &[Served]) {
+        for (columns, step_s) in self.0.iter_mut().zip(STEPS_S) {
+            let column = columns.entry(now_s / step_s).or_default();
+            column.ms += elapsed_ms;
+            hosts.iter().for_each(|served| column.add_requests(served));
+            columns.retain(|number, _| number + COLUMNS > now_s / step_s);
+        }
+    }
+
+    /// The oldest column first; null where nothing was measured.
+    pub(crate) fn points(&self, resolution: usize, now_s: u64) -> Value {
+        let point = |age: u64| {
+            let column = self.0[resolution].get(&(now_s / STEPS_S[resolution]).checked_sub(age)?)?;
+            Some(json!({
+                "rate": column.per_s(column.requests),
+                "mean_micros": column.mean_micros(),
+                // Beyond the last bucket, the chart shows that bucket's bound.
+                "p99_micros": column.p99_micros().or(column.mean_micros().and(column.bound_micros())),
+            }))
+        };
+        (0..COLUMNS).rev().map(point).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn hosts_are_summed_and_gaps_stay_empty() {
+        let host = |requests: u64, micros: u64| Served {
+            requests,
+            sum_micros: requests * micros,
+            buckets: [(micros, requests)].into(),
+            ..Served::default()
+        };
+        let mut history = History::default();
+        history.record(5, 2_000, &[host(90, 100), host(10, 1_100)]);
+        let points = history.points(0, 10);
+        assert_eq!(
+            points[58],
+            json!({"rate": 50.0, "mean_micros": 200, "p99_micros": 1_100})
+        );
+        assert!(points[57].is_null() && points[59].is_null());
+        history.record(305, 1_000, &[]);
+        assert_eq!(history.0[0].len(), 1);
+    }
+}

@@ -1,0 +1,151 @@
+//! Alarms about the cluster: hosts that are down, groups that lack voters, and unmet rules.
+
+use client::proto::{Alarm, AlarmScope};
+use placement::{HostId, Placement, ShardId, unmet_rules};
+
+use super::AlarmKind;
+use super::liveness::Liveness;
+use crate::host::Host;
+
+/// Empty on a host that leaves the report to the controller.
+pub(super) fn alarms(host: &Host) -> Vec<Alarm> {
+    if host.leads_placement() {
+        let liveness = host.liveness();
+        let mut alarms = survey(host, &liveness);
+        alarms.extend(placement_group(host, &liveness));
+        return alarms;
+    }
+    if !host.misses_controller() {
+        return Vec::new();
+    }
+    let detail = format!("host {} reaches no quorum of the placement group", host.id().0);
+    let mut alarms = survey(host, &host.liveness());
+    alarms.push(AlarmKind::NoController.of(ShardId::PLACEMENT, detail));
+    for alarm in &mut alarms {
+        alarm.set_scope(AlarmScope::Unconfirmed);
+    }
+    alarms
+}
+
+/// One alarm for each rule that cannot be met, naming the first of its shards.
+pub(crate) fn rule_alarms(state: &Placement) -> Vec<Alarm> {
+    let unmet = unmet_rules(state).into_iter().map(|(rule, shards)| {
+        let detail = format!(
+            "{rule} ({} of {} shards)",
+            shards.len(),
+            state.data_shards().count()
+        );
+        Alarm {
+            host_id: state.controller().map_or(0, |controller| controller.host.0),
+            since_ms: state.intent().changed_ms().unwrap_or(state.now_ms()),
+            ..AlarmKind::Rule.of(shards.first().copied().unwrap_or(ShardId::PLACEMENT), detail)
+        }
+    });
+    unmet.collect()
+}
+
+fn survey(host: &Host, liveness: &Liveness) -> Vec<Alarm> {
+    let map = host.map();
+    let down = liveness.down.iter().filter_map(|id| {
+        let at = map.hosts.get(id)?;
+        let detail = format!(
+            "{} in zone {}, region {}, does not answer",
+            at.address, at.zone, at.region
+        );
+        Some(AlarmKind::HostDown.at(*id, detail))
+    });
+    // A cluster with fewer hosts than its replication factor has not lost anything.
+    let wanted = host.look_at_placement(|state| {
+        let hosts = state.hosts().values().filter(|host| host.stays()).count();
+        hosts.min(state.rules().replication_factor as usize)
+    });
+    let shards = map.routes().filter_map(|route| {
+        group(
+            ShardId(route.shard_id),
+            &route.hosts,
+            wanted.unwrap_or(0),
+            liveness,
+        )
+    });
+    let rules = host.look_at_placement(rule_alarms).unwrap_or_default();
+    down.chain(shards).chain(rules).collect()
+}
+
+fn placement_group(host: &Host, liveness: &Liveness) -> Option<Alarm> {
+    let voters = host.look_at_placement(|state| {
+        let voters = state.shard(ShardId::PLACEMENT)?.voters();
+        Some(Vec::from_iter(voters.map(|(_, host)| host.0)))
+    })??;
+    let mut alarm = group(ShardId::PLACEMENT, &voters, 0, liveness)?;
+    alarm.detail.insert_str(0, "the placement group: ");
+    Some(alarm)
+}
+
+fn group(shard: ShardId, voters: &[u64], wanted: usize, liveness: &Liveness) -> Option<Alarm> {
+    let hosts = voters.iter().copied().map(HostId);
+    let mut missing = Vec::from_iter(hosts.filter(|host| !liveness.is_live(shard, *host)));
+    missing.sort();
+    let kind = match liveness.has_majority(shard, voters) {
+        true if missing.is_empty() && voters.len() >= wanted => return None,
+        true => AlarmKind::UnderReplicated,
+        false => AlarmKind::Unavailable,
+    };
+    let (down, cut_off): (Vec<_>, Vec<_>) =
+        missing.into_iter().partition(|host| liveness.down.contains(host));
+    let up = voters.len() - down.len();
+    let mut detail = format!("{up} of {} voters up", voters.len().max(wanted));
+    detail += &clause("down", &down);
+    // Otherwise the hosts that are down explain it.
+    if 2 * up > voters.len() {
+        detail += &clause("out of contact", &cut_off);
+    }
+    Some(kind.of(shard, detail))
+}
+
+fn clause(state: &str, hosts: &[HostId]) -> String {
+    let ids = Vec::from_iter(hosts.iter().map(|host| host.0.to_string())).join(", ");
+    match hosts.len() {
+        0 => String::new(),
+        1 => format!("; host {ids} is {state}"),
+        _ => format!("; hosts {ids} are {state}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict(voters: &[u64], down: &[u64], cut_off: &[u64]) -> String {
+        let liveness = Liveness {
+            down: down.iter().copied().map(HostId).collect(),
+            cut_off: cut_off
+                .iter()
+                .map(|host| (HostId(*host), [ShardId(7)].into()))
+                .collect(),
+        };
+        let alarm = group(ShardId(7), voters, 3, &liveness);
+        alarm.map_or_else(String::new, |alarm| format!("{}: {}", alarm.kind, alarm.detail))
+    }
+
+    #[test]
+    fn a_voter_counts_only_if_it_is_up_and_in_contact() {
+        for (found, expected) in [
+            (verdict(&[1, 2, 3], &[4], &[5]), ""),
+            (verdict(&[1, 2], &[], &[]), "UNDERREPLICATED: 2 of 3 voters up"),
+            (
+                verdict(&[1, 2, 3], &[], &[3]),
+                "UNDERREPLICATED: 3 of 3 voters up; host 3 is out of contact",
+            ),
+            (
+                verdict(&[1, 2, 3], &[], &[2, 3]),
+                "UNAVAILABLE: 3 of 3 voters up; hosts 2, 3 are out of contact",
+            ),
+            (
+                verdict(&[4, 3, 2, 1], &[3, 4], &[1]),
+                "UNAVAILABLE: 2 of 4 voters up; hosts 3, 4 are down",
+            ),
+        ] {
+            assert_eq!(found, expected);
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Assembles a host's alarms, dates them, and logs when a kind is raised or cleared.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use client::proto::{Alarm, AlarmShard};
+use placement::ShardId;
+
+use super::liveness::Reports;
+use super::{AlarmKind, cluster, local};
+use crate::host::{Host, ShardMap};
+use crate::sync;
+
+/// Building the list visits every shard, so the pause grows with their number.
+const LOG_PAUSE: Duration = Duration::from_secs(2);
+const LOG_PAUSE_PER_SHARD: Duration = Duration::from_millis(3);
+
+#[derive(Default)]
+pub(in crate::host) struct State {
+    /// The details of the alarms that other tasks have set.
+    set: Mutex<BTreeMap<AlarmKind, String>>,
+    /// When each alarm was first listed, by kind, host and shard.
+    since_ms: Mutex<BTreeMap<(String, u64, u64), u64>>,
+    pub(super) reports: Mutex<Reports>,
+}
+
+impl Host {
+    /// Raises an alarm about this host, or clears it with `None`.
+    pub(crate) fn set_alarm(&self, kind: AlarmKind, detail: Option<String>) {
+        let mut set = sync::lock(&self.shared.alarms.set);
+        match detail {
+            Some(detail) => set.insert(kind, detail),
+            None => set.remove(&kind),
+        };
+    }
+
+    /// Whether [`Self::set_alarm`] has raised this kind.
+    pub(crate) fn has_alarm(&self, kind: AlarmKind) -> bool {
+        sync::lock(&self.shared.alarms.set).contains_key(&kind)
+    }
+
+    /// Everything that this host knows to be wrong.
+    pub(crate) fn alarms(&self) -> Vec<Alarm> {
+        let mut set = sync::lock(&self.shared.alarms.set).clone();
+        // Only the controller reads the file again.
+        set.retain(|kind, _| *kind != AlarmKind::Rtt || self.leads_placement());
+        let mut alarms = Vec::from_iter(set.into_iter().map(|(kind, detail)| kind.at(self.id(), detail)));
+        alarms.extend(local::alarms(self));
+        alarms.extend(cluster::alarms(self));
+
+        let (map, now_ms) = (self.map(), self.now_ms());
+        let mut since_ms = sync::lock(&self.shared.alarms.since_ms);
+        let earlier = std::mem::take(&mut *since_ms);
+        for alarm in &mut alarms {
+            alarm.shard = contents(&map, ShardId(alarm.shard_id));
+            if alarm.since_ms == 0 {
+                let key = (alarm.kind.clone(), alarm.host_id, alarm.shard_id);
+                alarm.since_ms = earlier.get(&key).copied().unwrap_or(now_ms);
+                since_ms.insert(key, alarm.since_ms);
+            }
+        }
+        alarms
+    }
+
+    /// Logs one line for each kind, however many shards it affects.
+    pub(crate) async fn log_alarms(self) {
+        let mut logged = BTreeSet::new();
+        loop {
+            let shards = self.map().routes().count() as u32;
+            tokio::time::sleep(LOG_PAUSE + LOG_PAUSE_PER_SHARD * shards).await;
+            let alarms = self.alarms();
+            for kind in AlarmKind::ALL
+                .into_iter()
+                .filter(|kind| !kind.is_logged_at_source())
+            {
+                let name = kind.name();
+                match alarms.iter().find(|alarm| alarm.kind == name) {
+                    Some(first) if logged.insert(kind) => tracing::warn!(
+                        host = first.host_id,
+                        shard = first.shard_id,
+                        detail = first.detail.as_str(),
+                        "alarm {name} raised; see `godwit admin alarms`"
+                    ),
+                    None if logged.remove(&kind) => tracing::info!("alarm {name} cleared"),
+                    _ => {}
+                }
+            }
+        }
+    }
+}
+
+fn contents(map: &ShardMap, shard: ShardId) -> Option<AlarmShard> {
+    let (route, keyspace) = (map.route(shard)?, map.keyspaces.get(&shard));
+    Some(AlarmShard {
+        start: route.start.clone(),
+        end: route.end.clone(),
+        keyspace: keyspace.map(|it| it.settings.name.clone()).unwrap_or_default(),
+    })
+}

@@ -1,0 +1,118 @@
+//! Alarms about this host, and about the shards and keyspaces that it leads.
+
+use bytesize::ByteSize;
+use client::proto::{Alarm, KeyspaceUsage};
+use placement::ShardId;
+use raft::RaftHost;
+
+use super::AlarmKind;
+use crate::host::Host;
+
+const NEAR_QUOTA_PERCENT: u64 = 80;
+
+impl Host {
+    /// The size of each keyspace that this host leads.
+    pub(crate) fn keyspace_usage(&self) -> Vec<KeyspaceUsage> {
+        let map = self.map();
+        let led = map.keyspaces.iter().filter_map(|(shard, keyspace)| {
+            let local = self.shard(*shard).filter(|local| local.group.is_leader())?;
+            Some(KeyspaceUsage {
+                shard_id: shard.0,
+                used_bytes: local.store.used_bytes(),
+                quota_bytes: keyspace.settings.quota_bytes,
+            })
+        });
+        led.collect()
+    }
+}
+
+pub(super) fn alarms(host: &Host) -> impl Iterator<Item = Alarm> {
+    [no_space(host), no_memory(host)]
+        .into_iter()
+        .flatten()
+        .chain(stuck(host))
+        .chain(corrupt(host))
+        .chain(snapshots(host))
+        .chain(host.keyspace_usage().into_iter().filter_map(quota))
+}
+
+fn no_space(host: &Host) -> Option<Alarm> {
+    let (look, since_ms) = host.space().own();
+    let config = &host.config().storage;
+    let quota = match config.quota_bytes {
+        0 => "without a quota".to_owned(),
+        quota => format!("of a quota of {}", ByteSize(quota)),
+    };
+    let [used, free, min] = [look.used_bytes, look.free_bytes, config.free_bytes_min].map(ByteSize);
+    let detail = format!("{used} are used {quota}; {free} are free on the disk, and the minimum is {min}");
+    Some(Alarm {
+        since_ms: since_ms?,
+        ..AlarmKind::NoSpace.at(host.id(), detail)
+    })
+}
+
+fn no_memory(host: &Host) -> Option<Alarm> {
+    let (usage, since_ms) = host.memory().own();
+    let [used, max] = [usage.used_bytes, host.config().limits.memory_bytes_max].map(ByteSize);
+    Some(Alarm {
+        since_ms: since_ms?,
+        ..AlarmKind::NoMemory.at(host.id(), format!("{used} of {max} of memory are in use"))
+    })
+}
+
+fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {
+    let detail = "the replica lacks the shard that it must merge with";
+    host.neighbours()
+        .stuck()
+        .into_iter()
+        .map(move |(shard, waited)| Alarm {
+            shard_id: shard.0,
+            replica_id: host.shard(shard).map_or(0, |local| local.group.replica().0),
+            since_ms: host.now_ms().saturating_sub(waited.as_millis() as u64),
+            ..AlarmKind::Stuck.at(host.id(), detail.to_owned())
+        })
+}
+
+fn corrupt(host: &Host) -> impl Iterator<Item = Alarm> {
+    host.scrubs()
+        .alarms()
+        .into_iter()
+        .map(|((shard, replica), corrupt)| Alarm {
+            shard_id: shard.0,
+            replica_id: replica.0,
+            since_ms: corrupt.since_ms,
+            ..AlarmKind::Corrupt.at(corrupt.host, corrupt.detail)
+        })
+}
+
+fn snapshots(host: &Host) -> impl Iterator<Item = Alarm> {
+    let failing = host.raft().map(RaftHost::failing_snapshots).unwrap_or_default();
+    let sender = host.id().0;
+    failing.into_iter().map(move |failing| {
+        let detail = format!(
+            "{} snapshots from host {sender} failed: {}",
+            failing.attempts, failing.error
+        );
+        Alarm {
+            shard_id: failing.shard.0,
+            ..AlarmKind::Snapshot.at(failing.to, detail)
+        }
+    })
+}
+
+fn quota(usage: KeyspaceUsage) -> Option<Alarm> {
+    let kind = match usage
+        .used_bytes
+        .saturating_mul(100)
+        .checked_div(usage.quota_bytes)?
+    {
+        0..NEAR_QUOTA_PERCENT => return None,
+        NEAR_QUOTA_PERCENT..100 => AlarmKind::NearQuota,
+        100.. => AlarmKind::Quota,
+    };
+    let [used, quota] = [usage.used_bytes, usage.quota_bytes].map(ByteSize);
+    Some(kind.of(
+        ShardId(usage.shard_id),
+        format!("{used} are used of a quota of {quota}"),
+    ))
+}

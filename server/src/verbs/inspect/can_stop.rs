@@ -1,0 +1,106 @@
+//! `godwit admin can-stop`: whether every Raft group keeps its quorum without a host.
+//!
+//! A voter counts only if it has just applied all that its group had committed, so one that is still catching up after
+//! its own restart does not. The answer reserves nothing: stop one host at a time.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use client::proto::{ShardStatus, ShardsRequest};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::cli::CanStopArgs;
+use crate::verbs::admin::Operator;
+use crate::verbs::listing::Report;
+use crate::verbs::{Exit, VerbError, connect, probe};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// A smaller group needs all of its voters, so waiting does not help it.
+const VOTERS_MIN: usize = 3;
+
+impl Operator<'_> {
+    pub(in crate::verbs) async fn can_stop(&self, args: &CanStopArgs) -> Result<Report, VerbError> {
+        let deadline = Instant::now() + Duration::from_secs(args.timeout);
+        let host = match args.host {
+            Some(host) => host,
+            None => {
+                let status = connect::operator_of_first(self.connect)?.status().await;
+                status
+                    .map_err(connect::failed(self.connect, "godwit admin status"))?
+                    .host_id
+            }
+        };
+        loop {
+            let groups = self.groups_that_need(host).await;
+            let is_final = match &groups {
+                Ok(groups) => groups.iter().all(|group| voters(group).count() < VOTERS_MIN),
+                Err(error) => host == 0 || !matches!(error, VerbError::Unreachable { .. }),
+            };
+            if is_final || Instant::now() >= deadline {
+                return Ok(report(host, &groups?));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    async fn groups_that_need(&self, host: u64) -> Result<Vec<ShardStatus>, VerbError> {
+        let placement = ShardsRequest {
+            shard_id: 0,
+            placement_group: true,
+        };
+        let (members, placement, data) = tokio::try_join!(
+            self.calls.hosts(),
+            self.calls.shards(placement),
+            self.calls.shards(ShardsRequest::default())
+        )
+        .map_err(connect::failed(self.connect, "godwit admin hosts"))?;
+        if members.hosts.iter().all(|member| member.host_id != host) {
+            return Err(VerbError::NoHost(host));
+        }
+        let others = members.hosts.iter().filter(|member| member.host_id != host);
+        let (replies, _) = probe::call_each(others, |address| self.calls.health_of(address)).await;
+        // `None` stands for all groups: release 0.2 reports only whether its checks pass.
+        let mut current = BTreeMap::new();
+        for (asked, reply) in replies {
+            if reply.host_id == asked {
+                current.insert(asked, Some(BTreeSet::from_iter(reply.current_shards)));
+            } else if reply.host_id == 0 && reply.failed.is_empty() {
+                current.insert(asked, None);
+            }
+        }
+        let needs_host = |group: &ShardStatus| {
+            let answers = voters(group).filter_map(|voter| current.get(&voter));
+            let left = answers.filter(|ids| ids.as_ref().is_none_or(|ids| ids.contains(&group.shard_id)));
+            voters(group).any(|voter| voter == host) && 2 * left.count() <= voters(group).count()
+        };
+        let keyspaces = data.keyspaces.into_iter().filter_map(|keyspace| keyspace.shard);
+        let groups = placement.shards.into_iter().chain(data.shards).chain(keyspaces);
+        Ok(groups.filter(needs_host).collect())
+    }
+}
+
+fn voters(group: &ShardStatus) -> impl Iterator<Item = u64> {
+    let voters = group.replicas.iter().filter(|replica| replica.role == "voter");
+    voters.map(|replica| replica.host_id)
+}
+
+fn report(host: u64, groups: &[ShardStatus]) -> Report {
+    let ids = Vec::from_iter(groups.iter().map(|group| group.shard_id));
+    let names = Vec::from_iter(ids.iter().map(|id| match id {
+        0 => "the placement group".to_owned(),
+        id => format!("shard {id}"),
+    }));
+    let (text, exit) = match ids.is_empty() {
+        true => (format!("host {host} can stop"), Exit::Ok),
+        false => (
+            format!("without host {host} there is no quorum of {}", names.join(", ")),
+            Exit::Unsound,
+        ),
+    };
+    Report {
+        text,
+        document: json!({ "host_id": host, "can_stop": ids.is_empty(), "needed_by": ids }),
+        exit,
+    }
+}
