@@ -7,10 +7,13 @@ use crate::error::AdminError;
 use crate::proto::placement_admin_client::PlacementAdminClient;
 use crate::proto::{
     ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest, MigrationReply,
-    RulesReply, RulesRequest,
+    RecoverPlacementReply, RecoverPlacementRequest, RulesReply, RulesRequest,
 };
 
 type Stub = PlacementAdminClient<Channel>;
+
+/// For finding out which hosts are silent.
+const SURVEY_TIME: std::time::Duration = std::time::Duration::from_secs(20);
 
 impl AdminClient {
     /// The placement rules, those that cannot be met, and the cluster version.
@@ -39,6 +42,19 @@ impl AdminClient {
         };
         self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
             .await
+    }
+
+    /// Rebuilds a placement group that has lost its majority, or says what that would lose. May take 20 s longer
+    /// than the deadline.
+    pub async fn recover_placement(
+        &self,
+        request: RecoverPlacementRequest,
+    ) -> Result<RecoverPlacementReply, AdminError> {
+        let ask = |channel, request: RecoverPlacementRequest| async move {
+            Stub::new(channel).recover_placement(request).await
+        };
+        let limit = self.shared.config.deadline.saturating_add(SURVEY_TIME);
+        self.call_service(limit, Effect::Changes, request, ask).await
     }
 
     /// Adds or removes a standby, or shifts votes. Answers once the migration is logged.

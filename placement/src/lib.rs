@@ -57,6 +57,7 @@ mod tolerance;
 mod trust;
 mod version;
 
+pub use apply::rebuild::{Era, Rebuild};
 pub use check::{Invariant, Violation};
 pub use codec::{DecodeError, FORMAT_VERSION, decode, decode_state, encode, encode_state};
 pub use command::{Advance, Bootstrap, Command, NewHost, Partition, SHARDS_MAX};

@@ -14,6 +14,7 @@ mod keyspaces;
 mod merges;
 mod models;
 mod propose;
+pub(crate) mod rebuild;
 mod recover;
 mod settings;
 mod shards;

@@ -93,7 +93,7 @@ pub enum AdminVerb {
     Cancel(CancelArgs),
     /// Show the concurrency and rate limits of migrations, or change them with flags
     Limits(LimitsArgs),
-    /// Show the surviving replicas of a shard that lost its quorum; with --unsafe, restart it from them
+    /// Show what survives of shards or a placement group without a quorum; with --unsafe, restart them from it
     Recover(RecoverArgs),
 }
 
@@ -282,14 +282,27 @@ fn parse_rate(text: &str) -> Result<RateArg, String> {
 /// Flags of `admin recover`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RecoverArgs {
-    /// Shard id
-    pub shard: u64,
+    /// Shard id, or 0 for the placement group
+    #[arg(required_unless_present = "all")]
+    pub shard: Option<u64>,
+    /// Recover the placement group, shards and keyspaces that have lost their quorum, and wait for them
+    #[arg(long, conflicts_with = "shard")]
+    pub all: bool,
+    /// Show what may be lost and change nothing, even with --unsafe
+    #[arg(long)]
+    pub dry_run: bool,
     /// Force the recovery, losing acknowledged writes that only the dead hosts had
     #[arg(long = "unsafe")]
     pub accept_loss: bool,
     /// Reason to record in the history
     #[arg(long, default_value = "", requires = "accept_loss")]
     pub reason: String,
+}
+
+impl RecoverArgs {
+    pub(crate) fn is_forced(&self) -> bool {
+        self.accept_loss && !self.dry_run
+    }
 }
 
 /// Flags of `admin hosts`.
@@ -584,7 +597,9 @@ mod tests {
         let verb = |line: &[&str]| admin(line).map(|args| args.verb);
         let recover = |accept_loss, reason: &str| {
             Ok(AdminVerb::Recover(RecoverArgs {
-                shard: 7,
+                shard: Some(7),
+                all: false,
+                dry_run: false,
                 accept_loss,
                 reason: reason.into(),
             }))

@@ -38,6 +38,7 @@ mod pairs;
 mod partition;
 mod probe;
 mod recover;
+mod recover_all;
 mod rules;
 mod scan;
 pub(crate) mod security;

@@ -8,7 +8,8 @@ use serde_json::{Value, json};
 
 use super::VerbError;
 use super::admin::Operator;
-use super::listing::{Listing, SilentHost};
+use super::listing::{Listing, Report, SilentHost};
+use super::recover_all::{HAS_MAJORITY, WARNING};
 use super::text::{self, escaped, numbers, words};
 use super::{documents, probe};
 use crate::cli::RecoverArgs;
@@ -28,21 +29,39 @@ pub(super) struct Survey {
 
 impl Operator<'_> {
     pub(super) async fn recover(&self, args: RecoverArgs) -> Result<Listing, VerbError> {
-        match args.accept_loss {
-            true => self.recover_by_force(args).await,
-            false => self.survey(args.shard).await.map(Listing::Survey),
+        match args.shard {
+            Some(0) if !args.is_forced() => Box::pin(self.survey_placement(args)).await.map(Listing::Report),
+            None | Some(0) => Box::pin(self.recover_cluster(args)).await.map(Listing::Report),
+            Some(shard) if args.is_forced() => self.recover_by_force(shard, args).await,
+            Some(shard) => self.survey(shard).await.map(Listing::Survey),
         }
     }
 
-    async fn recover_by_force(&self, args: RecoverArgs) -> Result<Listing, VerbError> {
+    /// The document keeps the fields of a shard's survey.
+    async fn survey_placement(&self, args: RecoverArgs) -> Result<Report, VerbError> {
+        let (mut report, mut survey) = tokio::try_join!(self.recover_cluster(args), self.survivors_of(0))?;
+        if report.document["placement_from_host"].is_null() {
+            survey.refused = HAS_MAJORITY.to_owned();
+        }
+        report.text = format!("{}\n{}", survey.table(), report.text);
+        if let (Value::Object(fields), Value::Object(more)) = (&mut report.document, survey.document()) {
+            fields.extend(more);
+        }
+        Ok(report)
+    }
+
+    async fn recover_by_force(&self, shard_id: u64, args: RecoverArgs) -> Result<Listing, VerbError> {
         let request = RecoverShardRequest {
-            shard_id: args.shard,
+            shard_id,
             accept_loss: true,
             reason: args.reason,
         };
         let reply = self.calls.recover_shard(request).await.map_err(self.failed())?;
         match reply.refused.is_empty() {
-            true => Ok(Listing::Accepted(reply.migration_id)),
+            true => {
+                crate::output::notice(WARNING);
+                Ok(Listing::Accepted(reply.migration_id))
+            }
             false => Err(VerbError::Refused {
                 message: reply.refused,
             }),
@@ -50,6 +69,19 @@ impl Operator<'_> {
     }
 
     async fn survey(&self, shard_id: u64) -> Result<Survey, VerbError> {
+        let survey = self.survivors_of(shard_id).await?;
+        let judged = RecoverShardRequest {
+            shard_id,
+            ..RecoverShardRequest::default()
+        };
+        let judged = self.calls.recover_shard(judged).await.map_err(self.failed())?;
+        Ok(Survey {
+            refused: judged.refused,
+            ..survey
+        })
+    }
+
+    async fn survivors_of(&self, shard_id: u64) -> Result<Survey, VerbError> {
         let request = ShardsRequest {
             shard_id,
             placement_group: shard_id == 0,
@@ -63,29 +95,29 @@ impl Operator<'_> {
             .replicas
             .into_iter()
             .filter(|replica| replica.role == "voter");
-        let judged = RecoverShardRequest {
-            shard_id,
-            ..RecoverShardRequest::default()
-        };
-        let judged = self.calls.recover_shard(judged).await.map_err(self.failed())?;
-        let (left, silent) = self.ask_all(&present, shard_id).await;
+        let (mut left, silent) = self.ask_all(&present, shard_id).await;
+        left.retain(|replica| replica.shard_id == shard_id);
         Ok(Survey {
             shard: shard_id,
             lost: voters.filter(is_lost).collect(),
             left,
             silent,
-            refused: judged.refused,
+            refused: String::new(),
         })
     }
 
-    async fn ask_all(&self, hosts: &[HostStatus], shard: u64) -> (Vec<ReplicaState>, Vec<SilentHost>) {
+    /// The replicas of a shard, or with 0 of all groups, the most complete first.
+    pub(super) async fn ask_all(
+        &self,
+        hosts: &[HostStatus],
+        shard: u64,
+    ) -> (Vec<ReplicaState>, Vec<SilentHost>) {
         let (replies, silent) =
             probe::call_each(hosts, |address| self.calls.replica_ends_of(address, shard)).await;
         let mut left: Vec<_> = replies
             .into_iter()
             .flat_map(|(_, reply)| reply.replicas)
             .collect();
-        left.retain(|replica| replica.shard_id == shard);
         left.sort_by_key(|replica| std::cmp::Reverse((replica.last_term, replica.last_index)));
         (left, silent)
     }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use placement::{
-    ClusterVersion, Fenced, HostId, HostState, HostView, LagSample, LeaderView, LogEnd, Membership,
+    ClusterVersion, Era, Fenced, HostId, HostState, HostView, LagSample, LeaderView, LogEnd, Membership,
     Migration, MigrationId, Observation, Origin, Placement, Reading, Readings, ReplicaId, ReplicaProgress,
     ShardId,
 };
@@ -269,6 +269,7 @@ impl Observer {
                     .flat_map(|migration| migration.other_shard().into_iter().chain([migration.shard]))
                     .map(|shard| shard.0)
                     .collect(),
+                era: state.era().0,
                 cluster_version: state.versions().active.0,
                 prune: has_many_tombstones
                     .then(|| tombstone_floor(state, host))
@@ -287,6 +288,7 @@ impl Observer {
                 .unwrap_or_default(),
             cluster_id,
             to_host: host.0,
+            from_address: self.host.address().to_owned(),
             from_host: self.host.id().0,
             clock_ms: self.clock.now_ms(),
             wal_records: self.host.log().stats().records,

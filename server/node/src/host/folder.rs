@@ -105,6 +105,9 @@ pub struct Orders {
     /// Replicas that were taken out of their groups for good, and wait to be destroyed.
     #[serde(default)]
     pub fenced: BTreeMap<u64, FencedBy>,
+    /// The latest forced recovery of the placement group that this host has followed.
+    #[serde(default)]
+    pub(super) era: placement::Era,
 }
 
 /// What a replica was fenced for.

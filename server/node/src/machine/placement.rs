@@ -110,6 +110,22 @@ impl PlacementMachine {
         self.shared.applied.subscribe()
     }
 
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
+
+    /// Writes the first checkpoint of a rebuilt group to `path`. This machine's own file stays as it is.
+    pub(crate) fn write_rebuilt(
+        self,
+        plan: &placement::Rebuild,
+        mark: &Bytes,
+        path: &Path,
+    ) -> Result<(), MachineFault> {
+        crate::sync::write(&self.shared.state).rebuild(plan);
+        let written = self.shared.disk.replace(path, &self.sealed(mark)?);
+        written.map_err(|e| MachineFault::Storage(e.to_string()))
+    }
+
     fn sealed(&self, mark: &Bytes) -> Result<Bytes, MachineFault> {
         let state =
             placement::encode_state(&self.state()).map_err(|e| MachineFault::Storage(e.to_string()))?;

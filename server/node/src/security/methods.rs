@@ -58,6 +58,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.Admin", Need::JoiningHost, &["Join"]),
     // It discards acknowledged writes.
     ("godwit.v1.Admin", Need::Role(Admin), &["RecoverShard"]),
+    ("godwit.v1.PlacementAdmin", Need::Role(Admin), &["RecoverPlacement"]),
     ("godwit.v1.Admin", Need::Role(Operator), &[
         "Scrub", "MoveReplica", "MoveHome", "SplitShard", "MergeShard", "ChangeAdmission", "ChangeLimits",
         "ChangeWindows", "ChangeModel", "RestoreTrust", "Cancel", "SetBalancer", "CloseWindow",

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
-use placement::{ClusterVersion, HostId, KeyRange, Predecessor, ReplicaId, ShardId, WindowId};
+use placement::{ClusterVersion, Era, HostId, KeyRange, Predecessor, ReplicaId, ShardId, WindowId};
 use raft::{ChangeError, ConfStamp, Group, MemberChange, SnapshotProgress};
 use storage::seeded_bug;
 use storage::shard::ShardStore;
@@ -15,13 +15,13 @@ use crate::control::change_members_order::Change;
 use crate::control::control_server::{Control, ControlServer};
 use crate::control::{
     AccessTotal, AccessTotalsReply, AccessTotalsRequest, ChangeMembersOrder, ClaimReply, ClaimRequest,
-    CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DestroyReplicaOrder, FenceReplicaOrder,
-    GroupView, IdentifyReply, IdentifyRequest, InitializeGroupOrder, ListWindowsReply, ListWindowsRequest,
-    MapUpdate, MiddleKeyReply, MiddleKeyRequest, ObserveReply, ObserveRequest, Order, OrderReply, Progress,
-    ProposeReply, ProposeRequest, ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay,
-    SpaceNotice, SpaceNoticeReply, SplitShardOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
-    TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters,
-    WatchMapRequest,
+    CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DestroyReplicaOrder, EraReply, EraRequest,
+    FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest, InitializeGroupOrder, InventoryReply,
+    InventoryRequest, ListWindowsReply, ListWindowsRequest, MapUpdate, MiddleKeyReply, MiddleKeyRequest,
+    ObserveReply, ObserveRequest, Order, OrderReply, Progress, ProposeReply, ProposeRequest,
+    ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply,
+    SplitShardOrder, StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply, TakeWindowRequest,
+    TransferHomeOrder, VersionReply, VersionRequest, Voters, WatchMapRequest,
 };
 use crate::host::{Absorber, Beginning, Host};
 
@@ -283,6 +283,14 @@ impl Control for ControlService {
             // It then counts as down, and is replaced like any failed host.
             return Err(Status::unavailable("this host's disk hangs"));
         }
+        let era = self.host.era().0;
+        if era != request.era {
+            self.host.note_era(Era(request.era), request.from_address);
+            return Ok(Response::new(ObserveReply {
+                era,
+                ..ObserveReply::default()
+            }));
+        }
         self.host.note_poll(&request);
         if let Some(Err(error)) = request
             .prune
@@ -321,12 +329,32 @@ impl Control for ControlService {
                 .collect(),
             tombstones: tombstones.collect(),
             fenced: self.host.fenced_replicas(),
+            era,
             cut_off: self.host.quorums().lost().iter().map(|shard| shard.0).collect(),
         }))
     }
 
     async fn identify(&self, request: Request<IdentifyRequest>) -> Result<Response<IdentifyReply>, Status> {
         Ok(Response::new(self.host.identify(request.into_inner())))
+    }
+
+    async fn inventory(
+        &self,
+        request: Request<InventoryRequest>,
+    ) -> Result<Response<InventoryReply>, Status> {
+        self.check_cluster(&request.get_ref().cluster_id)?;
+        match self.host.is_member() {
+            true => Ok(Response::new(self.host.inventory())),
+            false => Err(Status::unavailable("it is still starting")),
+        }
+    }
+
+    async fn era(&self, request: Request<EraRequest>) -> Result<Response<EraReply>, Status> {
+        self.check_cluster(&request.get_ref().cluster_id)?;
+        self.host
+            .describe_era(request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     async fn claim(&self, request: Request<ClaimRequest>) -> Result<Response<ClaimReply>, Status> {

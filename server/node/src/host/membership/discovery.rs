@@ -55,6 +55,7 @@ impl Host {
             address: self.address().to_owned(),
             incarnation: self.shared.membership.incarnation,
             is_member: self.is_member(),
+            era: self.era().0,
             ..IdentifyReply::default()
         };
         let caller_id = HostId(caller.host_id);
@@ -79,9 +80,18 @@ impl Host {
             let is_settled = self.discovery().moved.is_empty();
             if !is_settled || self.is_unobserved() || !self.quorums().lost().is_empty() {
                 let survey = self.survey(PROBE_TIMEOUT).await;
+                self.follow_latest_era(&survey).await;
                 self.follow_moves(&survey.members);
             }
         }
+    }
+
+    /// The other hosts of this cluster that answer, with their addresses.
+    pub(crate) async fn answering_members(&self, timeout: Duration) -> BTreeMap<HostId, String> {
+        let members = self.survey(timeout).await.members.into_iter();
+        members
+            .map(|member| (HostId(member.host_id), member.address))
+            .collect()
     }
 
     /// Asks every known address and seed, and then the addresses that those know.

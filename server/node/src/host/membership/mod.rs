@@ -1,6 +1,7 @@
 //! This host's identity, and how it founds, joins and finds its cluster.
 
 pub(super) mod discovery;
+mod era;
 pub(super) mod founding;
 pub(super) mod join;
 pub(super) mod polled;

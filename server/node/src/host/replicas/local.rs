@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use placement::{KeyRange, ReplicaId, ShardId};
+use placement::{Era, KeyRange, ReplicaId, ShardId};
 use raft::{Group, Machine, MachineFault, OpenGroupError, StartGroup, Urgency};
 use storage::engine::Draft;
 use storage::log::LogGroup;
@@ -139,12 +139,16 @@ impl Host {
         tombstones
             .iter()
             .for_each(|replica| raft.bury(ReplicaId(*replica)));
-        for (shard, replica) in self.folder().replicas()? {
+        let replicas = self.folder().replicas()?;
+        let era = replicas.iter().map(|(_, replica)| Era::of(*replica)).max();
+        for (shard, replica) in replicas {
             if tombstones.contains(&replica.0) {
                 // A crash came between the tombstone and the deletion.
                 self.delete_replica(shard, replica).await?;
             } else if fenced.contains_key(&replica.0) {
                 // It never votes again; its data waits for a recovery.
+            } else if shard == ShardId::PLACEMENT && Some(Era::of(replica)) < era {
+                // A crash came between the rebuild of its group and its tombstone.
             } else if shard == ShardId::PLACEMENT {
                 self.open_placement(replica).await?;
             } else {
@@ -234,7 +238,11 @@ impl Host {
         self.delete_replica(shard, replica).await
     }
 
-    async fn delete_replica(&self, shard: ShardId, replica: ReplicaId) -> Result<(), ReplicaError> {
+    pub(super) async fn delete_replica(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+    ) -> Result<(), ReplicaError> {
         let raft = self.raft().ok_or(ReplicaError::NoCluster)?;
         if shard == ShardId::PLACEMENT {
             if self

@@ -3,6 +3,7 @@
 pub(super) mod local;
 pub(super) mod merges;
 pub(super) mod orders;
+mod rebuild;
 pub(super) mod recovery;
 #[cfg(feature = "seeded-bugs")]
 pub(super) mod seeded_bug;

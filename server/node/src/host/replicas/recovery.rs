@@ -115,7 +115,7 @@ impl Host {
     }
 
     /// Stops a replica, and makes durable what its log has.
-    async fn stop_replica(&self, shard: ShardId, replica: ReplicaId) -> Result<(), RecoverError> {
+    pub(super) async fn stop_replica(&self, shard: ShardId, replica: ReplicaId) -> Result<(), RecoverError> {
         let raft = self.raft().ok_or(ReplicaError::NoCluster)?;
         if raft.group(shard).is_some_and(|open| open.replica() == replica) {
             sync::write(&self.shared.replicas.shards).remove(&shard);
@@ -126,7 +126,12 @@ impl Host {
         flushed.map_err(|error| RecoverError::Log(replica, error))
     }
 
-    fn write_fence(&self, shard: ShardId, replica: ReplicaId, migration: u64) -> Result<(), FolderError> {
+    pub(super) fn write_fence(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+        migration: u64,
+    ) -> Result<(), FolderError> {
         let mut orders = sync::lock(&self.shared.replicas.orders);
         let mut changed = orders.clone();
         let by = FencedBy {

@@ -336,7 +336,10 @@ impl Host {
                 tokio::time::sleep(pause).await;
             }
             let gone = async {
-                while self.placement().is_some() {
+                while self
+                    .placement()
+                    .is_some_and(|local| local.machine.is_same(machine))
+                {
                     tokio::time::sleep(FOLLOW_PAUSE).await;
                 }
             };

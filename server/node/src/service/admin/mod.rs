@@ -5,6 +5,7 @@ pub(super) mod hosts;
 pub(super) mod limits;
 pub(super) mod models;
 pub(super) mod overview;
+mod recover;
 pub(super) mod replica_states;
 pub(super) mod rpc;
 pub(super) mod rules;

@@ -135,7 +135,7 @@ impl AdminService {
     }
 
     /// The admin service at an address, for a call that may still be passed on.
-    fn admin_at<T>(&self, address: &str, request: &Request<T>) -> Result<Channel, Status> {
+    pub(super) fn admin_at<T>(&self, address: &str, request: &Request<T>) -> Result<Channel, Status> {
         if times_forwarded(request) >= FORWARDS_MAX {
             return Err(Status::unavailable("the placement leader is changing; ask again"));
         }

@@ -95,6 +95,13 @@ impl PlacementAdmin for AdminService {
         Ok(Response::new(ChangeRulesReply { refused }))
     }
 
+    async fn recover_placement(
+        &self,
+        request: Request<proto::RecoverPlacementRequest>,
+    ) -> Result<Response<proto::RecoverPlacementReply>, Status> {
+        self.recover_at_best_survivor(request).await
+    }
+
     async fn change_replicas(
         &self,
         request: Request<ChangeReplicasRequest>,

@@ -1,0 +1,124 @@
+//! Rebuilding the placement group from this host's replica, and what the other hosts do about it (see `era`).
+//!
+//! The commit point is the new replica's file. Before it, a failure or a crash leaves the old replica as it was.
+
+use std::sync::Arc;
+
+use placement::{Command, Era, Rebuild, ReplicaId, ShardId};
+use raft::{ConfStamp, MachineFault, Succession};
+
+use super::local::ReplicaError;
+use super::recovery::RecoverError;
+use crate::control::{InventoryReply, PlacementReplica, ShardReplica};
+use crate::host::{FolderError, Host, LocalPlacement};
+use crate::machine::PlacementMachine;
+use crate::sync;
+
+/// More elections than the lost majority can have held unseen.
+const TERMS_SKIPPED: u64 = 1_000_000;
+
+impl Host {
+    /// What a forced recovery could use of this host.
+    pub(crate) fn inventory(&self) -> InventoryReply {
+        let placement = self.placement().and_then(|LocalPlacement { group, .. }| {
+            let end = self.raft()?.log_end(group.replica()).ok()?.unwrap_or_default();
+            Some(PlacementReplica {
+                replica_id: group.replica().0,
+                last_term: end.term,
+                last_leader: end.leader,
+                last_index: end.index,
+                has_quorum: group.is_in_contact(),
+            })
+        });
+        let shards = self.shards().into_iter().map(|local| ShardReplica {
+            shard_id: local.group.id().0,
+            replica_id: local.group.replica().0,
+            r#gen: local.store.generation(),
+        });
+        InventoryReply {
+            placement,
+            shards: shards.collect(),
+        }
+    }
+
+    /// Replaces the local placement replica by a group of one, unless a concurrent call has.
+    pub(crate) async fn rebuild_placement(&self, plan: Rebuild) -> Result<(), RecoverError> {
+        let _changing = self.shared.changing.lock().await;
+        let old = self.placement().ok_or(ReplicaError::NoCluster)?.group;
+        let (from, to) = (old.replica(), plan.voter.replica);
+        if from >= to {
+            return Ok(());
+        }
+        let term = old.status().term + TERMS_SKIPPED;
+        self.stop_replica(ShardId::PLACEMENT, from).await?;
+        let written = self.write_successor(from, term, plan).await;
+        let is_committed = self.folder().replicas()?.contains(&(ShardId::PLACEMENT, to));
+        self.open_placement(if is_committed { to } else { from }).await?;
+        written.inspect(|()| tracing::warn!(%from, %to, "rebuilt the placement group on this host"))
+    }
+
+    async fn write_successor(&self, from: ReplicaId, term: u64, plan: Rebuild) -> Result<(), RecoverError> {
+        let raft = self.raft().ok_or(ReplicaError::NoCluster)?;
+        let (disk, to) = (self.disk(), plan.voter.replica);
+        let [old, new] = [from, to].map(|replica| self.replica_file(ShardId::PLACEMENT, replica));
+        let machine = self.blocking(move || PlacementMachine::open(disk, &old)).await;
+        let machine = machine.map_err(ReplicaError::from)?;
+        // Any command would do: it gives the state the index and the time of the new group's first entry.
+        let command = placement::encode(&Command::Expire {
+            now_ms: self.now_ms(),
+        });
+        let succession = Succession {
+            from,
+            to,
+            term,
+            stamp: ConfStamp {
+                conf_ver: plan.conf_ver,
+                ..ConfStamp::default()
+            },
+            machine: Arc::new(machine.clone()),
+            command: command
+                .map_err(|error| MachineFault::Storage(error.to_string()))?
+                .into(),
+        };
+        let mark = raft.succeed(succession).await?;
+        Ok(self
+            .blocking(move || machine.write_rebuilt(&plan, &mark, &new))
+            .await?)
+    }
+
+    /// The latest era whose obsolete replicas this host has fenced.
+    pub(crate) fn era(&self) -> Era {
+        sync::lock(&self.shared.replicas.orders).era
+    }
+
+    pub(in crate::host) fn write_era(&self, era: Era, controller_term: u64) -> Result<(), FolderError> {
+        let mut orders = sync::lock(&self.shared.replicas.orders);
+        let mut changed = orders.clone();
+        (changed.era, changed.controller_term) = (era, controller_term.max(orders.controller_term));
+        self.folder().write_orders(&changed)?;
+        *orders = changed;
+        Ok(())
+    }
+
+    /// Ends a replica of an earlier era, also before replicas are open. A shard's data stays until the new placement
+    /// group has it destroyed. The caller holds `changing`.
+    pub(in crate::host) async fn retire_replica(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+    ) -> Result<(), RecoverError> {
+        let is_running = self.raft().is_some();
+        if shard.is_placement() {
+            self.write_tombstone(replica)?;
+            if is_running {
+                self.delete_replica(shard, replica).await?;
+            }
+        } else if self.fenced_by(replica).is_none() && !self.has_tombstone(replica) {
+            if is_running {
+                self.stop_replica(shard, replica).await?;
+            }
+            self.write_fence(shard, replica, 0)?;
+        }
+        Ok(())
+    }
+}
