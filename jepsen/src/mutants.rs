@@ -97,7 +97,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 49] = [
+const MUTANTS: [Mutant; 50] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -205,6 +205,7 @@ const MUTANTS: [Mutant; 49] = [
     of("B59", &[Recipe::Search]),
     of("B60", &[Recipe::Transactions]),
     of("B61", &[Recipe::Search]),
+    of("B80", &[only(&[FaultClass::RepeatedWipe])]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::Context;
 
@@ -14,6 +15,12 @@ use super::field::{Field, host_name};
 use crate::process::REFUSAL_LIMIT;
 
 pub(super) const NAMES: [&str; 3] = ["wipe", "rollback", "bit-rot"];
+pub(super) const REPEATED: [&str; 1] = ["repeated-wipe"];
+
+/// Wipes of one machine after the first.
+const REPEATS_MAX: usize = 3;
+/// How long a wiped machine may take to join.
+const JOIN_LIMIT: Duration = Duration::from_secs(15);
 
 /// How long the host runs on between the copy and the return to it.
 const AGEING_MS: (u64, u64) = (1_500, 1_500);
@@ -26,6 +33,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     field.begin(name, vec![host_name(number)]);
     let happened = match name {
         "wipe" => wipe(field, number, id)?,
+        "repeated-wipe" => wipe_repeatedly(field, number, id).await?,
         "rollback" => roll_back(field, number, id).await?,
         _ => rot(field, number, id).await?,
     };
@@ -87,6 +95,33 @@ fn wipe(field: &Field<'_>, number: usize, id: u64) -> anyhow::Result<Option<&'st
     }
     field.cluster.spoil(number, id);
     Ok(Some("emptied"))
+}
+
+/// The machine joins under a new id and is wiped again, while nobody retires its earlier ids.
+async fn wipe_repeatedly(
+    field: &Field<'_>,
+    number: usize,
+    mut id: u64,
+) -> anyhow::Result<Option<&'static str>> {
+    let Some(outcome) = wipe(field, number, id)? else {
+        return Ok(None);
+    };
+    for _ in 0..REPEATS_MAX {
+        field.cluster.renew(number)?;
+        // Other faults may be in the way. The rebuild that follows insists on the join.
+        let Ok(new) = field.cluster.wait_for_new_id(number, id, JOIN_LIMIT).await else {
+            break;
+        };
+        field.pause(AGEING_MS).await;
+        field.cluster.kill(number)?;
+        if !field.layout().await.is_some_and(|layout| layout.can_lose(number)) {
+            break;
+        }
+        id = new;
+        field.cluster.spoil(number, id);
+        field.count("repeated-wipe/again");
+    }
+    Ok(Some(outcome))
 }
 
 /// The log becomes what it was some seconds before; its guard stays. The whole folder set back together cannot be told

@@ -66,7 +66,7 @@ pub(super) enum Class {
 }
 
 /// Classes by the names that stand for all of their faults.
-const CLASSES: [(Class, &str, &[&str]); 10] = [
+const CLASSES: [(Class, &str, &[&str]); 11] = [
     (Class::Processes, "process", &processes::NAMES),
     (Class::Network, "network", &network::NAMES),
     (Class::Shards, "shards", &shards::NAMES),
@@ -74,6 +74,7 @@ const CLASSES: [(Class, &str, &[&str]); 10] = [
     (Class::Disks, "disk", &disks::NAMES),
     (Class::DiskErrors, "disk", &disk_errors::NAMES),
     (Class::Power, "disk", &power::NAMES),
+    (Class::Disks, "replacement", &disks::REPEATED),
     (Class::Floods, "flood", &floods::NAMES),
     (Class::Clocks, "clock", &clocks::NAMES),
     (Class::Clocks, "clock-wild", &clocks::WILD),
@@ -230,7 +231,7 @@ mod tests {
 
     #[test]
     fn no_name_has_two_classes_and_the_mix_leaves_out_only_what_is_named() {
-        assert_eq!(super::super::default_mix().count(), names().count() - 2);
+        assert_eq!(super::super::default_mix().count(), names().count() - 3);
         let mut all: Vec<&str> = names().collect();
         all.sort_unstable();
         let before = all.len();

@@ -33,9 +33,9 @@ mod torment;
 pub use fault::{available, check_names, names};
 pub use torment::torment;
 
-/// Faults that only those who ask for them get: clocks that lease reads do not allow, and links too narrow to recover in
-/// time.
-const NOT_BY_DEFAULT: [&str; 2] = ["clock-rate-wild", "narrow"];
+/// Faults that only those who ask for them get: clocks that lease reads do not allow, links too narrow to recover in
+/// time, and disk faults that last long.
+const NOT_BY_DEFAULT: [&str; 3] = ["clock-rate-wild", "narrow", "repeated-wipe"];
 
 /// What a run injects when it is not told otherwise. Narrow it with [`available`].
 pub fn default_mix() -> impl Iterator<Item = &'static str> {

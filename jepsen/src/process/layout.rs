@@ -28,11 +28,27 @@ impl Layout {
 
     /// The id under which host `number` takes part: the newest of its address.
     pub fn id_of(&self, number: usize) -> Option<u64> {
+        self.ids_of(number).max()
+    }
+
+    /// Whether every group has a majority of voters on other machines, even if its replicas on this one all vote.
+    pub(crate) fn can_lose(&self, number: usize) -> bool {
+        self.groups().all(|group| {
+            let (here, elsewhere): (Vec<_>, Vec<_>) = group
+                .replicas
+                .iter()
+                .partition(|replica| self.ids_of(number).any(|id| id == replica.host_id));
+            elsewhere.iter().filter(|replica| replica.role == "voter").count() > here.len()
+        })
+    }
+
+    /// Every id that host `number` has had.
+    pub(super) fn ids_of(&self, number: usize) -> impl Iterator<Item = u64> + '_ {
         let ours = self
             .hosts
             .iter()
-            .filter(|host| self.numbers.get(&host.address) == Some(&number));
-        ours.map(|host| host.host_id).max()
+            .filter(move |host| self.numbers.get(&host.address) == Some(&number));
+        ours.map(|host| host.host_id)
     }
 
     /// The ids of hosts that take replicas.

@@ -19,6 +19,7 @@ impl Cluster {
     /// Remembers that the disk of host `number` is not to be trusted any more; `id` is who it was.
     pub(crate) fn spoil(&self, number: usize, id: u64) {
         self.with_host(number, |host| {
+            host.renewed &= host.spoiled == Some(id);
             host.spoiled = Some(id);
             host.may_end = true;
         });
@@ -33,16 +34,7 @@ impl Cluster {
         let Some(old) = self.with_host(number, |host| host.spoiled) else {
             return Ok(());
         };
-        let renewed = self.with_host(number, |host| host.renewed);
-        if !renewed {
-            self.kill(number)?;
-            self.delete_data(number)?;
-            self.with_host(number, |host| {
-                host.renewed = true;
-                host.may_end = false;
-            });
-        }
-        self.start_host(number)?;
+        self.renew(number)?;
         until(limit, || self.replace(number, old))
             .await
             .with_context(|| format!("host {number} does not take the place of id {old}"))?;
@@ -52,6 +44,41 @@ impl Cluster {
             host.renewed = false;
         });
         Ok(())
+    }
+
+    /// Starts a spoiled host, on an empty disk unless it has got one already.
+    pub(crate) fn renew(&self, number: usize) -> anyhow::Result<()> {
+        let renewed = self.with_host(number, |host| host.renewed);
+        if !renewed {
+            self.kill(number)?;
+            self.delete_data(number)?;
+            self.with_host(number, |host| {
+                host.renewed = true;
+                host.may_end = false;
+            });
+        }
+        self.start_host(number)
+    }
+
+    /// The id under which a host has joined after `old`.
+    pub(crate) async fn wait_for_new_id(
+        &self,
+        number: usize,
+        old: u64,
+        limit: Duration,
+    ) -> anyhow::Result<u64> {
+        until(limit, || self.new_id(number, old))
+            .await
+            .map(|(new, _)| new)
+    }
+
+    async fn new_id(&self, number: usize, old: u64) -> anyhow::Result<(u64, Layout)> {
+        let layout = self.layout().await?;
+        let new = layout.id_of(number).filter(|id| *id > old);
+        Ok((
+            new.with_context(|| format!("host {number} has not joined again"))?,
+            layout,
+        ))
     }
 
     fn delete_data(&self, number: usize) -> anyhow::Result<()> {
@@ -67,9 +94,9 @@ impl Cluster {
 
     /// One round: asks for the moves that are still missing. An error says what is.
     async fn replace(&self, number: usize, old: u64) -> anyhow::Result<()> {
-        let layout = self.layout().await?;
-        let new = layout.id_of(number).filter(|id| *id != old);
-        let new = new.with_context(|| format!("host {number} has not joined again"))?;
+        let (new, layout) = self.new_id(number, old).await?;
+        let holds_replicas = |id: &u64| *id != new && layout.groups().any(|group| has_replica(group, *id));
+        let old = layout.ids_of(number).find(holds_replicas).unwrap_or(old);
         let left: Vec<&ShardStatus> = layout.groups().filter(|group| has_replica(group, old)).collect();
         let mut refusals = Vec::new();
         for group in left.iter().filter(|group| group.migration_id == 0) {

@@ -58,6 +58,8 @@ pub enum FaultClass {
     ProcessKill,
     /// One host's wall clock is a year ahead for a while.
     ClockJump,
+    /// One machine loses its disk again and again, and joins under a new id each time.
+    RepeatedWipe,
 }
 
 impl FaultClass {
@@ -87,6 +89,9 @@ impl FaultClass {
     /// Also drawn apart, so that a seed keeps its other classes.
     pub const LOCAL: [Self; 2] = [Self::ProcessKill, Self::ClockJump];
 
+    /// Never drawn by a seed: they strike only where they are named.
+    pub const ON_REQUEST: [Self; 2] = [Self::WildClockRates, Self::RepeatedWipe];
+
     /// The class of this name.
     ///
     /// # Errors
@@ -95,7 +100,7 @@ impl FaultClass {
         let all = || {
             Self::ALL
                 .into_iter()
-                .chain([Self::WildClockRates])
+                .chain(Self::ON_REQUEST)
                 .chain(Self::REGIONAL)
                 .chain(Self::LOCAL)
         };
@@ -120,6 +125,7 @@ impl FaultClass {
             Self::StalledDisk => "stalled-disk",
             Self::DiskFull => "disk-full",
             Self::Wipe => "wipe",
+            Self::RepeatedWipe => "repeated-wipe",
             Self::BitRot => "bit-rot",
             Self::ClockRates => "clock-rates",
             Self::WildClockRates => "wild-clock-rates",

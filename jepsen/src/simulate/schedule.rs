@@ -399,7 +399,7 @@ fn shortfalls(report: &Report, planned: &[FaultClass]) -> Vec<String> {
     let mut shortfalls = Vec::new();
     let struck = FaultClass::ALL
         .iter()
-        .chain(&[FaultClass::WildClockRates])
+        .chain(&FaultClass::ON_REQUEST)
         .chain(&FaultClass::REGIONAL)
         .filter(|class| report.faults.contains_key(class.name()))
         .count();

@@ -3,12 +3,13 @@
 use std::path::{Path, PathBuf};
 
 use placement::Role::Voter;
-use placement::Shard;
+use placement::{HostId, HostState, MigrationKind, Placed, Placement, Shard};
 use server::host::Host;
 use storage::disk::Disk;
 use storage::sim_disk::SimDisk;
 
 use super::plan::pick;
+use super::survival::newest;
 use super::world::{SimHost, World};
 use crate::generate::Chance;
 
@@ -36,6 +37,27 @@ pub(super) fn may_spoil(world: &World<'_>) -> bool {
     };
     let running = world.hosts.iter().filter_map(SimHost::host);
     world.hosts.len() >= HOSTS_TO_SPOIL_MIN && running.filter_map(whole).any(|whole| whole)
+}
+
+/// Whether a machine is a member, and every group keeps its majority without any of the ids that it has had.
+pub(super) fn may_wipe_again(world: &World<'_>, number: usize) -> bool {
+    let is_expendable = |state: &Placement| {
+        let member = state.host(world.hosts[number].host()?.id())?;
+        let is_here = |id: HostId| state.host(id).is_some_and(|host| host.address == member.address);
+        let count = |end: Option<Placed>| usize::from(end.is_some_and(|end| is_here(end.host)));
+        let survives = |shard: &Shard| {
+            let active = shard.active.and_then(|id| state.migration(id));
+            let gained = active.map_or(0, |migration| match migration.kind {
+                MigrationKind::Shift => shard.standbys().filter(|(_, host)| is_here(*host)).count(),
+                kind if kind.copies() => count(migration.dst).saturating_sub(count(migration.src)),
+                _ => 0,
+            });
+            shard.voter_count() >= VOTERS_MIN
+                && shard.voters().filter(|(_, host)| is_here(*host)).count() + gained <= 1
+        };
+        Some(member.state == HostState::Up && state.shards().values().all(survives))
+    };
+    newest(world, is_expendable).flatten() == Some(true)
 }
 
 /// Flips a bit of some file that the host keeps; whether there was one.

@@ -7,7 +7,7 @@ use placement::{Placement, ShardId, Survival, placement_group_target, repairs, u
 use super::world::{SimHost, World};
 
 /// The placement state of the host that has applied most.
-fn newest<T>(world: &World<'_>, read: impl FnOnce(&Placement) -> T) -> Option<T> {
+pub(super) fn newest<T>(world: &World<'_>, read: impl FnOnce(&Placement) -> T) -> Option<T> {
     let running = world.hosts.iter().filter_map(SimHost::host);
     running
         .max_by_key(|host| host.look_at_placement(Placement::applied_index))?

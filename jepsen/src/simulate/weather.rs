@@ -25,6 +25,10 @@ const AIMED_HOPS_MAX: u64 = 12;
 /// How long a host may take to notice that its disk hangs.
 const STALL_NOTICED: Duration = Duration::from_secs(7);
 
+/// How often one machine is wiped at most, and for how long it is off each time.
+const WIPES_MAX: u64 = 4;
+const WIPE_LENGTH: Duration = Duration::from_millis(200);
+
 /// Fail points that are armed together.
 const POINTS_ARMED: usize = 4;
 
@@ -262,6 +266,18 @@ impl Weather {
                     return;
                 };
                 fault.hosts.push(victim);
+            }
+            FaultClass::RepeatedWipe => {
+                // The first host has nobody to join.
+                let victim = self.spoilt.unwrap_or(victim.max(1));
+                let is_spent = self.tally.get(class.name()) >= Some(&WIPES_MAX);
+                if is_spent || self.is_down(victim) || !spoil::may_wipe_again(world, victim) {
+                    return;
+                }
+                self.kill(vec![victim], &mut fault, world, checks);
+                world.hosts[victim].disk.wipe();
+                checks.disk_lost(victim);
+                (self.spoilt, self.rotten, fault.until) = (Some(victim), None, now + WIPE_LENGTH);
             }
             FaultClass::StepCrash => fault.armed = self.arm(victim, world),
             FaultClass::Stranger => {
