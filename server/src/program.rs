@@ -9,7 +9,7 @@ use clap::{CommandFactory, FromArgMatches};
 pub use godwit_node::process::background_command;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{Cli, Command, HostNames, KvVerb, with_hint};
+use crate::cli::{Cli, Command, HostNames, KvVerb, with_hint, with_units};
 use crate::output::{Stdout, ignore_closed_pipe, notice};
 use crate::verbs::{self, Exit, VerbError, security};
 
@@ -36,7 +36,7 @@ pub fn main_with_version(version: &'static str, arguments: impl IntoIterator<Ite
 async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box<dyn std::error::Error>> {
     let names = HostNames::default();
     let parse = || {
-        let command = Cli::command()
+        let command = with_units(Cli::command())
             .version(version)
             .mut_subcommands(|child| match child.get_name() {
                 "admin" => names.accept_in(child),

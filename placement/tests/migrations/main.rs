@@ -14,6 +14,7 @@ mod each_state;
 mod following;
 mod geo;
 mod group;
+mod harmless;
 mod interleavings;
 mod keyspaces;
 mod merges;

@@ -83,7 +83,7 @@ pub struct DemoArgs {
     #[arg(long, value_name = "GOAL", value_enum, default_value_t = SurvivalGoal::Zone)]
     pub survive: SurvivalGoal,
     /// Days of the trace to replay [default: 7; with --cold 6]
-    #[arg(long, value_name = "N", conflicts_with = "quick", value_parser = clap::value_parser!(u32).range(1..=366))]
+    #[arg(long, value_name = "DAYS", conflicts_with = "quick", value_parser = clap::value_parser!(u32).range(1..=366))]
     pub days: Option<u32>,
     /// Access log to replay (CSV or JSON Lines with time, key and origin) [default: built in]
     #[arg(long, value_name = "FILE", requires = "zones")]

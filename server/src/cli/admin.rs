@@ -272,10 +272,10 @@ pub enum RateArg {
 fn parse_rate(text: &str) -> Result<RateArg, String> {
     match text {
         "configured" => Ok(RateArg::Configured),
-        number => number
-            .parse()
+        size => crate::config::Unit::Bytes
+            .parse(size)
             .map(RateArg::BytesPerS)
-            .map_err(|_| "must be a number of bytes a second, or `configured`".to_owned()),
+            .map_err(|error| format!("{error}, or `configured`")),
     }
 }
 

@@ -22,6 +22,7 @@ mod security;
 mod serve;
 mod tools;
 mod top;
+mod units;
 mod windows;
 
 pub use admin::{
@@ -57,4 +58,5 @@ pub use security::{
 pub use serve::ServeArgs;
 pub use tools::{BundleArgs, CanStopArgs, HotArgs, ImportArgs, LockArgs, RangeArgs, VersionArgs};
 pub use top::TopArgs;
+pub(crate) use units::with_units;
 pub use windows::{DayArg, WindowAddArgs, WindowArgs, WindowRemoveArgs, WindowVerb};

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-const DAY_S: u64 = 86_400;
+use crate::config::Unit;
 
 /// A moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,17 +38,10 @@ pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
 }
 
 fn ago(text: &str) -> Option<Duration> {
-    let (count, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let seconds = match unit {
-        "s" => 1,
-        "m" => 60,
-        "h" => 3_600,
-        "d" => DAY_S,
-        _ => return None,
-    };
-    Some(Duration::from_secs(
-        count.parse::<u64>().ok()?.checked_mul(seconds)?,
-    ))
+    // A bare number could be an age or a time.
+    let ms = Unit::MILLIS.parse(text).ok()?;
+    text.ends_with(char::is_alphabetic)
+        .then(|| Duration::from_millis(ms))
 }
 
 #[cfg(test)]
@@ -72,7 +65,7 @@ mod tests {
             "",
             "h",
             "2",
-            "2w",
+            "2x",
             "-2h",
             "2024-13-01T00:00:00Z",
             "2024-01-01",

@@ -65,7 +65,7 @@ pub struct WindowAddArgs {
     #[arg(long, value_name = "HH:MM", value_parser = parse_minute)]
     pub start: u32,
     /// Duration, which may extend past midnight
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_440))]
+    #[arg(long, value_name = "MIN", value_parser = clap::value_parser!(u32).range(1..=1_440))]
     pub minutes: u32,
     /// Reason to record in the history
     #[arg(long, default_value = "")]

@@ -3,11 +3,12 @@
 use client::proto::{CancelRequest, ChangeLimitsRequest, PlacementLimits};
 use serde_json::{Value, json};
 
-use super::VerbError;
 use super::admin::Operator;
 use super::listing::Listing;
 use super::text::{self, escaped};
+use super::{VerbError, slips};
 use crate::cli::{CancelArgs, LimitsArgs, PauseArgs, RateArg};
+use crate::output::notice;
 
 impl Operator<'_> {
     pub(super) async fn pause(&self, args: PauseArgs) -> Result<Listing, VerbError> {
@@ -36,10 +37,40 @@ impl Operator<'_> {
             ..ChangeLimitsRequest::default()
         };
         if request != nothing {
-            return self.change_limits(request).await;
+            return self.change_limits_with_warnings(request).await;
         }
         let reply = self.calls.limits().await.map_err(self.failed())?;
         Ok(Listing::Limits(reply.limits.unwrap_or_default()))
+    }
+
+    async fn change_limits_with_warnings(&self, request: ChangeLimitsRequest) -> Result<Listing, VerbError> {
+        slips::warn_if_brief(
+            "--dead-after",
+            request.dead_after_ms,
+            5_000,
+            "a host that is down is given up",
+        );
+        slips::warn_if_brief(
+            "--history-age",
+            request.history_age_ms,
+            600_000,
+            "events are erased",
+        );
+        let dropped = match request.history_age_ms.is_some() || request.history_events.is_some() {
+            true => slips::events_dropped(&self.calls).await,
+            false => None,
+        };
+        let listing = self.change_limits(request).await?;
+        if let Some(before) = dropped
+            && let Some(after) = slips::events_dropped(&self.calls).await
+            && after > before
+        {
+            notice(format!(
+                "warning: the new limit erased {} of the history's events",
+                after - before
+            ));
+        }
+        Ok(listing)
     }
 
     pub(super) async fn change_limits(&self, request: ChangeLimitsRequest) -> Result<Listing, VerbError> {

@@ -43,6 +43,7 @@ mod rules;
 mod scan;
 pub(crate) mod security;
 mod simulate;
+mod slips;
 mod text;
 mod top;
 mod training_log;

@@ -68,6 +68,13 @@ impl Operator<'_> {
     }
 
     async fn change_rules(&self, request: RulesRequest) -> Result<(), VerbError> {
+        if let RulesRequest::Placement(ChangeRulesRequest {
+            set_prefix: Some(rule),
+            ..
+        }) = &request
+        {
+            super::slips::warn_of_unknown_regions(&self.calls, &rule.regions, Some(&rule.home_region)).await;
+        }
         let reply = match request {
             RulesRequest::Placement(request) => self.calls.change_rules(request).await,
             RulesRequest::Splitting(request) => self.calls.change_splitting(request).await,

@@ -182,3 +182,51 @@ async fn a_follower_without_space_refuses_what_adds_and_nothing_else() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_that_fills_up_sheds_a_lone_replica_and_does_not_get_it_back() {
+    let cluster = start().await;
+    let small = cluster.admin_of(&[1]).status().await.unwrap().host_id;
+    let large = cluster.admin_of(&[0]).status().await.unwrap().host_id;
+    let rests_on = async |host: u64| {
+        let shard = cluster.shards().await.remove(0);
+        let is_there =
+            shard.migration_id == 0 && shard.replicas.iter().all(|replica| replica.host_id == host);
+        is_there.then_some(()).ok_or(format!("{shard:?}"))
+    };
+    lead_elsewhere(&cluster, small).await;
+    let factor = client::proto::ChangeRulesRequest {
+        replication_factor: Some(1),
+        ..Default::default()
+    };
+    cluster.admin().change_rules(factor).await.unwrap();
+    eventually("one replica is left", || rests_on(large)).await;
+    let to_small = client::proto::MoveReplicaRequest {
+        shard_id: 1,
+        from_host: large,
+        to_host: small,
+        reason: String::new(),
+    };
+    cluster.admin().move_replica(to_small.clone()).await.unwrap();
+    eventually("it has moved", || rests_on(small)).await;
+
+    let client = cluster.client().await;
+    for number in 0..2 * QUOTA_BYTES / (16 * VALUE_BYTES as u64) {
+        eventually("a put succeeds", || async {
+            let put = client.put(format!("key{number}"), "v".repeat(16 * VALUE_BYTES));
+            put.await.map(drop).map_err(|e| e.to_string())
+        })
+        .await;
+    }
+    eventually("it was shed", || rests_on(large)).await;
+    let accepted = eventually("the alarm has ended", || async {
+        let reply = cluster.admin().move_replica(to_small.clone()).await.unwrap();
+        reply
+            .refused
+            .is_empty()
+            .then_some(reply.migration_id)
+            .ok_or(reply.refused)
+    })
+    .await;
+    assert_eq!(cluster.wait_for(accepted).await.state, "Rejected");
+}

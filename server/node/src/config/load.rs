@@ -12,7 +12,7 @@ use figment::providers::{Format, Serialized, Toml};
 use figment::value::{Dict, Map, Value};
 use figment::{Figment, Metadata, Profile, Provider};
 
-use super::{HostConfig, PolicyName};
+use super::{HostConfig, PolicyName, Unit};
 
 const ENV_PREFIX: &str = "GODWIT_";
 /// Read by the command line itself; no fields of a host.
@@ -88,6 +88,7 @@ pub fn load(
     for setting in environment_settings(environment).iter().chain(flags) {
         figment = figment.merge(Layer::new(&defaults, setting));
     }
+    let figment = convert_units(figment)?;
     let mut config: HostConfig = figment.extract().map_err(|error| unreadable(&figment, error))?;
     let balancer = &mut config.balancer;
     let lacks_model = balancer.policy == PolicyName::BurnModel && balancer.model_file.is_none();
@@ -96,6 +97,45 @@ pub fn load(
     }
     check(&figment, &config)?;
     Ok(config)
+}
+
+/// Replaces durations and sizes that have a unit by plain numbers from the same source.
+fn convert_units(mut figment: Figment) -> Result<Figment, ConfigError> {
+    let defaults = Value::serialize(HostConfig::default());
+    for field in defaults.iter().flat_map(|all| numeric_fields("", all)) {
+        let (Some(unit), Ok(Value::String(_, text))) = (Unit::of_setting(&field), figment.find_value(&field))
+        else {
+            continue;
+        };
+        let source = source_of(&figment, &field);
+        let number = match unit.parse(&text) {
+            Ok(number) => Value::from(number),
+            Err(error) => {
+                let problem = format!("invalid value {text:?}: {error}");
+                return Err(ConfigError::Unreadable(vec![Fault {
+                    field,
+                    source,
+                    problem,
+                }]));
+            }
+        };
+        let values = figment::util::nest(&field, number)
+            .into_dict()
+            .unwrap_or_default();
+        figment = figment.merge(Layer { source, values });
+    }
+    Ok(figment)
+}
+
+fn numeric_fields(path: &str, value: &Value) -> Vec<String> {
+    match value {
+        Value::Num(..) => vec![path.trim_start_matches('.').to_owned()],
+        Value::Dict(_, fields) => fields
+            .iter()
+            .flat_map(|(name, value)| numeric_fields(&format!("{path}.{name}"), value))
+            .collect(),
+        _ => Vec::new(),
+    }
 }
 
 fn check(figment: &Figment, config: &HostConfig) -> Result<(), ConfigError> {
@@ -310,6 +350,30 @@ mod tests {
         assert_eq!(config.balancer.policy, PolicyName::LastWindow);
         assert_eq!(config.tracing.format, TracingFormat::Json);
         assert_eq!(config.advertise.as_deref(), Some("host.example:9"));
+    }
+
+    #[test]
+    fn every_source_takes_units() {
+        let file =
+            file("capacity_bytes = '2GiB'\nscrub.interval_s = '2h'\nraft.heartbeat_ms = '1s'\nzone = '5m'");
+        let env = env(&[
+            ("GODWIT_BALANCER__DEAD_AFTER_MS", "2m"),
+            ("GODWIT_RAFT__HEARTBEAT_MS", "90"),
+        ]);
+        let config = load(Some(file.path()), env, &[flag("snapshot.bytes_per_s", "80MB/s")]).unwrap();
+        assert_eq!(
+            (config.capacity_bytes, config.snapshot.bytes_per_s),
+            (2 << 30, 80_000_000)
+        );
+        assert_eq!(
+            (config.scrub.interval_s, config.balancer.dead_after_ms),
+            (7_200, 120_000)
+        );
+        assert_eq!((config.raft.heartbeat_ms, config.zone.as_str()), (90, "5m"));
+        for (field, text) in [("capacity_bytes", "1KiB"), ("shards.accesses_max_per_s", "5m")] {
+            let fault = only_fault(load(None, [], &[flag(field, text)]).unwrap_err());
+            assert_eq!(fault.source, format!("flag --{field}"));
+        }
     }
 
     fn only_fault(error: ConfigError) -> Fault {

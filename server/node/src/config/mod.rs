@@ -11,6 +11,7 @@ mod host;
 mod load;
 mod policy;
 mod security;
+mod units;
 mod validate;
 
 pub use console::ConsoleConfig;
@@ -24,3 +25,4 @@ pub(crate) use load::is_foreign_variable;
 pub use load::{ConfigError, Fault, Setting, load};
 pub use policy::{PolicyName, UnknownPolicy};
 pub use security::SecurityConfig;
+pub use units::{Unit, UnitError};

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::{KeyspaceError, import, list};
 use crate::cli::{ConnectArgs, KeyspaceArgs, KeyspaceSettings, KeyspaceVerb};
-use crate::verbs::{Exit, VerbError};
+use crate::verbs::{Exit, VerbError, slips};
 
 /// A result for scripts, and for people.
 pub(super) type Output = (Value, String);
@@ -20,12 +20,31 @@ pub async fn keyspace(
     args: KeyspaceArgs,
     out: &mut dyn Write,
 ) -> Result<Exit, VerbError> {
-    let (document, text) = Box::pin(run(&connect(hosts).await?, args.verb)).await?;
+    let admin = connect(hosts).await?;
+    warn_of_slips(hosts, &args.verb).await;
+    let (document, text) = Box::pin(run(&admin, args.verb)).await?;
     match args.json {
         true => writeln!(out, "{document}")?,
         false => writeln!(out, "{}", text.trim_end())?,
     }
     Ok(Exit::Ok)
+}
+
+async fn warn_of_slips(hosts: &ConnectArgs, verb: &KeyspaceVerb) {
+    let settings = match verb {
+        KeyspaceVerb::Create { settings, .. } | KeyspaceVerb::Update { settings, .. } => settings,
+        KeyspaceVerb::Import(import) => &import.settings,
+        _ => return,
+    };
+    slips::warn_if_brief(
+        "--retention-ms",
+        settings.retention_ms,
+        60_000,
+        "old versions are erased",
+    );
+    if let Ok(admin) = client::AdminClient::new(crate::verbs::security::client_config(&hosts.connect)) {
+        slips::warn_of_unknown_regions(&admin, &settings.regions, settings.home.as_deref()).await;
+    }
 }
 
 pub(in crate::verbs) async fn connect(hosts: &ConnectArgs) -> Result<Admin, KeyspaceError> {

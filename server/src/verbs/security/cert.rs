@@ -1,5 +1,6 @@
 //! `godwit cert`.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -46,7 +47,14 @@ pub(crate) async fn cert(
             written(&ca)
         }
         CertVerb::RetireCa => {
+            let valid = valid_files(&directory, &ca.certificate);
             Authority::open(&ca)?.retire_others()?;
+            for file in valid.difference(&valid_files(&directory, &ca.certificate)) {
+                notice(format!(
+                    "warning: {file} was signed by a retired CA, and whoever has the new CA file refuses it; \
+                     issue it again with --renew"
+                ));
+            }
             written(&ca)
         }
         CertVerb::CreateHost {
@@ -95,6 +103,19 @@ pub(crate) async fn cert(
             Ok(output)
         }
     }
+}
+
+/// The directory's certificates that the CAs in `ca` vouch for.
+fn valid_files(directory: &CertsDir, ca: &Path) -> BTreeSet<String> {
+    let is_valid = |stem: &String| {
+        let files = directory.pair(stem);
+        let chain = read_certificates(&files.certificate).unwrap_or_default();
+        chain
+            .first()
+            .is_some_and(|leaf| check(leaf, &chain, &files, ca).is_ok())
+    };
+    let stems = directory.names("").unwrap_or_default().into_iter();
+    stems.filter(is_valid).map(|stem| format!("{stem}.crt")).collect()
 }
 
 fn addresses_in(file: &Path) -> Result<Vec<String>, SecurityError> {

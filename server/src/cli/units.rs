@@ -1,0 +1,86 @@
+//! Units in every flag whose value is named after one, such as `MS` or `BYTES`.
+//!
+//! The text becomes a plain number before the flag's own parser sees it, so ranges and defaults stay with the flag.
+
+use std::any::TypeId;
+use std::error::Error;
+use std::time::Duration;
+
+use clap::{Arg, Command};
+
+use crate::config::Unit;
+
+/// Makes the command and all below it accept units.
+pub(crate) fn with_units(command: Command) -> Command {
+    command.mut_args(accept).mut_subcommands(with_units)
+}
+
+fn accept(arg: Arg) -> Arg {
+    let name = arg.get_value_names().and_then(<[_]>::first);
+    let (unit, example) = match name.map(|name| name.as_str()) {
+        Some("BYTES") => (Unit::Bytes, "8MiB"),
+        Some("US") => (Unit::Time(Duration::from_micros(1)), "2ms"),
+        Some("MS") => (Unit::MILLIS, "30s"),
+        Some("SECONDS") => (Unit::SECONDS, "5m"),
+        Some("MIN") => (Unit::Time(Duration::from_secs(60)), "1h"),
+        Some("DAYS") => (Unit::Time(Duration::from_secs(86_400)), "2w"),
+        _ => return arg,
+    };
+    let arg = match arg.get_value_parser().type_id() {
+        id if id == TypeId::of::<u64>() => convert::<u64>(arg, unit),
+        id if id == TypeId::of::<u32>() => convert::<u32>(arg, unit),
+        // Rates and settings read their units themselves.
+        _ if unit == Unit::Bytes => arg,
+        _ => return arg,
+    };
+    let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
+    arg.help(format!("{help} [takes a unit, as in {example}]"))
+}
+
+fn convert<T: Clone + Send + Sync + 'static>(arg: Arg, unit: Unit) -> Arg {
+    let number = Arg::new("number").value_parser(arg.get_value_parser().clone());
+    arg.value_parser(move |text: &str| -> Result<T, Box<dyn Error + Send + Sync>> {
+        // clap runs a type-erased parser only as a part of a command.
+        let command = Command::new("").no_binary_name(true).arg(number.clone());
+        match command.try_get_matches_from([unit.parse(text)?.to_string()]) {
+            Ok(mut matches) => Ok(matches.remove_one("number").ok_or("expected a number")?),
+            Err(error) => Err(error.source().unwrap_or(&error).to_string().into()),
+        }
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::{CommandFactory, FromArgMatches};
+
+    use super::*;
+    use crate::cli::Cli;
+
+    fn parse(line: &str) -> Result<String, clap::Error> {
+        let words = ["godwit"].into_iter().chain(line.split(' '));
+        let matches = with_units(Cli::command()).try_get_matches_from(words)?;
+        Ok(format!("{:?}", Cli::from_arg_matches(&matches)?))
+    }
+
+    #[test]
+    fn a_value_with_a_unit_equals_its_bare_number_and_keeps_its_range() {
+        for (flag, text, number) in [
+            ("admin limits --dead-after", "5m", 300_000),
+            ("admin limits --move-rate", "8MiB/s", 8 << 20),
+            ("admin drain 1 --wait --timeout", "1h", 3_600),
+            ("keyspace create a --quota-bytes", "1GiB", 1 << 30),
+            ("kv get k --staleness-ms", "1.5s", 1_500),
+            ("cert create-ca --days", "2w", 14),
+        ] {
+            assert_eq!(
+                parse(&format!("{flag} {text}")).unwrap(),
+                parse(&format!("{flag} {number}")).unwrap()
+            );
+        }
+        let error = parse("kv get k --deadline-ms 1h").unwrap_err().to_string();
+        assert!(
+            error.contains("--deadline-ms") && error.contains("1..=600000"),
+            "{error}"
+        );
+    }
+}
