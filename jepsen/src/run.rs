@@ -225,6 +225,9 @@ async fn attend(
     };
     let (mut used, ((tally, refusal), recovery, automatic)) = tokio::join!(clients, Box::pin(faults));
     let mut shortfalls = Vec::from_iter(refusal);
+    if options.etcd && used.serializable_reads == 0 {
+        shortfalls.push("no serializable read was answered".to_owned());
+    }
     if options.transactions {
         match cluster.admin() {
             Ok(admin) => {

@@ -4,6 +4,7 @@
 //! while moves, repair and the planner treat it like any other shard.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
@@ -13,6 +14,9 @@ use crate::{PrefixRule, Refusal, Region, ShardId, ShardRule, Survival};
 const NAME_BYTES_MAX: usize = 63;
 const QUOTA_BYTES_MIN: u64 = 1 << 10;
 const RETENTION_MS_MIN: u64 = 1_000;
+/// Up to the most that etcd advises.
+const REQUEST_BYTES: RangeInclusive<u64> = 1 << 10..=10 << 20;
+const TXN_OPS: RangeInclusive<u64> = 1..=32_000;
 
 /// The settings of a keyspace. Rules that it leaves open are the cluster's.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,8 +26,14 @@ pub struct Keyspace {
     pub name: String,
     /// Bytes of all versions above which it accepts no more data.
     pub quota_bytes: u64,
-    /// The age at which history is compacted; `None` leaves that to clients. Fixed at creation.
+    /// The age at which history is compacted; `None` leaves that to clients.
     pub retention_ms: Option<u64>,
+    /// The size of a put, deletion or transaction; `None` is etcd's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub request_bytes_max: Option<u64>,
+    /// The entries in each list of a transaction; `None` is etcd's default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub txn_ops_max: Option<u64>,
     /// The survival goal.
     pub survive: Option<Survival>,
     /// The regions that may hold replicas.
@@ -59,7 +69,7 @@ pub enum KeyspaceError {
     Name,
     #[error("the quota must be at least {QUOTA_BYTES_MIN} bytes, not {0}")]
     Quota(u64),
-    #[error("the retention must be at least {RETENTION_MS_MIN} ms, and cannot be changed later")]
+    #[error("the retention must be at least {RETENTION_MS_MIN} ms, and changing it needs cluster version 6")]
     Retention,
     #[error("keyspace {0} exists already")]
     Exists(String),
@@ -73,6 +83,10 @@ pub enum KeyspaceError {
     TooMany,
     #[error("a keyspace is never split or merged")]
     Indivisible,
+    #[error("the request size must be from {} to {} bytes, not {found}", REQUEST_BYTES.start(), REQUEST_BYTES.end())]
+    RequestBytes { found: u64 },
+    #[error("the transaction size must be from {} to {} operations, not {found}", TXN_OPS.start(), TXN_OPS.end())]
+    TxnOps { found: u64 },
 }
 
 impl From<KeyspaceError> for Refusal {
@@ -93,6 +107,8 @@ impl Keyspace {
             name: name.to_owned(),
             quota_bytes: 2 << 30,
             retention_ms: None,
+            request_bytes_max: None,
+            txn_ops_max: None,
             survive: None,
             regions: BTreeSet::new(),
             home: None,
@@ -124,6 +140,15 @@ impl Keyspace {
             .is_some_and(|retention| retention < RETENTION_MS_MIN)
         {
             return Err(KeyspaceError::Retention.into());
+        }
+        if let Some(found) = self
+            .request_bytes_max
+            .filter(|bytes| !REQUEST_BYTES.contains(bytes))
+        {
+            return Err(KeyspaceError::RequestBytes { found }.into());
+        }
+        if let Some(found) = self.txn_ops_max.filter(|count| !TXN_OPS.contains(count)) {
+            return Err(KeyspaceError::TxnOps { found }.into());
         }
         if self.regions.is_empty() && self.home.is_none() {
             return Ok(());

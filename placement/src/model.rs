@@ -226,6 +226,10 @@ pub struct Shard {
     /// The keyspace that it is, if it is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keyspace: Option<Box<crate::Keyspace>>,
+    /// The retention that the keyspace was created with, once that has changed; `u64::MAX` for none. A new replica
+    /// starts with it, since it may replay the log from the first entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_retention_ms: Option<u64>,
     /// The split that made it, from cluster version 6 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boundary: Option<crate::Boundary>,

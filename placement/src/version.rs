@@ -9,6 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::command::Command;
+use crate::keyspace::KeyspaceChange::{Create, Update};
 use crate::migration::ProposalKind;
 
 /// A set of entry kinds and outcomes that all hosts of a cluster agree on.
@@ -74,6 +75,10 @@ impl Command {
             Command::ChangeSplitting { .. } => ClusterVersion::LOCALITY,
             Command::SetCondition { .. } => ClusterVersion::LOCALITY,
             Command::RewindClock { .. } => ClusterVersion::SHARD_RULES,
+            Command::ChangeKeyspace {
+                change: Create(keyspace) | Update { keyspace, .. },
+                ..
+            } if keyspace.request_bytes_max.or(keyspace.txn_ops_max).is_some() => ClusterVersion::LOCALITY,
             Command::ChangeKeyspace { .. } => ClusterVersion::KEYSPACES,
             Command::ChangeAuth { .. } | Command::By { .. } => ClusterVersion::SECURITY,
             _ => ClusterVersion::FIRST,

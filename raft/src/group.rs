@@ -300,6 +300,13 @@ impl Group {
         })
     }
 
+    /// The last entry of this replica's log that it knows to be committed, or 0.
+    pub fn commit_index(&self) -> u64 {
+        self.registered
+            .core
+            .see(|metrics| metrics.local_committed.map_or(0, |id| id.index()))
+    }
+
     /// What this replica knows about its group.
     pub fn status(&self) -> GroupStatus {
         let metrics = self.registered.core.see(Metrics::clone);

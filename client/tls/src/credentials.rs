@@ -168,10 +168,32 @@ impl Credentials {
 
     /// For a listener that offers these ALPN protocols. Callers may come without a certificate.
     pub fn server_config(&self, protocols: &[&str]) -> Result<Arc<ServerConfig>, Problem> {
+        self.serving(protocols, Arc::new(self.caller_verifier()?))
+    }
+
+    /// The same for a listener that demands a certificate from a trusted CA.
+    pub fn mutual_server_config(&self, protocols: &[&str]) -> Result<Arc<ServerConfig>, Problem> {
+        let builder = WebPkiClientVerifier::builder_with_provider(
+            self.authorities[0].roots.clone(),
+            self.provider.clone(),
+        );
+        self.serving(protocols, builder.build().map_err(|_| Problem::NoCertificate)?)
+    }
+
+    /// The same for a listener that asks for no certificate.
+    pub fn anonymous_server_config(&self, protocols: &[&str]) -> Result<Arc<ServerConfig>, Problem> {
+        self.serving(protocols, WebPkiClientVerifier::no_client_auth())
+    }
+
+    fn serving(
+        &self,
+        protocols: &[&str],
+        callers: Arc<dyn ClientCertVerifier>,
+    ) -> Result<Arc<ServerConfig>, Problem> {
         let (_, key) = self.own.as_ref().ok_or(Problem::NoCertificate)?;
         let mut config = ServerConfig::builder_with_provider(self.provider.clone())
             .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(Arc::new(self.caller_verifier()?))
+            .with_client_cert_verifier(callers)
             .with_cert_resolver(Arc::new(SingleCertAndKey::from(key.clone())));
         config.alpn_protocols = protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
         config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -12,6 +12,7 @@ pub(super) fn checks(facts: &Facts, watches: &[WatchLine]) -> Vec<Check> {
     vec![
         violation("scan_order", &facts.disorder),
         violation("past", &facts.changed_past),
+        violation("monotonic_reads", &facts.reads_gone_back),
         violation("bank", &facts.unbalanced),
         violation("transactions", &facts.transactions.violations),
         violation("leases", &facts.lingering),

@@ -45,6 +45,12 @@ pub struct Facts {
     /// Old versions that were not what had been written, in words.
     #[serde(default)]
     pub changed_past: Vec<String>,
+    /// Serializable reads through etcd's API that were answered.
+    #[serde(default)]
+    pub serializable_reads: u64,
+    /// Those that were older than an earlier one at the same host, in words.
+    #[serde(default)]
+    pub reads_gone_back: Vec<String>,
     /// Banks whose accounts did not add up, in words.
     #[serde(default)]
     pub unbalanced: Vec<String>,
@@ -83,6 +89,8 @@ impl Facts {
             unread: read_all.unread.clone(),
             disorder: used.disorder.iter().chain(&read_all.disorder).cloned().collect(),
             changed_past: used.changed_past.clone(),
+            serializable_reads: used.serializable_reads,
+            reads_gone_back: used.reads_gone_back.clone(),
             unbalanced: used
                 .unbalanced
                 .iter()

@@ -183,6 +183,8 @@ fn differences_panics_and_disorder_are_violations() {
     assert_eq!(judged(disorder, "scan_order"), Finding::Violation);
     let past = |evidence: &mut Evidence| facts(evidence).changed_past.push("k at 3".to_owned());
     assert_eq!(judged(past, "past"), Finding::Violation);
+    let back = |evidence: &mut Evidence| facts(evidence).reads_gone_back.push("1 after 3".to_owned());
+    assert_eq!(judged(back, "monotonic_reads"), Finding::Violation);
     let unbalanced = |evidence: &mut Evidence| facts(evidence).unbalanced.push("bank".to_owned());
     assert_eq!(judged(unbalanced, "bank"), Finding::Violation);
     let lingering = |evidence: &mut Evidence| facts(evidence).lingering.push("lock".to_owned());

@@ -22,15 +22,12 @@ pub(super) struct EtcdClient {
 impl EtcdClient {
     /// Client `number` begins at the host with that number.
     pub(super) fn new(plan: &super::WorkloadPlan, number: u64) -> Self {
-        let connect = |address: &String| {
-            let client = match plan.etcd_tls.clone() {
-                Some(tls) => Client::with_connector(address, Arc::new(tls.for_grpc())),
-                None => Client::new(address),
-            };
-            client.expect("a host's address").requiring_leader()
-        };
         Self {
-            hosts: plan.etcd.iter().map(connect).collect(),
+            hosts: plan
+                .etcd
+                .iter()
+                .map(|address| connect(plan, address).requiring_leader())
+                .collect(),
             current: Arc::new(AtomicUsize::new(number as usize)),
         }
     }
@@ -188,6 +185,14 @@ impl EtcdClient {
         .await
         .map(drop)
     }
+}
+
+pub(super) fn connect(plan: &super::WorkloadPlan, address: &str) -> Client {
+    let client = match plan.etcd_tls.clone() {
+        Some(tls) => Client::with_connector(address, Arc::new(tls.for_grpc())),
+        None => Client::new(address),
+    };
+    client.expect("a host's address")
 }
 
 fn get(key: String) -> pb::RangeRequest {

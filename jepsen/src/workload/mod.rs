@@ -16,6 +16,7 @@
 
 mod bank;
 mod etcd;
+mod etcd_reader;
 mod etcd_watcher;
 mod keys;
 mod lease;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::etcd_reader::read_at;
 use super::plan::{Connect, WorkloadPlan};
 use super::used::Used;
 use super::watcher::watch_all;
@@ -33,8 +34,14 @@ impl std::fmt::Debug for Shared {
 pub fn start(plan: WorkloadPlan, recorder: Recorder, connect: Connect, stop: CancellationToken) -> Running {
     let clients = plan.clients as u64;
     let shared = Arc::new(Shared::new(plan, recorder, connect, stop.child_token()));
+    let readers = shared
+        .plan
+        .etcd
+        .iter()
+        .map(|address| tokio::spawn(read_at(shared.clone(), address.clone())));
     let tasks = (0..clients)
         .map(|number| tokio::spawn(work(shared.clone(), number)))
+        .chain(readers)
         .collect();
     let over = CancellationToken::new();
     let watchers = (clients..clients + shared.plan.watchers as u64)

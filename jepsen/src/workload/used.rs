@@ -71,6 +71,10 @@ pub struct Used {
     pub disorder: Vec<String>,
     /// Old versions that were not what had been written, in words.
     pub changed_past: Vec<String>,
+    /// Serializable reads through etcd's API that were answered.
+    pub serializable_reads: u64,
+    /// Those that were older than an earlier one at the same host, in words.
+    pub reads_gone_back: Vec<String>,
     /// Banks whose accounts did not add up, in words.
     pub unbalanced: Vec<String>,
     /// Clients that were to watch everything.

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::Outcome;
 use crate::state::{About, Stamp};
 use crate::{
-    AbortReason, Accepted, EventKind, Evidence, Host, HostId, KeyRange, Keyspace, KeyspaceChange,
-    KeyspaceError, MigrationState, Placed, Placement, Refusal, Replica, Role, SHARDS_MAX, Shard, ShardId,
+    AbortReason, Accepted, ClusterVersion, EventKind, Evidence, Host, HostId, KeyRange, Keyspace,
+    KeyspaceChange, KeyspaceError, MigrationState, Placed, Placement, Refusal, Replica, Role, SHARDS_MAX,
+    Shard, ShardId,
 };
 
 impl Placement {
@@ -146,7 +147,9 @@ impl Placement {
         if *before == keyspace {
             return Ok(Accepted::Unchanged);
         }
-        if before.retention_ms != keyspace.retention_ms {
+        let old_retention_ms =
+            (before.retention_ms != keyspace.retention_ms).then_some(before.retention_ms.unwrap_or(u64::MAX));
+        if old_retention_ms.is_some() && !self.supports(ClusterVersion::LOCALITY) {
             return Err(KeyspaceError::Retention.into());
         }
         let (old_name, mut inherited) = (before.name.clone(), None);
@@ -164,6 +167,7 @@ impl Placement {
         let detail = format!("keyspace {} updated", keyspace.name);
         if let Some(shard) = self.shards.get_mut(&id) {
             shard.keyspace = Some(Box::new(keyspace));
+            shard.first_retention_ms = shard.first_retention_ms.or(old_retention_ms);
         }
         self.keyspace_changed(stamp, id, detail)
     }

@@ -39,6 +39,7 @@ impl Shard {
             first: None,
             predecessors: BTreeMap::new(),
             keyspace: None,
+            first_retention_ms: None,
             boundary: None,
         }
     }

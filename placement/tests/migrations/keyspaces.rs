@@ -108,3 +108,27 @@ fn a_drop_ends_a_move_and_owes_all_replicas() {
         (0, 4)
     );
 }
+
+#[test]
+fn new_replicas_start_with_the_first_retention() {
+    let mut cluster = with_keyspace();
+    for retention_ms in [Some(5_000), Some(9_000), None] {
+        let keyspace = Keyspace {
+            retention_ms,
+            ..within(["g3", "g2"])
+        };
+        change(
+            &mut cluster,
+            KeyspaceChange::Update {
+                shard: SHARD,
+                keyspace,
+                replaces: None,
+            },
+        )
+        .unwrap();
+        assert_eq!(
+            cluster.placement.shard(SHARD).unwrap().first_retention_ms,
+            Some(u64::MAX)
+        );
+    }
+}

@@ -127,6 +127,8 @@ impl From<Error> for Status {
 pub(crate) enum WatchRefusal {
     #[error("mvcc: watcher range is empty")]
     EmptyRange,
+    #[error("{}", keyspace::Error::Compacted)]
+    NegativeRevision,
     #[error("mvcc: duplicate watch ID provided on the WatchStream")]
     DuplicateId,
     /// Go clients compare this text with that of a gRPC error.

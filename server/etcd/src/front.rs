@@ -1,21 +1,24 @@
 //! The front end of one host: its keyspaces by name and by shard.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use godwit_node::config::EtcdConfig;
 use godwit_node::host::{Host, ShardMap};
-use placement::{ClusterVersion, Command, Keyspace, KeyspaceChange, KeyspaceError, Refusal, ShardId};
+use placement::{Command, Keyspace, KeyspaceChange, KeyspaceError, Refusal, ShardId};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
 
+use crate::api::Access;
 use crate::error::Error;
 use crate::link::Links;
-use crate::pb;
+use crate::metrics::PeerMetrics;
 use crate::store::Store;
+use crate::{leader, pb};
 
 /// How long a change that another host made may take to reach this host's map.
 const MAP_LAG: Duration = Duration::from_millis(500);
@@ -26,6 +29,7 @@ const LONG_READS_MAX: usize = 16;
 pub(crate) struct Front {
     pub(crate) host: Host,
     pub(crate) links: Links,
+    pub(crate) peers: PeerMetrics,
     long_reads: Arc<Semaphore>,
     /// The client URLs of this host, by keyspace.
     urls: BTreeMap<String, Vec<String>>,
@@ -54,21 +58,47 @@ impl Front {
         let front = Arc::new(Self {
             host: host.clone(),
             links: Links::default(),
+            peers: PeerMetrics::new(),
             long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             urls,
             stores: Mutex::default(),
             creating_default: tokio::sync::Mutex::default(),
         });
-        host.spawn(front.clone().release_dropped());
+        host.spawn(front.clone().follow_keyspaces());
+        host.spawn(PeerMetrics::measure(front.clone()));
         front
     }
 
-    async fn release_dropped(self: Arc<Self>) {
-        let mut maps = self.host.maps();
+    /// Follows the leader of each new keyspace, and releases the dropped ones.
+    async fn follow_keyspaces(self: Arc<Self>) {
+        let (mut maps, mut followed) = (self.host.maps(), BTreeSet::new());
+        maps.mark_changed();
         while maps.changed().await.is_ok() {
             let map = self.host.map();
             lock(&self.stores).retain(|shard, _| map.keyspaces.contains_key(shard));
+            followed.retain(|shard| map.keyspaces.contains_key(shard));
+            for (shard, keyspace) in &map.keyspaces {
+                if !keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX) && followed.insert(*shard) {
+                    self.host.spawn(leader::follow(self.store(*shard)));
+                }
+            }
         }
+    }
+
+    /// Whether this host has a listener for a keyspace.
+    pub(crate) fn serves(&self, keyspace: &str) -> bool {
+        self.urls.contains_key(keyspace) || self.urls.contains_key(EtcdConfig::SHARED)
+    }
+
+    /// The keyspaces that have a listener or a replica here.
+    pub(crate) fn present(self: &Arc<Self>) -> Vec<Arc<Store>> {
+        let map = self.host.map();
+        let present = map.keyspaces.iter().filter(|(shard, keyspace)| {
+            let name = &keyspace.settings.name;
+            !name.ends_with(Keyspace::STAGING_SUFFIX)
+                && (self.serves(name) || self.host.shard(**shard).is_some())
+        });
+        present.map(|(shard, _)| self.store(*shard)).collect()
     }
 
     pub(crate) fn store(self: &Arc<Self>, shard: ShardId) -> Arc<Store> {
@@ -85,11 +115,7 @@ impl Front {
             name: format!("host{}", self.host.id().0),
             peer_ur_ls: vec![format!("http://{}", self.host.address())],
             client_ur_ls: self.urls.get(keyspace).cloned().unwrap_or_else(|| {
-                let shared = self
-                    .urls
-                    .get(godwit_node::config::EtcdConfig::SHARED)
-                    .into_iter()
-                    .flatten();
+                let shared = self.urls.get(EtcdConfig::SHARED).into_iter().flatten();
                 shared
                     .filter_map(|url| crate::serve::url_on_shared(url, keyspace))
                     .collect()
@@ -122,15 +148,15 @@ impl Front {
     /// Commits a change, and waits until this host's map shows it.
     pub(crate) async fn change(&self, change: KeyspaceChange) -> Result<(), Error> {
         self.check_member()?;
-        if self.check_version().is_err() {
-            // A host that has just started learns the version from the controller's next poll.
-            tokio::time::sleep(2 * MAP_LAG).await;
-            self.check_version()?;
-        }
         let command = Command::ChangeKeyspace {
             change: change.clone(),
             now_ms: self.host.now_ms(),
         };
+        if self.check_version(&command).is_err() {
+            // A host that has just started learns the version from the controller's next poll.
+            tokio::time::sleep(2 * MAP_LAG).await;
+            self.check_version(&command)?;
+        }
         self.host.propose(&command).await?.into_result()?;
         self.wait_for_map(|map| match &change {
             KeyspaceChange::Create(keyspace) => shard_named(map, &keyspace.name).is_some(),
@@ -144,8 +170,8 @@ impl Front {
     }
 
     /// An older host would stop at the entry, so the state machine's own refusal comes too late.
-    fn check_version(&self) -> Result<(), Refusal> {
-        let (required, active) = (ClusterVersion::KEYSPACES, self.host.cluster_version());
+    fn check_version(&self, command: &Command) -> Result<(), Refusal> {
+        let (required, active) = (command.version_required(), self.host.cluster_version());
         (active >= required)
             .then_some(())
             .ok_or(Refusal::VersionTooLow { required, active })
@@ -195,29 +221,40 @@ impl Binding {
         }
     }
 
-    pub(crate) async fn store(&self) -> Result<Arc<Store>, Error> {
-        let mut shard = ShardId(self.last_shard.load(Ordering::Relaxed));
-        if self
-            .front
-            .host
-            .map()
+    /// The keyspace, if this host knows of it now.
+    pub(crate) fn existing(&self) -> Option<Arc<Store>> {
+        let (map, mut shard) = (
+            self.front.host.map(),
+            ShardId(self.last_shard.load(Ordering::Relaxed)),
+        );
+        if map
             .keyspaces
             .get(&shard)
             .is_none_or(|known| known.settings.name != self.name)
         {
-            shard = Box::pin(self.resolve()).await?;
+            shard = shard_named(&map, &self.name)?;
             self.last_shard.store(shard.0, Ordering::Relaxed);
         }
-        Ok(self.front.store(shard))
+        Some(self.front.store(shard))
     }
 
-    async fn resolve(&self) -> Result<ShardId, Error> {
+    /// The keyspace, also if another host has just created it. A caller who may do so creates `default`.
+    pub(crate) async fn store(&self, access: &Access) -> Result<Arc<Store>, Error> {
+        match self.existing() {
+            Some(store) => Ok(store),
+            None => Box::pin(self.resolve(access)).await,
+        }
+    }
+
+    async fn resolve(&self, access: &Access) -> Result<Arc<Store>, Error> {
         let Self { front, name, .. } = self;
         front.check_member()?;
-        if name == Keyspace::DEFAULT {
+        if name == Keyspace::DEFAULT && access.is_admitted_without_auth() {
             timeout(CHANGE_TIMEOUT, front.create_default())
                 .await
                 .map_err(|_| Error::NoLeader)??;
+            // A drop locks the realm, and the creation has just unlocked it.
+            drop(timeout(MAP_LAG, front.host.refresh_auth(true)).await);
         }
         drop(
             timeout(
@@ -226,6 +263,6 @@ impl Binding {
             )
             .await,
         );
-        shard_named(&front.host.map(), name).ok_or_else(|| Error::NoKeyspace(name.clone()))
+        self.existing().ok_or_else(|| Error::NoKeyspace(name.clone()))
     }
 }

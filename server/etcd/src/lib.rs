@@ -7,6 +7,8 @@
 //! store     finds the keyspace's home, and retries what is safe to retry
 //! link      the stream to that home, if it is another host
 //! home/     batches writes into log entries and reads behind one ReadIndex
+//! leader    notices that a keyspace has lost its leader
+//! metrics/  etcd's series
 //! ```
 //!
 //! The semantics of keys, transactions and leases are `storage::shard::keyspace`'s. [`admin`] manages
@@ -20,7 +22,10 @@ mod endpoint;
 mod error;
 mod front;
 mod home;
+mod leader;
+mod limits;
 mod link;
+mod metrics;
 mod rpc;
 mod serve;
 mod store;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -21,14 +21,15 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::error::Error;
 use crate::front::{Front, lock, tenant};
 use crate::home::{self, Payer, Queues};
+use crate::leader::{LEADERLESS_AFTER, Sightings};
+use crate::limits::Limits;
+use crate::metrics::CallMetrics;
 use crate::pb::{self, command::Write};
-use crate::proto::{Answer, forwarded::Call};
+use crate::proto::{Answer, StaleRead, forwarded::Call};
 use crate::watch::Feed;
 
 /// How long a call looks for a home, and a write waits for its commit. etcd's default.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
-/// Longer than an election takes.
-const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
 const REROUTE_INTERVAL: Duration = Duration::from_millis(500);
 /// Pages of past events that are read at once. A page has whole revisions, so its size has no limit.
@@ -45,11 +46,15 @@ pub(crate) struct Store {
     /// What each host last reported, so that one that is down stays a member.
     pub(crate) members: Mutex<BTreeMap<HostId, pb::Member>>,
     pub(crate) is_leaderless: watch::Sender<bool>,
+    pub(crate) sightings: Mutex<Sightings>,
+    pub(crate) metrics: CallMetrics,
     cluster_id: u64,
     redirect: Mutex<Option<Redirect>>,
     /// The highest revision and term that this host has answered with.
     revision: AtomicU64,
     term: AtomicU64,
+    /// Whether `revision` also covers what this host answered before it restarted.
+    has_floor: AtomicBool,
 }
 
 /// The home that answered, for as long as the map names the same other one.
@@ -100,6 +105,9 @@ impl Store {
             redirect: Mutex::default(),
             revision: AtomicU64::new(0),
             term: AtomicU64::new(0),
+            has_floor: AtomicBool::new(false),
+            sightings: Mutex::default(),
+            metrics: CallMetrics::new(),
         }
     }
 
@@ -115,6 +123,27 @@ impl Store {
 
     pub(crate) fn seen_revision(&self) -> u64 {
         self.revision.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn limits(&self) -> Result<Limits, Error> {
+        self.in_map(|keyspace| Limits::of(&keyspace.settings))
+    }
+
+    pub(crate) fn has_floor(&self) -> bool {
+        self.has_floor.load(Ordering::Acquire)
+    }
+
+    /// A read that is no older than any response of this host. A replica restarts from its checkpoint, and those
+    /// responses are forgotten, so reads are linearizable until one linearizable call has succeeded.
+    pub(crate) fn serializable_read(&self, op: pb::RequestOp) -> Call {
+        // Seeded bug B42: a restarted host serves its checkpoint.
+        if !self.has_floor() && !seeded_bug::is_on("B42") {
+            return Call::Read(op);
+        }
+        Call::StaleRead(StaleRead {
+            op: Some(op),
+            revision_min: self.seen_revision(),
+        })
     }
 
     pub(crate) fn header(&self, revision: u64) -> Option<pb::ResponseHeader> {
@@ -238,6 +267,10 @@ impl Store {
         self.term.fetch_max(answer.term, Ordering::Relaxed);
         if let Call::StaleRead(_) = call {
             return;
+        }
+        // A deposed leader can still have events to give.
+        if !matches!(call, Call::Events(_)) {
+            self.has_floor.store(true, Ordering::Release);
         }
         if *self.is_leaderless.borrow() {
             self.is_leaderless.send_replace(false);

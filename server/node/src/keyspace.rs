@@ -1,5 +1,7 @@
 //! What a host offers to the etcd front end, which is a crate above this one.
 
+use std::sync::Arc;
+
 use client::ByteStream;
 use godwit_http::cost::Schema;
 use tonic::service::Routes;
@@ -7,6 +9,7 @@ use tonic::service::Routes;
 pub use crate::host::KeyspaceRoute;
 pub use crate::machine::{Outcomes, feed::Ranges};
 pub use crate::metrics::RequestKind;
+pub use crate::monitor::{Families, Labels, Monitored};
 pub use crate::service::{Lane, Turn};
 
 /// What the crates above this one serve at the host's own address.
@@ -17,6 +20,8 @@ pub struct FrontEnd {
     pub schemas: Vec<&'static Schema>,
     /// Takes a connection that began with [`wire::KEYSPACE_STREAM`].
     pub accept: Box<dyn Fn(Box<dyn ByteStream>) + Send + Sync>,
+    /// What they add to the metrics port.
+    pub monitored: Option<Arc<dyn Monitored>>,
 }
 
 /// No front end: the host replicates keyspaces, but does not serve them.
@@ -26,6 +31,7 @@ impl Default for FrontEnd {
             routes: Routes::default(),
             schemas: Vec::new(),
             accept: Box::new(drop),
+            monitored: None,
         }
     }
 }

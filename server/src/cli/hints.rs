@@ -35,6 +35,7 @@ fn hints(error: &Error, arguments: &[OsString]) -> Vec<String> {
         UnknownArgument if context(ContextKind::InvalidArg) == "--prefix" && has("kv") && has("get") => {
             vec!["to read all keys with a prefix, use 'godwit kv scan --prefix PREFIX'".to_owned()]
         }
+        UnknownArgument if has("serve") => super::etcd_flags::hints(arguments),
         _ => Vec::new(),
     }
 }

@@ -32,8 +32,7 @@ pub enum KeyspaceVerb {
     },
     /// List the keyspaces with their sizes and hosts
     List,
-    /// Change a keyspace's quota or placement rules
-    #[command(mut_arg("retention_ms", |arg| arg.hide(true)))]
+    /// Change a keyspace's quota, retention, limits or placement rules
     Update {
         /// The keyspace
         name: String,
@@ -62,9 +61,15 @@ pub struct KeyspaceSettings {
     /// Size of all versions at which puts are refused [default: 2 GiB]
     #[arg(long, value_name = "BYTES")]
     pub quota_bytes: Option<u64>,
-    /// Compact history of this age; cannot be changed later [default: only clients compact]
+    /// Compact history of this age; 0 leaves that to clients [default: 0]
     #[arg(long, value_name = "MS")]
     pub retention_ms: Option<u64>,
+    /// Size of a put, deletion or transaction, up to 10 MiB [default: 1.5 MiB]
+    #[arg(long, value_name = "BYTES")]
+    pub max_request_bytes: Option<u64>,
+    /// Entries in each list of a transaction, up to 32000 [default: 128]
+    #[arg(long, value_name = "N")]
+    pub max_txn_ops: Option<u64>,
     /// The failure that it must stay available through [default: the cluster's goal]
     #[arg(long, value_name = "GOAL")]
     pub survive: Option<SurviveArg>,

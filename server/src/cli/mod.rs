@@ -9,6 +9,7 @@ mod cluster;
 mod demo;
 mod dev;
 mod encoding;
+mod etcd_flags;
 mod hints;
 mod host_names;
 mod keyspace;

@@ -56,6 +56,15 @@ pub struct ServeArgs {
     /// Serve etcd's v3 API here, for the keyspace NAME (`*`: all) or else `default`; may be repeated
     #[arg(long, value_name = "[NAME=]ADDR", value_delimiter = ',')]
     pub listen_etcd: Vec<String>,
+    /// Certificate of that keyspace's listeners, in place of the host's
+    #[arg(long, value_name = "[NAME=]FILE")]
+    pub etcd_cert_file: Vec<String>,
+    /// The key of --etcd-cert-file
+    #[arg(long, value_name = "[NAME=]FILE")]
+    pub etcd_key_file: Vec<String>,
+    /// CAs from which those listeners demand a client certificate
+    #[arg(long, value_name = "[NAME=]FILE")]
+    pub etcd_trusted_ca_file: Vec<String>,
     /// Serve plaintext beyond loopback without a warning
     #[arg(long)]
     pub insecure: bool,
@@ -80,7 +89,13 @@ impl ServeArgs {
             TracingFormat::Text => "text".to_owned(),
             TracingFormat::Json => "json".to_owned(),
         });
-        let listen_etcd = (!self.listen_etcd.is_empty()).then(|| self.listen_etcd.join(","));
+        let [listen_etcd, cert, key, ca] = [
+            &self.listen_etcd,
+            &self.etcd_cert_file,
+            &self.etcd_key_file,
+            &self.etcd_trusted_ca_file,
+        ]
+        .map(|list| (!list.is_empty()).then(|| list.join(",")));
         let insecure = self.insecure.then(|| "true".to_owned());
         let named = [
             ("--insecure", "security.insecure", &insecure),
@@ -96,6 +111,9 @@ impl ServeArgs {
             ("--listen-console", "console.listen", &self.listen_console),
             ("--listen-metrics", "monitoring.listen", &self.listen_metrics),
             ("--listen-etcd", "etcd.listen", &listen_etcd),
+            ("--etcd-cert-file", "etcd.cert_file", &cert),
+            ("--etcd-key-file", "etcd.key_file", &key),
+            ("--etcd-trusted-ca-file", "etcd.trusted_ca_file", &ca),
             ("--log-format", "tracing.format", &format),
             ("--log-filter", "tracing.filter", &self.log_filter),
         ];

@@ -32,6 +32,18 @@ impl Rules {
             stamped_ms,
             commands,
             rules: self.into(),
+            retention_ms: None,
+        };
+        seal(Kind::Keyspace, b"", &entry)
+    }
+
+    /// An entry that changes a keyspace's retention. It needs [`Rules::V6`].
+    pub fn encode_retention(self, stamped_ms: u64, retention_ms: u64) -> Bytes {
+        let entry = Entry {
+            stamped_ms,
+            commands: Vec::new(),
+            rules: self.into(),
+            retention_ms: Some(retention_ms),
         };
         seal(Kind::Keyspace, b"", &entry)
     }

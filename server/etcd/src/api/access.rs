@@ -26,6 +26,13 @@ pub(crate) struct Access {
     pub(super) connection: Option<Arc<Connection>>,
 }
 
+/// The state of a keyspace's Auth.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Auth {
+    Off,
+    On,
+}
+
 impl Access {
     pub(crate) fn of_client(
         host: &Host,
@@ -84,6 +91,17 @@ impl Access {
             .keyspaces
             .get(&self.keyspace)
             .is_some_and(|realm| realm.is_enabled);
+        self.client_permissions(&rights, if is_enabled { Auth::On } else { Auth::Off })
+    }
+
+    /// Whether a new keyspace would admit this client.
+    pub(crate) fn is_admitted_without_auth(&self) -> bool {
+        self.client_permissions(&self.host.security().rights(), Auth::Off)
+            .is_ok()
+    }
+
+    fn client_permissions(&self, rights: &Rights, auth: Auth) -> Result<Arc<Permissions>, Error> {
+        let (is_enabled, is_required) = (auth == Auth::On, rights.auth.mode == Mode::Require);
         // A host's certificate is no user, so that no gateway or proxy on a host lends its rights.
         match (self.token.as_ref().filter(|_| is_enabled), self.certified.user()) {
             (Some(token), _) => {
@@ -92,7 +110,7 @@ impl Access {
                     .ok()
                     .and_then(Actor::user)
                     .ok_or(Error::InvalidToken)?;
-                self.in_keyspace(&rights, user, Error::InvalidToken)
+                self.in_keyspace(rights, user, Error::InvalidToken)
             }
             (None, Some(user))
                 if rights
@@ -102,7 +120,7 @@ impl Access {
                 Ok(rights.unrestricted.clone())
             }
             (None, Some(user)) if is_enabled => {
-                self.in_keyspace(&rights, user, keyspace::Error::PermissionDenied.into())
+                self.in_keyspace(rights, user, keyspace::Error::PermissionDenied.into())
             }
             (None, None) if is_enabled => Err(Error::UserEmpty),
             (None, _) if rights.is_stale => Err(Denied::Stale.into()),
@@ -152,6 +170,14 @@ impl Access {
         self.host
             .security()
             .record(Event::Refusal, self.actor(), &action, cause);
+    }
+
+    /// As in etcd, whoever can connect may read metrics. Only a secure cluster asks for credentials.
+    pub(crate) fn authorize_metrics(&self) -> Result<(), Error> {
+        if self.host.security().mode() < Mode::Require || self.is_admitted_without_auth() {
+            return Ok(());
+        }
+        self.require_user("/metrics")
     }
 
     pub(super) fn require_user(&self, action: &str) -> Result<(), Error> {

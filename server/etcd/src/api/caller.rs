@@ -11,17 +11,18 @@ use godwit_node::security::Actor;
 use http::HeaderMap;
 use placement::auth::Mode;
 use prost::Message;
-use storage::shard::admission::WRITE_BYTES_MAX;
 use storage::shard::keyspace::{leaves, validate};
 use tokio::time::timeout;
 use tonic::Status;
 
-use super::Access;
+use super::{Access, Messages};
 use crate::codec::{decode, encode};
 use crate::error::Error;
 use crate::front::Binding;
+use crate::limits::Limits;
+use crate::metrics::Observation;
 use crate::pb::{self, command::Write, request_op::Request as Op};
-use crate::proto::{Answer, Empty, StaleRead, forwarded::Call};
+use crate::proto::{Answer, Empty, forwarded::Call};
 use crate::rpc::Request;
 use crate::store::Store;
 use crate::{Endpoint, Method, home};
@@ -35,6 +36,7 @@ pub(crate) struct Caller {
     pub(super) store: Arc<Store>,
     pub(super) access: Arc<Access>,
     pub(super) requires_leader: bool,
+    pub(crate) limits: Limits,
 }
 
 impl Caller {
@@ -45,6 +47,23 @@ impl Caller {
         method: Method,
         headers: &HeaderMap,
     ) -> Result<Self, Error> {
+        Self::check_headers(binding, access, method, headers)
+            .await
+            .inspect_err(|error| {
+                if let Some(store) = binding.existing() {
+                    Observation::begin(store, method).fail(error);
+                }
+            })
+    }
+
+    async fn check_headers(
+        binding: &Binding,
+        access: Access,
+        method: Method,
+        headers: &HeaderMap,
+    ) -> Result<Self, Error> {
+        // Its error comes second, so that it does not show strangers which keyspaces exist.
+        let store = binding.store(&access).await;
         // Before any message is read. etcd's clients expect each watch to be refused by itself, which is too
         // much work for a stranger in a secure cluster.
         let is_open = method == Method::Authenticate
@@ -55,8 +74,10 @@ impl Caller {
         let required = headers
             .get("hasleader")
             .or_else(|| headers.get("grpc-metadata-hasleader"));
+        let store = store?;
         let caller = Self {
-            store: binding.store().await?,
+            limits: store.limits()?,
+            store,
             access: Arc::new(access),
             requires_leader: required.is_some_and(|value| value == "true"),
         };
@@ -78,9 +99,17 @@ impl Caller {
         let name = store.in_map(|keyspace| keyspace.settings.name.clone())?;
         Ok(Self {
             access: Arc::new(Access::of_operator(&store.front.host, name, actor, account)),
+            limits: store.limits()?,
             store,
             requires_leader: false,
         })
+    }
+
+    /// Starts a client's call, and counts it.
+    pub(crate) async fn serve(self, method: Method, requests: Messages) -> Result<Messages, Error> {
+        let observation = Observation::begin(self.store.clone(), method);
+        let opened = self.open(method, observation.requests(requests)).await;
+        observation.responses(opened)
     }
 
     /// The only way from a message to a [`Request`], and so the place for authorization. Every message of every
@@ -104,21 +133,21 @@ impl Caller {
             Request::LeaseKeepAlive(renew) => Call::write(Write::Renew(renew)),
             Request::LeaseTimeToLive(request) => Call::TimeToLive(request),
             Request::LeaseLeases(_) => Call::Leases(Empty {}),
-            Request::HashKV(request) => Call::Hash(request),
             composite => return self.compose(composite).await,
         };
         if let Call::Write(command) = &mut call {
             self.access.confine(command)?;
         }
-        let answer = self
-            .store
-            .call_for(&self.access.account, &call)
-            .await
-            .inspect_err(|error| {
-                if error.code() == tonic::Code::PermissionDenied {
-                    self.access.record_refusal(method.names().1, error);
-                }
-            })?;
+        let proposal = matches!(call, Call::Write(_)).then(|| self.store.metrics.propose());
+        let outcome = self.store.call_for(&self.access.account, &call).await;
+        if let Some(proposal) = proposal {
+            proposal.end(outcome.as_ref().err());
+        }
+        let answer = outcome.inspect_err(|error| {
+            if error.code() == tonic::Code::PermissionDenied {
+                self.access.record_refusal(method.names().1, error);
+            }
+        })?;
         if let Call::TimeToLive(_) = call {
             self.access.authorize_listing(&decode(answer.body.clone())?)?;
         }
@@ -140,11 +169,11 @@ impl Caller {
                 Request::Alarm(request) => encode(&self.alarm(request).await?),
                 Request::MoveLeader(request) => encode(&self.move_leader(request).await?),
                 Request::Defragment(_) => home::defragment(&self.store).await.map(|()| Bytes::new())?,
-                Request::Hash(_) => encode(
-                    &self
-                        .ask::<pb::HashResponse>(Call::Hash(Default::default()))
-                        .await?,
-                ),
+                Request::HashKV(request) => encode(&self.hash(request).await?),
+                Request::Hash(_) => {
+                    let pb::HashKvResponse { header, hash, .. } = self.hash(Default::default()).await?;
+                    encode(&pb::HashResponse { header, hash })
+                }
                 other => self.auth(other).await?,
             })
         };
@@ -156,9 +185,9 @@ impl Caller {
         let op = pb::RequestOp {
             request: Some(request),
         };
-        validate(&op)?;
+        validate(&op, self.limits.operations_max)?;
         if leaves(&op).any(|leaf| !matches!(leaf, Op::RequestRange(_))) {
-            return match op.encoded_len() <= WRITE_BYTES_MAX {
+            return match op.encoded_len() <= self.limits.write_bytes_max {
                 true => Ok(Call::write(Write::Op(op))),
                 false => Err(Error::TooLarge),
             };
@@ -166,10 +195,7 @@ impl Caller {
         let is_serializable = |leaf: &Op| matches!(leaf, Op::RequestRange(range) if range.serializable);
         let may_be_stale = leaves(&op).next().is_some() && leaves(&op).all(is_serializable);
         Ok(match may_be_stale {
-            true => Call::StaleRead(StaleRead {
-                op: Some(op),
-                revision_min: self.store.seen_revision(),
-            }),
+            true => self.store.serializable_read(op),
             false => Call::Read(op),
         })
     }

@@ -14,6 +14,7 @@ use crate::codec::decode;
 use crate::error::Error;
 use crate::front::lock;
 use crate::home;
+use crate::leader::LEADERLESS_AFTER;
 use crate::pb::{self, alarm_request::AlarmAction};
 use crate::proto::{Empty, forwarded::Call};
 
@@ -91,6 +92,26 @@ impl Caller {
             header: self.store.header(local.store.revision()),
             leader: 0,
             ..status
+        })
+    }
+
+    /// The home's hash, or without a home that of this host's replica.
+    pub(super) async fn hash(&self, request: pb::HashKvRequest) -> Result<pb::HashKvResponse, Error> {
+        let reached = timeout(LEADERLESS_AFTER, self.store.call(&Call::Bounds(Empty {}))).await;
+        let Some(local) = self
+            .store
+            .front
+            .host
+            .shard(self.store.shard)
+            .filter(|_| reached.is_err())
+        else {
+            return self.ask(Call::Hash(request)).await;
+        };
+        let revisions = local.store.revisions();
+        let hash = home::hash(&self.store, &local, request, revisions).await?;
+        Ok(pb::HashKvResponse {
+            header: self.store.header(revisions.current),
+            ..hash
         })
     }
 

@@ -78,6 +78,8 @@ fn describe_op(op: &pb::RequestOp) -> Option<(RequestKind, &[u8])> {
         Some(Request::RequestRange(range)) => (RequestKind::Scan, &range.key),
         Some(Request::RequestPut(put)) => (RequestKind::Put, &put.key),
         Some(Request::RequestDeleteRange(delete)) => (RequestKind::Delete, &delete.key),
+        // A readiness probe, which must not attract the home.
+        None if op.request == Some(Request::RequestTxn(pb::TxnRequest::default())) => return None,
         Some(Request::RequestTxn(_)) | None => (RequestKind::Transaction, &[]),
     };
     match op.request.as_ref()? {

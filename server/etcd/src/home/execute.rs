@@ -84,14 +84,9 @@ struct Replica<'a> {
 }
 
 impl Replica<'_> {
-    async fn long_read<T: Send + 'static>(&self, read: impl FnOnce(&ShardStore) -> T + Send + 'static) -> T {
-        let shard = self.local.store.clone();
-        self.store.front.long_read(move || read(&shard)).await
-    }
-
     async fn write(&self, command: &pb::Command) -> Outcome {
         let write = command.write.as_ref().ok_or(Error::NoMessage)?;
-        check_command(command)?;
+        check_command(command, self.store.limits()?.write_bytes_max)?;
         if self.lacks_space_for(write) && self.local.group.is_leader() {
             return Err(Error::NoSpace.into());
         }
@@ -225,8 +220,10 @@ impl Replica<'_> {
             }),
             Call::TimeToLive(request) => encode(&self.time_to_live(request)),
             Call::Leases(_) => {
-                let leases = self.local.store.leases().into_iter();
+                let mut leases = self.local.store.leases();
+                leases.sort_by_cached_key(|lease| self.local.lease_left_ms(&self.store.front.host, lease));
                 let leases = leases
+                    .into_iter()
                     .map(|lease| pb::LeaseStatus {
                         id: lease.id.cast_signed(),
                     })
@@ -238,19 +235,8 @@ impl Replica<'_> {
                 header: None,
                 alarms: maintenance::alarms(self.store, &self.local),
             }),
-            Call::Hash(pb::HashKvRequest { revision }) => {
-                let at = if revision > 0 {
-                    revision
-                } else {
-                    revisions.current.cast_signed()
-                };
-                let hash = self.long_read(move |shard| shard.hash_at(at)).await?;
-                let compacted = Some(revisions.compacted.cast_signed()).filter(|revision| *revision > 0);
-                encode(&pb::HashKvResponse {
-                    header: None,
-                    hash,
-                    compact_revision: compacted.unwrap_or(-1),
-                })
+            Call::Hash(request) => {
+                encode(&maintenance::hash(self.store, &self.local, request, revisions).await?)
             }
             _ => return Err(Error::NoMessage.into()),
         };

@@ -8,15 +8,16 @@ use std::time::Duration;
 use godwit_node::host::LocalShard;
 use placement::HostId;
 use raft::Urgency;
+use storage::shard::keyspace::Revisions;
 use storage::shard::{RewriteError, RewriteLimits};
 use tonic::Status;
 
 use crate::error::Error;
-use crate::pb::{AlarmMember, AlarmType, StatusResponse};
+use crate::pb::{AlarmMember, AlarmType, HashKvRequest, HashKvResponse, StatusResponse};
 use crate::store::Store;
 
-/// Kubernetes sends progress requests only to 3.5.13 or later, and some clients accept no suffix.
-pub(crate) const ETCD_VERSION: &str = "3.5.16";
+/// The release that the checks compare with. kubeadm demands a recent one, and some clients accept no suffix.
+pub(crate) const ETCD_VERSION: &str = "3.5.30";
 /// Time for the feeds of other hosts to fetch the events that are about to be removed.
 const FEED_GRACE: Duration = Duration::from_millis(250);
 const DEFRAGMENT: RewriteLimits = RewriteLimits {
@@ -40,7 +41,7 @@ pub(super) fn exhausted_host(store: &Store) -> Option<HostId> {
         .or_else(|| host.short_of_memory(store.shard))
 }
 
-pub(super) fn alarms(store: &Store, local: &LocalShard) -> Vec<AlarmMember> {
+pub(crate) fn alarms(store: &Store, local: &LocalShard) -> Vec<AlarmMember> {
     let alarm = |alarm: AlarmType| {
         move |host: HostId| AlarmMember {
             member_id: host.0,
@@ -84,6 +85,24 @@ pub(crate) fn status(store: &Store, local: &LocalShard) -> StatusResponse {
         raft_applied_index: applied,
         errors: alarms(store, local).iter().map(describe).collect(),
     }
+}
+
+pub(crate) async fn hash(
+    store: &Store,
+    local: &LocalShard,
+    request: HashKvRequest,
+    revisions: Revisions,
+) -> Result<HashKvResponse, Error> {
+    let positive = |revision: i64| Some(revision).filter(|revision| *revision > 0);
+    let (shard, at) = (
+        local.store.clone(),
+        positive(request.revision).unwrap_or(revisions.current.cast_signed()),
+    );
+    Ok(HashKvResponse {
+        header: None,
+        hash: store.front.long_read(move || shard.hash_at(at)).await?,
+        compact_revision: positive(revisions.compacted.cast_signed()).unwrap_or(-1),
+    })
 }
 
 /// Removes compacted versions now, as far as concurrent writes allow. Later checkpoints do the rest.

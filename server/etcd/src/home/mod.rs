@@ -7,6 +7,6 @@ mod queues;
 mod responses;
 
 pub(crate) use execute::execute;
-pub(crate) use maintenance::{ETCD_VERSION, defragment, status};
+pub(crate) use maintenance::{ETCD_VERSION, alarms, defragment, hash, status};
 pub(crate) use queues::Queues;
 pub(crate) use responses::Payer;

@@ -20,14 +20,12 @@ use crate::error::Error;
 use crate::front::Binding;
 use crate::{Method, pb};
 
-/// Room for the largest message in base64.
-const DOCUMENT_BYTES_MAX: usize = 2 * grpc::MESSAGE_BYTES_MAX;
 const VERSIONS: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];
 
 pub(super) async fn serve(binding: &Binding, access: Access, request: Request<Body>) -> Response<Body> {
     let path = request.uri().path();
     let Some(route) = VERSIONS.iter().find_map(|version| path.strip_prefix(version)) else {
-        return health::serve(binding, &request.into_parts().0).await;
+        return health::serve(binding, &access, &request.into_parts().0).await;
     };
     let outcome = match Method::at_route(route) {
         None if route.starts_with("cluster/member/") => Err(Error::Unsupported(path.to_owned())),
@@ -59,14 +57,16 @@ async fn call(
     let caller = Caller::identify(binding, access, method, &head.headers).await?;
     let descriptor = descriptor(method);
     let lenient = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut documents = Documents::new(body, descriptor.input(), lenient, DOCUMENT_BYTES_MAX);
+    // Room for the largest message in base64.
+    let bytes_max = 2 * caller.limits.message_bytes_max();
+    let mut documents = Documents::new(body, descriptor.input(), lenient, bytes_max);
     // An empty body is an empty request. A malformed one fails before the status is sent.
     let first = documents.next().await?.unwrap_or_default();
     let rest = stream::try_unfold(documents, |mut documents| async move {
         Ok(documents.next().await?.map(|next| (next, documents)))
     });
     let requests = stream::once(ready(Ok(first))).chain(rest).boxed();
-    let mut responses = caller.open(method, requests).await?;
+    let mut responses = caller.serve(method, requests).await?;
     let options = SerializeOptions::new().use_proto_field_name(true);
     let output = SCHEMA.shape(descriptor.output().full_name());
     let to_json = move |message| gateway::to_json(descriptor.output(), message, &options);

@@ -3,20 +3,21 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
+use godwit_http::budget::{Account, Stage};
+use godwit_http::cost::Cost;
 use godwit_http::grpc::stream_response;
 use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
 use tonic::server::{Grpc, StreamingService};
 use tonic::{Code, Status, Streaming};
 use tower::ServiceExt;
 
 use crate::Method;
-use crate::api::{Access, Caller};
-use crate::codec::Raw;
+use crate::api::{Access, Caller, Messages};
+use crate::codec::{Raw, SCHEMA};
 use crate::error::Error;
 use crate::front::Binding;
 
-/// As in etcd: the largest write and 512 KiB.
-pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 20;
 /// Of the calls that anybody may make.
 const OPEN_BYTES_MAX: usize = 8 << 10;
 
@@ -27,14 +28,27 @@ pub(super) async fn serve(
 ) -> http::Response<Body> {
     let path = request.uri().path();
     if let Some(method) = Method::at_path(path) {
-        let bytes_max = if method == Method::Authenticate {
-            OPEN_BYTES_MAX
-        } else {
-            MESSAGE_BYTES_MAX
-        };
-        let mut grpc = Grpc::new(Raw).max_decoding_message_size(bytes_max);
+        let account = access.account.clone();
         return match Caller::identify(binding, access, method, request.headers()).await {
-            Ok(caller) => grpc.streaming(Service { caller, method }, request).await,
+            Ok(caller) => {
+                let bytes_max = match method {
+                    Method::Authenticate => OPEN_BYTES_MAX,
+                    _ => caller.limits.message_bytes_max(),
+                };
+                let mut grpc = Grpc::new(Raw)
+                    .accept_compressed(CompressionEncoding::Gzip)
+                    .max_decoding_message_size(bytes_max);
+                grpc.streaming(
+                    Service {
+                        caller,
+                        account,
+                        method,
+                        bytes_max,
+                    },
+                    request,
+                )
+                .await
+            }
             Err(error) => Status::from(error).into_http(),
         };
     }
@@ -57,7 +71,9 @@ static HEALTH: std::sync::LazyLock<tonic::service::Routes> = std::sync::LazyLock
 /// On the wire, a unary call is a stream of one message each way.
 struct Service {
     caller: Caller,
+    account: Account,
     method: Method,
+    bytes_max: usize,
 }
 
 impl StreamingService<Bytes> for Service {
@@ -66,10 +82,20 @@ impl StreamingService<Bytes> for Service {
     type Future = BoxFuture<'static, Result<tonic::Response<Self::ResponseStream>, Status>>;
 
     fn call(&mut self, request: tonic::Request<Streaming<Bytes>>) -> Self::Future {
-        let (caller, method) = (self.caller.clone(), self.method);
-        let requests = request.into_inner().map_err(as_in_grpc_go).boxed();
+        let (caller, method, bytes_max) = (self.caller.clone(), self.method, self.bytes_max);
+        let is_compressed = request
+            .metadata()
+            .get("grpc-encoding")
+            .is_some_and(|name| name != "identity");
+        let mut requests = request
+            .into_inner()
+            .map_err(move |status| as_in_grpc_go(status, bytes_max))
+            .boxed();
+        if is_compressed {
+            requests = meter_inflated(requests, &self.account, method);
+        }
         Box::pin(async move {
-            let responses = caller.open(method, requests).await?.err_into().boxed();
+            let responses = caller.serve(method, requests).await?.err_into().boxed();
             Ok(match method.is_streaming() {
                 true => stream_response(responses),
                 false => tonic::Response::new(responses),
@@ -78,8 +104,27 @@ impl StreamingService<Bytes> for Service {
     }
 }
 
+/// The listener's meter sees only compressed bytes. The decoder keeps the buffer of its longest message.
+fn meter_inflated(requests: Messages, account: &Account, method: Method) -> Messages {
+    let (shape, mut room) = (SCHEMA.shape(method.path()), account.charge(Stage::Upload, 0));
+    let metered = requests.map(move |message| -> Result<Bytes, Error> {
+        let message = message?;
+        let flat = Cost {
+            bytes: message.len(),
+            elements: 0,
+        };
+        let cost = shape
+            .map_or(flat, |shape| shape.cost(&message))
+            .check()
+            .map_err(Status::from)?;
+        room.try_grow(cost.memory_bytes().saturating_sub(room.bytes()))?;
+        Ok(message)
+    });
+    metered.boxed()
+}
+
 /// tonic refuses a long message with `OutOfRange`, which etcd's clients take for a compaction.
-fn as_in_grpc_go(status: Status) -> Error {
+fn as_in_grpc_go(status: Status, bytes_max: usize) -> Error {
     if status.code() != Code::OutOfRange {
         return status.into();
     }
@@ -89,7 +134,7 @@ fn as_in_grpc_go(status: Status) -> Error {
             .split(' ')
             .find_map(|word| word.parse().ok())
             .unwrap_or(0),
-        MESSAGE_BYTES_MAX,
+        bytes_max,
     )
 }
 

@@ -12,15 +12,16 @@ use godwit_http::budget::Stage;
 use godwit_http::http2;
 use godwit_http::meter::{self, Encoding, Meter};
 use godwit_node::config::EtcdConfig;
-use godwit_node::host::Host;
+use godwit_node::host::{Host, RunError};
 use godwit_node::keyspace::FrontEnd;
 use godwit_node::net::{AcceptOptions, incoming};
-use godwit_node::security::{Port, Secured};
+use godwit_node::security::{ListenerTls, Port, Secured};
 use godwit_node::serve::{ServeError, listen};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use placement::Keyspace;
 use tokio::net::TcpListener;
 use tonic::body::Body;
 use tonic::service::Routes;
@@ -46,6 +47,7 @@ struct Listener {
     keyspace: String,
     socket: TcpListener,
     address: SocketAddr,
+    tls: Option<Arc<ListenerTls>>,
 }
 
 impl Listeners {
@@ -63,6 +65,7 @@ impl Listeners {
                 keyspace: keyspace.to_owned(),
                 socket,
                 address,
+                tls: ListenerTls::read(config, entry).map_err(RunError::from)?,
             });
         }
         Ok(Self(listeners))
@@ -77,22 +80,36 @@ impl Listeners {
     /// Starts the front end beside `routes`. A host without listeners needs it too, as a keyspace's home.
     pub fn start(self, host: &Host, routes: Routes) -> FrontEnd {
         let front = Front::start(host, self.urls(host));
+        let named = self
+            .addresses()
+            .map(|(name, _)| name)
+            .filter(|name| *name != EtcdConfig::SHARED);
+        let probed = named
+            .min_by_key(|name| *name != Keyspace::DEFAULT)
+            .unwrap_or(Keyspace::DEFAULT);
+        let probed = Binding::new(front.clone(), probed.to_owned());
         for Listener {
             keyspace,
             socket,
             address,
+            tls,
         } in self.0
         {
             tracing::info!(keyspace, %address, "serving etcd's API");
+            if let Some(tls) = &tls {
+                host.spawn(tls.clone().follow_files(host.clone()));
+            }
             host.spawn(accept(
                 host.clone(),
                 socket,
                 address,
+                tls,
                 Arc::new(Binding::new(front.clone(), keyspace)),
             ));
         }
         FrontEnd {
             routes: admin::add_to(routes, front.clone()),
+            monitored: Some(Arc::new(probed)),
             schemas: vec![&ADMIN_SCHEMA],
             accept: Box::new(move |stream| front.host.spawn(link::serve(front.clone(), stream))),
         }
@@ -124,16 +141,21 @@ impl Listeners {
 }
 
 /// The connections count against the limit that all of the host's listeners share.
-async fn accept(host: Host, socket: TcpListener, bound: SocketAddr, binding: Arc<Binding>) {
+async fn accept(
+    host: Host,
+    socket: TcpListener,
+    bound: SocketAddr,
+    tls: Option<Arc<ListenerTls>>,
+    binding: Arc<Binding>,
+) {
     let mut connections = incoming(host.connections().apply(socket), AcceptOptions::UNLIMITED).boxed();
     while let Some(Ok(stream)) = connections.next().await {
         let peer = stream.connect_info();
-        let served = serve(
-            host.accept(Box::new(stream), peer, Port::Etcd),
-            peer,
-            bound,
-            binding.clone(),
-        );
+        let opening = match &tls {
+            Some(tls) => tls.accept(&host, Box::new(stream), peer),
+            None => host.accept(Box::new(stream), peer, Port::Etcd),
+        };
+        let served = serve(opening, peer, bound, binding.clone());
         host.spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%error, "an etcd client's connection failed");

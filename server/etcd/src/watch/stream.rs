@@ -184,6 +184,9 @@ impl WatchStream {
     }
 
     fn new_watcher(&self, request: WatchCreateRequest, current: u64) -> Result<Watcher, WatchRefusal> {
+        if request.start_revision < 0 {
+            return Err(WatchRefusal::NegativeRevision);
+        }
         let slot = self
             .store
             .front

@@ -50,7 +50,7 @@ impl Watcher {
         request.filters.shrink_to_fit();
         let after = match request.start_revision {
             0 => current,
-            start => start.max(1).cast_unsigned() - 1,
+            start => start.cast_unsigned() - 1,
         };
         Self {
             request,

@@ -1,5 +1,8 @@
 //! The settings of etcd's API.
 
+use std::path::PathBuf;
+
+use godwit_tls::KeyPairFiles;
 use placement::Keyspace;
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +18,19 @@ pub struct EtcdConfig {
     pub advertise: Vec<String>,
     /// How often an idle watch that asked for progress notifications gets one.
     pub progress_interval_ms: u64,
+    /// The certificate of a keyspace's listeners, in place of the host's: `FILE` for `default`, `NAME=FILE` for
+    /// another. They then speak only TLS, unless their address begins with `http://`.
+    pub cert_file: Vec<String>,
+    /// The keys of `etcd.cert_file`, in the same form.
+    pub key_file: Vec<String>,
+    /// The CAs from which those listeners demand a client certificate, in the same form.
+    pub trusted_ca_file: Vec<String>,
+}
+
+/// The files of a listener that does not use the host's.
+pub(crate) struct ListenerFiles {
+    pub(crate) own: KeyPairFiles,
+    pub(crate) ca: Option<PathBuf>,
 }
 
 impl Default for EtcdConfig {
@@ -23,6 +39,9 @@ impl Default for EtcdConfig {
             listen: Vec::new(),
             advertise: Vec::new(),
             progress_interval_ms: 600_000,
+            cert_file: Vec::new(),
+            key_file: Vec::new(),
+            trusted_ca_file: Vec::new(),
         }
     }
 }
@@ -40,5 +59,23 @@ impl EtcdConfig {
                 .or(address.strip_prefix("https://"))
                 .unwrap_or(address),
         )
+    }
+
+    /// The own files of an entry of `listen`.
+    pub(crate) fn files_of(&self, entry: &str) -> Option<ListenerFiles> {
+        let find = |files: &[String]| {
+            let mut named = files.iter().map(|file| Self::split(file));
+            named
+                .find(|(name, _)| *name == Self::split(entry).0)
+                .map(|(_, path)| PathBuf::from(path))
+        };
+        let own = KeyPairFiles {
+            certificate: find(&self.cert_file)?,
+            key: find(&self.key_file)?,
+        };
+        (!entry.contains("http://")).then(|| ListenerFiles {
+            own,
+            ca: find(&self.trusted_ca_file),
+        })
     }
 }

@@ -16,6 +16,7 @@ mod validate;
 
 pub use console::ConsoleConfig;
 pub use etcd::EtcdConfig;
+pub(crate) use etcd::ListenerFiles;
 pub use host::{
     BalancerConfig, CheckpointConfig, EmulationConfig, HostConfig, Limits, LogConfig, MonitoringConfig,
     ProfilerConfig, RaftTimings, ScrubConfig, ShardsConfig, SnapshotConfig, StorageConfig, TracingConfig,

@@ -43,6 +43,7 @@ impl HostConfig {
         self.check_emulation(&mut checks);
         self.check_monitoring(&mut checks);
         self.check_etcd(&mut checks);
+        self.check_etcd_files(&mut checks);
         self.check_security(&mut checks);
         checks
     }
@@ -387,7 +388,12 @@ impl HostConfig {
     fn check_security(&self, checks: &mut Checks) {
         let security = &self.security;
         let (has_ca, has_file) = (security.ca().is_some(), security.cert_file.is_some());
-        let wants_tls = has_file || self.etcd.listen.iter().any(|entry| entry.contains("https://"));
+        let wants_tls = has_file
+            || self
+                .etcd
+                .listen
+                .iter()
+                .any(|entry| entry.contains("https://") && self.etcd.files_of(entry).is_none());
         for (field, holds, problem) in [
             (
                 "security.key_file",
@@ -423,6 +429,39 @@ impl HostConfig {
             security.token_ttl_ms,
             1_000..=366 * 86_400_000,
         );
+    }
+
+    /// A file that no listener uses would leave a port open that its operator believes closed.
+    fn check_etcd_files(&self, checks: &mut Checks) {
+        use super::EtcdConfig;
+        let etcd = &self.etcd;
+        for (field, files) in [
+            ("etcd.cert_file", &etcd.cert_file),
+            ("etcd.key_file", &etcd.key_file),
+            ("etcd.trusted_ca_file", &etcd.trusted_ca_file),
+        ] {
+            for (name, _) in files.iter().map(|file| EtcdConfig::split(file)) {
+                let is_named = |entry: &&String| EtcdConfig::split(entry).0 == name;
+                let is_used = etcd
+                    .listen
+                    .iter()
+                    .filter(is_named)
+                    .any(|entry| etcd.files_of(entry).is_some());
+                require(checks, field, name != EtcdConfig::SHARED, || {
+                    "names `*`, but a shared listener uses the host's certificate".to_owned()
+                });
+                require(
+                    checks,
+                    field,
+                    is_used && files.iter().filter(is_named).count() == 1,
+                    || {
+                        format!(
+                            "keyspace {name:?} needs one certificate, one key, at most one CA file, and a listener that is not http://"
+                        )
+                    },
+                );
+            }
+        }
     }
 
     fn check_etcd(&self, checks: &mut Checks) {

@@ -269,7 +269,8 @@ impl Controller {
             let (range, limits) = match &known.keyspace {
                 Some(keyspace) => (
                     placement::KeyRange::full(),
-                    storage::shard::Limits::of_keyspace(keyspace.retention_ms).by_name(),
+                    storage::shard::Limits::of_keyspace(known.first_retention_ms.or(keyspace.retention_ms))
+                        .by_name(),
                 ),
                 None => (range, state.shard_limits().clone()),
             };

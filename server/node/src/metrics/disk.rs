@@ -82,6 +82,13 @@ impl DiskMetrics {
     }
 }
 
+impl super::Metrics {
+    /// The fsyncs of `log` or of `shards`.
+    pub(crate) fn syncs(&self, owner: &str) -> Histogram {
+        self.disk.of(owner).syncs
+    }
+}
+
 #[derive(Debug, Clone)]
 struct FileMetrics {
     counts: Arc<SyncCounts>,

@@ -4,6 +4,7 @@ mod disk;
 mod kinds;
 mod registry;
 mod requests;
+mod traffic;
 mod transactions;
 
 pub(crate) use disk::MeasuredDisk;

@@ -4,6 +4,7 @@ use prometheus::{HistogramOpts, HistogramVec, IntCounter, IntCounterVec, Opts, R
 
 use super::disk::DiskMetrics;
 use super::requests::RequestMetrics;
+use super::traffic::Traffic;
 use super::transactions::TransactionMetrics;
 
 /// From a read in memory to a write that waited for an election, in seconds.
@@ -22,6 +23,7 @@ pub(crate) struct Metrics {
     pub(crate) leaderships: IntCounter,
     pub(crate) refused_watches: IntCounter,
     pub(crate) transactions: TransactionMetrics,
+    pub(crate) peer_traffic: Traffic,
     pub(super) disk: DiskMetrics,
 }
 
@@ -49,6 +51,7 @@ impl Metrics {
             ),
             requests: std::sync::Arc::new(RequestMetrics::new(&registry)),
             transactions: TransactionMetrics::new(&registry),
+            peer_traffic: Traffic::default(),
             disk: DiskMetrics::new(&registry),
             registry,
         }

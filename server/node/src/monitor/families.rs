@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use prometheus::core::Collector;
 use prometheus::proto::{Counter, Gauge, LabelPair, Metric, MetricFamily, MetricType};
 
 /// Metrics under way to be told. A name is a counter or a gauge, and has one help text.
 #[derive(Default)]
-pub(super) struct Families(BTreeMap<&'static str, MetricFamily>);
+pub struct Families(BTreeMap<String, MetricFamily>);
 
 /// Names and values of a metric's labels.
-pub(super) type Labels<'a> = &'a [(&'static str, &'a str)];
+pub type Labels<'a> = &'a [(&'static str, &'a str)];
 
 impl Families {
     /// Something that only rises while the process lives.
-    pub(super) fn counter(&mut self, name: &'static str, help: &str, labels: Labels<'_>, value: f64) {
+    pub fn counter(&mut self, name: &'static str, help: &str, labels: Labels<'_>, value: f64) {
         debug_assert!(name.ends_with("_total"), "{name}");
         let mut counter = Counter::default();
         counter.set_value(value);
@@ -23,7 +24,7 @@ impl Families {
     }
 
     /// Something that rises and falls.
-    pub(super) fn gauge(&mut self, name: &'static str, help: &str, labels: Labels<'_>, value: f64) {
+    pub fn gauge(&mut self, name: &'static str, help: &str, labels: Labels<'_>, value: f64) {
         debug_assert!(!name.ends_with("_total"), "{name}");
         let mut gauge = Gauge::default();
         gauge.set_value(value);
@@ -32,8 +33,19 @@ impl Families {
         self.add(name, help, MetricType::GAUGE, metric);
     }
 
-    fn add(&mut self, name: &'static str, help: &str, kind: MetricType, metric: Metric) {
-        let family = self.0.entry(name).or_insert_with(|| {
+    /// The present values of `collector`, with further labels.
+    pub fn include(&mut self, collector: &dyn Collector, labels: Labels<'_>) {
+        for mut family in collector.collect() {
+            for mut metric in family.take_metric() {
+                let own = metric.take_label();
+                metric.set_label([own, pairs(labels)].concat());
+                self.add(family.name(), family.help(), family.get_field_type(), metric);
+            }
+        }
+    }
+
+    pub(super) fn add(&mut self, name: &str, help: &str, kind: MetricType, metric: Metric) {
+        let family = self.0.entry(name.to_owned()).or_insert_with(|| {
             let mut family = MetricFamily::default();
             family.set_name(name.to_owned());
             family.set_help(help.to_owned());

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use prometheus::proto::MetricFamily;
 use prometheus::{Encoder, TextEncoder};
 
 use super::families::Families;
@@ -10,7 +11,11 @@ use crate::host::Host;
 
 /// Everything that a host tells, in Prometheus' text format.
 pub(crate) fn text(host: &Host) -> prometheus::Result<Vec<u8>> {
-    let mut families = Families::default();
+    text_with(host, Families::default())
+}
+
+/// The same, together with a front end's series.
+pub(super) fn text_with(host: &Host, mut families: Families) -> prometheus::Result<Vec<u8>> {
     health::collect(host, &mut families);
     resources::collect(host, &mut families);
     security::collect(host, &mut families);
@@ -22,8 +27,12 @@ pub(crate) fn text(host: &Host) -> prometheus::Result<Vec<u8>> {
     let mut all = host.metrics().registry.gather();
     all.extend(families.into_iter());
     all.sort_by(|a, b| a.name().cmp(b.name()));
+    encode(&all)
+}
+
+pub(super) fn encode(families: &[MetricFamily]) -> prometheus::Result<Vec<u8>> {
     let mut text = Vec::new();
-    TextEncoder::new().encode(&all, &mut text)?;
+    TextEncoder::new().encode(families, &mut text)?;
     Ok(text)
 }
 

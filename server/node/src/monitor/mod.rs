@@ -6,6 +6,7 @@
 //! number, and no key, user or address ever becomes a label.
 
 mod endpoint;
+mod etcd;
 mod families;
 mod health;
 mod metrics;
@@ -18,5 +19,7 @@ mod storage;
 mod trust;
 
 pub(crate) use endpoint::serve;
+pub use etcd::Monitored;
+pub use families::{Families, Labels};
 pub(crate) use metrics::text as metrics_text;
 pub(crate) use resources::cpu_time;

@@ -104,7 +104,7 @@ pub(crate) fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
 }
 
-fn process(host: &Host, into: &mut Families) {
+pub(super) fn process(host: &Host, into: &mut Families) {
     into.counter(
         "process_cpu_seconds_total",
         "User and system CPU time.",

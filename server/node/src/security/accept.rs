@@ -44,7 +44,12 @@ pub(super) fn accept(
     remote: SocketAddr,
     port: Port,
 ) -> BoxFuture<io::Result<Secured>> {
-    let (host, security, connection) = (host.clone(), host.security(), Connection::new(Some(remote)));
+    let (host, connection) = (host.clone(), register(host, remote, port));
+    Box::pin(async move { secure(&connection, open(&host, stream, &connection, port)).await })
+}
+
+pub(super) fn register(host: &Host, remote: SocketAddr, port: Port) -> Arc<Connection> {
+    let (security, connection) = (host.security(), Connection::new(Some(remote)));
     connection.is_web.store(port == Port::Web, SeqCst);
     if security.mode() == Mode::Require {
         let most = (host.connections().counts().limit / 4).clamp(8, STRANGERS_MAX);
@@ -53,14 +58,31 @@ pub(super) fn accept(
     if security.certificates.is_some() {
         security.connections.add(&connection);
     }
-    Box::pin(async move {
-        let (stream, first) = tokio::select! {
-            biased;
-            error = connection.closed() => return Err(error),
-            opened = timeout(OPENING_TIMEOUT, open(&host, stream, &connection, port)) => opened??,
-        };
-        Ok(Secured::new(stream, Some(first), connection))
-    })
+    connection
+}
+
+/// Waits for `opening`, unless the host ends the connection first.
+pub(super) async fn secure(
+    connection: &Arc<Connection>,
+    opening: impl Future<Output = io::Result<(Box<dyn ByteStream>, u8)>>,
+) -> io::Result<Secured> {
+    let (stream, first) = tokio::select! {
+        biased;
+        error = connection.closed() => return Err(error),
+        opened = timeout(OPENING_TIMEOUT, opening) => opened??,
+    };
+    Ok(Secured::new(stream, Some(first), connection.clone()))
+}
+
+pub(super) fn audit_handshake(host: &Host, connection: &Connection, error: &io::Error) {
+    if let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
+        host.security().record(
+            Event::Refusal,
+            &connection.anonymous(),
+            "TLS handshake",
+            &godwit_tls::explain(cause),
+        );
+    }
 }
 
 /// Returns the stream, and the first byte of its protocol.
@@ -89,16 +111,7 @@ async fn open_tls(
     let accepted = acceptor
         .accept_with(stream, |session| drop(session.read_tls(&mut &[HANDSHAKE][..])))
         .await;
-    let stream = accepted.inspect_err(|error| {
-        if let Some(cause) = error.get_ref().and_then(|cause| cause.downcast_ref()) {
-            host.security().record(
-                Event::Refusal,
-                &connection.anonymous(),
-                "TLS handshake",
-                &godwit_tls::explain(cause),
-            );
-        }
-    })?;
+    let stream = accepted.inspect_err(|error| audit_handshake(host, connection, error))?;
     let session = stream.get_ref().1;
     let server_name = session.server_name().map(str::to_owned);
     let mut actor = match session.peer_certificates() {

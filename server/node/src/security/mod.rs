@@ -18,6 +18,7 @@ mod connection;
 mod dial;
 mod host_api;
 mod layer;
+mod listener;
 pub mod methods;
 mod passwords;
 mod principal;
@@ -40,6 +41,7 @@ pub use audit::Event;
 pub(crate) use certificates::{Certificates, watch_certificates};
 pub use connection::{Connection, Secured};
 pub(crate) use layer::{authorize, pass_actor_on};
+pub use listener::ListenerTls;
 pub use passwords::PasswordError;
 pub use principal::{Actor, Denied, Principal, User};
 pub use replicate::{ChangeError, Changed};
@@ -155,6 +157,7 @@ pub(crate) fn exposure_warning(host: &Host) -> Option<String> {
         .etcd
         .listen
         .iter()
+        .filter(|entry| config.etcd.files_of(entry).is_none())
         .map(|entry| crate::config::EtcdConfig::split(entry).1);
     let others = [&config.listen]
         .into_iter()

@@ -50,7 +50,10 @@ impl Dispatcher {
             host.connections().raise(remote, Rank::Peer);
             let raft = host.raft_slot();
             match mark {
-                wire::PEER_STREAM => host.spawn(async move { raft::serve_peer(&raft, stream).await }),
+                wire::PEER_STREAM => {
+                    let stream = host.metrics().peer_traffic.count(stream);
+                    host.spawn(async move { raft::serve_peer(&raft, stream).await });
+                }
                 _ => (self.keyspaces)(Box::new(stream)),
             }
         }

@@ -1,5 +1,6 @@
 //! The top layer: builds a host's parts, and starts and stops their tasks.
 
+mod bad_authority;
 mod listen;
 mod process;
 mod relay;

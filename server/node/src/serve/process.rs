@@ -146,10 +146,15 @@ pub async fn run(
     let ran = host::run_with(config, address.clone(), listener, env, shutdown, |host| {
         print_address(&address);
         start_security(host);
+        let front_end = front_end(host);
         if let Some(listener) = monitored {
-            host.spawn(monitor::serve(host.clone(), listener));
+            host.spawn(monitor::serve(
+                host.clone(),
+                front_end.monitored.clone(),
+                listener,
+            ));
         }
-        front_end(host)
+        front_end
     })
     .await;
     trace::stop().await;
@@ -254,8 +259,15 @@ fn start_tracing(config: &HostConfig) -> Result<log_writer::FlushGuard, ServeErr
         what: "the file of steps",
         source,
     })?;
-    // Tests that start a host in their own process have a subscriber already.
-    drop(tracing_subscriber::registry().with(lines).with(steps).try_init());
+    let subscriber = tracing_subscriber::registry()
+        .with(lines)
+        .with(super::bad_authority::layer());
+    // Tests that start a host in their own process have a subscriber already. An absent layer has no filter, and
+    // would keep disabled call sites from being cached as such.
+    drop(match steps {
+        Some(steps) => subscriber.with(steps).try_init(),
+        None => subscriber.try_init(),
+    });
     Ok(flush)
 }
 

@@ -168,6 +168,7 @@ fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Host, 
     }
     let security = Security::new(config.security.clone(), certificates, auth, env.connector.clone());
     security.wrap_connectors(&mut env);
+    env.raft.connector = metrics.peer_traffic.count_dialed(env.raft.connector.clone());
     let options = LogOptions {
         segment_bytes: config.log.segment_bytes,
         spare_segments_max: config.log.spare_segments_max,
@@ -217,6 +218,7 @@ fn serve(
         routes,
         schemas,
         accept,
+        ..
     }: FrontEnd,
 ) -> tokio::task::JoinHandle<Result<(), tonic::transport::Error>> {
     host.spawn(host.clone().budget_descriptors());

@@ -94,6 +94,8 @@ pub(super) fn document(
         "voters": voters,
         "quota_bytes": settings.quota_bytes,
         "retention_ms": settings.retention_ms,
+        "max_request_bytes": settings.request_bytes_max,
+        "max_txn_ops": settings.txn_ops_max,
         "survive": settings.survive.map(|goal| goal.to_string()),
         "regions": settings.regions,
         "home_region": settings.home,
@@ -122,6 +124,10 @@ fn rules(settings: &Keyspace) -> String {
         (!regions.is_empty()).then(|| format!("regions={regions}")),
         settings.home.as_ref().map(|home| format!("home={home}")),
         settings.retention_ms.map(|ms| format!("retention-ms={ms}")),
+        settings
+            .request_bytes_max
+            .map(|bytes| format!("max-request-bytes={bytes}")),
+        settings.txn_ops_max.map(|count| format!("max-txn-ops={count}")),
     ];
     Vec::from_iter(rules.into_iter().flatten()).join(" ")
 }

@@ -153,7 +153,9 @@ impl KeyspaceSettings {
         Keyspace {
             name: base.name,
             quota_bytes: self.quota_bytes.unwrap_or(base.quota_bytes),
-            retention_ms: self.retention_ms.or(base.retention_ms),
+            retention_ms: self.retention_ms.or(base.retention_ms).filter(|ms| *ms > 0),
+            request_bytes_max: self.max_request_bytes.or(base.request_bytes_max),
+            txn_ops_max: self.max_txn_ops.or(base.txn_ops_max),
             survive: survive.or(base.survive),
             regions: match self.regions.is_empty() {
                 true => base.regions,

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use storage::shard::Limits;
-use storage::shard::admission::{Rejection, check_command};
+use storage::shard::admission::{Rejection, WRITE_BYTES_MAX, check_command};
 use storage::shard::keyspace::Error;
 
 type Path = Vec<FieldDescriptor>;
@@ -142,7 +142,7 @@ fn every_field_of_a_keyspace_command_has_a_limit() {
             .write
             .get_or_insert(pb::command::Write::Renew(Default::default()));
         matches!(
-            check_command(&command),
+            check_command(&command, WRITE_BYTES_MAX),
             Err(Error::RequestTooLarge | Error::TooManyOperations)
         )
     };

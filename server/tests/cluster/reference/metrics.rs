@@ -58,14 +58,21 @@ async fn scrape_all() -> String {
     }
     cluster.init(1).await;
     cluster.wait_until_settled(1).await;
+    let created =
+        crate::harness::godwit(&["keyspace", "create", "k", "--connect", &cluster.hosts[0].address]);
+    assert_eq!(created.0, Some(0), "{created:?}");
     let home = cluster.index_of(cluster.shards().await[0].home).await;
     let client = cluster.client_from(&cluster.hosts[(home + 1) % 3].zone).await;
 
-    let source = page::sources("node/src/monitor") + &page::sources("node/src/metrics");
+    let source = page::sources("node/src/monitor")
+        + &page::sources("node/src/metrics")
+        + &page::sources("etcd/src/metrics");
     eventually("every metric is exported", || async {
         write_all(&client, &keys(8), "v").await;
         let (_, exported) = monitoring::get(&endpoint, "/metrics");
-        let mut names = source.split('"').filter(|text| text.starts_with("godwit_"));
+        let mut names = source
+            .split('"')
+            .filter(|text| text.starts_with("godwit_") || text.starts_with("etcd_"));
         match names.find(|name| help(&exported, name).is_none()) {
             Some(name) => Err(format!("{name} is missing")),
             None => Ok(exported),

@@ -332,3 +332,64 @@ async fn web_pages_cannot_reach_a_loopback_listener() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_listener_has_its_own_certificate_and_client_ca() {
+    let (mut secure, foreign) = (Secure::describe(1), Secure::describe(1));
+    let (own, host) = (foreign.certs.host("h0"), &mut secure.cluster.hosts[0]);
+    let monitor = host.monitor();
+    host.settings.extend([
+        format!("etcd.listen={},*={}", foreign.etcd[0], secure.etcd[0]),
+        format!("etcd.cert_file={}", own.certificate.display()),
+        format!("etcd.key_file={}", own.key.display()),
+        format!(
+            "etcd.trusted_ca_file={}",
+            foreign.certs.ca(None).certificate.display()
+        ),
+    ]);
+    let secure = secure.start().await;
+    for path in ["/livez", "/health"] {
+        assert_eq!(
+            http::fetch(&monitor, &format!("GET {path}"), &[], "").await.0,
+            200
+        );
+    }
+    assert_eq!(secure.https("", &secure.etcd[0], "GET /health", &[]).await.0, 200);
+    assert!(
+        !secure.ok("keyspace list").contains("default"),
+        "a stranger created it"
+    );
+
+    foreign
+        .etcd_client(0, "client.root")
+        .call(put("k"))
+        .await
+        .unwrap();
+    assert_eq!(
+        foreign
+            .https("client.root", &foreign.etcd[0], "GET /metrics", &[])
+            .await
+            .0,
+        200
+    );
+    assert_eq!(
+        secure.https("", &secure.etcd[0], "GET /metrics", &[]).await.0,
+        403
+    );
+    let root_of = |issuer: &Secure| issuer.certs.0.join("client.root").display().to_string();
+    for stranger in [
+        Client::new(&foreign.etcd[0]).unwrap(),
+        foreign.etcd_client(0, ""),
+        foreign.etcd_client(0, &root_of(&secure)),
+        secure.etcd_client(0, &root_of(&foreign)),
+    ] {
+        stranger.call(range("k")).await.unwrap_err();
+    }
+    foreign.ok("cert create-host h0 127.0.0.1 --renew");
+    crate::harness::until("the certificate is reloaded", || {
+        secure.cluster.hosts[0]
+            .log()
+            .contains("reloaded an etcd listener")
+    })
+    .await;
+}

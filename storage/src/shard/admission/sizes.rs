@@ -108,11 +108,11 @@ impl Limits {
 }
 
 /// Checks the sizes of a keyspace's command. Hosts encode it themselves, so it has no unknown fields.
-pub fn check_command(command: &Command) -> Result<(), Error> {
+pub fn check_command(command: &Command, write_bytes_max: usize) -> Result<(), Error> {
     let write = command.write.as_ref().ok_or(Error::Malformed)?;
     let fits = match write {
         Write::Op(op) if operations(op) > NESTED_OPERATIONS_MAX => return Err(Error::TooManyOperations),
-        Write::Op(op) => op.encoded_len() <= WRITE_BYTES_MAX,
+        Write::Op(op) => op.encoded_len() <= write_bytes_max,
         Write::Load(load) => {
             load.encoded_len() <= LOAD_BYTES_MAX && load.pairs.len() + load.leases.len() <= LOAD_ITEMS_MAX
         }

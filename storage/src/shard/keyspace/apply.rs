@@ -11,7 +11,7 @@ use prost::Message;
 
 use super::plan::{Plan, plan};
 use super::select::{Budget, Selected, select_range};
-use super::{Error, Interval, Selection, leaves, validate};
+use super::{Error, Interval, OPERATIONS_MAX, Selection, leaves, validate};
 use crate::shard::machine::{State, apply_batch};
 use crate::shard::mvcc::fresh::{FreshRow, unpinned};
 use crate::shard::mvcc::index::Head;
@@ -107,6 +107,10 @@ impl ShardStore {
             });
         }
         let mut inner = self.shared.write();
+        if let Some(retention_ms) = entry.retention_ms {
+            inner.state.limits.retention_ms = retention_ms;
+            inner.state.retention.restart(retention_ms);
+        }
         // Advances the clock, the retention and the applied position.
         apply_batch(
             &mut inner.state,
@@ -146,7 +150,13 @@ impl ShardStore {
     }
 
     fn execute(&self, op: &RequestOp, budget: Budget) -> Result<Selection, Error> {
-        validate(op)?;
+        // The keyspace's own limit was checked before the proposal.
+        let operations_max = if self.rules() >= Rules::V6 {
+            usize::MAX
+        } else {
+            OPERATIONS_MAX
+        };
+        validate(op, operations_max)?;
         let plan = plan(&self.shared, &self.shared.read(), op)?;
         let mut inner = self.shared.write();
         let mut writer = Writer {

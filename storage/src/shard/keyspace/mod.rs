@@ -23,4 +23,4 @@ pub use history::{EventPage, Previous, Revisions};
 pub use interval::Interval;
 pub use select::Selection;
 pub(super) use select::versions_needed;
-pub use validate::{leaves, validate};
+pub use validate::{OPERATIONS_MAX, leaves, validate};

@@ -5,14 +5,14 @@ use godwit_etcdpb::{RequestOp, TxnRequest};
 
 use super::{Error, Interval};
 
-/// Entries in a transaction's longest list. A nested transaction gets what its parent leaves.
-const OPERATIONS_MAX: usize = 128;
+/// Entries in a transaction's longest list, by default. A nested transaction gets what its parent leaves.
+pub const OPERATIONS_MAX: usize = 128;
 /// Each level takes two of the 100 levels that prost decodes, and envelopes need some.
 const DEPTH_MAX: usize = 32;
 
 /// Refuses a malformed request, and one that could change a key twice at one revision.
-pub fn validate(op: &RequestOp) -> Result<(), Error> {
-    check_form(op, OPERATIONS_MAX, 0)?;
+pub fn validate(op: &RequestOp, operations_max: usize) -> Result<(), Error> {
+    check_form(op, operations_max, 0)?;
     check_duplicates(op)
 }
 

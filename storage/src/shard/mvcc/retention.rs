@@ -82,6 +82,12 @@ impl Retention {
         }
     }
 
+    /// Changes the period. All history counts as new, so a mistaken setting can be undone within the period.
+    pub(crate) fn restart(&mut self, retention_ms: u64) {
+        self.retention_ms = retention_ms;
+        self.ages.clear();
+    }
+
     /// Takes note that the shard stands at `revision` at `clock_ms`, which never goes back.
     pub(crate) fn observe(&mut self, clock_ms: u64, revision: u64) {
         let expired = self.expire(clock_ms, revision);

@@ -238,3 +238,20 @@ fn checkpoints_restarts_and_snapshots_change_nothing() {
         assert!(leader.revision() > LOADED as u64 + 30, "seed {seed}");
     }
 }
+
+#[test]
+fn a_changed_retention_counts_from_its_entry_and_travels_with_copies() {
+    let store = deleted(Rules::V6, 1);
+    store
+        .replay_commands(at(7), &Rules::V6.encode_retention(900, 5_000))
+        .unwrap();
+    let copy = install_copy(&store, Arc::new(SimDisk::new(2)));
+    for store in [store, copy] {
+        for (index, stamped_ms, compacted) in [(8, 5_899, 0), (9, 5_900, 7)] {
+            store
+                .replay_commands(at(index), &Rules::V6.encode_entry(stamped_ms, Vec::new()))
+                .unwrap();
+            assert_eq!(store.revisions().compacted, compacted);
+        }
+    }
+}

@@ -254,13 +254,13 @@ impl ShardMap {
         self.hosts == other.hosts
             && self.placement == other.placement
             && self.decommissioned == other.decommissioned
-            && self.keyspace_names().eq(other.keyspace_names())
+            && self.keyspace_settings().eq(other.keyspace_settings())
     }
 
-    fn keyspace_names(&self) -> impl Iterator<Item = (&ShardId, &String)> {
+    fn keyspace_settings(&self) -> impl Iterator<Item = (&ShardId, &placement::Keyspace)> {
         self.keyspaces
             .iter()
-            .map(|(shard, keyspace)| (shard, &keyspace.settings.name))
+            .map(|(shard, keyspace)| (shard, &keyspace.settings))
     }
 }
 

@@ -3,11 +3,12 @@
 //! Retention follows the timestamps in a shard's log, so that replicas agree on it. Without writes that time stands
 //! still, so the home proposes an empty batch when versions are due. A shard
 //! hibernates between these entries, and gets none once it has only current versions.
+//! For the same reason, the home writes a keyspace's changed retention into its log.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use storage::shard::{Rules, encode_batch};
+use storage::shard::{Limits, Rules, encode_batch};
 
 use crate::host::replicas::worklist::Worklist;
 use crate::host::{Host, LocalShard};
@@ -23,12 +24,33 @@ impl Host {
         let mut worklist = Worklist::default();
         loop {
             tokio::time::sleep(INTERVAL).await;
+            self.change_retentions().await;
             let mut shards = worklist.select(&self, |local| local.store.retention_due_ms().is_some());
             shards.retain(|local| self.needs_empty_entry(local));
             shards.sort_by_cached_key(|local| local.store.clock_ms());
             shards.truncate(SHARDS_MAX);
             join_all(shards.into_iter().map(|local| self.propose_empty_entry(local))).await;
         }
+    }
+
+    async fn change_retentions(&self) {
+        let map = self.map();
+        let changes = map.keyspaces.iter().filter_map(|(shard, keyspace)| {
+            let local = self.shard(*shard).filter(|local| local.group.is_leader())?;
+            let (wanted_ms, rules) = (
+                Limits::of_keyspace(keyspace.settings.retention_ms).retention_ms,
+                local.rules(self),
+            );
+            let is_due = local.store.limits().retention_ms != wanted_ms
+                && rules >= Rules::V6
+                && self.has_quorum(*shard);
+            is_due.then_some(async move {
+                let entry = rules.encode_retention(local.next_timestamp_ms(self), wanted_ms);
+                // The next pass repeats one that fails.
+                drop(tokio::time::timeout(PROPOSAL_TIMEOUT, local.group.propose(entry)).await);
+            })
+        });
+        join_all(changes).await;
     }
 
     fn needs_empty_entry(&self, local: &LocalShard) -> bool {

@@ -1,0 +1,48 @@
+//! Counts the bytes on Raft's streams.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use raft::{Connecting, Connector, IoStream};
+use tokio_util::io::{InspectReader, InspectWriter};
+
+/// Clones share their counts.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Traffic {
+    sent: Arc<AtomicU64>,
+    received: Arc<AtomicU64>,
+}
+
+struct Counting(Arc<dyn Connector>, Traffic);
+
+impl Traffic {
+    pub(crate) fn sent_bytes(&self) -> u64 {
+        self.sent.load(Relaxed)
+    }
+
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.received.load(Relaxed)
+    }
+
+    pub(crate) fn count(&self, stream: impl IoStream) -> Box<dyn IoStream> {
+        let add_to = |total: Arc<AtomicU64>| {
+            move |bytes: &[u8]| {
+                total.fetch_add(bytes.len() as u64, Relaxed);
+            }
+        };
+        let stream = InspectReader::new(stream, add_to(self.received.clone()));
+        Box::new(InspectWriter::new(stream, add_to(self.sent.clone())))
+    }
+
+    /// Counts every stream that `connector` opens.
+    pub(crate) fn count_dialed(&self, connector: Arc<dyn Connector>) -> Arc<dyn Connector> {
+        Arc::new(Counting(connector, self.clone()))
+    }
+}
+
+impl Connector for Counting {
+    fn connect(&self, address: String) -> Connecting {
+        let (connecting, traffic) = (self.0.connect(address), self.1.clone());
+        Box::pin(async move { Ok(traffic.count(connecting.await?)) })
+    }
+}
