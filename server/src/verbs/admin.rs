@@ -237,7 +237,8 @@ impl Operator<'_> {
         Ok(Listing::Migrations(reply.map_err(self.failed())?.migrations))
     }
 
-    async fn wait_for_migration(&self, id: u64) -> Result<Listing, VerbError> {
+    async fn wait_for_migration(&self, first: u64) -> Result<Listing, VerbError> {
+        let mut id = first;
         let request = MigrationsRequest {
             include_ended: true,
             limit: u32::MAX,
@@ -249,8 +250,20 @@ impl Operator<'_> {
             let known = reply.map_err(|error| unknown(error.to_string()))?.migrations;
             match known.iter().find(|migration| migration.migration_id == id) {
                 Some(migration) if migration.ended_ms == 0 => {}
-                Some(migration) if migration.state == "Done" => return Ok(Listing::Done(id)),
-                Some(_) => return Err(VerbError::MigrationAborted(id)),
+                Some(migration) if migration.state == "Done" => {
+                    // A shard's only replica moves in two migrations; the end of the first proposes the second.
+                    let later = known
+                        .iter()
+                        .filter(|next| next.shard_id == migration.shard_id && next.migration_id > id);
+                    match later.map(|next| next.migration_id).min() {
+                        Some(removal) if migration.kind == "add" => id = removal,
+                        _ => return Ok(Listing::Done(first)),
+                    }
+                }
+                Some(migration) => {
+                    crate::output::notice(super::wording::migration_reason(migration));
+                    return Err(VerbError::MigrationAborted(id));
+                }
                 None => return Err(unknown(format!("migration {id} is not listed"))),
             }
         }

@@ -377,3 +377,26 @@ async fn a_hanging_host_is_reported_and_can_be_named_by_address() {
     assert_eq!(alone.json("g admin shards --json")["stale"], true);
     alone.run(r#""$G" backup create b 2>log & retry grep 'shard 1: no answer' log"#);
 }
+
+#[tokio::test]
+async fn likely_slips_are_carried_out_with_a_warning() {
+    let (_cluster, sh) = one_host().await;
+    assert_eq!(
+        sh.run("g admin limits --history-age 7d --dead-after 5m 2>&1 >/dev/null"),
+        ""
+    );
+    for (warning, command) in [
+        ("the new limit erased", "g admin limits --history-events 2"),
+        ("after only 30 ms", "g admin limits --history-age 30"),
+        ("after only 3600 ms", "g keyspace create a --retention-ms 3600"),
+        (r#"region "mars""#, "g keyspace update a --home mars"),
+        (r#"region "mars""#, "g admin rules prefix p --regions mars"),
+    ] {
+        sh.expect(0, warning, command);
+    }
+    sh.run(
+        "g cert create-ca; g cert create-client early; g cert create-ca --rotate; g cert create-client tardy",
+    );
+    let said = sh.run("g cert retire-ca 2>&1 >/dev/null");
+    assert!(said.contains("early.crt") && !said.contains("tardy"), "{said}");
+}

@@ -14,7 +14,8 @@ under `[scrub]` in the file, `GODWIT_SCRUB__INTERVAL_S` in the environment, and 
 a flag. `godwit serve --print-config` prints the result. A variable that resembles no setting, such as
 `GODWIT_VERSION`, is ignored with a warning.
 
-Numbers are plain integers in the unit that the name states; `ppm` is parts per million.
+A bare number is in the unit that the name states; `ppm` is parts per million. Durations and sizes also take
+[units](../guide/command-line.md#durations-and-sizes) such as `5m` and `2GiB`, in quotes in the file.
 
 | Scope | Whose value applies |
 |---|---|
