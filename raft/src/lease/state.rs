@@ -292,3 +292,30 @@ impl Holder {
         self.lacks.retain(|(lacked, _)| *lacked > index);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_slow_holder_gets_no_lease_until_it_has_been_prompt_for_a_while() {
+        let mut state = LeaseState::default();
+        let mut pattern = String::new();
+        for (index, lag_ms) in (1..).zip([100, 500, 500, 500, 500, 100, 100, 100, 100]) {
+            let now = Duration::from_secs(index);
+            let ticket = state.ticket(now).unwrap();
+            state.note_request(ticket, 2, index - 1, LEASE, index - 1);
+            state.grant(ticket, 2, LEASE, index - 1, now);
+            state.note_match(ticket.leader, 1, index, now);
+            pattern.push(if state.blocked_until(ticket.leader, index) > now {
+                'w'
+            } else {
+                '.'
+            });
+            state.note_match(ticket.leader, 2, index, now + Duration::from_millis(lag_ms));
+        }
+        assert_eq!(pattern, "ww......w");
+    }
+}
