@@ -83,6 +83,15 @@ fn schedules_with_automatic_splits_merges_and_moves_hold() {
 }
 
 #[test]
+fn schedules_with_a_repeatedly_wiped_machine_hold() {
+    let summary = all_hold(&Campaign {
+        faults: vec![jepsen::simulate::FaultClass::RepeatedWipe],
+        ..schedules(vec![1])
+    });
+    assert!(summary.faults["repeated-wipe"] > 1, "{summary}");
+}
+
+#[test]
 fn the_commit_protocol_keeps_its_invariants() {
     for seed in 1..=20 {
         let counts = jepsen::search::search(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken:#}"));
