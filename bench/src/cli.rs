@@ -125,18 +125,31 @@ pub(crate) struct GeoArgs {
     /// Replays one day and, unless --survive is given, only for surviving a zone.
     #[arg(long, conflicts_with = "days")]
     pub(crate) quick: bool,
+    /// Starts a default cluster with one shard and no model, as short traces need. Unless --days or --survive is
+    /// given, replays the first day, for surviving a region. The first quarter of the accesses is not measured.
+    #[arg(long, conflicts_with_all = ["quick", "shards", "seed"])]
+    pub(crate) no_model: bool,
+    /// Godwit's read rule [default: index].
+    #[arg(long, value_name = "RULE", requires = "no_model")]
+    pub(crate) reads: Option<server::cli::ReadsArg>,
+    /// Turns this share of the trace's reads into writes.
+    #[arg(long, value_name = "PERCENT", requires = "no_model")]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..=100))]
+    pub(crate) writes: Option<u8>,
     /// Days of the trace to replay.
     #[arg(
         long,
         value_name = "N",
         default_value_t = 2,
-        default_value_if("quick", "true", "1")
+        default_value_if("quick", "true", "1"),
+        default_value_if("no_model", "true", "1")
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(1..=366))]
     pub(crate) days: u32,
     /// The losses to survive; both stores run once for each.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "zone,region")]
     #[arg(default_value_if("quick", "true", "zone"))]
+    #[arg(default_value_if("no_model", "true", "region"))]
     pub(crate) survive: Vec<Goal>,
     /// Godwit's shards.
     #[arg(long, value_name = "N", default_value_t = 256)]

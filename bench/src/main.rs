@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bench::compare::{Options, Report, compare, render_page};
 use bench::failover::{Trials, failover};
-use bench::geo::{GeoOptions, geo};
+use bench::geo::{GeoOptions, geo, geo_without_model};
 use bench::migrate::{MigrateOptions, Rounds, migrate};
 use bench::peer::{Etcd, Godwit, Peer, Route};
 use bench::placement::{PlacementOptions, default_traces, placement};
@@ -281,7 +281,11 @@ async fn compare_across_regions(args: GeoArgs) -> anyhow::Result<()> {
         directory: args.measurement.data,
         settings: args.measurement.settings,
     };
-    let report = geo(&options).await?;
+    let reads = args.reads.unwrap_or(server::cli::ReadsArg::Index);
+    let report = match args.no_model {
+        true => Box::pin(geo_without_model(&options, reads, args.writes.unwrap_or(0))).await?,
+        false => geo(&options).await?,
+    };
     print!("\n{report}");
     write_json(json, &report)?;
     report.check()

@@ -34,6 +34,8 @@ use crate::{
 pub struct Client {
     pub(crate) cluster: Arc<Cluster>,
     pub(crate) options: RequestOptions,
+    /// No read mode was named, so each shard's read rule decides.
+    follows_read_rule: bool,
     /// Aborted when the last handle is dropped.
     background: Arc<JoinSet<()>>,
 }
@@ -56,6 +58,7 @@ impl Client {
         Ok(Self {
             cluster,
             options,
+            follows_read_rule: true,
             background: Arc::new(background),
         })
     }
@@ -63,22 +66,20 @@ impl Client {
     /// A handle whose operations may take `deadline`, retries included.
     #[must_use]
     pub fn with_deadline(&self, deadline: Duration) -> Self {
-        self.with_options(RequestOptions {
-            deadline,
-            ..self.options.clone()
-        })
+        let mut client = self.clone();
+        client.options.deadline = deadline;
+        client
     }
 
     /// A handle whose operations are made on behalf of `user_id`.
     #[must_use]
     pub fn with_user(&self, user_id: &str) -> Self {
-        self.with_options(RequestOptions {
-            user_id: Some(Arc::from(user_id)),
-            ..self.options.clone()
-        })
+        let mut client = self.clone();
+        client.options.user_id = Some(Arc::from(user_id));
+        client
     }
 
-    /// A handle whose reads are made linearizable in this way.
+    /// A handle whose reads are made linearizable in this way, whatever the cluster's read rules say.
     #[must_use]
     pub fn with_read_mode(&self, read_mode: ReadMode) -> Self {
         self.with_options(RequestOptions {
@@ -87,12 +88,23 @@ impl Client {
         })
     }
 
-    /// A handle with these options.
+    /// A handle whose reads follow the cluster's read rules, as those of a new client do. That is
+    /// [`ReadMode::Index`] unless an operator has chosen leases (`--reads local`).
+    #[must_use]
+    pub fn with_read_rule(&self) -> Self {
+        Self {
+            follows_read_rule: true,
+            ..self.with_read_mode(ReadMode::Index)
+        }
+    }
+
+    /// A handle with these options. They name a read mode; [`Self::with_read_rule`] undoes that.
     #[must_use]
     pub fn with_options(&self, options: RequestOptions) -> Self {
         Self {
             cluster: Arc::clone(&self.cluster),
             options,
+            follows_read_rule: false,
             background: Arc::clone(&self.background),
         }
     }
@@ -431,7 +443,12 @@ impl Client {
     }
 
     pub(crate) fn call(&self, operation: Operation) -> Call<'_> {
-        Call::new(&self.cluster, &self.options, operation)
+        let call = Call::new(&self.cluster, &self.options, operation);
+        if self.follows_read_rule {
+            call.by_read_rule()
+        } else {
+            call
+        }
     }
 
     pub(crate) fn failed(&self, failure: Failure) -> Failure {

@@ -239,8 +239,12 @@ impl Cluster {
             }
             Ok(Ok(response)) => {
                 if self.awaits_origin() {
-                    self.shared
-                        .adopt_origin(&zone_of_sender(&response).unwrap_or_default());
+                    let zone = zone_of_sender(&response).unwrap_or_default();
+                    self.shared.adopt_origin(&zone);
+                    // A short-lived client would otherwise never find its holders.
+                    if response.get_ref().shards.iter().any(|route| route.lease_reads) {
+                        self.routes.move_to(&zone);
+                    }
                 }
                 Ok(Fetched::Whole(response.into_inner()))
             }

@@ -42,6 +42,7 @@ pub(crate) struct Call<'a> {
     options: &'a RequestOptions,
     operation: Operation,
     request_id: Bytes,
+    follows_read_rule: bool,
     /// On the client's clock.
     deadline: Duration,
     attempts: u32,
@@ -64,6 +65,8 @@ struct Route {
     /// How many answers the shard map rests on.
     fetched: u64,
     address: Arc<str>,
+    /// The address is that of a read lease's holder, not of the home.
+    is_holder: bool,
 }
 
 impl Route {
@@ -82,6 +85,7 @@ impl<'a> Call<'a> {
             options,
             operation,
             request_id: Bytes::new(),
+            follows_read_rule: false,
             deadline: now.saturating_add(options.deadline),
             attempts: 0,
             redirects: 0,
@@ -96,6 +100,15 @@ impl<'a> Call<'a> {
 
     pub(crate) fn with_request_id(self, request_id: Bytes) -> Self {
         Self { request_id, ..self }
+    }
+
+    /// Lets the shard's read rule decide, if this reads keys.
+    pub(crate) fn by_read_rule(mut self) -> Self {
+        self.follows_read_rule = matches!(
+            self.operation,
+            Operation::Get(_) | Operation::Scan(_) | Operation::History(_)
+        );
+        self
     }
 
     /// What is seldom needed is boxed: an operation that waits takes the memory of all that it might yet do.
@@ -148,7 +161,7 @@ impl<'a> Call<'a> {
     /// Whoever has served what only a home serves is that, whatever the map said.
     fn remember(&self, route: &Route) {
         let is_new = route.shard.home.as_ref() != Some(&route.address);
-        if is_new && self.needs_home() {
+        if is_new && self.needs_home() && !route.is_holder {
             let Route { shard, address, .. } = route;
             self.cluster
                 .routes
@@ -193,9 +206,11 @@ impl<'a> Call<'a> {
     fn route(&self) -> Route {
         let (shard, fetched) = self.cluster.routes.shard_of(self.operation.key());
         let usable = |address: &&Arc<str>| Some(*address) != self.avoid.as_ref();
+        let holder = self.holder(&shard);
+        let is_holder = holder.is_some();
         let first = match self.reads_anywhere() {
             true => self.nearest_replica(&shard),
-            false => shard.home.as_ref(),
+            false => holder.or(shard.home.as_ref()),
         };
         let address = match first.filter(usable) {
             Some(address) => Arc::clone(address),
@@ -205,7 +220,19 @@ impl<'a> Call<'a> {
             shard,
             fetched,
             address,
+            is_holder,
         }
+    }
+
+    /// The holder in this client's region. It gets only the first attempt, and not the only one: it may refuse.
+    fn holder<'s>(&self, shard: &'s Shard) -> Option<&'s Arc<str>> {
+        let shared = &self.cluster.shared;
+        shard.holder.as_ref().filter(|holder| {
+            self.follows_read_rule
+                && self.attempts == 0
+                && shared.config.retry.attempts_max > 1
+                && !shared.hints.avoids_holder(holder, shared.config.clock.now())
+        })
     }
 
     /// Whether any replica serves this, and none has sent it on to the home yet.
@@ -397,7 +424,10 @@ impl<'a> Call<'a> {
             op: Some(op),
             user_id: self.options.user_id.as_deref().unwrap_or_default().to_owned(),
             workload_ms: self.options.workload_ms.unwrap_or(0),
-            read_mode: proto::ReadMode::from(self.read_mode()).into(),
+            read_mode: match self.follows_read_rule && route.shard.lease_reads {
+                true => proto::ReadMode::Rule.into(),
+                false => proto::ReadMode::from(self.read_mode()).into(),
+            },
             staleness_ms: self.read_mode().staleness_ms(),
             open_session_ms: self.sequence.as_ref().map_or(0, |sequence| sequence.open_ms),
         }
@@ -412,6 +442,14 @@ impl<'a> Call<'a> {
             Kind::Refused(refusal) => return Err(self.failure(End::Refused(refusal), cause)),
             _ if self.attempts >= self.cluster.shared.config.retry.attempts_max => {
                 return Err(self.failure(End::Attempts, cause));
+            }
+            Kind::NotHome(_) if route.is_holder => {}
+            Kind::HostFailed | Kind::Unknown if route.is_holder => {
+                let shared = &self.cluster.shared;
+                shared
+                    .hints
+                    .note_failed_holder(&route.address, shared.config.clock.now());
+                self.avoid = Some(Arc::clone(&route.address));
             }
             Kind::NotHome(hint) => self.redirect(route, hint).await,
             Kind::StaleRoute => self.stumble(route, Pace::Refresh).await,

@@ -14,6 +14,9 @@ use tokio::sync::watch;
 /// A shard's leader opens a session with its first write even if its clock is this far behind.
 const SKEW_MAX_MS: u64 = 10_000;
 
+/// How long reads go to the home after their holder has failed.
+const HOLDER_PAUSE: Duration = Duration::from_secs(10);
+
 /// The latest reports of all hosts.
 #[derive(Default)]
 pub(crate) struct Hints {
@@ -21,6 +24,8 @@ pub(crate) struct Hints {
     pub(crate) map: watch::Sender<(u64, String)>,
     /// By address: a host's clock, and the client's when it arrived. A host of an older release reports 0.
     clocks: Mutex<BTreeMap<String, (u64, Duration)>>,
+    /// By address: until when reads avoid a holder.
+    failed_holders: Mutex<BTreeMap<String, Duration>>,
 }
 
 impl Hints {
@@ -61,6 +66,21 @@ impl Hints {
             |(clock_ms, at): &(u64, Duration)| (Duration::from_millis(*clock_ms) + then).saturating_sub(*at);
         let latest = self.clocks().values().map(shown).max()?;
         u64::try_from(latest.as_millis()).ok()
+    }
+
+    pub(crate) fn note_failed_holder(&self, address: &str, now: Duration) {
+        self.failed_holders()
+            .insert(address.to_owned(), now + HOLDER_PAUSE);
+    }
+
+    pub(crate) fn avoids_holder(&self, address: &str, now: Duration) -> bool {
+        self.failed_holders()
+            .get(address)
+            .is_some_and(|until| now < *until)
+    }
+
+    fn failed_holders(&self) -> MutexGuard<'_, BTreeMap<String, Duration>> {
+        self.failed_holders.lock().expect("no panic under this lock")
     }
 
     fn clocks(&self) -> MutexGuard<'_, BTreeMap<String, (u64, Duration)>> {

@@ -65,6 +65,7 @@ pub(crate) async fn follow_nearest_zone(cluster: Arc<Cluster>) {
             } else if current.is_empty() && round_trips.len() > 1 {
                 // Or else one endpoint would draw all homes to its zone, for no gain.
                 shared.adopt_origin("");
+                cluster.routes.move_to("");
             }
         }
         shared.config.clock.sleep(INTERVAL).await;

@@ -6,8 +6,8 @@ use crate::admin::{AdminClient, Effect};
 use crate::error::AdminError;
 use crate::proto::placement_admin_client::PlacementAdminClient;
 use crate::proto::{
-    ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest, MigrationReply,
-    RecoverPlacementReply, RecoverPlacementRequest, RulesReply, RulesRequest,
+    ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
+    MigrationReply, RecoverPlacementReply, RecoverPlacementRequest, RulesReply, RulesRequest,
 };
 
 type Stub = PlacementAdminClient<Channel>;
@@ -55,6 +55,15 @@ impl AdminClient {
         };
         let limit = self.shared.config.deadline.saturating_add(SURVEY_TIME);
         self.call_service(limit, Effect::Changes, request, ask).await
+    }
+
+    /// Sets or removes the read rule of the cluster or of a prefix. Needs cluster version 6.
+    pub async fn change_reads(&self, request: ChangeReadsRequest) -> Result<ChangeRulesReply, AdminError> {
+        let ask = |channel, request: ChangeReadsRequest| async move {
+            Stub::new(channel).change_reads(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
     }
 
     /// Adds or removes a standby, or shifts votes. Answers once the migration is logged.

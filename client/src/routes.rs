@@ -72,6 +72,10 @@ pub(crate) struct Shard {
     pub(crate) replicas: Vec<Arc<str>>,
     /// The first of them that lies in the client's zone.
     pub(crate) near: Option<Arc<str>>,
+    /// Whether its read rule allows leases.
+    pub(crate) lease_reads: bool,
+    /// The holder of a read lease that is nearer than the home: in the client's zone, or else in its region.
+    pub(crate) holder: Option<Arc<str>>,
 }
 
 /// A shard map that contradicts itself.
@@ -210,6 +214,9 @@ impl RoutingTable {
             .filter(in_zone)
             .map(|host| host.host_id)
             .collect();
+        let region = reply.hosts.iter().find(in_zone).map(|host| &host.region);
+        let in_region = reply.hosts.iter().filter(|host| Some(&host.region) == region);
+        let in_region: BTreeSet<u64> = in_region.map(|host| host.host_id).collect();
         let mut zones: BTreeMap<String, Vec<Arc<str>>> = BTreeMap::new();
         for host in reply.hosts.iter().cloned() {
             zones.entry(host.zone).or_default().push(host.address.into());
@@ -224,7 +231,7 @@ impl RoutingTable {
                 });
             }
             next = Some(route.end.clone()).filter(|end| !end.is_empty());
-            shards.push(Arc::new(Shard::locate(route, &hosts, &near)));
+            shards.push(Arc::new(Shard::locate(route, &hosts, &near, &in_region)));
         }
         keep_unchanged(base, None, &mut next, &mut shards);
         match (shards.last(), next) {
@@ -290,10 +297,24 @@ fn keep_unchanged(
 }
 
 impl Shard {
-    fn locate(route: ShardRoute, hosts: &BTreeMap<u64, Arc<str>>, near: &BTreeSet<u64>) -> Self {
+    fn locate(
+        route: ShardRoute,
+        hosts: &BTreeMap<u64, Arc<str>>,
+        near: &BTreeSet<u64>,
+        in_region: &BTreeSet<u64>,
+    ) -> Self {
+        let readers = std::iter::once(&route.home).chain(&route.holders);
+        let nearest = readers
+            .filter(|id| in_region.contains(*id))
+            .min_by_key(|id| !near.contains(*id));
+        let holder = nearest
+            .filter(|id| **id != route.home)
+            .and_then(|id| hosts.get(id).cloned());
         let near = route.hosts.iter().find(|id| near.contains(id));
         Self {
             near: near.and_then(|id| hosts.get(id).cloned()),
+            lease_reads: route.lease_reads,
+            holder,
             id: route.shard_id,
             start: route.start,
             end: route.end,
@@ -420,6 +441,38 @@ mod tests {
                 None,
                 "{zone}: it has no replica there"
             );
+        }
+    }
+
+    #[test]
+    fn a_holder_is_used_where_it_is_nearer_than_the_home() {
+        let host = |(host_id, region): (u64, &str)| HostAddress {
+            host_id,
+            address: format!("host{host_id}"),
+            zone: format!("z{host_id}"),
+            region: region.to_owned(),
+        };
+        let reply = ShardMapReply {
+            hosts: (1..)
+                .zip(["us", "us", "us", "eu", "eu", "ap"])
+                .map(host)
+                .collect(),
+            shards: vec![ShardRoute {
+                holders: vec![2, 4],
+                ..route(1, "", "", 1)
+            }],
+            ..ShardMapReply::default()
+        };
+        for (zone, holder) in [
+            ("z1", None),
+            ("z2", Some("host2")),
+            ("z3", None),
+            ("z5", Some("host4")),
+            ("z6", None),
+            ("", None),
+        ] {
+            let table = RoutingTable::parse(reply.clone(), zone, &[]).unwrap();
+            assert_eq!(table.shard_of(b"k").holder.as_deref(), holder, "{zone}");
         }
     }
 

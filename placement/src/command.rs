@@ -339,6 +339,27 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Sets or removes the read rule of a prefix.
+    ChangeReads {
+        /// Empty for the whole cluster, keyspaces included.
+        #[serde(with = "crate::model::hex")]
+        prefix: Vec<u8>,
+        /// `None` removes the rule.
+        rule: Option<crate::ReadRule>,
+        /// Why, in words.
+        reason: String,
+        /// Mechanism time.
+        now_ms: u64,
+    },
+    /// Chooses the regions that hold a shard's read leases. It has an effect only under the rule `local`.
+    SetHolders {
+        /// The shard.
+        shard: ShardId,
+        /// The regions, and why.
+        holders: crate::Holders,
+        /// Mechanism time.
+        now_ms: u64,
+    },
     /// Creates, changes or drops a keyspace.
     ChangeKeyspace {
         /// What changes.
@@ -392,6 +413,8 @@ impl Command {
             | RewindClock { now_ms, .. }
             | ChangeRules { now_ms, .. }
             | ChangeSplitting { now_ms, .. }
+            | ChangeReads { now_ms, .. }
+            | SetHolders { now_ms, .. }
             | ChangeKeyspace { now_ms, .. }
             | JoinHost { now_ms, .. }
             | SetHostState { now_ms, .. }

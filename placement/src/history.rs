@@ -101,6 +101,8 @@ pub enum EventKind {
     ClockRewound,
     /// A keyspace was created, changed or dropped.
     KeyspaceChanged,
+    /// Other regions hold read leases of a shard.
+    HoldersChanged,
     /// Users, roles, certificates or the security mode changed.
     AuthChanged,
 }

@@ -1,4 +1,4 @@
-//! What operators ask of placement: a survival goal, and regions for key prefixes.
+//! What operators ask of placement: a survival goal, and regions and read rules for key prefixes.
 //!
 //! Rules name keys, not shards, so they hold through splits and merges. Repair splits shards at the bounds of
 //! each prefix, and no merge crosses one; a shard's rule is therefore that of its first key.
@@ -12,6 +12,7 @@ use thiserror::Error;
 use crate::fit::ShardRule;
 use crate::ids::Region;
 use crate::model::KeyRange;
+use crate::reads::ReadRule;
 use crate::rules::REPLICATION_FACTOR_MAX;
 
 /// With three voters, enough for two replicas in each of three regions.
@@ -53,6 +54,9 @@ pub struct Intent {
     /// Sorted by prefix, so the last match of a key is the longest.
     prefixes: Vec<PrefixRule>,
     changed_ms: Option<u64>,
+    /// Sorted likewise.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    reads: Vec<(Vec<u8>, ReadRule)>,
 }
 
 /// A change of some rules; the others stay.
@@ -91,7 +95,7 @@ pub enum RulesError {
     HomeOutside(Region),
     #[error("there is no rule for that prefix")]
     UnknownPrefix,
-    #[error("\"{}\" cannot be kept in one shard while a longer prefix has regions of its own", .0.escape_ascii())]
+    #[error("\"{}\" cannot be kept in one shard while a longer prefix has a rule of its own", .0.escape_ascii())]
     DividesPrefix(Vec<u8>),
 }
 
@@ -148,9 +152,67 @@ impl Intent {
     }
 
     fn bounds(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.prefixes
-            .iter()
-            .flat_map(|rule| std::iter::once(rule.prefix.clone()).chain(prefix_end(&rule.prefix)))
+        self.ruled_prefixes()
+            .flat_map(|prefix| std::iter::once(prefix.to_vec()).chain(prefix_end(prefix)))
+    }
+
+    /// The prefixes with a rule of any kind.
+    pub(crate) fn ruled_prefixes(&self) -> impl Iterator<Item = &[u8]> {
+        let placed = self.prefixes.iter().map(|rule| rule.prefix.as_slice());
+        placed.chain(self.reads.iter().map(|(prefix, _)| prefix.as_slice()))
+    }
+
+    /// The read rules by prefix, in key order.
+    pub fn reads(&self) -> &[(Vec<u8>, ReadRule)] {
+        &self.reads
+    }
+
+    /// The read rule for a key.
+    pub fn reads_at(&self, key: &[u8]) -> ReadRule {
+        let longest = self.reads.iter().rfind(|(prefix, _)| key.starts_with(prefix));
+        longest.map_or(ReadRule::Index, |(_, rule)| *rule)
+    }
+
+    /// The strictest read rule of any key in `range`, which may not have been split at a new prefix yet.
+    pub(crate) fn reads_within(&self, range: &KeyRange) -> ReadRule {
+        let mut strictest = self.reads_at(&range.start);
+        for (prefix, rule) in &self.reads {
+            if range.contains(prefix) {
+                strictest = strictest.min(*rule);
+            } else if !range.start.starts_with(prefix) {
+                continue;
+            }
+            if let Some(end) = prefix_end(prefix).filter(|end| range.contains(end)) {
+                strictest = strictest.min(self.reads_at(&end));
+            }
+        }
+        strictest
+    }
+
+    /// The rules after the read rule of `prefix` is set or removed.
+    pub(crate) fn with_reads(
+        &self,
+        prefix: &[u8],
+        rule: Option<ReadRule>,
+        now_ms: u64,
+    ) -> Result<Self, RulesError> {
+        let mut reads = self.reads.clone();
+        match (
+            reads.binary_search_by(|(known, _)| known.as_slice().cmp(prefix)),
+            rule,
+        ) {
+            _ if prefix.len() > PREFIX_BYTES_MAX => return Err(RulesError::PrefixLength(prefix.len())),
+            (Ok(at), Some(rule)) => reads[at].1 = rule,
+            (Ok(at), None) => drop(reads.remove(at)),
+            (Err(_), None) => return Err(RulesError::UnknownPrefix),
+            (Err(_), Some(_)) if reads.len() >= PREFIXES_MAX => return Err(RulesError::TooManyPrefixes),
+            (Err(at), Some(rule)) => reads.insert(at, (prefix.to_vec(), rule)),
+        }
+        Ok(Self {
+            reads,
+            changed_ms: Some(now_ms),
+            ..self.clone()
+        })
     }
 
     /// The rules after `change`.
@@ -161,6 +223,7 @@ impl Intent {
             standbys_max: change.standbys_max.or(self.standbys_max),
             prefixes: self.prefixes.clone(),
             changed_ms: Some(now_ms),
+            reads: self.reads.clone(),
         };
         if let Some(prefix) = &change.remove_prefix {
             let at = next.position(prefix).map_err(|_| RulesError::UnknownPrefix)?;

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{PrefixRule, Refusal, Region, ShardId, ShardRule, Survival};
+use crate::{PrefixRule, ReadRule, Refusal, Region, ShardId, ShardRule, Survival};
 
 const NAME_BYTES_MAX: usize = 63;
 const QUOTA_BYTES_MIN: u64 = 1 << 10;
@@ -40,6 +40,9 @@ pub struct Keyspace {
     pub regions: BTreeSet<Region>,
     /// The region that holds the home whenever it can.
     pub home: Option<Region>,
+    /// The read rule.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reads: Option<ReadRule>,
 }
 
 /// A change of the set of keyspaces.
@@ -112,6 +115,7 @@ impl Keyspace {
             survive: None,
             regions: BTreeSet::new(),
             home: None,
+            reads: None,
         }
     }
 

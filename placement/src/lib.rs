@@ -42,6 +42,7 @@ mod model;
 mod models;
 pub mod planner;
 mod procedure;
+mod reads;
 mod recovery;
 mod rejoin;
 mod repair;
@@ -82,6 +83,7 @@ pub use procedure::{
     Action, Fenced, HostView, LeaderView, Membership, MergeStep, Observation, Pacer, ReplicaProgress,
     next_actions, strays,
 };
+pub use reads::{Holders, ReadRule};
 pub use recovery::{LogEnd, Recovery, Succession, recovery_refusal};
 pub use repair::{Unmet, overdue_hosts, placement_group_target, repairs, repairs_within, unmet_rules};
 pub use response::{Accepted, Refusal, Response, Slot, Tombstone};

@@ -233,6 +233,9 @@ pub struct Shard {
     /// The split that made it, from cluster version 6 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boundary: Option<crate::Boundary>,
+    /// Where the planner wants read leases; see [`Placement::holders`](crate::Placement::holders).
+    #[serde(default, skip_serializing_if = "crate::rules::is_default")]
+    pub holders: crate::Holders,
 }
 
 /// The range that a shard's log began with: a replica that is sent the log from its beginning must begin with it, too, or

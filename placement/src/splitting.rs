@@ -147,11 +147,7 @@ impl Splitting {
     }
 
     pub(crate) fn check_against(&self, intent: &Intent) -> Result<(), RulesError> {
-        match intent
-            .prefixes()
-            .iter()
-            .find_map(|rule| self.divided_at(&rule.prefix))
-        {
+        match intent.ruled_prefixes().find_map(|prefix| self.divided_at(prefix)) {
             Some(prefix) => Err(RulesError::DividesPrefix(prefix.to_vec())),
             None => Ok(()),
         }

@@ -74,11 +74,16 @@ impl Command {
             }
             Command::ChangeSplitting { .. } => ClusterVersion::LOCALITY,
             Command::SetCondition { .. } => ClusterVersion::LOCALITY,
+            Command::ChangeReads { .. } | Command::SetHolders { .. } => ClusterVersion::LOCALITY,
             Command::RewindClock { .. } => ClusterVersion::SHARD_RULES,
             Command::ChangeKeyspace {
                 change: Create(keyspace) | Update { keyspace, .. },
                 ..
-            } if keyspace.request_bytes_max.or(keyspace.txn_ops_max).is_some() => ClusterVersion::LOCALITY,
+            } if keyspace.request_bytes_max.or(keyspace.txn_ops_max).is_some()
+                || keyspace.reads.is_some() =>
+            {
+                ClusterVersion::LOCALITY
+            }
             Command::ChangeKeyspace { .. } => ClusterVersion::KEYSPACES,
             Command::ChangeAuth { .. } | Command::By { .. } => ClusterVersion::SECURITY,
             _ => ClusterVersion::FIRST,

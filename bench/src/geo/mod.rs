@@ -11,4 +11,4 @@ mod report;
 mod run;
 
 pub use report::{GeoReport, Goal, Latencies, Row, StoreName};
-pub use run::{GeoOptions, geo};
+pub use run::{GeoOptions, geo, geo_without_model};

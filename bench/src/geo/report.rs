@@ -25,7 +25,7 @@ pub enum Goal {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum StoreName {
-    /// Godwit, placed by the model.
+    /// Godwit.
     Godwit,
     /// etcd.
     Etcd,
@@ -52,6 +52,12 @@ pub struct GeoReport {
     pub etcd_version: String,
     /// Godwit's limits and settings that differ from the defaults.
     pub settings: Vec<String>,
+    /// Godwit's read rule.
+    pub read_rule: String,
+    /// The share of the trace's reads that were turned into writes.
+    pub writes_percent: u8,
+    /// The first accesses, which both stores serve unmeasured.
+    pub warm_up_rows: usize,
     /// One for each store and goal.
     pub rows: Vec<Row>,
     /// Godwit's mean latency divided by etcd's.

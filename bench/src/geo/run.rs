@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use client::proto::Survive;
 use placement::Zone;
+use placement::planner::RttMatrix;
+use server::cli::ReadsArg;
 use server::config::PolicyName;
 use server::demo::{
-    Cluster, Measured, OPERATIONS_PER_S, Prepared, Replayer, Trial, Workload, changed_settings,
+    Cluster, Measured, OPERATIONS_PER_S, Prepared, Replayer, Site, Trial, Untrained, Workload,
+    changed_settings,
 };
-use server::replay::RowKind;
+use server::replay::{ReplayPlan, RowKind, Trace};
 use server::report::Price;
 
 use super::etcd::GeoEtcd;
@@ -33,35 +36,137 @@ pub struct GeoOptions {
     pub settings: Vec<String>,
 }
 
+/// What etcd replays.
+pub(super) struct Replay<'a> {
+    pub(super) sites: &'a [Site],
+    pub(super) rtt: &'a RttMatrix,
+    trace: &'a Trace,
+    plan: &'a ReplayPlan,
+    warm_up_windows: usize,
+}
+
 /// Runs the comparison. Failed operations and lost writes are part of the report.
 ///
 /// # Errors
 /// When the trace cannot be used, or a cluster does not start or keep its leader.
 pub async fn geo(options: &GeoOptions) -> anyhow::Result<GeoReport> {
-    let etcd = Etcd::find(options.etcd.as_deref())?;
-    std::fs::create_dir_all(&options.directory).with_context(|| options.directory.display().to_string())?;
+    let (etcd, begun) = begin(options)?;
     let prepared = Prepared::new(&options.workload)?;
     let mut report = GeoReport {
         trace: prepared.name.clone(),
         from_ms: prepared.plan.slice.from_ms,
-        days: options.workload.days,
         shards: prepared.shards(),
-        operations_per_s: OPERATIONS_PER_S,
         network: prepared.describe_network(),
-        godwit_version: Godwit::own(prepared.shards(), Route::Stream)?.version()?,
-        etcd_version: etcd.version()?,
         settings: [changed_settings(), options.settings.clone()].concat(),
-        ..GeoReport::default()
+        ..begun
+    };
+    let replay = Replay {
+        sites: &prepared.sites,
+        rtt: &prepared.rtt,
+        trace: &prepared.trace,
+        plan: &prepared.plan,
+        warm_up_windows: 0,
     };
     for &goal in &options.goals {
         let directory = tempfile::tempdir_in(&options.directory)?;
         println!("\netcd, surviving a {goal}");
-        let theirs = run_etcd(&etcd, goal, &prepared, directory.path()).await?;
+        let theirs = run_etcd(&etcd, goal, &replay, directory.path()).await?;
         println!("\ngodwit, surviving a {goal}");
         let ours = run_godwit(options, goal, &prepared, directory.path()).await?;
         report.add(ours, theirs);
     }
     Ok(report)
+}
+
+/// Runs the comparison on a default cluster with the read rule `reads`, and with `writes_percent` of the trace's reads
+/// turned into writes. The workload's shards and seed are not used.
+///
+/// # Errors
+/// As for [`geo`].
+pub async fn geo_without_model(
+    options: &GeoOptions,
+    reads: ReadsArg,
+    writes_percent: u8,
+) -> anyhow::Result<GeoReport> {
+    let (etcd, begun) = begin(options)?;
+    let untrained = Untrained::read(&options.workload.source, options.workload.days, writes_percent)?;
+    let Untrained {
+        name,
+        trace,
+        plan,
+        sites,
+        rtt,
+    } = &untrained;
+    let mut report = GeoReport {
+        trace: name.clone(),
+        from_ms: plan.slice.from_ms,
+        shards: 1,
+        network: untrained.describe_network(),
+        read_rule: placement::ReadRule::from(reads).to_string(),
+        writes_percent,
+        warm_up_rows: plan.windows[0].rows.len(),
+        ..begun
+    };
+    println!(
+        "{name}: {} accesses, of which the first {} are not measured\n{}",
+        plan.rows(),
+        report.warm_up_rows,
+        report.network
+    );
+    let replay = Replay {
+        sites,
+        rtt,
+        trace,
+        plan,
+        warm_up_windows: 1,
+    };
+    let program = Godwit::own(1, Route::Stream)?.program;
+    for &goal in &options.goals {
+        let directory = tempfile::tempdir_in(&options.directory)?;
+        println!("\netcd, surviving a {goal}");
+        let theirs = run_etcd(&etcd, goal, &replay, directory.path()).await?;
+        println!("\ngodwit, surviving a {goal}, reads {}", report.read_rule);
+        let cluster = untrained
+            .start(
+                &program,
+                directory.path(),
+                survive(goal),
+                reads.into(),
+                &options.settings,
+            )
+            .await?;
+        let (run, replayer) = untrained.run(&cluster).await?;
+        let ours = Row {
+            lost_writes: replayer.verify().await,
+            errors: replayer.errors(),
+            ..Row::new(StoreName::Godwit, goal, &run.measured, run.price)
+        };
+        report.add(ours, theirs);
+    }
+    Ok(report)
+}
+
+/// Finds etcd, and fills in the part of the report that does not depend on the trace.
+fn begin(options: &GeoOptions) -> anyhow::Result<(Etcd, GeoReport)> {
+    let etcd = Etcd::find(options.etcd.as_deref())?;
+    std::fs::create_dir_all(&options.directory).with_context(|| options.directory.display().to_string())?;
+    let report = GeoReport {
+        days: options.workload.days,
+        operations_per_s: OPERATIONS_PER_S,
+        godwit_version: Godwit::own(1, Route::Stream)?.version()?,
+        etcd_version: etcd.version()?,
+        settings: options.settings.clone(),
+        read_rule: placement::ReadRule::Index.to_string(),
+        ..GeoReport::default()
+    };
+    Ok((etcd, report))
+}
+
+fn survive(goal: Goal) -> Survive {
+    match goal {
+        Goal::Zone => Survive::Zone,
+        Goal::Region => Survive::Region,
+    }
 }
 
 async fn run_godwit(
@@ -70,12 +175,8 @@ async fn run_godwit(
     prepared: &Prepared,
     directory: &Path,
 ) -> anyhow::Result<Row> {
-    let survive = match goal {
-        Goal::Zone => Survive::Zone,
-        Goal::Region => Survive::Region,
-    };
     let program = Godwit::own(prepared.shards(), Route::Stream)?.program;
-    let cluster = Cluster::start(&program, prepared, directory, survive, &options.settings).await?;
+    let cluster = Cluster::start(&program, prepared, directory, survive(goal), &options.settings).await?;
     let trial = Trial::load(&cluster, prepared).await?;
     let run = trial.run(PolicyName::BurnModel).await?;
     Ok(Row {
@@ -85,14 +186,18 @@ async fn run_godwit(
     })
 }
 
-async fn run_etcd(etcd: &Etcd, goal: Goal, prepared: &Prepared, directory: &Path) -> anyhow::Result<Row> {
-    let layout = Layout::best(goal, &prepared.sites, &prepared.rtt, &operations(prepared));
+async fn run_etcd(etcd: &Etcd, goal: Goal, replay: &Replay<'_>, directory: &Path) -> anyhow::Result<Row> {
+    let layout = Layout::best(goal, replay.sites, replay.rtt, &operations(replay));
     let layout = layout.context("etcd needs three regions")?;
-    let store = GeoEtcd::start(etcd, &layout, prepared, directory).await?;
-    let replayer = Replayer::new(&store, &prepared.trace, &prepared.rtt);
-    replayer.load(&prepared.plan).await?;
+    let store = GeoEtcd::start(etcd, &layout, replay, directory).await?;
+    let replayer = Replayer::new(&store, replay.trace, replay.rtt);
+    replayer.load(replay.plan).await?;
     let mut measured = Measured::default();
-    for window in &prepared.plan.windows {
+    let (warm_up, windows) = replay.plan.windows.split_at(replay.warm_up_windows);
+    for window in warm_up {
+        replayer.replay(window).await;
+    }
+    for window in windows {
         measured.add(&replayer.replay(window).await);
         let leader = etcd.leader(&store.cluster).await?;
         anyhow::ensure!(
@@ -118,12 +223,12 @@ async fn run_etcd(etcd: &Etcd, goal: Goal, prepared: &Prepared, directory: &Path
 }
 
 /// The replayed operations by their client's zone.
-fn operations(prepared: &Prepared) -> BTreeMap<&Zone, u64> {
+fn operations<'a>(replay: &Replay<'a>) -> BTreeMap<&'a Zone, u64> {
     let mut counts = BTreeMap::new();
-    for window in &prepared.plan.windows {
-        for row in &prepared.trace.rows()[window.rows.clone()] {
+    for window in &replay.plan.windows {
+        for row in &replay.trace.rows()[window.rows.clone()] {
             let count = 1 + u64::from(row.kind == RowKind::Session);
-            *counts.entry(prepared.trace.zone(row)).or_default() += count;
+            *counts.entry(replay.trace.zone(row)).or_default() += count;
         }
     }
     counts

@@ -14,6 +14,7 @@ mod keyspaces;
 mod merges;
 mod models;
 mod propose;
+mod reads;
 pub(crate) mod rebuild;
 mod recover;
 mod settings;
@@ -96,6 +97,13 @@ impl Placement {
                 let origin = Origin::Manual;
                 self.change_splitting(stamp, &change, &Cause { origin, reason })
             }
+            Command::ChangeReads {
+                prefix, rule, reason, ..
+            } => {
+                let origin = Origin::Manual;
+                self.change_reads(stamp, &prefix, rule, &Cause { origin, reason })
+            }
+            Command::SetHolders { shard, holders, .. } => self.set_holders(stamp, shard, holders),
             Command::ChangeKeyspace { change, .. } => self.change_keyspace(stamp, change),
             Command::ChangeAuth {
                 change, fresh_key, ..

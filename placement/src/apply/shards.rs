@@ -41,6 +41,7 @@ impl Shard {
             keyspace: None,
             first_retention_ms: None,
             boundary: None,
+            holders: crate::Holders::default(),
         }
     }
 }

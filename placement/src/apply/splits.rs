@@ -115,6 +115,7 @@ fn successor_of(parent: &Shard, plan: &SplitPlan, range: KeyRange, migration: &M
         active: Some(migration.id),
         moved_window: parent.moved_window,
         home_window: parent.home_window,
+        holders: parent.holders.clone(),
         predecessors: migration
             .successors()
             .map(|(made, of)| (made.replica, of))

@@ -27,6 +27,7 @@ mod explain;
 mod forecast;
 mod homes;
 mod input;
+pub mod leases;
 mod loads;
 mod measured;
 mod memory;

@@ -20,6 +20,7 @@ mod keyspaces;
 mod merges;
 mod observations;
 mod reacting;
+mod reads;
 mod rules;
 mod scripts;
 mod splits;

@@ -519,7 +519,9 @@ impl<'a> Job<'a> {
         if !self.range.contains(&first) {
             return Ok(0);
         }
-        let mut fetching = Box::pin(self.client.get(first));
+        // A lease holder's revision can precede writes to other keys.
+        let at_home = self.client.with_read_mode(client::ReadMode::Index);
+        let mut fetching = Box::pin(at_home.get(first));
         let fetched = match tokio::time::timeout(SILENCE_MAX, &mut fetching).await {
             Ok(fetched) => fetched,
             Err(_) => {

@@ -214,9 +214,21 @@ impl Store {
         self.in_map(|keyspace| HostId(keyspace.route.home))
     }
 
+    /// The holder of a read lease that should serve `call` instead of the home.
+    fn holder_for(&self, call: &Call) -> Option<HostId> {
+        let host = &self.front.host;
+        match call {
+            Call::Read(_) => host.map().holder_near(self.shard, host.id()),
+            _ => None,
+        }
+    }
+
     fn first_target(&self, call: &Call) -> Result<HostId, Error> {
         if let Call::StaleRead(_) = call {
             return Ok(self.front.host.id());
+        }
+        if let Some(holder) = self.holder_for(call) {
+            return Ok(holder);
         }
         let (mapped, mut redirect) = (self.mapped_home()?, lock(&self.redirect));
         redirect.take_if(|redirect| redirect.mapped != mapped);
@@ -249,14 +261,14 @@ impl Store {
         if !call.is_idempotent() {
             return reply.await;
         }
-        // A read need not wait until the link to a lost home times out.
+        // A read need not wait until the link to a lost home or holder times out.
         let mapped = self.mapped_home()?;
         loop {
             if let Ok(outcome) = timeout(REROUTE_INTERVAL, &mut reply).await {
                 return outcome;
             }
             let home = self.mapped_home()?;
-            if home != mapped && home != target {
+            if home != target && (home != mapped || self.holder_for(call) == Some(target)) {
                 return Err(AttemptError::NotHome(Some(home)));
             }
         }
@@ -275,7 +287,14 @@ impl Store {
         if *self.is_leaderless.borrow() {
             self.is_leaderless.send_replace(false);
         }
-        if let Some(actual) = redirected_to {
+        // A read may have been served by a holder.
+        let has_holders = || {
+            self.in_map(|keyspace| !keyspace.route.holders.is_empty())
+                .unwrap_or(false)
+        };
+        if let Some(actual) = redirected_to
+            && !(matches!(call, Call::Read(_)) && has_holders())
+        {
             *lock(&self.redirect) = self.mapped_home().ok().map(|mapped| Redirect { mapped, actual });
         }
     }

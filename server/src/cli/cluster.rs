@@ -119,6 +119,9 @@ pub struct InitArgs {
     /// The failure that every shard must stay available through [default: none; shards stay as spread over regions as they begin]
     #[arg(long, value_name = "GOAL")]
     pub survive: Option<super::SurviveArg>,
+    /// How reads are made linearizable [default: index]
+    #[arg(long, value_name = "RULE")]
+    pub reads: Option<super::ReadsArg>,
 }
 
 /// At most one of the two. With neither there is one shard, which is split by itself once it is large, or much is asked of it.

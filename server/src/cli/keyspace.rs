@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{ArgGroup, Args, Subcommand};
 use placement::{Keyspace, KeyspaceError};
 
-use super::SurviveArg;
+use super::{ReadsArg, SurviveArg};
 
 /// Flags of `godwit keyspace`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -73,6 +73,9 @@ pub struct KeyspaceSettings {
     /// The failure that it must stay available through [default: the cluster's goal]
     #[arg(long, value_name = "GOAL")]
     pub survive: Option<SurviveArg>,
+    /// How reads are made linearizable [default: the cluster's rule]
+    #[arg(long, value_name = "RULE")]
+    pub reads: Option<ReadsArg>,
     /// The only regions that may hold its replicas
     #[arg(long, value_name = "REGION,REGION", value_delimiter = ',')]
     pub regions: Vec<String>,

@@ -21,7 +21,7 @@ pub struct KvArgs {
           value_parser = clap::value_parser!(u64).range(1..=600_000))]
     pub deadline_ms: u64,
     /// Read mode
-    #[arg(long, global = true, value_enum, default_value_t = ReadChoice::Index)]
+    #[arg(long, global = true, value_enum, default_value_t = ReadChoice::Rule)]
     pub read: ReadChoice,
     /// Maximum staleness, with --read stale
     #[arg(long, global = true, value_name = "MS", default_value_t = 5_000)]
@@ -43,6 +43,8 @@ pub struct KvArgs {
 /// Who serves a read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum ReadChoice {
+    /// Follow the cluster's read rules: index, unless an operator has chosen leases
+    Rule,
     /// Read at the home after a quorum confirms its leadership
     Index,
     /// Read at the home under its leader lease; clock rates may differ by at most 10%

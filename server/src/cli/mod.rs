@@ -51,7 +51,7 @@ pub use model::{
 pub use moment::Moment;
 pub use partition::{PartitionArgs, PartitionSources};
 pub use plan::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
-pub use rules::{RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
+pub use rules::{ReadsArg, RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
 pub use security::{
     AccessArg, CertArgs, CertVerb, CredentialArgs, GrantKeysArgs, IssueArgs, ModeArg, NewPasswordArgs,
     RealmArgs, RoleVerb, SecurityArgs, SecurityVerb, UserVerb,

@@ -21,6 +21,37 @@ impl From<SurviveArg> for placement::Survival {
     }
 }
 
+/// How reads that name no mode are made linearizable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum ReadsArg {
+    /// The home asks a quorum; assumes nothing about clocks
+    Index,
+    /// By lease, at the home and in the regions where that pays; clock rates must differ by less than 10%
+    Local,
+    /// As local, but at every voter, so that each write waits for all of them
+    Everywhere,
+}
+
+impl From<ReadsArg> for placement::ReadRule {
+    fn from(rule: ReadsArg) -> Self {
+        match rule {
+            ReadsArg::Index => Self::Index,
+            ReadsArg::Local => Self::Local,
+            ReadsArg::Everywhere => Self::Everywhere,
+        }
+    }
+}
+
+impl From<ReadsArg> for client::proto::ReadRule {
+    fn from(rule: ReadsArg) -> Self {
+        match rule {
+            ReadsArg::Index => Self::Index,
+            ReadsArg::Local => Self::Local,
+            ReadsArg::Everywhere => Self::Everywhere,
+        }
+    }
+}
+
 /// Flags of `godwit admin rules`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct RulesArgs {
@@ -50,8 +81,11 @@ pub enum RulesVerb {
         /// The most standbys per shard, 0 to 8
         #[arg(long, group = "rule", value_name = "N")]
         standbys_max: Option<u32>,
+        /// How reads are made linearizable
+        #[arg(long, group = "rule", value_name = "RULE")]
+        reads: Option<ReadsArg>,
     },
-    /// Set the regions of the keys with a prefix, replacing that prefix's rule
+    /// Set the rules of a prefix; --regions and --home replace both, and --reads is independent of them
     #[command(group = ArgGroup::new("rule").required(true).multiple(true))]
     Prefix {
         /// The prefix; "" for all keys
@@ -62,11 +96,17 @@ pub enum RulesVerb {
         /// The region that holds the home whenever it can
         #[arg(long, group = "rule", value_name = "REGION")]
         home: Option<String>,
+        /// How reads are made linearizable
+        #[arg(long, group = "rule", value_name = "RULE")]
+        reads: Option<ReadsArg>,
     },
-    /// Remove the rule of a prefix
+    /// Remove the regions and home of a prefix
     Remove {
         /// The prefix
         prefix: String,
+        /// Remove its read rule instead
+        #[arg(long)]
+        reads: bool,
     },
     /// Switch partitioning by affinity on or off; it is on in new clusters and off in upgraded ones
     Affinity {

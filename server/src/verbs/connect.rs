@@ -19,7 +19,8 @@ pub(super) struct Caller {
     pub(super) user: String,
     pub(super) origin: String,
     pub(super) deadline: Duration,
-    pub(super) read_mode: ReadMode,
+    /// `None` follows the read rules.
+    pub(super) read_mode: Option<ReadMode>,
     /// Whether to retry while there is no cluster to connect to.
     pub(super) wait_for_cluster: bool,
     /// The trace that mutations belong to.
@@ -47,9 +48,11 @@ impl Connected {
             true => connect_until_deadline(connect, config).await?,
             false => connect_or_fail_fast(connect, config).await?,
         };
-        let client = client
-            .with_deadline(ends.saturating_sub(clock.now()))
-            .with_read_mode(caller.read_mode);
+        let client = client.with_deadline(ends.saturating_sub(clock.now()));
+        let client = match caller.read_mode {
+            Some(mode) => client.with_read_mode(mode),
+            None => client,
+        };
         Ok(Self { client, clock, ends })
     }
 

@@ -145,6 +145,7 @@ pub(super) fn shard(shard: &ShardStatus) -> Value {
         "replicas": each(&shard.replicas, replica),
         "migration_id": nonzero(shard.migration_id),
         "affinities": each(&shard.affinities, affinity),
+        "holders": shard.holders,
     })
 }
 
@@ -263,6 +264,8 @@ mod tests {
                 host_id: 1,
                 role: "voter".into(),
             }],
+            holders: vec![1],
+            holders_reason: String::new(),
             migration_id: 9,
             affinities: vec![HostAffinity {
                 host_id: 1,
@@ -271,7 +274,7 @@ mod tests {
         };
         let expected = json!({
             "shard_id": 7, "start": { "hex": "ff" }, "end": "", "gen": 2, "conf_ver": 5,
-            "home": null, "migration_id": 9,
+            "home": null, "migration_id": 9, "holders": [1],
             "replicas": [{ "replica_id": 31, "host_id": 1, "role": "voter" }],
             "affinities": [{ "host_id": 1, "score_ppm": 1_000_000 }],
         });

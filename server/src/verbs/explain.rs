@@ -49,6 +49,7 @@ pub(super) fn explained_text(told: &ExplainReply) -> String {
             escaped(text.trim_end_matches(": ").as_bytes())
         }));
     }
+    parts.extend(told.read_leases.as_ref().map(super::read_rules::leases_text));
     for (head, places) in [
         ("candidate homes", &told.homes),
         ("candidate hosts for a replica", &told.replicas),
@@ -241,6 +242,7 @@ pub(super) fn explained_document(told: &ExplainReply) -> Value {
         "shadowed": told.shadowed,
         "trials": each(&told.trials, trial),
         "verdicts": each(&told.verdicts, trial),
+        "read_leases": told.read_leases.as_ref().map(super::read_rules::leases_document),
         "start_split": told.start_split.as_ref().map(split),
         "end_split": told.end_split.as_ref().map(split),
     })

@@ -78,10 +78,16 @@ pub async fn init(connect: &ConnectArgs, args: InitArgs, out: &mut dyn Write) ->
     writeln!(out, "{}", confirmation(&reply.cluster_id, shards, args.hosts))?;
     explain_shards(&args, shards);
     let survival = match args.survive {
-        Some(goal) => super::rules::set_first_goal(connect, host, goal).await?,
+        Some(goal) => super::rules::set_first_goal(connect, host.clone(), goal).await?,
         None => NO_GOAL,
     };
     writeln!(out, "{survival}")?;
+    if let Some(rule) = args.reads {
+        super::rules::set_first_reads(connect, host, rule).await?;
+        if rule != crate::cli::ReadsArg::Index {
+            writeln!(out, "{}", super::read_rules::ASSUMPTION)?;
+        }
+    }
     Ok(Exit::Ok)
 }
 
@@ -198,6 +204,7 @@ mod tests {
     fn args(ranges: InitRanges) -> InitArgs {
         InitArgs {
             survive: None,
+            reads: None,
             ranges,
             replication_factor: 3,
             hosts: 0,

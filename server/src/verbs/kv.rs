@@ -342,13 +342,14 @@ impl Verb<'_> {
     }
 }
 
-fn read_mode(choice: ReadChoice, staleness_ms: u32) -> ReadMode {
-    match choice {
+fn read_mode(choice: ReadChoice, staleness_ms: u32) -> Option<ReadMode> {
+    Some(match choice {
+        ReadChoice::Rule => return None,
         ReadChoice::Index => ReadMode::Index,
         ReadChoice::Lease => ReadMode::Lease,
         ReadChoice::Follower => ReadMode::Follower,
         ReadChoice::Stale => ReadMode::Stale(Duration::from_millis(staleness_ms.into())),
-    }
+    })
 }
 
 fn exit(found: bool) -> Exit {

@@ -407,6 +407,8 @@ mod tests {
             conf_ver: 5,
             home: 2,
             replicas: vec![replica(1, "voter"), replica(2, "voter"), replica(4, "learner")],
+            holders: Vec::new(),
+            holders_reason: String::new(),
             migration_id: 9,
             affinities: vec![
                 HostAffinity {

@@ -37,6 +37,7 @@ mod outcome;
 mod pairs;
 mod partition;
 mod probe;
+mod read_rules;
 mod recover;
 mod recover_all;
 mod rules;

@@ -4,16 +4,16 @@ use client::AdminClient;
 use client::proto::change_replicas_request::Change;
 use client::proto::change_splitting_request::Change as Splitting;
 use client::proto::{
-    ChangeReplicasRequest, ChangeRulesRequest, ChangeSplittingRequest, PrefixRule, RulesReply, Survive,
-    VoteShift,
+    ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesRequest, ChangeSplittingRequest, PrefixRule,
+    ReadRule, RulesReply, Survive, VoteShift,
 };
 use serde_json::{Value, json};
 
 use super::admin::{Operator, accepted};
 use super::listing::Listing;
 use super::text::{self, escaped, words};
-use super::{VerbError, connect, documents};
-use crate::cli::{ConnectArgs, Encoding, RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
+use super::{VerbError, connect, documents, read_rules};
+use crate::cli::{ConnectArgs, Encoding, ReadsArg, RulesArgs, RulesVerb, ShiftArgs, StandbyArgs, SurviveArg};
 
 const ZONE_CONSEQUENCE: &str = "Shards survive the loss of a zone. If a whole region is lost, those with their quorum there are\n\
     unavailable until it returns. If it never does, `godwit admin recover` loses their latest writes, and a\n\
@@ -24,13 +24,18 @@ const REGION_CONSEQUENCE: &str =
 enum RulesRequest {
     Placement(ChangeRulesRequest),
     Splitting(ChangeSplittingRequest),
+    Reads(ChangeReadsRequest),
 }
 
 impl Operator<'_> {
     pub(super) async fn rules(&self, args: RulesArgs) -> Result<Listing, VerbError> {
         if let Some(verb) = args.verb {
+            let reads = reads_request(&verb, args.encoding, args.reason.clone())?;
             self.change_rules(request_of(verb, args.encoding, args.reason)?)
                 .await?;
+            if let Some(request) = reads {
+                self.change_rules(RulesRequest::Reads(request)).await?;
+            }
         }
         Ok(Listing::Rules(self.calls.rules().await.map_err(self.failed())?))
     }
@@ -77,6 +82,7 @@ impl Operator<'_> {
         }
         let reply = match request {
             RulesRequest::Placement(request) => self.calls.change_rules(request).await,
+            RulesRequest::Reads(request) => self.calls.change_reads(request).await,
             RulesRequest::Splitting(request) => self.calls.change_splitting(request).await,
         };
         match reply
@@ -107,12 +113,29 @@ pub(super) async fn set_first_goal(
     Ok(consequence(goal).unwrap_or_default())
 }
 
+/// Sets the read rule of a new cluster.
+pub(super) async fn set_first_reads(
+    connect: &ConnectArgs,
+    calls: AdminClient,
+    rule: ReadsArg,
+) -> Result<(), VerbError> {
+    let request = ChangeReadsRequest {
+        rule: ReadRule::from(rule).into(),
+        reason: "godwit init".to_owned(),
+        ..ChangeReadsRequest::default()
+    };
+    Operator { connect, calls }
+        .change_rules(RulesRequest::Reads(request))
+        .await
+}
+
 pub(super) fn rules_text(rules: &RulesReply) -> String {
     let general = text::facts([
         ("survival goal", goal_text(rules)),
         ("replication factor", rules.replication_factor.to_string()),
         ("standbys", format!("at most {} per shard", rules.standbys_max)),
         ("affinity splits", affinity_text(rules)),
+        ("reads", read_rules::summary(rules)),
     ]);
     let row = |rule: &PrefixRule| {
         [
@@ -126,6 +149,7 @@ pub(super) fn rules_text(rules: &RulesReply) -> String {
     parts.extend((!rules.prefixes.is_empty()).then(|| text::table(columns, rules.prefixes.iter().map(row))));
     let kept = rules.kept_together.iter().map(|prefix| [text::quoted(prefix)]);
     parts.extend((kept.len() > 0).then(|| text::table([words("kept in one shard")], kept)));
+    parts.extend(read_rules::paragraphs(rules));
     parts.extend(consequence(rules.survive()).map(str::to_owned));
     parts.extend(
         rules
@@ -149,6 +173,7 @@ pub(super) fn summary_text(rules: &RulesReply) -> String {
         ("cluster version", version),
         ("survival goal", goal_text(rules)),
         ("affinity splits", affinity_text(rules)),
+        ("reads", read_rules::summary(rules)),
     ])
 }
 
@@ -170,6 +195,10 @@ pub(super) fn rules_document(rules: &RulesReply) -> Value {
         "zone_quorum_micros": rules.zone_quorum_micros,
         "partitions_by_affinity": rules.partitions_by_affinity,
         "affinity_gain": rules.affinity_gain.map(|gain| json!({ "splits": gain.splits, "saved_micros": gain.saved_micros })),
+        "reads": read_rules::name(rules.reads()),
+        "prefix_reads": documents::each(&rules.prefix_reads, read_rules::prefix_document),
+        "shards_with_holders": rules.shards_with_holders,
+        "local_reads_gain_micros": rules.local_reads_gain_micros,
         "kept_together": documents::each(&rules.kept_together, |prefix| text::octets(prefix)),
     })
 }
@@ -228,6 +257,30 @@ fn goal_of(goal: Option<SurviveArg>) -> Survive {
     }
 }
 
+fn reads_request(
+    verb: &RulesVerb,
+    encoding: Encoding,
+    reason: String,
+) -> Result<Option<ChangeReadsRequest>, VerbError> {
+    let (prefix, rule) = match verb {
+        RulesVerb::Set {
+            reads: Some(rule), ..
+        } => (bytes::Bytes::new(), ReadRule::from(*rule)),
+        RulesVerb::Prefix {
+            prefix,
+            reads: Some(rule),
+            ..
+        } => (encoding.decode(prefix)?, ReadRule::from(*rule)),
+        RulesVerb::Remove { prefix, reads: true } => (encoding.decode(prefix)?, ReadRule::Unspecified),
+        _ => return Ok(None),
+    };
+    Ok(Some(ChangeReadsRequest {
+        prefix,
+        rule: rule.into(),
+        reason,
+    }))
+}
+
 fn request_of(verb: RulesVerb, encoding: Encoding, reason: String) -> Result<RulesRequest, VerbError> {
     let unchanged = ChangeRulesRequest {
         reason: reason.clone(),
@@ -253,6 +306,7 @@ fn request_of(verb: RulesVerb, encoding: Encoding, reason: String) -> Result<Rul
             survive,
             replication_factor,
             standbys_max,
+            ..
         } => ChangeRulesRequest {
             survive: goal_of(survive).into(),
             replication_factor,
@@ -260,9 +314,13 @@ fn request_of(verb: RulesVerb, encoding: Encoding, reason: String) -> Result<Rul
             ..unchanged
         },
         RulesVerb::Prefix {
+            regions, home: None, ..
+        } if regions.is_empty() => unchanged,
+        RulesVerb::Prefix {
             prefix,
             regions,
             home,
+            ..
         } => ChangeRulesRequest {
             set_prefix: Some(PrefixRule {
                 prefix: encoding.decode(&prefix)?,
@@ -271,7 +329,8 @@ fn request_of(verb: RulesVerb, encoding: Encoding, reason: String) -> Result<Rul
             }),
             ..unchanged
         },
-        RulesVerb::Remove { prefix } => ChangeRulesRequest {
+        RulesVerb::Remove { reads: true, .. } => unchanged,
+        RulesVerb::Remove { prefix, .. } => ChangeRulesRequest {
             remove_prefix: Some(encoding.decode(&prefix)?),
             ..unchanged
         },

@@ -33,6 +33,7 @@ mod input_files;
 mod kills;
 mod leases;
 mod leaving;
+mod local_reads;
 mod membership;
 mod memory;
 mod merges;

@@ -523,6 +523,7 @@ impl State {
             conf_ver: 1,
             home: *home,
             hosts: self.addresses.keys().copied().collect(),
+            ..ShardRoute::default()
         }
     }
 

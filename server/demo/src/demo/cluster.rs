@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::proto::{
-    ChangeLimitsRequest, ChangeRulesRequest, CloseWindowRequest, InitRequest, MigrationsRequest, PlanOutcome,
-    SetBalancerRequest, ShardStatus, ShardsRequest, Survive,
+    ChangeLimitsRequest, ChangeRulesRequest, CloseWindowRequest, InitRequest, MigrationStatus,
+    MigrationsRequest, PlanOutcome, SetBalancerRequest, ShardStatus, ShardsRequest, Survive,
 };
 use client::{AdminClient, AdminError, Client, ClientConfig, TcpConnector};
 use godwit_localcluster::{HostSpec, LocalCluster, free_address};
@@ -156,6 +156,15 @@ impl Cluster {
         Ok(self.hosts.wait_until("a migration has ended", ended).await?)
     }
 
+    /// Every migration that the cluster remembers.
+    pub(super) async fn migrations(&self) -> Result<Vec<MigrationStatus>, DemoError> {
+        let all = MigrationsRequest {
+            include_ended: true,
+            limit: u32::MAX,
+        };
+        Ok(self.retry(|| self.admin.migrations(all)).await?.migrations)
+    }
+
     /// Every shard, as the placement group knows it.
     pub(super) async fn shards(&self) -> Result<Vec<ShardStatus>, DemoError> {
         Ok(self
@@ -220,7 +229,7 @@ pub(super) fn voters(shard: &ShardStatus) -> impl Iterator<Item = u64> {
     voters.map(|replica| replica.host_id)
 }
 
-fn accepted(refusal: String) -> Result<(), AdminError> {
+pub(super) fn accepted(refusal: String) -> Result<(), AdminError> {
     match refusal.is_empty() {
         true => Ok(()),
         false => Err(AdminError::Invalid { message: refusal }),

@@ -25,6 +25,7 @@ mod source;
 mod store;
 mod topology;
 mod trial;
+mod untrained;
 
 pub use cluster::Cluster;
 pub use error::DemoError;
@@ -38,6 +39,7 @@ pub use source::Source;
 pub use store::{Access, Store};
 pub use topology::{Site, ZONE_RTT_MICROS};
 pub use trial::{PolicyRun, Trial};
+pub use untrained::Untrained;
 
 const HOUR_MS: u64 = 3_600_000;
 const REPLICATION_FACTOR: u32 = 3;

@@ -50,12 +50,14 @@ impl Clients {
     }
 
     fn client(&self, access: Access<'_>) -> Client {
-        self.by_zone[access.zone].with_options(RequestOptions {
-            deadline: DEADLINE,
-            user_id: Some(access.user.into()),
-            workload_ms: Some(access.at_ms),
-            read_mode: client::ReadMode::default(),
-        })
+        self.by_zone[access.zone]
+            .with_options(RequestOptions {
+                deadline: DEADLINE,
+                user_id: Some(access.user.into()),
+                workload_ms: Some(access.at_ms),
+                read_mode: client::ReadMode::default(),
+            })
+            .with_read_rule()
     }
 }
 

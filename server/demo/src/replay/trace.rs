@@ -182,6 +182,16 @@ impl Trace {
         }
     }
 
+    /// Turns `percent` of the reads into writes, evenly spaced.
+    pub(crate) fn add_writes(&mut self, percent: u8) {
+        let reads = self.rows.iter_mut().filter(|row| row.kind == RowKind::Read);
+        for (number, row) in reads.enumerate() {
+            if number * usize::from(percent) % 100 < usize::from(percent) {
+                row.kind = RowKind::Write;
+            }
+        }
+    }
+
     /// All rows, in order of time.
     pub fn rows(&self) -> &[Row] {
         &self.rows

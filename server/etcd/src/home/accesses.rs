@@ -45,7 +45,8 @@ pub(super) fn record(
         origin,
         origin_id: None,
         op,
-        by_lease: matches!(call, Call::StaleRead(_)),
+        by_lease: matches!(call, Call::StaleRead(_))
+            || !op.is_write() && host.map().allows_leases(store.shard),
         key,
         user: "",
         bytes: (call.encoded_len() + answer.body.len()) as u64,

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use godwit_http::budget::Stage;
-use godwit_node::host::LocalShard;
+use godwit_node::host::{LocalRead, LocalShard};
 use placement::HostId;
 use storage::shard::ShardStore;
 use storage::shard::admission::check_command;
@@ -41,8 +41,8 @@ pub(crate) async fn execute(
         });
     }
     let (host, started) = (&store.front.host, Instant::now());
-    let home = store
-        .in_map(|keyspace| HostId(keyspace.route.home))
+    let (home, allows_leases) = store
+        .in_map(|keyspace| (HostId(keyspace.route.home), keyspace.route.lease_reads))
         .map_err(|_| AttemptError::NotHome(None))?;
     let other_home = Some(home).filter(|home| *home != host.id());
     let replica = Replica {
@@ -52,6 +52,7 @@ pub(crate) async fn execute(
     };
     let outcome = match call {
         Call::Write(command) => replica.write(command).await,
+        Call::Read(op) if allows_leases => Box::pin(replica.local_read(op)).await,
         Call::Read(op) => replica.linearizable_read(op).await,
         Call::StaleRead(StaleRead {
             op: Some(op),
@@ -164,6 +165,22 @@ impl Replica<'_> {
     async fn linearizable_read(&self, op: &pb::RequestOp) -> Outcome {
         self.store.confirm().await?;
         self.read(op).await
+    }
+
+    /// A holder waits for its whole log, since the revision in the header must never go back.
+    async fn local_read(&self, op: &pb::RequestOp) -> Outcome {
+        let (host, group) = (&self.store.front.host, &self.local.group);
+        if group.is_leader() {
+            host.count_local_read(LocalRead::Home);
+        } else if let Some(read) = group.read_at_holder(|_| true)
+            && read.wait().await.is_ok()
+        {
+            host.count_local_read(LocalRead::Holder);
+            return self.read(op).await;
+        } else {
+            host.count_local_read(LocalRead::Refused);
+        }
+        self.linearizable_read(op).await
     }
 
     async fn read(&self, op: &pb::RequestOp) -> Outcome {

@@ -163,7 +163,7 @@ async fn propose(host: &Host, local: &LocalShard, commands: Vec<Bytes>) -> Resul
     let shard = local.group.id();
     // A leader that is cut off would append the entry, and leave its outcome unknown.
     if local.group.is_leader() && !host.has_quorum(shard) {
-        read_index(host, shard).await?;
+        confirm(local.group.read_index()).await?;
     }
     let entry = local
         .rules(host)
@@ -180,16 +180,19 @@ async fn propose(host: &Host, local: &LocalShard, commands: Vec<Bytes>) -> Resul
 
 async fn confirm_batches(host: Host, shard: ShardId, mut turn: Turn<Responder<()>>) {
     while let Some(batch) = turn.take(u64::MAX, |_| 0) {
-        let confirmed = read_index(&host, shard).await;
+        let confirmed = match host.shard(shard).map(|local| local.group) {
+            Some(group) if host.map().allows_leases(shard) => confirm(Box::pin(group.read_at_home())).await,
+            Some(group) => confirm(group.read_index()).await,
+            None => Err(NotLeader(None)),
+        };
         for responder in batch {
             let _ = responder.send(confirmed);
         }
     }
 }
 
-async fn read_index(host: &Host, shard: ShardId) -> Result<(), NotLeader> {
-    let group = host.shard(shard).ok_or(NotLeader(None))?.group;
-    match timeout(CONFIRM_TIMEOUT, group.read_index()).await {
+async fn confirm(leadership: impl Future<Output = Result<(), ReadError>>) -> Result<(), NotLeader> {
+    match timeout(CONFIRM_TIMEOUT, leadership).await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(ReadError::NotLeader { leader })) => Err(NotLeader(leader)),
         Ok(Err(_)) | Err(_) => Err(NotLeader(None)),

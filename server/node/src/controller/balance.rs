@@ -206,6 +206,14 @@ impl Controller {
             forecaster.observe(&counts);
             let (model, forecast) = (forecaster.name().to_owned(), forecaster.forecast(next));
             self.retrain_if_due(policy, &model, windows);
+            let is_shadowed = self
+                .local
+                .machine
+                .state()
+                .is_shadowed(placement::Origin::Model, policy.as_str());
+            if !is_shadowed && !self.only_reacts(policy, &model) {
+                self.anticipate_reads(&forecast);
+            }
             let mut proposals = match forecast::follows_windows(policy) {
                 true => self.plan(&balancer, policy, &forecast, next, self.mode())?,
                 false => Vec::new(),

@@ -19,6 +19,7 @@ mod explain;
 mod forecast;
 mod gains;
 mod geography;
+mod holders;
 mod keyspaces;
 mod learning;
 mod loads;
@@ -124,6 +125,8 @@ pub(crate) struct Controller {
     observer: Observer,
     balancer: Arc<tokio::sync::Mutex<Balancer>>,
     planning: Arc<Mutex<balance::Planning>>,
+    /// Take it before the placement state.
+    leases: Arc<Mutex<placement::planner::leases::LeasePlanner>>,
     loads: Arc<Mutex<loads::RecentAccesses>>,
     splits: Arc<Mutex<splits::SplitQueue>>,
     needless: Arc<Mutex<merges::Needless>>,
@@ -153,6 +156,7 @@ impl Controller {
             observer,
             balancer: Arc::default(),
             planning: Arc::default(),
+            leases: Arc::default(),
             loads: Arc::default(),
             splits: Arc::default(),
             needless: Arc::default(),

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use placement::planner::leases::Served;
 use placement::planner::quorum::{self, Observed, Phases, REACTION_INTERVAL_MS};
 use placement::planner::{Counted, Forecast, PlannedMove};
 use placement::{
@@ -33,48 +34,58 @@ struct Baseline(Option<BTreeMap<(u64, String), (u64, u64)>>);
 
 impl Baseline {
     /// The accesses since the last report. The first one yields none: its totals may be days old.
-    fn advance(&mut self, totals: Vec<AccessTotal>) -> BTreeMap<ShardId, Counted> {
+    fn advance(&mut self, host: HostId, totals: Vec<AccessTotal>) -> Vec<Served> {
         let row = |total: AccessTotal| ((total.shard_id, total.origin), (total.reads, total.writes));
         let before = self.0.replace(totals.into_iter().map(row).collect());
-        let mut shards = BTreeMap::<ShardId, Counted>::new();
+        let mut served = Vec::new();
         let Some((before, now)) = before.zip(self.0.as_ref()) else {
-            return shards;
+            return served;
         };
         for (key, &(reads, writes)) in now {
             // A total that has fallen began again at zero, after a restart or with a new replica.
             let base = before.get(key).filter(|base| base.0 <= reads && base.1 <= writes);
             let (reads, writes) = base.map_or((reads, writes), |base| (reads - base.0, writes - base.1));
             if reads + writes > 0 {
-                let counted = shards.entry(ShardId(key.0)).or_default();
-                counted.reads += reads;
-                counted.writes += writes;
-                counted.origins.insert(Zone(key.1.clone()), reads + writes);
+                served.push(Served {
+                    host,
+                    shard: ShardId(key.0),
+                    origin: Zone(key.1.clone()),
+                    reads,
+                    writes,
+                });
             }
         }
-        shards
+        served
     }
 }
 
 impl Controller {
-    /// Reacts by the clock, unless windows are driven from outside.
+    /// Reacts by the clock, unless windows are driven from outside. Read leases are placed from the same polls.
     pub(super) async fn react(self) {
         let (config, profiler) = (&self.host.config().balancer, &self.host.config().profiler);
-        if !config.enabled || config.external_windows {
+        if !config.enabled {
             return;
         }
         let interval_ms = REACTION_INTERVAL_MS.min(profiler.real_window_ms() / ROUNDS_PER_WINDOW_MIN);
         let interval = Duration::from_millis(interval_ms).max(INTERVAL_MIN);
         let (mut baselines, mut since_ms) = (BTreeMap::new(), self.workload_ms());
+        let mut polled = self.host.uptime();
         loop {
             let (served, now_ms) = (self.poll_accesses(&mut baselines).await, self.workload_ms());
             let observed = Observed {
                 now_ms,
                 span_ms: now_ms.saturating_sub(std::mem::replace(&mut since_ms, now_ms)),
-                shards: self.served_at_home(served),
+                shards: self.served_at_home(&served),
             };
             // An unusable file of distances has its own alarm.
-            let proposals = self.reactions(&observed).unwrap_or_default();
+            let proposals = match config.external_windows {
+                true => Vec::new(),
+                false => self.reactions(&observed).unwrap_or_default(),
+            };
+            let span = self.host.uptime().saturating_sub(polled);
+            polled += span;
             let has_stepped = !self.propose_all(proposals).await.is_empty();
+            self.place_leases(&served, span.as_millis() as u64).await;
             tokio::time::sleep(if has_stepped {
                 interval.min(STEP_INTERVAL)
             } else {
@@ -130,7 +141,7 @@ impl Controller {
     }
 
     /// The log checks this again; a refused proposal would only fill it.
-    fn may_propose(&self, origin: Origin) -> bool {
+    pub(super) fn may_propose(&self, origin: Origin) -> bool {
         let (now_ms, state) = (self.clock.now_ms(), self.local.machine.state());
         !state.limits().paused.contains(&origin) && state.in_hours(now_ms)
     }
@@ -159,10 +170,7 @@ impl Controller {
         config.enabled && !config.external_windows && self.supports(ClusterVersion::LOCALITY)
     }
 
-    async fn poll_accesses(
-        &self,
-        baselines: &mut BTreeMap<HostId, Baseline>,
-    ) -> Vec<(HostId, ShardId, Counted)> {
+    async fn poll_accesses(&self, baselines: &mut BTreeMap<HostId, Baseline>) -> Vec<Served> {
         let hosts: BTreeMap<HostId, String> = {
             let state = self.local.machine.state();
             let up = state.hosts().values().filter(|host| host.state == HostState::Up);
@@ -177,13 +185,9 @@ impl Controller {
         .await;
         let mut served = Vec::new();
         for (host, totals) in hosts.into_keys().zip(replies) {
-            let shards = totals.map(|totals| baselines.entry(host).or_default().advance(totals));
-            served.extend(
-                shards
-                    .into_iter()
-                    .flatten()
-                    .map(|(shard, counted)| (host, shard, counted)),
-            );
+            if let Some(totals) = totals {
+                served.extend(baselines.entry(host).or_default().advance(host, totals));
+            }
         }
         served
     }
@@ -200,13 +204,19 @@ impl Controller {
     }
 
     /// What an earlier home or a follower served is no evidence against the present home.
-    fn served_at_home(&self, served: Vec<(HostId, ShardId, Counted)>) -> BTreeMap<ShardId, Counted> {
-        let state = self.local.machine.state();
-        served
-            .into_iter()
-            .filter(|(host, shard, _)| state.shard(*shard).and_then(Shard::home_host) == Some(*host))
-            .map(|(_, shard, counted)| (shard, counted))
-            .collect()
+    fn served_at_home(&self, served: &[Served]) -> BTreeMap<ShardId, Counted> {
+        let (state, mut shards) = (self.local.machine.state(), BTreeMap::<ShardId, Counted>::new());
+        for served in served {
+            if state.shard(served.shard).and_then(Shard::home_host) == Some(served.host) {
+                let counted = shards.entry(served.shard).or_default();
+                counted.reads += served.reads;
+                counted.writes += served.writes;
+                counted
+                    .origins
+                    .insert(served.origin.clone(), served.reads + served.writes);
+            }
+        }
+        shards
     }
 
     pub(super) fn workload_ms(&self) -> u64 {
@@ -229,8 +239,8 @@ mod tests {
                 writes: 0,
             };
             baseline
-                .advance(vec![total])
-                .remove(&ShardId(1))
+                .advance(HostId(1), vec![total])
+                .pop()
                 .map(|counted| counted.reads)
         });
         assert_eq!(news, [None, Some(30), None, Some(7), Some(3)]);

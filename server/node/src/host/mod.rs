@@ -31,6 +31,7 @@ pub use replicas::local::{LocalShard, ReplicaError};
 pub(crate) use replicas::{LocalPlacement, local::Beginning, merges::Absorber};
 pub(crate) use resources::{descriptors::open_files_max, space::adds_data};
 pub use routing::map::{KeyspaceRoute, MapHost, ShardMap};
+pub use routing::read_leases::LocalRead;
 pub(crate) use state::{AuthHooks, Machinery};
 pub use state::{Host, HostEnv, HostFailure};
 pub(crate) use upkeep::scrub;

@@ -22,6 +22,8 @@ pub(crate) struct Metrics {
     /// Terms in which this host has begun to lead a data shard.
     pub(crate) leaderships: IntCounter,
     pub(crate) refused_watches: IntCounter,
+    /// In the order of `LocalRead`.
+    pub(crate) local_reads: [IntCounter; 3],
     pub(crate) transactions: TransactionMetrics,
     pub(crate) peer_traffic: Traffic,
     pub(super) disk: DiskMetrics,
@@ -36,7 +38,14 @@ impl Metrics {
             registered.expect("each name is registered once");
             counter
         };
+        let local_reads = counters(
+            &registry,
+            "godwit_local_reads_total",
+            "Reads under a rule that allows leases: taken by the home, served by a holder, or refused.",
+            &["served"],
+        );
         Self {
+            local_reads: ["home", "holder", "refused"].map(|served| local_reads.with_label_values(&[served])),
             applied_entries: counter(
                 "godwit_raft_applied_entries_total",
                 "Entries applied by the replicas of this host's shards.",

@@ -67,7 +67,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
         "Status", "Hosts", "Shards", "ReplicaStates", "Usage", "Load", "Migrations", "History", "Departure",
         "Limits", "Windows", "Models", "Trust", "Explain", "DryRun",
     ]),
-    ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["ChangeRules", "ChangeSplitting", "ChangeReplicas"]),
+    ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["ChangeRules", "ChangeSplitting", "ChangeReads", "ChangeReplicas"]),
     ("godwit.v1.PlacementAdmin", Need::Role(Viewer), &["Rules"]),
     ("godwit.v1.Overview", Need::Role(Viewer), &["PlacementView", "AccessCounts"]),
     ("godwit.v1.Inspect", Need::Role(Viewer), &["HostHealth", "ShardLoads", "Diagnostics"]),

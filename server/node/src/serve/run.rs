@@ -297,6 +297,7 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.set_member(true);
     tracing::info!(host = %host.id(), cluster = host.cluster_id(), "member of a cluster");
     host.spawn(host.clone().follow_map());
+    host.spawn(host.clone().follow_read_leases());
     host.spawn(security::follow_auth(host.clone()));
     host.spawn(host.clone().make_successors());
     host.spawn(host.clone().keep_frozen());

@@ -97,6 +97,7 @@ pub(super) fn document(
         "max_request_bytes": settings.request_bytes_max,
         "max_txn_ops": settings.txn_ops_max,
         "survive": settings.survive.map(|goal| goal.to_string()),
+        "reads": settings.reads.map(|rule| rule.to_string()),
         "regions": settings.regions,
         "home_region": settings.home,
     })
@@ -121,6 +122,7 @@ fn rules(settings: &Keyspace) -> String {
     let regions = Vec::from_iter(settings.regions.iter().map(|region| region.0.as_str())).join(",");
     let rules = [
         settings.survive.map(|goal| format!("survive={goal}")),
+        settings.reads.map(|rule| format!("reads={rule}")),
         (!regions.is_empty()).then(|| format!("regions={regions}")),
         settings.home.as_ref().map(|home| format!("home={home}")),
         settings.retention_ms.map(|ms| format!("retention-ms={ms}")),

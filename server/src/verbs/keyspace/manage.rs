@@ -20,9 +20,17 @@ pub async fn keyspace(
     args: KeyspaceArgs,
     out: &mut dyn Write,
 ) -> Result<Exit, VerbError> {
+    let reads = match &args.verb {
+        KeyspaceVerb::Create { settings, .. } | KeyspaceVerb::Update { settings, .. } => settings.reads,
+        KeyspaceVerb::Import(import) => import.settings.reads,
+        _ => None,
+    };
     let admin = connect(hosts).await?;
     warn_of_slips(hosts, &args.verb).await;
     let (document, text) = Box::pin(run(&admin, args.verb)).await?;
+    if reads.is_some_and(|rule| rule != crate::cli::ReadsArg::Index) {
+        crate::output::notice(crate::verbs::read_rules::ASSUMPTION);
+    }
     match args.json {
         true => writeln!(out, "{document}")?,
         false => writeln!(out, "{}", text.trim_end())?,
@@ -89,7 +97,7 @@ async fn run(admin: &Admin, verb: KeyspaceVerb) -> Result<Output, KeyspaceError>
                 ..
             } = find(admin, &name).await?;
             if reset_rules {
-                (before.survive, before.regions, before.home) = Default::default();
+                (before.survive, before.regions, before.home, before.reads) = Default::default();
             }
             admin
                 .change(&KeyspaceChange::Update {
@@ -157,6 +165,7 @@ impl KeyspaceSettings {
             request_bytes_max: self.max_request_bytes.or(base.request_bytes_max),
             txn_ops_max: self.max_txn_ops.or(base.txn_ops_max),
             survive: survive.or(base.survive),
+            reads: self.reads.map(Into::into).or(base.reads),
             regions: match self.regions.is_empty() {
                 true => base.regions,
                 false => self.regions.iter().cloned().map(Region).collect(),

@@ -16,11 +16,13 @@ mod apply;
 mod fences;
 mod footprint;
 mod locks;
+mod pending;
 mod read;
 mod step;
 mod table;
 
 pub use footprint::Footprint;
+pub use pending::may_change;
 pub use read::{Intent, Stage, Validity};
 pub use step::{Commit, Part, ReadSpan, Step, StepKind, StepOutcome, TxnId};
 pub(super) use table::{Intents, IntentsBody};

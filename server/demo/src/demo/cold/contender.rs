@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use client::proto::{MigrationStatus, MigrationsRequest, PlanOutcome, ShardStatus};
+use client::proto::{MigrationStatus, PlanOutcome, ShardStatus};
 use godwit_node::config::PolicyName;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
@@ -23,7 +23,7 @@ pub(super) struct Contender<'a> {
 }
 
 #[derive(Default)]
-struct Seen<'a> {
+pub(in crate::demo) struct Seen<'a> {
     /// Migrations that have ended and are counted.
     migrations: BTreeSet<u64>,
     /// The size of each record that was written.
@@ -78,15 +78,9 @@ impl<'a> Contender<'a> {
 
     async fn observe(&self, rows: &[(Instant, Row)]) -> Result<Hour, DemoError> {
         let (cluster, mut seen) = (self.cluster, self.seen.lock().await);
-        for (_, row) in rows.iter().filter(|(_, row)| row.kind != RowKind::Read) {
-            let key = self.trace.key(row).as_bytes();
-            seen.records.insert(key, key.len() as u64 + u64::from(row.bytes));
-        }
-        let all = MigrationsRequest {
-            include_ended: true,
-            limit: u32::MAX,
-        };
-        let migrations = cluster.retry(|| cluster.admin.migrations(all)).await?.migrations;
+        let rows = rows.iter().map(|(_, row)| row);
+        seen.note_records(self.trace, rows.filter(|row| row.kind != RowKind::Read));
+        let migrations = cluster.migrations().await?;
         let balancer = cluster.retry(|| cluster.admin.status()).await?.balancer;
         let active = cluster.retry(|| cluster.admin.models("")).await?.active;
         let shards = cluster.shards().await?;
@@ -100,9 +94,24 @@ impl<'a> Contender<'a> {
     }
 }
 
-impl Seen<'_> {
+impl<'a> Seen<'a> {
+    pub(in crate::demo) fn note_records<'r>(
+        &mut self,
+        trace: &'a Trace,
+        rows: impl IntoIterator<Item = &'r Row>,
+    ) {
+        for row in rows {
+            let key = trace.key(row).as_bytes();
+            self.records.insert(key, key.len() as u64 + u64::from(row.bytes));
+        }
+    }
+
     /// The migrations that have ended since the last call.
-    fn count(&mut self, migrations: &[MigrationStatus], shards: &[ShardStatus]) -> PlanOutcome {
+    pub(in crate::demo) fn count(
+        &mut self,
+        migrations: &[MigrationStatus],
+        shards: &[ShardStatus],
+    ) -> PlanOutcome {
         let mut ended = PlanOutcome::default();
         for migration in migrations {
             if migration.ended_ms == 0 || !self.migrations.insert(migration.migration_id) {

@@ -8,4 +8,5 @@ mod fixed;
 mod run;
 mod schedule;
 
+pub(super) use contender::Seen as MigrationCount;
 pub(super) use run::{read, run};

@@ -68,8 +68,14 @@ impl ShardMap {
             version: placement.version(),
             index: RouteIndex::default(),
             cluster_id: placement.cluster_id().unwrap_or_default().to_owned(),
-            shards: placement.native_shards().map(route).collect(),
-            keyspaces: placement.keyspaces().map(keyspace_route).collect(),
+            shards: placement
+                .native_shards()
+                .map(|shard| route(placement, shard))
+                .collect(),
+            keyspaces: placement
+                .keyspaces()
+                .map(|keyspace| keyspace_route(placement, keyspace))
+                .collect(),
             decommissioned: gone.into_iter().map(|host| host.id).collect(),
             hosts: hosts
                 .into_iter()
@@ -210,12 +216,15 @@ impl ShardMap {
     }
 }
 
-fn keyspace_route((shard, settings): (&placement::Shard, &placement::Keyspace)) -> (ShardId, KeyspaceRoute) {
-    let (settings, route) = (settings.clone(), route(shard));
+fn keyspace_route(
+    placement: &Placement,
+    (shard, settings): (&placement::Shard, &placement::Keyspace),
+) -> (ShardId, KeyspaceRoute) {
+    let (settings, route) = (settings.clone(), route(placement, shard));
     (shard.id, KeyspaceRoute { settings, route })
 }
 
-fn route(shard: &placement::Shard) -> ShardRoute {
+fn route(placement: &Placement, shard: &placement::Shard) -> ShardRoute {
     ShardRoute {
         shard_id: shard.id.0,
         start: Bytes::copy_from_slice(&shard.range.start),
@@ -229,6 +238,8 @@ fn route(shard: &placement::Shard) -> ShardRoute {
         conf_ver: shard.epoch.conf_ver,
         home: shard.home_host().map_or(0, |host| host.0),
         hosts: shard.voters().map(|(_, host)| host.0).collect(),
+        lease_reads: placement.read_rule(shard) != placement::ReadRule::Index,
+        holders: placement.holders(shard).iter().map(|host| host.0).collect(),
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod map;
 pub(super) mod map_changes;
+pub(super) mod read_leases;
 
 use std::sync::{Arc, Mutex};
 

@@ -57,6 +57,7 @@ pub(in crate::service) fn explained(
         .native_shards()
         .find(|next| Some(&next.range.start) == shard.range.end.as_ref());
     Some(ExplainReply {
+        read_leases: None,
         start_split: split_reason(shard),
         end_split: next.and_then(split_reason),
         shard_id: account.shard.0,

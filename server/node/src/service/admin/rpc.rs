@@ -585,7 +585,10 @@ impl Admin for AdminService {
         let outlook = controller.explain(shard).await.map_err(balance_status)?;
         let explained = self.look(|state| explain::explained(&outlook, state))?;
         let unknown = || Status::not_found(format!("no shard {}, or its home is not known", shard.0));
-        Ok(Response::new(explained.ok_or_else(unknown)?))
+        Ok(Response::new(ExplainReply {
+            read_leases: controller.explain_leases(shard),
+            ..explained.ok_or_else(unknown)?
+        }))
     }
 
     async fn dry_run(&self, request: Request<DryRunRequest>) -> Result<Response<DryRunReply>, Status> {
@@ -817,6 +820,8 @@ pub(super) fn shard_status(state: &Placement, shard: &placement::Shard) -> Shard
             })
             .collect(),
         migration_id: shard.active.map_or(0, |migration| migration.0),
+        holders: state.holders(shard).iter().map(|host| host.0).collect(),
+        holders_reason: super::rules::holders_reason(state, shard),
         affinities: scores
             .into_iter()
             .map(|(host, score_ppm)| HostAffinity {

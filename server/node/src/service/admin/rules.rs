@@ -6,12 +6,12 @@ use client::proto::change_replicas_request::Change;
 use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::placement_admin_server::{PlacementAdmin, PlacementAdminServer};
 use client::proto::{
-    self, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
-    MigrationReply, RulesReply, RulesRequest, Survive,
+    self, ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest,
+    ChangeSplittingRequest, MigrationReply, RulesReply, RulesRequest, Survive,
 };
 use placement::{
-    Command, HostId, Placement, PrefixRule, ProposalKind, Region, RulesChange, ShardId, SplittingChange,
-    Survival,
+    Command, HostId, Placement, PrefixRule, ProposalKind, ReadRule, Region, RulesChange, Shard, ShardId,
+    SplittingChange, Survival,
 };
 use tonic::{Request, Response, Status};
 
@@ -52,6 +52,7 @@ impl PlacementAdmin for AdminService {
                 splits: gain.cuts as u64,
                 saved_micros: gain.saved_micros as u64,
             }),
+            local_reads_gain_micros: controller.local_reads_gain_micros(),
             ..self.look(rules)?
         }))
     }
@@ -102,6 +103,23 @@ impl PlacementAdmin for AdminService {
         self.recover_at_best_survivor(request).await
     }
 
+    async fn change_reads(
+        &self,
+        request: Request<ChangeReadsRequest>,
+    ) -> Result<Response<ChangeRulesReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::change_reads);
+        let ChangeReadsRequest { prefix, rule, reason } = request.into_inner();
+        let command = Command::ChangeReads {
+            prefix: prefix.into(),
+            rule: decode_read_rule(rule)?,
+            reason,
+            now_ms: self.host.now_ms(),
+        };
+        Ok(Response::new(ChangeRulesReply {
+            refused: self.change(command).await?,
+        }))
+    }
+
     async fn change_replicas(
         &self,
         request: Request<ChangeReplicasRequest>,
@@ -135,6 +153,18 @@ pub(super) fn in_force(state: &Placement) -> RulesReply {
         regions: rule.regions.iter().map(ToString::to_string).collect(),
         home_region: rule.home.clone().unwrap_or_default().0,
     });
+    let prefix_reads = state
+        .intent()
+        .reads()
+        .iter()
+        .filter(|(prefix, _)| !prefix.is_empty());
+    let prefix_reads = prefix_reads.map(|(prefix, rule)| proto::PrefixReads {
+        prefix: prefix.clone().into(),
+        rule: encode_read_rule(*rule).into(),
+    });
+    let held = state
+        .data_shards()
+        .filter(|shard| !state.holders(shard).is_empty());
     RulesReply {
         survive: survive.into(),
         replication_factor: state.rules().replication_factor,
@@ -147,7 +177,38 @@ pub(super) fn in_force(state: &Placement) -> RulesReply {
             .together()
             .map(bytes::Bytes::copy_from_slice)
             .collect(),
+        reads: encode_read_rule(state.intent().reads_at(&[])).into(),
+        prefix_reads: prefix_reads.collect(),
+        shards_with_holders: held.count() as u64,
         ..RulesReply::default()
+    }
+}
+
+pub(super) fn holders_reason(state: &Placement, shard: &Shard) -> String {
+    match state.read_rule(shard) {
+        ReadRule::Index => String::new(),
+        ReadRule::Local => shard.holders.reason.clone(),
+        ReadRule::Everywhere => "the read rule is everywhere".to_owned(),
+    }
+}
+
+fn encode_read_rule(rule: ReadRule) -> proto::ReadRule {
+    match rule {
+        ReadRule::Index => proto::ReadRule::Index,
+        ReadRule::Local => proto::ReadRule::Local,
+        ReadRule::Everywhere => proto::ReadRule::Everywhere,
+    }
+}
+
+fn decode_read_rule(rule: i32) -> Result<Option<ReadRule>, Status> {
+    match proto::ReadRule::try_from(rule) {
+        Ok(proto::ReadRule::Unspecified) => Ok(None),
+        Ok(proto::ReadRule::Index) => Ok(Some(ReadRule::Index)),
+        Ok(proto::ReadRule::Local) => Ok(Some(ReadRule::Local)),
+        Ok(proto::ReadRule::Everywhere) => Ok(Some(ReadRule::Everywhere)),
+        Err(_) => Err(Status::invalid_argument(
+            "the read rule must be index, local or everywhere",
+        )),
     }
 }
 

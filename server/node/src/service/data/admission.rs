@@ -19,7 +19,7 @@ use super::queue::Queue;
 use super::reads::read_in_turn;
 use super::spread::Part;
 use super::writes::mutate_in_turn;
-use super::{contention, entry_limits, reply, steps, waits};
+use super::{contention, entry_limits, holder_reads, reply, steps, waits};
 use crate::host::{Host, LocalShard, adds_data};
 
 /// How long requests wait here for the end of an election before they are sent on.
@@ -35,6 +35,7 @@ pub(crate) struct Lanes {
     mutations: Arc<Lane<Part>>,
     reads_by_index: Arc<Lane<Part>>,
     reads_by_lease: Arc<Lane<Part>>,
+    reads_by_rule: Arc<Lane<Part>>,
     reads_anywhere: Arc<Lane<Part>>,
     pub(super) freshness: Freshness,
     pub(super) gates: Gates,
@@ -82,7 +83,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     let (accepts_steps, mut premature) = (local.store.accepts_steps(), Vec::new());
     let mut mutations = Vec::new();
     let [mut by_index, mut by_lease, mut anywhere] = [Vec::new(), Vec::new(), Vec::new()];
-    let mut fresh_enough = Vec::new();
+    let (mut fresh_enough, mut by_rule) = (Vec::new(), Vec::new());
     let write_bytes = part.bytes() as usize;
     let now = host.uptime();
     for request in std::mem::take(&mut part.requests) {
@@ -97,6 +98,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
             _ => match request.read_mode() {
                 ReadMode::Index => &mut by_index,
                 ReadMode::Lease => &mut by_lease,
+                ReadMode::Rule => &mut by_rule,
                 ReadMode::Follower => &mut anywhere,
                 ReadMode::Stale if is_fresh_enough(host, &local, &request, now) => &mut fresh_enough,
                 ReadMode::Stale => &mut anywhere,
@@ -113,6 +115,9 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     }
     if !fresh_enough.is_empty() {
         waits::serve_reads(host, &local, &part.of(fresh_enough));
+    }
+    if !by_rule.is_empty() {
+        holder_reads::divert(host, &local, &part, &mut by_rule, &mut by_index);
     }
     let turns_max = Lanes::of(&local).turns_max(host, part.shard);
     // A replica that does not lead refuses at once: there is nothing to wait for.
@@ -153,6 +158,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     let reads = [
         (&lanes.reads_by_index, by_index, at_home),
         (&lanes.reads_by_lease, by_lease, at_home),
+        (&lanes.reads_by_rule, by_rule, at_home),
         (&lanes.reads_anywhere, anywhere, turns_max),
     ];
     for (lane, reads, turns_max) in reads {

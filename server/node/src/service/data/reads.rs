@@ -196,6 +196,7 @@ fn serve_scan(
 async fn confirm(local: &LocalShard, mode: ReadMode) -> Result<(), ReadError> {
     match mode {
         ReadMode::Lease => Box::pin(local.group.read_lease()).await,
+        ReadMode::Rule => Box::pin(local.group.read_at_home()).await,
         ReadMode::Index => local.group.read_index().await,
         ReadMode::Follower | ReadMode::Stale => Box::pin(local.group.read_index_here()).await,
     }

@@ -157,7 +157,7 @@ fn access_of<'a>(
     } else {
         &request.user_id
     };
-    let by_lease = !op.is_write() && request.read_mode() == ReadMode::Lease;
+    let by_lease = !op.is_write() && matches!(request.read_mode(), ReadMode::Lease | ReadMode::Rule);
     AccessOf {
         shard: local.group.id(),
         is_keyspace: false,
