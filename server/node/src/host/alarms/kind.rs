@@ -123,11 +123,11 @@ impl AlarmKind {
         match self {
             Self::NoController => {
                 "Nothing is repaired or moved. Restart the hosts that are down, or mend the network. If \
-                 they are lost, see `godwit admin recover 0 --dry-run`."
+                 they are lost, see `godwit admin recover --all --dry-run`."
             }
             Self::Unavailable => {
                 "Restart the hosts that are down, or mend the network, and these shards resume without \
-                 loss. If the hosts are lost, see `godwit admin recover SHARD --dry-run`."
+                 loss. If the hosts are lost, see `godwit admin recover --all --dry-run`."
             }
             Self::HostDown => {
                 "Restart the host. If it is lost, add another and run `godwit admin decommission HOST`."

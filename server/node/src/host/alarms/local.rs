@@ -27,7 +27,7 @@ impl Host {
 }
 
 pub(super) fn alarms(host: &Host) -> impl Iterator<Item = Alarm> {
-    [no_space(host), no_memory(host)]
+    [no_space(host), no_memory(host), clock(host)]
         .into_iter()
         .flatten()
         .chain(stuck(host))
@@ -58,6 +58,14 @@ fn no_memory(host: &Host) -> Option<Alarm> {
         since_ms: since_ms?,
         ..AlarmKind::NoMemory.at(host.id(), format!("{used} of {max} of memory are in use"))
     })
+}
+
+fn clock(host: &Host) -> Option<Alarm> {
+    let percent = host.raft()?.clock_drift_percent()?;
+    Some(AlarmKind::Clock.at(
+        host.id(),
+        format!("the clock's rate differs by {percent:+}% from that of its peers"),
+    ))
 }
 
 fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {
