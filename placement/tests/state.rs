@@ -380,3 +380,35 @@ fn a_snapshot_is_the_state() {
     assert!(copy == log.placement);
     assert_eq!(encode_state(&copy).unwrap(), bytes);
 }
+
+#[test]
+fn a_rebuilt_state_issues_nothing_that_the_lost_majority_may_have_issued() {
+    for survivor in (1..=3).map(HostId) {
+        let (mut log, mut lost) = (Log::new(), Log::new());
+        lost.accept(join(0, 4));
+        assert!(!log.placement.is_behind(ShardId(1), ReplicaId(2), 1));
+        assert!(
+            log.placement.is_behind(ShardId(1), ReplicaId(2), 2),
+            "a missed split"
+        );
+        assert!(
+            log.placement.is_behind(ShardId(1), ReplicaId(99), 1),
+            "a missed move"
+        );
+        for era in 1..=2 {
+            let plan = log
+                .placement
+                .plan_rebuild(survivor, [survivor].into(), String::new());
+            log.placement.rebuild(&plan.unwrap());
+            let Accepted::Joined { host, .. } = log.accept(join(0, 4 + era)) else {
+                panic!("the host has not joined");
+            };
+            let state = &log.placement;
+            assert_eq!(state.era(), placement::Era(era));
+            assert!(lost.placement.host(host).is_none() && state.version() > lost.placement.version());
+            assert_eq!(state.shard(ShardId::PLACEMENT).unwrap().voter_hosts(), [survivor]);
+            assert_eq!(state.shards_without_majority().count(), 4);
+            assert!(!state.replicas_in_use(HostId(1)).contains(&ReplicaId(1)));
+        }
+    }
+}

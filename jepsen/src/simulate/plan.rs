@@ -90,7 +90,7 @@ impl FaultClass {
     pub const LOCAL: [Self; 2] = [Self::ProcessKill, Self::ClockJump];
 
     /// Never drawn by a seed: they strike only where they are named.
-    pub const ON_REQUEST: [Self; 2] = [Self::WildClockRates, Self::RepeatedWipe];
+    pub const ON_REQUEST: [Self; 3] = [Self::WildClockRates, Self::RepeatedWipe, Self::StalledDisk];
 
     /// The class of this name.
     ///

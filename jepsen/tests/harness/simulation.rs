@@ -138,3 +138,13 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
     }
     assert!(trace(11) != trace(12), "two seeds have one trace");
 }
+
+#[test]
+fn a_schedule_with_a_stalled_disk_holds() {
+    let summary = all_hold(&Campaign {
+        transactions: true,
+        faults: vec![jepsen::simulate::FaultClass::StalledDisk],
+        ..schedules(vec![1])
+    });
+    assert!(summary.to_string().contains("stalled-disk"), "{summary}");
+}

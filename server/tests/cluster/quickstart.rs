@@ -47,14 +47,14 @@ fn the_version_names_the_release_and_the_commit() {
 }
 
 /// Each command, with the output shown below it.
-fn steps(page: &str) -> impl Iterator<Item = (&str, &str)> {
+pub(crate) fn steps(page: &str) -> impl Iterator<Item = (&str, &str)> {
     page.split("```")
         .filter_map(|block| block.strip_prefix("console"))
         .flat_map(|block| block.trim_end().split("\n$ ").skip(1))
         .map(|step| step.split_once('\n').unwrap_or((step, "")))
 }
 
-fn shell(directory: &Path, connect: &str, command: &str) -> String {
+pub(crate) fn shell(directory: &Path, connect: &str, command: &str) -> String {
     let binaries = Path::new(env!("CARGO_BIN_EXE_godwit")).parent().unwrap();
     let output = Command::new("sh")
         .args(["-c", command])

@@ -295,11 +295,15 @@ impl Observer {
             only_shard: only.map(|shard| shard.0),
             ..pace.unwrap_or_default()
         };
+        let era = request.era;
         let outcome = tokio::time::timeout(LOOK_TIMEOUT, control.observe(request)).await;
         if !matches!(outcome, Ok(Ok(_))) {
             self.lock().hosts.entry(host).or_default().gauge.reading.is_silent = true;
         }
         match outcome {
+            Ok(Ok(reply)) if reply.get_ref().era != era => {
+                self.host.note_era(Era(reply.get_ref().era), address)
+            }
             Ok(Ok(reply)) if only.is_some() => reply
                 .into_inner()
                 .groups

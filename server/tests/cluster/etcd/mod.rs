@@ -10,6 +10,7 @@ mod random;
 mod recipes;
 mod settings;
 mod support;
+mod survivors;
 mod totals;
 mod watches;
 mod wire;

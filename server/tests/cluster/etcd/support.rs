@@ -19,7 +19,11 @@ pub(super) struct Served {
 
 impl Served {
     pub(super) async fn start(hosts: usize, settings: &[&str]) -> Self {
-        let mut cluster = Cluster::processes(hosts);
+        Self::start_on(Cluster::processes(hosts), settings).await
+    }
+
+    pub(super) async fn start_on(mut cluster: Cluster, settings: &[&str]) -> Self {
+        let hosts = cluster.hosts.len();
         let (addresses, other) = (Vec::from_iter((0..hosts).map(|_| free_address())), free_address());
         let mut also = Some(format!(",other={other}"));
         for (host, address) in cluster.hosts.iter_mut().zip(&addresses) {
