@@ -18,6 +18,7 @@ use crate::cli::RecoverArgs;
 use crate::output::notice;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long the survivors may take to follow a new placement group.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const HAS_MAJORITY: &str = "a majority of the placement group answers, so it needs no recovery";
@@ -99,6 +100,7 @@ impl Operator<'_> {
             limit: u32::MAX,
         };
         let ours = std::collections::BTreeSet::from_iter(shards.iter().map(|shard| shard.migration_id));
+        let mut reported = Instant::now();
         loop {
             let active = self
                 .calls
@@ -106,11 +108,15 @@ impl Operator<'_> {
                 .await
                 .map_err(self.failed())?
                 .migrations;
-            if active
-                .iter()
-                .all(|migration| !ours.contains(&migration.migration_id))
-            {
+            let Some(first) = active.iter().find(|it| ours.contains(&it.migration_id)) else {
                 return Ok(());
+            };
+            if reported.elapsed() >= REPORT_INTERVAL {
+                reported = Instant::now();
+                notice(format!(
+                    "still recovering shard {}; see `godwit admin migrations`",
+                    first.shard_id
+                ));
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -157,7 +163,7 @@ impl Outcome {
             0 => "the placement group has a majority".to_owned(),
             host => format!(
                 "the placement group {} rebuilt from host {host}. Changes of users, rules, keyspaces and hosts after \
-                 {} may be lost",
+                 {} may be lost; repeat any revocations",
                 if self.args.is_forced() { "was" } else { "would be" },
                 text::utc(*last_change_ms)
             ),

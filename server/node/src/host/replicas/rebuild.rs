@@ -30,7 +30,9 @@ impl Host {
                 has_quorum: group.is_in_contact(),
             })
         });
-        let shards = self.shards().into_iter().map(|local| ShardReplica {
+        // A learner that the placement state has missed is only debris.
+        let voters = self.shards_where(|local| local.group.is_voter());
+        let shards = voters.into_iter().map(|local| ShardReplica {
             shard_id: local.group.id().0,
             replica_id: local.group.replica().0,
             r#gen: local.store.generation(),

@@ -94,11 +94,19 @@ impl Host {
             };
             self.set_disk_health(match detector.health {
                 _ if file_ticks >= FILE_HANG_TICKS => DiskHealth::Hung,
-                // Its backlog would stop the writes of every shard with a voter here.
-                DiskHealth::Slow if self.memory().own().1.is_some() => DiskHealth::Hung,
+                DiskHealth::Slow if self.holds_up_writes() => DiskHealth::Hung,
                 health => health,
             });
         }
+    }
+
+    /// NOMEMORY stops the writes of every shard with a voter here. Withdrawing helps only while no peer is away too.
+    fn holds_up_writes(&self) -> bool {
+        let peers_answer = || {
+            self.raft()
+                .is_some_and(|raft| raft.unresponsive_peers().is_empty())
+        };
+        self.memory().own().1.is_some() && (self.is_disk_hung() || peers_answer())
     }
 
     fn advance_probe(&self, probe: &mut Probe, detector: &mut Detector) {
