@@ -462,12 +462,17 @@ impl Placement {
         let Ok(target) = self.resolve(shard, &kind) else {
             return;
         };
+        // A removal may have to wait for the slots that other copies hold.
+        let life_ms = match target.kind {
+            MigrationKind::Remove => self.limits.timeouts.catching_up_ms,
+            _ => self.limits.timeouts.switching_ms,
+        };
         let proposal = Proposal {
             shard: moved.shard,
             kind,
             basis: shard.epoch,
             origin: moved.origin,
-            expires_ms: stamp.now_ms.saturating_add(self.limits.timeouts.switching_ms),
+            expires_ms: stamp.now_ms.saturating_add(life_ms),
             reasons: Reasons {
                 text: format!("{what} {}", moved.id),
                 ..moved.reasons.clone()

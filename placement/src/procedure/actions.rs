@@ -320,7 +320,7 @@ impl Look<'_> {
         let limits = self.placement.limits();
         if let Some(leader) = self.leader
             && !self.would_weaken()
-            && !self.has_filled(dst)
+            && !self.condition_of(dst).is_alarm()
             && let Some(evidence) = caught_up(self.migration, leader, limits)
         {
             let source_leads = leader.is_source_of(self.migration);
@@ -450,10 +450,13 @@ impl Look<'_> {
         self.placement.would_weaken(self.migration, self.shard)
     }
 
-    /// Whether the new replica's host is full. As a voter it would stop the shard's writes.
-    fn has_filled(&self, dst: Placed) -> bool {
-        let host = self.placement.host(dst.host);
-        !self.shard.id.is_placement() && host.is_some_and(|host| host.condition == Condition::Full)
+    /// The condition of the new replica's host, where it matters: a voter with an alarm stops a shard's writes.
+    fn condition_of(&self, dst: Placed) -> Condition {
+        let host = self
+            .placement
+            .host(dst.host)
+            .filter(|_| !self.shard.id.is_placement());
+        host.map_or(Condition::Sound, |host| host.condition)
     }
 
     /// The step past the point of no return, if the switch is seen committed.
@@ -608,7 +611,7 @@ impl Look<'_> {
         if self.placement.gives_up_on(self.shard.id, dst.host) {
             return Some(AbortReason::DestinationLost);
         }
-        if self.has_filled(dst) {
+        if self.condition_of(dst) == Condition::Full {
             return Some(AbortReason::NoRoom);
         }
         // A host that is down may be back before the copy times out.

@@ -126,6 +126,7 @@ fn best_host_among(
         (
             avoids_standbys && has_standby(host),
             placement.supports(ClusterVersion::STANDBYS).then(misfit),
+            room.condition(host.id),
             !room.may_take(shard, host.id, Origin::Balance),
             !has_standby(host),
             placement.crowding(host, &staying, room.replica_counts()),

@@ -64,7 +64,7 @@ impl Controller {
         let mut actions =
             placement::next_actions(&state, &known, &observation, self.term, self.clock.now_ms());
         for action in &mut actions {
-            self.check_destination(&state, &known, action);
+            self.check_step(&state, &known, action);
         }
         tracing::trace!(%migration, ?actions, ?observation, "decided");
         Some((known, actions, observation.membership_index().unwrap_or(0)))

@@ -97,24 +97,23 @@ impl Controller {
 
     /// Holds back a step that relies on a silent host, until that answers or counts as down. Rejects a copy for which
     /// there is no room when its turn comes.
-    pub(super) fn check_destination(&self, state: &Placement, migration: &Migration, action: &mut Action) {
+    pub(super) fn check_step(&self, state: &Placement, migration: &Migration, action: &mut Action) {
         let Action::Propose(command) = action else { return };
-        let (Command::Advance(step), Some(dst), Some(shard)) =
-            (&mut **command, migration.dst, state.shard(migration.shard))
-        else {
+        let (Command::Advance(step), Some(shard)) = (&mut **command, state.shard(migration.shard)) else {
             return;
         };
-        let relies_on_it = step.evidence == Evidence::Start || step.next == MigrationState::Switching;
-        let is_unconfirmed = state
-            .host(dst.host)
-            .is_some_and(|host| host.state == HostState::Up)
-            && self
-                .observer
-                .reading(dst.host)
-                .is_none_or(|reading| reading.is_silent);
-        if relies_on_it && is_unconfirmed {
+        let is_unconfirmed = |id| {
+            state.host(id).is_some_and(|host| host.state == HostState::Up)
+                && self.observer.reading(id).is_none_or(|reading| reading.is_silent)
+        };
+        let switches = step.next == MigrationState::Switching;
+        let must_wait = match migration.dst {
+            Some(dst) => (switches || step.evidence == Evidence::Start) && is_unconfirmed(dst.host),
+            None => switches && shard.voters().any(|(_, host)| is_unconfirmed(host)),
+        };
+        if must_wait {
             *action = Action::Wait { until_ms: u64::MAX };
-        } else if step.next == MigrationState::Adding
+        } else if let Some(dst) = migration.dst.filter(|_| step.next == MigrationState::Adding)
             && !Room::at_start(state, &self.observer.readings()).may_take(shard, dst.host, migration.origin)
         {
             let reason = match state.supports(ClusterVersion::LOCALITY) {
