@@ -12,6 +12,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             "godwit/v1/watch.proto",
             "godwit/v1/overview.proto",
             "godwit/v1/admin.proto",
+            "godwit/v1/backup.proto",
             "godwit/v1/inspect.proto",
             "godwit/v1/placement.proto",
             "godwit/v1/security.proto",

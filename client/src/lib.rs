@@ -22,6 +22,7 @@ pub mod tls;
 
 mod admin;
 mod alarms;
+mod backup_admin;
 mod client;
 mod cluster;
 mod config;

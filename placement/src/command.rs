@@ -376,6 +376,13 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Restores rules, limits and models from a backup.
+    RestorePolicy {
+        /// What the backup holds.
+        policy: Box<crate::SavedPolicy>,
+        /// Mechanism time.
+        now_ms: u64,
+    },
     /// A command that an authenticated caller asked for.
     By {
         /// The caller, for the history.
@@ -399,6 +406,18 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it carries settings from a backup, and so may be as large as a cluster's first entry.
+    pub fn is_restore(&self) -> bool {
+        use crate::auth::{AuthChange, RealmChange};
+        match self {
+            Command::By { command, .. } => command.is_restore(),
+            Command::ChangeAuth { change, .. } => {
+                matches!(change, AuthChange::Realm(_, RealmChange::Restore(_)))
+            }
+            other => matches!(other, Command::RestorePolicy { .. }),
+        }
+    }
+
     /// The mechanism time stamped into the command.
     pub fn now_ms(&self) -> u64 {
         use Command::*;
@@ -437,6 +456,7 @@ impl Command {
             | RecoverShard { now_ms, .. }
             | RecordGains { now_ms, .. }
             | RestoreTrust { now_ms, .. }
+            | RestorePolicy { now_ms, .. }
             | ChangeHours { now_ms, .. }
             | ChangeModel { now_ms, .. }
             | ChangeLimits { now_ms, .. } => *now_ms,

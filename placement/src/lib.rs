@@ -50,6 +50,7 @@ mod response;
 mod room;
 mod rules;
 mod seeded_bug;
+mod settings;
 mod sizes;
 mod splitting;
 mod spread;
@@ -91,6 +92,7 @@ pub use room::Room;
 pub use rules::{
     Limits, LimitsChange, Origin, REPLICATION_FACTOR_MAX, Rules, SETTING_MAX, SnapshotRate, Spread, Timeouts,
 };
+pub use settings::{SavedPolicy, SavedRights, Settings};
 pub use sizes::{COMMAND_BYTES_MAX, FIRST_ENTRY_BYTES_MAX, check_sizes};
 pub use splitting::{Boundary, SplitCause, Splitting, SplittingChange};
 pub use state::{Controller, ENDED_MAX, Placement, Route};

@@ -63,6 +63,7 @@ impl Command {
     pub fn version_required(&self) -> ClusterVersion {
         use ProposalKind::{AddStandby, RemoveStandby, Shift};
         match self {
+            _ if self.is_restore() => ClusterVersion::LOCALITY,
             Command::Batch(_) | Command::ChangeRules { .. } => ClusterVersion::STANDBYS,
             Command::Propose(proposal)
                 if matches!(

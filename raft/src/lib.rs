@@ -43,6 +43,7 @@ mod read;
 mod runtime;
 mod snapshot;
 mod state_machine;
+mod stored;
 mod succession;
 mod suspend;
 #[cfg(test)]
@@ -76,5 +77,6 @@ pub use snapshot::failures::FailingSnapshot;
 pub use snapshot::pacing::SnapshotRates;
 pub use snapshot::transfers::{SnapshotCounts, SnapshotLimits, SnapshotProgress};
 pub use state_machine::Urgency;
+pub use stored::{StoredLog, StoredMembers};
 pub use succession::{LogEnd, Succession, SuccessionError};
 pub use types::{ConfStamp, Position};

@@ -227,7 +227,7 @@ fn apply(machine: &dyn Machine, mark: &mut Mark, entry: Entry) -> Result<(), Mac
 }
 
 /// The last entry, or the last one that was purged.
-fn last_of(log: &GroupLog) -> io::Result<Option<LogId>> {
+pub(crate) fn last_of(log: &GroupLog) -> io::Result<Option<LogId>> {
     match log.last().map_err(io::Error::other)? {
         Some(record) => Ok(Some(convert::decode_record(record.payload)?.log_id)),
         None => log.purged().map(|(_, mark)| decode_log_id(mark)).transpose(),

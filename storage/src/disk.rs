@@ -15,7 +15,7 @@ use std::fmt::Debug;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
 use std::ops::Range;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -128,7 +128,7 @@ pub trait BlockFile: Send + Sync + Debug {
     fn uncache(&self, _offsets: Range<u64>) {}
 }
 
-/// The operating system's file system.
+/// The operating system's file system. Only the owner can read what it creates.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct RealDisk;
 
@@ -139,6 +139,7 @@ impl Disk for RealDisk {
         options
             .read(true)
             .write(true)
+            .mode(0o600)
             .create(mode == OpenMode::CreateIfMissing)
             .create_new(mode == OpenMode::CreateNew);
         let file = OpenFile::open(&options, path)?;
@@ -154,7 +155,12 @@ impl Disk for RealDisk {
 
     fn replace(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         let temporary = temporary_name(path);
-        let mut file = File::create(&temporary)?;
+        let mut file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&temporary)?;
         file.write_all(content)?;
         file.sync_all()?;
         self.rename(&temporary, path)
@@ -193,7 +199,7 @@ impl Disk for RealDisk {
         if let Some(parent) = dir.parent().filter(|parent| !parent.as_os_str().is_empty()) {
             self.create_dir_all(parent)?;
         }
-        match fs::create_dir(dir) {
+        match fs::DirBuilder::new().mode(0o700).create(dir) {
             Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(error),
             _ => sync_parent(dir),
         }

@@ -1,9 +1,9 @@
 //! Changes of users, roles, certificates and the security mode.
 
 use super::Outcome;
-use crate::auth::{Auth, AuthChange, AuthError, Mode, Realm, Secret};
+use crate::auth::{Auth, AuthChange, AuthError, Mode, Realm, RealmChange, Secret};
 use crate::state::{About, Stamp};
-use crate::{Accepted, EventKind, HostId, Placement, Refusal};
+use crate::{Accepted, EventKind, HostId, Keyspace, Placement, Refusal};
 
 impl Placement {
     /// Users, roles and the security mode. It holds secrets, and is for hosts only.
@@ -37,8 +37,16 @@ impl Placement {
                 self.auth.cluster = self.auth.cluster.clone().changed(change, revision)?
             }
             AuthChange::Realm(Some(name), change) => {
-                self.shard_named(&name).ok_or(AuthError::NoKeyspace)?;
-                let realm = self.auth.keyspaces.get(&name).cloned().unwrap_or_default();
+                let is_staged = || {
+                    self.shard_named(&format!("{name}{}", Keyspace::STAGING_SUFFIX))
+                        .is_some()
+                };
+                let realm = match self.shard_named(&name) {
+                    Some(_) => self.auth.keyspaces.get(&name).cloned().unwrap_or_default(),
+                    // Hosts must enforce the realm before their shard maps give the name to the data.
+                    None if matches!(change, RealmChange::Restore(_)) && is_staged() => Realm::default(),
+                    None => return Err(AuthError::NoKeyspace),
+                };
                 self.auth.keyspaces.insert(name, realm.changed(change, revision)?);
             }
             AuthChange::SetMode { from, to } if [from, to].contains(&self.auth.mode) => self.auth.mode = to,

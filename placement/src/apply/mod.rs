@@ -17,6 +17,7 @@ mod propose;
 mod reads;
 pub(crate) mod rebuild;
 mod recover;
+mod restore;
 mod settings;
 mod shards;
 mod splits;
@@ -108,6 +109,7 @@ impl Placement {
             Command::ChangeAuth {
                 change, fresh_key, ..
             } => self.change_auth(stamp, change, fresh_key),
+            Command::RestorePolicy { policy, .. } => self.restore_policy(stamp, *policy),
             Command::By { principal, command } => self
                 .dispatch(stamp, *command)
                 .inspect(|_| self.history.attribute(stamp.index, &principal)),

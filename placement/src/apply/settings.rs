@@ -70,7 +70,11 @@ impl Placement {
                 if let Some(fault) = fault {
                     return Err(Refusal::Invalid(fault));
                 }
-                let (id, detail) = (stamp.index, format!("window {}: {hours}", stamp.index));
+                // Restored windows are numbered from 1, which may be ahead of a young log.
+                let id = stamp
+                    .index
+                    .max(self.hours.keys().next_back().map_or(0, |last| last + 1));
+                let detail = format!("window {id}: {hours}");
                 self.hours.insert(id, hours);
                 (Accepted::HoursAdded { id }, detail)
             }

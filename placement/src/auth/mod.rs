@@ -100,7 +100,9 @@ impl Auth {
 
     /// Why a change of a realm would be refused now, given that its keyspace exists.
     pub fn refusal(&self, keyspace: Option<&str>, change: &RealmChange) -> Option<AuthError> {
-        let realm = self.realm(keyspace).cloned().unwrap_or_default();
+        // A locked name has no keyspace, and a restore starts afresh there.
+        let realm = self.realm(keyspace).filter(|realm| **realm != Realm::locked());
+        let realm = realm.cloned().unwrap_or_default();
         realm.changed(change.clone(), self.revision + 1).err()
     }
 }

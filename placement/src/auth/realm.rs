@@ -101,6 +101,8 @@ pub enum RealmChange {
         role: String,
         keys: KeyRange,
     },
+    /// Adds saved users and roles. A keyspace whose Auth is on stays as it is.
+    Restore(Box<Realm>),
 }
 
 /// Why a change of users, roles or the mode is refused.
@@ -154,6 +156,41 @@ fn require(holds: bool, error: AuthError) -> Result<(), AuthError> {
 }
 
 impl Realm {
+    /// A keyspace's realm from another store, for [`RealmChange::Restore`].
+    pub fn of_keyspace(
+        is_enabled: bool,
+        users: BTreeMap<String, User>,
+        roles: BTreeMap<String, Vec<Grant>>,
+    ) -> Self {
+        Self {
+            is_enabled,
+            users,
+            roles,
+            ..Self::default()
+        }
+    }
+
+    /// Checks that a new keyspace could be given this realm.
+    pub fn check(&self) -> Result<(), AuthError> {
+        Self::default()
+            .changed(RealmChange::Restore(Box::new(self.clone())), 0)
+            .map(drop)
+    }
+
+    /// Whether restoring it would change nothing.
+    pub fn is_empty(&self) -> bool {
+        !self.is_enabled && self.users.is_empty() && self.roles.is_empty()
+    }
+
+    /// A keyspace's realm that admits only the certificate of `root`.
+    pub(crate) fn root_only() -> Self {
+        let root = User {
+            roles: [ROOT.to_owned()].into(),
+            ..User::default()
+        };
+        Self::of_keyspace(true, [(ROOT.to_owned(), root)].into(), BTreeMap::new())
+    }
+
     pub(super) fn of_cluster() -> Self {
         let root = User {
             roles: [ClusterRole::Admin.name().to_owned()].into(),
@@ -218,6 +255,8 @@ impl Realm {
                 self.check_root()?;
                 self.is_enabled = true;
             }
+            RealmChange::Restore(_) if self.is_enabled && !self.is_cluster => {}
+            RealmChange::Restore(saved) => self.restore(*saved, revision)?,
             RealmChange::Disable => self.is_enabled = self.is_cluster,
             RealmChange::AddUser {
                 user,
@@ -280,6 +319,44 @@ impl Realm {
         Ok(())
     }
 
+    /// Existing names keep their definitions, unless the restore turns Auth on: while it was off, anybody could
+    /// have defined them.
+    fn restore(&mut self, saved: Self, revision: u64) -> Result<(), AuthError> {
+        if saved.is_enabled && !self.is_enabled {
+            saved.check_root()?;
+            self.users.retain(|name, _| !saved.users.contains_key(name));
+            self.roles.retain(|name, _| !saved.roles.contains_key(name));
+            self.is_enabled = true;
+        }
+        for (role, mut grants) in saved.roles {
+            if !self.roles.contains_key(&role) {
+                self.apply(RealmChange::AddRole { role: role.clone() }, revision)?;
+                require(
+                    grants.iter().all(|grant| grant.keys.contains(&grant.keys.start)),
+                    AuthError::EmptyRange,
+                )?;
+                grants.sort_by(|a, b| a.keys.start.cmp(&b.keys.start));
+                self.roles.insert(role, grants);
+            }
+        }
+        for (user, User { password, roles, .. }) in saved.users {
+            let change = match self.users.get(&user) {
+                None => RealmChange::AddUser {
+                    user,
+                    password,
+                    roles: Vec::from_iter(roles),
+                },
+                // Every new cluster has this user.
+                Some(own) if user == ROOT && own.password.is_none() => {
+                    RealmChange::SetPassword { user, password }
+                }
+                Some(_) => continue,
+            };
+            self.apply(change, revision)?;
+        }
+        Ok(())
+    }
+
     fn user(&mut self, name: &str) -> Result<&mut User, AuthError> {
         self.users.get_mut(name).ok_or(AuthError::NoUser)
     }
@@ -338,6 +415,12 @@ impl fmt::Display for RealmChange {
         };
         match self {
             Self::Enable => write!(f, "enable authentication"),
+            Self::Restore(saved) => write!(
+                f,
+                "restore {} users and {} roles",
+                saved.users.len(),
+                saved.roles.len()
+            ),
             Self::Disable => write!(f, "disable authentication"),
             Self::AddUser { user, roles, .. } if roles.is_empty() => write!(f, "add user {user}"),
             Self::AddUser { user, roles, .. } => write!(f, "add user {user} as {:.400}", roles.join(", ")),

@@ -1,5 +1,6 @@
 //! A full backup and the incrementals upon it, oldest first.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use super::manifest::{Manifest, ManifestError, Shard};
@@ -76,6 +77,31 @@ impl Chain {
         Self::new(backups.collect::<Result<_, _>>()?)
     }
 
+    /// Finds a backup's ancestors, each beside its successor or where it was when that was made.
+    pub(super) fn ending_with(latest: &Backup) -> Option<Self> {
+        let (mut backups, mut searched, mut found) = (vec![latest.clone()], BTreeSet::new(), Vec::new());
+        while let Some(oldest) = backups.last()
+            && let Some(base) = &oldest.manifest.base
+        {
+            let parents = [
+                parent_of(&oldest.folder),
+                oldest.manifest.base_parent.clone().map(PathBuf::from),
+            ];
+            let unsearched = parents
+                .into_iter()
+                .flatten()
+                .filter(|parent| searched.insert(parent.clone()));
+            let entries = unsearched.flat_map(std::fs::read_dir).flatten().flatten();
+            found.extend(entries.filter_map(|entry| Backup::open(&entry.path()).ok()));
+            let at = found
+                .iter()
+                .position(|backup: &Backup| backup.manifest.as_base() == *base)?;
+            backups.push(found.swap_remove(at));
+        }
+        backups.reverse();
+        Self::new(backups).ok()
+    }
+
     pub(super) fn new(backups: Vec<Backup>) -> Result<Self, ChainError> {
         let first = backups.first().ok_or(ChainError::Empty)?;
         if let Some(base) = &first.manifest.base {
@@ -100,11 +126,15 @@ impl Chain {
         &self.backups
     }
 
-    /// The shards as the newest backup has them; every other has the same, in the same order.
+    /// The shards as the newest backup has them.
     #[must_use]
     pub fn shards(&self) -> &[Shard] {
         self.backups.last().map_or(&[], |newest| &newest.manifest.shards)
     }
+}
+
+pub(super) fn parent_of(folder: &Path) -> Option<PathBuf> {
+    Some(folder.canonicalize().ok()?.parent()?.to_owned())
 }
 
 /// What keeps a backup from going on from another.
@@ -122,17 +152,11 @@ fn follows(base: &Manifest, next: &Manifest) -> Result<(), String> {
     if base.cluster_id != next.cluster_id {
         return Err(format!("clusters {} and {}", base.cluster_id, next.cluster_id));
     }
-    if base.shards.len() != next.shards.len() {
-        return Err(format!("{} and {} shards", base.shards.len(), next.shards.len()));
-    }
-    for (before, after) in base.shards.iter().zip(&next.shards) {
-        if (before.shard_id, before.range()) != (after.shard_id, after.range()) {
-            return Err(format!("shard {} has other keys", after.shard_id));
-        }
-        if before.revision != after.after {
+    for shard in next.shards.iter().filter(|shard| shard.content.is_changes()) {
+        if base.revision_of(shard.shard_id, &shard.range()) != Some(shard.after) {
             return Err(format!(
-                "shard {} ends at revision {} but continues after {}",
-                after.shard_id, before.revision, after.after
+                "shard {} continues after revision {}, where the base does not have it",
+                shard.shard_id, shard.after
             ));
         }
     }

@@ -7,11 +7,10 @@
 //! further than a piece lasts, so a shard of any size can be read, as long as its changes can be read faster than they are
 //! made. A small shard is one piece: all of it at one revision.
 //!
-//! An incremental has the changes after the base's revision alone. A shard is begun again where it has forgotten what was
-//! still to be read; an incremental is not, since the base's revision does not come back.
+//! An incremental has the changes after the base's revision, where the same shard still retains them. Otherwise the shard is
+//! read as for a full backup, and compared with the base (see `compare`).
 //!
-//! Shards are split while they are read. One that cannot be read to its end for that is begun again in a full backup, as the
-//! shards that it has become, so that incrementals can go on from them. An incremental is refused then.
+//! A shard is begun again if it compacts what was still to be read, and as two if it is split meanwhile.
 //!
 //! At the end, all files are brought to one instant (see `align`).
 
@@ -27,10 +26,11 @@ use client::{Client, KeyRange, Location, ReadError, Snapshot, WatchError};
 use super::{
     Progress,
     align::{align, copy_all},
-    chain::Backup,
+    chain::{Backup, Chain, parent_of},
     changes::{ChangesError, Span, write_changes},
+    compare::Comparison,
     format::FrameWriter,
-    manifest::{self, Manifest, Shard, file_name, sync_folder},
+    manifest::{self, Content, Manifest, Shard, file_name, sync_folder},
 };
 
 /// How often a full backup of a shard is begun, at most.
@@ -96,8 +96,11 @@ pub enum CreateError {
         /// The one that answered.
         cluster: String,
     },
-    /// The cluster's shards are not those of the base.
-    #[error("the shards have other ids or keys than in the base: make a full backup")]
+    /// The base's data is damaged.
+    #[error("cannot compare with the base: {0}")]
+    Base(#[from] crate::ReadRunError),
+    /// A shard no longer has the range that was being read.
+    #[error("a shard was split during the read")]
     OtherShards,
     /// A shard has not come to the base's revision.
     #[error(
@@ -111,12 +114,10 @@ pub enum CreateError {
         /// The base's.
         base: u64,
     },
-    /// An incremental cannot be made: its changes are forgotten.
+    /// The changes since the base are compacted.
     #[error(
         "shard {shard_id} has compacted changes after revision {after}, where the base ends; the oldest revision is \
-         {oldest}. Make a full backup; incremental backups must follow each other within \
-         the retention period \
-         (limits.retention_ms, 5 minutes unless set)"
+         {oldest}"
     )]
     Forgotten {
         /// Which.
@@ -171,6 +172,7 @@ pub async fn create(source: &Source, order: Order, progress: Progress<'_>) -> Re
 }
 
 /// Like [`create`]. `keyspaces` runs after the shards, and writes and syncs its files in the same directory.
+/// It may also [add settings](crate::write_settings).
 pub async fn create_with<E: From<CreateError>>(
     source: &Source,
     order: Order,
@@ -182,19 +184,25 @@ pub async fn create_with<E: From<CreateError>>(
         check_base(source, base)?;
     }
     make_folder(&order.folder)?;
-    let jobs = source
-        .shards
-        .iter()
-        .enumerate()
-        .map(|(at, (shard_id, range))| Job {
-            client: &source.client,
-            shard_id: *shard_id,
-            range: range.clone(),
-            path: order.folder.join(file_name(*shard_id)),
-            after: base.map(|base| base.shards[at].revision),
-            piece: order.piece,
-            progress,
-        });
+    let chain = order.base.as_ref().map(Chain::ending_with);
+    let (earlier, scanned) = match &chain {
+        None => (None, Content::Changes),
+        Some(None) => (None, Content::Whole),
+        Some(Some(chain)) => (Some(chain), Content::Differences),
+    };
+    let jobs = source.shards.iter().map(|(shard_id, range)| Job {
+        client: &source.client,
+        shard_id: *shard_id,
+        range: range.clone(),
+        path: order.folder.join(file_name(*shard_id)),
+        after: base
+            .filter(|base| !base.offline)
+            .and_then(|base| base.revision_of(*shard_id, range)),
+        earlier,
+        scanned,
+        piece: order.piece,
+        progress,
+    });
     let copies = Box::pin(copy_all(jobs.collect(), order.piece)).await?;
     let (mut copies, consistent) = Box::pin(align(&source.client, copies)).await?;
     if !consistent && copies.len() > 1 {
@@ -211,12 +219,22 @@ pub async fn create_with<E: From<CreateError>>(
         .map(ShardCopy::finish)
         .collect::<Result<_, _>>()?;
     manifest.keyspaces = keyspaces.await?;
-    let written = manifest.write(&order.folder);
-    let written = written.map_err(|source| failed(&order.folder, source))?;
-    let parent = order
-        .folder
-        .parent()
-        .filter(|parent| !parent.as_os_str().is_empty());
+    let base_parent = order.base.as_ref().and_then(|base| parent_of(&base.folder));
+    manifest.base_parent = base_parent
+        .filter(|parent| Some(parent) != parent_of(&order.folder).as_ref())
+        .map(|parent| parent.display().to_string());
+    Ok(seal(manifest, &order.folder)?)
+}
+
+/// Makes the files in `folder` a backup, durably.
+pub(super) fn seal(mut manifest: Manifest, folder: &Path) -> Result<Manifest, CreateError> {
+    manifest.settings_crc32c = crate::settings::checksum(folder).map_err(|source| failed(folder, source))?;
+    if manifest.settings_crc32c.is_none() {
+        // Such a cluster may still return to a release that does not know the field.
+        manifest.base_parent = None;
+    }
+    let written = manifest.write(folder).map_err(|source| failed(folder, source))?;
+    let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = parent.unwrap_or(Path::new("."));
     sync_folder(parent).map_err(|source| failed(parent, source))?;
     Ok(written)
@@ -229,14 +247,10 @@ fn check_base(source: &Source, base: &Manifest) -> Result<(), CreateError> {
             cluster: source.cluster_id.clone(),
         });
     }
-    let shards = base.shards.iter().map(|shard| (shard.shard_id, shard.range()));
-    match shards.eq(source.shards.iter().cloned()) {
-        true => Ok(()),
-        false => Err(CreateError::OtherShards),
-    }
+    Ok(())
 }
 
-fn make_folder(folder: &Path) -> Result<(), CreateError> {
+pub(super) fn make_folder(folder: &Path) -> Result<(), CreateError> {
     let made = crate::private::create_private_directory(folder).and_then(|()| std::fs::read_dir(folder));
     let mut names = made.map_err(|source| failed(folder, source))?;
     match names.next() {
@@ -250,7 +264,7 @@ fn make_folder(folder: &Path) -> Result<(), CreateError> {
     }
 }
 
-fn failed(path: &Path, source: io::Error) -> CreateError {
+pub(super) fn failed(path: &Path, source: io::Error) -> CreateError {
     CreateError::File {
         path: path.to_owned(),
         source,
@@ -263,8 +277,12 @@ pub(super) struct Job<'a> {
     shard_id: u64,
     range: KeyRange,
     path: PathBuf,
-    /// The base's revision.
+    /// The base's revision, while the shard's history may lead on from it.
     after: Option<u64>,
+    /// What a scan is compared with.
+    earlier: Option<&'a Chain>,
+    /// What the file holds after a scan.
+    scanned: Content,
     piece: Duration,
     progress: Progress<'a>,
 }
@@ -324,12 +342,15 @@ impl ShardCopy<'_> {
             "done at revision {revision} (versions: {}, bytes: {})",
             written.versions, written.data_bytes
         ));
-        Ok(Shard::new(
-            job.shard_id,
-            &job.range,
-            (job.after.unwrap_or(0), revision),
-            written,
-        ))
+        Ok(Shard {
+            content: job.after.map_or(job.scanned, |_| Content::Changes),
+            ..Shard::new(
+                job.shard_id,
+                &job.range,
+                (job.after.unwrap_or(0), revision),
+                written,
+            )
+        })
     }
 }
 
@@ -345,14 +366,16 @@ impl<'a> Job<'a> {
                     revision,
                     writer,
                 }),
+                (Err(CreateError::Forgotten { .. } | CreateError::Behind { .. }), None) => {
+                    jobs.push(Job { after: None, ..job });
+                }
                 (Err(error), None) => return Err(error),
-                (Err(_), Some(_)) if job.after.is_some() => return Err(CreateError::OtherShards),
                 (Err(_), Some(next)) => {
                     job.tell(format!(
                         "restarting: shard {} has its upper keys now",
                         next.shard_id
                     ));
-                    let [lower, upper] = job.cut(next);
+                    let [lower, upper] = Job { after: None, ..job }.cut(next);
                     jobs.extend([upper, lower]);
                 }
             }
@@ -426,6 +449,13 @@ impl<'a> Job<'a> {
     }
 
     async fn full(&self) -> Result<(u64, FrameWriter), CreateError> {
+        match self.scanned {
+            Content::Differences => self.tell("comparing with the base".to_owned()),
+            Content::Whole => {
+                self.tell("saving all keys, since the backups before the base were not found".to_owned())
+            }
+            Content::Changes | Content::Missing => {}
+        }
         let mut attempt = 1;
         loop {
             match self.pieces().await {
@@ -443,7 +473,8 @@ impl<'a> Job<'a> {
         let mut writer = self.writer()?;
         let mut revision = self.revision().await?;
         let mut rest = self.range.clone();
-        while let Some(next) = self.piece(rest, revision, &mut writer).await? {
+        let mut comparison = Comparison::open(self.earlier, &self.range)?;
+        while let Some(next) = self.piece(rest, revision, &mut comparison, &mut writer).await? {
             let now = self.revision().await?;
             self.tell(format!(
                 "{} versions so far, continuing at revision {now}",
@@ -464,6 +495,7 @@ impl<'a> Job<'a> {
                 end: self.range.end.clone(),
             };
         }
+        comparison.push(None, |version| self.written(writer.push(version)))?;
         Ok((revision, writer))
     }
 
@@ -472,6 +504,7 @@ impl<'a> Job<'a> {
         &self,
         rest: KeyRange,
         revision: u64,
+        comparison: &mut Comparison,
         writer: &mut FrameWriter,
     ) -> Result<Option<Bytes>, CreateError> {
         self.written(writer.begin_run())?;
@@ -485,7 +518,7 @@ impl<'a> Job<'a> {
         let mut pairs = 0;
         while let Some(pair) = scan.next().await.map_err(|error| self.unread(error))? {
             let key = pair.key.clone();
-            self.written(writer.push(pair))?;
+            comparison.push(Some(pair), |version| self.written(writer.push(version)))?;
             pairs += 1;
             if pairs % PAIRS_BETWEEN_LOOKS == 0 && began.elapsed() >= self.piece {
                 return Ok(Some([&key[..], &[0]].concat().into()));

@@ -11,6 +11,7 @@
 use std::{
     fs::File,
     io::{self, BufReader, Read, Seek, SeekFrom, Write},
+    os::unix::fs::FileExt,
     path::Path,
 };
 
@@ -115,7 +116,7 @@ impl FrameWriter {
         Self::with_frames_of(FRAME_BYTES, path)
     }
 
-    fn with_frames_of(frame_bytes: usize, path: &Path) -> io::Result<Self> {
+    pub(super) fn with_frames_of(frame_bytes: usize, path: &Path) -> io::Result<Self> {
         let mut writer = Self {
             path: path.to_owned(),
             file: Some(crate::create_private_file(path)?),
@@ -296,6 +297,17 @@ impl FrameReader {
         let frame = decoded(&bytes).map_err(|what| FormatError::Damaged { at, what })?;
         self.has_ended = frame.end.is_some();
         Ok(Some(frame))
+    }
+
+    /// Where the frames from here to `end` begin. Reads only their lengths.
+    pub(super) fn offsets(self, end: u64) -> Result<Vec<u64>, FormatError> {
+        let (mut offsets, mut at, mut length) = (Vec::new(), self.at, [0; 4]);
+        while at < end {
+            offsets.push(at);
+            self.file.get_ref().read_exact_at(&mut length, at)?;
+            at += FRAME_HEAD as u64 + u64::from(u32::from_le_bytes(length));
+        }
+        Ok(offsets)
     }
 
     /// As many bytes, or those that are left. A length that was altered reserves nothing.

@@ -12,26 +12,35 @@
 //! they are needed, without a thread of their own: the program has nothing else to do.
 
 mod align;
+mod boundaries;
 mod chain;
 mod changes;
+mod compare;
 mod create;
 mod format;
 mod keyspace;
 mod manifest;
 mod merge;
+mod offline;
 mod private;
 mod restore;
 mod revisions;
+mod settings;
+mod stream;
 mod verify;
 
+pub use boundaries::restore_boundaries;
 pub use chain::{Backup, Chain, ChainError};
 pub use create::{CreateError, Order, Source, create, create_with};
 pub use format::FormatError;
 pub use keyspace::KeyspaceFile;
-pub use manifest::{Base, Manifest, ManifestError, Run, Shard};
+pub use manifest::{Base, Content, Manifest, ManifestError, Run, Shard};
 pub use merge::{Merged, ReadRunError};
+pub use offline::OfflineBackup;
 pub use private::create_private_file;
-pub use restore::{RestoreError, RestoreOptions, Restored, restore};
+pub use restore::{RestoreError, RestoreOptions, Restored, restore, restore_with};
+pub use settings::write_settings;
+pub use stream::{StreamError, pack, unpack};
 pub use verify::{Faults, Verified, verify};
 
 /// What is going on, for people.

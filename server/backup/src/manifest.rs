@@ -45,6 +45,18 @@ pub struct Manifest {
     /// Each complete, also in an incremental backup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<crate::KeyspaceFile>,
+    /// The checksum of the settings' file, if there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub settings_crc32c: Option<u32>,
+    /// The directory in which the base was, unless that was this backup's own parent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub base_parent: Option<String>,
+    /// Read from stopped hosts, so it may hold writes that their cluster went on to discard.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub offline: bool,
+    /// The keyspaces that those hosts did not have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub missing_keyspaces: Vec<String>,
     /// CRC-32C of this document with 0 here.
     pub checksum: u32,
 }
@@ -89,6 +101,30 @@ pub struct Shard {
     pub data_bytes: u64,
     /// The file's runs, each newer than those before it.
     pub runs: Vec<Run>,
+    /// How the file relates to the base.
+    #[serde(default, skip_serializing_if = "Content::is_changes")]
+    pub content: Content,
+}
+
+/// What a shard's file holds.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Content {
+    /// The changes after [`Shard::after`]. The base, if there is one, has the same shard at that revision.
+    #[default]
+    Changes,
+    /// What differs from the base, whatever its shards were. A deletion that was found so has revision 0.
+    Differences,
+    /// All pairs of its range, in place of the base's.
+    Whole,
+    /// Nothing, because its keys could not be read.
+    Missing,
+}
+
+impl Content {
+    pub(super) fn is_changes(&self) -> bool {
+        *self == Self::Changes
+    }
 }
 
 /// Versions in key order, within a file.
@@ -150,6 +186,10 @@ impl Manifest {
             consistent: false,
             shards: Vec::new(),
             keyspaces: Vec::new(),
+            settings_crc32c: None,
+            base_parent: None,
+            offline: false,
+            missing_keyspaces: Vec::new(),
             checksum: 0,
         }
     }
@@ -217,6 +257,24 @@ impl Manifest {
             .into_iter()
             .chain(self.shards.iter().map(|shard| &*shard.file))
             .chain(self.keyspaces.iter().map(|keyspace| &*keyspace.file))
+            .chain(self.settings_crc32c.map(|_| crate::settings::NAME))
+    }
+
+    /// The revision of the shard with exactly this id and range.
+    pub(super) fn revision_of(&self, shard_id: u64, range: &KeyRange) -> Option<u64> {
+        let shard = &self.shards[self
+            .shards
+            .binary_search_by(|shard| shard.start.cmp(&range.start))
+            .ok()?];
+        (shard.shard_id == shard_id && shard.end == range.end).then_some(shard.revision)
+    }
+
+    /// The shards that have keys of `range`.
+    pub(super) fn overlapping(&self, range: &KeyRange) -> impl Iterator<Item = &Shard> {
+        let is_before = |key: &Bytes, end: &Bytes| end.is_empty() || key < end;
+        self.shards
+            .iter()
+            .filter(move |shard| is_before(&shard.start, &range.end) && is_before(&range.start, &shard.end))
     }
 
     /// Whether the shards are in key order and cover all keys.
@@ -264,6 +322,7 @@ impl Shard {
             deletions: written.deletions,
             data_bytes: written.data_bytes,
             runs: written.runs,
+            content: Content::Changes,
         }
     }
 

@@ -7,16 +7,16 @@
 use std::{
     cmp::Reverse,
     collections::{BinaryHeap, VecDeque},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 use bytes::Bytes;
-use client::KeyValue;
+use client::{KeyRange, KeyValue};
 
 use super::{
     chain::Chain,
     format::{FormatError, Frame, FrameReader},
-    manifest::Run,
+    manifest::{Content, Shard},
 };
 
 /// Why a run cannot be read.
@@ -33,24 +33,32 @@ pub struct Merged {
     runs: Vec<RunReader>,
     /// The first key of each run that has one left; of runs with the same key the newest first.
     heads: BinaryHeap<Reverse<(Bytes, Reverse<usize>)>>,
+    /// Ranges that a backup holds whole, each with the number of earlier runs, which do not count there.
+    replaced: Vec<(KeyRange, usize)>,
 }
 
 impl Merged {
     /// Of the shard with this place in [`Chain::shards`].
     pub fn open(chain: &Chain, shard: usize) -> Result<Self, ReadRunError> {
-        let files = chain.backups().iter().map(|backup| {
-            let shard = &backup.manifest.shards[shard];
-            (backup.path(shard), &shard.runs)
-        });
-        let places = files.flat_map(|(path, runs)| {
-            let numbered = runs.iter().enumerate();
-            numbered.map(move |(number, run)| (path.clone(), number, run))
-        });
-        let runs = places.map(|(path, number, run)| RunReader::open(&path, number, run));
-        let runs: Vec<_> = runs.collect::<Result<_, _>>()?;
+        Self::of_range(chain, &chain.shards()[shard].range())
+    }
+
+    pub(super) fn of_range(chain: &Chain, range: &KeyRange) -> Result<Self, ReadRunError> {
+        let (mut runs, mut replaced) = (Vec::new(), Vec::new());
+        for backup in chain.backups() {
+            for shard in backup.manifest.overlapping(range) {
+                if shard.content == Content::Whole {
+                    replaced.push((shard.range(), runs.len()));
+                }
+                for number in 0..shard.runs.len() {
+                    runs.push(RunReader::open(backup.path(shard), shard, number, range)?);
+                }
+            }
+        }
         let mut merged = Self {
             heads: BinaryHeap::with_capacity(runs.len()),
             runs,
+            replaced,
         };
         (0..merged.runs.len()).for_each(|run| merged.note_head(run));
         Ok(merged)
@@ -58,7 +66,7 @@ impl Merged {
 
     /// The next pair; `None`: there are no more.
     fn pair(&mut self) -> Result<Option<KeyValue>, ReadRunError> {
-        while let Some(newest) = self.pop()? {
+        while let Some((run, newest)) = self.pop()? {
             while self
                 .heads
                 .peek()
@@ -66,20 +74,24 @@ impl Merged {
             {
                 self.pop()?;
             }
-            if newest.version > 0 {
+            let is_replaced = self
+                .replaced
+                .iter()
+                .any(|(range, runs)| run < *runs && range.contains(&newest.key));
+            if newest.version > 0 && !is_replaced {
                 return Ok(Some(newest));
             }
         }
         Ok(None)
     }
 
-    fn pop(&mut self) -> Result<Option<KeyValue>, ReadRunError> {
+    fn pop(&mut self) -> Result<Option<(usize, KeyValue)>, ReadRunError> {
         let Some(Reverse((_, Reverse(run)))) = self.heads.pop() else {
             return Ok(None);
         };
         let version = self.runs[run].pop()?;
         self.note_head(run);
-        Ok(version)
+        Ok(version.map(|version| (run, version)))
     }
 
     fn note_head(&mut self, run: usize) {
@@ -103,23 +115,49 @@ struct RunReader {
     number: usize,
     /// Where its next frame begins.
     offset: u64,
-    /// Versions that are not in memory yet.
-    left: u64,
+    /// Where the next run begins, or the file ends.
+    end: u64,
+    /// Other keys are skipped.
+    range: KeyRange,
     /// Empty only when nothing is left.
     frame: VecDeque<KeyValue>,
 }
 
 impl RunReader {
-    fn open(path: &Path, number: usize, run: &Run) -> Result<Self, ReadRunError> {
+    fn open(path: PathBuf, shard: &Shard, number: usize, range: &KeyRange) -> Result<Self, ReadRunError> {
         let mut reader = Self {
-            path: path.to_owned(),
+            path,
             number,
-            offset: run.offset,
-            left: run.versions,
+            offset: shard.runs[number].offset,
+            end: shard
+                .runs
+                .get(number + 1)
+                .map_or(shard.file_bytes, |next| next.offset),
+            range: range.clone(),
             frame: VecDeque::new(),
         };
+        if shard.start < range.start {
+            reader.seek().map_err(|source| reader.failed(source))?;
+        }
         reader.fill()?;
         Ok(reader)
+    }
+
+    /// A binary search for the range's first frame. Without it, each shard that was split off since this backup
+    /// would decode the run from its start.
+    fn seek(&mut self) -> Result<(), FormatError> {
+        let offsets = FrameReader::open_at(&self.path, self.offset)?.offsets(self.end)?;
+        // A damaged frame only makes the read start earlier.
+        let before = offsets.partition_point(|at| {
+            self.read_frame(*at).is_ok_and(|(frame, _)| {
+                frame
+                    .versions
+                    .first()
+                    .is_some_and(|first| first.key <= self.range.start)
+            })
+        });
+        self.offset = offsets[..before].last().copied().unwrap_or(self.offset);
+        Ok(())
     }
 
     fn pop(&mut self) -> Result<Option<KeyValue>, ReadRunError> {
@@ -129,28 +167,37 @@ impl RunReader {
     }
 
     fn fill(&mut self) -> Result<(), ReadRunError> {
-        if !self.frame.is_empty() || self.left == 0 {
-            return Ok(());
+        while self.frame.is_empty() && self.offset < self.end {
+            let (frame, next) = self
+                .read_frame(self.offset)
+                .map_err(|source| self.failed(source))?;
+            let is_past = |last: &KeyValue| !self.range.end.is_empty() && last.key >= self.range.end;
+            self.offset = if frame.versions.last().is_some_and(is_past) {
+                self.end
+            } else {
+                next
+            };
+            self.frame = frame.versions.into();
+            self.frame.retain(|version| self.range.contains(&version.key));
         }
-        let frame = self.read_frame().map_err(|source| ReadRunError {
-            path: self.path.clone(),
-            source,
-        })?;
-        self.left -= frame.versions.len() as u64;
-        self.frame = frame.versions.into();
         Ok(())
     }
 
-    fn read_frame(&mut self) -> Result<Frame, FormatError> {
-        let at = self.offset;
+    /// The frame at an offset, and where the next one begins.
+    fn read_frame(&self, at: u64) -> Result<(Frame, u64), FormatError> {
         let mut reader = FrameReader::open_at(&self.path, at)?;
-        let frame = reader.next()?.filter(|frame| {
-            let count = frame.versions.len() as u64;
-            frame.run as usize == self.number && (1..=self.left).contains(&count)
-        });
-        self.offset = reader.at();
+        let frame = reader
+            .next()?
+            .filter(|frame| frame.versions.is_empty() || frame.run as usize == self.number);
         let what = "another run than the manifest says";
-        frame.ok_or(FormatError::Damaged { at, what })
+        Ok((frame.ok_or(FormatError::Damaged { at, what })?, reader.at()))
+    }
+
+    fn failed(&self, source: FormatError) -> ReadRunError {
+        ReadRunError {
+            path: self.path.clone(),
+            source,
+        }
     }
 }
 

@@ -98,10 +98,22 @@ pub async fn restore(
     options: RestoreOptions,
     progress: Progress<'_>,
 ) -> Result<Restored, RestoreError> {
+    restore_with(client, chain, options, progress, std::future::ready(Ok(()))).await
+}
+
+/// Like [`restore`]. `prepare` runs before the first pair is written, and may split shards.
+pub async fn restore_with<E: From<RestoreError>>(
+    client: &Client,
+    chain: &Chain,
+    options: RestoreOptions,
+    progress: Progress<'_>,
+    prepare: impl Future<Output = Result<(), E>>,
+) -> Result<Restored, E> {
     if !options.into_non_empty {
         refuse_keys(client).await?;
     }
     crate::revisions::skip_ahead(client, chain, options, progress).await?;
+    prepare.await?;
     let restore = Restore {
         client,
         chain,
@@ -120,7 +132,7 @@ pub async fn restore(
     let compared: Vec<Compared> = compared.buffered(SHARDS_AT_ONCE).try_collect().await?;
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
-    total.restored(options)
+    Ok(total.restored(options)?)
 }
 
 async fn refuse_keys(client: &Client) -> Result<(), RestoreError> {

@@ -75,11 +75,7 @@ pub(crate) async fn skip_ahead(
 
 /// The highest revision that the backup has for any key of `range`.
 fn backed_up(chain: &Chain, range: &KeyRange) -> u64 {
-    let is_before = |key: &Bytes, end: &Bytes| end.is_empty() || key < end;
-    let overlapping = chain
-        .shards()
-        .iter()
-        .filter(|shard| is_before(&shard.start, &range.end) && is_before(&range.start, &shard.end));
+    let overlapping = chain.latest().manifest.overlapping(range);
     overlapping.map(|shard| shard.revision).max().unwrap_or(0)
 }
 

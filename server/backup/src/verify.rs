@@ -14,7 +14,7 @@ use client::KeyValue;
 use super::{
     chain::{Backup, Chain},
     format::{End, FrameReader},
-    manifest::{Run, Shard},
+    manifest::{Content, Run, Shard},
     merge::Merged,
 };
 
@@ -123,6 +123,9 @@ fn check_folder(backup: &Backup, found: &mut Found) {
             found.add(format!("{folder}: {}: {fault}", keyspace.file));
         }
     }
+    if let Err(fault) = backup.settings() {
+        found.add(format!("{folder}: {}: {fault}", crate::settings::NAME));
+    }
     let expected: BTreeSet<&str> = manifest.names().collect();
     if expected.len() != manifest.names().count() {
         found.add(format!("{folder}: two shards have one file"));
@@ -211,7 +214,10 @@ impl<'a> Contents<'a> {
         if !self.shard.range().contains(&version.key) {
             return wrong("which is not a key of the shard");
         }
-        if version.mod_revision <= self.shard.after || version.mod_revision > self.shard.revision {
+        let is_undated = version.version == 0 && self.shard.content == Content::Differences;
+        if version.mod_revision <= self.shard.after && !is_undated
+            || version.mod_revision > self.shard.revision
+        {
             return wrong("which is not in the backup's time");
         }
         if let Some(run) = self.runs.last_mut() {

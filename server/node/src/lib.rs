@@ -41,7 +41,7 @@ mod variant;
 pub use machine::feed::{TooManyWatches, WatchSlot};
 /// The allocator that every binary that runs a host installs.
 pub use mimalloc::MiMalloc as Allocator;
-pub use service::{Gate, GateLayer};
+pub use service::{Gate, GateLayer, key_value};
 
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 mod control {

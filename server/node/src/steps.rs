@@ -47,7 +47,7 @@ impl StepLayer {
     where
         S: Subscriber + for<'span> tracing_subscriber::registry::LookupSpan<'span>,
     {
-        std::fs::create_dir_all(data_dir)?;
+        storage::disk::Disk::create_dir_all(&storage::disk::RealDisk, data_dir)?;
         let mut file = BufWriter::new(File::create(data_dir.join(FILE))?);
         writeln!(file, "{HEADER}")?;
         let out = Out {

@@ -18,7 +18,7 @@ pub struct BackupArgs {
 /// The backup verbs.
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum BackupVerb {
-    /// Back up every shard to a directory
+    /// Back up the data, users and rules to a directory or a stream
     Create(BackupCreateArgs),
     /// Check a backup's integrity; needs no cluster
     Verify(BackupVerifyArgs),
@@ -30,7 +30,7 @@ pub enum BackupVerb {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(after_help = "A backup holds all shards as of one instant near its end.")]
 pub struct BackupCreateArgs {
-    /// A new or empty directory
+    /// A new or empty directory, or - for standard output
     pub folder: PathBuf,
     /// Write only the changes since this backup, which may itself be incremental
     #[arg(long, value_name = "DIR")]
@@ -39,12 +39,24 @@ pub struct BackupCreateArgs {
     /// limits.retention_ms (5 minutes by default)
     #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
     pub piece_ms: u64,
+    /// Read the data directories of stopped hosts, without changing them; repeat it or separate them with commas
+    #[arg(
+        long,
+        value_name = "DIR",
+        value_delimiter = ',',
+        conflicts_with = "incremental_from"
+    )]
+    pub from_data_dir: Vec<PathBuf>,
+    /// Save the rest if those directories lack a range or a keyspace
+    #[arg(long, requires = "from_data_dir")]
+    pub allow_partial: bool,
 }
 
 /// Flags of `backup verify`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct BackupVerifyArgs {
-    /// A full backup, followed by its incremental backups in order
+    /// A full backup, followed by its incremental backups in order: directories, saved streams, or - for
+    /// standard input
     #[arg(required = true, value_name = "DIR")]
     pub folders: Vec<PathBuf>,
 }
@@ -52,20 +64,29 @@ pub struct BackupVerifyArgs {
 /// Flags of `backup restore`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
-    after_help = "Revisions, versions and leases are not restored. Keys that were attached to a lease \
+    after_help = "Users, roles, rules, limits, shard boundaries and models are restored before the data. \
+                  Revisions, versions and leases are not restored. Keys that were attached to a lease \
                   become permanent, unless --skip-leased omits them. Keyspaces keep all three, continue at a higher \
                   revision, and are replaced as a whole."
 )]
 pub struct BackupRestoreArgs {
-    /// A full backup, followed by its incremental backups in order
+    /// A full backup, followed by its incremental backups in order: directories, saved streams, or - for
+    /// standard input
     #[arg(required = true, value_name = "DIR")]
     pub folders: Vec<PathBuf>,
-    /// Allow a cluster that already has keys; those in the backup are overwritten and the others stay
+    /// Allow a cluster that already has keys; those in the backup are overwritten and the others stay. It keeps
+    /// its users, rules, limits and shard boundaries
     #[arg(long)]
     pub into_non_empty: bool,
     /// Skip keys that were attached to a lease
     #[arg(long)]
     pub skip_leased: bool,
+    /// Allow a backup that lacks a range or a keyspace
+    #[arg(long)]
+    pub allow_partial: bool,
+    /// Allow a cluster that does not require TLS and logins, although the backup's did
+    #[arg(long)]
+    pub allow_insecure: bool,
 }
 
 #[cfg(test)]
@@ -93,6 +114,8 @@ mod tests {
             folders: vec!["full".into(), "next".into()],
             into_non_empty: false,
             skip_leased: true,
+            allow_partial: false,
+            allow_insecure: false,
         };
         assert_eq!(
             verb(&["restore", "full", "next", "--skip-leased", "--json"]),
@@ -108,6 +131,8 @@ mod tests {
             folder: "next".into(),
             incremental_from: Some("full".into()),
             piece_ms: 60_000,
+            from_data_dir: Vec::new(),
+            allow_partial: false,
         };
         assert_eq!(
             verb(&["create", "next", "--incremental-from", "full"]),

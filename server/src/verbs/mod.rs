@@ -55,7 +55,7 @@ mod windows;
 mod wording;
 
 pub use admin::admin;
-pub use backup::backup;
+pub use backup::{BackupError, backup};
 pub(crate) use help::version;
 pub use help::{completions, man};
 pub use init::{SplitFileError, init};

@@ -191,6 +191,9 @@ pub enum VerbError {
     /// A backup was not restored, or not all of it.
     #[error(transparent)]
     BackupRestore(#[from] RestoreError),
+    /// A stream, a data directory or the settings of a backup cannot be used.
+    #[error(transparent)]
+    Backup(#[from] super::BackupError),
     /// A keyspace was not listed, changed or copied.
     #[error(transparent)]
     Keyspace(#[from] super::KeyspaceError),

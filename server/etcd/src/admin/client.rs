@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Connector, TcpConnector};
+use placement::auth::Realm;
 use placement::{Keyspace, KeyspaceChange, ShardId};
 use tokio::time::timeout;
 use tonic::transport::Channel;
@@ -13,7 +14,7 @@ use tonic::{Code, Status};
 use crate::endpoint::channel;
 use crate::error::Error;
 use crate::proto::keyspaces_client::KeyspacesClient;
-use crate::proto::{ChangeRequest, Empty, ExecuteRequest, Listed, LoadRequest};
+use crate::proto::{ChangeRequest, Empty, ExecuteRequest, Listed, LoadRequest, RestoreRealmRequest};
 use crate::{Endpoint, Method, pb};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,6 +106,21 @@ impl Admin {
         match self.0.clone().change(ChangeRequest { change }).await {
             Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
                 "the host has no keyspaces: upgrade all hosts first",
+            )),
+            reply => reply.map(drop),
+        }
+    }
+
+    pub(crate) async fn restore_realm(&self, keyspace: String, realm: &Realm) -> Result<(), Status> {
+        let realm = serde_json::to_string(realm).map_err(Error::from)?;
+        match self
+            .0
+            .clone()
+            .restore_realm(RestoreRealmRequest { keyspace, realm })
+            .await
+        {
+            Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
+                "the host cannot restore users: upgrade all hosts first",
             )),
             reply => reply.map(drop),
         }

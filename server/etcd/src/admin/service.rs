@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use placement::auth::{AuthChange, RealmChange};
 use placement::{Keyspace, ShardId};
 use storage::shard::keyspace;
 use tonic::service::Routes;
@@ -14,7 +15,8 @@ use crate::link::CALL_BYTES_MAX;
 use crate::pb::command::Write;
 use crate::proto::keyspaces_server::{Keyspaces, KeyspacesServer};
 use crate::proto::{
-    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ListReply, Listed, LoadRequest, forwarded::Call,
+    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ListReply, Listed, LoadRequest, RestoreRealmRequest,
+    forwarded::Call,
 };
 use crate::store::Store;
 use crate::{Endpoint, Method};
@@ -51,6 +53,17 @@ impl Keyspaces for Service {
     async fn change(&self, request: Request<ChangeRequest>) -> Result<Response<Empty>, Status> {
         let change = serde_json::from_str(&request.into_inner().change).map_err(Error::from)?;
         self.0.change(change).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn restore_realm(&self, request: Request<RestoreRealmRequest>) -> Result<Response<Empty>, Status> {
+        let actor = godwit_node::security::Actor::of(request.extensions());
+        let RestoreRealmRequest { keyspace, realm } = request.into_inner();
+        let change = RealmChange::Restore(serde_json::from_str(&realm).map_err(Error::from)?);
+        self.0
+            .host
+            .change_auth(actor, AuthChange::Realm(Some(keyspace), change))
+            .await?;
         Ok(Response::new(Empty {}))
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use placement::auth::{AuthError, Realm};
 use placement::{Keyspace, KeyspaceChange, ShardId};
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -36,6 +37,8 @@ pub enum LoadError {
     Overtaken(String),
     #[error("the copy differs from its source, and was discarded")]
     Differs,
+    #[error("the users and roles cannot be restored: {0}")]
+    Realm(#[from] AuthError),
     #[error("{}", .0.message())]
     Cluster(#[from] Status),
 }
@@ -45,6 +48,7 @@ pub struct Loader {
     admin: Admin,
     settings: Keyspace,
     existing: Existing,
+    realm: Realm,
     staging: ShardId,
     revision: i64,
     leases: Vec<pb::LoadedLease>,
@@ -94,11 +98,27 @@ impl Loader {
             admin: admin.clone(),
             settings,
             existing,
+            realm: Realm::default(),
             staging,
             revision,
             leases: Vec::new(),
             digest: Sha256::new(),
         })
+    }
+
+    /// Sets the users, roles and Auth that [`Self::publish`] puts in force. A target with Auth on keeps its own.
+    pub async fn protect(&mut self, realm: Realm) -> Result<(), LoadError> {
+        realm.check()?;
+        if self.realm.is_empty() && !realm.is_empty() {
+            // Changes nothing, but fails before the copy if the cluster or the caller cannot do it.
+            self.admin.restore_realm(self.staging_name(), &self.realm).await?;
+        }
+        self.realm = realm;
+        Ok(())
+    }
+
+    fn staging_name(&self) -> String {
+        format!("{}{}", self.settings.name, Keyspace::STAGING_SUFFIX)
     }
 
     /// Adds a chunk. Its leases cannot expire before [`Self::publish`].
@@ -167,6 +187,12 @@ impl Loader {
         let replaced = self.existing.check(&self.admin, &self.settings.name).await?;
         if replaced.is_some_and(|(_, revision)| revision >= self.revision.max(2)) {
             return Err(LoadError::Overtaken(self.settings.name.clone()));
+        }
+        if !self.realm.is_empty() {
+            // The copy keeps its own realm or inherits the target's. Either is enforced before the name switches.
+            for name in [self.staging_name(), self.settings.name.clone()] {
+                self.admin.restore_realm(name, &self.realm).await?;
+            }
         }
         let replaces = replaced.map(|(shard, _)| shard);
         Ok(self

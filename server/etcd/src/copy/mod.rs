@@ -6,6 +6,8 @@
 mod export;
 mod loader;
 pub mod snapshot;
+mod stored;
 
 pub use export::{Export, Summary, summarize};
 pub use loader::{Existing, LoadError, Loader};
+pub use stored::StoredKeyspace;

@@ -380,7 +380,7 @@ fn checksum_of(body: &str) -> String {
     format!("crc32c {:08x}", crc32c::crc32c(body.as_bytes()))
 }
 
-fn parse_replica(name: &str) -> Option<(ShardId, ReplicaId)> {
+pub(super) fn parse_replica(name: &str) -> Option<(ShardId, ReplicaId)> {
     let (shard, replica) = name.strip_prefix('s')?.split_once("-r")?;
     Some((ShardId(shard.parse().ok()?), ReplicaId(replica.parse().ok()?)))
 }

@@ -7,6 +7,7 @@ mod alarms;
 mod channels;
 mod folder;
 mod membership;
+pub mod offline;
 mod profiling;
 mod propose;
 mod readiness;

@@ -65,7 +65,8 @@ impl Host {
             return Ok(None);
         };
         let is_first = local.machine.state().cluster_id().is_none();
-        let bytes_max = if is_first {
+        let is_restore = || placement::decode(&command).is_ok_and(|command| command.is_restore());
+        let bytes_max = if is_first || command.len() > COMMAND_BYTES_MAX && is_restore() {
             FIRST_ENTRY_BYTES_MAX
         } else {
             COMMAND_BYTES_MAX

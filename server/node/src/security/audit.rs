@@ -125,6 +125,7 @@ pub(crate) async fn propose_for(
         });
     let action = match command {
         Command::ChangeAuth { change, .. } => change.to_string(),
+        Command::RestorePolicy { .. } => "restore rules, limits and models".to_owned(),
         Command::JoinHost { host, .. } => format!("join from {}", host.address),
         other => format!("{other:?}"),
     };

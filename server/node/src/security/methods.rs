@@ -74,6 +74,9 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.Inspect", Need::Role(Viewer), &["HostTransactions"]),
     // It names keys.
     ("godwit.v1.Inspect", Need::Role(Backup), &["HostLeases"]),
+    ("godwit.v1.BackupAdmin", Need::Role(Backup), &["ExportSettings"]),
+    ("godwit.v1.BackupAdmin", Need::AdminUser, &["RestoreSettings"]),
+    ("godwit.keyspace.Keyspaces", Need::AdminUser, &["RestoreRealm"]),
     ("godwit.v1.Security", Need::Nothing, &["Login"]),
     ("godwit.v1.Security", Need::User, &["WhoAmI", "ChangeOwnPassword"]),
     ("godwit.v1.Security", Need::AdminUser, &["Rights", "ChangeRights", "SetMode"]),

@@ -45,7 +45,7 @@ pub use listener::ListenerTls;
 pub use passwords::PasswordError;
 pub use principal::{Actor, Denied, Principal, User};
 pub use replicate::{ChangeError, Changed};
-pub(crate) use replicate::{follow_auth, set_mode, sync_server};
+pub(crate) use replicate::{await_version, follow_auth, set_mode, sync_server};
 pub use rights::{Rights, Verb};
 
 use crate::config::SecurityConfig;

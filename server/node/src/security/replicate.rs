@@ -73,19 +73,9 @@ pub(super) fn change_auth(
 ) -> BoxFuture<Result<Changed, ChangeError>> {
     let host = host.clone();
     Box::pin(async move {
-        let required = ClusterVersion::SECURITY;
-        if host.cluster_version() < required {
-            // A host that has just started learns the version from the controller's next poll.
-            sleep(POLL_INTERVAL).await;
-        }
-        if host.cluster_version() < required {
-            return Err(Refusal::VersionTooLow {
-                required,
-                active: host.cluster_version(),
-            }
-            .into());
-        }
-        match super::audit::propose_for(&host, actor, &auth_command(&host, change))
+        let command = auth_command(&host, change);
+        await_version(&host, command.version_required()).await?;
+        match super::audit::propose_for(&host, actor, &command)
             .await?
             .into_result()?
         {
@@ -93,6 +83,19 @@ pub(super) fn change_auth(
             other => Err(ProposeFailure::Unknown(format!("an unexpected answer: {other:?}")).into()),
         }
     })
+}
+
+/// A host that has just started learns the version from the controller's next poll.
+pub(crate) async fn await_version(host: &Host, required: ClusterVersion) -> Result<(), Refusal> {
+    let began = Instant::now();
+    while host.cluster_version() < required {
+        if began.elapsed() >= HOST_TIMEOUT {
+            let active = host.cluster_version();
+            return Err(Refusal::VersionTooLow { required, active });
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+    Ok(())
 }
 
 /// Keeps a change of users or roles that would be refused out of the placement log, which all tenants share.

@@ -14,10 +14,11 @@ use crate::host::Host;
 use crate::net::{Rank, TooManyConnections};
 
 /// Path prefixes that are served beyond the connection limit.
-const EXEMPT: [(&str, Rank); 11] = [
+const EXEMPT: [(&str, Rank); 12] = [
     ("/godwit.peer.", Rank::Peer),
     ("/godwit.control.", Rank::Peer),
     ("/godwit.v1.Admin/", Rank::Operator),
+    ("/godwit.v1.BackupAdmin/", Rank::Operator),
     ("/godwit.v1.PlacementAdmin/", Rank::Operator),
     ("/godwit.v1.Overview/", Rank::Operator),
     ("/godwit.v1.Inspect/", Rank::Operator),

@@ -18,7 +18,8 @@ pub(crate) use data::admission::home_in_map;
 pub(crate) use data::exchange::serve as serve_client;
 pub(crate) use data::kv::KvService;
 pub use data::lane::{Lane, Turn};
-pub(crate) use data::reply::{key_value, led_elsewhere, problem, unreadable};
+pub use data::reply::key_value;
+pub(crate) use data::reply::{led_elsewhere, problem, unreadable};
 pub use gate::{Gate, GateLayer};
 use godwit_http::http2;
 use middleware::MiddlewareLayer;
@@ -78,6 +79,7 @@ pub(crate) fn router(
         .add_service(inspect::server(host.clone()))
         .add_service(admin::overview::server(admin.clone()))
         .add_service(admin::rules::server(admin.clone()))
+        .add_service(admin::backup::server(admin.clone()))
         .add_service(security::server(host.clone()))
         .add_service(sync_server(host.clone()))
         .add_service(kv.server())

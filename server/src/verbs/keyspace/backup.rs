@@ -4,10 +4,10 @@ use std::io::Write;
 use std::path::Path;
 
 use futures_util::TryStreamExt;
-use godwit_etcd::Code;
 use godwit_etcd::admin::{Admin, KeyspaceInfo};
 use godwit_etcd::copy::{Existing, Export, Loader, Summary, snapshot};
-use placement::Keyspace;
+use godwit_etcd::{Code, Endpoint};
+use placement::{Keyspace, Settings, ShardId};
 use serde_json::json;
 
 use super::KeyspaceError;
@@ -24,22 +24,9 @@ pub(in crate::verbs) async fn save_all(
 ) -> Result<Vec<KeyspaceFile>, KeyspaceError> {
     let mut files = Vec::new();
     for keyspace in admin.list().await? {
-        let name = &keyspace.settings.name;
-        if name.ends_with(Keyspace::STAGING_SUFFIX) {
-            continue;
+        if !keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX) {
+            files.push(save_with_retries(admin, &keyspace, directory).await?);
         }
-        let file = format!("keyspace-{}-{name}.snapshot", keyspace.shard.0);
-        let Summary { revision, keys } = save_with_retries(admin, &keyspace, &directory.join(&file)).await?;
-        crate::output::to_stderr(&format!("keyspace {name}: {keys} keys at revision {revision}"));
-        let (file_bytes, crc32c) = KeyspaceFile::measure(&directory.join(&file))?;
-        files.push(KeyspaceFile {
-            name: name.clone(),
-            revision,
-            keys,
-            file,
-            file_bytes,
-            crc32c,
-        });
     }
     Ok(files)
 }
@@ -47,33 +34,57 @@ pub(in crate::verbs) async fn save_all(
 async fn save_with_retries(
     admin: &Admin,
     keyspace: &KeyspaceInfo,
-    path: &Path,
-) -> Result<Summary, KeyspaceError> {
+    directory: &Path,
+) -> Result<KeyspaceFile, KeyspaceError> {
+    let attempt = || {
+        save(
+            admin.open(keyspace.shard),
+            keyspace.shard,
+            &keyspace.settings,
+            directory,
+        )
+    };
     for _ in 1..ATTEMPTS {
-        match save(admin, keyspace, path).await {
+        match attempt().await {
             Err(KeyspaceError::Source { status, .. }) if status.code() == Code::OutOfRange => {}
             saved => return saved,
         }
     }
-    save(admin, keyspace, path).await
+    attempt().await
 }
 
-async fn save(admin: &Admin, keyspace: &KeyspaceInfo, path: &Path) -> Result<Summary, KeyspaceError> {
+pub(in crate::verbs) async fn save(
+    source: impl Endpoint + 'static,
+    shard: ShardId,
+    settings: &Keyspace,
+    directory: &Path,
+) -> Result<KeyspaceFile, KeyspaceError> {
+    let name = settings.name.clone();
+    let file = format!("keyspace-{}-{name}.snapshot", shard.0);
+    let path = &directory.join(&file);
     let unreadable = |status| KeyspaceError::Source {
-        what: format!("keyspace {}", keyspace.settings.name),
+        what: format!("keyspace {name}"),
         status,
     };
     let unwritable = |error: std::io::Error| in_file(path)(error.into());
-    let export = Export::begin(admin.open(keyspace.shard))
-        .await
-        .map_err(unreadable)?;
-    let (summary, mut file) = (export.summary(), create_private_file(path).map_err(unwritable)?);
-    let mut pieces = snapshot::write(&keyspace.settings, export);
+    let export = Export::begin(source).await.map_err(unreadable)?;
+    let Summary { revision, keys } = export.summary();
+    let mut out = create_private_file(path).map_err(unwritable)?;
+    let mut pieces = snapshot::write(settings, export);
     while let Some(piece) = pieces.try_next().await.map_err(unreadable)? {
-        file.write_all(&piece).map_err(unwritable)?;
+        out.write_all(&piece).map_err(unwritable)?;
     }
-    file.sync_all().map_err(unwritable)?;
-    Ok(summary)
+    out.sync_all().map_err(unwritable)?;
+    crate::output::to_stderr(&format!("keyspace {name}: {keys} keys at revision {revision}"));
+    let (file_bytes, crc32c) = KeyspaceFile::measure(path)?;
+    Ok(KeyspaceFile {
+        name,
+        revision,
+        keys,
+        file,
+        file_bytes,
+        crc32c,
+    })
 }
 
 fn existing(options: RestoreOptions) -> Existing {
@@ -101,6 +112,7 @@ pub(in crate::verbs) async fn check_targets(
 pub(in crate::verbs) async fn restore_all(
     admin: &Admin,
     backup: &Backup,
+    cluster: Option<&Settings>,
     options: RestoreOptions,
 ) -> Result<Vec<KeyspaceFile>, KeyspaceError> {
     let mut restored = Vec::new();
@@ -111,13 +123,16 @@ pub(in crate::verbs) async fn restore_all(
         // A first request creates the default keyspace, which is nobody's choice of settings.
         let chosen = target.filter(|settings| *settings != Keyspace::named(Keyspace::DEFAULT));
         let settings = chosen.unwrap_or_else(|| file.settings.clone());
-        let loader = Loader::begin(
+        let mut loader = Loader::begin(
             admin,
             settings,
             revision_after_restore(file.summary),
             existing(options),
         )
         .await?;
+        if let Some(cluster) = cluster {
+            loader.protect(cluster.rights.keyspace(&saved.name)).await?;
+        }
         let next = async || {
             let mut chunk = file.next_chunk().map_err(in_file(&path))?;
             if let Some(chunk) = chunk.as_mut().filter(|_| options.skip_leased) {

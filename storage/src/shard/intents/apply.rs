@@ -7,6 +7,7 @@ use super::step::{Commit, Part, Step, StepKind, StepOutcome, TxnId};
 use crate::seeded_bug;
 use crate::shard::command::{Act, Operation};
 use crate::shard::machine::{OutcomeKind, Refusal, State};
+use crate::shard::store::ShardStore;
 use crate::shard::transaction::Acted;
 
 const NONCE_BYTES: usize = 16;
@@ -171,6 +172,16 @@ impl State {
         OutcomeKind::Step(StepOutcome::Conflict {
             fence: self.intents.fences.newest(),
         })
+    }
+}
+
+impl ShardStore {
+    /// Applies what a transaction has prepared here, outside the log. Only for a copy that never joins a group.
+    pub fn apply_prepared(&self, id: &TxnId) {
+        let state = &mut self.shared.write().state;
+        if let Some(part) = state.intents.take_part(id) {
+            state.write_part(&part);
+        }
     }
 }
 

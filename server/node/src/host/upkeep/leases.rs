@@ -48,6 +48,8 @@ struct State {
     spared_until: Duration,
     /// An entry is on its way into the log.
     is_proposing: bool,
+    /// Until then, an expiry would spoil a backup's cut.
+    backup_ends: Option<tokio::time::Instant>,
 }
 
 impl LeaseClock {
@@ -57,6 +59,11 @@ impl LeaseClock {
         let now = state.clock.now(host.uptime());
         let age_ms = state.ages.age_ms(lease.id, lease.renewals, now);
         lease.ttl_ms.saturating_sub(age_ms)
+    }
+
+    /// Grants the grace of a new leader while a backup's gate is closed.
+    pub(crate) fn defer_for_backup(&self, until: Option<tokio::time::Instant>) {
+        self.state().backup_ends = until;
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -137,7 +144,10 @@ impl Host {
         if may_upgrade && local.store.needs_upgrade() {
             return Some(self.upkeep(local, Vec::new()));
         }
-        let grace_ms = if now < state.term_began + NEW_LEADER {
+        let is_gated = state
+            .backup_ends
+            .is_some_and(|end| tokio::time::Instant::now() < end);
+        let grace_ms = if is_gated || now < state.term_began + NEW_LEADER {
             NEW_LEADER_GRACE_MS
         } else {
             0

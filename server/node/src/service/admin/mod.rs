@@ -1,5 +1,6 @@
 //! The admin service, and the conversions between its messages and the placement state.
 
+pub(super) mod backup;
 pub(super) mod explain;
 pub(super) mod hosts;
 pub(super) mod limits;

@@ -95,10 +95,20 @@ impl Gates {
 
     /// Whether the mutation is delayed by a gate over the whole shard, of a reader who may take backups.
     pub(super) fn is_held_for_backup(&self, arrival: &Arrival, shard: &ShardRange) -> bool {
-        let whole = [KeyRun::new(&shard.start, &shard.end.clone().unwrap_or_default())];
-        self.state().closed.iter().any(|gate| {
-            matches!(gate.reader, Some(Reader::Trusted(_))) && gate.spans == whole && gate.delays(arrival)
-        })
+        self.state()
+            .closed
+            .iter()
+            .any(|gate| gate.is_of_backup(shard) && gate.delays(arrival))
+    }
+
+    /// When the last such gate opens by itself.
+    pub(super) fn backup_ends(&self, shard: &ShardRange) -> Option<Instant> {
+        self.state()
+            .closed
+            .iter()
+            .filter(|gate| gate.is_of_backup(shard))
+            .map(|gate| gate.until)
+            .max()
     }
 
     /// Delays new locks on these keys.
@@ -247,6 +257,11 @@ impl State {
 }
 
 impl Gate {
+    fn is_of_backup(&self, shard: &ShardRange) -> bool {
+        matches!(self.reader, Some(Reader::Trusted(_)))
+            && self.spans == [KeyRun::new(&shard.start, &shard.end.clone().unwrap_or_default())]
+    }
+
     /// The order of tokens keeps two holders of gates from waiting for each other.
     fn delays(&self, arrival: &Arrival) -> bool {
         self.serial <= arrival.newest

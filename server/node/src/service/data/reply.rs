@@ -197,7 +197,8 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
     error(id, code, message)
 }
 
-pub(crate) fn key_value(pair: storage::shard::KeyValue) -> KeyValue {
+/// A stored pair as the protocol has it.
+pub fn key_value(pair: storage::shard::KeyValue) -> KeyValue {
     KeyValue {
         key: pair.key,
         value: pair.value,

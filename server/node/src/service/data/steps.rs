@@ -66,6 +66,8 @@ pub(super) fn validate(local: &LocalShard, reader: &Reader, id: u64, request: &V
             hold,
             spans.iter().map(ReadSpan::keys).collect(),
         );
+        let backup_ends = Lanes::of(local).gates.backup_ends(&local.store.range());
+        local.lease_clock.defer_for_backup(backup_ends);
     }
     let result = ValidateResult {
         current: validity == Validity::Current,

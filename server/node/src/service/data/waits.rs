@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::admission::Lanes;
 use super::admission::{home_in_map, queue_mutations};
 use super::authorize::Guard;
-use super::gates::{CLOSED_MAX, WRITER_TOKEN_MIN};
+use super::gates::WRITER_TOKEN_MIN;
 use super::reads::serve_read;
 use super::results::answer_reads;
 use super::spread::{Part, deadline_of};
@@ -113,10 +113,8 @@ pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutat
         host.spawn(async move {
             let gates = &Lanes::of(&local).gates;
             gates.pass(&arrival, give_up_at(&part)).await;
-            // If short deadlines let writes through early, the passes of a distant backup would never agree.
-            if deadline_of(&part.requests[0]) <= CLOSED_MAX
-                && gates.is_held_for_backup(&arrival, &local.store.range())
-            {
+            // If writes got through, the passes of a distant backup would never agree.
+            if gates.is_held_for_backup(&arrival, &local.store.range()) {
                 return part.answer(|request| {
                     reply::error(request.id, Code::Overloaded, "writes are paused for a backup")
                 });

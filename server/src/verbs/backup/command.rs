@@ -8,40 +8,52 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use client::{AdminError, KeyRange, ReadError, proto::ShardsRequest};
+use client::{AdminError, Location, ReadError};
 use godwit_etcd::Code;
 use placement::auth::ClusterRole;
 use rand::TryRng;
 use serde_json::{Value, json};
 
-use super::{
-    Exit, KeyspaceError, VerbError,
-    connect::{client_of, failed, operator_of, responsive_operator},
-    keyspace::{self, backup as keyspaces},
-    text::counted,
-};
+use super::error::{BackupError, listed};
+use super::offline;
+use super::scratch::{STDIO, Scratch, refuse_terminal};
+use super::settings::{self, Cluster};
 use crate::backup::{
     self, Backup, Chain, ChainError, CreateError, Manifest, Order, RestoreOptions, Restored, Source, Verified,
 };
 use crate::cli::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, ConnectArgs};
+use crate::verbs::{
+    Exit, KeyspaceError, VerbError,
+    connect::{client_of, operator_of, responsive_operator},
+    keyspace::{self, backup as keyspaces},
+    text::counted,
+};
 
 /// How long one call may take, retries included: longer than a shard needs to find a new home.
 const CALL: Duration = Duration::from_secs(60);
 
 /// Does what the verb says and prints its answer.
 pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
+    let scratch = &mut Scratch::default();
+    let is_streamed = matches!(&args.verb, BackupVerb::Create(create) if create.folder.as_os_str() == STDIO);
     let (document, text) = match args.verb {
         BackupVerb::Create(create) => {
-            created(&naming_role(connect, ClusterRole::Backup, make(connect, create).await).await?)
+            let made = match is_streamed {
+                true => Box::pin(stream_out(connect, create, scratch)).await,
+                false => Box::pin(make(connect, create, scratch)).await,
+            };
+            created(&naming_role(connect, ClusterRole::Backup, made).await?)
         }
-        BackupVerb::Verify(args) => verified(&verify(&args.folders)?),
+        BackupVerb::Verify(args) => verified(&verify(&scratch.directories(&args.folders)?)?),
         BackupVerb::Restore(restore) => {
-            naming_role(connect, ClusterRole::Admin, bring_back(connect, restore).await).await?
+            let restored = Box::pin(bring_back(connect, restore, scratch)).await;
+            naming_role(connect, ClusterRole::Admin, restored).await?
         }
     };
-    match args.json {
-        true => writeln!(out, "{document}")?,
-        false => writeln!(out, "{text}")?,
+    let answer = if args.json { document.to_string() } else { text };
+    match is_streamed {
+        true => tell(answer),
+        false => writeln!(out, "{answer}")?,
     }
     Ok(Exit::Ok)
 }
@@ -76,7 +88,6 @@ async fn naming_role<T>(
 
 /// Reports mistakes in the arguments first, so that they are not taken for damage.
 fn verify(folders: &[PathBuf]) -> Result<Verified, VerbError> {
-    folders.iter().try_for_each(|folder| check_directory(folder))?;
     match Chain::open(folders) {
         Err(error @ (ChainError::NoBase { .. } | ChainError::Broken { .. })) => {
             Err(VerbError::BackupOrder(error))
@@ -85,69 +96,107 @@ fn verify(folders: &[PathBuf]) -> Result<Verified, VerbError> {
     }
 }
 
-fn check_directory(path: &Path) -> Result<(), VerbError> {
-    path.read_dir().map(drop).map_err(VerbError::in_file(path))
+/// Files are appended to until the final cut, so the stream begins only when the backup is complete.
+async fn stream_out(
+    connect: &ConnectArgs,
+    mut create: BackupCreateArgs,
+    scratch: &mut Scratch,
+) -> Result<Manifest, VerbError> {
+    refuse_terminal(&io::stdout())?;
+    let folder = scratch.path()?.join("backup");
+    create.folder.clone_from(&folder);
+    let made = Backup {
+        folder,
+        manifest: make(connect, create, scratch).await?,
+    };
+    backup::pack(&made, &mut io::stdout().lock()).map_err(BackupError::Output)?;
+    Ok(made.manifest)
 }
 
-async fn make(connect: &ConnectArgs, create: BackupCreateArgs) -> Result<Manifest, VerbError> {
-    create
-        .incremental_from
-        .as_deref()
-        .map_or(Ok(()), check_directory)?;
-    let base = create.incremental_from.as_deref().map(Backup::open);
+async fn make(
+    connect: &ConnectArgs,
+    create: BackupCreateArgs,
+    scratch: &mut Scratch,
+) -> Result<Manifest, VerbError> {
+    let base = scratch.directories(create.incremental_from.as_slice())?.pop();
     let order = Order {
-        base: base.transpose()?,
+        base: base.as_deref().map(Backup::open).transpose()?,
         id: new_id(&create.folder)?,
-        folder: create.folder,
+        folder: create.folder.clone(),
         begun_ms: now_ms(),
         piece: Duration::from_millis(create.piece_ms),
     };
-    let source = source(connect).await?;
-    let (admin, directory) = (keyspace::connect(connect).await?, order.folder.clone());
-    let saved = async { Ok(Box::pin(keyspaces::save_all(&admin, &directory)).await?) };
+    if !create.from_data_dir.is_empty() {
+        return offline::create(&create, order, scratch.path()?).await;
+    }
+    let cluster = Cluster {
+        connect,
+        admin: responsive_operator(connect).await?,
+    };
+    let source = source(connect, cluster.id().await?).await?;
+    let admin = keyspace::connect(connect).await?;
+    let saved = async {
+        let files = Box::pin(keyspaces::save_all(&admin, &create.folder)).await?;
+        // Last, so that the rights are at least as new as the data that they protect.
+        settings::save(cluster.settings().await?.as_ref(), &create.folder)?;
+        Ok::<_, VerbError>(files)
+    };
     backup::create_with(&source, order, &tell, saved).await
 }
 
-/// The cluster that answers, and no other afterwards.
-async fn source(connect: &ConnectArgs) -> Result<Source, VerbError> {
-    let admin = responsive_operator(connect).await?;
-    let look = "godwit admin shards";
-    let status = admin.status().await.map_err(failed(connect, look))?;
-    let request = ShardsRequest {
-        shard_id: 0,
-        placement_group: false,
-    };
-    let reply = admin.shards(request).await.map_err(failed(connect, look))?;
-    let shards = reply.shards.into_iter().map(|shard| {
-        let range = KeyRange {
-            start: shard.start,
-            end: shard.end,
-        };
-        (shard.shard_id, range)
-    });
-    let mut shards: Vec<_> = shards.collect();
-    shards.sort_by(|a, b| a.1.start.cmp(&b.1.start));
+/// The shards come from the shard map, which every host serves without the placement group.
+async fn source(connect: &ConnectArgs, cluster_id: String) -> Result<Source, VerbError> {
+    let client = client_of(connect, Some(cluster_id.clone()), CALL).await?;
+    let next = |shard: &Location| (!shard.range.end.is_empty()).then(|| client.locate(&shard.range.end));
+    let shards = std::iter::successors(Some(client.locate(b"")), next);
+    let shards = shards.map(|shard| (shard.shard_id, shard.range)).collect();
     Ok(Source {
-        client: client_of(connect, Some(status.cluster_id.clone()), CALL).await?,
-        cluster_id: status.cluster_id,
+        client,
+        cluster_id,
         shards,
     })
 }
 
-async fn bring_back(connect: &ConnectArgs, restore: BackupRestoreArgs) -> Result<(Value, String), VerbError> {
-    let Verified { chain, .. } = verify(&restore.folders)?;
+async fn bring_back(
+    connect: &ConnectArgs,
+    restore: BackupRestoreArgs,
+    scratch: &mut Scratch,
+) -> Result<(Value, String), VerbError> {
+    let Verified { chain, .. } = verify(&scratch.directories(&restore.folders)?)?;
+    let latest = chain.latest();
+    let (saved, missing) = (settings::read(latest)?, offline::missing(&latest.manifest));
+    if !missing.is_empty() && !restore.allow_partial {
+        return Err(BackupError::Partial(missing).into());
+    }
     let client = client_of(connect, None, CALL).await?;
     let options = RestoreOptions {
         into_non_empty: restore.into_non_empty,
         skip_leased: restore.skip_leased,
     };
     let admin = keyspace::connect(connect).await?;
-    keyspaces::check_targets(&admin, chain.latest(), options).await?;
-    let native = restored(&backup::restore(&client, &chain, options, &tell).await?);
-    Ok(keyspaces::report(
-        native,
-        &Box::pin(keyspaces::restore_all(&admin, chain.latest(), options)).await?,
-    ))
+    keyspaces::check_targets(&admin, latest, options).await?;
+    let cluster = Cluster {
+        connect,
+        admin: responsive_operator(connect).await?,
+    };
+    if let Some(saved) = &saved {
+        cluster.check_mode(saved, &restore).await?;
+    }
+    let prepare = Box::pin(cluster.prepare(&chain, saved.as_ref(), &restore));
+    let native = restored(&backup::restore_with(&client, &chain, options, &tell, prepare).await?);
+    let files = Box::pin(keyspaces::restore_all(&admin, latest, saved.as_ref(), options)).await?;
+    Ok(report(native, &latest.manifest, &files))
+}
+
+/// Adds the keyspaces, and what the backup lacks.
+fn report(output: (Value, String), manifest: &Manifest, files: &[backup::KeyspaceFile]) -> (Value, String) {
+    let ((mut document, mut text), missing) = (keyspaces::report(output, files), offline::missing(manifest));
+    document["has_settings"] = manifest.settings_crc32c.is_some().into();
+    if !missing.is_empty() {
+        text.push_str(&format!("\nthe backup is partial; missing: {}", listed(&missing)));
+        document["missing"] = missing.into();
+    }
+    (document, text)
 }
 
 fn tell(line: String) {
@@ -198,7 +247,7 @@ fn created(manifest: &Manifest) -> (Value, String) {
         counted(manifest.shards.len() as u64, "shard"),
         counted(versions, "key version")
     );
-    keyspaces::report((document, text), &manifest.keyspaces)
+    report((document, text), manifest, &manifest.keyspaces)
 }
 
 fn verified(verified: &Verified) -> (Value, String) {
@@ -220,7 +269,8 @@ fn verified(verified: &Verified) -> (Value, String) {
         counted(verified.keys.len() as u64, "shard"),
         counted(ids.len() as u64, "backup")
     );
-    keyspaces::report((document, text), &verified.chain.latest().manifest.keyspaces)
+    let manifest = &verified.chain.latest().manifest;
+    report((document, text), manifest, &manifest.keyspaces)
 }
 
 fn restored(restored: &Restored) -> (Value, String) {

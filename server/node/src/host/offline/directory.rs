@@ -1,0 +1,125 @@
+//! A stopped host's data directory, read through a scratch copy.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use placement::auth::Auth;
+use placement::{ReplicaId, ShardId};
+use raft::StoredLog;
+use storage::clock::ManualClock;
+use storage::disk::{Disk, RealDisk};
+use storage::log::{LogGroup, LogHub, LogOptions, LogWriter, OpenLogError};
+
+use crate::host::folder::{Orders, parse_replica};
+use crate::host::{DataFolder, FolderError, ShardMap};
+
+/// Why a data directory cannot be backed up.
+#[derive(Debug, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages describe the variants")]
+pub enum OfflineError {
+    #[error("{0} is not the data directory of a cluster's member")]
+    NoMember(PathBuf),
+    #[error("{0} is in use: stop its host, or take the backup without --from-data-dir")]
+    InUse(PathBuf),
+    #[error("{0} and {1} belong to different clusters")]
+    Clusters(PathBuf, PathBuf),
+    #[error("cannot copy {0} to the temporary directory (see TMPDIR): {1}")]
+    Copy(PathBuf, io::Error),
+    #[error("cannot use a copy of {0}: {1}")]
+    Folder(PathBuf, FolderError),
+    #[error("cannot read the WAL of {0}: {1}")]
+    Log(PathBuf, OpenLogError),
+}
+
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) cluster_id: String,
+    pub(super) auth: Auth,
+    pub(super) map: Option<ShardMap>,
+    pub(super) orders: Orders,
+    /// Without the destroyed ones.
+    pub(super) replicas: Vec<(ShardId, ReplicaId)>,
+    pub(super) copy: DataFolder,
+    wal: (LogHub, LogWriter),
+    /// Keeps the host from starting.
+    _lock: Option<File>,
+}
+
+impl Directory {
+    /// Copies the WAL and the small files to `scratch`.
+    pub(super) fn open(path: &Path, scratch: &Path) -> Result<Self, OfflineError> {
+        let uncopied = |error| OfflineError::Copy(path.to_owned(), error);
+        let unusable = |error| OfflineError::Folder(path.to_owned(), error);
+        let lock = File::open(path.join("lock")).ok();
+        if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock_shared) {
+            return Err(OfflineError::InUse(path.to_owned()));
+        }
+        if !path.join("identity").try_exists().map_err(uncopied)? {
+            return Err(OfflineError::NoMember(path.to_owned()));
+        }
+        let copy = DataFolder::open(Arc::new(RealDisk), scratch).map_err(unusable)?;
+        copy_files(path, scratch).map_err(uncopied)?;
+        copy_files(&DataFolder::log_in(path), &copy.log()).map_err(uncopied)?;
+        let identity = copy.identity().map_err(unusable)?;
+        let member = identity.and_then(|identity| Some((identity.cluster_id.clone()?, identity)));
+        let (cluster_id, identity) = member.ok_or_else(|| OfflineError::NoMember(path.to_owned()))?;
+        copy.check_log(&identity).map_err(unusable)?;
+        let options = LogOptions::new(Arc::new(ManualClock::default()));
+        let wal = LogHub::open(Arc::new(RealDisk), &copy.log(), options);
+        let orders = copy.orders().map_err(unusable)?;
+        let files = RealDisk.list(&path.join("replicas")).map_err(uncopied)?;
+        let replicas = files
+            .iter()
+            .filter_map(|file| parse_replica(file.file_name()?.to_str()?))
+            .filter(|(_, replica)| !orders.tombstones.contains(&replica.0))
+            .collect();
+        Ok(Self {
+            path: path.to_owned(),
+            cluster_id,
+            auth: copy.auth(&identity, false).map_err(unusable)?,
+            map: copy
+                .peers()
+                .map_err(unusable)?
+                .and_then(|map| ShardMap::decode(&map)),
+            orders,
+            replicas,
+            copy,
+            wal: wal.map_err(|error| OfflineError::Log(path.to_owned(), error))?,
+            _lock: lock,
+        })
+    }
+
+    pub(super) fn log(&self, replica: ReplicaId) -> StoredLog {
+        StoredLog(self.wal.0.group(LogGroup(replica.0)))
+    }
+
+    pub(super) fn has_damaged_log(&self, replica: ReplicaId) -> bool {
+        self.wal.0.quarantined().contains(&LogGroup(replica.0))
+    }
+
+    /// Copies a replica's file, unless a replayed split has made it, and returns the copy's path.
+    pub(super) fn fetch(&self, shard: ShardId, replica: ReplicaId) -> io::Result<PathBuf> {
+        let copy = self.copy.replica(shard, replica);
+        if let Some(name) = copy.file_name().filter(|_| !copy.exists()) {
+            copy_file(&self.path.join("replicas").join(name), &copy)?;
+        }
+        Ok(copy)
+    }
+}
+
+fn copy_files(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        if entry.path().is_file() {
+            copy_file(&entry.path(), &to.join(entry.file_name()))?;
+        }
+    }
+    Ok(())
+}
+
+/// Unlike [`fs::copy`], it makes a writable copy of a read-only file.
+fn copy_file(from: &Path, to: &Path) -> io::Result<()> {
+    io::copy(&mut File::open(from)?, &mut File::create(to)?).map(drop)
+}

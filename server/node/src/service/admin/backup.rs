@@ -1,0 +1,126 @@
+//! The service that exports a cluster's settings for a backup, and restores them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use client::proto::backup_admin_client::BackupAdminClient;
+use client::proto::backup_admin_server::{BackupAdmin, BackupAdminServer};
+use client::proto::{
+    ExportSettingsReply, ExportSettingsRequest, RestoreSettingsReply, RestoreSettingsRequest,
+};
+use placement::auth::{AuthChange, ClusterRole, Mode, RealmChange};
+use placement::{ClusterVersion, Command, SavedPolicy, SavedRights, Settings, repairs};
+use tokio::time::timeout;
+use tonic::{Request, Response, Status};
+
+use super::rpc::{AdminService, FORWARD_TIMEOUT, passed_on};
+use crate::host::MESSAGE_BYTES_MAX;
+use crate::security::methods::Need;
+use crate::security::{Actor, Connection, await_version};
+
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(in crate::service) fn server(admin: AdminService) -> BackupAdminServer<AdminService> {
+    BackupAdminServer::new(admin).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+#[tonic::async_trait]
+impl BackupAdmin for AdminService {
+    async fn export_settings(
+        &self,
+        request: Request<ExportSettingsRequest>,
+    ) -> Result<Response<ExportSettingsReply>, Status> {
+        // While hosts may still return to an older release, backups must stay in its format.
+        if self.host.prepared_version() < ClusterVersion::LOCALITY {
+            let active = await_version(&self.host, ClusterVersion::LOCALITY).await;
+            active.map_err(|refusal| Status::unimplemented(refusal.to_string()))?;
+        }
+        let actor = Actor::of(request.extensions());
+        let (policy, moves_due) = self.saved_policy(request).await.unwrap_or_default();
+        // Without a placement replica in reach, the stored rights are the ones in force.
+        drop(timeout(REFRESH_TIMEOUT, self.host.refresh_auth(false)).await);
+        let held = self.host.security().rights();
+        let mut rights = SavedRights::of(&held.auth);
+        // On the way to `require`, anybody may still take a backup, but hashes are already secret.
+        if rights.mode > Mode::Off && held.check(&actor, Need::Role(ClusterRole::Backup)).is_err() {
+            rights.withhold_passwords();
+        }
+        let settings = serde_json::to_vec(&Settings { rights, policy });
+        let settings = settings
+            .map_err(|error| Status::internal(error.to_string()))?
+            .into();
+        Ok(Response::new(ExportSettingsReply { settings, moves_due }))
+    }
+
+    async fn restore_settings(
+        &self,
+        request: Request<RestoreSettingsRequest>,
+    ) -> Result<Response<RestoreSettingsReply>, Status> {
+        let (_, extensions, request) = request.into_parts();
+        let Settings { rights, policy } = decode(&request.settings)?;
+        let actor = Actor::of(&extensions);
+        // This also waits for the cluster version.
+        let users = AuthChange::Realm(None, RealmChange::Restore(Box::new(rights.cluster)));
+        self.host.change_auth(actor.clone(), users).await?;
+        let auth = self.host.security().rights().auth.clone();
+        let own = extensions
+            .get::<Arc<Connection>>()
+            .and_then(|connection| connection.serial());
+        for serial in rights.revoked.difference(&auth.revoked) {
+            // Revoking these would cut off a member, or the restore itself.
+            if own != Some(serial) && auth.host_serials.values().all(|used| used != serial) {
+                self.host
+                    .change_auth(actor.clone(), AuthChange::Revoke(serial.clone()))
+                    .await?;
+            }
+        }
+        if let Some(policy) = policy {
+            self.restore_policy(policy).await?;
+        }
+        Ok(Response::new(RestoreSettingsReply {}))
+    }
+}
+
+impl AdminService {
+    /// The policy and the number of moves due, from this host's placement replica or another's.
+    async fn saved_policy(
+        &self,
+        request: Request<ExportSettingsRequest>,
+    ) -> Result<(Option<SavedPolicy>, u64), Status> {
+        if self.host.placement().is_some() {
+            self.catch_up().await;
+            return self.look(|state| {
+                let due = state.active_migrations().count() + repairs(state, state.now_ms()).len();
+                (Some(SavedPolicy::of(state)), due as u64)
+            });
+        }
+        let mut other =
+            BackupAdminClient::new(self.next_host(&request)?).max_decoding_message_size(usize::MAX);
+        let reply = timeout(FORWARD_TIMEOUT, other.export_settings(passed_on(request))).await;
+        let reply = reply
+            .map_err(|error| Status::unavailable(error.to_string()))??
+            .into_inner();
+        Ok((decode(&reply.settings)?.policy, reply.moves_due))
+    }
+
+    async fn restore_policy(&self, mut policy: SavedPolicy) -> Result<(), Status> {
+        let window_ms = self.host.config().profiler.window_ms;
+        // A model forecasts only windows of the length that it was trained on.
+        policy.active_model.take_if(|active| {
+            policy
+                .models
+                .iter()
+                .any(|model| model.version == *active && model.window_ms != window_ms)
+        });
+        let (policy, now_ms) = (Box::new(policy), self.host.now_ms());
+        match self.change(Command::RestorePolicy { policy, now_ms }).await? {
+            refused if refused.is_empty() => Ok(()),
+            refused => Err(Status::failed_precondition(refused)),
+        }
+    }
+}
+
+fn decode(settings: &[u8]) -> Result<Settings, Status> {
+    serde_json::from_slice(settings)
+        .map_err(|error| Status::invalid_argument(format!("the settings cannot be decoded: {error}")))
+}

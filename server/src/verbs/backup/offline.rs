@@ -1,0 +1,104 @@
+//! `backup create --from-data-dir`.
+
+use std::io;
+use std::path::Path;
+
+use client::{KeyRange, KeyValue};
+use godwit_etcd::copy::StoredKeyspace;
+use placement::ShardId;
+use storage::shard::ShardStore;
+
+use super::{BackupError, settings};
+use crate::backup::{Content, Manifest, OfflineBackup, Order};
+use crate::cli::BackupCreateArgs;
+use crate::host::offline::Salvage;
+use crate::output::to_stderr;
+use crate::verbs::VerbError;
+use crate::verbs::keyspace::backup as keyspaces;
+
+const PAGE_PAIRS: usize = 10_000;
+const PAGE_BYTES: usize = 4 << 20;
+
+pub(super) async fn create(
+    args: &BackupCreateArgs,
+    order: Order,
+    scratch: &Path,
+) -> Result<Manifest, VerbError> {
+    // Each shard takes a descriptor. If there are too few, opening one says so.
+    drop(crate::process::raise_open_files_limit());
+    let found = Salvage::read(&args.from_data_dir, scratch).map_err(BackupError::from)?;
+    found
+        .doubts
+        .iter()
+        .for_each(|doubt| to_stderr(&format!("warning: {doubt}")));
+    let lost_keyspaces = Vec::from_iter(absent(&found.keyspaces).map(|keyspace| keyspace.name.clone()));
+    let lost = describe(absent(&found.ranges).cloned(), &lost_keyspaces);
+    if !lost.is_empty() && !args.allow_partial {
+        return Err(BackupError::Missing(lost).into());
+    }
+    let directory = order.folder.clone();
+    let mut backup = OfflineBackup::begin(order, found.cluster_id)?;
+    for (range, store) in &found.ranges {
+        match store {
+            Some(store) => backup.add(store.shard_id(), range, store.revision(), pages(store, range))?,
+            None => backup.add_missing(range)?,
+        }
+    }
+    let mut files = Vec::new();
+    for (keyspace, store) in found.keyspaces {
+        if let Some(store) = store {
+            let shard = ShardId(store.shard_id());
+            files.push(keyspaces::save(StoredKeyspace(store), shard, &keyspace, &directory).await?);
+        }
+    }
+    settings::save(Some(&found.settings), &directory)?;
+    Ok(backup.finish(files, lost_keyspaces)?)
+}
+
+/// The ranges and keyspaces that a partial backup lacks.
+pub(super) fn missing(manifest: &Manifest) -> Vec<String> {
+    let shards = manifest
+        .shards
+        .iter()
+        .filter(|shard| shard.content == Content::Missing);
+    describe(shards.map(|shard| shard.range()), &manifest.missing_keyspaces)
+}
+
+fn absent<T>(found: &[(T, Option<ShardStore>)]) -> impl Iterator<Item = &T> {
+    found
+        .iter()
+        .filter(|(_, store)| store.is_none())
+        .map(|(item, _)| item)
+}
+
+fn describe(ranges: impl Iterator<Item = KeyRange>, keyspaces: &[String]) -> Vec<String> {
+    let ranges = ranges.map(|KeyRange { start, end }| match end.is_empty() {
+        true => format!("the keys from \"{}\" on", start.escape_ascii()),
+        false => format!(
+            "the keys from \"{}\" to \"{}\"",
+            start.escape_ascii(),
+            end.escape_ascii()
+        ),
+    });
+    ranges
+        .chain(
+            keyspaces
+                .iter()
+                .map(|name| format!("keyspace {}", name.escape_debug())),
+        )
+        .collect()
+}
+
+fn pages(store: &ShardStore, range: &KeyRange) -> impl Iterator<Item = io::Result<Vec<KeyValue>>> {
+    let (mut start, end) = (
+        Some(range.start.clone()),
+        (!range.end.is_empty()).then_some(&range.end[..]),
+    );
+    std::iter::from_fn(move || {
+        let page = store.scan(&start.take()?, end, PAGE_PAIRS, PAGE_BYTES);
+        Some(page.map_err(io::Error::other).map(|page| {
+            start = page.next;
+            page.pairs.into_iter().map(godwit_node::key_value).collect()
+        }))
+    })
+}

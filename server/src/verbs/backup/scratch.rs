@@ -1,0 +1,72 @@
+//! The private temporary directory that streams and copies of data directories pass through.
+
+use std::fs::{File, Permissions};
+use std::io::{self, BufReader, IsTerminal};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::BackupError;
+use crate::backup::unpack;
+use crate::verbs::VerbError;
+
+/// Stands for standard input or output.
+pub(super) const STDIO: &str = "-";
+
+/// Made on first use. It holds unencrypted data, so it is also removed when a signal ends the process.
+#[derive(Default)]
+pub(super) struct Scratch(Option<TempDir>);
+
+impl Scratch {
+    pub(super) fn path(&mut self) -> Result<&Path, BackupError> {
+        let directory = self
+            .0
+            .take()
+            .map_or_else(create, Ok)
+            .map_err(BackupError::Scratch)?;
+        Ok(self.0.insert(directory).path())
+    }
+
+    /// The directories of the backups at `paths`. Whatever is not a directory is unpacked as a stream.
+    pub(super) fn directories(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, VerbError> {
+        let mut directories = Vec::new();
+        for path in paths {
+            let found = if path.as_os_str() == STDIO {
+                refuse_terminal(&io::stdin())?;
+                unpack(io::stdin().lock(), self.path()?)
+            } else {
+                let file = File::open(path).map_err(VerbError::in_file(path))?;
+                match path.is_dir() {
+                    true => Ok(vec![path.clone()]),
+                    false => unpack(BufReader::new(file), self.path()?),
+                }
+            };
+            directories.extend(found.map_err(|error| BackupError::Stream(path.clone(), error))?);
+        }
+        Ok(directories)
+    }
+}
+
+pub(super) fn refuse_terminal(stream: &impl IsTerminal) -> Result<(), BackupError> {
+    (!stream.is_terminal()).then_some(()).ok_or(BackupError::Terminal)
+}
+
+fn create() -> io::Result<TempDir> {
+    let directory = tempfile::Builder::new()
+        .prefix("godwit-backup-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir()?;
+    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
+        let (mut signals, path) = (signal(kind)?, directory.path().to_owned());
+        // In a task, because the command may be blocked on a pipe.
+        tokio::spawn(async move {
+            if signals.recv().await.is_some() {
+                drop(std::fs::remove_dir_all(path));
+                std::process::exit(128 + kind.as_raw_value());
+            }
+        });
+    }
+    Ok(directory)
+}

@@ -1,0 +1,197 @@
+//! Users, roles, rules, limits and models in backups, and the warnings where they do not come back.
+
+use std::path::Path;
+use std::time::Duration;
+
+use client::proto::SecurityMode;
+use client::{AdminClient, AdminError};
+use placement::auth::{Mode, Realm};
+use placement::{SavedPolicy, Settings};
+use tokio::time::{Instant, sleep};
+
+use super::BackupError;
+use crate::backup::{self, Backup, Chain};
+use crate::cli::{BackupRestoreArgs, ConnectArgs};
+use crate::output::to_stderr;
+use crate::verbs::VerbError;
+use crate::verbs::connect::failed;
+
+/// The command that shows whether a change took effect.
+const CHECK: &str = "godwit admin history";
+const MOVES_POLL: Duration = Duration::from_millis(250);
+const MOVES_STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The cluster that is backed up, or restored into.
+pub(super) struct Cluster<'a> {
+    pub(super) connect: &'a ConnectArgs,
+    pub(super) admin: AdminClient,
+}
+
+pub(super) fn save(settings: Option<&Settings>, directory: &Path) -> Result<(), VerbError> {
+    warn_of_gaps(settings);
+    let Some(settings) = settings else { return Ok(()) };
+    backup::write_settings(directory, &encode(settings)?).map_err(VerbError::in_file(directory))
+}
+
+pub(super) fn read(backup: &Backup) -> Result<Option<Settings>, VerbError> {
+    let settings = backup.settings().map_err(VerbError::in_file(&backup.folder))?;
+    Ok(settings.as_deref().map(decode).transpose()?)
+}
+
+impl Cluster<'_> {
+    /// `None` before cluster version 6.
+    pub(super) async fn settings(&self) -> Result<Option<Settings>, VerbError> {
+        match self.admin.export_settings().await {
+            Err(AdminError::Incompatible { .. }) => Ok(None),
+            reply => Ok(Some(decode(&self.answer(reply)?.settings)?)),
+        }
+    }
+
+    pub(super) async fn id(&self) -> Result<String, VerbError> {
+        Ok(self.answer(self.admin.status().await)?.cluster_id)
+    }
+
+    /// Refuses a cluster in which the restored rights would not be enforced.
+    pub(super) async fn check_mode(
+        &self,
+        saved: &Settings,
+        args: &BackupRestoreArgs,
+    ) -> Result<(), VerbError> {
+        let is_needed = saved.rights.mode == Mode::Require && !args.allow_insecure;
+        match is_needed && self.answer(self.admin.who_am_i().await)?.mode() != SecurityMode::Require {
+            true => Err(BackupError::Insecure.into()),
+            false => Ok(()),
+        }
+    }
+
+    /// Restores everything that must precede the data, except for the users of keyspaces.
+    pub(super) async fn prepare(
+        &self,
+        chain: &Chain,
+        saved: Option<&Settings>,
+        args: &BackupRestoreArgs,
+    ) -> Result<(), VerbError> {
+        warn_of_gaps(saved);
+        if self.id().await? == chain.latest().manifest.cluster_id {
+            to_stderr(
+                "the backup is of this cluster, which keeps its newer users, rules, limits and boundaries",
+            );
+            return Ok(());
+        }
+        if args.into_non_empty {
+            to_stderr("with --into-non-empty, the cluster keeps its own users, rules, limits and boundaries");
+            // A keyspace's users come back, and their revoked certificates must not.
+            if let Some(mut revocations) = saved.filter(|saved| !saved.rights.revoked.is_empty()).cloned() {
+                (revocations.rights.cluster, revocations.policy) = (Realm::default(), None);
+                self.restore(revocations).await?;
+            }
+            return Ok(());
+        }
+        // First, because the saved rules and limits may forbid these splits.
+        self.answer(backup::restore_boundaries(&self.admin, chain, &|line| to_stderr(&line)).await)?;
+        let Some(saved) = saved else { return Ok(()) };
+        self.restore(saved.clone()).await?;
+        to_stderr("restored users and roles");
+        if let Some(policy) = &saved.policy {
+            to_stderr("restored rules, limits and models");
+            self.await_regions(policy).await?;
+            if let Some(now) = self.settings().await?.and_then(|now| now.policy) {
+                warn_of_differences(policy, &now);
+            }
+            for unmet in self.answer(self.admin.rules().await)?.unmet {
+                warn(&format!("a rule is not met: {}", unmet.detail));
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore(&self, mut settings: Settings) -> Result<(), VerbError> {
+        settings.rights.keyspaces.clear();
+        self.answer(self.admin.restore_settings(encode(&settings)?.into()).await)
+    }
+
+    /// Lets the empty shards move first, so that no key is written in a region that its rule excludes.
+    async fn await_regions(&self, policy: &SavedPolicy) -> Result<(), VerbError> {
+        if policy
+            .intent
+            .prefixes()
+            .iter()
+            .all(|rule| rule.regions.is_empty())
+        {
+            return Ok(());
+        }
+        to_stderr("waiting until the shards are in their regions");
+        let (mut fewest, mut advanced) = (u64::MAX, Instant::now());
+        while advanced.elapsed() < MOVES_STALL_TIMEOUT {
+            match self.answer(self.admin.export_settings().await)?.moves_due {
+                0 => return Ok(()),
+                due if due < fewest => (fewest, advanced) = (due, Instant::now()),
+                _ => sleep(MOVES_POLL).await,
+            }
+        }
+        warn("some shards are not in their regions yet; see `godwit admin migrations`");
+        Ok(())
+    }
+
+    fn answer<T>(&self, reply: Result<T, AdminError>) -> Result<T, VerbError> {
+        reply.map_err(failed(self.connect, CHECK))
+    }
+}
+
+fn warn_of_gaps(settings: Option<&Settings>) {
+    let Some(Settings { rights, policy }) = settings else {
+        return warn(
+            "a backup from before cluster version 6 holds no users, roles, rules, limits or models, and does not say \
+             whether its data was protected. A keyspace that is created from it has Auth off",
+        );
+    };
+    if policy.is_none() {
+        warn("the backup holds no rules, limits or models: no replica of the placement group could be read");
+    }
+    if rights.lacks_passwords {
+        warn("the backup holds no passwords: they need a TLS connection and the role backup");
+    }
+}
+
+fn warn_of_differences(saved: &SavedPolicy, now: &SavedPolicy) {
+    let (was, is) = (saved.rules.replication_factor, now.rules.replication_factor);
+    if is < was {
+        warn(&format!(
+            "the replication factor was {was} and stays {is}, because there are too few hosts"
+        ));
+    }
+    for (name, was) in &saved.shard_limits {
+        if let Some(is) = now.shard_limits.get(name).filter(|is| *is != was) {
+            warn(&format!(
+                "limits.{name} was {was} and stays {is}; it can be set only before `godwit init`"
+            ));
+        }
+    }
+    if let Some(model) = saved
+        .active_model
+        .as_ref()
+        .filter(|_| saved.active_model != now.active_model)
+    {
+        warn(&format!(
+            "model {model} is not active, because it was trained for another profiler.window_ms"
+        ));
+    }
+    for origin in &now.limits.paused {
+        warn(&format!(
+            "{0} migrations are paused, as they were; see `godwit admin resume {0}`",
+            origin.as_str()
+        ));
+    }
+}
+
+fn warn(text: &str) {
+    to_stderr(&format!("warning: {text}"));
+}
+
+fn encode(settings: &Settings) -> Result<Vec<u8>, BackupError> {
+    Ok(serde_json::to_vec(settings)?)
+}
+
+fn decode(settings: &[u8]) -> Result<Settings, BackupError> {
+    Ok(serde_json::from_slice(settings)?)
+}
