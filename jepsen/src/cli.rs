@@ -67,6 +67,9 @@ pub(crate) struct RunArgs {
     /// Add tenants that change regions, so that the cluster splits, moves and merges shards by itself
     #[arg(long, conflicts_with = "etcd")]
     pub(crate) tenants: bool,
+    /// Make every voter hold a read lease, and read there; fails if no holder served a read
+    #[arg(long, conflicts_with = "tenants")]
+    pub(crate) local_reads: bool,
     /// Nemeses, with commas between; `none` alone for a run without faults [default: the default mix]
     #[arg(long, value_delimiter = ',')]
     pub(crate) nemesis: Vec<String>,
@@ -126,6 +129,9 @@ pub(crate) struct SimulateArgs {
     /// Add tenants that change regions, so that the cluster splits, moves and merges shards by itself
     #[arg(long)]
     pub(crate) tenants: bool,
+    /// Make every voter hold a read lease, and read there, in shorter schedules; fails if no holder served a read
+    #[arg(long, conflicts_with = "tenants")]
+    pub(crate) local_reads: bool,
     /// Classes of fault, with commas between [default: those that the seed draws]
     #[arg(long, value_delimiter = ',', value_parser = FaultClass::named)]
     pub(crate) nemesis: Vec<FaultClass>,

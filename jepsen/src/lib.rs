@@ -21,6 +21,7 @@ pub mod history;
 pub mod judge;
 pub mod linearizability;
 pub mod list_append;
+mod local_reads;
 pub mod migration;
 pub mod mutants;
 pub mod native;

@@ -115,6 +115,11 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
             Plan::of(seed)
         };
         let plan = if args.tenants { plan.with_tenants() } else { plan };
+        let plan = if args.local_reads {
+            plan.with_local_reads()
+        } else {
+            plan
+        };
         let plan = plan.with_faults(&args.nemesis);
         let report = jepsen::simulate::simulate(&plan, args.out.as_deref())?;
         match args.json {
@@ -136,6 +141,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         faults: args.nemesis.clone(),
         transactions: args.transactions,
         tenants: args.tenants,
+        local_reads: args.local_reads,
         jobs: args.jobs,
         environment: Vec::new(),
     };
@@ -222,6 +228,9 @@ fn run(args: &RunArgs) -> anyhow::Result<bool> {
         totals.operations_checked,
         totals.migration_steps
     );
+    if let Some(reads) = totals.holder_reads {
+        say!("{reads} reads served by holders");
+    }
     say!("faults: {:?}\nverdicts: {:?}", totals.faults, totals.verdicts);
     Ok(totals.is_ok())
 }
@@ -250,6 +259,7 @@ fn command_line(args: &RunArgs, seed: u64) -> String {
     let flags = [
         (args.transactions, " --transactions"),
         (args.tenants, " --tenants"),
+        (args.local_reads, " --local-reads"),
         (args.etcd, " --etcd"),
         (args.secure, " --secure"),
     ];
@@ -312,6 +322,7 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         secure: args.secure,
         transactions: args.transactions,
         tenants: args.tenants,
+        local_reads: args.local_reads,
         clients: args.clients,
         operations_per_s: args.rate,
         program,

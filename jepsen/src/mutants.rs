@@ -19,8 +19,8 @@ const VARIABLE: &str = "GODWIT_BUG";
 /// The profile of the build with bugs: release, with debug assertions.
 const PROFILE: &str = "mutant";
 
-/// Schedules of the transaction workloads in which a bug must show.
-const TRANSACTION_SCHEDULES: u64 = 100;
+/// Short schedules, of transactions or of reads at holders, in which a bug must show.
+const SHORT_SCHEDULES: u64 = 100;
 
 /// A way to look for a bug.
 #[derive(Clone, Copy, Debug)]
@@ -33,6 +33,8 @@ enum Recipe {
     },
     /// Simulated schedules of the transaction workloads, likewise.
     Transactions,
+    /// Simulated schedules with reads at holders, under these classes of fault.
+    LocalReads(&'static [FaultClass]),
     /// The search of the commit protocol.
     Search,
     /// A run against real processes.
@@ -97,7 +99,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 50] = [
+const MUTANTS: [Mutant; 57] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -206,6 +208,24 @@ const MUTANTS: [Mutant; 50] = [
     of("B59", &[Recipe::Search]),
     of("B60", &[Recipe::Transactions]),
     of("B61", &[Recipe::Search]),
+    of(
+        "B70",
+        &[Recipe::LocalReads(&[
+            FaultClass::IsolateLeader,
+            FaultClass::Crash,
+        ])],
+    ),
+    of("B71", &[Recipe::LocalReads(&[FaultClass::Slow])]),
+    of("B72", &[Recipe::LocalReads(&[FaultClass::Slow])]),
+    of(
+        "B73",
+        &[Recipe::LocalReads(&[FaultClass::TransferStorm, FaultClass::Slow])],
+    ),
+    of("B74", &[Recipe::LocalReads(&[FaultClass::Slow])]),
+    of(
+        "B75",
+        &[Recipe::LocalReads(&[FaultClass::Slow, FaultClass::Hold])],
+    ),
     of("B80", &[only(&[FaultClass::RepeatedWipe])]),
 ];
 
@@ -301,7 +321,14 @@ impl Hunting {
                         transactions: true,
                         ..self.campaign(&[])
                     };
-                    self.simulate(&mut hunt, TRANSACTION_SCHEDULES, campaign)?;
+                    self.simulate(&mut hunt, SHORT_SCHEDULES, campaign)?;
+                }
+                Recipe::LocalReads(faults) => {
+                    let campaign = Campaign {
+                        local_reads: true,
+                        ..self.campaign(faults)
+                    };
+                    self.simulate(&mut hunt, SHORT_SCHEDULES, campaign)?;
                 }
                 Recipe::Search => self.search(&mut hunt)?,
                 Recipe::Run { .. } => self.run(&mut hunt, *recipe)?,
@@ -382,6 +409,7 @@ impl Hunting {
             jobs: self.jobs,
             transactions: false,
             tenants: false,
+            local_reads: false,
             environment: Vec::new(),
         }
     }

@@ -21,6 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::events::Happening;
 use crate::judge::{Demands, Evidence, Facts, Finding, Judgement, Recovery, judge, write_files};
+use crate::local_reads::{self, HolderReads};
 use crate::native;
 use crate::nemesis;
 use crate::process::{Cluster, ClusterOptions, Interruption, NetworkKind};
@@ -64,6 +65,8 @@ pub struct RunOptions {
     pub transactions: bool,
     /// Whether tenants make the cluster split, move and merge shards by itself.
     pub tenants: bool,
+    /// Whether every voter holds a read lease, and clients read there.
+    pub local_reads: bool,
     /// Logical clients.
     pub clients: usize,
     /// Operations a second of all clients together.
@@ -189,10 +192,15 @@ async fn attend(
         etcd: cluster.etcd_addresses(),
         etcd_tls: cluster.workload_tls(),
         operations_per_s: options.operations_per_s,
+        local_reads: options.local_reads,
         ..WorkloadPlan::default()
     };
-    let origin = if options.tenants { tenants::NO_ZONE } else { "" };
-    let connect = connect_to(cluster.addresses(), cluster.workload_tls(), origin);
+    let origins = match (options.local_reads, options.tenants) {
+        (true, _) => (1..=options.hosts).map(|host| format!("z{host}")).collect(),
+        (false, true) => vec![tenants::NO_ZONE.to_owned()],
+        (false, false) => vec![String::new()],
+    };
+    let connect = connect_to(cluster.addresses(), cluster.workload_tls(), origins);
     if options.tenants
         && let Ok(admin) = cluster.admin()
     {
@@ -223,8 +231,11 @@ async fn attend(
         stop.cancel();
         (tormented, recovery, automatic)
     };
-    let (mut used, ((tally, refusal), recovery, automatic)) = tokio::join!(clients, Box::pin(faults));
+    let counting = Box::pin(run_holders(options, cluster, &stop));
+    let (mut used, ((tally, refusal), recovery, automatic), holder_reads) =
+        tokio::join!(clients, Box::pin(faults), counting);
     let mut shortfalls = Vec::from_iter(refusal);
+    shortfalls.extend(local_reads::shortfall(holder_reads));
     if options.etcd && used.serializable_reads == 0 {
         shortfalls.push("no serializable read was answered".to_owned());
     }
@@ -249,6 +260,7 @@ async fn attend(
         nemeses: options.nemeses.clone().unwrap_or_default(),
         faults_wanted: options.nemeses.is_some(),
         tally,
+        holder_reads,
         automatic,
         recovery: Some(recovery),
         replica_differences,
@@ -256,6 +268,18 @@ async fn attend(
         shortfalls,
         ..Facts::new(options.seed, &options.workloads, &used, &read_all)
     }
+}
+
+/// Makes every voter a holder, if the run asks for it, and counts the reads that they serve.
+async fn run_holders(options: &RunOptions, cluster: &Cluster, stop: &CancellationToken) -> Option<u64> {
+    let admin = cluster.admin().ok().filter(|_| options.local_reads)?;
+    let mut reads = HolderReads::default();
+    let counting = async {
+        local_reads::prepare(&admin).await;
+        reads.poll(&admin, &cluster.addresses()).await;
+    };
+    stop.run_until_cancelled(counting).await;
+    Some(reads.total)
 }
 
 /// What the cluster did by itself, if it is to have tenants.
@@ -274,7 +298,7 @@ async fn run_tenants(cluster: &Cluster, healed: &CancellationToken) -> BTreeMap<
 fn connect_to(
     addresses: Vec<String>,
     tls: Option<client::tls::TlsConnector>,
-    origin: &'static str,
+    origins: Vec<String>,
 ) -> Connect {
     Arc::new(move |number| {
         let mut addresses = addresses.clone();
@@ -282,7 +306,7 @@ fn connect_to(
         addresses.rotate_left(first);
         let mut config = ClientConfig {
             deadline: DEADLINE,
-            origin: origin.to_owned(),
+            origin: origins[first % origins.len()].clone(),
             ..ClientConfig::new(addresses)
         };
         config.limits.scan_page_pairs = SCAN_PAGE_PAIRS;
@@ -401,6 +425,9 @@ pub struct Totals {
     /// Splits, merges and moves that the cluster made by itself for tenants.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub automatic: BTreeMap<String, u64>,
+    /// Reads that holders of read leases served; `None` without `--local-reads`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder_reads: Option<u64>,
     /// How many rounds had each verdict.
     pub verdicts: BTreeMap<String, u64>,
     /// Whether somebody interrupted them: some may be missing.
@@ -429,6 +456,9 @@ impl Totals {
                 }
                 for (change, times) in judgement.facts.iter().flat_map(|facts| &facts.automatic) {
                     *self.automatic.entry(change.clone()).or_default() += times;
+                }
+                if let Some(reads) = judgement.facts.as_ref().and_then(|facts| facts.holder_reads) {
+                    *self.holder_reads.get_or_insert(0) += reads;
                 }
                 judgement.verdict.to_string()
             }

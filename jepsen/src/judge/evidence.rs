@@ -36,6 +36,9 @@ pub struct Facts {
     /// Splits, merges and moves that the cluster made by itself for tenants.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub automatic: BTreeMap<String, u64>,
+    /// Reads that holders of read leases served; `None` without `--local-reads`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder_reads: Option<u64>,
     /// The recovery, where it was measured.
     pub recovery: Option<Recovery>,
     /// Keys that the last look could not read.

@@ -228,6 +228,9 @@ impl fmt::Display for Judgement {
         for (what, count) in self.facts.iter().flat_map(|facts| &facts.transactions.counts) {
             writeln!(f, "  {count} {what}")?;
         }
+        if let Some(reads) = self.facts.as_ref().and_then(|facts| facts.holder_reads) {
+            writeln!(f, "  {reads} reads served by holders")?;
+        }
         if self.counts.migration_steps > 0 {
             writeln!(f, "  {} steps of migrations", self.counts.migration_steps)?;
         }

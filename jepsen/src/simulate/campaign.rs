@@ -28,6 +28,8 @@ pub struct Campaign {
     pub transactions: bool,
     /// Whether tenants make the cluster split, move and merge shards by itself.
     pub tenants: bool,
+    /// Whether every voter holds a read lease, and clients read there.
+    pub local_reads: bool,
     /// Processes at a time.
     pub jobs: usize,
     /// More environment for each, as `GODWIT_BUG`.
@@ -68,6 +70,9 @@ pub struct Summary {
     /// Splits, merges and moves that the cluster made by itself for tenants.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub automatic: BTreeMap<String, u64>,
+    /// Reads that holders of read leases served; `None` without `--local-reads`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder_reads: Option<u64>,
     /// States of replicas that were checked.
     pub states_checked: u64,
     /// Those that were different from all others of their schedule.
@@ -134,6 +139,9 @@ impl Summary {
         add_counts(&mut self.faults, &other.faults);
         add_counts(&mut self.transactions, &other.transactions);
         add_counts(&mut self.automatic, &other.automatic);
+        if let Some(reads) = other.holder_reads {
+            *self.holder_reads.get_or_insert(0) += reads;
+        }
         self.states_checked += other.states_checked;
         self.states_distinct += other.states_distinct;
         self
@@ -161,6 +169,7 @@ impl Summary {
             faults: report.faults.clone(),
             transactions: report.transactions.clone(),
             automatic: report.automatic.clone(),
+            holder_reads: report.holder_reads,
             states_checked: report.states_checked,
             states_distinct: report.states_distinct,
         };
@@ -205,6 +214,10 @@ impl fmt::Display for Summary {
         if !self.automatic.is_empty() {
             writeln!(f, "automatic: {:?}", self.automatic)?;
             flag += " --tenants";
+        }
+        if let Some(reads) = self.holder_reads {
+            writeln!(f, "{reads} reads served by holders")?;
+            flag += " --local-reads";
         }
         for (seed, verdict) in &self.failed {
             write!(
@@ -286,6 +299,7 @@ impl Campaign {
             .args(nemesis)
             .args(self.transactions.then_some("--transactions"))
             .args(self.tenants.then_some("--tenants"))
+            .args(self.local_reads.then_some("--local-reads"))
             .envs(self.environment.iter().cloned())
             .env("RUST_LOG", "error")
             .stdin(Stdio::null())
@@ -318,6 +332,7 @@ impl Campaign {
             seed,
             verdict: "violation".to_owned(),
             broken: last,
+            holder_reads: self.local_reads.then_some(0),
             ..Report::default()
         })
     }

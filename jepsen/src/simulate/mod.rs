@@ -12,6 +12,7 @@
 mod campaign;
 mod chronicle;
 mod invariants;
+mod leases;
 mod links;
 mod nodes;
 mod plan;

@@ -20,7 +20,7 @@ use crate::placement_change::{PlacementChange, lift_prefix_rules};
 use crate::ranges::{first_bytes_within, first_gap, mergeable};
 use crate::record::Recorder;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
-use crate::{tenants, transactions};
+use crate::{local_reads, tenants, transactions};
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// Shards that splits may add.
@@ -120,9 +120,13 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
     let (hosts, seed) = (plan.hosts, plan.seed);
     // Named, or a client that begins with a stranger would stay with it.
     let cluster_id = line.told().cluster_id.clone();
-    let config_of = move |number| ClientConfig {
+    let config_of = move |number: u64| ClientConfig {
         cluster_id: cluster_id.clone(),
-        origin: if plan.tenants { tenants::NO_ZONE } else { "" }.to_owned(),
+        origin: match (plan.local_reads, plan.tenants) {
+            (true, _) => format!("zone of h{}", number % hosts as u64),
+            (false, true) => tenants::NO_ZONE.to_owned(),
+            (false, false) => String::new(),
+        },
         ..client_config(hosts, seed, number)
     };
     let reader = config_of(READER);
@@ -135,6 +139,7 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
         operations_per_s: plan.operations_per_s,
         keys_live: 3,
         read_mode: plan.read_mode,
+        local_reads: plan.local_reads,
         ..WorkloadPlan::default()
     };
     let stopping = async {
@@ -202,6 +207,9 @@ async fn operate(plan: Plan, line: &Line) {
         hosts: Vec::new(),
     };
     let cluster_id = operator.form(&plan).await;
+    if plan.local_reads {
+        local_reads::prepare(&operator.admin).await;
+    }
     if plan.tenants {
         tenants::prepare(&operator.admin).await;
     }
@@ -254,7 +262,7 @@ async fn init(plan: &Plan, endpoints: Vec<String>, request: InitRequest) -> Opti
 impl Operator {
     /// The id of the cluster that was made.
     async fn form(&mut self, plan: &Plan) -> Option<String> {
-        let (shards, split_at) = match plan.transactions {
+        let (shards, split_at) = match plan.transactions || plan.local_reads {
             true => (
                 0,
                 crate::run::cuts(plan.shards)
@@ -369,7 +377,7 @@ impl Operator {
     /// Whether the split was accepted. Keys that a transaction takes together begin with the same byte and stay together.
     async fn split(&mut self, plan: &Plan, shard: &ShardStatus) -> bool {
         let keys: Vec<u8> = first_bytes_within(shard)
-            .filter(|byte| !plan.transactions || byte.is_ascii_graphic())
+            .filter(|byte| !(plan.transactions || plan.local_reads) || byte.is_ascii_graphic())
             .collect();
         if keys.is_empty() {
             return false;

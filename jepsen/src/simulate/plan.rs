@@ -187,6 +187,8 @@ pub struct Plan {
     pub transactions: bool,
     /// Whether tenants make the cluster split, move and merge shards by itself.
     pub tenants: bool,
+    /// Whether every voter holds a read lease, and clients read there.
+    pub local_reads: bool,
     /// How long clients work before the first fault; part of `faults_for`.
     pub calm_for: Duration,
 }
@@ -252,6 +254,7 @@ impl Plan {
             hibernate_after_ms: 10 << chance.below(8),
             transactions: false,
             tenants: false,
+            local_reads: false,
             calm_for: Duration::ZERO,
         }
     }
@@ -288,6 +291,29 @@ impl Plan {
             move_pause: Duration::from_secs(4),
             faults_for: Duration::from_secs(32),
             calm_for: Duration::from_secs(6),
+            ..self
+        }
+    }
+
+    /// The same with reads at holders, and clocks that run apart. It is short, with frequent migrations.
+    #[must_use]
+    pub fn with_local_reads(mut self) -> Self {
+        let mut chance = Chance::new(self.seed ^ 0x006c_6f63);
+        self.local_reads = true;
+        if !self.faults.contains(&FaultClass::ClockRates) {
+            self.faults.push(FaultClass::ClockRates);
+        }
+        if self.transactions {
+            return self;
+        }
+        self.faults.sort_by_cached_key(|_| chance.draw());
+        Self {
+            hosts: [3, 3, 4, 4][pick(&mut chance, 4)],
+            shards: 3,
+            fault_pause: Duration::from_millis(800 + chance.below(1_200)),
+            move_pause: Duration::from_millis(400 + chance.below(600)),
+            faults_for: Duration::from_secs(8),
+            calm_for: Duration::from_millis(1_500),
             ..self
         }
     }

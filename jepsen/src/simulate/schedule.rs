@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::chronicle::{Chronicle, Telling};
 use super::invariants::Invariants;
+use super::leases::LeaseObserver;
 use super::nodes::{Line, Stage, join};
 use super::plan::{FaultClass, Plan};
 use super::survival;
@@ -15,6 +16,7 @@ use super::weather::Weather;
 use super::world::World;
 use crate::events::Happening;
 use crate::judge::{Demands, Evidence, Facts, Finding, Judgement, Recovery, judge};
+use crate::local_reads;
 use crate::placement::PlacementLine;
 use crate::record::{Recorded, Recorder};
 use crate::workload::{ReadAll, Used, WorkloadName};
@@ -37,6 +39,8 @@ const AGREE_MAX: Duration = Duration::from_secs(20);
 const ACKNOWLEDGED_MIN: u64 = 200;
 /// The same in the shorter schedules of transactions, whose history has only the lists.
 const ACKNOWLEDGED_OF_LISTS_MIN: u64 = 10;
+/// The same in the shorter schedules of reads at holders.
+const ACKNOWLEDGED_WITH_HOLDERS_MIN: u64 = 30;
 /// Classes of fault that must have struck, or all, if the plan has fewer.
 const CLASSES_MIN: usize = 2;
 
@@ -86,6 +90,9 @@ pub struct Report {
     /// Splits, merges and moves that the cluster made by itself for tenants.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub automatic: BTreeMap<String, u64>,
+    /// Reads that holders of read leases served; `None` without `--local-reads`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holder_reads: Option<u64>,
     /// States of replicas that were checked.
     pub states_checked: u64,
     /// Different ones among them.
@@ -105,13 +112,18 @@ pub(super) fn run(plan: &Plan) -> Ended {
         recorder,
         line,
         checks: Invariants::default(),
+        leases: plan.local_reads.then(LeaseObserver::default),
         chronicle: Chronicle::default(),
         broken: Vec::new(),
     };
     let mut weather = None;
     if course.form(plan.shards as usize) {
         course.storm(plan, &mut weather);
-        course.recover(if plan.transactions { WORK_ON / 2 } else { WORK_ON });
+        course.recover(if plan.transactions || plan.local_reads {
+            WORK_ON / 2
+        } else {
+            WORK_ON
+        });
         course.close();
     }
     course.end(plan, weather)
@@ -122,6 +134,7 @@ struct Course<'a> {
     recorder: Recorder,
     line: Line,
     checks: Invariants,
+    leases: Option<LeaseObserver>,
     chronicle: Chronicle,
     broken: Vec<String>,
 }
@@ -135,6 +148,9 @@ impl Course<'_> {
         self.world.step();
         let now_ms = self.now().as_millis() as u64;
         self.checks.step(now_ms, &self.world.hosts);
+        if let Some(leases) = &mut self.leases {
+            leases.step(now_ms, &self.world.hosts);
+        }
         self.chronicle.step(&self.world.hosts, &self.recorder);
     }
 
@@ -231,8 +247,10 @@ impl Course<'_> {
 
     /// Kills a whole zone or region, as the survival goal allows. Every group must stay available.
     fn lose_domain(&mut self, plan: &Plan) {
-        let is_due =
-            plan.faults.contains(&FaultClass::Placement) && !plan.transactions && self.broken.is_empty();
+        let is_due = plan.faults.contains(&FaultClass::Placement)
+            && !plan.transactions
+            && !plan.local_reads
+            && self.broken.is_empty();
         if !is_due
             || !self.until("placement comes to rest", MIGRATIONS_MAX, |course| {
                 survival::is_at_rest(&course.world)
@@ -297,6 +315,7 @@ impl Course<'_> {
             faults.insert(kind.clone(), *count);
         }
         let mut broken = std::mem::take(&mut self.checks.broken);
+        broken.extend(self.leases.as_mut().and_then(|leases| leases.broken.take()));
         broken.append(&mut self.chronicle.broken);
         broken.append(&mut self.broken);
         let report = Report {
@@ -314,6 +333,7 @@ impl Course<'_> {
             faults,
             transactions: BTreeMap::new(),
             automatic: std::mem::take(&mut told.automatic),
+            holder_reads: self.leases.as_ref().map(|leases| leases.reads.total),
             states_checked: self.checks.checked,
             states_distinct: self.checks.distinct.len() as u64,
             print: format!("{:016x}", self.checks.print),
@@ -339,23 +359,28 @@ impl Ended {
     /// Judges the schedule like a run against real processes, and by what the observer saw.
     pub(super) fn judge(mut self) -> (Report, Evidence, Judgement) {
         let (used, read) = self.closed.take().unwrap_or_default();
-        let (workloads, ok_min, shortfalls) = match self.transactions {
+        let (workloads, ok_min, mut shortfalls) = match self.transactions {
             true => (
                 &[WorkloadName::Append][..],
                 ACKNOWLEDGED_OF_LISTS_MIN,
                 used.transactions.shortfalls(),
             ),
+            false if self.report.holder_reads.is_some() => {
+                (&WorkloadName::ALL[..], ACKNOWLEDGED_WITH_HOLDERS_MIN, Vec::new())
+            }
             false => (
                 &WorkloadName::ALL[..],
                 ACKNOWLEDGED_MIN,
                 shortfalls(&self.report, &self.planned),
             ),
         };
+        shortfalls.extend(local_reads::shortfall(self.report.holder_reads));
         self.report.transactions.clone_from(&used.transactions.counts);
         let mut facts = Facts {
             faults_wanted: true,
             tally: self.report.faults.clone(),
             automatic: self.report.automatic.clone(),
+            holder_reads: self.report.holder_reads,
             recovery: Some(self.recovery),
             replica_differences: self.differences,
             invariants: std::mem::take(&mut self.report.broken),

@@ -45,6 +45,8 @@ pub(super) struct SimHost {
 #[derive(Default)]
 struct Running {
     host: Option<Host>,
+    /// Its runtime, which has its clock.
+    runtime: Option<tokio::runtime::Handle>,
     /// The disk of the stranger that runs here instead.
     guest: Option<SimDisk>,
     /// Why it ended by itself.
@@ -75,6 +77,15 @@ impl SimHost {
     /// The running host, for those who check it.
     pub(super) fn host(&self) -> Option<Host> {
         self.lock().host.clone()
+    }
+
+    /// Inspects the running host with its own clock in force; outside a step, that of the machine would be.
+    pub(super) fn on_its_clock(&self, inspect: impl FnOnce(&Host)) {
+        let running = self.lock();
+        if let (Some(host), Some(runtime)) = (&running.host, &running.runtime) {
+            let _entered = runtime.enter();
+            inspect(host);
+        }
     }
 
     /// Why the host ended by itself, if it did.
@@ -309,6 +320,7 @@ impl Start {
         let (starts, guest, jump_ms) = {
             let mut running = self.shared.lock().expect("no panic under this lock");
             running.starts += 1;
+            running.runtime = Some(tokio::runtime::Handle::current());
             (
                 running.starts,
                 running.guest.clone(),

@@ -132,7 +132,7 @@ impl Shared<'_> {
     async fn play(&self, role: Role, number: u64) {
         let client = loop {
             match (self.connect)(number).await {
-                Ok(client) => break client.with_read_mode(self.plan.read_mode),
+                Ok(client) => break self.plan.reader(client, number),
                 Err(_) if self.stop.is_cancelled() => return,
                 Err(_) => sleep(RETRY_PAUSE).await,
             }

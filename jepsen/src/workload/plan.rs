@@ -31,6 +31,8 @@ pub struct WorkloadPlan {
     pub keys_live: usize,
     /// How reads are made linearizable.
     pub read_mode: ReadMode,
+    /// Whether three clients in four follow the cluster's read rule instead.
+    pub local_reads: bool,
     /// Addresses of etcd's API. If there are any, clients use it instead of the SDK.
     pub etcd: Vec<String>,
     /// The credentials for those addresses, if they need TLS.
@@ -49,6 +51,7 @@ impl Default for WorkloadPlan {
             key_unknown_max: 20,
             keys_live: 8,
             read_mode: ReadMode::default(),
+            local_reads: false,
             etcd: Vec::new(),
             etcd_tls: None,
         }
@@ -56,6 +59,14 @@ impl Default for WorkloadPlan {
 }
 
 impl WorkloadPlan {
+    /// Sets how the client of this number reads.
+    pub(crate) fn reader(&self, client: Client, number: u64) -> Client {
+        match self.local_reads && number % 4 != 3 {
+            true => client,
+            false => client.with_read_mode(self.read_mode),
+        }
+    }
+
     /// The time between two operations of one client; zero: none.
     pub(super) fn interval(&self) -> Duration {
         let clients = u64::try_from(self.clients.max(1)).unwrap_or(u64::MAX);

@@ -118,7 +118,7 @@ pub(super) async fn connected(shared: &Shared, number: u64) -> Option<Store> {
             attempt = (shared.connect)(number) => attempt,
         };
         match attempt {
-            Ok(client) => return Some(Store::Sdk(client.with_read_mode(shared.plan.read_mode))),
+            Ok(client) => return Some(Store::Sdk(shared.plan.reader(client, number))),
             Err(e) => tracing::debug!("client {number} cannot connect: {e}"),
         }
         if rests(&shared.stop, Instant::now() + REST).await {

@@ -20,6 +20,7 @@ fn schedules(seeds: Vec<u64>) -> Campaign {
     Campaign {
         transactions: false,
         tenants: false,
+        local_reads: false,
         program: env!("CARGO_BIN_EXE_jepsen").into(),
         seeds,
         faults: Vec::new(),
@@ -89,6 +90,18 @@ fn schedules_with_a_repeatedly_wiped_machine_hold() {
         ..schedules(vec![1])
     });
     assert!(summary.faults["repeated-wipe"] > 1, "{summary}");
+}
+
+#[test]
+fn schedules_with_reads_at_holders_hold() {
+    for transactions in [false, true] {
+        let summary = all_hold(&Campaign {
+            local_reads: true,
+            transactions,
+            ..schedules(vec![1])
+        });
+        assert!(summary.holder_reads > Some(0), "{summary}");
+    }
 }
 
 #[test]

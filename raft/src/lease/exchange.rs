@@ -258,6 +258,10 @@ async fn gather_promises(
     // After the ticket, which a change of voters from now on voids.
     let claim = Claim::of(group, replica)?.with_promise(ticket.leader, length_ms)?;
     // The answer for the other groups of a batch waits for this one.
+    let led = host.group(ShardId(group))?;
+    if !replica.core.see(|seen| led.hosts_of_quorum_respond(seen)) {
+        return None;
+    }
     let promised = tokio::time::timeout(length / 2, host.confirmations().confirm(claim))
         .await
         .ok()?;

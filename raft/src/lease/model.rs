@@ -335,7 +335,10 @@ impl World {
             16..18 if is_settled && replica.recall.is_none() => {
                 replica.leases.begin_recall();
                 replica.recall = Some(self.tick);
-                return self.broadcast(id, &Event::Recall(self.tick));
+                if !self.skips_recall(self.tick) {
+                    self.broadcast(id, &Event::Recall(self.tick));
+                }
+                return;
             }
             18..40 => {}
             _ => return,
@@ -344,18 +347,20 @@ impl World {
         self.broadcast(id, &Event::Append { log, commit });
     }
 
+    fn skips_recall(&self, began: u64) -> bool {
+        self.has(match began.is_multiple_of(2) {
+            true => Flaw::TransferWithoutRecall,
+            false => Flaw::ChangeWithoutRecall,
+        })
+    }
+
     /// Once all leases are back, transfers leadership or changes voters, by the parity of the recall's tick.
     fn finish_recall(&mut self, id: usize) {
         let Some(began) = self.replicas[id].recall else {
             return;
         };
         let is_transfer = began.is_multiple_of(2);
-        let flaw = if is_transfer {
-            Flaw::TransferWithoutRecall
-        } else {
-            Flaw::ChangeWithoutRecall
-        };
-        if self.now(id) < self.replicas[id].leases.granted_until() && !self.has(flaw) {
+        if self.now(id) < self.replicas[id].leases.granted_until() && !self.skips_recall(began) {
             return;
         }
         let (choice, replica) = (self.below(1 << REPLICAS), &mut self.replicas[id]);

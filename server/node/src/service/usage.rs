@@ -25,6 +25,7 @@ pub(super) fn usage(host: &Host) -> UsageReply {
     let mut alarms = host.alarms();
     UsageReply {
         host_id: host.id().0,
+        holder_reads: host.holder_reads(),
         used_bytes: look.used_bytes,
         quota_bytes,
         free_bytes: look.free_bytes,
