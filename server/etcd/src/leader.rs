@@ -16,6 +16,8 @@ use crate::store::Store;
 
 /// Longer than an election takes.
 pub(crate) const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
+/// A voter asks only after an election timeout without contact.
+const VOTER_PATIENCE: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Between the questions of a host without a voter, while no stream requires a leader.
 const IDLE_INTERVAL: Duration = Duration::from_secs(5);
@@ -39,15 +41,14 @@ impl Sightings {
 pub(crate) async fn follow(store: Arc<Store>) {
     let (front, mut asked) = (&store.front, Instant::now());
     while let Ok(is_served) = store.in_map(|keyspace| front.serves(&keyspace.settings.name)) {
-        let is_urgent = is_served && !store.has_floor()
-            || *store.is_leaderless.borrow()
-            || store.is_leaderless.receiver_count() > 0;
+        let is_urgent = is_served && !store.has_floor() || *store.is_leaderless.borrow();
+        let is_awaited = store.is_leaderless.receiver_count() > 0;
         let is_due = match leader_in_contact(&store) {
             Some(leader) => {
                 lock(&store.sightings).note(leader);
                 false
             }
-            None => has_voter(&store) || is_served && asked.elapsed() >= IDLE_INTERVAL,
+            None => has_voter(&store) || is_awaited || is_served && asked.elapsed() >= IDLE_INTERVAL,
         };
         if front.host.is_member() && (is_urgent || is_due) {
             asked = Instant::now();
@@ -72,7 +73,12 @@ fn leader_in_contact(store: &Store) -> Option<u64> {
 }
 
 async fn ask_home(store: &Store) {
-    match timeout(LEADERLESS_AFTER, store.call(&Call::Status(Empty {}))).await {
+    let patience = if has_voter(store) {
+        VOTER_PATIENCE
+    } else {
+        LEADERLESS_AFTER
+    };
+    match timeout(patience, store.call(&Call::Status(Empty {}))).await {
         Ok(answer) => {
             if let Ok(status) = answer.and_then(|answer| decode::<StatusResponse>(answer.body)) {
                 let mut sightings = lock(&store.sightings);

@@ -94,7 +94,7 @@ async fn scrape(binding: &Binding, access: &Access) -> Result<Response, Error> {
         metrics::collect(&front, &[store], &mut families);
         families.into_response()
     };
-    Ok(binding.front.long_read(collect).await)
+    Ok(binding.front.host.env().blocking(collect).await)
 }
 
 async fn probe(binding: &Binding, uri: &Uri) -> Response {

@@ -131,8 +131,11 @@ impl ListenerTls {
         if host.security().rights().auth.revoked.contains(&leaf.serial) {
             return Err(Denied::Revoked(leaf.serial));
         }
-        let Identity::User { name, keyspace } = leaf.identity else {
-            return Err(unusable(Problem::NoIdentity));
+        let (name, keyspace) = match leaf.identity {
+            Identity::User { name, keyspace } => (name, keyspace),
+            // No user has the empty name, so it counts only while Auth is off.
+            Identity::Unclear => (String::new(), None),
+            Identity::Host(_) | Identity::Authority => return Err(unusable(Problem::NoIdentity)),
         };
         // The listener refuses a user who is confined to another keyspace.
         let keyspace = keyspace.or_else(|| Some(self.keyspace.clone()));

@@ -157,7 +157,7 @@ pub(crate) fn exposure_warning(host: &Host) -> Option<String> {
         .etcd
         .listen
         .iter()
-        .filter(|entry| config.etcd.files_of(entry).is_none())
+        .filter(|entry| config.etcd.files_of(entry).is_none_or(|files| files.ca.is_none()))
         .map(|entry| crate::config::EtcdConfig::split(entry).1);
     let others = [&config.listen]
         .into_iter()

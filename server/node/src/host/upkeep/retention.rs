@@ -34,6 +34,10 @@ impl Host {
     }
 
     async fn change_retentions(&self) {
+        // Its map may have an earlier, shorter retention.
+        if self.is_unobserved() {
+            return;
+        }
         let map = self.map();
         let changes = map.keyspaces.iter().filter_map(|(shard, keyspace)| {
             let local = self.shard(*shard).filter(|local| local.group.is_leader())?;
