@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use placement::HostId;
 
 use crate::control::ZoneRoundTrip;
@@ -18,6 +18,8 @@ const PING_TIMEOUT: Duration = Duration::from_secs(1);
 /// Fewer samples may all have been delayed.
 const SAMPLES_MIN: usize = 10;
 const SAMPLES_MAX: usize = 30;
+/// With fewer peers to compare clocks with, a host cannot know whose is wrong.
+const CLOCK_WITNESSES: usize = 2;
 
 /// This host's samples, by zone.
 #[derive(Default)]
@@ -72,8 +74,21 @@ impl Host {
             let pings = self.ping_targets().into_iter().map(|(zone, host)| async move {
                 round_trips.record(zone, raft.ping(host, PING_TIMEOUT).await);
             });
-            join_all(pings).await;
+            let witnesses = self.clock_witnesses(pings.len()).into_iter();
+            let checks = witnesses.map(|host| raft.ping(host, PING_TIMEOUT));
+            join(join_all(pings), join_all(checks)).await;
         }
+    }
+
+    /// Further hosts to ping, if read leases are in use and there are too few other zones for the clock check.
+    fn clock_witnesses(&self, other_zones: usize) -> Vec<HostId> {
+        let map = self.map();
+        if other_zones >= CLOCK_WITNESSES || !map.routes().any(|route| route.lease_reads) {
+            return Vec::new();
+        }
+        let others = map.hosts.keys().copied().filter(|id| *id != self.id());
+        // One more, since one may be down.
+        others.take(CLOCK_WITNESSES + 1).collect()
     }
 
     /// One host of each other zone. Drops the samples of zones that have no host any more.
