@@ -424,7 +424,8 @@ impl<'a> Call<'a> {
             op: Some(op),
             user_id: self.options.user_id.as_deref().unwrap_or_default().to_owned(),
             workload_ms: self.options.workload_ms.unwrap_or(0),
-            read_mode: match self.follows_read_rule && route.shard.lease_reads {
+            // After a failure, ReadIndex: unlike a holder's refusal, it wakes the group and names its real leader.
+            read_mode: match self.follows_read_rule && route.shard.lease_reads && self.stumbles == 0 {
                 true => proto::ReadMode::Rule.into(),
                 false => proto::ReadMode::from(self.read_mode()).into(),
             },

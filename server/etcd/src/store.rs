@@ -262,13 +262,16 @@ impl Store {
             return reply.await;
         }
         // A read need not wait until the link to a lost home or holder times out.
-        let mapped = self.mapped_home()?;
+        let (mapped, holder) = (self.mapped_home()?, self.holder_for(call));
         loop {
             if let Ok(outcome) = timeout(REROUTE_INTERVAL, &mut reply).await {
                 return outcome;
             }
             let home = self.mapped_home()?;
-            if home != target && (home != mapped || self.holder_for(call) == Some(target)) {
+            // A long range may just be slow, so it stays until the holder is withdrawn.
+            let leaves_holder =
+                holder == Some(target) && (call.reads_one_key() || self.holder_for(call) != holder);
+            if home != target && (home != mapped || leaves_holder) {
                 return Err(AttemptError::NotHome(Some(home)));
             }
         }
@@ -306,6 +309,11 @@ impl Call {
             write: Some(write),
             unwritable: Vec::new(),
         })
+    }
+
+    fn reads_one_key(&self) -> bool {
+        let Self::Read(op) = self else { return false };
+        matches!(&op.request, Some(pb::request_op::Request::RequestRange(range)) if range.range_end.is_empty())
     }
 
     fn is_idempotent(&self) -> bool {

@@ -1,7 +1,7 @@
 //! A short-term forecast of one shard's reads by region, and of its writes: a moving sum.
 //!
 //! It fades by count, so a busy shard follows its load within a few rounds while a quiet one still gathers evidence.
-//! It also fades by time, so an idle shard loses its holders and can hibernate.
+//! It also fades by time, so an idle shard loses its holders.
 
 use std::collections::BTreeMap;
 

@@ -41,7 +41,7 @@ impl Metrics {
         let local_reads = counters(
             &registry,
             "godwit_local_reads_total",
-            "Reads under a rule that allows leases: taken by the home, served by a holder, or refused.",
+            "Reads that may use leases: at the home (with or without one), at a holder, or refused.",
             &["served"],
         );
         Self {

@@ -42,6 +42,10 @@ pub(super) fn divert(
                     part.of(vec![request]),
                     read,
                 )),
+                // It may be cut off, and must not make its region wait for an election.
+                None if host.map().holder_near(part.shard, host.id()) == Some(host.id()) => {
+                    refuse(host, &part.of(vec![request]))
+                }
                 None => {
                     host.count_local_read(LocalRead::Refused);
                     by_rule.push(request);
@@ -65,11 +69,15 @@ fn begin(local: &LocalShard, request: &Request) -> Option<HeldRead> {
 }
 
 async fn serve_later(host: Host, local: LocalShard, part: Part, read: HeldRead) {
-    if read.wait().await.is_ok() {
-        return serve(&host, &local, &part);
+    match read.wait().await {
+        Ok(()) => serve(&host, &local, &part),
+        Err(_) => refuse(&host, &part),
     }
+}
+
+fn refuse(host: &Host, part: &Part) {
     host.count_local_read(LocalRead::Refused);
-    part.answer(|request| reply::not_home(request.id, home_in_map(&host, part.shard)));
+    part.answer(|request| reply::not_home(request.id, home_in_map(host, part.shard)));
 }
 
 fn serve(host: &Host, local: &LocalShard, part: &Part) {
