@@ -183,7 +183,7 @@ impl Realm {
     }
 
     /// A keyspace's realm that admits only the certificate of `root`.
-    pub(crate) fn root_only() -> Self {
+    pub fn root_only() -> Self {
         let root = User {
             roles: [ROOT.to_owned()].into(),
             ..User::default()

@@ -49,6 +49,11 @@ pub(crate) enum Error {
     SessionExpired,
     #[error("godwit: keyspace {0} does not exist; create it with `godwit keyspace create {0}`")]
     NoKeyspace(String),
+    #[error(
+        "godwit: no quorum since this host started, so a snapshot could lack writes; stop the host and use \
+         `godwit backup create --from-data-dir`"
+    )]
+    NoQuorumSinceStart,
     #[error("godwit: the keyspace was dropped or replaced")]
     Dropped,
     #[error("godwit: this host is starting, or waits for `godwit init`")]
@@ -84,9 +89,11 @@ impl Error {
             | Self::Propose(_) => Code::Unavailable,
             Self::TooLarge | Self::NoMessage | Self::Malformed(_) | Self::Json(_) => Code::InvalidArgument,
             Self::Overloaded | Self::NoSpace | Self::TooManyConnections(_) => Code::ResourceExhausted,
-            Self::AuthDisabled | Self::BadTransferee | Self::NoKeyspace(_) | Self::Placement(_) => {
-                Code::FailedPrecondition
-            }
+            Self::AuthDisabled
+            | Self::NoQuorumSinceStart
+            | Self::BadTransferee
+            | Self::NoKeyspace(_)
+            | Self::Placement(_) => Code::FailedPrecondition,
             Self::NobodyElected | Self::NotElected | Self::NoLeaderKey | Self::SessionExpired => {
                 Code::Unknown
             }

@@ -43,6 +43,7 @@ pub(crate) struct Store {
     pub(crate) queues: Queues,
     pub(crate) feed: Feed,
     pub(crate) page_reads: Semaphore,
+    pub(crate) snapshots: Semaphore,
     /// What each host last reported, so that one that is down stays a member.
     pub(crate) members: Mutex<BTreeMap<HostId, pb::Member>>,
     pub(crate) is_leaderless: watch::Sender<bool>,
@@ -99,6 +100,7 @@ impl Store {
             queues: Queues::default(),
             feed: Feed::default(),
             page_reads: Semaphore::new(PAGE_READS_MAX),
+            snapshots: Semaphore::new(home::SNAPSHOTS_MAX),
             members: Mutex::default(),
             is_leaderless: watch::Sender::new(false),
             cluster_id: digest[..8].iter().fold(0, |id, byte| id << 8 | u64::from(*byte)),
@@ -318,7 +320,10 @@ impl Call {
 
     fn is_idempotent(&self) -> bool {
         match self {
-            Self::Write(command) => matches!(command.write, Some(Write::Renew(_) | Write::Load(_))),
+            Self::Write(command) => matches!(
+                command.write,
+                Some(Write::Renew(_) | Write::Load(_) | Write::Replay(_))
+            ),
             _ => true,
         }
     }

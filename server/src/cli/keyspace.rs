@@ -51,7 +51,7 @@ pub enum KeyspaceVerb {
         #[arg(long, short)]
         yes: bool,
     },
-    /// Copy a running etcd, or a keyspace's snapshot, into a keyspace, and verify the copy
+    /// Copy a running etcd, a snapshot or etcd's data directory into a keyspace, and verify the copy
     Import(KeyspaceImportArgs),
 }
 
@@ -88,8 +88,8 @@ pub struct KeyspaceSettings {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     group = ArgGroup::new("source").required(true),
-    after_help = "Keys keep their revisions, versions and leases. Stop etcd's writers first: what they write \
-                  during the import is not copied."
+    after_help = "Keys keep their revisions, versions and leases; users and roles come along. Without --follow, \
+                  stop etcd's writers first: what they write during the import is not copied."
 )]
 pub struct KeyspaceImportArgs {
     /// The keyspace to create, or to replace if it has no keys
@@ -99,10 +99,16 @@ pub struct KeyspaceImportArgs {
     #[arg(long, alias = "endpoints", group = "source", value_name = "ADDR,ADDR")]
     #[arg(value_delimiter = ',', value_parser = parse_endpoint)]
     pub from: Vec<String>,
-    /// A file from `etcdctl snapshot save` on a keyspace, or from a backup
-    #[arg(long, group = "source", value_name = "FILE")]
+    /// Keep up with the etcd until you type `finish` or send SIGUSR1
+    #[arg(long, conflicts_with = "snapshot")]
+    pub follow: bool,
+    /// A file from `etcdctl snapshot save` or from a backup, or the data directory of a stopped etcd
+    #[arg(long, visible_alias = "data-dir", group = "source", value_name = "FILE")]
     pub snapshot: Option<PathBuf>,
-    /// The etcd user to read as
+    /// Skip this many revisions, for a snapshot of etcd that is older than what clients have seen
+    #[arg(long, conflicts_with = "from", value_name = "COUNT", value_parser = clap::value_parser!(i64).range(0..=1 << 50))]
+    pub bump_revision: Option<i64>,
+    /// The etcd user to read as; it needs the role root
     #[arg(
         long,
         value_name = "NAME:PASSWORD",

@@ -36,6 +36,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         (
             "server/etcd",
             BTreeSet::from([
+                "etcdfile",
                 "etcdpb",
                 "storage",
                 "placement",
@@ -46,6 +47,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "http",
             ]),
         ),
+        ("server/etcdfile", BTreeSet::from(["etcdpb"])),
         ("server/backup", BTreeSet::from(["client"])),
         ("server/console", BTreeSet::from(["client", "http"])),
         ("server/plain", BTreeSet::from(["client", "http"])),

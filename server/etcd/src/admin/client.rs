@@ -14,7 +14,9 @@ use tonic::{Code, Status};
 use crate::endpoint::channel;
 use crate::error::Error;
 use crate::proto::keyspaces_client::KeyspacesClient;
-use crate::proto::{ChangeRequest, Empty, ExecuteRequest, Listed, LoadRequest, RestoreRealmRequest};
+use crate::proto::{
+    ChangeRequest, Empty, ExecuteRequest, Listed, LoadRequest, ReplayRequest, RestoreRealmRequest,
+};
 use crate::{Endpoint, Method, pb};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -160,6 +162,19 @@ impl Remote {
             }
         }
         self.call(pb::AlarmRequest::default()).await.map(drop)
+    }
+
+    pub(crate) async fn replay(&self, replay: pb::Replay) -> Result<(), Status> {
+        let request = ReplayRequest {
+            shard: self.shard.0,
+            replay: Some(replay),
+        };
+        match self.admin.0.clone().replay(request).await {
+            Err(status) if status.code() == Code::Unimplemented => Err(Status::unimplemented(
+                "following an etcd needs cluster version 6: finish the upgrade first",
+            )),
+            reply => reply.map(drop),
+        }
     }
 
     pub(crate) async fn load(&self, load: pb::Load) -> Result<(), Status> {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures_util::{StreamExt, TryStreamExt};
 use placement::auth::{AuthChange, RealmChange};
 use placement::{Keyspace, ShardId};
 use storage::shard::keyspace;
@@ -15,11 +16,11 @@ use crate::link::CALL_BYTES_MAX;
 use crate::pb::command::Write;
 use crate::proto::keyspaces_server::{Keyspaces, KeyspacesServer};
 use crate::proto::{
-    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ListReply, Listed, LoadRequest, RestoreRealmRequest,
-    forwarded::Call,
+    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ListReply, Listed, LoadRequest, ReplayRequest,
+    ReplicaSnapshotRequest, RestoreRealmRequest, forwarded::Call,
 };
 use crate::store::Store;
-use crate::{Endpoint, Method};
+use crate::{Endpoint, Method, home};
 
 pub(crate) fn add_to(routes: Routes, front: Arc<Front>) -> Routes {
     routes.add_service(KeyspacesServer::new(Service(front)).max_decoding_message_size(CALL_BYTES_MAX / 2))
@@ -28,6 +29,14 @@ pub(crate) fn add_to(routes: Routes, front: Arc<Front>) -> Routes {
 struct Service(Arc<Front>);
 
 impl Service {
+    async fn stage(&self, shard: u64, write: Write) -> Result<(), Error> {
+        let store = self.store(shard)?;
+        if !store.in_map(|keyspace| keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX))? {
+            return Err(keyspace::Error::NotLoadable.into());
+        }
+        store.call(&Call::write(write)).await.map(drop)
+    }
+
     fn store(&self, shard: u64) -> Result<Arc<Store>, Error> {
         let exists = self.0.host.map().keyspaces.contains_key(&ShardId(shard));
         exists.then(|| self.0.store(ShardId(shard))).ok_or(Error::Dropped)
@@ -36,6 +45,19 @@ impl Service {
 
 #[tonic::async_trait]
 impl Keyspaces for Service {
+    type SnapshotStream = home::Blobs;
+
+    async fn snapshot(
+        &self,
+        request: Request<ReplicaSnapshotRequest>,
+    ) -> Result<Response<home::Blobs>, Status> {
+        let request = request.into_inner();
+        let blobs = home::snapshot(self.store(request.shard)?, request).await?;
+        Ok(godwit_http::grpc::stream_response(
+            blobs.map_ok(|blob| crate::codec::encode(&blob)).boxed(),
+        ))
+    }
+
     async fn list(&self, _: Request<Empty>) -> Result<Response<ListReply>, Status> {
         self.0.check_member()?;
         let mut keyspaces = Vec::new();
@@ -81,12 +103,13 @@ impl Keyspaces for Service {
 
     async fn load(&self, request: Request<LoadRequest>) -> Result<Response<Empty>, Status> {
         let LoadRequest { shard, load } = request.into_inner();
-        let store = self.store(shard)?;
-        if !store.in_map(|keyspace| keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX))? {
-            return Err(Error::from(keyspace::Error::NotLoadable).into());
-        }
-        store
-            .call(&Call::write(Write::Load(load.unwrap_or_default())))
+        self.stage(shard, Write::Load(load.unwrap_or_default())).await?;
+        Ok(Response::new(Empty {}))
+    }
+
+    async fn replay(&self, request: Request<ReplayRequest>) -> Result<Response<Empty>, Status> {
+        let ReplayRequest { shard, replay } = request.into_inner();
+        self.stage(shard, Write::Replay(replay.unwrap_or_default()))
             .await?;
         Ok(Response::new(Empty {}))
     }

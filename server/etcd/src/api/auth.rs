@@ -161,7 +161,7 @@ impl Caller {
             (true, true) => Ok(None),
             (true, false) => Err(Error::Unsupported("a password that is hashed already".to_owned())),
             (false, _) => {
-                let hashed = self.access.host.hash_password(password).await;
+                let hashed = self.access.host.hash_keyspace_password(password).await;
                 Ok(Some(hashed.map_err(|error| {
                     Status::invalid_argument(format!("godwit: {error}"))
                 })?))
@@ -177,7 +177,7 @@ fn keys(key: &[u8], range_end: &[u8]) -> KeyRange {
     }
 }
 
-fn grant(permission: Option<pb::Permission>) -> Result<Grant, Error> {
+pub(crate) fn grant(permission: Option<pb::Permission>) -> Result<Grant, Error> {
     let not_given = || etcd(Code::InvalidArgument, "permission not given");
     let permission = permission.ok_or_else(not_given)?;
     let access = match Type::try_from(permission.perm_type).map_err(|_| not_given())? {
@@ -192,7 +192,7 @@ fn grant(permission: Option<pb::Permission>) -> Result<Grant, Error> {
     })
 }
 
-fn permission(Grant { keys, access }: &Grant) -> pb::Permission {
+pub(crate) fn permission(Grant { keys, access }: &Grant) -> pb::Permission {
     let perm_type = match access {
         Access::Read => Type::Read,
         Access::Write => Type::Write,

@@ -113,7 +113,7 @@ impl Caller {
     }
 
     /// The only way from a message to a [`Request`], and so the place for authorization. Every message of every
-    /// protocol and stream passes it, as do the requests that locks, elections and snapshots make for a caller.
+    /// protocol and stream passes it, as do the requests that locks and elections make for a caller.
     pub(super) fn admit(&self, method: Method, message: Bytes) -> Result<Request, Error> {
         let request = method.decode(message)?;
         self.access.authorize(method.names().1, &request)?;

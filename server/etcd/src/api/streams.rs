@@ -7,7 +7,6 @@ use futures_util::stream::{self, BoxStream, StreamExt, TryStreamExt};
 
 use super::Caller;
 use crate::codec::encode;
-use crate::copy::{Export, snapshot};
 use crate::error::Error;
 use crate::rpc::Request;
 use crate::{Method, pb, watch};
@@ -59,20 +58,6 @@ impl Caller {
             async move { caller.answer(Method::LeaseKeepAlive, message).await }
         };
         requests.map_ok(renew).try_buffered(RENEWALS_AT_ONCE).boxed()
-    }
-
-    async fn snapshot(&self) -> Result<Messages, Error> {
-        let settings = self.store.in_map(|keyspace| keyspace.settings.clone())?;
-        let blobs = snapshot::write(&settings, Export::begin(self.clone()).await?);
-        Ok(blobs
-            .map_ok(|blob| {
-                encode(&pb::SnapshotResponse {
-                    blob,
-                    ..Default::default()
-                })
-            })
-            .err_into()
-            .boxed())
     }
 
     fn until_leaderless(&self, mut responses: Messages) -> Messages {

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 
 use crate::{Endpoint, Rpc, pb};
 
-const LEASES_AT_ONCE: usize = 128;
+pub(super) const LEASES_AT_ONCE: usize = 128;
 /// A page's limit adapts towards this size.
 const PAGE_BYTES: usize = 4 << 20;
 const PAGE_KEYS_MAX: i64 = 10_000;
@@ -40,7 +40,7 @@ pub async fn summarize(store: &impl Endpoint) -> Result<Summary, Status> {
     })
 }
 
-fn all_keys() -> pb::RangeRequest {
+pub(super) fn all_keys() -> pb::RangeRequest {
     pb::RangeRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),

@@ -13,10 +13,10 @@ use storage::shard::keyspace::LEASE_TTL_MAX;
 use tonic::Status;
 
 use super::{Export, Summary, summarize};
-use crate::admin::Admin;
+use crate::admin::{Admin, Remote};
 use crate::pb;
 
-const COMMAND_BYTES: usize = 1 << 20;
+pub(super) const COMMAND_BYTES: usize = 1 << 20;
 
 /// What becomes of a target that has keys. One without is always replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -153,6 +153,20 @@ impl Loader {
                 pairs,
             })
             .await
+    }
+
+    /// The copy's revision.
+    pub fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    pub(super) fn copy(&self) -> Remote {
+        self.admin.open(self.staging)
+    }
+
+    /// Takes over where a [`Follower`](super::Follower) has left the copy.
+    pub(super) fn advance(&mut self, revision: i64, leases: Vec<pb::LoadedLease>) {
+        (self.revision, self.leases) = (revision, leases);
     }
 
     /// How many leases were added.

@@ -1,4 +1,4 @@
-//! The file that `etcdctl snapshot save` gets, and that a backup holds for each keyspace.
+//! The file that a backup holds for each keyspace. Release 0.2 also sent it to `etcdctl snapshot save`.
 //!
 //! ```text
 //! magic      "GODWITK1"
@@ -32,14 +32,14 @@ const PIECE_BYTES: usize = 256 << 10;
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ReadError {
-    #[error(
-        "not a snapshot of a keyspace. To import a snapshot of etcd, restore it and import from that etcd"
-    )]
+    #[error("not a snapshot of a keyspace")]
     Foreign,
     #[error("the snapshot is damaged or incomplete")]
     Damaged,
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    Etcd(#[from] godwit_etcdfile::Error),
 }
 
 /// The snapshot of an export, in pieces.

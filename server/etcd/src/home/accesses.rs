@@ -66,7 +66,7 @@ fn describe(call: &Call) -> Option<(RequestKind, &[u8])> {
             Write::Grant(_) => RequestKind::GrantLease,
             Write::Renew(_) => RequestKind::KeepLease,
             Write::Revoke(_) => RequestKind::RevokeLease,
-            Write::Load(_) => return None,
+            Write::Load(_) | Write::Replay(_) => return None,
         },
         _ => return None,
     };

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use godwit_http::budget::Stage;
 use godwit_node::host::{LocalRead, LocalShard};
 use placement::HostId;
-use storage::shard::ShardStore;
 use storage::shard::admission::check_command;
 use storage::shard::keyspace::{self, Applied, Effect, Interval, Previous, leaves};
+use storage::shard::{Rules, ShardStore};
 use tokio::time::{Instant, timeout};
 
 use super::responses::{Payer, Thread};
@@ -88,6 +88,9 @@ impl Replica<'_> {
     async fn write(&self, command: &pb::Command) -> Outcome {
         let write = command.write.as_ref().ok_or(Error::NoMessage)?;
         check_command(command, self.store.limits()?.write_bytes_max)?;
+        if matches!(write, Write::Replay(_)) && self.local.rules(&self.store.front.host) < Rules::V6 {
+            return Err(Error::Unsupported("following an etcd before cluster version 6".to_owned()).into());
+        }
         if self.lacks_space_for(write) && self.local.group.is_leader() {
             return Err(Error::NoSpace.into());
         }
@@ -140,7 +143,7 @@ impl Replica<'_> {
             Write::Op(op) if leaves(op).any(|leaf| matches!(leaf, Request::RequestPut(_))) => self.is_full(),
             Write::Grant(_) => self.is_full(),
             // The backup of a keyspace that is over its quota must be restorable.
-            Write::Load(_) => maintenance::exhausted_host(self.store).is_some(),
+            Write::Load(_) | Write::Replay(_) => maintenance::exhausted_host(self.store).is_some(),
             Write::Op(_) | Write::Compact(_) | Write::Renew(_) | Write::Revoke(_) => return false,
         };
         is_full

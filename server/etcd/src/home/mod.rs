@@ -5,8 +5,10 @@ mod execute;
 mod maintenance;
 mod queues;
 mod responses;
+mod snapshot;
 
 pub(crate) use execute::execute;
 pub(crate) use maintenance::{ETCD_VERSION, alarms, defragment, hash, status};
 pub(crate) use queues::Queues;
 pub(crate) use responses::Payer;
+pub(crate) use snapshot::{Blobs, SNAPSHOTS_MAX, snapshot};

@@ -50,6 +50,11 @@ pub enum FolderError {
         /// Why.
         source: io::Error,
     },
+    /// It holds etcd's data, beside which a host would start empty.
+    #[error(
+        "{0} is etcd's data directory. Start the host on an empty one, then run `godwit keyspace import --data-dir {0}`"
+    )]
+    OfEtcd(PathBuf),
     /// Another process uses it.
     #[error("{0} is in use by another godwit process")]
     InUse(PathBuf),
@@ -134,6 +139,10 @@ impl DataFolder {
             path: path.to_owned(),
             source,
         };
+        let has = |name: &str| disk.exists(&path.join(name)).unwrap_or(false);
+        if has("member/snap/db") && !has("identity") {
+            return Err(FolderError::OfEtcd(path.to_owned()));
+        }
         disk.create_dir_all(&path.join("replicas")).map_err(failed)?;
         disk.create_dir_all(&path.join("log")).map_err(failed)?;
         let lock = disk

@@ -13,8 +13,8 @@ use placement::{Command, Response};
 use tonic::Status;
 
 use super::{
-    Actor, ChangeError, Changed, Connection, Denied, PasswordError, Port, Secured, Security, User, accept,
-    audit, dial, layer, passwords, replicate, tokens,
+    Actor, ChangeError, Changed, Connection, Denied, HashScheme, PasswordError, Port, Secured, Security,
+    User, accept, audit, dial, layer, passwords, replicate, tokens,
 };
 use crate::host::{AuthHooks, Host, ProposeFailure};
 
@@ -80,7 +80,12 @@ impl Host {
 
     /// Hashes a new password.
     pub async fn hash_password(&self, password: String) -> Result<Secret, PasswordError> {
-        passwords::hash_password(self, password).await
+        passwords::hash_password(self, HashScheme::Argon2, password).await
+    }
+
+    /// The same for a keyspace's user, if possible with a hash that etcd can verify.
+    pub async fn hash_keyspace_password(&self, password: String) -> Result<Secret, PasswordError> {
+        passwords::hash_password(self, HashScheme::for_keyspaces(self.cluster_version()), password).await
     }
 
     /// Checks the password of a keyspace's user, or of the cluster's. An unknown user gets the same answer

@@ -1,16 +1,15 @@
-//! Argon2id hashes, and logins that cost the host a bounded amount of work.
+//! Setting passwords, and logins that cost the host a bounded amount of work.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use argon2::{Argon2, PasswordHasher, PasswordVerifier};
 use placement::auth::Secret;
 use ring::hmac;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::tokens::random_bytes;
+use super::hashes::{HashScheme, matches};
 use super::{Actor, Denied, Event, User, lock};
 use crate::host::Host;
 
@@ -54,11 +53,6 @@ impl Default for Passwords {
     }
 }
 
-fn hash(password: &str) -> Option<Secret> {
-    let hashed = Argon2::default().hash_password_with_salt(password.as_bytes(), &random_bytes()[..16]);
-    Some(Secret(hashed.ok()?.to_string()))
-}
-
 fn mac_key(stored: &Secret) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, stored.0.as_bytes())
 }
@@ -70,12 +64,16 @@ struct Attempt {
     password: String,
 }
 
-pub(super) async fn hash_password(host: &Host, password: String) -> Result<Secret, PasswordError> {
+pub(super) async fn hash_password(
+    host: &Host,
+    scheme: HashScheme,
+    password: String,
+) -> Result<Secret, PasswordError> {
     if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
         return Err(PasswordError);
     }
     let permit = hashing_permit(host).await;
-    host.blocking(move || (hash(&password), permit).0)
+    host.blocking(move || (scheme.fitting(&password).hash(&password), permit).0)
         .await
         .ok_or(PasswordError)
 }
@@ -161,13 +159,13 @@ fn by_hashing(
     }: Attempt,
 ) -> Result<(), Denied> {
     if stored.is_none() {
-        std::hint::black_box(hash(&password));
+        let usual = match claimed.keyspace {
+            Some(_) => HashScheme::for_keyspaces(host.cluster_version()),
+            None => HashScheme::Argon2,
+        };
+        std::hint::black_box(usual.hash(&password));
     }
-    let matched = stored.filter(|stored| {
-        Argon2::default()
-            .verify_password(password.as_bytes(), stored.0.as_str())
-            .is_ok()
-    });
+    let matched = stored.filter(|stored| matches(stored, &password));
     let mut recent = recent_logins(host);
     let Some(stored) = matched else {
         recent.failures.entry(source).or_default().push(claimed);

@@ -26,6 +26,16 @@ pub enum KeyspaceError {
         path: PathBuf,
         source: snapshot::ReadError,
     },
+    #[error(
+        "cannot read etcd's users and roles: {}. Without them the copy would be open, so nothing was imported. \
+         Give a --user with the role root, or turn on the keyspace's own Auth first", cause(.0)
+    )]
+    Users(Status),
+    #[error(
+        "keyspace {0} has reached etcd's revision, so a copy in its place cannot keep etcd's revisions; \
+         remove it with `godwit keyspace drop {0}` first"
+    )]
+    Ahead(String),
     #[error("{source}; {flag} replaces it")]
     Occupied { source: LoadError, flag: &'static str },
     #[error(transparent)]

@@ -1,21 +1,25 @@
 //! `godwit keyspace import`.
 
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::UNIX_EPOCH;
 
-use client::tls::{Files, KeyPairFiles, TlsConnector};
 use godwit_etcd::admin::Admin;
-use godwit_etcd::copy::{Existing, Export, Loader, Summary, snapshot, summarize};
-use godwit_etcd::{Client, Endpoint, Status, pb};
+use godwit_etcd::copy::{
+    Existing, Export, Follower, Loader, Origin, Saved, Summary, current_revision, snapshot,
+};
+use godwit_etcd::{Endpoint, pb};
 use placement::Keyspace;
 use serde_json::json;
 
 use super::KeyspaceError;
+use super::follow::{Following, listen_for_finish};
 use super::manage::Output;
 use super::progress::Progress;
+use super::source::{connect_to_etcd, unreadable};
+use super::users::Users;
 use crate::cli::KeyspaceImportArgs;
+use crate::output::to_stderr;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const REVISIONS_SKIPPED: i64 = 1_000_000_000;
 
 /// What a copy holds.
@@ -25,6 +29,7 @@ pub(super) struct Copied {
 }
 
 pub(super) async fn import(admin: &Admin, args: &KeyspaceImportArgs) -> Result<Output, KeyspaceError> {
+    let mut users = Users::for_target(admin, &args.name).await?;
     let (
         Copied {
             summary: Summary { revision, keys },
@@ -32,23 +37,26 @@ pub(super) async fn import(admin: &Admin, args: &KeyspaceImportArgs) -> Result<O
         },
         missed,
     ) = match &args.snapshot {
-        Some(path) => (from_snapshot(admin, args, path).await?, None),
-        None => from_etcd(admin, args).await?,
+        Some(path) => (
+            Box::pin(from_snapshot(admin, args, path, &mut users)).await?,
+            None,
+        ),
+        None => Box::pin(from_etcd(admin, args, &mut users)).await?,
     };
     if let Some(missed @ 1..) = missed {
-        crate::output::to_stderr(&format!(
+        to_stderr(&format!(
             "warning: etcd has gone on by {missed} revisions, which the copy lacks. Before switching clients \
              over, stop its writers and import again with --replace"
         ));
     }
     warn_if_full(admin, &args.name).await;
     let name = &args.name;
-    Ok((
+    Ok(users.report((
         json!({ "name": name, "revision": revision, "keys": keys, "leases": leases, "revisions_missed": missed }),
         format!(
             "imported and verified {keys} keys and {leases} leases; keyspace {name} is at revision {revision}"
         ),
-    ))
+    )))
 }
 
 async fn warn_if_full(admin: &Admin, name: &str) {
@@ -88,84 +96,90 @@ async fn begin(
 }
 
 /// Also returns how many revisions etcd made meanwhile, if it still answers.
-async fn from_etcd(admin: &Admin, args: &KeyspaceImportArgs) -> Result<(Copied, Option<i64>), KeyspaceError> {
-    let unreadable = |status| KeyspaceError::Source {
-        what: format!("etcd at {}", args.from.join(", ")),
-        status,
-    };
-    let etcd = connect_to_etcd(args).await.map_err(unreadable)?;
+async fn from_etcd(
+    admin: &Admin,
+    args: &KeyspaceImportArgs,
+    users: &mut Users,
+) -> Result<(Copied, Option<i64>), KeyspaceError> {
+    let finish = args.follow.then(listen_for_finish).transpose()?;
+    let unreadable = |status| unreadable(args, status);
+    let mut etcd = connect_to_etcd(args).await.map_err(unreadable)?;
+    users.fetch(&etcd).await?;
     let mut export = Export::begin(etcd.clone()).await.map_err(unreadable)?;
-    let Summary { revision, keys } = export.summary();
-    let loader = begin(admin, args, Keyspace::named(&args.name), revision).await?;
-    let copied = load(loader, &args.name, keys, async || {
-        export.next().await.map_err(unreadable)
+    let Summary { mut revision, keys } = export.summary();
+    let mut loader = begin(admin, args, Keyspace::named(&args.name), revision).await?;
+    let filled = Box::pin(async {
+        let next = async || export.next().await.map_err(unreadable);
+        users.protect(&mut loader).await?;
+        let Some(finish) = finish else {
+            let summary = fill(&mut loader, &args.name, keys, next).await?;
+            users.fetch(&etcd).await?;
+            return users.protect(&mut loader).await.map(|()| summary);
+        };
+        if loader.revision() != revision {
+            return Err(KeyspaceError::Ahead(args.name.clone()));
+        }
+        let follower = Follower::begin(&loader).await?;
+        fill(&mut loader, &args.name, keys, next).await?;
+        let following = Following {
+            args,
+            etcd: &mut etcd,
+            loader: &mut loader,
+            users,
+            follower,
+            finish,
+        };
+        following
+            .run()
+            .await
+            .inspect(|summary| revision = summary.revision)
     })
-    .await?;
+    .await;
+    let copied = conclude(loader, filled).await?;
     Ok((
         copied,
-        summarize(&etcd).await.ok().map(|now| now.revision - revision),
+        current_revision(&etcd).await.ok().map(|now| now - revision),
     ))
-}
-
-fn source(args: &KeyspaceImportArgs, address: &str) -> Result<Client, Box<dyn std::error::Error>> {
-    let secure = address.strip_prefix("https://");
-    match args.cacert.clone() {
-        None if secure.is_some() => Err("TLS needs --cacert".into()),
-        None => Ok(Client::new(address)?),
-        Some(ca) => {
-            let own = args
-                .cert
-                .clone()
-                .zip(args.key.clone())
-                .map(|(certificate, key)| KeyPairFiles { certificate, key });
-            let tls = TlsConnector::new(Files { ca, own })?.for_grpc();
-            Ok(Client::with_connector(
-                secure.unwrap_or(address),
-                std::sync::Arc::new(tls),
-            )?)
-        }
-    }
-}
-
-async fn connect_to_etcd(args: &KeyspaceImportArgs) -> Result<Client, Status> {
-    let timed_out = || Status::unavailable(format!("no answer within {CONNECT_TIMEOUT:?}"));
-    let mut last = timed_out();
-    for address in &args.from {
-        let connecting = async {
-            let mut etcd =
-                source(args, address).map_err(|error| Status::invalid_argument(error.to_string()))?;
-            if let Some(user) = &args.user {
-                let (name, password) = user.split_once(':').unwrap_or((user, ""));
-                etcd.log_in(name, password).await?;
-            }
-            summarize(&etcd).await.map(|_| etcd)
-        };
-        last = match tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
-            Ok(Ok(etcd)) => return Ok(etcd),
-            Ok(Err(status)) => status,
-            Err(_) => timed_out(),
-        };
-    }
-    Err(last)
 }
 
 async fn from_snapshot(
     admin: &Admin,
     args: &KeyspaceImportArgs,
     path: &Path,
+    users: &mut Users,
 ) -> Result<Copied, KeyspaceError> {
-    let mut file = snapshot::Reader::open(path).map_err(in_file(path))?;
-    let loader = begin(
+    let mut file = Saved::open(path).map_err(in_file(path))?;
+    match file.origin {
+        Origin::Snapshot => {}
+        Origin::Member => {
+            to_stderr("note: the copy lacks any writes that other members of the etcd made without this one")
+        }
+        Origin::Bare => to_stderr(
+            "warning: this database has no checksum and no WAL, so it may be damaged or lack the latest writes",
+        ),
+    }
+    // A keyspace's own snapshot is a restore, while etcd's continues where it was, as after `etcdutl`.
+    let (settings, revision) = match file.settings.clone() {
+        Some(settings) => (settings, revision_after_restore(file.summary)),
+        None => (Keyspace::named(&args.name), file.summary.revision),
+    };
+    let mut loader = begin(
         admin,
         args,
-        file.settings.clone(),
-        revision_after_restore(file.summary),
+        settings,
+        revision.saturating_add(args.bump_revision.unwrap_or(0)),
     )
     .await?;
-    load(loader, &args.name, file.summary.keys, async || {
-        file.next_chunk().map_err(in_file(path))
+    users.adopt(file.realm.take());
+    let filled = Box::pin(async {
+        users.protect(&mut loader).await?;
+        fill(&mut loader, &args.name, file.summary.keys, async || {
+            file.next_chunk().map_err(in_file(path))
+        })
+        .await
     })
-    .await
+    .await;
+    conclude(loader, filled).await
 }
 
 pub(super) fn in_file(path: &Path) -> impl Fn(snapshot::ReadError) -> KeyspaceError {
@@ -191,19 +205,31 @@ pub(super) async fn load(
     mut loader: Loader,
     name: &str,
     keys: u64,
-    mut next: impl AsyncFnMut() -> Result<Option<pb::Load>, KeyspaceError>,
+    next: impl AsyncFnMut() -> Result<Option<pb::Load>, KeyspaceError>,
 ) -> Result<Copied, KeyspaceError> {
-    let verified = async {
-        let mut progress = Progress::new(format!("keyspace {name}: copied"), keys);
-        while let Some(chunk) = next().await? {
-            let count = chunk.pairs.len() as u64;
-            loader.push(chunk).await?;
-            progress.add(count);
-        }
-        let mut progress = Progress::new(format!("keyspace {name}: verified"), keys);
-        Ok(loader.verify(|count| progress.add(count)).await?)
-    };
-    match Box::pin(verified).await {
+    let filled = Box::pin(fill(&mut loader, name, keys, next)).await;
+    conclude(loader, filled).await
+}
+
+async fn fill(
+    loader: &mut Loader,
+    name: &str,
+    keys: u64,
+    mut next: impl AsyncFnMut() -> Result<Option<pb::Load>, KeyspaceError>,
+) -> Result<Summary, KeyspaceError> {
+    let mut progress = Progress::new(format!("keyspace {name}: copied"), keys);
+    while let Some(chunk) = next().await? {
+        let count = chunk.pairs.len() as u64;
+        loader.push(chunk).await?;
+        progress.add(count);
+    }
+    let mut progress = Progress::new(format!("keyspace {name}: verified"), keys);
+    Ok(loader.verify(|count| progress.add(count)).await?)
+}
+
+/// Publishes a complete copy, and discards any other.
+async fn conclude(loader: Loader, filled: Result<Summary, KeyspaceError>) -> Result<Copied, KeyspaceError> {
+    match filled {
         Ok(summary) => {
             loader.publish().await?;
             Ok(Copied {

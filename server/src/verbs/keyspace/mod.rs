@@ -2,10 +2,13 @@
 
 pub(super) mod backup;
 mod error;
+mod follow;
 mod import;
 mod list;
 mod manage;
 mod progress;
+mod source;
+mod users;
 
 pub use error::KeyspaceError;
 pub(super) use list::shards;

@@ -118,6 +118,11 @@ async fn no_restore_takes_a_revision_back() {
     source.run(&format!("{restore} --into-non-empty")).unwrap();
     assert!(lost < first && first + 1 < assert_copy(&source.client(0), &pairs).await);
 
+    let import =
+        format!("keyspace import other --quota-bytes 9000000 --snapshot {next}/keyspace-2-default.snapshot");
+    target.run(&import).unwrap();
+    assert_copy(&target.other, &pairs).await;
+
     std::fs::write(format!("{next}/keyspace-2-default.snapshot"), "").unwrap();
     source.assert_refuses(&format!("backup verify {full} {next}"), "default.snapshot");
 }

@@ -2,6 +2,7 @@
 
 mod copies;
 mod differential;
+mod files;
 mod gateway;
 mod keyspaces;
 mod moves;
@@ -11,6 +12,7 @@ mod recipes;
 mod settings;
 mod support;
 mod survivors;
+mod switching;
 mod totals;
 mod watches;
 mod wire;

@@ -90,6 +90,9 @@ impl Estimate<'_> {
         match write {
             Write::Op(op) => self.request(op),
             Write::Revoke(revoke) => self.end_lease(revoke.id.cast_unsigned()),
+            Write::Replay(replay) => {
+                self.cost.row_bytes += (replay.changes.len() + replay.ended_leases.len()) as u64 * ITEM_BYTES
+            }
             Write::Load(load) => {
                 self.cost.row_bytes += (load.pairs.len() + load.leases.len()) as u64 * ITEM_BYTES
             }

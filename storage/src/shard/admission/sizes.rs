@@ -113,6 +113,10 @@ pub fn check_command(command: &Command, write_bytes_max: usize) -> Result<(), Er
     let fits = match write {
         Write::Op(op) if operations(op) > NESTED_OPERATIONS_MAX => return Err(Error::TooManyOperations),
         Write::Op(op) => op.encoded_len() <= write_bytes_max,
+        Write::Replay(replay) => {
+            replay.encoded_len() <= LOAD_BYTES_MAX
+                && replay.changes.len() + replay.ended_leases.len() <= LOAD_ITEMS_MAX
+        }
         Write::Load(load) => {
             load.encoded_len() <= LOAD_BYTES_MAX && load.pairs.len() + load.leases.len() <= LOAD_ITEMS_MAX
         }

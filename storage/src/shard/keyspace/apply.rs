@@ -65,7 +65,7 @@ pub fn leases_of(write: &Write) -> Vec<i64> {
         })),
         Write::Renew(renew) => vec![renew.id],
         Write::Revoke(revoke) => vec![revoke.id],
-        Write::Compact(_) | Write::Grant(_) | Write::Load(_) => Vec::new(),
+        Write::Compact(_) | Write::Grant(_) | Write::Load(_) | Write::Replay(_) => Vec::new(),
     }
 }
 
@@ -146,6 +146,7 @@ impl ShardStore {
             Write::Renew(renew) => Ok(self.shared.write().state.renew(renew.id)),
             Write::Revoke(revoke) => self.shared.write().state.revoke(revoke.id),
             Write::Load(load) => self.shared.write().state.load(load),
+            Write::Replay(replay) => self.shared.write().state.replay(replay),
         }
     }
 
@@ -294,7 +295,7 @@ impl State {
         })
     }
 
-    fn check_room_for_leases(&self, more: usize) -> Result<(), Error> {
+    pub(super) fn check_room_for_leases(&self, more: usize) -> Result<(), Error> {
         match self.leases.count() + more as u64 <= self.limits.leases_max {
             true => Ok(()),
             false => Err(Error::TooManyLeases(self.limits.leases_max)),

@@ -11,8 +11,10 @@
 mod apply;
 mod error;
 mod history;
+mod image;
 mod interval;
 mod plan;
+mod replay;
 mod respond;
 mod select;
 mod validate;
@@ -20,6 +22,7 @@ mod validate;
 pub use apply::{Applied, Effect, LEASE_TTL_MAX, encode_entry, is_entry, leases_of};
 pub use error::Error;
 pub use history::{EventPage, Previous, Revisions};
+pub use image::{Image, PinnedPair};
 pub use interval::Interval;
 pub use select::Selection;
 pub(super) use select::versions_needed;

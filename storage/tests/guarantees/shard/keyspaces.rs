@@ -255,3 +255,64 @@ fn a_changed_retention_counts_from_its_entry_and_travels_with_copies() {
         }
     }
 }
+
+#[test]
+fn a_replay_in_overlapping_parts_gives_the_history_of_its_source() {
+    let history = |store: &ShardStore| {
+        store
+            .events(&Interval::new(&[0], &[0]), 1, Previous::Included)
+            .unwrap()
+            .events
+    };
+    let try_write = |store: &ShardStore, rules: Rules, write| {
+        let command = pb::Command {
+            write: Some(write),
+            ..Default::default()
+        };
+        let next = at(store.applied().map_or(1, |applied| applied.index + 1));
+        let entry = rules.encode_entry(0, vec![command.encode_to_vec().into()]);
+        store.apply_commands(next, &entry).unwrap()[0].effect.is_ok()
+    };
+    for seed in 0..6 {
+        let (mut rng, disk) = (ChaCha8Rng::seed_from_u64(seed), Arc::new(SimDisk::new(seed)));
+        let (source, mut copy) = (create(Arc::new(SimDisk::new(seed))), create(disk.clone()));
+        write(
+            &source,
+            Rules::V6,
+            Write::Grant(pb::LeaseGrantRequest { id: 1, ttl: 60 }),
+        );
+        while source.revision() < 50 {
+            try_write(&source, Rules::V6, Write::Op(op(&mut rng)));
+        }
+        let events = history(&source).into_iter().zip(0..);
+        let changes = Vec::from_iter(events.map(|(event, ordinal)| pb::ReplayedChange {
+            pair: event.kv,
+            ordinal,
+        }));
+        let replay = |changes: &[pb::ReplayedChange]| {
+            Write::Replay(pb::Replay {
+                changes: changes.to_vec(),
+                ended_leases: vec![1],
+            })
+        };
+        assert!(!try_write(&copy, Rules::V5, replay(&changes)));
+        assert!(!try_write(
+            &copy,
+            Rules::V6,
+            replay(&changes[changes.len() - 1..])
+        ));
+        for last in 0..changes.len() {
+            write(
+                &copy,
+                Rules::V6,
+                replay(&changes[rng.random_range(0..=last)..=last]),
+            );
+            if rng.random_ratio(1, 8) {
+                checkpoint(&copy);
+                drop(copy);
+                copy = reopen(disk.clone(), Path::new(PATH));
+            }
+        }
+        assert_eq!(history(&copy), history(&source), "seed {seed}");
+    }
+}

@@ -1,0 +1,131 @@
+//! `godwit keyspace import --follow`, from the verified copy to the operator's word to finish.
+
+use std::io;
+use std::time::Duration;
+
+use godwit_etcd::copy::{FollowError, Follower, LoadError, Loader, Summary};
+use godwit_etcd::{Client, Code};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::KeyspaceError;
+use super::source::{connect_to_etcd, unreadable};
+use super::users::Users;
+use crate::cli::KeyspaceImportArgs;
+use crate::output::to_stderr;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// For leases, users and the progress line.
+const SYNC_INTERVAL: Duration = Duration::from_secs(5);
+/// Without a put for this long, the writers count as stopped.
+const IDLE_MIN: Duration = Duration::from_millis(500);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const OUTAGE_MAX: Duration = Duration::from_secs(120);
+
+/// Becomes true at the line `finish` or at SIGUSR1. A stray Enter, or the end of the input, must not switch over.
+pub(super) fn listen_for_finish() -> io::Result<watch::Receiver<bool>> {
+    let (typed, finish) = watch::channel(false);
+    let (signalled, mut signals) = (typed.clone(), signal(SignalKind::user_defined1())?);
+    tokio::spawn(async move { signalled.send_replace(signals.recv().await.is_some()) });
+    // Not a task: the runtime would wait for the read when it shuts down.
+    std::thread::Builder::new().spawn(move || {
+        if io::stdin()
+            .lines()
+            .map_while(Result::ok)
+            .any(|line| line.trim() == "finish")
+        {
+            typed.send_replace(true);
+        }
+    })?;
+    Ok(finish)
+}
+
+pub(super) struct Following<'a> {
+    pub(super) args: &'a KeyspaceImportArgs,
+    pub(super) etcd: &'a mut Client,
+    pub(super) loader: &'a mut Loader,
+    pub(super) users: &'a mut Users,
+    pub(super) follower: Follower,
+    pub(super) finish: watch::Receiver<bool>,
+}
+
+impl Following<'_> {
+    /// Leaves the loader ready to publish. Outlasts elections, restarts and expired tokens on both sides.
+    pub(super) async fn run(mut self) -> Result<Summary, KeyspaceError> {
+        let mut succeeded = Instant::now();
+        loop {
+            match self.round().await {
+                Ok(Some(summary)) => return Ok(summary),
+                Ok(None) => succeeded = Instant::now(),
+                Err(error) if is_final(&error) || succeeded.elapsed() > OUTAGE_MAX => return Err(error),
+                Err(error) => {
+                    to_stderr(&format!("warning: trying again after: {error}"));
+                    sleep(RETRY_PAUSE).await;
+                    if let Ok(etcd) = connect_to_etcd(self.args).await {
+                        *self.etcd = etcd;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Synchronizes everything, and then either finishes or follows the keys until the next round is due.
+    async fn round(&mut self) -> Result<Option<Summary>, KeyspaceError> {
+        let args = self.args;
+        let failed = |error| match error {
+            FollowError::Source(status) => unreadable(args, status),
+            FollowError::Copy(error) => error.into(),
+        };
+        // Only a round that began after the operator's word has seen the writers' last requests.
+        let (is_last, began) = (self.may_finish(), Instant::now());
+        self.users.fetch(self.etcd).await?;
+        self.users.protect(self.loader).await?;
+        self.follower.sync_leases(self.etcd).await.map_err(failed)?;
+        if is_last && self.follower.idle_time() > began.elapsed() {
+            return self
+                .follower
+                .finish(self.etcd, self.loader)
+                .await
+                .map(Some)
+                .map_err(failed);
+        }
+        self.print_progress(began.elapsed());
+        let due = Instant::now() + SYNC_INTERVAL;
+        while Instant::now() < due && !self.may_finish() {
+            sleep(POLL_INTERVAL).await;
+            self.follower.catch_up(self.etcd).await.map_err(failed)?;
+        }
+        Ok(None)
+    }
+
+    fn may_finish(&self) -> bool {
+        *self.finish.borrow() && self.follower.idle_time() >= IDLE_MIN
+    }
+
+    fn print_progress(&self, lag: Duration) {
+        let advice = match *self.finish.borrow() {
+            true => "waiting for etcd's writers to stop".to_owned(),
+            false => format!(
+                "stop etcd's writers, then type `finish` or run `kill -USR1 {}`",
+                std::process::id()
+            ),
+        };
+        let (name, revision, lag) = (&self.args.name, self.follower.revision(), lag.as_secs_f64());
+        to_stderr(&format!(
+            "keyspace {name}: following at revision {revision}, {lag:.1} s behind; {advice}"
+        ));
+    }
+}
+
+fn is_final(error: &KeyspaceError) -> bool {
+    match error {
+        KeyspaceError::Source { status, .. } | KeyspaceError::Users(status) => {
+            status.code() == Code::OutOfRange
+        }
+        KeyspaceError::Load(LoadError::Cluster(status)) => {
+            !matches!(status.code(), Code::Unavailable | Code::Unknown | Code::Cancelled)
+        }
+        _ => true,
+    }
+}

@@ -1,0 +1,124 @@
+//! The users and roles of an import. A source with Auth on never gives a copy with Auth off.
+
+use godwit_etcd::admin::Admin;
+use godwit_etcd::copy::{Loader, fetch_realm};
+use godwit_etcd::{Client, Code, Endpoint, pb};
+use godwit_node::security::{BCRYPT_COST_MAX, HashScheme};
+use placement::auth::Realm;
+
+use super::KeyspaceError;
+use super::manage::Output;
+use crate::output::to_stderr;
+
+pub(super) struct Users {
+    /// The target has Auth on, and so keeps its own users.
+    is_target_protected: bool,
+    /// The source's, if they are known.
+    realm: Option<Realm>,
+    fetched: Option<AuthState>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum AuthState {
+    Off {
+        revision: u64,
+    },
+    On {
+        revision: u64,
+    },
+    /// etcd 3.4 has no such call, and later ones may keep it for root.
+    Unknown,
+}
+
+impl Users {
+    pub(super) async fn for_target(admin: &Admin, name: &str) -> Result<Self, KeyspaceError> {
+        let is_target_protected = match admin.find(name).await? {
+            Some(target) => {
+                admin
+                    .open(target.shard)
+                    .call(pb::AuthStatusRequest {})
+                    .await?
+                    .enabled
+            }
+            None => false,
+        };
+        Ok(Self {
+            is_target_protected,
+            realm: None,
+            fetched: None,
+        })
+    }
+
+    pub(super) fn adopt(&mut self, realm: Option<Realm>) {
+        self.realm = realm;
+    }
+
+    /// Reads those of a running etcd, unless they are unchanged.
+    pub(super) async fn fetch(&mut self, etcd: &Client) -> Result<(), KeyspaceError> {
+        let state = match etcd.call(pb::AuthStatusRequest {}).await {
+            Ok(status) if status.enabled => AuthState::On {
+                revision: status.auth_revision,
+            },
+            Ok(status) => AuthState::Off {
+                revision: status.auth_revision,
+            },
+            Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => {
+                AuthState::Unknown
+            }
+            Err(status) => return Err(KeyspaceError::Users(status)),
+        };
+        if self.fetched == Some(state) {
+            return Ok(());
+        }
+        self.realm = match fetch_realm(etcd).await {
+            Ok(realm) => Some(realm),
+            Err(_) if matches!(state, AuthState::Off { .. }) => None,
+            // It takes effect only if the target is dropped or opened meanwhile.
+            Err(_) if self.is_target_protected => Some(Realm::root_only()),
+            Err(status) => return Err(KeyspaceError::Users(status)),
+        };
+        self.fetched = Some(state);
+        Ok(())
+    }
+
+    pub(super) async fn protect(&self, loader: &mut Loader) -> Result<(), KeyspaceError> {
+        Ok(loader.protect(self.realm.clone().unwrap_or_default()).await?)
+    }
+
+    /// Adds to the import's result, and warns of what did not come along.
+    pub(super) fn report(&self, (mut document, mut text): Output) -> Output {
+        let copied = self
+            .realm
+            .clone()
+            .filter(|_| !self.is_target_protected)
+            .unwrap_or_default();
+        let (users, roles) = (copied.users.len(), copied.roles.len());
+        if self.is_target_protected {
+            text.push_str("\nthe keyspace had Auth on, and keeps its own users and roles");
+        } else if self.realm.is_none() {
+            to_stderr(
+                "warning: the source does not provide its users and roles, and the keyspace's Auth is off",
+            );
+        } else if users + roles > 0 {
+            let state = if copied.is_enabled { "on" } else { "off" };
+            text.push_str(&format!(
+                "\nimported {users} users and {roles} roles; Auth is {state}"
+            ));
+        }
+        for (name, user) in &copied.users {
+            if user
+                .password
+                .as_ref()
+                .is_some_and(|hash| HashScheme::of(hash).is_none())
+            {
+                to_stderr(&format!(
+                    "warning: set the password of {name:?} again: its hash is not bcrypt of cost {BCRYPT_COST_MAX} or less"
+                ));
+            }
+        }
+        document["users"] = users.into();
+        document["roles"] = roles.into();
+        document["auth_enabled"] = (self.is_target_protected || copied.is_enabled).into();
+        (document, text)
+    }
+}

@@ -1,0 +1,246 @@
+//! From etcd's files into a keyspace and back, and an import that follows its source.
+
+use std::process::Stdio;
+
+use futures_util::stream::{self, TryStreamExt};
+use godwit_etcd::pb::{self, request_op::Request::RequestPut};
+use godwit_etcd::{Client, Endpoint};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+
+use super::files::{DATABASE, OLDER_DATABASE, SNAPSHOT, read, write_member};
+use super::support::{Served, Watch, all_events, contents, get, grant, op, put, write};
+use crate::harness::{PATIENCE, eventually, free_address, godwit};
+
+async fn save(client: &Client) -> Vec<u8> {
+    let blobs = client
+        .stream(stream::iter([pb::SnapshotRequest {}]))
+        .await
+        .unwrap();
+    blobs
+        .map_ok(|response| response.blob.to_vec())
+        .try_concat()
+        .await
+        .unwrap()
+}
+
+/// Returns root's client.
+async fn assert_protected(mut client: Client) -> Client {
+    client.call(get("app/1")).await.unwrap_err();
+    client.log_in("reader", "sesame").await.unwrap_err();
+    client.log_in("reader", "letmein").await.unwrap();
+    assert_eq!(client.call(get("app/1")).await.unwrap().count, 1);
+    client.call(get("twice")).await.unwrap_err();
+    client.log_in("root", "sesame").await.unwrap();
+    client
+}
+
+#[tokio::test]
+async fn keys_leases_and_users_come_from_etcd_and_go_back() {
+    let (served, directory) = (Served::start(1, &[]).await, tempfile::tempdir().unwrap());
+    let path = directory.path().to_str().unwrap();
+    write_member(directory.path(), OLDER_DATABASE);
+    served.assert_refuses(&format!("keyspace import --data-dir {path}"), "WAL is ahead");
+    let (_, _, errors) = godwit(&["serve", "--data-dir", path, "--listen", &free_address()]);
+    assert!(errors.contains("godwit keyspace import"), "{errors}");
+    write_member(directory.path(), DATABASE);
+    let imported = served.run(&format!(
+        "keyspace import member --data-dir {path} --bump-revision 100"
+    ));
+    assert_eq!(imported.unwrap()["revision"], 122);
+
+    std::fs::write(format!("{path}/saved"), SNAPSHOT).unwrap();
+    served
+        .run(&format!("keyspace import --snapshot {path}/saved"))
+        .unwrap();
+    let root = assert_protected(served.client(0)).await;
+    let (revision, pairs) = contents(&root).await;
+    let twice = pairs.last().unwrap();
+    assert_eq!(
+        (
+            revision,
+            pairs.len(),
+            twice.create_revision,
+            twice.mod_revision,
+            twice.version
+        ),
+        (21, 16, 3, 5, 2)
+    );
+    let mut saved = read(&save(&root).await).unwrap();
+    assert!(saved.0.settings.take().is_some());
+    assert_eq!(saved, read(SNAPSHOT).unwrap());
+
+    let add = pb::UserAddRequest {
+        name: "added".into(),
+        password: "later".into(),
+        ..Default::default()
+    };
+    root.call(add).await.unwrap();
+    assert!(
+        read(&save(&root).await).unwrap().0.auth.users[0]
+            .password
+            .starts_with(b"$2a$10$")
+    );
+
+    let everything = pb::Permission {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..Default::default()
+    };
+    root.call(pb::RoleAddRequest { name: "all".into() })
+        .await
+        .unwrap();
+    root.call(pb::RoleGrantPermissionRequest {
+        name: "all".into(),
+        perm: Some(everything),
+    })
+    .await
+    .unwrap();
+    root.call(pb::UserGrantRoleRequest {
+        user: "added".into(),
+        role: "all".into(),
+    })
+    .await
+    .unwrap();
+    let import = format!("keyspace import other --from {} --user", served.addresses[0]);
+    served.assert_refuses(&format!("{import} added:later"), "role root");
+    served.run(&format!("{import} root:sesame")).unwrap();
+    assert_protected(served.other.clone()).await;
+}
+
+#[tokio::test]
+async fn a_host_without_a_replica_and_the_last_survivor_give_snapshots() {
+    let mut served = Served::start(4, &[]).await;
+    write(&served.client(0), "key", &"v".repeat(1_200_000)).await;
+    let (_, pairs) = contents(&served.client(0)).await;
+    for host in 0..4 {
+        assert!(
+            read(&save(&served.client(host)).await).unwrap().1 == pairs,
+            "host {host}"
+        );
+    }
+    let survivor = served
+        .cluster
+        .index_of(served.keyspaces()[0]["home"].as_u64().unwrap())
+        .await;
+    for host in (0..4).filter(|host| *host != survivor) {
+        served.cluster.hosts[host].kill();
+    }
+    assert!(read(&save(&served.client(survivor)).await).unwrap().1 == pairs);
+
+    served.cluster.hosts[survivor].kill();
+    served.cluster.hosts[survivor].start("");
+    eventually("it refuses to save its checkpoint", || async {
+        let opened = served
+            .client(survivor)
+            .stream(stream::iter([pb::SnapshotRequest {}]))
+            .await;
+        let refusal = opened.map(drop).unwrap_err().to_string();
+        refusal.contains("--from-data-dir").then_some(()).ok_or(refusal)
+    })
+    .await;
+}
+
+/// Leaves lease 2 with a key and lease 3 without. One deletion is too large for a single command.
+async fn change(client: &Client) {
+    for id in 2..=4 {
+        grant(client, id, 100 * id).await;
+    }
+    let leased = [("z", 2), ("a", 4), ("m", 1)].map(|(key, lease)| {
+        op(RequestPut(pb::PutRequest {
+            lease,
+            ..put(key, "")
+        }))
+    });
+    client
+        .call(pb::TxnRequest {
+            success: leased.into(),
+            ..Default::default()
+        })
+        .await
+        .unwrap();
+    for id in [1, 4] {
+        client.call(pb::LeaseRevokeRequest { id }).await.unwrap();
+    }
+    for number in 0..3 {
+        write(client, &format!("k{number}").repeat(300_000), "").await;
+    }
+    client
+        .call(pb::DeleteRangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: false,
+        })
+        .await
+        .unwrap();
+    write(client, "before", "2").await;
+}
+
+#[tokio::test]
+async fn a_following_import_has_every_revision_across_a_restart() {
+    let (mut source, target) = tokio::join!(Served::start(1, &[]), Served::start(1, &[]));
+    let (old, new) = (source.client(0), target.client(0));
+    grant(&old, 1, 600).await;
+    let start_revision = write(&old, "before", "1").await + 1;
+    let mut import = tokio::process::Command::new(env!("CARGO_BIN_EXE_godwit"))
+        .args(["keyspace", "import", "--follow", "--from", &source.addresses[0]])
+        .args(["--connect", &target.cluster.addresses()[0]])
+        .stdin(Stdio::piped())
+        .stderr(Stdio::piped())
+        .kill_on_drop(true)
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(import.stderr.take().unwrap()).lines();
+    while !lines.next_line().await.unwrap().unwrap().contains("following at") {}
+    write(&old, "meanwhile", "").await;
+    source.cluster.hosts[0].kill();
+    source.cluster.hosts[0].start("");
+    super::support::wait_until_served(&old).await;
+    change(&old).await;
+    old.call(pb::RoleAddRequest { name: "late".into() })
+        .await
+        .unwrap();
+    assert_eq!(contents(&new).await, (1, Vec::new()));
+    import
+        .stdin
+        .as_mut()
+        .unwrap()
+        .write_all(b"finish\n")
+        .await
+        .unwrap();
+    assert!(
+        tokio::time::timeout(PATIENCE, import.wait())
+            .await
+            .unwrap()
+            .unwrap()
+            .success()
+    );
+
+    let observe = async |client: &Client| {
+        let (revision, pairs) = contents(client).await;
+        let mut watch = Watch::open(
+            client,
+            pb::WatchCreateRequest {
+                start_revision,
+                ..all_events()
+            },
+        )
+        .await;
+        (revision, pairs, watch.events_through(revision).await)
+    };
+    assert!(observe(&new).await == observe(&old).await);
+    for (id, ttl) in [(1, 0), (2, 200), (3, 300), (4, 0)] {
+        let lease = new
+            .call(pb::LeaseTimeToLiveRequest { id, keys: false })
+            .await
+            .unwrap();
+        assert_eq!(lease.granted_ttl, ttl);
+    }
+    assert_eq!(new.call(pb::RoleListRequest {}).await.unwrap().roles, ["late"]);
+    target.assert_refuses(
+        &format!(
+            "keyspace import --follow --replace --from {}",
+            source.addresses[0]
+        ),
+        "keyspace drop",
+    );
+}
