@@ -68,6 +68,23 @@ pub(crate) enum Measurement {
     Transactions(TransactionsArgs),
     /// Runs a mixed load well past the retention period, and checks that throughput holds and memory and disk level off.
     Soak(SoakArgs),
+    /// Runs many busy keyspaces and as many etcds: memory, CPU, and a quiet one's latency beside a flooded one.
+    Tenants(BesideEtcd<bench::keyspaces::TenantsOptions>),
+    /// Fills one keyspace on one host, and one etcd, and measures memory, reads, writes and a restart.
+    LargeKeyspace(BesideEtcd<bench::keyspaces::LargeOptions>),
+    /// Imports an etcd under load with --follow, and measures the time without writes.
+    CutOver(BesideEtcd<bench::keyspaces::CutOverOptions>),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct BesideEtcd<O: Args> {
+    #[command(flatten)]
+    pub(crate) options: O,
+    /// The etcd program [default: the one on the PATH].
+    #[arg(long, value_name = "PATH")]
+    pub(crate) etcd: Option<PathBuf>,
+    #[command(flatten)]
+    pub(crate) measurement: MeasurementArgs,
 }
 
 #[derive(Debug, Args)]

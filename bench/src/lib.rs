@@ -8,6 +8,7 @@ pub mod compare;
 pub mod counts;
 pub mod failover;
 pub mod geo;
+pub mod keyspaces;
 pub mod layout_change;
 pub mod load;
 mod median;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bench::compare::{Options, Report, compare, render_page};
 use bench::failover::{Trials, failover};
 use bench::geo::{GeoOptions, geo, geo_without_model};
+use bench::keyspaces::{self, Figures, Setup};
 use bench::migrate::{MigrateOptions, Rounds, migrate};
 use bench::peer::{Etcd, Godwit, Peer, Route};
 use bench::placement::{PlacementOptions, default_traces, placement};
@@ -97,7 +98,22 @@ async fn measure(measurement: Measurement) -> anyhow::Result<()> {
         Measurement::Profile(args) => profiled(&args).await,
         Measurement::Transactions(args) => measure_transactions(args).await,
         Measurement::Soak(args) => Box::pin(run_soak(args)).await,
+        Measurement::Tenants(args) => beside_etcd(args, keyspaces::tenants).await,
+        Measurement::LargeKeyspace(args) => beside_etcd(args, keyspaces::large).await,
+        Measurement::CutOver(args) => beside_etcd(args, keyspaces::cut_over).await,
     }
+}
+
+async fn beside_etcd<O: clap::Args>(
+    args: cli::BesideEtcd<O>,
+    measure: impl AsyncFn(&Setup, &O) -> anyhow::Result<Figures>,
+) -> anyhow::Result<()> {
+    let cli::MeasurementArgs { json, data, settings } = args.measurement;
+    json.as_deref().map(output::check).transpose()?;
+    let setup = Setup::new(args.etcd.as_deref(), data, settings)?;
+    let figures = Box::pin(measure(&setup, &args.options)).await?;
+    println!("{figures}");
+    write_json(json.as_deref(), &figures)
 }
 
 async fn run_soak(args: cli::SoakArgs) -> anyhow::Result<()> {

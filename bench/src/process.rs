@@ -97,6 +97,11 @@ impl Process {
         usage_of(self.child.id())
     }
 
+    /// The most memory that was ever resident.
+    pub(crate) fn peak_bytes(&self) -> anyhow::Result<u64> {
+        peak_bytes_of(self.child.id())
+    }
+
     /// Ends it by SIGKILL.
     ///
     /// # Errors

@@ -11,7 +11,7 @@ use super::godwit::until;
 use super::{Access, Cluster, Godwit, Peer, etcd};
 
 /// As etcd is started with.
-const RETENTION_MS: u64 = 300_000;
+pub(crate) const RETENTION_MS: u64 = 300_000;
 
 /// A Godwit cluster whose hosts all serve the default keyspace.
 #[derive(Clone, Debug)]
@@ -24,30 +24,51 @@ impl Keyspace {
         hosts: usize,
         retention_ms: u64,
     ) -> anyhow::Result<Cluster> {
+        self.start_named(
+            folder,
+            hosts,
+            &[placement::Keyspace::DEFAULT.to_owned()],
+            retention_ms,
+        )
+        .await
+    }
+
+    /// Every host has a listener for each keyspace.
+    pub(crate) async fn start_named(
+        &self,
+        folder: &Path,
+        hosts: usize,
+        names: &[String],
+        retention_ms: u64,
+    ) -> anyhow::Result<Cluster> {
         let mut godwit = self.0.clone();
-        godwit.settings.push("etcd.listen=127.0.0.1:0".to_owned());
+        let listeners = Vec::from_iter(names.iter().map(|name| format!("{name}=127.0.0.1:0")));
+        godwit
+            .settings
+            .push(format!("etcd.listen={}", listeners.join(",")));
         let cluster = godwit.start(folder, hosts).await?;
-        let settings = placement::Keyspace {
-            quota_bytes: etcd::QUOTA_BYTES,
-            retention_ms: Some(retention_ms),
-            ..placement::Keyspace::named(placement::Keyspace::DEFAULT)
-        };
-        Admin::connect(&cluster.endpoints)
-            .await?
-            .create(&settings)
-            .await?;
-        until("all hosts serve the keyspace", || endpoints(&cluster)).await?;
+        let admin = Admin::connect(&cluster.endpoints).await?;
+        for name in names {
+            let settings = placement::Keyspace {
+                quota_bytes: etcd::QUOTA_BYTES,
+                retention_ms: Some(retention_ms),
+                ..placement::Keyspace::named(name)
+            };
+            admin.create(&settings).await?;
+            until("all hosts serve the keyspace", || endpoints_of(&cluster, name)).await?;
+        }
         Ok(cluster)
     }
 }
 
 /// The etcd addresses, in the order of the cluster's hosts.
 pub(crate) async fn endpoints(cluster: &Cluster) -> anyhow::Result<Vec<String>> {
+    endpoints_of(cluster, placement::Keyspace::DEFAULT).await
+}
+
+pub(crate) async fn endpoints_of(cluster: &Cluster, name: &str) -> anyhow::Result<Vec<String>> {
     let admin = Admin::connect(&cluster.endpoints).await?;
-    let keyspace = admin
-        .find(placement::Keyspace::DEFAULT)
-        .await?
-        .context("there is no keyspace")?;
+    let keyspace = admin.find(name).await?.context("there is no keyspace")?;
     let members = admin
         .open(keyspace.shard)
         .call(pb::MemberListRequest::default())
