@@ -50,7 +50,9 @@ impl Figures {
 impl fmt::Display for Figures {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut table = Table::new();
-        table.set_header(["", "Godwit", "etcd"]);
+        table
+            .load_style(comfy_table::presets::ASCII_MARKDOWN)
+            .set_header(["", "Godwit", "etcd"]);
         for (name, values) in &self.0 {
             let cell = |store| {
                 values
