@@ -15,6 +15,11 @@ const EVENTS = {
   RulesSet: ({ detail }) => `The rules changed: ${detail}`,
   LimitsSet: ({ detail }) => `The limits changed: ${detail}`,
 };
+const READS = {
+  READ_RULE_INDEX: "are read at the home, which asks a quorum",
+  READ_RULE_LOCAL: "are read by lease, where the planner places one",
+  READ_RULE_EVERYWHERE: "are read by lease at every voter",
+};
 const GOALS = { SURVIVE_ZONE: "a zone", SURVIVE_REGION: "a region" };
 
 export function showTables(overview, topology) {
@@ -29,7 +34,7 @@ function event(entry) {
   return el("p", el("small", clock(at_ms)), " ", sentence(EVENTS[what]?.(entry) ?? subject + detail));
 }
 
-function rules({ survive, replication_factor, standbys_max, prefixes, kept_together, prefix_count }) {
+function rules({ survive, replication_factor, standbys_max, prefixes, kept_together, reads, prefix_reads, prefix_count }) {
   const keys = (prefix) => (prefix ? ["Keys under ", el("code", prefix)] : "All keys");
   const demands = ({ regions, home_region }) => [
     regions.length && `stay in ${regions.join(", ")}`,
@@ -40,7 +45,10 @@ function rules({ survive, replication_factor, standbys_max, prefixes, kept_toget
     el("p", GOALS[survive] ? `Shards must survive the loss of ${GOALS[survive]}.` : "No survival goal is set."),
     prefixes.filter(demands).map((rule) => el("p", keys(rule.prefix), ` ${demands(rule)}.`)),
     kept_together.map((prefix) => el("p", keys(prefix), " stay in one shard.")),
-    prefix_count > prefixes.length + kept_together.length && note(sentence("`godwit admin rules` lists all")),
+    READS[reads] && el("p", `By default, keys ${READS[reads]}.`),
+    prefix_reads.map(({ prefix, rule }) => el("p", keys(prefix), ` ${READS[rule]}.`)),
+    prefix_count > prefixes.length + kept_together.length + prefix_reads.length &&
+      note(sentence("`godwit admin rules` lists all")),
   ];
 }
 

@@ -182,7 +182,12 @@ fn rules(rules: &RulesReply) -> Value {
     });
     let together = rules.kept_together.iter().take(ROWS_MAX);
     let mut document = message("RulesReply", rules);
-    document["prefix_count"] = (rules.prefixes.len() + rules.kept_together.len()).into();
+    document["prefix_count"] =
+        (rules.prefixes.len() + rules.kept_together.len() + rules.prefix_reads.len()).into();
+    let reads = rules.prefix_reads.iter().take(ROWS_MAX);
+    document["prefix_reads"] = reads
+        .map(|it| json!({"prefix": key_text(&it.prefix), "rule": it.rule().as_str_name()}))
+        .collect();
     document["prefixes"] = prefixes.collect();
     document["kept_together"] = together.map(|prefix| key_text(prefix)).collect();
     document
