@@ -1,6 +1,6 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify fix reference dist fuzz etcd-checks semver
+.PHONY: verify fix reference dist image fuzz etcd-checks semver
 
 CARGO_TARGET_DIR ?= target
 
@@ -25,6 +25,13 @@ ifndef BINARY
 	cargo build --locked --profile dist -p server
 endif
 	deploy/package "$(or $(BINARY),$(CARGO_TARGET_DIR)/dist/godwit)" "$(CARGO_TARGET_DIR)/dist"
+
+# Writes a container image to target/dist. BINARY works as for dist.
+image:
+ifndef BINARY
+	cargo build --locked --profile dist -p server
+endif
+	deploy/image "$(or $(BINARY),$(CARGO_TARGET_DIR)/dist/godwit)" "$(CARGO_TARGET_DIR)/dist/godwit-image.tar"
 
 # Fuzzes each parser for ten minutes, or those in TARGETS. See jepsen/fuzz/README.md.
 fuzz:

@@ -1,0 +1,48 @@
+{{- if .Values.backup.enabled }}
+{{- $secret := .Values.backup.secret | default .Values.tls.rootSecret }}
+{{- if and .Values.tls.hostSecret (not $secret) }}
+{{- fail "backups need backup.secret or tls.rootSecret" }}
+{{- end }}
+{{- $labels := include "godwit.labels" (list . "backup") | fromYaml | toJson }}
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ .Release.Name }}-backup
+  labels: {{ $labels }}
+spec:
+  schedule: {{ quote .Values.backup.schedule }}
+  concurrencyPolicy: Forbid
+  jobTemplate:
+    spec:
+      backoffLimit: 2
+      template:
+        metadata:
+          labels: {{ $labels }}
+        spec:
+          {{- include "godwit.pod" . | nindent 10 }}
+          restartPolicy: Never
+          containers:
+            - name: backup
+              {{- include "godwit.container" . | nindent 14 }}
+              workingDir: /backups
+              command:
+                - sh
+                - -ec
+                - |
+                  name={{ .Release.Name }}
+                  rm -rf $name.partial
+                  {{ include "godwit.command" . }} backup create $name.partial
+                  godwit backup verify $name.partial
+                  mv $name.partial $name.$(date -u +%Y%m%dT%H%M%SZ)
+                  ls -d $name.????????T??????Z | head -n -{{ int .Values.backup.keep }} | xargs rm -rf
+              env:
+                - {name: GODWIT_CONNECT, value: {{ include "godwit.seeds" . | quote }}}
+              volumeMounts:
+                - {name: backups, mountPath: /backups}
+                - {name: certs, mountPath: /certs, readOnly: true}
+          volumes:
+            - name: backups
+              persistentVolumeClaim:
+                claimName: {{ required "backups need backup.claimName" .Values.backup.claimName | quote }}
+            - {{- include "godwit.certs" $secret | nindent 14 }}
+{{- end }}

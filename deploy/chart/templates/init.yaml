@@ -1,0 +1,41 @@
+{{- if .Values.init.enabled }}
+{{- if and .Values.tls.hostSecret (not .Values.tls.rootSecret) }}
+{{- fail "initialization needs tls.rootSecret; or set init.enabled=false and run `godwit init` yourself" }}
+{{- end }}
+{{- $labels := include "godwit.labels" (list . "init") | fromYaml | toJson }}
+# Not a hook: `helm install --wait` runs those once the pods are ready, and they are not before this job.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  # A job cannot be changed, so other values make another job.
+  name: {{ .Release.Name }}-init-{{ list .Values .Chart.Version | toJson | sha256sum | trunc 8 }}
+  labels: {{ $labels }}
+spec:
+  template:
+    metadata:
+      labels: {{ $labels }}
+    spec:
+      {{- include "godwit.pod" . | nindent 6 }}
+      restartPolicy: OnFailure
+      containers:
+        - name: init
+          {{- include "godwit.container" . | nindent 10 }}
+          command:
+            - sh
+            - -c
+            - |
+              until {{ include "godwit.command" . }} admin status --json | grep -q '"cluster_id":"[^"]'; do
+                {{ include "godwit.command" . }} init --hosts {{ .Values.replicas }} "$@"
+                # 64: invalid arguments.
+                [ $? != 64 ] || exit 64
+                sleep 2
+              done
+            - init
+          args: {{ toStrings .Values.init.args | toJson }}
+          env:
+            - {name: GODWIT_CONNECT, value: {{ include "godwit.seeds" . | quote }}}
+          volumeMounts:
+            - {name: certs, mountPath: /certs, readOnly: true}
+      volumes:
+        - {{- include "godwit.certs" .Values.tls.rootSecret | nindent 10 }}
+{{- end }}

@@ -1,0 +1,61 @@
+image:
+  # Where you pushed the result of `make image`.
+  repository: localhost/godwit
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+# Before lowering it, decommission the hosts of the last pods.
+replicas: 3
+clusterDomain: cluster.local
+
+# Name both Secrets, or set `insecure`. Each has ca.crt, tls.crt and tls.key.
+tls:
+  # One host certificate for all pods.
+  hostSecret: ""
+  # The certificate of the user root, for the jobs.
+  rootSecret: ""
+# Without TLS, every pod that reaches the cluster can read, write and administer it.
+insecure: false
+
+init:
+  enabled: true
+  # Further arguments of `godwit init`, such as [--survive, zone].
+  args: []
+
+# Serves etcd's API on port 2379.
+etcd: false
+# Settings of `godwit serve`, such as {scrub.interval_s: 86400}.
+settings: {}
+
+storage:
+  size: 20Gi
+  # Empty: the default class.
+  className: ""
+
+# Caches and memory guards are sized from the memory limit.
+resources:
+  requests: {cpu: 500m, memory: 2Gi}
+  limits: {memory: 2Gi}
+
+# Switch it off only for tests: a node's failure could then end a quorum.
+onePodPerNode: true
+# DoNotSchedule enforces an even spread over zones, and needs a zone label on the nodes.
+zoneSpread: ScheduleAnyway
+nodeSelector: {}
+tolerations: []
+podAnnotations: {}
+
+# How long a terminating pod waits until every shard can spare it. Then it stops regardless.
+stopTimeoutSeconds: 600
+
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  # An existing PersistentVolumeClaim.
+  claimName: ""
+  # Older backups are deleted once a new one is verified.
+  keep: 7
+  # The certificate of a user with the role backup. Empty: tls.rootSecret.
+  secret: ""

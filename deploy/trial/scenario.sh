@@ -1,0 +1,129 @@
+# shellcheck shell=bash
+# The steps of the trial. `run` starts this as the first process of its namespaces.
+set -euo pipefail
+[ $$ = 1 ] || { echo "use deploy/trial/run" >&2 && exit 1; }
+# shellcheck source=deploy/trial/node.sh
+. "$TRIAL/node.sh"
+
+DOMAIN=godwit-hosts.default.svc.cluster.local
+
+g() {
+  godwit --certs-dir certs --connect "godwit-0.$DOMAIN,godwit-1.$DOMAIN,godwit-2.$DOMAIN" "$@"
+}
+
+step() {
+  echo "[$SECONDS s] ${1//_/ }"
+  "$1" >>steps.log
+}
+
+save_logs() {
+  cp -r /var/log/pods . && kubectl --request-timeout=10s describe pods >pods.log
+}
+
+build_image() {
+  "$TRIAL/../image" bin/godwit /run/image.tar
+}
+
+add_secret() {
+  kubectl create secret generic "$1" --from-file=certs/ca.crt --from-file={tls.crt="certs/$2.crt",tls.key="certs/$2.key"}
+}
+
+install_chart() {
+  local claim
+  godwit cert create-ca
+  godwit cert create-host godwit "*.$DOMAIN" godwit.default.svc localhost 127.0.0.1
+  godwit cert create-client root
+  add_secret godwit-host host.godwit
+  add_secret godwit-root client.root
+  for claim in data-godwit-{0,1,2} backups; do add_volume "$claim"; done
+  kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
+  helm install godwit "$TRIAL/../chart" --values "$TRIAL/values.yaml" --wait --timeout 4m
+  within 120 g admin health
+  [ "$(g admin hosts | grep -c trial-a)" = 3 ]
+  g kv put trial/0 0
+  echo trial/0 >acknowledged
+}
+
+write_until_stopped() {
+  local number
+  for ((number = 1; ; number++)); do
+    [ ! -e stop ] || return 0
+    if g kv put trial/$number $number; then echo trial/$number >>acknowledged; else echo trial/$number >>failed; fi
+    sleep 0.2
+  done
+}
+
+delete_a_pod() {
+  kubectl delete pod godwit-1 --timeout=2m
+  within 120 g admin health
+}
+
+# The cordon keeps the first pod from coming back.
+hold_a_second_pod_until_the_first_is_back() {
+  kubectl cordon trial
+  kubectl delete pod godwit-2 --timeout=2m
+  kubectl delete pod godwit-0 --wait=false
+  sleep 15
+  g kv put held yes
+  kubectl uncordon trial
+  within 120 replaced godwit-0
+  within 120 g admin health
+}
+
+replaced() {
+  [ "$(kubectl get pod "$1" -o 'jsonpath={.metadata.deletionTimestamp}{.status.phase}')" = Running ]
+}
+
+roll_all_pods() {
+  helm upgrade godwit "$TRIAL/../chart" --reuse-values --set 'settings.scrub\.interval_s=86400'
+  kubectl rollout status statefulset/godwit --timeout=5m
+  kubectl wait --for=condition=Complete jobs --all --timeout=1m
+  within 120 g admin health
+  [ -z "$(kubectl get events --field-selector reason=FailedPreStopHook -o name)" ]
+}
+
+back_up() {
+  local expired=/var/lib/volumes/backups/godwit.20000101T000000Z
+  mkdir $expired
+  kubectl create -f - <<EOF
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: backups}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+EOF
+  kubectl create job backup --from=cronjob/godwit-backup
+  kubectl wait --for=condition=Complete job/backup --timeout=2m
+  [ ! -e $expired ]
+  godwit backup verify /var/lib/volumes/backups/*
+}
+
+read_everything_through_a_port_forward() {
+  daemon kubectl port-forward service/godwit 7420
+  # Like a machine outside the cluster, this one no longer resolves the pods' names.
+  echo "nameserver 10.203.0.1" >resolv.conf
+  within 60 godwit --certs-dir certs admin scrub
+  godwit --certs-dir certs kv scan --prefix trial/ | grep -o 'trial/[0-9]*' >stored
+  if grep -vxFf stored acknowledged >&2; then
+    echo "these acknowledged keys are lost" >&2
+    return 1
+  fi
+}
+
+step isolate
+trap 'save_logs || true' EXIT
+trap 'exit 1' INT TERM
+step build_image
+step start_control_plane
+step start_node
+step install_chart
+touch failed
+write_until_stopped >writer.log 2>&1 &
+writer=$!
+step delete_a_pod
+step hold_a_second_pod_until_the_first_is_back
+step roll_all_pods
+touch stop
+wait $writer
+step back_up
+step read_everything_through_a_port_forward
+echo "$(wc -l <acknowledged) puts acknowledged, $(wc -l <failed) failed, none lost"
