@@ -166,6 +166,12 @@ impl Client {
         Scan::new(self.clone(), range, limit, 0)
     }
 
+    /// Like [`Client::scan`], without values and leases, so that hosts read nothing from disk. Hosts before
+    /// release 0.3 still send both.
+    pub fn scan_keys(&self, range: KeyRange, limit: usize) -> Scan {
+        self.scan(range, limit).keys_only()
+    }
+
     /// The same as the range was at a revision. Revisions are a shard's own, so a range that goes on into another shard
     /// fails there, after all pairs of the first.
     ///
@@ -407,9 +413,9 @@ impl Client {
     }
 
     /// One page of a scan.
-    pub(crate) async fn page(&self, scan: crate::proto::Scan) -> Result<Answer, Failure> {
+    pub(crate) async fn page(&self, scan: Operation) -> Result<Answer, Failure> {
         self.cluster.shared.counters.scan_pages.add(1);
-        self.perform(Operation::Scan(scan)).await
+        self.perform(scan).await
     }
 
     pub(crate) async fn write(&self, op: mutation::Op) -> Result<Written, MutationError> {

@@ -106,7 +106,7 @@ impl<'a> Call<'a> {
     pub(crate) fn by_read_rule(mut self) -> Self {
         self.follows_read_rule = matches!(
             self.operation,
-            Operation::Get(_) | Operation::Scan(_) | Operation::History(_)
+            Operation::Get(_) | Operation::Scan(_) | Operation::Keys(_) | Operation::History(_)
         );
         self
     }
@@ -431,6 +431,7 @@ impl<'a> Call<'a> {
             },
             staleness_ms: self.read_mode().staleness_ms(),
             open_session_ms: self.sequence.as_ref().map_or(0, |sequence| sequence.open_ms),
+            keys_only: matches!(self.operation, Operation::Keys(_)),
         }
     }
 

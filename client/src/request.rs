@@ -16,6 +16,8 @@ pub(crate) enum Operation {
     Get(proto::Get),
     /// The part of the range that lies in the shard of its start.
     Scan(proto::Scan),
+    /// A scan without values.
+    Keys(proto::Scan),
     History(proto::History),
     LeaseStatus(proto::LeaseStatus),
     Validate(proto::Validate),
@@ -28,7 +30,7 @@ impl Operation {
     pub(crate) fn key(&self) -> &[u8] {
         match self {
             Self::Get(get) => &get.key,
-            Self::Scan(scan) => &scan.start,
+            Self::Scan(scan) | Self::Keys(scan) => &scan.start,
             Self::History(history) => &history.key,
             Self::LeaseStatus(status) => &status.key,
             Self::Enqueue(enqueue) => &enqueue.key,
@@ -54,7 +56,7 @@ impl Operation {
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Get(get) => get.key.len(),
-            Self::Scan(scan) => scan.start.len() + scan.end.len(),
+            Self::Scan(scan) | Self::Keys(scan) => scan.start.len() + scan.end.len(),
             Self::History(history) => history.key.len(),
             Self::LeaseStatus(status) => status.key.len(),
             Self::Enqueue(enqueue) => enqueue.encoded_len(),
@@ -113,7 +115,7 @@ impl Operation {
                 op: Some(op.clone()),
                 ..Mutation::default()
             }),
-            Self::Scan(scan) => request::Op::Scan(proto::Scan {
+            Self::Scan(scan) | Self::Keys(scan) => request::Op::Scan(proto::Scan {
                 end: nearer(&scan.end, &shard.end),
                 ..scan.clone()
             }),

@@ -19,6 +19,7 @@ use crate::{
     error::ReadError,
     operation::KeyRange,
     proto::{self, KeyValue, reply},
+    request::Operation,
     txn::Cut,
 };
 
@@ -36,6 +37,7 @@ pub struct Scan {
     has_left_shard: bool,
     /// Of a snapshot: the revisions to read at.
     cut: Option<Arc<Cut>>,
+    operation: fn(proto::Scan) -> Operation,
 }
 
 impl Scan {
@@ -49,6 +51,14 @@ impl Scan {
             revision,
             has_left_shard: false,
             cut: None,
+            operation: Operation::Scan,
+        }
+    }
+
+    pub(crate) fn keys_only(self) -> Self {
+        Self {
+            operation: Operation::Keys,
+            ..self
         }
     }
 
@@ -108,7 +118,7 @@ impl Scan {
             limit,
             revision: self.revision,
         };
-        let Answer { result, shard, .. } = self.client.page(request).await?;
+        let Answer { result, shard, .. } = self.client.page((self.operation)(request)).await?;
         let reply::Result::Scan(found) = result else {
             return Err(misread().into());
         };

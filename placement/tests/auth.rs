@@ -170,3 +170,31 @@ fn a_keyspaces_users_are_bounded_and_go_with_it() {
     log.accept(create);
     assert!(log.placement.auth().keyspaces.is_empty());
 }
+
+#[test]
+fn a_restored_realm_is_in_force_before_its_keyspace_has_the_name() {
+    let mut log = cluster();
+    let create = |name| Command::ChangeKeyspace {
+        change: KeyspaceChange::Create(Keyspace::named(name)),
+        now_ms: 3,
+    };
+    log.accept(create("old"));
+    log.accept(in_realm(Some("old"), add_user("root", "root")));
+    log.accept(in_realm(Some("old"), RealmChange::Enable));
+    let saved = Box::new(log.placement.auth().keyspaces["old"].clone());
+    let restore = in_realm(Some("new"), RealmChange::Restore(saved));
+    assert!(matches!(
+        log.refuse(restore.clone()),
+        Refusal::VersionTooLow { .. }
+    ));
+    let (announced, active) = (ClusterVersion::LOCALITY, ClusterVersion::LOCALITY);
+    log.accept(Command::RaiseVersion {
+        to: Versions { announced, active },
+        polled_index: u64::MAX,
+        now_ms: 3,
+    });
+    assert_eq!(log.refuse(restore.clone()), Refusal::Auth(AuthError::NoKeyspace));
+    log.accept(create("new.importing"));
+    log.accept(restore);
+    assert!(log.placement.auth().keyspaces["new"].is_enabled);
+}

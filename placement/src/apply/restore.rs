@@ -19,18 +19,18 @@ impl Placement {
         next.restore_intent(stamp, &saved.intent)
             .and_then(|()| next.restore_splitting(&saved.splitting))
             .map_err(Refusal::InvalidRules)?;
+        for (prefix, rule) in saved.intent.reads() {
+            if self.intent.reads().iter().all(|(own, _)| own != prefix) {
+                next.change_reads(stamp, prefix, Some(*rule), &cause())?;
+            }
+        }
         next.restore_factor(stamp, saved.rules)?;
         next.set_limits(stamp, saved.limits)?;
         next.restore_hours(saved.hours)?;
         for record in saved.models {
             let activate = saved.active_model.as_ref() == Some(&record.version);
-            let (origin, reason) = (Origin::Manual, REASON.to_owned());
             let record = Box::new(record);
-            next.change_model(
-                stamp,
-                ModelChange::Keep { record, activate },
-                Cause { origin, reason },
-            )?;
+            next.change_model(stamp, ModelChange::Keep { record, activate }, cause())?;
         }
         check_texts(saved.boundaries.iter().map(|(_, boundary)| &boundary.reason))?;
         let boundaries = saved.boundaries.into_iter();
@@ -100,5 +100,12 @@ impl Placement {
             self.hours = (1..).zip(saved).collect();
         }
         Ok(())
+    }
+}
+
+fn cause() -> Cause {
+    Cause {
+        origin: Origin::Manual,
+        reason: REASON.to_owned(),
     }
 }

@@ -50,8 +50,12 @@ impl Progress {
 }
 
 pub(super) async fn count(client: &Client, range: &KeyRange) -> Result<u64, VerbError> {
-    let (mut pairs, mut progress) = (pairs(client, range), Progress::new("counted"));
-    while pairs.try_next().await?.is_some() {
+    let (mut pairs, mut progress) = (
+        client.scan_keys(range.clone(), usize::MAX),
+        Progress::new("counted"),
+    );
+    let failed = |error| unread(text::range(&range.start, &range.end), error);
+    while pairs.next().await.map_err(failed)?.is_some() {
         progress.add(1);
     }
     Ok(progress.keys)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use client::{Client, KeyRange, KeyValue};
 use futures_util::{StreamExt, stream};
-use server::backup::{Backup, Chain, CreateError, Merged, Order, Source, create};
+use server::backup::{Backup, Chain, Merged, Order, Source, create};
 use tempfile::TempDir;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -157,11 +157,14 @@ async fn each_shard_is_as_it_was_at_its_revision_while_it_is_written() {
     assert!(first.iter().any(|pair| &pair.key[..] == b"!new"));
     assert!(first.iter().all(|pair| pair.key != keys[0].as_bytes()));
 
-    // What a shard has forgotten cannot be gone on from.
+    // What a shard has forgotten is found by comparison.
+    client.delete(first[0].key.clone()).await.unwrap();
     let newest = client.put("!new", "newer").await.unwrap().revision;
     client.compact("!new", newest).await.unwrap();
-    let refused = refusal(&cluster, &["create", &late, "--incremental-from", &idle]);
-    assert!(refused.contains("Make a full backup"), "{refused}");
+    let answered = answer(&cluster, &["create", &late, "--incremental-from", &idle]);
+    assert_eq!(answered["versions"], 2);
+    check_against_shards(&client, &chain(&[&pieces, &next, &last, &idle, &late])).await;
+    std::fs::remove_file(Path::new(&late).join("manifest.json")).unwrap();
     let refused = refusal(&cluster, &["verify", &late]);
     assert!(refused.contains("is not a backup"), "interrupted: {refused}");
     let refused = refusal(&cluster, &["create", &late]);
@@ -223,15 +226,22 @@ async fn a_shard_that_is_split_while_it_is_read_is_in_the_backup_as_two() {
     assert_eq!(listed.shards.len(), 2);
     assert_eq!(check_against_shards(&client, &chain(&[&full])).await, 1_500);
 
-    // So an incremental goes on from it, but not one before which a shard is split again.
+    // So an incremental goes on from it, and so does one during which a shard is split again.
     client.put("~", "new").await.unwrap();
     answer(&cluster, &["create", &next, "--incremental-from", &full]);
     let verified = answer(&cluster, &["verify", &full, &next]);
     assert_eq!(verified["keys"], 1_501);
     assert_eq!(split(&cluster, shard, "*").await, "");
     client.put("0", "in the upper half").await.unwrap();
-    let refused = create(&listed, order(&late, Some(&next)), &|_| {}).await;
-    assert!(matches!(refused, Err(CreateError::OtherShards)), "{refused:?}");
+    let made = create(&listed, order(&late, Some(&next)), &|_| {}).await.unwrap();
+    assert_eq!(
+        Vec::from_iter(made.shards.iter().map(|shard| shard.versions)),
+        [0, 1, 0]
+    );
+    assert_eq!(
+        check_against_shards(&client, &chain(&[&full, &next, &late])).await,
+        1_502
+    );
 }
 
 fn flip(path: &Path, at: usize) {

@@ -16,13 +16,13 @@ trap 'kill $(jobs -p) 2>/dev/null || true' EXIT
 "#;
 
 /// Runs bash scripts in a directory of their own.
-struct Shell {
+pub(crate) struct Shell {
     connect: String,
     directory: TempDir,
 }
 
 impl Shell {
-    fn new(addresses: &[String]) -> Self {
+    pub(crate) fn new(addresses: &[String]) -> Self {
         Self {
             connect: addresses.join(","),
             directory: tempfile::tempdir().unwrap(),
@@ -31,7 +31,7 @@ impl Shell {
 
     /// Checks the exit code and a part of standard error, and returns standard output.
     #[track_caller]
-    fn expect(&self, code: i32, message: &str, script: &str) -> String {
+    pub(crate) fn expect(&self, code: i32, message: &str, script: &str) -> String {
         let output = Command::new("timeout")
             .args([
                 "120",
@@ -56,12 +56,12 @@ impl Shell {
     }
 
     #[track_caller]
-    fn run(&self, script: &str) -> String {
+    pub(crate) fn run(&self, script: &str) -> String {
         self.expect(0, "", script)
     }
 
     #[track_caller]
-    fn json(&self, script: &str) -> Value {
+    pub(crate) fn json(&self, script: &str) -> Value {
         serde_json::from_str(&self.run(script)).unwrap()
     }
 }

@@ -112,6 +112,7 @@ async fn released_backups_and_models_open() {
         let cluster = Cluster::start(1, 1).await;
         let address = &cluster.hosts[0].address;
         let (code, _, errors) = godwit(&["--connect", address, "backup", "restore", &full, &later]);
+        assert!(errors.contains("holds no users"), "{errors}");
         assert_eq!(code, Some(0), "{errors}");
         let expected = read_json(&stored.path().join("backed-up.json"));
         assert!(

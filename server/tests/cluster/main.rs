@@ -53,6 +53,7 @@ mod recovery;
 mod reference;
 mod replica_states;
 mod reshaping;
+mod restores;
 mod round_trips;
 mod scrub;
 mod security;

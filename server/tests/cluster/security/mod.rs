@@ -9,6 +9,7 @@ mod logins;
 mod messages;
 mod methods;
 mod relays;
+mod restores;
 mod support;
 mod tenants;
 mod transactions;

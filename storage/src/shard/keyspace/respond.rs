@@ -13,6 +13,7 @@ use godwit_etcdpb::{
 use super::select::{Budget, Selected, limit};
 use super::{Error, Selection};
 use crate::shard::mvcc::read::Located;
+use crate::shard::mvcc::read_ahead::PageReader;
 use crate::shard::{self, ShardStore};
 
 impl ShardStore {
@@ -88,8 +89,10 @@ impl Responder<'_> {
     fn read_range(&mut self, request: &RangeRequest, versions: Vec<Located>) -> Result<Vec<KeyValue>, Error> {
         let target = request.sort_target();
         let mut pairs = Vec::with_capacity(versions.len());
+        let keys = super::Interval::new(&request.key, &request.range_end);
+        let mut reader = PageReader::new(&self.store.shared, versions.len(), keys.end());
         for version in versions {
-            let mut pair = KeyValue::from(version.version(&self.store.shared)?);
+            let mut pair = KeyValue::from(reader.read(version)?);
             if request.keys_only && target != SortTarget::Value {
                 pair.value = Bytes::new();
             }

@@ -8,6 +8,7 @@ pub(super) mod fresh;
 pub(super) mod index;
 pub(super) mod key;
 pub(super) mod read;
+pub(super) mod read_ahead;
 pub(super) mod retention;
 pub(super) mod row_cache;
 pub(super) mod rows;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::read_ahead::PageReader;
 use super::rows::RowTable;
 use crate::engine::ReadEngineError;
 use crate::shard::bounds;
@@ -209,6 +210,7 @@ impl ShardStore {
                 keys.map(|(key, revision)| inner.locate(key, revision)).collect()
             };
             let last = piece.len() < SCAN_PIECE;
+            let mut reader = PageReader::new(&self.shared, limit.min(pairs.len() + piece.len()), end);
             for version in piece {
                 let key = version.key.clone();
                 if !pairs.is_empty() && (pairs.len() >= limit || bytes >= bytes_max) {
@@ -218,7 +220,8 @@ impl ShardStore {
                         revision: at,
                     });
                 }
-                if let Some(pair) = version.pair(&self.shared)? {
+                let pair = reader.read(version)?;
+                if pair.version > 0 {
                     bytes += pair.key.len() + pair.value.len();
                     pairs.push(pair);
                 }
@@ -249,7 +252,7 @@ impl ShardStore {
             let (located, next) = inner.locate_range(start, end, limit, bytes_max);
             (located, next, inner.state.revision)
         };
-        self.page_of(located, next, revision)
+        self.page_of(located, end, next, revision)
     }
 
     /// The same for a client; `None` while a write lock lies in the page.
@@ -269,18 +272,48 @@ impl ShardStore {
         }
         let revision = inner.state.revision;
         drop(inner);
-        Some(self.page_of(located, next, revision))
+        Some(self.page_of(located, bounds::end(&span.end), next, revision))
+    }
+
+    /// Like [`Self::scan_unlocked`], from the index alone: the pairs have no values and no leases.
+    pub fn scan_keys(&self, span: &KeyRun, limit: usize, bytes_max: usize) -> Option<ScanPage> {
+        let state = &self.shared.read().state;
+        let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
+        for (key, head) in state.keys.live_range(&span.start, span.limit()) {
+            let key = Bytes::copy_from_slice(key);
+            if pairs.len() >= limit || bytes >= bytes_max {
+                next = Some(key);
+                break;
+            }
+            bytes += key.len();
+            pairs.push(KeyValue {
+                key,
+                value: Bytes::new(),
+                create_revision: head.create_revision,
+                mod_revision: head.mod_revision,
+                version: head.version,
+                lease: 0,
+            });
+        }
+        let is_locked = state.blocks_read(|| KeyRun::new(&span.start, next.as_ref().unwrap_or(&span.end)));
+        (!is_locked).then_some(ScanPage {
+            pairs,
+            next,
+            revision: state.revision,
+        })
     }
 
     fn page_of(
         &self,
         located: Vec<Located>,
+        end: Option<&[u8]>,
         next: Option<Bytes>,
         revision: u64,
     ) -> Result<ScanPage, ReadError> {
         let mut pairs = Vec::with_capacity(located.len());
+        let mut reader = PageReader::new(&self.shared, located.len(), end);
         for version in located {
-            pairs.extend(version.pair(&self.shared)?);
+            pairs.push(reader.read(version)?);
         }
         Ok(ScanPage {
             pairs,
@@ -438,15 +471,28 @@ impl Located {
     /// The version, a deletion included.
     pub(crate) fn version(self, shared: &Shared) -> Result<KeyValue, ReadError> {
         let (key, mod_revision) = (self.key.clone(), self.revision);
-        let row = self.read(shared)?;
-        Ok(KeyValue {
+        Ok(self.read(shared)?.into_version(key, mod_revision))
+    }
+
+    /// The file's rows, unless this one is in memory.
+    pub(super) fn file(&self) -> Option<&RowTable> {
+        match &self.place {
+            Place::Memory(_) => None,
+            Place::File(rows) => Some(rows),
+        }
+    }
+}
+
+impl Row {
+    pub(super) fn into_version(self, key: Bytes, mod_revision: u64) -> KeyValue {
+        KeyValue {
             key,
-            value: row.value,
-            create_revision: row.create_revision,
+            value: self.value,
+            create_revision: self.create_revision,
             mod_revision,
-            version: row.version,
-            lease: row.lease,
-        })
+            version: self.version,
+            lease: self.lease,
+        }
     }
 }
 

@@ -21,7 +21,7 @@ use crate::shard::record::Row;
 use crate::shard::store::ShardStore;
 
 /// What a row costs in memory beside its value, in bytes, roughly.
-const ROW_OVERHEAD_BYTES: u64 = 128;
+pub(super) const ROW_OVERHEAD_BYTES: u64 = 128;
 /// What a row costs, for the first guess how many there will be.
 const ROW_BYTES_GUESS: u64 = 512;
 
@@ -29,6 +29,8 @@ const ROW_BYTES_GUESS: u64 = 512;
 /// parts with a million rows, a tenth of a second each time.
 const PART_BYTES: u64 = 4 << 20;
 const PARTS_MAX: u64 = 1024;
+/// The share of rows that were used again. New rows queue in the rest, which bounds read-ahead in a full cache.
+const HOT_SHARE: f64 = 0.75;
 
 /// Replica and the key's checksum.
 type Name = (u64, u32);
@@ -89,6 +91,7 @@ impl RowCache {
             .shards(parts as usize)
             .estimated_items_capacity(items)
             .weight_capacity(bytes_max)
+            .hot_allocation(HOT_SHARE)
             .build();
         // It is refused only without the two numbers.
         let made = options.ok().filter(|_| bytes_max > 0).map(|options| {
@@ -113,6 +116,24 @@ impl RowCache {
         };
         count.fetch_add(1, Ordering::Relaxed);
         row
+    }
+
+    /// A lookup for scans, which does not make the row displace those in frequent use. It counts no miss.
+    pub(super) fn peek(&self, replica: u64, revision: u64, key: &[u8]) -> Option<Row> {
+        let counted = self.0.as_ref()?;
+        let found = counted.rows.peek(&(replica, crc32c::crc32c(key)));
+        let kept = found.filter(|kept| kept.is(revision, key))?;
+        counted.hits.fetch_add(1, Ordering::Relaxed);
+        Some(kept.row)
+    }
+
+    /// How many bytes of rows can be added before the first of them is evicted, with a margin.
+    pub(super) fn read_ahead_bytes(&self) -> u64 {
+        self.0.as_ref().map_or(0, |counted| {
+            let capacity = counted.rows.capacity();
+            let queue = (capacity as f64 * (1.0 - HOT_SHARE)) as u64;
+            capacity.saturating_sub(counted.rows.weight()).max(queue) / 4 * 3
+        })
     }
 
     /// Keeps what a checkpoint has written: of each key the newest, if it exists, in a copy. A value as it was received is a

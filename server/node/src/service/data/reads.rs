@@ -167,6 +167,11 @@ fn serve_scan(
     let end = (!scan.end.is_empty()).then_some(&scan.end[..]);
     let page = match at(scan.revision) {
         Some(at) => local.store.scan_at(&scan.start, end, pairs_max, bytes_max, at),
+        None if request.keys_only => {
+            Ok(local
+                .store
+                .scan_keys(&KeyRun::new(&scan.start, &scan.end), pairs_max, bytes_max)?)
+        }
         None => local
             .store
             .scan_unlocked(&KeyRun::new(&scan.start, &scan.end), pairs_max, bytes_max)?,

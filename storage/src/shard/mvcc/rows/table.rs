@@ -53,6 +53,18 @@ impl RowTable {
         Ok(self.blocks.look_at_first(key, find)?.flatten())
     }
 
+    /// The rows of the block that holds a row.
+    pub(crate) fn block_of(&self, key: &[u8]) -> Result<Vec<StoredRow>, ReadEngineError> {
+        let unpack = |block_key: &[u8], block: &[u8]| {
+            block::unpack(Bytes::copy_from_slice(block_key), Bytes::copy_from_slice(block))
+        };
+        Ok(self
+            .blocks
+            .look_at_first(key, unpack)?
+            .transpose()?
+            .unwrap_or_default())
+    }
+
     pub(crate) fn all(&self) -> Result<StoredRows, ReadEngineError> {
         self.starting_at(&[])
     }

@@ -1,0 +1,104 @@
+//! Backups after a loss: settings, streams and stopped hosts.
+
+use std::os::unix::fs::PermissionsExt;
+
+use super::command_line::Shell;
+use super::harness::{Cluster, contents};
+
+async fn one_host() -> (Cluster, Shell) {
+    let cluster = Cluster::start(1, 1).await;
+    let shell = Shell::new(&cluster.addresses());
+    (cluster, shell)
+}
+
+#[tokio::test]
+async fn a_piped_chain_brings_back_rules_limits_and_boundaries() {
+    let ((_source, sh), target) = tokio::join!(one_host(), Cluster::start(1, 1));
+    sh.run(
+        "retry g admin rules together orders/; g admin rules set --survive zone --reads everywhere
+         g admin pause model; g admin window add --days mon --start 22:00 --minutes 60
+         for key in a n z; do g kv put $key 1; done; g admin split 1 --at m --wait
+         g backup create - >full
+         g kv delete n; g kv put b 2; g admin merge 1 --wait; g admin split 1 --at c --wait
+         g backup create - --incremental-from full >next",
+    );
+    let state = "g kv export; g admin limits --json; g admin window list | grep -o 22:00
+        g admin rules | grep -o 'orders/\\|everywhere'; g admin shards --json | grep -o '\"start\":\"[a-z]*\"' | sort";
+    let there = format!("export GODWIT_CONNECT={}", target.hosts[0].address);
+    sh.expect(
+        1,
+        "cut off",
+        &format!("{there}; head -c -1 full | g backup restore -"),
+    );
+    sh.expect(
+        0,
+        "model migrations are paused",
+        &format!("{there}; cat full next | g backup restore -"),
+    );
+    assert_eq!(sh.run(&format!("{there}; {state}")), sh.run(state));
+    sh.run(&format!(
+        "{there}; g admin rules together orders/ --remove; g backup restore full --into-non-empty"
+    ));
+    assert!(!sh.run(&format!("{there}; g admin rules")).contains("orders/"));
+    sh.expect(
+        1,
+        "not written to standard output",
+        "g backup create - >/dev/full",
+    );
+}
+
+#[tokio::test]
+async fn a_killed_host_is_backed_up_unchanged_and_a_missing_range_is_named() {
+    let ((mut source, sh), target) = tokio::join!(one_host(), Cluster::start(1, 1));
+    let data = source.hosts[0].folder.join("data");
+    assert_eq!(data.metadata().unwrap().permissions().mode() & 0o077, 0);
+    let create = |rest: &str| format!("g backup create --from-data-dir {} {rest}", data.display());
+    let pairs = sh.run(
+        "{ g kv put a 1; g kv put z 1; g admin split 1 --at m --wait; retry g keyspace create shop
+           g kv put y 2; g kv delete z; } >&2; g kv export",
+    );
+    sh.expect(1, "is in use", &create("full"));
+    source.hosts[0].kill();
+    let before = contents(&data);
+    assert!(sh.run(&create("full")).contains("keyspace shop"));
+    assert!(contents(&data) == before);
+    let there = format!("export GODWIT_CONNECT={}", target.hosts[0].address);
+    assert_eq!(
+        sh.run(&format!("{there}; g backup restore full >&2; g kv export")),
+        pairs
+    );
+
+    sh.run(&format!("rm {}/replicas/s[13]-*", data.display()));
+    let lost = r#"the keys from "" to "m", keyspace shop"#;
+    sh.expect(1, lost, &create("partial"));
+    sh.run(&create("partial --allow-partial"));
+    assert!(sh.run("g backup verify partial").contains(lost));
+    sh.expect(
+        1,
+        lost,
+        &format!("{there}; g backup restore partial --into-non-empty"),
+    );
+}
+
+#[tokio::test]
+async fn the_newest_of_the_stopped_replicas_is_backed_up() {
+    let mut cluster = Cluster::start(3, 1).await;
+    let client = cluster.client().await;
+    client.put("early", "").await.unwrap();
+    cluster.hosts[0].kill();
+    client.put("late", "").await.unwrap();
+    cluster.hosts.iter_mut().for_each(|host| host.kill());
+    let sh = Shell::new(&cluster.addresses());
+    let [stale, fresh] = [0, 1].map(|host| cluster.hosts[host].folder.join("data").display().to_string());
+    for both in [format!("{stale},{fresh}"), format!("{fresh},{stale}")] {
+        let verified = sh.json(&format!(
+            "g backup create - --from-data-dir {both} | g backup verify - --json"
+        ));
+        assert_eq!(verified["keys"], 2);
+    }
+    sh.expect(
+        0,
+        "only a minority",
+        &format!("g backup create one --from-data-dir {fresh}"),
+    );
+}

@@ -1,0 +1,48 @@
+//! A scan of a shard that is not in memory reads each block about once, and a scan of keys reads none.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use storage::shard::command::KeyRun;
+use storage::shard::{RowCache, ShardOptions, ShardStore};
+use storage::sim_disk::SimDisk;
+
+use super::support::{apply, checkpoint, create, identity, open_session, options, put};
+
+const KEYS: u64 = 4_000;
+
+#[test]
+fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
+    let (disk, path) = (Arc::new(SimDisk::new(1)), Path::new("/shard"));
+    let store = create(disk.clone(), path);
+    apply(&store, 1, &[open_session(1)]);
+    for sequence in 1..=KEYS {
+        let key = format!("k{:04}", sequence * 1_237 % KEYS);
+        let mut write = put(1, sequence, &key, key.repeat(20).as_bytes());
+        write.low_water = sequence;
+        apply(&store, 1, &[write]);
+    }
+    checkpoint(&store);
+    drop(store);
+    // The rows fill 35 blocks, and take 930 kB in the cache.
+    for (cache_bytes, misses_max) in [(4 << 20, 40), (600_000, 400)] {
+        let row_cache = RowCache::new(cache_bytes);
+        let cached = ShardOptions {
+            row_cache: row_cache.clone(),
+            ..options()
+        };
+        let store = ShardStore::open(disk.clone(), path, &identity(1), cached).unwrap();
+        let keys = store
+            .scan_keys(&KeyRun::default(), usize::MAX, usize::MAX)
+            .unwrap();
+        assert_eq!((keys.pairs.len() as u64, row_cache.stats().misses), (KEYS, 0));
+        let (mut next, mut count) = (Some(bytes::Bytes::new()), 0);
+        while let Some(start) = next {
+            let page = store.scan_at(&start, None, 500, usize::MAX, KEYS).unwrap();
+            assert!(page.pairs.iter().all(|pair| pair.value == pair.key.repeat(20)));
+            (next, count) = (page.next, count + page.pairs.len() as u64);
+        }
+        assert_eq!(count, KEYS);
+        assert!(row_cache.stats().misses <= misses_max, "{:?}", row_cache.stats());
+    }
+}
