@@ -1,6 +1,6 @@
 //! `godwit keyspace import --follow`, from the verified copy to the operator's word to finish.
 
-use std::io;
+use std::io::{self, IsTerminal};
 use std::time::Duration;
 
 use godwit_etcd::copy::{FollowError, Follower, LoadError, Loader, Summary};
@@ -30,6 +30,10 @@ pub(super) fn listen_for_finish() -> io::Result<watch::Receiver<bool>> {
     tokio::spawn(async move { signalled.send_replace(signals.recv().await.is_some()) });
     // Not a task: the runtime would wait for the read when it shuts down.
     std::thread::Builder::new().spawn(move || {
+        // Reading the terminal would stop a background job.
+        while io::stdin().is_terminal() && is_in_background() {
+            std::thread::sleep(RETRY_PAUSE);
+        }
         if io::stdin()
             .lines()
             .map_while(Result::ok)
@@ -39,6 +43,13 @@ pub(super) fn listen_for_finish() -> io::Result<watch::Receiver<bool>> {
         }
     })?;
     Ok(finish)
+}
+
+/// Compares the process group with the terminal's: the third and sixth fields after the program's name.
+fn is_in_background() -> bool {
+    let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
+    let field = |index| stat.rsplit(')').next()?.split_whitespace().nth(index);
+    field(5) != field(2) && field(5) != Some("-1")
 }
 
 pub(super) struct Following<'a> {
@@ -53,13 +64,17 @@ pub(super) struct Following<'a> {
 impl Following<'_> {
     /// Leaves the loader ready to publish. Outlasts elections, restarts and expired tokens on both sides.
     pub(super) async fn run(mut self) -> Result<Summary, KeyspaceError> {
-        let mut succeeded = Instant::now();
+        let mut failing_since = None;
         loop {
             match self.round().await {
                 Ok(Some(summary)) => return Ok(summary),
-                Ok(None) => succeeded = Instant::now(),
-                Err(error) if is_final(&error) || succeeded.elapsed() > OUTAGE_MAX => return Err(error),
+                Ok(None) => failing_since = None,
                 Err(error) => {
+                    if is_final(&error)
+                        || failing_since.get_or_insert_with(Instant::now).elapsed() > OUTAGE_MAX
+                    {
+                        return Err(error);
+                    }
                     to_stderr(&format!("warning: trying again after: {error}"));
                     sleep(RETRY_PAUSE).await;
                     if let Ok(etcd) = connect_to_etcd(self.args).await {

@@ -147,7 +147,7 @@ fn every_field_of_a_keyspace_command_has_a_limit() {
         )
     };
     let limits = |name: &str| {
-        if name.starts_with("load") {
+        if name.starts_with("load") || name.starts_with("replay") {
             (16 << 20, 1 << 18)
         } else {
             (3 << 19, 1 << 16)
