@@ -34,7 +34,7 @@ impl Client {
             limit,
             ..Scan::default()
         };
-        let answer = self.page(scan).await?;
+        let answer = self.page(crate::request::Operation::Scan(scan)).await?;
         let reply::Result::Scan(mut page) = answer.result else {
             return Err(misread().into());
         };

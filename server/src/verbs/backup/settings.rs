@@ -9,7 +9,7 @@ use placement::auth::{Mode, Realm};
 use placement::{SavedPolicy, Settings};
 use tokio::time::{Instant, sleep};
 
-use super::BackupError;
+use super::error::{BackupError, listed};
 use crate::backup::{self, Backup, Chain};
 use crate::cli::{BackupRestoreArgs, ConnectArgs};
 use crate::output::to_stderr;
@@ -72,6 +72,9 @@ impl Cluster<'_> {
         args: &BackupRestoreArgs,
     ) -> Result<(), VerbError> {
         warn_of_gaps(saved);
+        if let Some(saved) = saved {
+            self.warn_of_kept_users(saved).await?;
+        }
         if self.id().await? == chain.latest().manifest.cluster_id {
             to_stderr(
                 "the backup is of this cluster, which keeps its newer users, rules, limits and boundaries",
@@ -79,7 +82,10 @@ impl Cluster<'_> {
             return Ok(());
         }
         if args.into_non_empty {
-            to_stderr("with --into-non-empty, the cluster keeps its own users, rules, limits and boundaries");
+            to_stderr(
+                "with --into-non-empty, the cluster keeps its own users, rules, limits and boundaries; \
+                 restore into an empty cluster without the flag to get the saved ones",
+            );
             // A keyspace's users come back, and their revoked certificates must not.
             if let Some(mut revocations) = saved.filter(|saved| !saved.rights.revoked.is_empty()).cloned() {
                 (revocations.rights.cluster, revocations.policy) = (Realm::default(), None);
@@ -100,6 +106,30 @@ impl Cluster<'_> {
             }
             for unmet in self.answer(self.admin.rules().await)?.unmet {
                 warn(&format!("a rule is not met: {}", unmet.detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// While a keyspace's Auth is off, any of its clients can add users.
+    async fn warn_of_kept_users(&self, saved: &Settings) -> Result<(), VerbError> {
+        let realms = self
+            .settings()
+            .await?
+            .into_iter()
+            .flat_map(|now| now.rights.keyspaces);
+        for (name, own) in realms {
+            let saved = saved.rights.keyspace(&name);
+            let kept = Vec::from_iter(
+                own.users
+                    .into_keys()
+                    .filter(|user| !saved.users.contains_key(user)),
+            );
+            if saved.is_enabled && !own.is_enabled && !kept.is_empty() {
+                warn(&format!(
+                    "keyspace {name} keeps users that the backup lacks; check their roles: {}",
+                    listed(&kept)
+                ));
             }
         }
         Ok(())

@@ -25,32 +25,37 @@ pub(in crate::verbs) async fn save_all(
     let mut files = Vec::new();
     for keyspace in admin.list().await? {
         if !keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX) {
-            files.push(save_with_retries(admin, &keyspace, directory).await?);
+            files.extend(save_with_retries(admin, keyspace, directory).await?);
         }
     }
     Ok(files)
 }
 
+/// `None` if the keyspace is dropped meanwhile.
 async fn save_with_retries(
     admin: &Admin,
-    keyspace: &KeyspaceInfo,
+    mut keyspace: KeyspaceInfo,
     directory: &Path,
-) -> Result<KeyspaceFile, KeyspaceError> {
-    let attempt = || {
-        save(
-            admin.open(keyspace.shard),
-            keyspace.shard,
-            &keyspace.settings,
-            directory,
-        )
-    };
-    for _ in 1..ATTEMPTS {
-        match attempt().await {
-            Err(KeyspaceError::Source { status, .. }) if status.code() == Code::OutOfRange => {}
-            saved => return saved,
-        }
+) -> Result<Option<KeyspaceFile>, KeyspaceError> {
+    let mut attempt = 1;
+    loop {
+        let KeyspaceInfo { shard, settings, .. } = keyspace;
+        let (what, status) = match save(admin.open(shard), shard, &settings, directory).await {
+            Err(KeyspaceError::Source { what, status }) if attempt < ATTEMPTS => (what, status),
+            saved => return saved.map(Some),
+        };
+        std::fs::remove_file(directory.join(file_name(shard, &settings.name)))?;
+        keyspace = match admin.find(&settings.name).await? {
+            None => return Ok(None),
+            Some(now) if now.shard != shard || status.code() == Code::OutOfRange => now,
+            Some(_) => return Err(KeyspaceError::Source { what, status }),
+        };
+        attempt += 1;
     }
-    attempt().await
+}
+
+fn file_name(shard: ShardId, name: &str) -> String {
+    format!("keyspace-{}-{name}.snapshot", shard.0)
 }
 
 pub(in crate::verbs) async fn save(
@@ -60,16 +65,16 @@ pub(in crate::verbs) async fn save(
     directory: &Path,
 ) -> Result<KeyspaceFile, KeyspaceError> {
     let name = settings.name.clone();
-    let file = format!("keyspace-{}-{name}.snapshot", shard.0);
+    let file = file_name(shard, &name);
     let path = &directory.join(&file);
     let unreadable = |status| KeyspaceError::Source {
         what: format!("keyspace {name}"),
         status,
     };
     let unwritable = |error: std::io::Error| in_file(path)(error.into());
+    let mut out = create_private_file(path).map_err(unwritable)?;
     let export = Export::begin(source).await.map_err(unreadable)?;
     let Summary { revision, keys } = export.summary();
-    let mut out = create_private_file(path).map_err(unwritable)?;
     let mut pieces = snapshot::write(settings, export);
     while let Some(piece) = pieces.try_next().await.map_err(unreadable)? {
         out.write_all(&piece).map_err(unwritable)?;

@@ -29,7 +29,7 @@ pub enum OfflineError {
     Copy(PathBuf, io::Error),
     #[error("cannot use a copy of {0}: {1}")]
     Folder(PathBuf, FolderError),
-    #[error("cannot read the WAL of {0}: {1}")]
+    #[error("cannot read the WAL of {0}: {1}. Leave that directory out")]
     Log(PathBuf, OpenLogError),
 }
 
