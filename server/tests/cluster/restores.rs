@@ -102,3 +102,29 @@ async fn the_newest_of_the_stopped_replicas_is_backed_up() {
         &format!("g backup create one --from-data-dir {fresh}"),
     );
 }
+
+#[tokio::test]
+async fn a_host_that_died_within_a_split_or_merge_is_backed_up_whole() {
+    let (mut cluster, sh) = one_host().await;
+    sh.run("g kv put a 1; g kv put z 1");
+    let data = cluster.hosts[0].folder.join("data");
+    let count = format!(
+        "g backup create - --from-data-dir {} | g backup verify -",
+        data.display()
+    );
+    for (point, change, shards) in [
+        ("shard.split.before_write", "split 1 --at m", 2),
+        ("shard.absorb.before_copy", "merge 1", 1),
+    ] {
+        let host = &mut cluster.hosts[0];
+        host.kill();
+        host.start(point);
+        sh.run(&format!("retry g admin {change}"));
+        host.wait_for_end();
+        let verified = sh.run(&count);
+        assert!(
+            verified.contains(&format!("2 keys of {shards} shard")),
+            "{verified}"
+        );
+    }
+}
