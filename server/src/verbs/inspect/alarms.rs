@@ -41,8 +41,12 @@ impl Operator<'_> {
             cause: probe::cause(error),
         }));
         let alarms = Alarms::merge(&replies);
+        let text = match alarms.listed.is_empty() && !silent.is_empty() {
+            true => "no alarms from the hosts that answered, but these did not:".to_owned(),
+            false => alarms_text(&alarms, usize::MAX),
+        };
         Ok(Report {
-            text: with_silent(alarms_text(&alarms, usize::MAX), &silent),
+            text: with_silent(text, &silent),
             document: json!({
                 "alarms": documents::each(&alarms.listed, documents::alarm),
                 "omitted": alarms.omitted,

@@ -18,6 +18,7 @@ use crate::verbs::{Exit, VerbError, connect, probe};
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// A smaller group needs all of its voters, so waiting does not help it.
 const VOTERS_MIN: usize = 3;
+const NAMES_MAX: usize = 10;
 
 impl Operator<'_> {
     pub(in crate::verbs) async fn can_stop(&self, args: &CanStopArgs) -> Result<Report, VerbError> {
@@ -87,10 +88,13 @@ fn voters(group: &ShardStatus) -> impl Iterator<Item = u64> {
 
 fn report(host: u64, groups: &[ShardStatus]) -> Report {
     let ids = Vec::from_iter(groups.iter().map(|group| group.shard_id));
-    let names = Vec::from_iter(ids.iter().map(|id| match id {
+    let mut names = Vec::from_iter(ids.iter().take(NAMES_MAX).map(|id| match id {
         0 => "the placement group".to_owned(),
         id => format!("shard {id}"),
     }));
+    if ids.len() > NAMES_MAX {
+        names.push(format!("and {} more", ids.len() - NAMES_MAX));
+    }
     let (text, exit) = match ids.is_empty() {
         true => (format!("host {host} can stop"), Exit::Ok),
         false => (

@@ -72,11 +72,17 @@ fn survey(host: &Host, liveness: &Liveness) -> Vec<Alarm> {
 }
 
 fn placement_group(host: &Host, liveness: &Liveness) -> Option<Alarm> {
-    let voters = host.look_at_placement(|state| {
-        let voters = state.shard(ShardId::PLACEMENT)?.voters();
-        Some(Vec::from_iter(voters.map(|(_, host)| host.0)))
+    let mut alarm = host.look_at_placement(|state| {
+        let shard = state.shard(ShardId::PLACEMENT)?;
+        let voters = Vec::from_iter(shard.voters().map(|(_, host)| host.0));
+        // It grows from three to five only where that is safe.
+        group(
+            shard.id,
+            &voters,
+            state.voters_wanted(shard).min(3) as usize,
+            liveness,
+        )
     })??;
-    let mut alarm = group(ShardId::PLACEMENT, &voters, 0, liveness)?;
     alarm.detail.insert_str(0, "the placement group: ");
     Some(alarm)
 }

@@ -133,8 +133,8 @@ impl AlarmKind {
                 "Restart the host. If it is lost, add another and run `godwit admin decommission HOST`."
             }
             Self::UnderReplicated => {
-                "These shards still serve. Restart the hosts that are down, and stop no other. A dead \
-                 host's replicas are rebuilt if another host can take them; see `godwit admin migrations`."
+                "These shards still serve. Restart any host that is down, and stop no other. Missing voters \
+                 are rebuilt if a host in the allowed regions can take them; see `godwit admin migrations`."
             }
             Self::Rule => "Add hosts where the rule needs them, or change it with `godwit admin rules`.",
             Self::Quota => {
