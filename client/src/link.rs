@@ -212,14 +212,18 @@ impl Link {
         let pulse = reader.pulse();
         let transport = &self.shared.config.transport;
         let (every, timeout) = (transport.keep_alive_interval, transport.keep_alive_timeout);
-        tokio::select! {
+        let closed = tokio::select! {
             Err(error) = self.send(sink) => Closed::lost(error.to_string()),
             closed = self.read(reader) => closed,
             () = wire::silence(&pulse, every, every + timeout, |_| self.ask()) => Closed::lost("the host is silent"),
             () = relay::until_direct(&self.address, &self.shared), if path == Path::Relayed => {
                 Closed::lost("the host no longer needs a relay")
             }
+        };
+        if self.state().requests_bytes_max.is_none() {
+            relay::note_silence(&self.address, path, &self.shared);
         }
+        closed
     }
 
     /// Sends what is queued, until the connection breaks.

@@ -102,7 +102,7 @@ async fn probe_zone(shared: &Shared, hosts: &[Arc<str>]) -> Option<Duration> {
 }
 
 /// The shortest round trip to a host.
-async fn probe(shared: &Shared, address: &str) -> io::Result<Duration> {
+pub(crate) async fn probe(shared: &Shared, address: &str) -> io::Result<Duration> {
     let clock = &shared.config.clock;
     let (source, mut sink) = split(dial(address, shared).await?);
     sink.write_u8(CLIENT_STREAM).await?;

@@ -1,9 +1,9 @@
 //! Connections to a host that the client cannot reach, relayed by one that it can.
 //!
 //! The relaying host only copies bytes, so every protocol works through a port forward or a load balancer. A
-//! direct connection always has a head start, and a relayed stream ends once one succeeds again.
+//! direct connection has a head start, and a relayed stream ends once one succeeds again.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use futures_util::future::{Either, select, select_ok};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::origin::probe;
 use crate::seam::{ByteStream, within};
 use crate::shared::Shared;
 use crate::tls::Rejection;
@@ -42,6 +43,8 @@ pub(crate) struct Reachability(Mutex<Known>);
 struct Known {
     /// Addresses whose last direct connection succeeded, the latest first.
     direct: VecDeque<String>,
+    /// Addresses that accept connections and do not answer, as a proxy does that cannot reach its host.
+    silent: BTreeSet<String>,
     /// Until when no relay is asked for an address.
     paused: BTreeMap<String, Duration>,
 }
@@ -56,6 +59,13 @@ impl Known {
 
 /// Connects to a host, directly if possible.
 pub(crate) async fn connect(address: &str, shared: &Shared) -> io::Result<(Stream, Path)> {
+    let is_silent = known(shared).silent.contains(address);
+    if is_silent {
+        if let Some(stream) = connect_by_relay(address, shared).await {
+            return Ok((stream, Path::Relayed));
+        }
+        known(shared).silent.remove(address);
+    }
     let mut direct = Box::pin(connect_directly(address, shared));
     let relayed = Box::pin(connect_by_relay(address, shared));
     let first = match within(&shared.config.clock, HEAD_START, &mut direct).await {
@@ -75,11 +85,22 @@ pub(crate) async fn connect(address: &str, shared: &Shared) -> io::Result<(Strea
     }
 }
 
+/// Notes that a stream ended without any answer, so that the next connection takes the other path.
+pub(crate) fn note_silence(address: &str, path: Path, shared: &Shared) {
+    let mut known = known(shared);
+    known.forget(address);
+    match path {
+        Path::Direct => known.silent.insert(address.to_owned()),
+        Path::Relayed => known.silent.remove(address),
+    };
+}
+
 /// Completes when a direct connection to the host succeeds.
 pub(crate) async fn until_direct(address: &str, shared: &Shared) {
     loop {
         shared.config.clock.sleep(DIRECT_INTERVAL).await;
-        if connect_directly(address, shared).await.is_ok() {
+        if let Ok(Ok(_)) = within(&shared.config.clock, DIRECT_INTERVAL, probe(shared, address)).await {
+            known(shared).silent.remove(address);
             return;
         }
     }

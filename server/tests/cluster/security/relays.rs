@@ -7,7 +7,7 @@ use client::{AdminClient, BoxFuture, ByteStream, Client, ClientConfig, Connector
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::support::{Secure, refused};
-use crate::harness::{PATIENCE, eventually};
+use crate::harness::{Cluster, PATIENCE, eventually};
 
 /// A name that the hosts' certificates cover. It is never resolved.
 const FORWARD: &str = "forward.db.test:1";
@@ -23,6 +23,10 @@ impl Connector for PortForward {
     fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
         match (address, self.error) {
             (FORWARD, _) => TcpConnector.connect(&self.host),
+            (_, Some(io::ErrorKind::UnexpectedEof)) => {
+                let closed: Box<dyn ByteStream> = Box::new(tokio::io::duplex(1).0);
+                Box::pin(std::future::ready(Ok(closed)))
+            }
             (_, Some(kind)) => Box::pin(std::future::ready(Err(kind.into()))),
             (_, None) => Box::pin(std::future::pending()),
         }
@@ -81,4 +85,18 @@ async fn a_port_forward_reaches_all_hosts_with_the_callers_rights() {
     let mut relayed = connect("client.ann").await;
     assert_eq!(ask_relay(&mut relayed, other).await.unwrap(), RELAY);
     assert!(ask_relay(&mut relayed, secure.address()).await.is_err(), "nested");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_that_accepts_and_then_closes_is_relayed() {
+    let cluster = Cluster::start(3, 1).await;
+    let mut config = ClientConfig::new([FORWARD]);
+    config.connector = Arc::new(PortForward {
+        host: cluster.hosts[0].address.clone(),
+        error: Some(io::ErrorKind::UnexpectedEof),
+    });
+    config.deadline = PATIENCE;
+    let client = Client::connect(config).await.unwrap();
+    client.put("key", "value").await.unwrap();
+    assert_eq!(client.get("key").await.unwrap().unwrap().value, "value");
 }
