@@ -279,7 +279,7 @@ impl ShardStore {
     pub fn scan_keys(&self, span: &KeyRun, limit: usize, bytes_max: usize) -> Option<ScanPage> {
         let state = &self.shared.read().state;
         let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
-        for (key, head) in state.keys.live_range(&span.start, span.limit()) {
+        for (key, head) in state.keys.live_range(&span.start, bounds::end(&span.end)) {
             let key = Bytes::copy_from_slice(key);
             if pairs.len() >= limit || bytes >= bytes_max {
                 next = Some(key);
