@@ -400,7 +400,7 @@ async fn vote(
     if is_leased() {
         return Ok(refusal(Kind::Stopped, "its leader's lease holds"));
     }
-    let mut request = VoteRequest::new(
+    let mut request = VoteRequest::<TypeConfig>::new(
         convert::required_vote(ballot.vote).map_err(|e| e.to_string())?,
         ballot.last.as_ref().map(convert::log_id_from_proto),
     );
@@ -450,7 +450,7 @@ async fn accept_transfer(
             reason: obstacle.unwrap_or_default(),
         }));
     }
-    let request = openraft::raft::TransferLeaderRequest::new(
+    let request = openraft::raft::TransferLeaderRequest::<TypeConfig>::new(
         convert::required_vote(transfer.from_leader).map_err(|e| e.to_string())?,
         transfer.to_replica,
         transfer.last.as_ref().map(convert::log_id_from_proto),
