@@ -445,6 +445,7 @@ mod tests {
         folder.write_identity(&identity(FORMAT)).unwrap();
         assert_eq!(folder.identity().unwrap(), Some(identity(FORMAT)));
         let orders = Orders {
+            era: placement::Era(1),
             controller_term: 4,
             tombstones: BTreeSet::from([7, 9]),
             floor: Floor::default(),

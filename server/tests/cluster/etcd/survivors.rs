@@ -3,7 +3,7 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use godwit_etcd::pb;
+use godwit_etcd::{Endpoint, pb};
 
 use super::support::{Served, contents, grant, wait_until_served, write};
 use crate::harness::{eventually, godwit, until};
