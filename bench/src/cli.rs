@@ -486,6 +486,9 @@ mod tests {
             "secure",
             "transactions",
             "soak",
+            "tenants",
+            "large-keyspace",
+            "cut-over",
         ] {
             let line = format!("bench {verb} --json f.json --data d --set a=1 --set b=2");
             let parsed = Cli::try_parse_from(line.split(' ')).expect("the line is understood");
@@ -504,6 +507,9 @@ mod tests {
                 Measurement::Secure { measurement, .. } => measurement,
                 Measurement::Transactions(args) => args.measurement,
                 Measurement::Soak(args) => args.measurement,
+                Measurement::Tenants(args) => args.measurement,
+                Measurement::LargeKeyspace(args) => args.measurement,
+                Measurement::CutOver(args) => args.measurement,
             };
             assert_eq!(measurement.json, Some(PathBuf::from("f.json")));
             assert_eq!(measurement.data, PathBuf::from("d"));
