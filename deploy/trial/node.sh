@@ -71,7 +71,8 @@ import_images() {
 }
 
 start_node() {
-  printf '#!/bin/sh\nexec %q --cgroup-manager=disabled "$@"\n' "$(command -v crun)" >/run/runtime
+  # In this mode runc does without cgroups if they are read-only.
+  printf '#!/bin/sh\nexec %q --rootless=true "$@"\n' "$(command -v runc)" >/run/runtime
   chmod +x /run/runtime
   install -D "$TRIAL/pods.conflist" /run/cni/pods.conflist
   daemon containerd --config "$TRIAL/containerd.toml"
