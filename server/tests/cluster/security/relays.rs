@@ -58,7 +58,7 @@ async fn a_port_forward_reaches_all_hosts_with_the_callers_rights() {
         let ann = Client::connect(config("client.ann")).await.unwrap();
         for key in ["a/a", "a/z"] {
             ann.put(key, index.to_string()).await.unwrap();
-            assert_eq!(ann.get(key).await.unwrap().unwrap().value, index.to_string());
+            assert_eq!(ann.get(key).await.unwrap().pair.unwrap().value, index.to_string());
         }
         refused(ann.put("b", "no").await, "ann");
 
@@ -98,5 +98,5 @@ async fn an_address_that_accepts_and_then_closes_is_relayed() {
     config.deadline = PATIENCE;
     let client = Client::connect(config).await.unwrap();
     client.put("key", "value").await.unwrap();
-    assert_eq!(client.get("key").await.unwrap().unwrap().value, "value");
+    assert_eq!(client.get("key").await.unwrap().pair.unwrap().value, "value");
 }
