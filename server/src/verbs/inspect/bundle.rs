@@ -37,6 +37,7 @@ const HARMLESS: &[&str] = &[
     "origin",
     "paused",
     "policy",
+    "reads",
     "region",
     "regions",
     "role",
