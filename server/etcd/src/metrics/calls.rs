@@ -71,9 +71,12 @@ pub(crate) struct Proposal<'a> {
 impl CallMetrics {
     pub(crate) fn new() -> Self {
         let metrics = Self::describe().expect("the names are valid");
-        for labels in COMMON.map(|method| labels(method, Code::Ok)) {
-            metrics.started.with_label_values(&labels[..3]);
-            metrics.handled.with_label_values(&labels);
+        for method in COMMON {
+            metrics.started.with_label_values(&labels(method, Code::Ok)[..3]);
+            // A rate needs a zero before the first failure.
+            for code in [Code::Ok, Code::Unavailable, Code::ResourceExhausted] {
+                metrics.handled.with_label_values(&labels(method, code));
+            }
         }
         metrics
             .durations
