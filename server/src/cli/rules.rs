@@ -100,11 +100,11 @@ pub enum RulesVerb {
         #[arg(long, group = "rule", value_name = "RULE")]
         reads: Option<ReadsArg>,
     },
-    /// Remove the regions and home of a prefix
+    /// Remove the regions and home of a prefix, or else its read rule
     Remove {
         /// The prefix
         prefix: String,
-        /// Remove its read rule instead
+        /// Remove only its read rule
         #[arg(long)]
         reads: bool,
     },

@@ -29,7 +29,15 @@ enum RulesRequest {
 
 impl Operator<'_> {
     pub(super) async fn rules(&self, args: RulesArgs) -> Result<Listing, VerbError> {
-        if let Some(verb) = args.verb {
+        if let Some(mut verb) = args.verb {
+            if let RulesVerb::Remove { prefix, reads } = &mut verb {
+                let (prefix, rules) = (
+                    args.encoding.decode(prefix)?,
+                    self.calls.rules().await.map_err(self.failed())?,
+                );
+                *reads |= rules.prefix_reads.iter().any(|rule| rule.prefix == prefix)
+                    && rules.prefixes.iter().all(|rule| rule.prefix != prefix);
+            }
             let reads = reads_request(&verb, args.encoding, args.reason.clone())?;
             self.change_rules(request_of(verb, args.encoding, args.reason)?)
                 .await?;

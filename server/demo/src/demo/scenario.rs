@@ -27,7 +27,14 @@ impl Scenario {
         source: &Source,
         plan: impl FnOnce(&Trace) -> Result<ReplayPlan, PlanError>,
     ) -> Result<Self, DemoError> {
-        let (mut trace, given) = source.read()?;
+        Self::new(source.name(), source.read()?, plan)
+    }
+
+    pub(super) fn new(
+        name: String,
+        (mut trace, given): (Trace, ZoneMap),
+        plan: impl FnOnce(&Trace) -> Result<ReplayPlan, PlanError>,
+    ) -> Result<Self, DemoError> {
         let mut plan = plan(&trace)?;
         let oldest_ms = plan.slice.from_ms.saturating_sub(HISTORY_MS_MAX);
         plan.training.start = trace.rows().partition_point(|row| row.at_ms < oldest_ms);
@@ -43,7 +50,7 @@ impl Scenario {
         } = Topology::new(&given, &load)?;
         trace.rename_zones(&clients);
         Ok(Self {
-            name: source.name(),
+            name,
             trace,
             plan,
             sites,

@@ -58,18 +58,32 @@ impl Source {
     }
 
     pub(super) fn read(&self) -> Result<(Trace, ZoneMap), DemoError> {
+        self.read_within(LIMITS)
+    }
+
+    /// The same, but shortens the values that hosts would refuse.
+    pub(super) fn read_capped(&self) -> Result<(Trace, ZoneMap), DemoError> {
+        let (mut trace, zones) = self.read_within(TraceLimits {
+            value_bytes_max: u64::MAX,
+            ..LIMITS
+        })?;
+        trace.cap_values(LIMITS.value_bytes_max as u32);
+        Ok((trace, zones))
+    }
+
+    fn read_within(&self, limits: TraceLimits) -> Result<(Trace, ZoneMap), DemoError> {
         let options = self.input.options();
         let zones = match &self.zones {
             None => ZoneMap::of_origins(BUNDLED_ORIGINS)?,
             Some(path) => ZoneMap::open_with(path, &options)?,
         };
         let trace = match &self.trace {
-            Some(path) => Trace::read_with(path, &zones, LIMITS, &options)?,
+            Some(path) => Trace::read_with(path, &zones, limits, &options)?,
             None => {
                 let directory = temporary_directory()?;
                 let path = directory.path().join(format!("{BUNDLED_NAME}.csv.zst"));
                 write_file(&path, BUNDLED_TRACE)?;
-                Trace::read(&path, &zones, LIMITS)?
+                Trace::read(&path, &zones, limits)?
             }
         };
         Ok((trace, zones))

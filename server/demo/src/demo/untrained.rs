@@ -42,7 +42,9 @@ impl Untrained {
             sites,
             rtt,
             ..
-        } = Scenario::read(source, |trace| ReplayPlan::in_hindsight(trace, days, HOUR_MS))?;
+        } = Scenario::new(source.name(), source.read_capped()?, |trace| {
+            ReplayPlan::in_hindsight(trace, days, HOUR_MS)
+        })?;
         trace.add_writes(writes_percent);
         let (warm, all) = (plan.rows() / WARM_UP_DIVISOR, plan.rows());
         plan.windows = Vec::from([0..warm, warm..all].map(|rows| PlannedWindow {
@@ -125,7 +127,7 @@ mod tests {
     #[test]
     fn a_trace_of_seconds_gets_a_warm_up_and_its_share_of_writes() {
         let file = tempfile::NamedTempFile::new().unwrap();
-        let rows = (0..400).map(|at| (at, "u", "k", "jfk", "get", 64));
+        let rows = (0..400).map(|at| (at, "u", "k", "jfk", "get", 2 << 20));
         std::fs::write(&file, crate::demo::to_csv(&ml::COLUMNS.join(","), rows)).unwrap();
         let source = Source {
             trace: Some(file.path().to_owned()),
@@ -134,6 +136,7 @@ mod tests {
         for percent in [0, 1, 35, 100] {
             let Untrained { trace, plan, .. } = Untrained::read(&source, 1, percent).unwrap();
             assert_eq!(plan.windows[1].rows, 100..400);
+            assert_eq!(trace.rows()[0].bytes, 1 << 20);
             let writes = trace.rows().iter().filter(|row| row.kind == RowKind::Write);
             assert_eq!(writes.count(), 4 * usize::from(percent));
         }

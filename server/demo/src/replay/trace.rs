@@ -182,6 +182,12 @@ impl Trace {
         }
     }
 
+    pub(crate) fn cap_values(&mut self, bytes_max: u32) {
+        for row in &mut self.rows {
+            row.bytes = row.bytes.min(bytes_max);
+        }
+    }
+
     /// Turns `percent` of the reads into writes, evenly spaced.
     pub(crate) fn add_writes(&mut self, percent: u8) {
         let reads = self.rows.iter_mut().filter(|row| row.kind == RowKind::Read);
