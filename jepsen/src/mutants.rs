@@ -208,13 +208,7 @@ const MUTANTS: [Mutant; 57] = [
     of("B59", &[Recipe::Search]),
     of("B60", &[Recipe::Transactions]),
     of("B61", &[Recipe::Search]),
-    of(
-        "B70",
-        &[Recipe::LocalReads(&[
-            FaultClass::IsolateLeader,
-            FaultClass::Crash,
-        ])],
-    ),
+    of("B70", &[Recipe::LocalReads(&[FaultClass::Crash])]),
     of("B71", &[Recipe::LocalReads(&[FaultClass::Slow])]),
     of("B72", &[Recipe::LocalReads(&[FaultClass::Slow])]),
     of(

@@ -6,6 +6,8 @@
 //! - its leader still holds commits for it;
 //! - no replica has applied an entry that its reads would not consider;
 //! - it is not ready to serve a range that another replica has changed.
+//!
+//! And no replica leads while its promise to an earlier leader lasts.
 
 use std::collections::BTreeMap;
 
@@ -34,6 +36,7 @@ struct View {
     leading_term: Option<u64>,
     holders: Vec<ReplicaId>,
     lease: Option<LeaseVitals>,
+    promised_to: Option<(u64, ReplicaId)>,
     applied: u64,
     generation: u64,
     /// Whether it would answer a scan of its whole range at once, as a holder.
@@ -56,13 +59,10 @@ impl LeaseObserver {
         }
         for (shard, views) in &groups {
             for view in views {
-                if let Some(what) = views.iter().find_map(|other| view.conflict_with(other)) {
-                    self.broken.get_or_insert_with(|| {
-                        format!(
-                            "{now_ms} ms, {shard} {}: has a read lease, but {what}",
-                            view.replica
-                        )
-                    });
+                let conflict = views.iter().find_map(|other| view.conflict_with(other));
+                if let Some(what) = conflict.or_else(|| view.broken_promise()) {
+                    self.broken
+                        .get_or_insert_with(|| format!("{now_ms} ms, {shard} {}: {what}", view.replica));
                 }
             }
         }
@@ -82,10 +82,17 @@ impl View {
             leading_term: group.leading_term(),
             holders: group.read_lease_holders(),
             lease: group.lease_vitals(),
+            promised_to: group.promised_to(),
             applied: group.vitals().applied.map_or(0, |at| at.index),
             generation,
             is_serving: read.is_some_and(|read| read.is_ready()) && local.store.serves(generation),
         }
+    }
+
+    fn broken_promise(&self) -> Option<String> {
+        let (term, leader) = self.promised_to?;
+        ((self.leading_term?, self.replica) > (term, leader))
+            .then(|| format!("was elected during its promise to {leader}"))
     }
 
     fn conflict_with(&self, other: &Self) -> Option<String> {
@@ -105,6 +112,6 @@ impl View {
         } else {
             return None;
         };
-        Some(format!("{} {what}", other.replica))
+        Some(format!("has a read lease, but {} {what}", other.replica))
     }
 }

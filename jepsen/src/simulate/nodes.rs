@@ -262,7 +262,7 @@ async fn init(plan: &Plan, endpoints: Vec<String>, request: InitRequest) -> Opti
 impl Operator {
     /// The id of the cluster that was made.
     async fn form(&mut self, plan: &Plan) -> Option<String> {
-        let (shards, split_at) = match plan.transactions || plan.local_reads {
+        let (shards, split_at) = match plan.transactions {
             true => (
                 0,
                 crate::run::cuts(plan.shards)
@@ -270,6 +270,13 @@ impl Operator {
                     .map(Into::into)
                     .collect(),
             ),
+            // No key reaches the last shard, so it hibernates with its leases.
+            false if plan.local_reads => {
+                let cuts = crate::run::cuts(plan.shards - 1)
+                    .into_iter()
+                    .chain([vec![u8::MAX]]);
+                (0, cuts.map(Into::into).collect())
+            }
             false => (plan.shards, Vec::new()),
         };
         let request = InitRequest {

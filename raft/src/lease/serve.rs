@@ -8,7 +8,7 @@ use storage::log::LogGroup;
 use storage::seeded_bug;
 
 use super::exchange::log_end;
-use super::state::Lease;
+use super::state::{Lease, LeaseState};
 use crate::confirm::Claim;
 use crate::convert;
 use crate::group::Group;
@@ -107,6 +107,12 @@ impl Group {
             leader: ReplicaId(lease.leader.replica),
             covered: lease.floor.max(log_end(self.raft_host(), self.registered())),
         })
+    }
+
+    /// The term and the leader whose leases keep this replica from voting now.
+    pub fn promised_to(&self) -> Option<(u64, ReplicaId)> {
+        let leader = self.registered().fence.read(LeaseState::promised_to)?;
+        Some((leader.term, ReplicaId(leader.replica)))
     }
 
     fn held_lease(&self) -> Option<Lease> {

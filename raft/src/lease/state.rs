@@ -103,6 +103,10 @@ impl LeaseState {
         self.promise.map_or(Duration::ZERO, |(_, until)| until)
     }
 
+    pub(crate) fn promised_to(&self, now: Duration) -> Option<Leader> {
+        self.promise.filter(|(_, until)| now < *until).map(|(to, _)| to)
+    }
+
     /// Ends the promise to a leader that has recalled its leases and ordered a transfer.
     pub(crate) fn release(&mut self, leader: Leader) {
         self.resigned = self.resigned.max(Some(leader));
