@@ -60,7 +60,7 @@ async fn a_port_forward_reaches_all_hosts_with_the_callers_rights() {
             ann.put(key, index.to_string()).await.unwrap();
             assert_eq!(ann.get(key).await.unwrap().pair.unwrap().value, index.to_string());
         }
-        refused(ann.put("b", "no").await, "ann");
+        refused(ann.put("b", "no").await, "no write access");
 
         let [root, ann] = ["client.root", "client.ann"].map(|stem| AdminClient::new(config(stem)).unwrap());
         let status = eventually("a relayed status", || async {
