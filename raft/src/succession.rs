@@ -115,6 +115,24 @@ impl RaftHost {
         durable(|done| log.append(Vec::new(), done)).await
     }
 
+    /// Applies all of a replica's log, committed or not, to a copy of its machine. Blocks, and writes nothing.
+    ///
+    /// # Errors
+    /// When the log cannot be read, or is purged past the copy.
+    pub fn preview_succession(&self, replica: ReplicaId, copy: &dyn Machine) -> Result<(), SuccessionError> {
+        let mark = copy.mark().map(Mark::decode).transpose();
+        let mark = mark.map_err(|e| SuccessionError::Log {
+            replica: replica.0,
+            source: e.into(),
+        })?;
+        apply_rest(
+            &self.log_of(LogGroup(replica.0)),
+            replica.0,
+            copy,
+            &mut mark.unwrap_or_default(),
+        )
+    }
+
     /// Brings a new replica's machine and log to where its group of one begins: the log durably. Returns the mark of the
     /// machine's next checkpoint.
     ///
@@ -200,6 +218,13 @@ fn apply_rest(
     while next < end {
         let records = log.read(next..end, READ_BYTES_MAX);
         let records = records.map_err(|e| failed(io::Error::other(e)))?;
+        if records.is_empty() {
+            return Err(SuccessionError::Hole {
+                replica,
+                first: end,
+                next,
+            });
+        }
         for record in records {
             if record.index != next {
                 return Err(SuccessionError::Hole {

@@ -168,10 +168,9 @@ impl Controller {
 
     fn in_control(&self) -> bool {
         self.local.group.leading_term() == Some(self.raft_term)
-            && !self.local.group.is_withdrawn()
             && self
                 .host
-                .placement()
+                .live_placement()
                 .is_some_and(|local| local.machine.is_same(&self.local.machine))
             && self.local.machine.state().controller_term() == self.term
     }

@@ -238,7 +238,7 @@ async fn register_certificate(host: &Host) {
 
 pub(super) async fn refresh_auth(host: &Host, confirm: bool) -> Result<(), Status> {
     let known_revision = host.security().rights().auth.revision;
-    let newer = if let Some(local) = host.placement() {
+    let newer = if let Some(local) = host.live_placement() {
         if confirm {
             local.group.read_index_here().await.map_err(unavailable)?;
         }

@@ -256,7 +256,7 @@ impl Control for ControlService {
     ) -> Result<Response<Self::WatchMapStream>, Status> {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
-        if self.host.placement().is_none() {
+        if self.host.live_placement().is_none() {
             return Err(Status::unavailable("this host has no placement replica"));
         }
         let maps = self.host.maps();

@@ -110,6 +110,7 @@ async fn the_recovery_page_brings_back_a_cluster_from_one_host_of_three() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_majority_that_went_on_alone_is_fenced_when_it_meets_the_recovered_host() {
     let mut served = Served::start(3, &[]).await;
+    served.lead_from_first_host().await;
     served.cluster.hosts[0].kill();
     served.wait_for_output(1, "kv put side lost", "").await;
     served.cluster.hosts[1..]

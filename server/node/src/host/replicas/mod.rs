@@ -72,6 +72,11 @@ impl Host {
         sync::read(&self.shared.replicas.placement).clone()
     }
 
+    /// The same, unless a hung disk keeps it from following its group. The host then relies on the other replicas.
+    pub(crate) fn live_placement(&self) -> Option<LocalPlacement> {
+        self.placement().filter(|local| !local.group.is_withdrawn())
+    }
+
     /// Looks at the placement state as applied here; `None` where there is no replica of it.
     pub fn look_at_placement<T>(&self, look: impl FnOnce(&placement::Placement) -> T) -> Option<T> {
         self.placement().map(|local| look(&local.machine.state()))

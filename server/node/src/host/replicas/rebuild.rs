@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use placement::{Command, Era, Rebuild, ReplicaId, ShardId};
+use placement::{Command, Era, Placement, Rebuild, ReplicaId, ShardId};
 use raft::{ConfStamp, MachineFault, Succession};
 
 use super::local::ReplicaError;
@@ -41,6 +41,18 @@ impl Host {
             placement,
             shards: shards.collect(),
         }
+    }
+
+    /// The state after the replica's whole log. One that restarted without a quorum has applied only its checkpoint.
+    pub(crate) async fn placement_at_log_end(&self, replica: ReplicaId) -> Result<Placement, RecoverError> {
+        let raft = self.raft().ok_or(ReplicaError::NoCluster)?.clone();
+        let (disk, path) = (self.disk(), self.replica_file(ShardId::PLACEMENT, replica));
+        let replay = move || -> Result<Placement, RecoverError> {
+            let copy = PlacementMachine::open(disk, &path).map_err(ReplicaError::from)?;
+            raft.preview_succession(replica, &copy)?;
+            Ok(copy.state().clone())
+        };
+        self.blocking(replay).await
     }
 
     /// Replaces the local placement replica by a group of one, unless a concurrent call has.

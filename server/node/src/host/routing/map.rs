@@ -326,7 +326,7 @@ impl Host {
     /// Keeps the map up to date for as long as the host runs.
     pub(crate) async fn follow_map(self) {
         loop {
-            match self.placement() {
+            match self.live_placement() {
                 Some(local) => self.derive_map(&local.machine).await,
                 None => self.stream_map().await,
             }
@@ -348,7 +348,7 @@ impl Host {
             }
             let gone = async {
                 while self
-                    .placement()
+                    .live_placement()
                     .is_some_and(|local| local.machine.is_same(machine))
                 {
                     tokio::time::sleep(FOLLOW_PAUSE).await;
@@ -376,7 +376,7 @@ impl Host {
             if let Err(e) = streamed {
                 tracing::debug!(address, error = %e, "no shard map from there");
             }
-            if self.placement().is_some() {
+            if self.live_placement().is_some() {
                 return;
             }
         }
@@ -400,7 +400,7 @@ impl Host {
             .into_inner();
         self.channels().follow(Some(address));
         let (mut routes, mut previous) = (Vec::new(), None);
-        while self.placement().is_none() {
+        while self.live_placement().is_none() {
             // Updates come at least every few seconds, changed or not, so a silent peer is noticed.
             let update = tokio::time::timeout(WATCH_TIMEOUT, updates.message()).await;
             let update = update.map_err(|_| failed("silent".into()))?;

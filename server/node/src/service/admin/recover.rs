@@ -98,7 +98,9 @@ impl AdminService {
             self.catch_up().await;
             return self.look(losses).map(Response::new);
         }
-        let (request, mut state) = (request.into_inner(), self.look(Placement::clone)?);
+        let state = self.host.placement_at_log_end(local.group.replica()).await;
+        let mut state = state.map_err(|error| Status::unavailable(error.to_string()))?;
+        let request = request.into_inner();
         survivors.check_known(&state)?;
         let plan = state.plan_rebuild(
             self.host.id(),

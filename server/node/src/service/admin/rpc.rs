@@ -70,11 +70,7 @@ macro_rules! answer_or_forward {
         answer_or_forward!($self, $request, AdminClient::$method);
     };
     ($self:ident, $request:ident, $client:ident::$method:ident) => {
-        if $self
-            .host
-            .placement()
-            .is_none_or(|local| local.group.is_withdrawn())
-        {
+        if $self.host.live_placement().is_none() {
             let mut admin = $client::new($self.next_host(&$request)?)
                 .max_decoding_message_size($crate::host::MESSAGE_BYTES_MAX);
             let mut passed = passed_on($request);
