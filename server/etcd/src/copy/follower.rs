@@ -21,6 +21,9 @@ use crate::{Client, Endpoint, pb};
 
 /// HTTP/2's flow control bounds their size.
 const RESPONSES_AT_ONCE: usize = 4_096;
+/// A revision must fit into one command, and these are just below a command's limits.
+pub(super) const REVISION_BYTES_MAX: usize = 16_000_000;
+pub(super) const REVISION_KEYS_MAX: usize = 250_000;
 const SOURCE_TIMEOUT: Duration = Duration::from_secs(30);
 /// etcd's compactions have no events either. This is Kubernetes' interval.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
@@ -144,16 +147,21 @@ impl Follower {
     /// `pairs` are whole revisions.
     async fn replay(&mut self, pairs: Vec<pb::KeyValue>) -> Result<(), LoadError> {
         let (mut changes, mut bytes) = (Vec::new(), 0);
-        for change in pairs
-            .chunk_by(|a, b| a.mod_revision == b.mod_revision)
-            .flat_map(last_changes)
-        {
-            if bytes >= COMMAND_BYTES {
+        for revision in pairs.chunk_by(|a, b| a.mod_revision == b.mod_revision) {
+            let whole = pb::Replay {
+                changes: last_changes(revision),
+                ended_leases: Vec::new(),
+            };
+            let more = whole.encoded_len();
+            if more > REVISION_BYTES_MAX || whole.changes.len() > REVISION_KEYS_MAX {
+                return Err(LoadError::LargeRevision(revision[0].mod_revision));
+            }
+            if bytes + more > COMMAND_BYTES {
                 self.send(std::mem::take(&mut changes), Vec::new()).await?;
                 bytes = 0;
             }
-            bytes += change.encoded_len();
-            changes.push(change);
+            bytes += more;
+            changes.extend(whole.changes);
         }
         self.send(changes, Vec::new()).await?;
         self.revision = pairs.last().map_or(self.revision, |last| last.mod_revision);

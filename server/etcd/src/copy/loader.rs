@@ -12,6 +12,7 @@ use sha2::{Digest, Sha256};
 use storage::shard::keyspace::LEASE_TTL_MAX;
 use tonic::Status;
 
+use super::follower::{REVISION_BYTES_MAX, REVISION_KEYS_MAX};
 use super::{Export, Summary, summarize};
 use crate::admin::{Admin, Remote};
 use crate::pb;
@@ -37,6 +38,11 @@ pub enum LoadError {
     Overtaken(String),
     #[error("the copy differs from its source, and was discarded")]
     Differs,
+    #[error(
+        "revision {0} changed more than {REVISION_KEYS_MAX} keys or {REVISION_BYTES_MAX} bytes at once, which \
+         cannot be followed; start the import again"
+    )]
+    LargeRevision(i64),
     #[error("the users and roles cannot be restored: {0}")]
     Realm(#[from] AuthError),
     #[error("{}", .0.message())]

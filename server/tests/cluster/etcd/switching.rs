@@ -140,7 +140,7 @@ async fn a_host_without_a_replica_and_the_last_survivor_give_snapshots() {
     .await;
 }
 
-/// Leaves lease 2 with a key and lease 3 without. One deletion is too large for a single command.
+/// Leaves lease 2 with a key and lease 3 without. One deletion is larger than a usual command.
 async fn change(client: &Client) {
     for id in 2..=4 {
         grant(client, id, 100 * id).await;

@@ -1,7 +1,7 @@
 //! Replays another store's changes at their own revisions, so that a copy keeps up with its source.
 //!
-//! A change that the keyspace has already is skipped. So a command can be sent again, and a revision that is too
-//! large for one command can span several.
+//! A revision that the keyspace has already is skipped, so a command can be sent again. No revision spans two
+//! commands: watches, snapshots and scrubs rely on a checkpoint holding all rows of its revision.
 
 use godwit_etcdpb::{KeyValue, Replay};
 
@@ -13,7 +13,11 @@ use crate::shard::mvcc::index::Head;
 use crate::shard::record::Row;
 
 impl State {
-    pub(super) fn replay(&mut self, replay: Replay) -> Result<Effect, Error> {
+    pub(super) fn replay(&mut self, mut replay: Replay) -> Result<Effect, Error> {
+        let is_new = |pair: &KeyValue| pair.mod_revision > self.revision.cast_signed();
+        replay
+            .changes
+            .retain(|change| change.pair.as_ref().is_none_or(is_new));
         self.check_replay(&replay)?;
         for change in replay.changes {
             self.replay_change(change.pair.unwrap_or_default(), change.ordinal);
@@ -35,14 +39,10 @@ impl State {
         for change in &replay.changes {
             let pair = change.pair.as_ref().ok_or(Error::Malformed)?;
             let revision = pair.mod_revision.cast_unsigned();
-            if pair.key.is_empty() || pair.version < 0 || !(2..=reached + 1).contains(&revision) {
+            if pair.key.is_empty() || pair.version < 0 || !(reached..=reached + 1).contains(&revision) {
                 return Err(Error::Malformed);
             }
-            // Replicas differ in which compacted versions they still hold, so they could not agree on a repeat.
-            if revision == self.revision && revision <= self.revisions().compacted {
-                return Err(Error::Compacted);
-            }
-            reached = reached.max(revision);
+            reached = revision;
             leases.extend(Some(pair.lease).filter(|id| *id != 0 && !self.has_lease(*id)));
         }
         self.check_room_for_leases(leases.len())
@@ -50,7 +50,7 @@ impl State {
 
     fn replay_change(&mut self, pair: KeyValue, ordinal: u32) {
         let revision = pair.mod_revision.cast_unsigned();
-        if revision < self.revision || self.keys.has(&pair.key, revision) {
+        if self.keys.has(&pair.key, revision) {
             return;
         }
         self.revision = revision;

@@ -259,10 +259,15 @@ fn a_changed_retention_counts_from_its_entry_and_travels_with_copies() {
 #[test]
 fn a_replay_in_overlapping_parts_gives_the_history_of_its_source() {
     let history = |store: &ShardStore| {
-        store
-            .events(&Interval::new(&[0], &[0]), 1, Previous::Included)
-            .unwrap()
-            .events
+        let (mut events, mut after) = (Vec::new(), 1);
+        while after < store.revision() {
+            let page = store
+                .events(&Interval::new(&[0], &[0]), after, Previous::Included)
+                .unwrap();
+            events.extend(page.events);
+            after = page.through;
+        }
+        events
     };
     let try_write = |store: &ShardStore, rules: Rules, write| {
         let command = pb::Command {
@@ -301,18 +306,32 @@ fn a_replay_in_overlapping_parts_gives_the_history_of_its_source() {
             Rules::V6,
             replay(&changes[changes.len() - 1..])
         ));
-        for last in 0..changes.len() {
+        let revision = |at: usize| {
+            changes
+                .get(at)
+                .map(|change| change.pair.as_ref().unwrap().mod_revision)
+        };
+        let mut sent = 0;
+        for last in (0..changes.len()).filter(|at| revision(*at) != revision(at + 1)) {
             write(
                 &copy,
                 Rules::V6,
-                replay(&changes[rng.random_range(0..=last)..=last]),
+                replay(&changes[rng.random_range(0..=sent)..=last]),
             );
+            sent = last + 1;
             if rng.random_ratio(1, 8) {
                 checkpoint(&copy);
                 drop(copy);
                 copy = reopen(disk.clone(), Path::new(PATH));
             }
         }
+        let mut late = changes[changes.len() - 1].clone();
+        late.pair = late.pair.map(|pair| pb::KeyValue {
+            key: "late".into(),
+            version: 1,
+            ..pair
+        });
+        write(&copy, Rules::V6, replay(&[late]));
         assert_eq!(history(&copy), history(&source), "seed {seed}");
     }
 }
