@@ -102,7 +102,7 @@ read_everything_through_a_port_forward() {
   # Like a machine outside the cluster, this one no longer resolves the pods' names.
   echo "nameserver 10.203.0.1" >resolv.conf
   within 60 godwit --certs-dir certs admin scrub
-  godwit --certs-dir certs kv scan --prefix trial/ | grep -o 'trial/[0-9]*' >stored
+  godwit --certs-dir certs kv scan --limit 0 --prefix trial/ | grep -o 'trial/[0-9]*' >stored
   if grep -vxFf stored acknowledged >&2; then
     echo "these acknowledged keys are lost" >&2
     return 1

@@ -25,26 +25,26 @@ const TITLES = {
 /** How many shards have an alarm of this kind. */
 export const shardsWith = ({ alarms }, kind) => alarms.find((group) => group.kind === kind)?.shards ?? 0;
 
-export function showAlarms({ alarms, alarms_omitted, hosts, stale }, topology) {
+export function showAlarms({ alarms, alarms_omitted, hosts, stale }) {
   const isKnown = !stale && hosts.every((host) => host.reachable);
   show("alarms",
-    alarms.map((group) => card(group, topology)),
+    alarms.map(card),
     alarms_omitted > 0 && note(`The hosts' replies had no room for ${count(alarms_omitted, "more alarm")}.`),
     !alarms.length && (isKnown ? el("div.alarm.good", "No alarms.")
       : el("div.alarm.warn", "No alarms so far, but not all hosts have answered.")));
 }
 
-function card(group, topology) {
+function card(group) {
   const { kind, critical, advice, total, rows } = group;
   const tone = critical ? "bad" : "warn";
   const row = ({ host_id, shard_id, keys, detail }) => el("p",
-    host_id > 0 && kind !== "RULE" && [topology.hostLabel(host_id), " · "],
+    host_id > 0 && kind !== "RULE" && `Host ${host_id} · `,
     shard_id > 0 && [shardLink(shard_id), keys && [" ", el("code", keyRange(keys))], " · "],
     detail);
   return el(`div.alarm.${tone}`,
     el("div",
-      el("h2", TITLES[kind]?.(group), " ", badge(tone, kind),
-        el("small", ` since ${clock(Math.min(...rows.map((alarm) => alarm.since_ms)))}`)),
+      el("h2", TITLES[kind]?.(group), " ", badge(tone, kind), " ",
+        el("small.name", `since ${clock(Math.min(...rows.map((alarm) => alarm.since_ms)))}`)),
       advice && el("p", sentence(advice))),
     Object.assign(el("div.rows", rows.map(row),
       total > rows.length && note(sentence(`\`godwit admin alarms\` lists all ${total}`))), { tabIndex: 0 }));

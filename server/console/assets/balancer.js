@@ -48,6 +48,8 @@ function migration({ status, reason, steps, trial, predicted_gain_micros }, topo
 
 /** A reason has the form "POLICY (FORECASTER): TEXT". */
 function why(origin, reason) {
+  // What it says before the evidence is in the migration's title.
+  if (reason.startsWith("reactive: ")) return sentence(reason.replace(/^reactive: (.*? to be nearer: )?/, ""));
   const [, forecaster, text] = reason.match(/^[^ :]*(?: \((.*?)\))?(?:: (?:; )?)?(.*)$/s);
   const source = origin === "model" && forecaster ? `Based on the forecast of ${forecaster}` : ORIGINS[origin];
   return sentence([source, text].filter(Boolean).join(": "));
@@ -64,7 +66,8 @@ function forecaster(balancer) {
 
 function trackRecord(records) {
   const rows = records.map((record) => [
-    [record.model || record.policy, el("div.muted", `${record.origin} moves of the policy ${record.policy}`),
+    [record.model || record.policy,
+      el("div.muted", `policy ${record.policy}`, record.origin === "balance" && ", for balance"),
       record.distrusted_since_ms > 0 && badge("bad", "suspended")],
     [record.moves, record.shadows > 0 && el("div.muted", `${record.shadows} simulated`)],
     duration(record.predicted_micros),

@@ -38,7 +38,7 @@ async function refresh() {
     const [overview, heat, shard] = await Promise.all(requests);
     if (number !== latestRefresh) return;
     const topology = new Topology(overview.hosts);
-    showAlarms(overview, topology);
+    showAlarms(overview);
     showCharts(heat);
     showCluster(overview, topology);
     showTables(overview, topology);

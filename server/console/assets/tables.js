@@ -4,16 +4,17 @@ import { amount, bytes, clock, count, el, link, meter, note, sentence, show, tab
 
 const lastState = (detail) => detail.replace(/^\w+ -> (\w+) ?/, (_, state) => `${state.toLowerCase()}, `)
   .replace(/, $/, "");
+const withCause = (detail) => detail.replace(" requested by an", ", as requested by an");
 const EVENTS = {
   Bootstrapped: () => "The cluster was created",
   HostJoined: ({ host_id, detail }) => `Host ${host_id} joined ${detail}`,
-  HostRejoined: ({ host_id, detail }) => `Host ${host_id} rejoined ${detail}`,
+  HostRejoined: ({ host_id, detail }) => `Host ${host_id} started ${detail.replace(/, was \w+$/, "")}`,
   HostState: ({ host_id, detail }) => `Host ${host_id} is ${lastState(detail)}`,
   Admission: ({ host_id, detail }) => `Host ${host_id} is ${lastState(detail)}`,
   HostDecommissioned: ({ host_id }) => `Host ${host_id} was decommissioned`,
   ControlTaken: ({ host_id }) => `Host ${host_id} became the controller`,
-  RulesSet: ({ detail }) => `The rules changed: ${detail}`,
-  LimitsSet: ({ detail }) => `The limits changed: ${detail}`,
+  RulesSet: ({ detail }) => `The rules changed: ${withCause(detail)}`,
+  LimitsSet: ({ detail }) => `The limits changed: ${withCause(detail)}`,
 };
 const READS = {
   READ_RULE_INDEX: "are read at the home, which asks a quorum",

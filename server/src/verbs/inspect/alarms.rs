@@ -41,9 +41,10 @@ impl Operator<'_> {
             cause: probe::cause(error),
         }));
         let alarms = Alarms::merge(&replies);
-        let text = match alarms.listed.is_empty() && !silent.is_empty() {
-            true => "no alarms from the hosts that answered, but these did not:".to_owned(),
-            false => alarms_text(&alarms, usize::MAX),
+        let text = match (&alarms.listed[..], &silent[..]) {
+            (_, []) => alarms_text(&alarms, usize::MAX),
+            ([], _) => "no alarms from the hosts that answered, but these did not:".to_owned(),
+            _ => alarms_text(&alarms, usize::MAX) + "\n\nno answer from:",
         };
         Ok(Report {
             text: with_silent(text, &silent),
