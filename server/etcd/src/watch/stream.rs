@@ -339,7 +339,7 @@ impl WatchStream {
             self.progress_wanted = None;
         } else if self.behind.is_empty()
             && wanted <= position
-            && !self.watchers.values().any(|watcher| watcher.has_passed(position))
+            && !self.watchers.values().any(|watcher| watcher.after > position)
         {
             self.progress_wanted = None;
             self.send(self.response(NO_WATCH, position)).await;

@@ -68,11 +68,6 @@ impl Watcher {
         self.interval().ends_after(&self.request.key)
     }
 
-    /// Whether its client knows of a later revision. One that waits for a future start does not.
-    pub(super) fn has_passed(&self, revision: u64) -> bool {
-        self.after > revision && self.after.cast_signed() >= self.request.start_revision
-    }
-
     pub(super) fn range(&self) -> KeyRange {
         KeyRange {
             start: self.request.key.clone(),

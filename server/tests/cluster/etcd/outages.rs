@@ -20,13 +20,13 @@ async fn the_last_survivor_reports_the_outage_and_never_reads_back() {
     wait_until_served(&client).await;
     let id = grant(&client, 7, 600).await;
     let revision = write(&client, "k", "v").await;
-    let series = |name: &str| samples(&monitor)[&format!("etcd_{name}{{keyspace=\"default\"}}")];
+    let series = |name: &str| samples(&monitor).remove(&format!("etcd_{name}{{keyspace=\"default\"}}"));
     until("the write is applied here", || {
-        series("debugging_mvcc_current_revision") == revision as f64
+        series("debugging_mvcc_current_revision") == Some(revision as f64)
     })
     .await;
-    until("it has a leader", || series("server_has_leader") == 1.0).await;
-    assert_eq!(series("mvcc_db_total_size_in_use_in_bytes"), 22.0);
+    until("it has a leader", || series("server_has_leader") == Some(1.0)).await;
+    assert_eq!(series("mvcc_db_total_size_in_use_in_bytes"), Some(22.0));
     let puts = r#"grpc_server_handled_total{grpc_code="OK",grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_type="unary",keyspace="default"} 1"#;
     assert!(
         fetch(&address, "GET /metrics", &[], "")
@@ -44,7 +44,7 @@ async fn the_last_survivor_reports_the_outage_and_never_reads_back() {
     served.cluster.hosts[1..].iter_mut().for_each(|host| host.kill());
     let ended = timeout(PATIENCE, idle.next()).await.unwrap().unwrap();
     assert_eq!(ended.unwrap_err().message(), "etcdserver: no leader");
-    assert_eq!(series("server_has_leader"), 0.0);
+    assert_eq!(series("server_has_leader"), Some(0.0));
     let probe = async |address: &str| {
         for (path, status) in [
             ("/livez", 200),

@@ -245,6 +245,7 @@ fn a_changed_retention_counts_from_its_entry_and_travels_with_copies() {
     store
         .replay_commands(at(7), &Rules::V6.encode_retention(900, 5_000))
         .unwrap();
+    checkpoint(&store);
     let copy = install_copy(&store, Arc::new(SimDisk::new(2)));
     for store in [store, copy] {
         for (index, stamped_ms, compacted) in [(8, 5_899, 0), (9, 5_900, 7)] {
