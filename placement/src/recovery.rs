@@ -64,9 +64,15 @@ pub struct Succession {
     pub raft_term: u64,
 }
 
-/// Why a shard cannot be recovered by force; `None`: it can.
+/// Why a shard cannot be recovered by force; `None`: it can. To be asked before the proposal: the log also accepts the
+/// destination of a repair as the only survivor, which is empty if it never became a member.
 pub fn recovery_refusal(placement: &Placement, shard: ShardId) -> Option<Refusal> {
-    placement.check_recoverable(shard).err()
+    placement.check_recoverable(shard).err().or_else(|| {
+        let mut members = placement.shard(shard)?.replicas.values();
+        members
+            .all(|member| placement.host_is_lost(member.host))
+            .then_some(Refusal::NothingSurvives(shard))
+    })
 }
 
 impl Recovery {

@@ -412,3 +412,18 @@ fn a_rebuilt_state_issues_nothing_that_the_lost_majority_may_have_issued() {
         }
     }
 }
+
+#[test]
+fn the_empty_destination_of_a_repair_is_no_survivor() {
+    let (mut log, spare) = (Log::new(), HostId(4));
+    log.accept(join(0, 4));
+    let plan = log.placement.plan_rebuild(spare, [spare].into(), String::new());
+    log.placement.rebuild(&plan.unwrap());
+    let repair = placement::repairs(&log.placement, 3).remove(0);
+    let shard = repair.shard;
+    log.accept(Command::Propose(repair));
+    assert_eq!(
+        placement::recovery_refusal(&log.placement, shard),
+        Some(Refusal::NothingSurvives(shard))
+    );
+}

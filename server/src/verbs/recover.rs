@@ -39,7 +39,8 @@ impl Operator<'_> {
 
     /// The document keeps the fields of a shard's survey.
     async fn survey_placement(&self, args: RecoverArgs) -> Result<Report, VerbError> {
-        let (mut report, mut survey) = tokio::try_join!(self.recover_cluster(args), self.survivors_of(0))?;
+        let (report, survey) = tokio::join!(self.recover_cluster(args), self.survivors_of(0));
+        let (mut report, mut survey) = (report?, survey?);
         if report.document["placement_from_host"].is_null() {
             survey.refused = HAS_MAJORITY.to_owned();
         }

@@ -325,10 +325,19 @@ impl Host {
 
     /// Keeps the map up to date for as long as the host runs.
     pub(crate) async fn follow_map(self) {
+        let mut saved = self.map().version;
         loop {
             match self.live_placement() {
                 Some(local) => self.derive_map(&local.machine).await,
                 None => self.stream_map().await,
+            }
+            // With no placement replica in reach, a restart would have only the saved routes.
+            let map = self.map();
+            if self.placement().is_none()
+                && map.version != saved
+                && self.folder().write_peers(&map.encode()).is_ok()
+            {
+                saved = map.version;
             }
             tokio::time::sleep(FOLLOW_PAUSE).await;
         }

@@ -538,8 +538,8 @@ impl Admin for AdminService {
         answer_or_forward!(self, request, recover_shard);
         let request = request.into_inner();
         let shard = ShardId(request.shard_id);
-        if !request.accept_loss {
-            let refusal = self.look(|state| placement::recovery_refusal(state, shard))?;
+        let refusal = self.look(|state| placement::recovery_refusal(state, shard))?;
+        if !request.accept_loss || refusal.is_some() {
             return Ok(Response::new(RecoverShardReply {
                 refused: refusal.map(|refusal| refusal.to_string()).unwrap_or_default(),
                 migration_id: 0,
