@@ -27,7 +27,7 @@ use crate::{
     seam::within,
     setback::{Kind, Refusal},
     shared::Shared,
-    transport::{connected, describe, ping},
+    transport::{Relaying, connected, describe, ping},
 };
 
 type Admin = admin_client::AdminClient<Channel>;
@@ -440,7 +440,7 @@ impl AdminClient {
             // A change that was sent to a host that hangs could not be sent to another.
             let must_ping = unpinged > 0 && !endpoints.is_empty();
             unpinged = unpinged.saturating_sub(1);
-            let answer = match self.connect(endpoint).await {
+            let answer = match self.connect(endpoint, Relaying::Needless).await {
                 Ok(channel)
                     if must_ping
                         && within(
@@ -498,12 +498,12 @@ impl AdminClient {
     where
         F: Future<Output = Result<Response<R>, Status>>,
     {
-        let channel = self.connect(endpoint).await?;
+        let channel = self.connect(endpoint, Relaying::Allowed).await?;
         self.wait_for_answer(endpoint, limit, effect, ask(channel)).await
     }
 
-    async fn connect(&self, endpoint: &str) -> Result<Channel, AdminError> {
-        connected(endpoint, &self.shared)
+    async fn connect(&self, endpoint: &str, relaying: Relaying) -> Result<Channel, AdminError> {
+        connected(endpoint, &self.shared, relaying)
             .await
             .map_err(|setback| match setback.kind {
                 Kind::Refused(Refusal::Denied) => AdminError::PermissionDenied {

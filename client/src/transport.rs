@@ -15,16 +15,28 @@ use crate::{
     shared::Shared,
 };
 
+/// Whether a connection may pass through another host.
+#[derive(Clone, Copy)]
+pub(crate) enum Relaying {
+    Allowed,
+    /// A host that could relay can as well answer.
+    Needless,
+}
+
 /// A channel to `address` (`host:port`) that connects when it is first used.
 pub(crate) fn channel(address: &str, shared: &Arc<Shared>) -> Result<Channel, Setback> {
     let endpoint = endpoint(address, shared)?;
-    Ok(endpoint.connect_with_connector_lazy(tower::service_fn(dialer(address, shared))))
+    Ok(endpoint.connect_with_connector_lazy(tower::service_fn(dialer(address, shared, Relaying::Allowed))))
 }
 
 /// A channel to `address` that is connected. `Err` is certain: nothing was sent.
-pub(crate) async fn connected(address: &str, shared: &Arc<Shared>) -> Result<Channel, Setback> {
+pub(crate) async fn connected(
+    address: &str,
+    shared: &Arc<Shared>,
+    relaying: Relaying,
+) -> Result<Channel, Setback> {
     let endpoint = endpoint(address, shared)?;
-    let connecting = endpoint.connect_with_connector(tower::service_fn(dialer(address, shared)));
+    let connecting = endpoint.connect_with_connector(tower::service_fn(dialer(address, shared, relaying)));
     connecting
         .await
         .map_err(|error| match crate::tls::Rejection::find(&error) {
@@ -62,11 +74,20 @@ fn endpoint(address: &str, shared: &Shared) -> Result<Endpoint, Setback> {
 
 type Dialed = Result<TokioIo<Box<dyn ByteStream>>, io::Error>;
 
-fn dialer(address: &str, shared: &Arc<Shared>) -> impl FnMut(Uri) -> BoxFuture<Dialed> + Send + 'static {
+fn dialer(
+    address: &str,
+    shared: &Arc<Shared>,
+    relaying: Relaying,
+) -> impl FnMut(Uri) -> BoxFuture<Dialed> + Send + 'static {
     let (address, shared) = (address.to_owned(), Arc::clone(shared));
     move |_| {
         let (address, shared) = (address.clone(), Arc::clone(&shared));
-        Box::pin(async move { Ok(TokioIo::new(relay::connect(&address, &shared).await?.0)) })
+        Box::pin(async move {
+            Ok(TokioIo::new(match relaying {
+                Relaying::Allowed => relay::connect(&address, &shared).await?.0,
+                Relaying::Needless => dial(&address, &shared).await?,
+            }))
+        })
     }
 }
 

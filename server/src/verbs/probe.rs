@@ -25,8 +25,12 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The status of exactly this host.
 pub(super) async fn status_of(address: &str) -> Result<StatusReply, AdminError> {
+    status_through(address, super::security::relays()).await
+}
+
+async fn status_through(address: &str, relays: &[String]) -> Result<StatusReply, AdminError> {
     let mut config = super::security::client_config(&[address.to_owned()]);
-    config.endpoints.extend_from_slice(super::security::relays());
+    config.endpoints.extend_from_slice(relays);
     let calls = AdminClient::new(config)?;
     timeout(STATUS_TIMEOUT, Box::pin(calls.status_of(address)))
         .await
@@ -43,7 +47,7 @@ pub(super) async fn responsive_first(connect: &ConnectArgs) -> Result<Vec<String
         let probes = (0..).zip(&connect.connect).map(|(position, address): (u32, _)| {
             Box::pin(async move {
                 sleep(PROBE_INTERVAL * position.min(2)).await;
-                status_of(address).await.map(|_| position as usize)
+                status_through(address, &[]).await.map(|_| position as usize)
             })
         });
         addresses.rotate_left(select_ok(probes).await?.0);

@@ -200,7 +200,7 @@ async fn send(
 
 /// The connections that speak HTTP/2; streams of clients are served at once.
 fn without_clients(listener: TcpListener, service: Service) -> impl Stream<Item = io::Result<TcpStream>> {
-    TcpListenerStream::new(listener).filter_map(move |accepted| {
+    let sorted = TcpListenerStream::new(listener).map(move |accepted| {
         let service = service.clone();
         async move {
             let mut stream = accepted.unwrap();
@@ -212,7 +212,9 @@ fn without_clients(listener: TcpListener, service: Service) -> impl Stream<Item 
             tokio::spawn(service.exchange(stream));
             None
         }
-    })
+    });
+    // A connection that is silent, like that of a hedged request that was given up, must not hold up the next.
+    sorted.buffer_unordered(1_024).filter_map(std::future::ready)
 }
 
 fn wrong_cluster(id: u64) -> Reply {
