@@ -87,7 +87,7 @@ fn schedules_with_automatic_splits_merges_and_moves_hold() {
 fn schedules_with_a_repeatedly_wiped_machine_hold() {
     let summary = all_hold(&Campaign {
         faults: vec![jepsen::simulate::FaultClass::RepeatedWipe],
-        ..schedules(vec![1])
+        ..schedules(vec![3])
     });
     assert!(summary.faults["repeated-wipe"] > 1, "{summary}");
 }
