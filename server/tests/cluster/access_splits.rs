@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use client::Client;
 use client::proto::MigrationStatus;
+use futures_util::future::try_join_all;
 
 use super::harness::{Cluster, check_all, eventually, write_all};
 
@@ -22,9 +23,10 @@ fn keys(count: u32) -> Vec<String> {
 async fn split_while_read(cluster: &Cluster, places: &[(Client, Vec<String>)]) -> MigrationStatus {
     eventually("the shard is split", || async {
         for (client, keys) in places {
-            for key in keys {
-                client.get(key.clone()).await.unwrap();
-            }
+            // All at once, so that the rate does not depend on the round trip.
+            try_join_all(keys.iter().map(|key| client.get(key.clone())))
+                .await
+                .unwrap();
         }
         let migrations = cluster.migrations().await;
         let done = migrations

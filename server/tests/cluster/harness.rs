@@ -408,14 +408,23 @@ impl Cluster {
 /// Tries until it works; fails with the last reason when patience ends.
 pub(crate) async fn eventually<T, F: Future<Output = Result<T, String>>>(
     what: &str,
+    attempt: impl FnMut() -> F,
+) -> T {
+    eventually_within(PATIENCE, what, attempt).await
+}
+
+/// The same with a time limit of its own.
+pub(crate) async fn eventually_within<T, F: Future<Output = Result<T, String>>>(
+    limit: Duration,
+    what: &str,
     mut attempt: impl FnMut() -> F,
 ) -> T {
     let started = Instant::now();
     loop {
         match attempt().await {
             Ok(done) => return done,
-            Err(reason) if started.elapsed() > PATIENCE => {
-                panic!("{what}: not within {PATIENCE:?}: {reason}")
+            Err(reason) if started.elapsed() > limit => {
+                panic!("{what}: not within {limit:?}: {reason}")
             }
             Err(_) => tokio::time::sleep(PAUSE).await,
         }

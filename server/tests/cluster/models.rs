@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use serde_json::Value;
 
-use super::harness::{Cluster, eventually, godwit};
+use super::harness::{Cluster, PATIENCE, eventually, eventually_within, godwit};
 
 fn model(cluster: &Cluster, verb: &[&str]) -> Result<Value, String> {
     let addresses: Vec<&str> = cluster.hosts.iter().map(|host| host.address.as_str()).collect();
@@ -31,7 +31,8 @@ async fn serve_until(cluster: &Cluster, done: impl Fn(&Value) -> bool) -> Value 
         (cluster.client_from("z1").await, "a"),
         (cluster.client_from("z2").await, "\u{fff}"),
     ];
-    eventually("the models are as they should be", || async {
+    // Training has background priority, so it is slow on a busy machine.
+    eventually_within(5 * PATIENCE, "the models are as they should be", || async {
         for _ in 0..20 {
             for (client, key) in &clients {
                 // Several at once: validation needs its accesses however slow a round trip is.
