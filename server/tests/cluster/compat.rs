@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use server::cli::Cli;
 use tempfile::TempDir;
 
-use super::harness::{Cluster, eventually, godwit};
+use super::harness::{Cluster, eventually, godwit, wait_for_no_alarms};
 use super::programs;
 
 const RELEASES: [&str; 2] = ["tests/compat/0.1.0", "tests/compat/0.2.0"];
@@ -95,7 +95,7 @@ async fn released_data_directories_open() {
             client.put("new", "1").await.unwrap();
             assert!(client.delete("new").await.unwrap().existed);
             query(&cluster, "admin scrub").await;
-            assert_eq!(query(&cluster, "admin alarms").await["alarms"], json!([]));
+            wait_for_no_alarms(&cluster.hosts[0].address).await;
         }
     }
 }

@@ -82,6 +82,8 @@ async fn init_alone(addresses: &[String]) {
         admin.init(request.clone()).await.map_err(|e| e.to_string())
     })
     .await;
+    // A write that times out while the shard starts would be taken for the disk's refusal.
+    connect(addresses).await.get("any").await.unwrap();
 }
 
 /// Writes until a write is refused: what was acknowledged.

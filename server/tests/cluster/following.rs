@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use client::proto::ShardStatus;
 
-use super::harness::{Cluster, admin, check_all, eventually, godwit, keys, write_all};
+use super::harness::{Cluster, admin, check_all, eventually, godwit, keys, wait_for_no_alarms, write_all};
 
 const SHORT_WINDOWS: &str = "profiler.window_ms=1000";
 
@@ -160,7 +160,7 @@ async fn a_prefix_moves_into_its_regions_and_an_impossible_rule_raises_an_alarm(
     })
     .await;
     admin(&cluster, &["rules", "remove", "eu/"]);
-    assert_eq!(admin(&cluster, &["alarms"])["alarms"], serde_json::json!([]));
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

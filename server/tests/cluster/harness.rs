@@ -501,6 +501,20 @@ pub(crate) fn admin(cluster: &Cluster, verb: &[&str]) -> Value {
     serde_json::from_str(&out).unwrap()
 }
 
+/// Waits until every host answers and no alarm is listed. Some alarms pass by themselves: a new placement group is
+/// under-replicated until it has grown, and a restarted host is down until the controller has polled it.
+pub(crate) async fn wait_for_no_alarms(address: &str) {
+    eventually("no alarm is listed", || async {
+        let (_, out, err) = godwit(&["--connect", address, "admin", "alarms", "--json"]);
+        let listed: Value = serde_json::from_str(&out).map_err(|_| err)?;
+        let is_empty = |list: &str| listed[list].as_array().is_some_and(Vec::is_empty);
+        (is_empty("alarms") && is_empty("silent_hosts"))
+            .then_some(())
+            .ok_or(out)
+    })
+    .await;
+}
+
 /// A folder's files with their content, to show that it was left alone.
 pub(crate) fn contents(folder: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut found = BTreeMap::new();

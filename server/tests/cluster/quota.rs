@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::proto::{InitRequest, MoveHomeRequest};
 use client::{Action, Client, MutationError, Transaction};
 
-use super::harness::{Cluster, PATIENCE, eventually, godwit};
+use super::harness::{Cluster, PATIENCE, eventually, godwit, wait_for_no_alarms};
 
 const QUOTA_BYTES: u64 = 4 << 20;
 const VALUE_BYTES: usize = 16 << 10;
@@ -128,7 +128,7 @@ async fn a_follower_without_space_refuses_what_adds_and_nothing_else() {
     let full = cluster.admin_of(&[1]).status().await.unwrap().host_id;
     lead_elsewhere(&cluster, full).await;
     let client = cluster.client().await.with_deadline(Duration::from_secs(5));
-    assert!(alarms(&cluster).contains("no alarms"));
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
     let written = fill(&client).await;
     assert!(written > 50, "{written} values");
 

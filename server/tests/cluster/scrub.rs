@@ -8,7 +8,7 @@ use placement::ShardId;
 use serde_json::Value;
 use storage::sim_disk::SimDisk;
 
-use super::harness::{eventually, free_address, godwit};
+use super::harness::{eventually, free_address, godwit, wait_for_no_alarms};
 use super::simulated::{Powered, connect, power_on};
 
 const HOSTS: usize = 3;
@@ -88,6 +88,7 @@ async fn a_replica_that_differs_is_found_and_named() {
         client.put(format!("key{number}"), "value").await.unwrap();
     }
 
+    wait_for_no_alarms(&addresses[0]).await;
     let sound = whole_scrub(&addresses[0]).await;
     let first = &sound[0]["checksum"];
     assert!(first.is_string(), "{sound:?}");
@@ -98,7 +99,7 @@ async fn a_replica_that_differs_is_found_and_named() {
         );
         assert_eq!(replica["keys"], 40);
     }
-    assert!(alarms(&addresses[0]).is_empty());
+    assert_eq!(alarms(&addresses[0]), Vec::<Value>::new());
 
     let (spoilt, shard) = follower(&hosts).expect("two of three do not lead");
     let local = hosts[spoilt].host.get().unwrap().shard(shard).unwrap();
@@ -124,7 +125,7 @@ async fn a_replica_that_differs_is_found_and_named() {
         mended.iter().all(|replica| replica["verdict"] == "sound"),
         "{mended:?}"
     );
-    assert!(alarms(&addresses[0]).is_empty());
+    assert_eq!(alarms(&addresses[0]), Vec::<Value>::new());
     for host in hosts {
         host.runtime.shutdown_background();
     }

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 
 use super::browser::Browser;
-use crate::harness::{Cluster, free_address};
+use crate::harness::{Cluster, eventually, free_address};
 
 const MARKUP: &str = "<img/src=x>";
 const VALUE: &str = "a-secret-value";
@@ -115,6 +115,13 @@ async fn explore(browser: &Browser) {
 async fn move_replica(browser: &Browser, cluster: &mut Cluster) {
     let target = cluster.add_host();
     cluster.hosts[target].start("");
+    // A move starts only to a host that has answered the controller's poll, which brings the balancer's status.
+    let admin = cluster.admin_of(&[target]);
+    eventually("the controller has polled the new host", || async {
+        let status = admin.status().await.map_err(|e| e.to_string())?;
+        status.balancer.ok_or("not yet".to_owned())
+    })
+    .await;
     browser.expect("#summary", &["4 of 4"]).await;
     cluster.hosts[target].signal("STOP");
     let request = MoveReplicaRequest {

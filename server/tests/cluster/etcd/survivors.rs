@@ -164,6 +164,7 @@ async fn an_idle_controller_whose_disk_hangs_gives_up_its_homes_and_comes_back()
     })
     .await;
     served.wait_for_output(0, "kv put key value", "").await;
+    wait_until_served(&served.client(0)).await;
     write(&served.client(0), "key", "value").await;
 
     std::fs::remove_file(path("on")).unwrap();

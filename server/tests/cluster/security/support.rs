@@ -84,6 +84,8 @@ impl Secure {
             hosts.min(3)
         ));
         self.until_ok("kv scan").await;
+        // The shards serve before the placement group has all its voters.
+        self.until_ok("admin health").await;
         self
     }
 
