@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::ClientConfig;
 use storage::sim_disk::SimDisk;
 
-use super::harness::{check_all, eventually, free_address};
+use super::harness::{check_all, free_address, init_through};
 use super::simulated::{connect, power_on};
 
 /// What the disk still takes when it begins to fill up.
@@ -78,10 +78,7 @@ async fn init_alone(addresses: &[String]) {
         replication_factor: 1,
         hosts: 1,
     };
-    eventually("the cluster is made", || async {
-        admin.init(request.clone()).await.map_err(|e| e.to_string())
-    })
-    .await;
+    init_through(&admin, request).await;
     // A write that times out while the shard starts would be taken for the disk's refusal.
     connect(addresses).await.get("any").await.unwrap();
 }

@@ -211,14 +211,7 @@ impl Cluster {
     /// Makes the cluster as asked, by its first host.
     pub(crate) async fn init_as(&self, request: InitRequest) {
         let admin = self.admin_of(&[0]);
-        eventually("the cluster is made", || async {
-            match admin.init(request.clone()).await.map_err(|e| e.to_string()) {
-                // The answer to an earlier attempt was too slow in coming.
-                Err(refused) if refused.contains("already") => Ok(()),
-                other => other.map(drop),
-            }
-        })
-        .await;
+        init_through(&admin, request).await;
     }
 
     pub(crate) fn admin(&self) -> AdminClient {
@@ -403,6 +396,18 @@ impl Cluster {
             .position(|host| host.address == address)
             .expect("one of ours")
     }
+}
+
+/// Makes a cluster, once the host of `admin` listens.
+pub(crate) async fn init_through(admin: &AdminClient, request: InitRequest) {
+    eventually("the cluster is made", || async {
+        match admin.init(request.clone()).await.map_err(|e| e.to_string()) {
+            // The answer to an earlier attempt was too slow in coming.
+            Err(refused) if refused.contains("already") => Ok(()),
+            other => other.map(drop),
+        }
+    })
+    .await;
 }
 
 /// Tries until it works; fails with the last reason when patience ends.

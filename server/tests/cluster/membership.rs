@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::harness::{Cluster, check_all, eventually, keys, write_all};
+use super::harness::{Cluster, check_all, eventually, init_through, keys, write_all};
 
 fn voters(shard: &client::proto::ShardStatus) -> usize {
     shard
@@ -23,10 +23,7 @@ async fn a_cluster_grows_from_one_host_and_then_survives_the_loss_of_any() {
         replication_factor: 3,
         hosts: 1,
     };
-    eventually("the cluster is made", || async {
-        admin.init(request.clone()).await.map_err(|e| e.to_string())
-    })
-    .await;
+    init_through(&admin, request).await;
     cluster.wait_until_settled(3).await;
     let mut acknowledged = write_all(&cluster.client().await, &keys(30), "alone").await;
     for _ in 0..2 {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use client::ClientConfig;
 use storage::sim_disk::SimDisk;
 
-use super::harness::{check_all, eventually, free_address, keys};
+use super::harness::{check_all, free_address, init_through, keys};
 use super::simulated::{Powered, connect, power_on};
 
 const HOSTS: usize = 3;
@@ -35,10 +35,7 @@ async fn a_power_cut_of_all_hosts_loses_nothing_acknowledged() {
         replication_factor: 3,
         hosts: HOSTS as u32,
     };
-    eventually("the cluster is made", || async {
-        admin.init(request.clone()).await.map_err(|e| e.to_string())
-    })
-    .await;
+    init_through(&admin, request).await;
     let mut acknowledged = BTreeMap::new();
     for cut in 1..=CUTS {
         let client = connect(&addresses).await;

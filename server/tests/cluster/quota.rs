@@ -6,7 +6,7 @@ use std::time::Duration;
 use client::proto::{InitRequest, MoveHomeRequest};
 use client::{Action, Client, MutationError, Transaction};
 
-use super::harness::{Cluster, PATIENCE, eventually, godwit, wait_for_no_alarms};
+use super::harness::{Cluster, PATIENCE, eventually, godwit, init_through, wait_for_no_alarms};
 
 const QUOTA_BYTES: u64 = 4 << 20;
 const VALUE_BYTES: usize = 16 << 10;
@@ -41,14 +41,7 @@ async fn start() -> Cluster {
         hosts: 2,
         ..InitRequest::default()
     };
-    eventually("the cluster is made", || async {
-        admin
-            .init(request.clone())
-            .await
-            .map(drop)
-            .map_err(|e| e.to_string())
-    })
-    .await;
+    init_through(&admin, request).await;
     cluster.wait_until_settled(1).await;
     cluster
 }

@@ -8,7 +8,7 @@ use placement::ShardId;
 use serde_json::Value;
 use storage::sim_disk::SimDisk;
 
-use super::harness::{eventually, free_address, godwit, wait_for_no_alarms};
+use super::harness::{eventually, free_address, godwit, init_through, wait_for_no_alarms};
 use super::simulated::{Powered, connect, power_on};
 
 const HOSTS: usize = 3;
@@ -75,14 +75,7 @@ async fn a_replica_that_differs_is_found_and_named() {
         hosts: HOSTS as u32,
         ..InitRequest::default()
     };
-    eventually("the cluster is made", || async {
-        admin
-            .init(request.clone())
-            .await
-            .map(drop)
-            .map_err(|e| e.to_string())
-    })
-    .await;
+    init_through(&admin, request).await;
     let client = connect(&addresses).await;
     for number in 0..40 {
         client.put(format!("key{number}"), "value").await.unwrap();
