@@ -95,14 +95,21 @@ async fn a_second_host_can_stop_only_once_the_first_is_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_that_keeps_failing_is_listed_until_it_arrives() {
-    let cluster = Cluster::start_with(3, 1, &["raft.snapshot_entries=10", "raft.keep_entries=0"]).await;
+    const LARGE_BYTES: usize = 256 << 10;
+    let (mut cluster, mut monitors) = (Cluster::processes(3), Vec::new());
+    for host in &mut cluster.hosts {
+        host.settings = vec!["raft.snapshot_entries=10".into(), "raft.keep_entries=0".into()];
+        monitors.push(host.monitor());
+    }
+    cluster.launch().await;
     let shard = cluster.shards().await.remove(0);
     let follower = shard
         .replicas
         .iter()
         .rfind(|replica| replica.host_id != shard.home)
         .unwrap();
-    let host = &cluster.hosts[cluster.index_of(follower.host_id).await];
+    let index = cluster.index_of(follower.host_id).await;
+    let host = &cluster.hosts[index];
     // A directory in place of the file that a snapshot is received into.
     let obstacle = host
         .folder
@@ -111,8 +118,17 @@ async fn a_snapshot_that_keeps_failing_is_listed_until_it_arrives() {
     host.signal("STOP");
     until("the host is down", || !listed(&cluster, "HOSTDOWN").is_empty()).await;
     let client = cluster.client().await;
+    client.put("k", "v".repeat(LARGE_BYTES)).await.unwrap();
     for _ in 0..200 {
         client.put("k", "v").await.unwrap();
+    }
+    // Logs are purged in the background. Until then, the follower would need no snapshot.
+    monitors.remove(index);
+    for monitor in &monitors {
+        until("the large entry is purged", || {
+            samples(monitor)["godwit_raft_log_live_bytes"] < LARGE_BYTES as f64
+        })
+        .await;
     }
     host.signal("CONT");
     let is_listed = || {
