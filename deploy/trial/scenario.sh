@@ -37,7 +37,7 @@ install_chart() {
   add_secret godwit-root client.root
   for claim in data-godwit-{0,1,2} backups; do add_volume "$claim"; done
   kubectl label namespace default pod-security.kubernetes.io/enforce=restricted
-  helm install godwit "$TRIAL/../chart" --values "$TRIAL/values.yaml" --wait --timeout 2m
+  helm install godwit "$TRIAL/../chart" --values "$TRIAL/values.yaml" --wait --wait-for-jobs --timeout 2m
   within 120 g admin health
   [ "$(g admin hosts | grep -c trial-a)" = 3 ]
   g kv put trial/0 0

@@ -11,12 +11,15 @@ metadata:
   name: {{ .Release.Name }}-init-{{ list .Values .Chart.Version | toJson | sha256sum | trunc 8 }}
   labels: {{ $labels }}
 spec:
+  podFailurePolicy:
+    rules:
+      - {action: FailJob, onExitCodes: {operator: In, values: [64]}}
   template:
     metadata:
       labels: {{ $labels }}
     spec:
       {{- include "godwit.pod" . | nindent 6 }}
-      restartPolicy: OnFailure
+      restartPolicy: Never
       containers:
         - name: init
           {{- include "godwit.container" . | nindent 10 }}
@@ -25,9 +28,12 @@ spec:
             - -c
             - |
               until {{ include "godwit.command" . }} admin status --json | grep -q '"cluster_id":"[^"]'; do
-                {{ include "godwit.command" . }} init --hosts {{ .Values.replicas }} "$@"
-                # 64: invalid arguments.
-                [ $? != 64 ] || exit 64
+                created=$({{ include "godwit.command" . }} init --hosts {{ .Values.replicas }} "$@")
+                status=$?
+                echo "$created"
+                [ $status != 0 ] || exit 0
+                # No retry mends invalid arguments (64), or a cluster that was created without its rules.
+                [ $status != 64 ] && [ -z "$created" ] || exit 64
                 sleep 2
               done
             - init
