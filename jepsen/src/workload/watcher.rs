@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{Client, KeyRange, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate};
+use client::{
+    Client, KeyRange, ReadMode, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::keys::letters;
@@ -134,9 +136,11 @@ impl Watcher {
         let keys = letters().map(|letter| (self.client.locate(letter.as_bytes()).shard_id, letter));
         let of_shards: BTreeMap<u64, String> = keys.collect();
         let mut revisions = BTreeMap::new();
+        // The revision that a lease holder reports can precede acknowledged writes to other keys.
+        let at_home = self.client.with_read_mode(ReadMode::Index);
         for key in of_shards.into_values() {
             let read = loop {
-                match self.client.get(key.clone()).await {
+                match at_home.get(key.clone()).await {
                     Ok(read) => break read,
                     Err(_) => tokio::time::sleep(REST).await,
                 }
