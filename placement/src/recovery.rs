@@ -67,12 +67,29 @@ pub struct Succession {
 /// Why a shard cannot be recovered by force; `None`: it can. To be asked before the proposal: the log also accepts the
 /// destination of a repair as the only survivor, which is empty if it never became a member.
 pub fn recovery_refusal(placement: &Placement, shard: ShardId) -> Option<Refusal> {
-    placement.check_recoverable(shard).err().or_else(|| {
-        let mut members = placement.shard(shard)?.replicas.values();
-        members
-            .all(|member| placement.host_is_lost(member.host))
-            .then_some(Refusal::NothingSurvives(shard))
-    })
+    let refusal = placement.check_recoverable(shard).err();
+    let Some(shard) = placement.shard(shard) else {
+        return refusal;
+    };
+    let is_gone = shard
+        .replicas
+        .values()
+        .all(|member| placement.host_is_lost(member.host));
+    let changes_range = |id| {
+        placement
+            .migration(id)
+            .is_some_and(|it| it.kind != MigrationKind::Recover)
+    };
+    match refusal {
+        None | Some(Refusal::ShardBusy(_)) if is_gone => Some(Refusal::NothingSurvives(shard.id)),
+        Some(Refusal::ShardBusy(id)) if changes_range(id) => {
+            Some(match placement.is_lost(&shard.voter_hosts()) {
+                true => Refusal::RangeInDoubt(id),
+                false => placement.majority_not_dead(shard),
+            })
+        }
+        refusal => refusal,
+    }
 }
 
 impl Recovery {

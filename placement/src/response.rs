@@ -353,6 +353,12 @@ pub enum Refusal {
         /// How many voters the shard has.
         voters: usize,
     },
+    /// A forced recovery cannot supersede a change of the range. Given only before the proposal.
+    #[error(
+        "a split or merge (migration {0}) was interrupted. Try again in a minute. If it has not ended, stop the \
+         hosts, run `godwit backup create NAME --from-data-dir DIR,...`, and restore into a new cluster"
+    )]
+    RangeInDoubt(MigrationId),
 }
 
 fn group(shard: ShardId) -> String {

@@ -427,3 +427,34 @@ fn the_empty_destination_of_a_repair_is_no_survivor() {
         Some(Refusal::NothingSurvives(shard))
     );
 }
+
+#[test]
+fn a_refusal_during_a_split_or_merge_names_the_way_out_only_if_the_majority_is_lost() {
+    for (kind, asked) in [
+        (ProposalKind::Split { at: vec![1] }, ShardId(1)),
+        (ProposalKind::Merge { next: ShardId(2) }, ShardId(2)),
+    ] {
+        let mut log = Log::new();
+        log.accept(Command::Propose(Proposal {
+            shard: ShardId(1),
+            kind,
+            basis: log.placement.shard(ShardId(1)).unwrap().epoch,
+            origin: Origin::Manual,
+            expires_ms: 100,
+            reasons: Reasons::default(),
+            window: WindowId(0),
+            now_ms: 8,
+        }));
+        let refusal = placement::recovery_refusal(&log.placement, asked);
+        assert!(
+            matches!(refusal, Some(Refusal::MajorityNotDead { .. })),
+            "{refusal:?}"
+        );
+        let plan = log
+            .placement
+            .plan_rebuild(HostId(1), [HostId(1)].into(), String::new());
+        log.placement.rebuild(&plan.unwrap());
+        let refusal = placement::recovery_refusal(&log.placement, asked).unwrap();
+        assert!(refusal.to_string().contains("--from-data-dir"), "{refusal}");
+    }
+}

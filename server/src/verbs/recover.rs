@@ -156,7 +156,7 @@ impl Survey {
                 replica.last_term.to_string(),
                 replica.last_index.to_string(),
                 replica.applied_index.to_string(),
-                text::id(replica.revision),
+                revision(replica),
             ]
         };
         match self.left.is_empty() {
@@ -205,6 +205,15 @@ impl Survey {
     }
 }
 
+/// The placement group has no revision, and a fenced replica's file is closed.
+pub(super) fn revision(replica: &ReplicaState) -> String {
+    match (replica.shard_id, replica.role.as_str()) {
+        (0, _) => "none".to_owned(),
+        (_, "fenced") => "unknown".to_owned(),
+        _ => replica.revision.to_string(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -233,6 +242,20 @@ mod tests {
             }],
             refused: refused.into(),
         }
+    }
+
+    #[test]
+    fn a_revision_is_never_blank() {
+        let mut survey = survey("");
+        survey.left[1].role = "fenced".into();
+        let table = survey.table();
+        let rows = table
+            .lines()
+            .filter(|row| row.contains("voter") || row.contains("fenced"));
+        assert_eq!(
+            Vec::from_iter(rows.map(|row| row.split_whitespace().nth(6))),
+            [Some("0"), Some("unknown")]
+        );
     }
 
     #[test]

@@ -201,7 +201,7 @@ impl Outcome {
                 name => format!("keyspace {}", escaped(name.as_bytes())),
             },
             text::id(survivor.map_or(0, |replica| replica.host_id)),
-            text::id(survivor.map_or(0, |replica| replica.revision)),
+            survivor.map_or_else(|| "none".to_owned(), super::recover::revision),
             match shard.refused.as_str() {
                 "" if self.has_recovered_shards() => "recovered".to_owned(),
                 "" if shard.migration_id != 0 => "recovering".to_owned(),

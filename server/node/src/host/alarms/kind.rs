@@ -150,7 +150,8 @@ impl AlarmKind {
             }
             Self::NoSpace => {
                 "Writes that add data are refused. Free or add disk space, add a host, or delete keys and \
-                 compact."
+                 compact. Replicas leave by themselves only if they stay as spread over zones and regions; \
+                 `godwit admin drain HOST` moves the rest."
             }
             Self::NoMemory => {
                 "Writes that add data are refused. Give the host more memory, add a host, or delete keys \
