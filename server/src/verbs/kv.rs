@@ -301,6 +301,10 @@ impl Verb<'_> {
         let client = self.open().await?.client;
         let written = client.compact(key.clone(), revision).await;
         let written = written.map_err(|error| unwritten(&key, error))?;
+        notice(format!(
+            "warning: the history before revision {revision} is erased for every key of this shard; reads and \
+             watches of it now fail"
+        ));
         if self.json {
             return self.print(&pairs::compacted_document(revision, written.revision).to_string());
         }

@@ -101,6 +101,7 @@ async fn the_verbs_show_the_past() {
     assert_eq!((code, out.as_str()), (Some(0), "k\tone\n"));
     let (code, _, error) = kv(&["compact", "k", &last.to_string()]);
     assert_eq!(code, Some(0), "{error}");
+    assert!(error.contains("erased for every key"), "{error}");
     let (code, _, error) = kv(&["get", "k", "--revision", &first.to_string()]);
     assert_eq!(code, Some(1));
     assert!(

@@ -92,6 +92,12 @@ pub(crate) async fn cert(
             };
             let mut text = format!("{verb} certificate {serial}");
             let mut output = target.change(text.clone(), change(serial)).await?;
+            if !undo {
+                notice(format!(
+                    "warning: every client or host that uses this certificate is locked out; \
+                     `godwit cert revoke {certificate} --undo` reverses that"
+                ));
+            }
             if *undo && !earlier.is_empty() {
                 let rights = target.admin.rights(None).await.map_err(target.failed())?;
                 earlier.retain(|serial| rights.revoked_serials.contains(serial));
