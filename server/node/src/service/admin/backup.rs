@@ -1,5 +1,6 @@
 //! The service that exports a cluster's settings for a backup, and restores them.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +9,7 @@ use client::proto::backup_admin_server::{BackupAdmin, BackupAdminServer};
 use client::proto::{
     ExportSettingsReply, ExportSettingsRequest, RestoreSettingsReply, RestoreSettingsRequest,
 };
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use placement::auth::{AuthChange, ClusterRole, Mode, RealmChange};
 use placement::{ClusterVersion, Command, SavedPolicy, SavedRights, Settings, repairs};
 use tokio::time::timeout;
@@ -19,6 +21,9 @@ use crate::security::methods::Need;
 use crate::security::{Actor, Connection, await_version};
 
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The policy, and the number of moves due.
+type PolicyReply = Result<(Option<SavedPolicy>, u64), Status>;
 
 pub(in crate::service) fn server(admin: AdminService) -> BackupAdminServer<AdminService> {
     BackupAdminServer::new(admin).max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -82,11 +87,8 @@ impl BackupAdmin for AdminService {
 }
 
 impl AdminService {
-    /// The policy and the number of moves due, from this host's placement replica or another's.
-    async fn saved_policy(
-        &self,
-        request: Request<ExportSettingsRequest>,
-    ) -> Result<(Option<SavedPolicy>, u64), Status> {
+    /// Reads this host's placement replica, or else asks all others, since any of them may be the last one.
+    async fn saved_policy(&self, request: Request<ExportSettingsRequest>) -> PolicyReply {
         if self.host.placement().is_some() {
             self.catch_up().await;
             return self.look(|state| {
@@ -94,9 +96,23 @@ impl AdminService {
                 (Some(SavedPolicy::of(state)), due as u64)
             });
         }
+        let map = self.host.map();
+        let others = map.placement.values().filter(|host| **host != self.host.id());
+        let addresses = others.filter_map(|host| Some(map.hosts.get(host)?.address.clone()));
+        let addresses = BTreeSet::from_iter(addresses.chain(self.host.channels().followed()));
+        let calls = FuturesUnordered::new();
+        for address in addresses {
+            calls.push(self.policy_at(address, &request));
+        }
+        first_policy(calls).await
+    }
+
+    async fn policy_at(&self, address: String, request: &Request<ExportSettingsRequest>) -> PolicyReply {
         let mut other =
-            BackupAdminClient::new(self.next_host(&request)?).max_decoding_message_size(usize::MAX);
-        let reply = timeout(FORWARD_TIMEOUT, other.export_settings(passed_on(request))).await;
+            BackupAdminClient::new(self.admin_at(&address, request)?).max_decoding_message_size(usize::MAX);
+        let mut copy = Request::new(ExportSettingsRequest {});
+        copy.metadata_mut().clone_from(request.metadata());
+        let reply = timeout(FORWARD_TIMEOUT, other.export_settings(passed_on(copy))).await;
         let reply = reply
             .map_err(|error| Status::unavailable(error.to_string()))??
             .into_inner();
@@ -120,7 +136,39 @@ impl AdminService {
     }
 }
 
+/// A replica that is cut off first waits for a quorum, so one that has a quorum answers before it.
+async fn first_policy(mut calls: FuturesUnordered<impl Future<Output = PolicyReply>>) -> PolicyReply {
+    while let Some(reply) = calls.next().await {
+        if matches!(reply, Ok((Some(_), _))) {
+            return reply;
+        }
+    }
+    Err(Status::unavailable("no replica of the placement group answers"))
+}
+
 fn decode(settings: &[u8]) -> Result<Settings, Status> {
     serde_json::from_slice(settings)
         .map_err(|error| Status::invalid_argument(format!("the settings cannot be decoded: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::future::{FutureExt, pending, ready};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_last_replica_supplies_the_policy() {
+        let policy = Some(SavedPolicy::of(&placement::Placement::default()));
+        let calls = [
+            pending::<PolicyReply>().boxed(),
+            ready(Err(Status::unavailable("down"))).boxed(),
+            ready(Ok((None, 0))).boxed(),
+            ready(Ok((policy.clone(), 7))).boxed(),
+        ];
+        assert_eq!(
+            first_policy(FuturesUnordered::from_iter(calls)).await.unwrap(),
+            (policy, 7)
+        );
+    }
 }
