@@ -166,7 +166,7 @@ impl Keyspace {
     }
 
     /// Its rule, given the cluster's rule for all keys.
-    pub(crate) fn rule<'a>(&'a self, cluster: ShardRule<'a>) -> ShardRule<'a> {
+    pub fn rule<'a>(&'a self, cluster: ShardRule<'a>) -> ShardRule<'a> {
         let rule = ShardRule {
             survive: self.survive.or(cluster.survive),
             regions: Some(&self.regions)

@@ -128,3 +128,36 @@ async fn a_host_that_died_within_a_split_or_merge_is_backed_up_whole() {
         );
     }
 }
+
+#[test]
+fn a_hangup_removes_the_scratch_files_and_nohup_still_works() {
+    let sh = Shell::new(&["127.0.0.1:1".to_owned()]);
+    sh.run("mkdir scratch; mkfifo stream");
+    // With the signal ignored, the command lives to find its stream empty.
+    for (disposition, then, code) in [("default", ":", 129), ("ignore", "exec 3>&-", 1)] {
+        let script = format!(
+            r#"TMPDIR=$PWD/scratch env --{disposition}-signal=HUP "$G" backup verify - <stream &
+            exec 3>stream; retry compgen -G 'scratch/*'; kill -HUP $!; {then}; wait $!"#
+        );
+        sh.expect(code, "", &script);
+        assert_eq!(sh.run("ls scratch"), "");
+    }
+}
+
+#[tokio::test]
+async fn a_keyspace_without_its_region_stops_a_restore_before_any_data() {
+    let mut target = Cluster::processes(1);
+    target.hosts[0].region = "elsewhere";
+    let ((_source, sh), ()) = tokio::join!(one_host(), target.launch());
+    sh.run("g kv put a 1; retry g keyspace create shop --regions test; g backup create full");
+    let there = |script: &str| format!("export GODWIT_CONNECT={}; {script}", target.hosts[0].address);
+    sh.expect(
+        1,
+        "keyspace shop must stay in test",
+        &there("g backup restore full"),
+    );
+    assert_eq!(sh.run(&there("g kv count")), "0\n");
+    sh.run(&there(
+        "g keyspace create shop --regions elsewhere; g backup restore full; g kv get a",
+    ));
+}

@@ -9,13 +9,14 @@ use placement::auth::Realm;
 use placement::{Keyspace, KeyspaceChange, ShardId};
 use tokio::time::timeout;
 use tonic::transport::Channel;
-use tonic::{Code, Status};
+use tonic::{Code, Status, Streaming};
 
 use crate::endpoint::channel;
 use crate::error::Error;
 use crate::proto::keyspaces_client::KeyspacesClient;
 use crate::proto::{
-    ChangeRequest, Empty, ExecuteRequest, Listed, LoadRequest, ReplayRequest, RestoreRealmRequest,
+    ChangeRequest, Empty, ExecuteRequest, ImageRequest, Listed, LoadRequest, ReplayRequest,
+    RestoreRealmRequest,
 };
 use crate::{Endpoint, Method, pb};
 
@@ -162,6 +163,11 @@ impl Remote {
             }
         }
         self.call(pb::AlarmRequest::default()).await.map(drop)
+    }
+
+    pub(crate) async fn image(&self) -> Result<Streaming<pb::SnapshotResponse>, Status> {
+        let request = ImageRequest { shard: self.shard.0 };
+        Ok(self.admin.0.clone().image(request).await?.into_inner())
     }
 
     pub(crate) async fn replay(&self, replay: pb::Replay) -> Result<(), Status> {

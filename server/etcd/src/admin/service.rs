@@ -16,8 +16,8 @@ use crate::link::CALL_BYTES_MAX;
 use crate::pb::command::Write;
 use crate::proto::keyspaces_server::{Keyspaces, KeyspacesServer};
 use crate::proto::{
-    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ListReply, Listed, LoadRequest, ReplayRequest,
-    ReplicaSnapshotRequest, RestoreRealmRequest, forwarded::Call,
+    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ImageRequest, ListReply, Listed, LoadRequest,
+    ReplayRequest, ReplicaSnapshotRequest, RestoreRealmRequest, forwarded::Call,
 };
 use crate::store::Store;
 use crate::{Endpoint, Method, home};
@@ -46,6 +46,7 @@ impl Service {
 #[tonic::async_trait]
 impl Keyspaces for Service {
     type SnapshotStream = home::Blobs;
+    type ImageStream = home::Blobs;
 
     async fn snapshot(
         &self,
@@ -55,6 +56,16 @@ impl Keyspaces for Service {
         let blobs = home::snapshot(self.store(request.shard)?, request).await?;
         Ok(godwit_http::grpc::stream_response(
             blobs.map_ok(|blob| crate::codec::encode(&blob)).boxed(),
+        ))
+    }
+
+    async fn image(&self, request: Request<ImageRequest>) -> Result<Response<home::Blobs>, Status> {
+        let actor = godwit_node::security::Actor::of(request.extensions());
+        let account = godwit_http::budget::Account::of(request.extensions())?;
+        let caller = Caller::operator(self.store(request.into_inner().shard)?, actor, account)?;
+        let blobs = caller.image().await?;
+        Ok(godwit_http::grpc::stream_response(
+            blobs.map_err(Status::from).boxed(),
         ))
     }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt};
 use placement::HostId;
+use placement::auth::Realm;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -41,10 +42,22 @@ impl Caller {
             .keyspaces
             .get(&self.access.keyspace)
             .cloned();
+        self.snapshot_of_voter(revision_min, realm.unwrap_or_default())
+            .await
+    }
+
+    /// The snapshot for a backup. It needs a quorum, and holds no users.
+    pub(crate) async fn image(&self) -> Result<Messages, Error> {
+        let revision_min = self.store.call(&Call::Bounds(Empty {})).await?.revision;
+        self.snapshot_of_voter(revision_min, Realm::default()).await
+    }
+
+    async fn snapshot_of_voter(&self, revision_min: u64, realm: Realm) -> Result<Messages, Error> {
+        let (store, host) = (&self.store, &self.store.front.host);
         let request = ReplicaSnapshotRequest {
             shard: store.shard.0,
             revision_min,
-            realm: serde_json::to_string(&realm.unwrap_or_default())?,
+            realm: serde_json::to_string(&realm)?,
         };
         let (mut voters, home) =
             store.in_map(|keyspace| (keyspace.route.hosts.clone(), keyspace.route.home))?;

@@ -1,13 +1,18 @@
 //! Reads a store through etcd's API: first its leases, then its keys in pages at one revision.
 
 use std::collections::BTreeSet;
+use std::io::Write;
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
+use godwit_etcdfile::{Database, Origin};
 use prost::Message;
 use tonic::{Code, Status};
 
+use super::Saved;
+use crate::admin::Remote;
 use crate::{Endpoint, Rpc, pb};
 
 pub(super) const LEASES_AT_ONCE: usize = 128;
@@ -48,13 +53,40 @@ pub(super) fn all_keys() -> pb::RangeRequest {
     }
 }
 
-/// An export in progress. It fails with `OutOfRange` if its revision is compacted meanwhile.
+/// An export in progress. Unless it is pinned, it fails with `OutOfRange` if its revision is compacted meanwhile.
 pub struct Export<E> {
     source: E,
     summary: Summary,
     unread_leases: Vec<pb::LeaseStatus>,
     exported_leases: BTreeSet<i64>,
     next_page: Option<pb::RangeRequest>,
+    pinned: Option<Saved>,
+}
+
+impl Export<Remote> {
+    /// An export that no compaction can overtake: a host sends a pinned view of its replica. That is not in key
+    /// order, so it passes through an unnamed file in `directory`.
+    pub async fn pinned(source: Remote, directory: &Path) -> Result<Self, Status> {
+        let mut file = tempfile::tempfile_in(directory)?;
+        let mut blobs = source.image().await?;
+        while let Some(response) = blobs.message().await? {
+            file.write_all(&response.blob)?;
+        }
+        let database = Database::read(file).map_err(damaged)?;
+        let saved = Saved::of_database(database, Origin::Snapshot).map_err(damaged)?;
+        Ok(Self {
+            source,
+            summary: saved.summary,
+            unread_leases: Vec::new(),
+            exported_leases: BTreeSet::new(),
+            next_page: None,
+            pinned: Some(saved),
+        })
+    }
+}
+
+fn damaged(error: impl std::error::Error) -> Status {
+    Status::data_loss(error.to_string())
 }
 
 impl<E: Endpoint> Export<E> {
@@ -71,6 +103,7 @@ impl<E: Endpoint> Export<E> {
             }),
             source,
             summary,
+            pinned: None,
         })
     }
 
@@ -81,6 +114,9 @@ impl<E: Endpoint> Export<E> {
 
     /// The next chunk. Pairs come in key order, and no earlier than their leases.
     pub async fn next(&mut self) -> Result<Option<pb::Load>, Status> {
+        if let Some(saved) = &mut self.pinned {
+            return saved.next_chunk().map_err(damaged);
+        }
         let mut chunk = pb::Load {
             revision: self.summary.revision,
             ..Default::default()

@@ -50,6 +50,10 @@ impl Saved {
 
     fn open_etcd(path: &Path) -> Result<Self, ReadError> {
         let (database, origin) = godwit_etcdfile::open(path)?;
+        Self::of_database(database, origin)
+    }
+
+    pub(super) fn of_database(database: Database<File>, origin: Origin) -> Result<Self, ReadError> {
         let contents = &database.contents;
         let settings = contents
             .settings

@@ -80,8 +80,9 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.Security", Need::Nothing, &["Login"]),
     ("godwit.v1.Security", Need::User, &["WhoAmI", "ChangeOwnPassword"]),
     ("godwit.v1.Security", Need::AdminUser, &["Rights", "ChangeRights", "SetMode"]),
-    // `Execute` checks the etcd request inside against the caller's roles.
     ("godwit.keyspace.Keyspaces", Need::Host, &["Snapshot"]),
+    ("godwit.keyspace.Keyspaces", Need::Role(Backup), &["Image"]),
+    // `Execute` checks the etcd request inside against the caller's roles.
     ("godwit.keyspace.Keyspaces", Need::Role(Viewer), &["List", "Execute"]),
     ("godwit.keyspace.Keyspaces", Need::Role(Admin), &["Change", "Load", "Replay"]),
     ("grpc.health.v1.Health", Need::Nothing, &["Check", "Watch"]),

@@ -182,7 +182,16 @@ async fn bring_back(
     if let Some(saved) = &saved {
         cluster.check_mode(saved, &restore).await?;
     }
-    let prepare = Box::pin(cluster.prepare(&chain, saved.as_ref(), &restore));
+    let prepare = Box::pin(async {
+        cluster.prepare(&chain, saved.as_ref(), &restore).await?;
+        // Only now, since keyspaces inherit the restored rule for all keys.
+        if !latest.manifest.keyspaces.is_empty() {
+            let policy = cluster.settings().await?.and_then(|now| now.policy);
+            let intent = policy.map(|policy| policy.intent).unwrap_or_default();
+            keyspaces::check_regions(&admin, latest, &intent, &cluster.regions().await?).await?;
+        }
+        Ok::<_, VerbError>(())
+    });
     let native = restored(&backup::restore_with(&client, &chain, options, &tell, prepare).await?);
     let files = Box::pin(keyspaces::restore_all(&admin, latest, saved.as_ref(), options)).await?;
     Ok(report(native, &latest.manifest, &files))

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use client::{KeyRange, KeyValue};
-use godwit_etcd::copy::StoredKeyspace;
+use godwit_etcd::copy::{Export, StoredKeyspace};
 use placement::ShardId;
 use storage::shard::ShardStore;
 
@@ -48,7 +48,8 @@ pub(super) async fn create(
     for (keyspace, store) in found.keyspaces {
         if let Some(store) = store {
             let shard = ShardId(store.shard_id());
-            files.push(keyspaces::save(StoredKeyspace(store), shard, &keyspace, &directory).await?);
+            let export = Export::begin(StoredKeyspace(store)).await;
+            files.push(keyspaces::save(export, shard, &keyspace, &directory).await?);
         }
     }
     settings::save(Some(&found.settings), &directory)?;

@@ -54,12 +54,20 @@ pub(super) fn refuse_terminal(stream: &impl IsTerminal) -> Result<(), BackupErro
 }
 
 fn create() -> io::Result<TempDir> {
+    // Before the directory exists, so that no signal comes between the two.
+    let optional = [SignalKind::hangup(), SignalKind::quit()]
+        .into_iter()
+        .filter(|kind| is_fatal(*kind));
+    let mut handlers = Vec::new();
+    for kind in optional.chain([SignalKind::interrupt(), SignalKind::terminate()]) {
+        handlers.push((kind, signal(kind)?));
+    }
     let directory = tempfile::Builder::new()
         .prefix("godwit-backup-")
         .permissions(Permissions::from_mode(0o700))
         .tempdir()?;
-    for kind in [SignalKind::interrupt(), SignalKind::terminate()] {
-        let (mut signals, path) = (signal(kind)?, directory.path().to_owned());
+    for (kind, mut signals) in handlers {
+        let path = directory.path().to_owned();
         // In a task, because the command may be blocked on a pipe.
         tokio::spawn(async move {
             if signals.recv().await.is_some() {
@@ -69,4 +77,12 @@ fn create() -> io::Result<TempDir> {
         });
     }
     Ok(directory)
+}
+
+/// Whether a signal is known not to be ignored. A handler for an ignored one would undo `nohup`.
+fn is_fatal(kind: SignalKind) -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    ignored.is_some_and(|mask| mask & (1 << (kind.as_raw_value() - 1)) == 0)
 }

@@ -1,5 +1,6 @@
 //! Users, roles, rules, limits and models in backups, and the warnings where they do not come back.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -51,17 +52,43 @@ impl Cluster<'_> {
         Ok(self.answer(self.admin.status().await)?.cluster_id)
     }
 
-    /// Refuses a cluster in which the restored rights would not be enforced.
+    /// The regions of the hosts that take replicas.
+    pub(super) async fn regions(&self) -> Result<BTreeSet<String>, VerbError> {
+        let hosts = self.answer(self.admin.hosts().await)?.hosts.into_iter();
+        Ok(hosts
+            .filter(|host| host.state == "up")
+            .map(|host| host.region)
+            .collect())
+    }
+
+    /// Refuses a cluster in which the restored rights would not be enforced, and warns of any weaker mode.
     pub(super) async fn check_mode(
         &self,
         saved: &Settings,
         args: &BackupRestoreArgs,
     ) -> Result<(), VerbError> {
-        let is_needed = saved.rights.mode == Mode::Require && !args.allow_insecure;
-        match is_needed && self.answer(self.admin.who_am_i().await)?.mode() != SecurityMode::Require {
-            true => Err(BackupError::Insecure.into()),
-            false => Ok(()),
+        let was = saved.rights.mode;
+        if was == Mode::Off {
+            return Ok(());
         }
+        let is = match self.answer(self.admin.who_am_i().await)?.mode() {
+            SecurityMode::Unspecified | SecurityMode::Off => Mode::Off,
+            SecurityMode::Prefer => Mode::Prefer,
+            SecurityMode::Observe => Mode::Observe,
+            SecurityMode::Require => Mode::Require,
+        };
+        if is < was {
+            if was == Mode::Require && !args.allow_insecure {
+                return Err(BackupError::Insecure.into());
+            }
+            warn(&format!(
+                "the security mode was {} and stays {}, which protects the data and the password hashes less; \
+                 see `godwit security mode`",
+                was.name(),
+                is.name()
+            ));
+        }
+        Ok(())
     }
 
     /// Restores everything that must precede the data, except for the users of keyspaces.

@@ -1,13 +1,14 @@
 //! Keyspaces in backups: one snapshot each, complete also in an incremental backup.
 
+use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::Path;
 
 use futures_util::TryStreamExt;
-use godwit_etcd::admin::{Admin, KeyspaceInfo};
+use godwit_etcd::admin::{Admin, KeyspaceInfo, Remote};
 use godwit_etcd::copy::{Existing, Export, Loader, Summary, snapshot};
-use godwit_etcd::{Code, Endpoint};
-use placement::{Keyspace, Settings, ShardId};
+use godwit_etcd::{Code, Endpoint, Status};
+use placement::{Intent, Keyspace, Settings, ShardId};
 use serde_json::json;
 
 use super::KeyspaceError;
@@ -15,7 +16,7 @@ use super::import::{in_file, load, revision_after_restore};
 use super::manage::Output;
 use crate::backup::{Backup, KeyspaceFile, RestoreOptions, create_private_file};
 
-/// Exports of a keyspace that a compaction may overtake.
+/// Exports of a keyspace that a compaction or an import may overtake.
 const ATTEMPTS: u32 = 3;
 
 pub(in crate::verbs) async fn save_all(
@@ -40,7 +41,11 @@ async fn save_with_retries(
     let mut attempt = 1;
     loop {
         let KeyspaceInfo { shard, settings, .. } = keyspace;
-        let (what, status) = match save(admin.open(shard), shard, &settings, directory).await {
+        let export = match attempt {
+            1 => Export::begin(admin.open(shard)).await,
+            _ => begin_again(admin.open(shard), &settings.name, directory).await,
+        };
+        let (what, status) = match save(export, shard, &settings, directory).await {
             Err(KeyspaceError::Source { what, status }) if attempt < ATTEMPTS => (what, status),
             saved => return saved.map(Some),
         };
@@ -54,12 +59,30 @@ async fn save_with_retries(
     }
 }
 
+/// Only a repeated export is pinned, since that costs the host a list of the keys, and the backup a second file.
+/// Hosts of release 0.2 cannot pin one.
+async fn begin_again(source: Remote, name: &str, directory: &Path) -> Result<Export<Remote>, Status> {
+    crate::output::to_stderr(&format!(
+        "keyspace {name}: compacted or replaced; restarting from a snapshot"
+    ));
+    match Box::pin(Export::pinned(source.clone(), directory)).await {
+        Err(status) => {
+            crate::output::to_stderr(&format!(
+                "keyspace {name}: no snapshot ({}); reading pages",
+                status.message()
+            ));
+            Export::begin(source).await
+        }
+        pinned => pinned,
+    }
+}
+
 fn file_name(shard: ShardId, name: &str) -> String {
     format!("keyspace-{}-{name}.snapshot", shard.0)
 }
 
 pub(in crate::verbs) async fn save(
-    source: impl Endpoint + 'static,
+    export: Result<Export<impl Endpoint + 'static>, Status>,
     shard: ShardId,
     settings: &Keyspace,
     directory: &Path,
@@ -73,7 +96,7 @@ pub(in crate::verbs) async fn save(
     };
     let unwritable = |error: std::io::Error| in_file(path)(error.into());
     let mut out = create_private_file(path).map_err(unwritable)?;
-    let export = Export::begin(source).await.map_err(unreadable)?;
+    let export = export.map_err(unreadable)?;
     let Summary { revision, keys } = export.summary();
     let mut pieces = snapshot::write(settings, export);
     while let Some(piece) = pieces.try_next().await.map_err(unreadable)? {
@@ -113,6 +136,36 @@ pub(in crate::verbs) async fn check_targets(
     Ok(())
 }
 
+/// Refuses a keyspace that could not be created, because the cluster has hosts only in `regions`.
+pub(in crate::verbs) async fn check_regions(
+    admin: &Admin,
+    backup: &Backup,
+    intent: &Intent,
+    regions: &BTreeSet<String>,
+) -> Result<(), KeyspaceError> {
+    for saved in &backup.manifest.keyspaces {
+        let path = backup.folder.join(&saved.file);
+        let file = snapshot::Reader::open(&path).map_err(in_file(&path))?;
+        let settings = settings_for(admin, &saved.name, &file).await?;
+        if let Some(allowed) = settings.rule(intent.rule_at(&[])).regions
+            && !allowed.iter().any(|region| regions.contains(&region.0))
+        {
+            return Err(KeyspaceError::NoRegion {
+                name: saved.name.clone(),
+                regions: Vec::from_iter(allowed.iter().map(|region| region.0.clone())),
+            });
+        }
+    }
+    Ok(())
+}
+
+async fn settings_for(admin: &Admin, name: &str, file: &snapshot::Reader) -> Result<Keyspace, Status> {
+    let target = admin.find(name).await?.map(|target| target.settings);
+    // A first request creates the default keyspace, which is nobody's choice of settings.
+    let chosen = target.filter(|settings| *settings != Keyspace::named(Keyspace::DEFAULT));
+    Ok(chosen.unwrap_or_else(|| file.settings.clone()))
+}
+
 /// Returns the backup's entries with their new revisions and key counts. An existing target keeps its settings.
 pub(in crate::verbs) async fn restore_all(
     admin: &Admin,
@@ -124,10 +177,7 @@ pub(in crate::verbs) async fn restore_all(
     for saved in &backup.manifest.keyspaces {
         let path = backup.folder.join(&saved.file);
         let mut file = snapshot::Reader::open(&path).map_err(in_file(&path))?;
-        let target = admin.find(&saved.name).await?.map(|target| target.settings);
-        // A first request creates the default keyspace, which is nobody's choice of settings.
-        let chosen = target.filter(|settings| *settings != Keyspace::named(Keyspace::DEFAULT));
-        let settings = chosen.unwrap_or_else(|| file.settings.clone());
+        let settings = settings_for(admin, &saved.name, &file).await?;
         let mut loader = Loader::begin(
             admin,
             settings,

@@ -36,6 +36,11 @@ pub enum KeyspaceError {
          remove it with `godwit keyspace drop {0}` first"
     )]
     Ahead(String),
+    #[error(
+        "no data was restored: keyspace {name} must stay in {}, where no host takes replicas. Add hosts there, or \
+         run `godwit keyspace create|update {name} --regions REGIONS`, and restore again", .regions.join(", ")
+    )]
+    NoRegion { name: String, regions: Vec<String> },
     #[error("{source}; {flag} replaces it")]
     Occupied { source: LoadError, flag: &'static str },
     #[error(transparent)]

@@ -4,7 +4,7 @@ use futures_util::stream::{self, TryStreamExt};
 use godwit_etcd::{Client, Endpoint, pb};
 
 use super::support::{Served, Watch, all_events, contents, grant, put, write};
-use crate::harness::free_address;
+use crate::harness::{free_address, godwit};
 
 /// More keys than an export's first page, and not in the order of their revisions.
 async fn fill(client: &Client) -> (i64, Vec<pb::KeyValue>) {
@@ -125,4 +125,53 @@ async fn no_restore_takes_a_revision_back() {
 
     std::fs::write(format!("{next}/keyspace-2-default.snapshot"), "").unwrap();
     source.assert_refuses(&format!("backup verify {full} {next}"), "default.snapshot");
+}
+
+#[tokio::test]
+async fn a_backup_outlasts_a_writer_that_compacts_every_revision() {
+    let served = Served::start(1, &[]).await;
+    let (client, directory) = (served.client(0), tempfile::tempdir().unwrap());
+    let (_, pairs) = fill(&client).await;
+    let saved = directory.path().join("saved").display().to_string();
+    let line = format!(
+        "backup create {saved} --connect {}",
+        served.cluster.hosts[0].address
+    );
+    // A backup can be quicker than the writer, so it is repeated until one was overtaken.
+    for _ in 0..10 {
+        drop(std::fs::remove_dir_all(&saved));
+        let line = line.clone();
+        let backup = tokio::task::spawn_blocking(move || godwit(&Vec::from_iter(line.split(' '))));
+        while !backup.is_finished() {
+            let revision = write(&client, "~busy", "").await;
+            client
+                .call(pb::CompactionRequest {
+                    revision,
+                    physical: false,
+                })
+                .await
+                .unwrap();
+        }
+        let (code, _, errors) = backup.await.unwrap();
+        assert!(code == Some(0) && !errors.contains("no snapshot"), "{errors}");
+        if errors.contains("restarting from a snapshot") {
+            break;
+        }
+    }
+    served
+        .run(&format!(
+            "keyspace import other --snapshot {saved}/keyspace-2-default.snapshot"
+        ))
+        .unwrap();
+    let busy = pb::DeleteRangeRequest {
+        key: "~busy".into(),
+        ..Default::default()
+    };
+    served.other.call(busy).await.unwrap();
+    assert!(contents(&served.other).await.1 == pairs);
+    let lease = served
+        .other
+        .call(pb::LeaseTimeToLiveRequest { id: -7, keys: false })
+        .await;
+    assert_eq!(lease.unwrap().granted_ttl, 600);
 }

@@ -3,6 +3,7 @@
 use godwit_etcd::{Endpoint, pb};
 
 use super::support::{Secure, put, refused};
+use crate::command_line::Shell;
 use crate::harness::{Cluster, godwit};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -10,9 +11,16 @@ async fn users_revocations_and_auth_come_back() {
     let mut secure = Secure::describe(1).start().await;
     secure.add_user("ann", &["read --prefix public/"]);
     secure.add_user("eve", &["read --prefix public/"]);
+    Shell::new(&secure.cluster.addresses()).expect(
+        0,
+        "is locked out",
+        &format!(
+            "cd {}; g --certs-dir . cert revoke client.eve.crt",
+            secure.certs.0.display()
+        ),
+    );
     for line in [
         "kv put public/k v",
-        "cert revoke client.eve.crt",
         "keyspace create default",
         "cert create-client guest --keyspace default",
         "user --keyspace default add root --role root --no-password",
@@ -64,4 +72,15 @@ async fn users_revocations_and_auth_come_back() {
         "{errors}"
     );
     assert_eq!(godwit(&restore).0, Some(0));
+
+    secure.ok("security mode observe");
+    secure.ok("backup create observed");
+    Shell::new(&open.addresses()).expect(
+        0,
+        "the security mode was observe and stays off",
+        &format!(
+            "g backup restore {}/observed --into-non-empty",
+            secure.certs.0.display()
+        ),
+    );
 }
