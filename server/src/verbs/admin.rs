@@ -171,8 +171,10 @@ impl Operator<'_> {
     /// Asks every host that is not gone for good; one that does not answer is listed as silent.
     async fn replicas(&self, args: ReplicasArgs) -> Result<Listing, VerbError> {
         let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
-        let (replies, silent) =
-            probe::call_each(&hosts, |address| self.calls.replica_states_of(address)).await;
+        let (replies, silent) = probe::call_each(&self.calls, &hosts, |address| {
+            self.calls.replica_states_of(address)
+        })
+        .await;
         let mut replicas: Vec<_> = replies
             .into_iter()
             .flat_map(|(_, reply)| reply.replicas)
@@ -199,7 +201,10 @@ impl Operator<'_> {
             return Err(VerbError::NoShard(shard));
         }
         let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
-        let (_, silent) = probe::call_each(&hosts, probe::status_of).await;
+        let (_, silent) = probe::call_each(&self.calls, &hosts, |address| {
+            probe::status_of(&self.calls, address)
+        })
+        .await;
         let mut scrubbed = Vec::new();
         for shard in shards {
             let home = hosts.iter().find(|host| host.host_id == shard.home);
@@ -210,7 +215,7 @@ impl Operator<'_> {
                 Some(home) => {
                     let limit = Duration::from_secs(args.timeout);
                     let scrubbing = self.calls.scrub_at(&home.address, shard.shard_id, limit);
-                    probe::unless_hung(&home.address, scrubbing)
+                    probe::unless_hung(&self.calls, &home.address, scrubbing)
                         .await
                         .map_err(probe::cause)
                 }
@@ -224,7 +229,8 @@ impl Operator<'_> {
     /// Asks each of these hosts that has not left for good what it uses: what they said, and who did not answer.
     async fn usage_of(&self, hosts: &[HostStatus]) -> (BTreeMap<u64, UsageReply>, Vec<SilentHost>) {
         let present = hosts.iter().filter(|host| host.state != "decommissioned");
-        let (usage, silent) = probe::call_each(present, |address| self.calls.usage_of(address)).await;
+        let (usage, silent) =
+            probe::call_each(&self.calls, present, |address| self.calls.usage_of(address)).await;
         (usage.into_iter().collect(), silent)
     }
 

@@ -23,20 +23,21 @@ const JOIN_GRACE: Duration = Duration::from_secs(3);
 /// How long a command that has failed may look for the cause.
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The status of exactly this host.
-pub(super) async fn status_of(address: &str) -> Result<StatusReply, AdminError> {
-    status_through(address, super::security::relays()).await
-}
-
-async fn status_through(address: &str, relays: &[String]) -> Result<StatusReply, AdminError> {
-    let mut config = super::security::client_config(&[address.to_owned()]);
-    config.endpoints.extend_from_slice(relays);
-    let calls = AdminClient::new(config)?;
+/// The status of exactly this host. The endpoints of `calls` relay if it is out of reach.
+pub(super) async fn status_of(calls: &AdminClient, address: &str) -> Result<StatusReply, AdminError> {
+    // A probe of a host without a quorum does not make the command's answer stale.
+    let calls = calls.clone().on_stale(|_| {});
     timeout(STATUS_TIMEOUT, Box::pin(calls.status_of(address)))
         .await
         .map_err(|_| AdminError::Unreachable {
             cause: format!("{address}: no answer within {} s", STATUS_TIMEOUT.as_secs()),
         })?
+}
+
+/// The same without a relay, for an address of `--connect`.
+async fn direct_status_of(address: &str) -> Result<StatusReply, AdminError> {
+    let calls = AdminClient::new(super::security::client_config(&[address.to_owned()]))?;
+    status_of(&calls, address).await
 }
 
 /// The addresses of `--connect`, starting with the first that answers. A change that is sent to a hanging
@@ -47,7 +48,7 @@ pub(super) async fn responsive_first(connect: &ConnectArgs) -> Result<Vec<String
         let probes = (0..).zip(&connect.connect).map(|(position, address): (u32, _)| {
             Box::pin(async move {
                 sleep(PROBE_INTERVAL * position.min(2)).await;
-                status_through(address, &[]).await.map(|_| position as usize)
+                direct_status_of(address).await.map(|_| position as usize)
             })
         });
         addresses.rotate_left(select_ok(probes).await?.0);
@@ -57,6 +58,7 @@ pub(super) async fn responsive_first(connect: &ConnectArgs) -> Result<Vec<String
 
 /// Waits for a call, which may be slow, for as long as its host answers probes.
 pub(super) async fn unless_hung<T>(
+    calls: &AdminClient,
     address: &str,
     call: impl Future<Output = Result<T, AdminError>>,
 ) -> Result<T, AdminError> {
@@ -65,7 +67,7 @@ pub(super) async fn unless_hung<T>(
     let probing = async {
         loop {
             sleep(PROBE_INTERVAL).await;
-            if let Err(error) = status_of(address).await {
+            if let Err(error) = status_of(calls, address).await {
                 return error;
             }
         }
@@ -78,6 +80,7 @@ pub(super) async fn unless_hung<T>(
 
 /// Calls all hosts at once. Returns the replies by host id, and the hosts that gave none.
 pub(super) async fn call_each<'a, T, F>(
+    calls: &AdminClient,
     hosts: impl IntoIterator<Item = &'a HostStatus>,
     call: impl Fn(&'a str) -> F,
 ) -> (Vec<(u64, T)>, Vec<SilentHost>)
@@ -85,11 +88,11 @@ where
     F: Future<Output = Result<T, AdminError>>,
 {
     let hosts: Vec<_> = hosts.into_iter().collect();
-    let calls = hosts
+    let asked = hosts
         .iter()
-        .map(|&host| unless_hung(&host.address, call(&host.address)));
+        .map(|&host| unless_hung(calls, &host.address, call(&host.address)));
     let (mut replies, mut silent) = (Vec::new(), Vec::new());
-    for (host, reply) in hosts.iter().zip(join_all(calls).await) {
+    for (host, reply) in hosts.iter().zip(join_all(asked).await) {
         match reply {
             Ok(reply) => replies.push((host.host_id, reply)),
             Err(error) => silent.push(SilentHost {
@@ -127,7 +130,7 @@ pub(super) async fn no_cluster(connect: &ConnectArgs) -> VerbError {
         }
     }
     sleep(JOIN_GRACE).await;
-    let statuses = join_all(connect.connect.iter().map(|address| status_of(address))).await;
+    let statuses = join_all(connect.connect.iter().map(|address| direct_status_of(address))).await;
     if statuses
         .iter()
         .all(|status| status.as_ref().is_ok_and(|status| status.cluster_id.is_empty()))
@@ -162,7 +165,7 @@ pub(crate) async fn host_ids(
         let id = match (matching.next(), matching.next()) {
             (Some(host), None) => host.host_id,
             (Some(_), Some(_)) => return Err(VerbError::AmbiguousHost(address)),
-            (None, _) => match status_of(&address).await {
+            (None, _) => match status_of(&calls, &address).await {
                 Ok(status) if status.cluster_id == cluster.cluster_id => status.host_id,
                 _ => return Err(VerbError::NoHostAt(address)),
             },

@@ -113,8 +113,10 @@ impl Operator<'_> {
         hosts: &[HostStatus],
         shard: u64,
     ) -> (Vec<ReplicaState>, Vec<SilentHost>) {
-        let (replies, silent) =
-            probe::call_each(hosts, |address| self.calls.replica_ends_of(address, shard)).await;
+        let (replies, silent) = probe::call_each(&self.calls, hosts, |address| {
+            self.calls.replica_ends_of(address, shard)
+        })
+        .await;
         let mut left: Vec<_> = replies
             .into_iter()
             .flat_map(|(_, reply)| reply.replicas)

@@ -19,7 +19,7 @@ impl Operator<'_> {
         let members = self.members().await;
         let calls = members
             .iter()
-            .map(|(_, address)| probe::unless_hung(address, self.calls.usage_of(address)));
+            .map(|(_, address)| probe::unless_hung(&self.calls, address, self.calls.usage_of(address)));
         let (mut replies, mut failures) = (Vec::new(), Vec::new());
         for ((host_id, _), reply) in members.iter().zip(join_all(calls).await) {
             match reply {

@@ -56,7 +56,8 @@ impl Operator<'_> {
         let mut file = File::create_new(path).map_err(VerbError::in_file(path))?;
         let members = self.members().await;
         let hosts = members.iter().map(|(id, address)| async move {
-            let mut host = section(probe::unless_hung(address, Box::pin(self.host_section(address))).await);
+            let mut host =
+                section(probe::unless_hung(&self.calls, address, Box::pin(self.host_section(address))).await);
             host["host_id"] = json!(id);
             host["address"] = json!(address);
             host
@@ -116,7 +117,7 @@ impl Operator<'_> {
     }
 
     async fn host_section(&self, address: &str) -> Result<Value, AdminError> {
-        let status = probe::status_of(address).await?;
+        let status = probe::status_of(&self.calls, address).await?;
         let (usage, replicas, health, diagnostics) = tokio::join!(
             self.calls.usage_of(address),
             self.calls.replica_ends_of(address, 0),

@@ -60,7 +60,8 @@ impl Operator<'_> {
             return Err(VerbError::NoHost(host));
         }
         let others = members.hosts.iter().filter(|member| member.host_id != host);
-        let (replies, _) = probe::call_each(others, |address| self.calls.health_of(address)).await;
+        let (replies, _) =
+            probe::call_each(&self.calls, others, |address| self.calls.health_of(address)).await;
         // `None` stands for all groups: release 0.2 reports only whether its checks pass.
         let mut current = BTreeMap::new();
         for (asked, reply) in replies {

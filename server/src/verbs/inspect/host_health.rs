@@ -93,7 +93,7 @@ impl Operator<'_> {
             address: address.clone(),
             ..Health::default()
         };
-        if let Err(error) = probe::unless_hung(&address, self.check(&mut health)).await {
+        if let Err(error) = probe::unless_hung(&self.calls, &address, self.check(&mut health)).await {
             let cause = probe::cause(error);
             health
                 .problems
@@ -105,7 +105,7 @@ impl Operator<'_> {
     }
 
     async fn check(&self, health: &mut Health) -> Result<(), AdminError> {
-        let status = probe::status_of(&health.address).await?;
+        let status = probe::status_of(&self.calls, &health.address).await?;
         health.version = Some(status.version);
         if health.host_id.is_some_and(|id| id != status.host_id) {
             health

@@ -30,7 +30,7 @@ impl Rates {
 impl Operator<'_> {
     pub(in crate::verbs) async fn hot(&self, args: &HotArgs) -> Result<Report, VerbError> {
         let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
-        let (samples, silent) = probe::call_each(&hosts, |address| async move {
+        let (samples, silent) = probe::call_each(&self.calls, &hosts, |address| async move {
             let before = self.calls.shard_loads_of(address).await?;
             tokio::time::sleep(Duration::from_millis(args.interval)).await;
             Ok((before, self.calls.shard_loads_of(address).await?))

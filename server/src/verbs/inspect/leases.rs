@@ -20,7 +20,8 @@ impl Operator<'_> {
         let (started, mut found) = (Instant::now(), BTreeMap::new());
         let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
         loop {
-            let (replies, silent) = probe::call_each(&hosts, |address| self.calls.leases_of(address)).await;
+            let (replies, silent) =
+                probe::call_each(&self.calls, &hosts, |address| self.calls.leases_of(address)).await;
             let listed = replies.into_iter().flat_map(|(_, reply)| reply.shards);
             found.extend(listed.map(|shard| (shard.shard_id, shard.leases)));
             let shards = self

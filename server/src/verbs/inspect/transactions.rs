@@ -12,7 +12,8 @@ use crate::verbs::{Exit, VerbError, documents, probe};
 impl Operator<'_> {
     pub(in crate::verbs) async fn transactions(&self) -> Result<Report, VerbError> {
         let hosts = self.calls.hosts().await.map_err(self.failed())?.hosts;
-        let (replies, silent) = probe::call_each(&hosts, |address| self.calls.transactions_of(address)).await;
+        let (replies, silent) =
+            probe::call_each(&self.calls, &hosts, |address| self.calls.transactions_of(address)).await;
         for host in &silent {
             notice(format!("host {} is not listed: {}", host.host_id, host.cause));
         }

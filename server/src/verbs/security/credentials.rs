@@ -11,12 +11,6 @@ use crate::cli::{CertVerb, Cli, Command, CredentialArgs, SecurityVerb};
 
 /// A process runs one command, and asks for a password once.
 static TLS: OnceLock<TlsConnector> = OnceLock::new();
-static RELAYS: OnceLock<Vec<String>> = OnceLock::new();
-
-/// The addresses of `--connect`, whose hosts can relay a call to one that is out of reach.
-pub(in crate::verbs) fn relays() -> &'static [String] {
-    RELAYS.get().map_or(&[], Vec::as_slice)
-}
 
 pub(in crate::verbs) fn client_config(addresses: &[String]) -> ClientConfig {
     match TLS.get() {
@@ -27,7 +21,6 @@ pub(in crate::verbs) fn client_config(addresses: &[String]) -> ClientConfig {
 
 /// Reads the certificates and the password, if the command calls a cluster.
 pub(crate) fn use_credentials(cli: &Cli) -> Result<(), SecurityError> {
-    RELAYS.get_or_init(|| cli.connect.connect.clone());
     let args = &cli.credentials;
     let tls = match &cli.command {
         Command::Dev(_)

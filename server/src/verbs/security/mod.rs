@@ -14,8 +14,8 @@ use client::{AdminClient, AdminError};
 use serde_json::{Value, json};
 
 pub(crate) use cert::cert;
+pub(super) use credentials::client_config;
 pub(crate) use credentials::use_credentials;
-pub(super) use credentials::{client_config, relays};
 pub(crate) use mode::security;
 pub(crate) use rights::{role, user};
 

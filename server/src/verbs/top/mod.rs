@@ -92,8 +92,8 @@ impl Watcher<'_> {
         .map_err(connect::failed(self.connect, "godwit admin status"))?;
         let hosts = hosts.hosts;
         let ((usage, _), (loads, _)) = tokio::join!(
-            probe::call_each(&hosts, |address| calls.usage_of(address)),
-            probe::call_each(&hosts, |address| calls.load_of(address))
+            probe::call_each(&calls, &hosts, |address| calls.usage_of(address)),
+            probe::call_each(&calls, &hosts, |address| calls.load_of(address))
         );
         Ok(Look {
             at_ms: SystemClock.now_ms(),
