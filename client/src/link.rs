@@ -39,6 +39,8 @@ use crate::{
 
 /// What a frame's requests may have before the host has said how much it takes.
 const UNASKED_BYTES_MAX: usize = 64 << 10;
+/// How a host of another cluster begins its refusal. The frame has no code for it.
+const OTHER_CLUSTER: &str = "this is cluster ";
 
 /// A stream to a host, from the decision to connect until it breaks.
 pub(crate) struct Link {
@@ -220,7 +222,7 @@ impl Link {
                 Closed::lost("the host no longer needs a relay")
             }
         };
-        if self.state().requests_bytes_max.is_none() {
+        if self.state().requests_bytes_max.is_none() || closed.cause.starts_with(OTHER_CLUSTER) {
             relay::note_silence(&self.address, path, &self.shared);
         }
         closed

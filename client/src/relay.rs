@@ -43,7 +43,7 @@ pub(crate) struct Reachability(Mutex<Known>);
 struct Known {
     /// Addresses whose last direct connection succeeded, the latest first.
     direct: VecDeque<String>,
-    /// Addresses that accept connections and do not answer, as a proxy does that cannot reach its host.
+    /// Addresses at which something else accepts connections: another server, or a proxy that cannot reach its host.
     silent: BTreeSet<String>,
     /// Until when no relay is asked for an address.
     paused: BTreeMap<String, Duration>,
@@ -73,7 +73,10 @@ pub(crate) async fn connect(address: &str, shared: &Shared) -> io::Result<(Strea
         Err(_) => select(direct, relayed).await,
     };
     match first {
-        Either::Left((Err(error), relayed)) if Rejection::find(&error).is_none() => {
+        // A failed handshake may be another server's. Refused credentials are the cluster's own answer.
+        Either::Left((Err(error), relayed))
+            if !matches!(Rejection::find(&error), Some(Rejection::Credentials(_))) =>
+        {
             Ok((relayed.await.ok_or(error)?, Path::Relayed))
         }
         Either::Left((outcome, _)) => Ok((outcome?, Path::Direct)),
@@ -85,7 +88,7 @@ pub(crate) async fn connect(address: &str, shared: &Shared) -> io::Result<(Strea
     }
 }
 
-/// Notes that a stream ended without any answer, so that the next connection takes the other path.
+/// Notes that a stream ended without any answer from its host, so that the next connection takes the other path.
 pub(crate) fn note_silence(address: &str, path: Path, shared: &Shared) {
     let mut known = known(shared);
     known.forget(address);

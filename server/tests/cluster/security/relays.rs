@@ -33,6 +33,22 @@ impl Connector for PortForward {
     }
 }
 
+/// [`FORWARD`] leads to `host`, and every other address to `stranger`.
+struct Misdirected {
+    host: String,
+    stranger: String,
+}
+
+impl Connector for Misdirected {
+    fn connect(&self, address: &str) -> BoxFuture<io::Result<Box<dyn ByteStream>>> {
+        TcpConnector.connect(if address == FORWARD {
+            &self.host
+        } else {
+            &self.stranger
+        })
+    }
+}
+
 async fn ask_relay(stream: &mut Box<dyn ByteStream>, target: &str) -> io::Result<u8> {
     let length = u8::try_from(target.len()).unwrap();
     stream
@@ -99,4 +115,29 @@ async fn an_address_that_accepts_and_then_closes_is_relayed() {
     let client = Client::connect(config).await.unwrap();
     client.put("key", "value").await.unwrap();
     assert_eq!(client.get("key").await.unwrap().pair.unwrap().value, "value");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_address_that_leads_to_another_server_is_relayed() {
+    let (open, other) = (Cluster::start(1, 1).await, Cluster::start(1, 1).await);
+    let (secure, other_secure) = (
+        Secure::describe(1).start().await,
+        Secure::describe(1).start().await,
+    );
+    let config = |cluster: &Cluster, stranger: &Cluster| {
+        let mut config = ClientConfig::new([FORWARD]);
+        config.connector = Arc::new(Misdirected {
+            host: cluster.hosts[0].address.clone(),
+            stranger: stranger.hosts[0].address.clone(),
+        });
+        config.deadline = PATIENCE;
+        config
+    };
+    let with_tls = config(&secure.cluster, &other_secure.cluster).with_tls(secure.tls("client.root"));
+    for config in [config(&open, &other), with_tls] {
+        let client = Client::connect(config).await.unwrap();
+        client.put("key", "value").await.unwrap();
+        assert_eq!(client.get("key").await.unwrap().pair.unwrap().value, "value");
+    }
+    assert!(other.client().await.get("key").await.unwrap().pair.is_none());
 }
