@@ -61,6 +61,18 @@ impl EtcdConfig {
         )
     }
 
+    /// Each keyspace with a client CA, and each entry of `listen` that reaches it without that CA.
+    pub fn bypasses(&self) -> impl Iterator<Item = (&str, &str)> {
+        let guarded = self.trusted_ca_file.iter().map(|file| Self::split(file).0);
+        guarded.flat_map(move |keyspace| {
+            self.listen
+                .iter()
+                .filter(move |entry| [keyspace, Self::SHARED].contains(&Self::split(entry).0))
+                .filter(move |entry| self.files_of(entry).is_none())
+                .map(move |entry| (keyspace, entry.as_str()))
+        })
+    }
+
     /// The own files of an entry of `listen`.
     pub(crate) fn files_of(&self, entry: &str) -> Option<ListenerFiles> {
         let find = |files: &[String]| {
@@ -77,5 +89,26 @@ impl EtcdConfig {
             own,
             ca: find(&self.trusted_ca_file),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_and_plaintext_listeners_bypass_a_client_ca() {
+        let list = |entries: &str| Vec::from_iter(entries.split(' ').map(str::to_owned));
+        let config = EtcdConfig {
+            listen: list("h:1 a=h:2 a=http://h:3 b=h:4 *=h:5"),
+            cert_file: list("a=crt b=crt"),
+            key_file: list("a=key b=key"),
+            trusted_ca_file: list("a=ca"),
+            ..EtcdConfig::default()
+        };
+        assert_eq!(
+            Vec::from_iter(config.bypasses()),
+            [("a", "a=http://h:3"), ("a", "*=h:5")]
+        );
     }
 }

@@ -348,6 +348,12 @@ async fn a_listener_has_its_own_certificate_and_client_ca() {
         ),
     ]);
     let secure = secure.start().await;
+    crate::harness::until("the shared listener is warned of", || {
+        secure.cluster.hosts[0]
+            .log()
+            .contains("without checking etcd.trusted_ca_file")
+    })
+    .await;
     for path in ["/livez", "/health"] {
         assert_eq!(
             http::fetch(&monitor, &format!("GET {path}"), &[], "").await.0,
