@@ -1,7 +1,7 @@
 //! Streams this host's replica as a snapshot in etcd's format.
 //!
-//! A snapshot holds a copy of the keys and pins a view of the file. So only a few run at once, and one that its
-//! client does not read is given up.
+//! A snapshot holds a copy of the keys and pins a view of the file. So it waits for room in the memory budget, only
+//! a few run at once, and one that its client does not read is given up.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use godwit_etcdfile::{Contents, Outline};
+use godwit_http::budget::{Reservation, Stage};
 use storage::shard::ShardStore;
 use storage::shard::keyspace::{self, PinnedPair};
 use tokio::sync::mpsc;
@@ -30,9 +31,13 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(crate) type Blobs = BoxStream<'static, Result<pb::SnapshotResponse, Status>>;
-type Pieces = Box<dyn Iterator<Item = Result<Vec<u8>, keyspace::Error>> + Send>;
 /// `None` follows the last blob.
 type Sender = mpsc::Sender<Result<Option<pb::SnapshotResponse>, Status>>;
+
+struct Pieces {
+    rest: Box<dyn Iterator<Item = Result<Vec<u8>, keyspace::Error>> + Send>,
+    _room: Reservation,
+}
 
 pub(crate) async fn snapshot(store: Arc<Store>, request: ReplicaSnapshotRequest) -> Result<Blobs, Error> {
     timeout(CATCH_UP_TIMEOUT, catch_up(&store, request.revision_min))
@@ -72,8 +77,13 @@ async fn catch_up(store: &Store, revision_min: u64) {
 
 async fn send(store: &Store, contents: Contents, sender: &Sender) -> Result<(), Error> {
     let _permit = store.snapshots.acquire().await;
-    let shard = store.front.host.shard(store.shard).ok_or(Error::NoLeader)?.store;
-    let (mut remaining_bytes, mut pieces) = store.front.long_read(move || begin(&shard, contents)).await;
+    let replica = || store.front.host.shard(store.shard).ok_or(Error::NoLeader);
+    let shard = replica()?.store;
+    let bytes = store.front.long_read(move || shard.image_bytes()).await;
+    let room = store.account.wait_for(Stage::Snapshot, bytes).await;
+    let shard = replica()?.store;
+    let (mut remaining_bytes, mut pieces) =
+        store.front.long_read(move || begin(&shard, contents, room)).await;
     while remaining_bytes > 0 {
         let read;
         (read, pieces) = store
@@ -96,7 +106,8 @@ async fn send(store: &Store, contents: Contents, sender: &Sender) -> Result<(), 
     Ok(())
 }
 
-fn begin(shard: &ShardStore, contents: Contents) -> (u64, Pieces) {
+/// The pieces own `room`, since a read goes on when its call is canceled.
+fn begin(shard: &ShardStore, contents: Contents, room: Reservation) -> (u64, Pieces) {
     let keyspace::Image {
         revision,
         leases,
@@ -112,13 +123,19 @@ fn begin(shard: &ShardStore, contents: Contents) -> (u64, Pieces) {
         ..contents
     };
     let (bytes, pieces) = godwit_etcdfile::write(contents, outlines, pairs.into_iter().map(PinnedPair::read));
-    (bytes, Box::new(pieces))
+    (
+        bytes,
+        Pieces {
+            rest: Box::new(pieces),
+            _room: room,
+        },
+    )
 }
 
 fn read_on(pieces: &mut Pieces) -> Result<Vec<u8>, keyspace::Error> {
     let mut bytes = Vec::new();
     while bytes.len() < 4 * BLOB_BYTES
-        && let Some(piece) = pieces.next()
+        && let Some(piece) = pieces.rest.next()
     {
         bytes.extend_from_slice(&piece?);
     }

@@ -33,23 +33,26 @@ pub enum Stage {
     Reply,
     /// Results and events of the other services.
     Response,
+    /// The key lists of snapshots in etcd's format. In another pool they would hold up reads for minutes.
+    Snapshot,
     /// Small reservations whose own stage is full.
     Spare,
 }
 
 impl Stage {
     /// Every stage.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Call,
         Self::Upload,
         Self::Frame,
         Self::Request,
         Self::Reply,
         Self::Response,
+        Self::Snapshot,
         Self::Spare,
     ];
 
-    /// Of the host's memory. Together they make 60.
+    /// Of the host's memory. Together they make 62.
     fn percent(self) -> usize {
         match self {
             Self::Call => 9,
@@ -58,7 +61,7 @@ impl Stage {
             Self::Request => 5,
             Self::Reply => 8,
             Self::Response => 14,
-            Self::Spare => 2,
+            Self::Snapshot | Self::Spare => 2,
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use client::proto::{self as native, request::Op};
 use futures_util::future::join_all;
-use godwit_etcd::pb;
+use godwit_etcd::{Endpoint, pb};
 use godwit_plain::proto::{self as plain, store_client::StoreClient};
 use prost::Message;
 use tokio::io::AsyncWriteExt;
@@ -208,4 +208,34 @@ async fn neither_many_watches_nor_many_cancelled_calls_block_a_channel() {
         .events
         .is_empty()
     {}
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_waits_for_room_for_its_keys() {
+    let (host, path) = (Small::start().await, "/etcdserverpb.Maintenance/Snapshot");
+    let etcd = godwit_etcd::Client::new(host.address_of(path)).unwrap();
+    for byte in 1..=5 {
+        let put = pb::PutRequest {
+            key: vec![byte; MIB].into(),
+            ..Default::default()
+        };
+        eventually("a long key is written", || async {
+            etcd.call(put.clone()).await.map_err(|status| status.to_string())
+        })
+        .await;
+    }
+    let mut first = host.connect(path).await;
+    let unread = first.start(&[]).await.unwrap();
+    until("its keys are counted", || {
+        host.metric(r#"godwit_memory_reserved_bytes{pool="snapshot"}"#) > 5 * MIB
+    })
+    .await;
+
+    let (shortages, mut second) = (host.metric(SHORTAGES), host.connect(path).await);
+    let waiting = tokio::spawn(async move { second.call(&[], usize::MAX).await });
+    until("the second waits", || host.metric(SHORTAGES) > shortages).await;
+    drop((unread, first));
+    let (bytes, text) = waiting.await.unwrap();
+    assert!(bytes > 5 * MIB, "{text}");
+    host.wait_until_released().await;
 }

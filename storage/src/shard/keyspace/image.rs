@@ -23,6 +23,14 @@ pub struct PinnedPair {
 }
 
 impl ShardStore {
+    /// The memory that [`Self::image`] would take now, roughly. Walks the whole index.
+    pub fn image_bytes(&self) -> usize {
+        let inner = self.shared.read();
+        let keys = inner.state.keys.live_range(&[], None);
+        // Sorting takes up to a second copy of the list.
+        keys.map(|(key, _)| key.len() + 2 * size_of::<PinnedPair>()).sum()
+    }
+
     /// The keyspace now. Walks the whole index, and reads no row.
     pub fn image(&self) -> Image {
         let inner = self.shared.read();
