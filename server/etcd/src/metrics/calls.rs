@@ -23,6 +23,10 @@ const COMMON: [Method; 5] = [
     Method::Watch,
     Method::LeaseKeepAlive,
 ];
+/// etcd's, and the threshold of its alert. Without that one, a call of 101 ms is interpolated to 249 ms.
+const BUCKETS: [f64; 12] = [
+    0.005, 0.01, 0.025, 0.05, 0.1, 0.15, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+];
 /// grpc-go's names, by number.
 const CODES: [&str; 17] = [
     "OK",
@@ -95,7 +99,8 @@ impl CallMetrics {
                 &LABELS,
             )?,
             durations: HistogramVec::new(
-                HistogramOpts::new("grpc_server_handling_seconds", "Duration of calls of etcd's API."),
+                HistogramOpts::new("grpc_server_handling_seconds", "Duration of calls of etcd's API.")
+                    .buckets(BUCKETS.into()),
                 &LABELS[..3],
             )?,
             received_bytes: IntCounter::new(
@@ -188,6 +193,10 @@ impl Drop for Observation {
     fn drop(&mut self) {
         let (metrics, labels) = (&self.store.metrics, labels(self.method, self.code));
         metrics.handled.with_label_values(&labels).inc();
+        // These wait for another client, which etcd's alert would take for a slow server.
+        if matches!(self.method, Method::Lock | Method::Campaign) {
+            return;
+        }
         metrics
             .durations
             .with_label_values(&labels[..3])

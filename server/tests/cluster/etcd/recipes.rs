@@ -35,6 +35,15 @@ async fn a_lock_passes_on_in_order_and_skips_a_waiter_that_left() {
     let last = last.await.unwrap();
     assert_eq!((&last.key[..], last.header), (&b"m/c"[..], released.header));
 
+    let (_, metrics) = crate::http::fetch(&served.addresses[0], "GET /metrics", &[], "").await;
+    let is_timed = |method: &str| {
+        let series = format!("grpc_server_handling_seconds_bucket{{grpc_method=\"{method}\"");
+        metrics
+            .lines()
+            .any(|line| line.starts_with(&series) && line.contains("le=\"0.15\""))
+    };
+    assert!(is_timed("Range") && !is_timed("Lock"), "{metrics}");
+
     let lease = grant(&client, 0, 3).await;
     client
         .call(pb::LockRequest {
