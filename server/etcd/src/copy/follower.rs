@@ -14,8 +14,10 @@ use tonic::Status;
 
 use super::export::{LEASES_AT_ONCE, all_keys};
 use super::loader::COMMAND_BYTES;
+use super::read_back::ReadBack;
 use super::{LoadError, Loader, Summary, summarize};
 use crate::admin::Remote;
+use crate::limits::Limits;
 use crate::pb::watch_request::RequestUnion;
 use crate::{Client, Endpoint, pb};
 
@@ -49,6 +51,7 @@ pub struct Follower {
     watch: Option<Watch>,
     /// Of etcd's leases, as last listed.
     ttls: BTreeMap<i64, i64>,
+    read_back: ReadBack,
     last_put: Instant,
     /// When to compact the copy next, and at which revision.
     compaction: (Instant, i64),
@@ -63,6 +66,7 @@ impl Follower {
             revision: loader.revision(),
             watch: None,
             ttls: BTreeMap::new(),
+            read_back: ReadBack::new(Limits::of(&loader.settings).operations_max),
             last_put: Instant::now(),
             compaction: (Instant::now() + COMPACTION_INTERVAL, loader.revision()),
         })
@@ -78,7 +82,7 @@ impl Follower {
         self.last_put.elapsed()
     }
 
-    /// Replays all that etcd had acknowledged before the call.
+    /// Replays all that etcd had acknowledged before the call, and reads the changed keys back.
     pub async fn catch_up(&mut self, etcd: &Client) -> Result<(), FollowError> {
         let mut kept = self.watch.take();
         let target = at_source(current_revision(etcd)).await?;
@@ -94,6 +98,7 @@ impl Follower {
             kept = Some(watch);
         }
         self.watch = kept;
+        self.read_back.verify(&self.copy).await?;
         self.compact().await;
         Ok(())
     }
@@ -164,6 +169,7 @@ impl Follower {
             changes.extend(whole.changes);
         }
         self.send(changes, Vec::new()).await?;
+        pairs.iter().for_each(|pair| self.read_back.note(pair));
         self.revision = pairs.last().map_or(self.revision, |last| last.mod_revision);
         if pairs.iter().any(|pair| pair.version > 0) {
             self.last_put = Instant::now();

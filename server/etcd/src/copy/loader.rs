@@ -52,7 +52,7 @@ pub enum LoadError {
 /// A load in progress.
 pub struct Loader {
     admin: Admin,
-    settings: Keyspace,
+    pub(super) settings: Keyspace,
     existing: Existing,
     realm: Realm,
     staging: ShardId,

@@ -7,6 +7,7 @@
 mod export;
 mod follower;
 mod loader;
+mod read_back;
 mod saved;
 pub mod snapshot;
 mod stored;

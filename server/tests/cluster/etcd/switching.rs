@@ -3,8 +3,11 @@
 use std::process::Stdio;
 
 use futures_util::stream::{self, TryStreamExt};
+use godwit_etcd::admin::Admin;
+use godwit_etcd::copy::{Existing, FollowError, Follower, LoadError, Loader};
 use godwit_etcd::pb::{self, request_op::Request::RequestPut};
 use godwit_etcd::{Client, Endpoint};
+use placement::Keyspace;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 
 use super::files::{DATABASE, OLDER_DATABASE, SNAPSHOT, read, write_member};
@@ -242,5 +245,38 @@ async fn a_following_import_has_every_revision_across_a_restart() {
             source.addresses[0]
         ),
         "keyspace drop",
+    );
+}
+
+#[tokio::test]
+async fn a_follower_finds_a_wrong_value_at_the_right_revision() {
+    let served = Served::start(1, &[]).await;
+    let (source, admin) = (
+        served.client(0),
+        Admin::connect(&served.cluster.addresses()).await.unwrap(),
+    );
+    let settings = Keyspace {
+        txn_ops_max: Some(2),
+        ..Keyspace::named("other")
+    };
+    let loader = Loader::begin(&admin, settings, 1, Existing::Refuse)
+        .await
+        .unwrap();
+    let mut follower = Follower::begin(&loader).await.unwrap();
+    for key in ["a", "b", "c", "a"] {
+        write(&source, key, "first").await;
+    }
+    follower.catch_up(&source).await.unwrap();
+
+    // The copy skips a revision that it has already.
+    let staging = admin.find("other.importing").await.unwrap().unwrap();
+    admin.open(staging.shard).call(put("c", "wrong")).await.unwrap();
+    for key in ["c", "a", "b"] {
+        write(&source, key, "right").await;
+    }
+    let outcome = follower.catch_up(&source).await;
+    assert!(
+        matches!(outcome, Err(FollowError::Copy(LoadError::Differs))),
+        "{outcome:?}"
     );
 }
