@@ -104,7 +104,8 @@ pub(crate) struct TransactionsArgs {
     #[arg(long, default_value_t = 9, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) rounds: u32,
     /// The length of each measurement in a round.
-    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(100..))]
+    #[arg(long, value_name = "MS", default_value_t = 1_000)]
+    #[arg(value_parser = clap::value_parser!(u32).range(100..))]
     pub(crate) turn_ms: u32,
     /// Another build of `godwit`, to compare the CPU time of plain puts and gets with.
     #[arg(long, value_name = "PATH")]
@@ -156,7 +157,7 @@ pub(crate) struct GeoArgs {
     /// Days of the trace to replay.
     #[arg(
         long,
-        value_name = "N",
+        value_name = "DAYS",
         default_value_t = 2,
         default_value_if("quick", "true", "1"),
         default_value_if("no_model", "true", "1")
@@ -206,7 +207,8 @@ pub(crate) struct CompareArgs {
     pub(crate) keys: Vec<Keys>,
     #[arg(long, value_delimiter = ',')]
     pub(crate) clients: Vec<usize>,
-    #[arg(long, value_delimiter = ',')]
+    /// The sizes of values.
+    #[arg(long, value_name = "BYTES", value_delimiter = ',')]
     pub(crate) value_bytes: Vec<usize>,
     #[arg(long, value_delimiter = ',')]
     pub(crate) shards: Vec<u32>,
@@ -327,7 +329,8 @@ pub(crate) struct MigrateArgs {
     #[arg(long, default_value_t = 16)]
     pub(crate) connections: usize,
     /// Seconds of load before the change. Beyond the retention, 300, versions die as fast as they come.
-    #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) before_s: u64,
     /// Of load at most: it ends a while after the change.
     #[arg(long, default_value_t = 600.0)]
@@ -470,6 +473,22 @@ mod tests {
     use clap::CommandFactory;
 
     use super::*;
+
+    #[test]
+    fn a_value_with_a_unit_equals_its_bare_number() {
+        for (flag, text, number) in [
+            ("soak --duration-s", "40m", "2400"),
+            ("soak --retention-ms", "1m", "60000"),
+            ("profile --seconds", "500ms", "0.5"),
+            ("compare --peer etcd --value-bytes", "16,4KiB", "16,4096"),
+        ] {
+            let [with_unit, bare] = [text, number].map(|value| {
+                let line = format!("bench {flag} {value}");
+                format!("{:?}", server::cli::parse_with_units::<Cli>(line.split(' ')))
+            });
+            assert_eq!(with_unit, bare);
+        }
+    }
 
     #[test]
     fn every_measurement_takes_what_all_of_them_take() {

@@ -20,7 +20,6 @@ use bench::soak::{SoakReport, soak};
 use bench::training::{TrainingOptions, training};
 use bench::transactions::{TransactionOptions, transactions};
 use bench::watch::{WatchLoad, watch};
-use clap::Parser;
 use server::demo::{Source, Workload};
 
 use cli::{
@@ -41,7 +40,7 @@ fn main() -> ExitCode {
     if arguments.peek().is_some_and(|first| first == "godwit") {
         return server::program::main(arguments);
     }
-    let command = Cli::parse().command;
+    let command = server::cli::parse_with_units::<Cli>(std::env::args_os()).command;
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(e) => {

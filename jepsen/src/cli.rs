@@ -74,7 +74,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_delimiter = ',')]
     pub(crate) nemesis: Vec<String>,
     /// How long faults go on
-    #[arg(long, value_name = "S", default_value_t = 60)]
+    #[arg(long, default_value_t = 60)]
     pub(crate) seconds: u64,
     /// Where every choice comes from [default: a random one, which is printed]
     #[arg(long)]

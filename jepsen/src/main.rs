@@ -8,7 +8,6 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::Parser;
 use jepsen::judge::{Demands, Judgement, judge_files};
 use jepsen::mutants::Hunting;
 use jepsen::process::{Entry, NetworkKind, enter_client_namespace};
@@ -27,7 +26,7 @@ fn main() -> ExitCode {
     if arguments.peek().is_some_and(|first| first == "godwit") {
         return server::program::main(arguments);
     }
-    let ended = match Cli::parse().command {
+    let ended = match server::cli::parse_with_units::<Cli>(std::env::args_os()).command {
         Command::Run(args) => match enter(args.network) {
             Ok(Some(code)) => return code,
             Ok(None) => run(&args),

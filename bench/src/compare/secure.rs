@@ -26,7 +26,7 @@ pub struct SecureOptions {
     #[arg(long, value_delimiter = ',', default_value = "1,256")]
     pub clients: Vec<usize>,
     /// Bytes of a value
-    #[arg(long, default_value_t = 256)]
+    #[arg(long, value_name = "BYTES", default_value_t = 256)]
     pub value_bytes: usize,
     /// Shards of each cluster
     #[arg(long, default_value_t = 1)]

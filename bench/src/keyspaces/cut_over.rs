@@ -30,7 +30,8 @@ pub struct CutOverOptions {
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..))]
     megabytes: u32,
     /// The size of a value.
-    #[arg(long, default_value_t = 5_000, value_parser = value_parser!(u32).range(1..=500_000))]
+    #[arg(long, value_name = "BYTES", default_value_t = 5_000)]
+    #[arg(value_parser = value_parser!(u32).range(1..=500_000))]
     value_bytes: u32,
     /// Puts a second to etcd during the import.
     #[arg(long, default_value_t = 200, value_parser = value_parser!(u32).range(1..))]

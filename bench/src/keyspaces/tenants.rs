@@ -22,7 +22,8 @@ pub struct TenantsOptions {
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u32).range(1..))]
     megabytes: u32,
     /// The size of a value.
-    #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..=500_000))]
+    #[arg(long, value_name = "BYTES", default_value_t = 1_000)]
+    #[arg(value_parser = value_parser!(u32).range(1..=500_000))]
     value_bytes: u32,
     /// Each tenant's operations a second.
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(1..))]

@@ -32,7 +32,8 @@ const INTERVALS_PER_MOVE: usize = 3;
 #[derive(Clone, Debug, Default, Args, Serialize)]
 pub struct SoakOptions {
     /// The length of the run. It should be eight times the retention period, or more.
-    #[arg(long, default_value_t = 2_400, value_parser = value_parser!(u32).range(4..=10_000_000))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 2_400)]
+    #[arg(value_parser = value_parser!(u32).range(4..=10_000_000))]
     pub duration_s: u32,
     /// Offers at most this many operations per second. Without it, the clients go as fast as they can.
     #[arg(long, value_name = "PER_S", value_parser = value_parser!(u32).range(1..))]
@@ -41,7 +42,7 @@ pub struct SoakOptions {
     #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(2 * u64::from(WORKERS)..))]
     pub keys: u64,
     /// The retention period of the shards and the keyspace.
-    #[arg(long, default_value_t = HostConfig::default().limits.retention_ms)]
+    #[arg(long, value_name = "MS", default_value_t = HostConfig::default().limits.retention_ms)]
     pub retention_ms: u64,
     /// The seed of the operations.
     #[arg(long, default_value_t = 1)]

@@ -59,5 +59,6 @@ pub use security::{
 pub use serve::ServeArgs;
 pub use tools::{BundleArgs, CanStopArgs, HotArgs, ImportArgs, LockArgs, RangeArgs, VersionArgs};
 pub use top::TopArgs;
+pub use units::parse_with_units;
 pub(crate) use units::with_units;
 pub use windows::{DayArg, WindowAddArgs, WindowArgs, WindowRemoveArgs, WindowVerb};

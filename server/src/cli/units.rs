@@ -4,11 +4,18 @@
 
 use std::any::TypeId;
 use std::error::Error;
+use std::ffi::OsString;
 use std::time::Duration;
 
-use clap::{Arg, Command};
+use clap::{Arg, Command, Parser};
 
 use crate::config::Unit;
+
+/// As [`Parser::parse_from`], with units. For the workspace's other programs.
+pub fn parse_with_units<P: Parser>(arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> P {
+    let matches = with_units(P::command()).get_matches_from(arguments);
+    P::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+}
 
 /// Makes the command and all below it accept units.
 pub(crate) fn with_units(command: Command) -> Command {
@@ -29,12 +36,20 @@ fn accept(arg: Arg) -> Arg {
     let arg = match arg.get_value_parser().type_id() {
         id if id == TypeId::of::<u64>() => convert::<u64>(arg, unit),
         id if id == TypeId::of::<u32>() => convert::<u32>(arg, unit),
+        id if id == TypeId::of::<usize>() => convert::<usize>(arg, unit),
+        id if id == TypeId::of::<f64>() && unit == Unit::SECONDS => arg.value_parser(parse_seconds),
         // Rates and settings read their units themselves.
         _ if unit == Unit::Bytes => arg,
         _ => return arg,
     };
     let help = arg.get_help().map(ToString::to_string).unwrap_or_default();
     arg.help(format!("{help} [takes a unit, as in {example}]"))
+}
+
+/// Seconds that may have a fraction. This replaces the flag's own parser.
+fn parse_seconds(text: &str) -> Result<f64, Box<dyn Error + Send + Sync>> {
+    text.parse()
+        .or_else(|_| Ok(Unit::MILLIS.parse(text)? as f64 / 1e3))
 }
 
 fn convert<T: Clone + Send + Sync + 'static>(arg: Arg, unit: Unit) -> Arg {
