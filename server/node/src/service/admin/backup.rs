@@ -89,7 +89,7 @@ impl BackupAdmin for AdminService {
 impl AdminService {
     /// Reads this host's placement replica, or else asks all others, since any of them may be the last one.
     async fn saved_policy(&self, request: Request<ExportSettingsRequest>) -> PolicyReply {
-        if self.host.placement().is_some() {
+        if self.host.live_placement().is_some() {
             self.catch_up().await;
             return self.look(|state| {
                 let due = state.active_migrations().count() + repairs(state, state.now_ms()).len();
