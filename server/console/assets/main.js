@@ -50,6 +50,8 @@ async function refresh() {
     confirmedAt = overview.age_s === null ? null : Date.now() - overview.age_s * 1000;
     showFreshness(overview.stale);
   } catch (error) {
+    // The console's own host may be the one that failed.
+    document.querySelector(".alarm.good")?.remove();
     showFreshness(`The console does not answer (${error.message}).`);
   }
 }

@@ -15,9 +15,14 @@ impl History {
     /// Records what the hosts served in the `elapsed_ms` up to `now_s`.
     pub(crate) fn record(&mut self, now_s: u64, elapsed_ms: u64, hosts: &[Served]) {
         for (columns, step_s) in self.0.iter_mut().zip(STEPS_S) {
-            let column = columns.entry(now_s / step_s).or_default();
-            column.ms += elapsed_ms;
-            hosts.iter().for_each(|served| column.add_requests(served));
+            // A poll that waits for silent hosts can span columns. Each gets the interval's mean.
+            let last = now_s / step_s;
+            let spanned = last - now_s.saturating_sub(elapsed_ms.div_ceil(1_000)) / step_s;
+            for age in 0..spanned.clamp(1, COLUMNS) {
+                let column = columns.entry(last - age).or_default();
+                column.ms += elapsed_ms;
+                hosts.iter().for_each(|served| column.add_requests(served));
+            }
             columns.retain(|number, _| number + COLUMNS > now_s / step_s);
         }
     }
@@ -59,5 +64,12 @@ mod tests {
         assert!(points[57].is_null() && points[59].is_null());
         history.record(305, 1_000, &[]);
         assert_eq!(history.0[0].len(), 1);
+
+        history.record(316, 11_000, &[host(110, 100)]);
+        let points = history.points(0, 316);
+        assert_eq!(
+            [57, 58, 59].map(|column| points[column]["rate"].as_f64()),
+            [0.0, 10.0, 10.0].map(Some)
+        );
     }
 }
