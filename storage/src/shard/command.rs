@@ -47,7 +47,7 @@ pub struct Mutation {
     /// Added by the host: the mutation is refused if it uses a lease with a key in one of these ranges.
     #[prost(message, repeated, tag = "70")]
     pub unwritable: Vec<KeyRun>,
-    /// Added by the host: the name of the user who owns a lease that this creates.
+    /// Added by the host: the name of the user who owns a lease or session that this creates.
     #[prost(bytes = "bytes", tag = "71")]
     pub user: Bytes,
     /// What to do. `None`: an operation that this program does not know.

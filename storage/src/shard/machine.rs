@@ -35,6 +35,7 @@ use super::request_ids::{REQUEST_IDS_RESERVE, RequestIds};
 use super::results::Results;
 use super::rules::Rules;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
+use super::session_order::Owner;
 use super::transaction::Acted;
 use crate::counter::COUNTER_MAX;
 use crate::seeded_bug;
@@ -350,7 +351,7 @@ impl State {
                     replayed: true,
                 }
             }
-            Ok(Admission::Open) => self.open_session(mutation.session),
+            Ok(Admission::Open) => self.open_session(mutation.session, Owner::named(self.owner_in(mutation))),
             Ok(Admission::Execute(change)) => {
                 let kind = self.execute(&change, stored, results);
                 self.remember(mutation, &kind);
@@ -670,11 +671,12 @@ impl State {
         true
     }
 
-    fn open_session(&mut self, session: u64) -> Outcome {
+    fn open_session(&mut self, session: u64, owner: Owner) -> Outcome {
         if self.is_upgraded() {
-            self.sessions.evict_for(session, &self.limits);
+            self.sessions
+                .evict_for(session, owner, self.clock_ms, &self.limits);
         }
-        match self.sessions.open(session, self.clock_ms, &self.limits) {
+        match self.sessions.open(session, owner, self.clock_ms, &self.limits) {
             Ok(()) => self.executed(OutcomeKind::SessionOpened),
             Err(TooManySessions) => self.refused(Refusal::TooManySessions),
         }

@@ -53,6 +53,7 @@ pub mod rewrite;
 mod rules;
 pub mod scrub;
 mod session;
+mod session_order;
 mod snapshot;
 pub mod store;
 mod transaction;

@@ -382,6 +382,8 @@ pub(crate) struct SessionBody {
     /// The session was evicted, and this record only blocks its id.
     #[prost(bool, tag = "4")]
     pub(crate) is_evicted: bool,
+    #[prost(fixed64, tag = "5")]
+    pub(crate) owner: u64,
 }
 
 /// The remembered outcome of one sequence of a session.

@@ -9,8 +9,8 @@
 //! session is opened and too many are open, the one idle longest is closed, the lowest id among
 //! equals, but only if it was idle for `evictable_idle_ms`, the longest deadline: until then its
 //! client may still be retrying, and closing it would let the retry run again under a new session.
-//! With none that old the opening is refused, unless the shard is upgraded (see `upkeep`): then the idlest
-//! is evicted, and leaves a tombstone (see `evicted`). Opening a session that is open closes nothing.
+//! With none that old the opening is refused, unless the shard is upgraded (see `upkeep`): then one is evicted
+//! (see `session_order`), and leaves a tombstone (see `evicted`). Opening an open session closes nothing.
 //!
 //! Left out: ids of expired sessions are not remembered. A client never opens an id a second time
 //! (it draws a new one), and no copy of its first opening is proposed after its deadline, which is
@@ -22,10 +22,13 @@ use super::evicted::Evicted;
 use super::fingerprint::Fingerprint;
 use super::limits::Limits;
 use super::record::{OutcomeBody, SessionBody};
+use super::session_order::{Owner, SessionOrder};
 use crate::seeded_bug;
 
 /// Tombstones for each session of the limit: by default 17,000 new sessions a second on one shard.
 const EVICTED_PER_SESSION_MAX: u64 = 256;
+/// Further tombstones for all but the user who has the most sessions.
+const EVICTED_PER_SESSION_RESERVE: u64 = 16;
 
 /// What is remembered of an executed mutation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +69,7 @@ pub(crate) struct TooManySessions;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 struct Session {
+    owner: Owner,
     last_active_ms: u64,
     forgotten_below: u64,
     outcomes: BTreeMap<u64, Remembered>,
@@ -75,8 +79,7 @@ struct Session {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sessions {
     open: BTreeMap<u64, Session>,
-    /// (last active, id) of each open session, the idlest first.
-    by_idleness: BTreeSet<(u64, u64)>,
+    by_idleness: SessionOrder,
     /// Ids whose session differs from the last checkpoint's, closed ones included.
     changed: BTreeSet<u64>,
     evicted: Evicted,
@@ -84,31 +87,58 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     /// Opens a session, or keeps it open. Closes the idlest where that makes room for it.
-    pub(crate) fn open(&mut self, id: u64, now_ms: u64, limits: &Limits) -> Result<(), TooManySessions> {
+    pub(crate) fn open(
+        &mut self,
+        id: u64,
+        owner: Owner,
+        now_ms: u64,
+        limits: &Limits,
+    ) -> Result<(), TooManySessions> {
         // As if it were opened and evicted again: the client learns from its next write, and draws a new id.
         if self.evicted.last_active_ms(id).is_some() {
             return Ok(());
         }
         if !self.open.contains_key(&id) {
             self.make_room(now_ms, limits)?;
-            let session = Session::default();
-            self.by_idleness.insert((session.last_active_ms, id));
+            let session = Session {
+                owner,
+                ..Session::default()
+            };
+            self.by_idleness
+                .insert(session.owner, (session.last_active_ms, id));
             self.open.insert(id, session);
         }
         self.touch(id, now_ms);
         Ok(())
     }
 
-    /// Evicts the least recently used sessions until there is room for `id`, or no room for tombstones.
-    pub(crate) fn evict_for(&mut self, id: u64, limits: &Limits) {
+    /// Evicts sessions until there is room for `id`, or no room for tombstones.
+    pub(crate) fn evict_for(&mut self, id: u64, opener: Owner, now_ms: u64, limits: &Limits) {
         if self.open.contains_key(&id) || self.evicted.last_active_ms(id).is_some() {
             return;
         }
         while self.open_count() >= limits.sessions_max
-            && self.evicted.count() < limits.sessions_max.saturating_mul(EVICTED_PER_SESSION_MAX)
-            && let Some(&(last_active_ms, idlest)) = self.by_idleness.first()
+            && let Some((owner, victim)) = self.by_idleness.victim(opener)
         {
-            self.evict(idlest, last_active_ms);
+            let reserve = if owner == opener {
+                0
+            } else {
+                EVICTED_PER_SESSION_RESERVE
+            };
+            if self.evicted.count()
+                >= limits
+                    .sessions_max
+                    .saturating_mul(EVICTED_PER_SESSION_MAX + reserve)
+            {
+                return;
+            }
+            // A session in which nobody can be retrying goes first, whoever owns it.
+            let (last_active_ms, victim) = self
+                .by_idleness
+                .idlest()
+                .filter(|(at_ms, _)| at_ms.saturating_add(limits.evictable_idle_ms) <= now_ms)
+                .unwrap_or(victim);
+            self.evict(victim, last_active_ms);
         }
     }
 
@@ -128,7 +158,7 @@ impl Sessions {
 
     /// Closes the sessions that were idle for longer than `idle_ms`.
     pub(crate) fn expire(&mut self, now_ms: u64, idle_ms: u64) {
-        while let Some(&(last_active_ms, id)) = self.by_idleness.first()
+        while let Some((last_active_ms, id)) = self.by_idleness.idlest()
             && last_active_ms.saturating_add(idle_ms) < now_ms
         {
             self.close(id);
@@ -174,9 +204,9 @@ impl Sessions {
     pub(crate) fn absorb(&mut self, other: Sessions) {
         for (id, theirs) in other.open {
             let ours = self.open.entry(id).or_default();
-            self.by_idleness.remove(&(ours.last_active_ms, id));
+            self.by_idleness.remove(ours.owner, (ours.last_active_ms, id));
             ours.absorb(theirs);
-            self.by_idleness.insert((ours.last_active_ms, id));
+            self.by_idleness.insert(ours.owner, (ours.last_active_ms, id));
             self.changed.insert(id);
         }
         // The side that evicted a session has lost outcomes that a retry may ask for.
@@ -240,11 +270,13 @@ impl Sessions {
             return false;
         };
         let session = Session {
+            owner: Owner(body.owner),
             last_active_ms: body.last_active_ms,
             forgotten_below: body.forgotten_below,
             outcomes,
         };
-        self.by_idleness.insert((session.last_active_ms, id));
+        self.by_idleness
+            .insert(session.owner, (session.last_active_ms, id));
         self.open.insert(id, session);
         true
     }
@@ -265,7 +297,7 @@ impl Sessions {
     /// within the last `evictable_idle_ms`.
     fn make_room(&mut self, now_ms: u64, limits: &Limits) -> Result<(), TooManySessions> {
         while self.open_count() >= limits.sessions_max.max(1) {
-            let Some(&(last_active_ms, idlest)) = self.by_idleness.first() else {
+            let Some((last_active_ms, idlest)) = self.by_idleness.idlest() else {
                 break;
             };
             if last_active_ms.saturating_add(limits.evictable_idle_ms) > now_ms {
@@ -282,16 +314,18 @@ impl Sessions {
         };
         // Those of one entry have one time.
         if session.last_active_ms != now_ms {
-            self.by_idleness.remove(&(session.last_active_ms, id));
+            self.by_idleness.insert(session.owner, (now_ms, id));
+            self.by_idleness
+                .remove(session.owner, (session.last_active_ms, id));
             session.last_active_ms = now_ms;
-            self.by_idleness.insert((now_ms, id));
         }
         self.changed.insert(id);
     }
 
     fn close(&mut self, id: u64) {
         if let Some(session) = self.open.remove(&id) {
-            self.by_idleness.remove(&(session.last_active_ms, id));
+            self.by_idleness
+                .remove(session.owner, (session.last_active_ms, id));
             self.changed.insert(id);
         }
     }
@@ -306,6 +340,7 @@ impl Session {
     }
 
     fn absorb(&mut self, other: Session) {
+        self.owner = self.owner.max(other.owner);
         self.last_active_ms = self.last_active_ms.max(other.last_active_ms);
         self.forgotten_below = self.forgotten_below.max(other.forgotten_below);
         for (sequence, outcome) in other.outcomes {
@@ -323,6 +358,7 @@ impl Session {
             last_active_ms: self.last_active_ms,
             forgotten_below: self.forgotten_below,
             is_evicted: false,
+            owner: self.owner.0,
             outcomes: match seeded_bug::is_on("B9") {
                 // Seeded bug B9: checkpoints and snapshots keep a session open and forget what it executed.
                 true => Vec::new(),
@@ -333,6 +369,11 @@ impl Session {
 
     fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
         let print = print.number(self.last_active_ms).number(self.forgotten_below);
+        // Scrubs must agree with older builds while those can be members.
+        let print = match self.owner {
+            Owner::NONE => print,
+            Owner(digest) => print.number(digest),
+        };
         self.outcomes.iter().fold(print, |print, (sequence, remembered)| {
             let code = u64::from(effect_code(remembered.effect));
             print.number(*sequence).number(code).number(remembered.revision)
@@ -395,7 +436,7 @@ mod tests {
     fn the_mark_forgets_and_never_goes_back() {
         let mut sessions = Sessions::default();
         assert_eq!(sessions.standing(1, 1), Standing::Closed);
-        sessions.open(1, 0, &limits(8)).unwrap();
+        sessions.open(1, Owner::NONE, 0, &limits(8)).unwrap();
         for sequence in [1, 3] {
             sessions.remember(1, sequence, DONE, 8);
         }
@@ -410,7 +451,7 @@ mod tests {
     #[test]
     fn outcomes_stay_bounded_without_a_mark() {
         let mut sessions = Sessions::default();
-        sessions.open(1, 0, &limits(8)).unwrap();
+        sessions.open(1, Owner::NONE, 0, &limits(8)).unwrap();
         for sequence in 1..=5 {
             sessions.remember(1, sequence, DONE, 2);
         }
@@ -422,10 +463,10 @@ mod tests {
     fn the_idlest_session_makes_room_and_the_idle_expire() {
         let mut sessions = Sessions::default();
         for (id, at_ms) in [(1, 10), (2, 5), (3, 15)] {
-            sessions.open(id, at_ms, &limits(2)).unwrap();
+            sessions.open(id, Owner::NONE, at_ms, &limits(2)).unwrap();
         }
         assert_eq!(sessions.standing(2, 1), Standing::Closed);
-        sessions.open(4, 20, &limits(2)).unwrap();
+        sessions.open(4, Owner::NONE, 20, &limits(2)).unwrap();
         assert_eq!(sessions.standing(1, 1), Standing::Closed);
         assert_eq!(sessions.standing(4, 1), Standing::New);
         sessions.expire(116, 100);
@@ -433,26 +474,32 @@ mod tests {
         assert_eq!(sessions.standing(4, 1), Standing::New);
         sessions.expire(121, 100);
         assert_eq!(sessions.count(), 0);
-        assert!(sessions.by_idleness.is_empty());
+        assert_eq!(sessions.by_idleness, SessionOrder::default());
     }
 
     #[test]
     fn a_session_that_was_active_is_not_closed_to_make_room() {
         let mut sessions = Sessions::default();
-        sessions.open(1, 10, &limits(2)).unwrap();
-        sessions.open(2, 11, &limits(2)).unwrap();
+        sessions.open(1, Owner::NONE, 10, &limits(2)).unwrap();
+        sessions.open(2, Owner::NONE, 11, &limits(2)).unwrap();
         sessions.remember(1, 1, DONE, 8);
         let before = sessions.clone();
-        assert_eq!(sessions.open(3, 14, &limits(2)), Err(TooManySessions));
+        assert_eq!(
+            sessions.open(3, Owner::NONE, 14, &limits(2)),
+            Err(TooManySessions)
+        );
         assert_eq!(sessions.open, before.open);
         // Already open: no room is needed, and the other one stays however idle it is.
-        sessions.open(1, 99, &limits(2)).unwrap();
+        sessions.open(1, Owner::NONE, 99, &limits(2)).unwrap();
         assert_eq!(sessions.standing(1, 1), Standing::Executed(DONE));
         assert_eq!(sessions.standing(2, 1), Standing::New);
-        sessions.open(3, 99, &limits(2)).unwrap();
+        sessions.open(3, Owner::NONE, 99, &limits(2)).unwrap();
         assert_eq!(sessions.standing(2, 1), Standing::Closed);
-        assert_eq!(sessions.open(4, 103, &limits(2)), Err(TooManySessions));
-        sessions.open(4, 104, &limits(2)).unwrap();
+        assert_eq!(
+            sessions.open(4, Owner::NONE, 103, &limits(2)),
+            Err(TooManySessions)
+        );
+        sessions.open(4, Owner::NONE, 104, &limits(2)).unwrap();
         assert_eq!(
             sessions.standing(1, 1),
             Standing::Closed,
@@ -463,8 +510,8 @@ mod tests {
     #[test]
     fn changes_are_given_out_once_and_restore_to_the_same() {
         let mut sessions = Sessions::default();
-        sessions.open(1, 3, &limits(1)).unwrap();
-        sessions.open(2, 8, &limits(1)).unwrap();
+        sessions.open(1, Owner::NONE, 3, &limits(1)).unwrap();
+        sessions.open(2, Owner::NONE, 8, &limits(1)).unwrap();
         sessions.remember(2, 1, DONE, 8);
         sessions.hear(2, 1, 9);
         let changed = sessions.take_changed();
@@ -478,5 +525,29 @@ mod tests {
         let mut unknown = changed[1].1.clone().unwrap();
         unknown.outcomes[0].kind = 9;
         assert!(!restored.restore(2, &unknown));
+    }
+
+    #[test]
+    fn a_flood_of_sessions_neither_evicts_nor_locks_out_other_users() {
+        let [ann, bob, zoe] = [b"ann", b"bob", b"zoe"].map(|name| Owner::named(name));
+        let open = |sessions: &mut Sessions, id, owner, now_ms| {
+            sessions.evict_for(id, owner, now_ms, &limits(4));
+            sessions.open(id, owner, now_ms, &limits(4)).is_ok()
+        };
+        let mut flooded = Sessions::default();
+        assert!(open(&mut flooded, 1, ann, 0));
+        let opened = (10..2_000).filter(|id| open(&mut flooded, *id, zoe, 1)).count();
+        assert_eq!(opened as u64, 3 + 4 * EVICTED_PER_SESSION_MAX);
+
+        let (mut restored, mut merged) = (Sessions::default(), Sessions::default());
+        assert!(flooded.bodies().all(|(id, body)| restored.restore(id, &body)));
+        merged.absorb(restored);
+        assert_eq!(merged.by_idleness, flooded.by_idleness);
+        assert!(open(&mut merged, 2, bob, 2) && !open(&mut merged, 3, zoe, 2));
+        assert_eq!([1, 2].map(|id| merged.standing(id, 1)), [Standing::New; 2]);
+
+        merged.evicted = Evicted::default();
+        assert!(open(&mut merged, 3, zoe, 5));
+        assert_eq!(merged.standing(1, 1), Standing::Closed, "idle past all deadlines");
     }
 }

@@ -2,12 +2,17 @@
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use client::proto::kv_client::KvClient;
+use client::proto::{Mutation, Put, Request, UnaryRequest, mutation, reply, request};
 use client::{Action, Compare, Transaction};
+use futures_util::{StreamExt, stream};
 use godwit_etcd::{Endpoint, pb};
+use prost::Message;
 
-use super::support::{Secure, refused};
+use super::support::{Secure, channel, refused};
+use crate::harness::eventually;
 
 const TTL: Duration = Duration::from_secs(600);
 
@@ -72,6 +77,51 @@ async fn both_branches_need_rights_over_shards() {
         refused(zoe.transact(transaction).await, "no write access");
     }
     assert_eq!(zoe.get("z/k").await.unwrap().pair, None);
+}
+
+/// A put of Zoe's that opens a session. Its request id makes a new shard turn on eviction at once.
+fn first_write(session: u64) -> UnaryRequest {
+    let mutation = Mutation {
+        session,
+        sequence: 1,
+        request_id: vec![1; 24].into(),
+        op: Some(mutation::Op::Put(Put {
+            key: "z/k".into(),
+            ..Put::default()
+        })),
+        ..Mutation::default()
+    };
+    let request = Some(Request {
+        op: Some(request::Op::Mutation(mutation.encode_to_vec().into())),
+        open_session_ms: UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 - 1_000,
+        ..Request::default()
+    });
+    UnaryRequest { hello: None, request }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_users_sessions_do_not_evict_anothers() {
+    let secure = with_two_users().await;
+    let (ann, began) = (secure.client(secure.tls("client.ann")).await, Instant::now());
+    ann.put("a/z", "v").await.unwrap();
+    let expired = ann.stats().sessions_expired;
+    let zoe = &KvClient::new(channel(secure.address(), secure.tls("client.zoe")));
+    let limits = storage::shard::Limits::default();
+    let open = |session| {
+        eventually("a session is opened", move || async move {
+            let answer = zoe.clone().call(first_write(session)).await;
+            match answer.map_err(|status| status.to_string())?.into_inner().result {
+                Some(reply::Result::Error(error)) => Err(error.message),
+                _ => Ok(()),
+            }
+        })
+    };
+    stream::iter(1..=limits.sessions_max)
+        .for_each_concurrent(64, open)
+        .await;
+    ann.put("a/z", "v").await.unwrap();
+    let was_idle = began.elapsed() >= Duration::from_millis(limits.evictable_idle_ms);
+    assert!(ann.stats().sessions_expired == expired || was_idle);
 }
 
 fn is_stored_in(path: &Path, text: &str) -> bool {

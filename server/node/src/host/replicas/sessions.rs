@@ -15,9 +15,10 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::proto::{Mutation, OpenSession, Request, mutation, request};
+use client::proto::{Request, request};
 use placement::{ClusterVersion, ShardId};
 use prost::Message;
+use storage::shard::command::{Mutation, OpenSession, Operation};
 use storage::shard::{Rules, ShardStore};
 
 use crate::host::{Host, LocalShard};
@@ -77,16 +78,19 @@ impl Timestamps {
         let life_ms = limits.evictable_idle_ms.min(limits.session_idle_ms);
         let clock_ms = store.clock_ms().max(stamp_ms);
         let wanted: BTreeMap<_, _> = requests.filter_map(session_to_open).collect();
-        let admitted = wanted.into_iter().filter_map(|((session, generation), from_ms)| {
-            let ceiling = self.confine(clock_ms, from_ms..from_ms.saturating_add(life_ms))?;
-            let open = Mutation {
-                session,
-                r#gen: generation,
-                op: Some(mutation::Op::OpenSession(OpenSession {})),
-                ..Mutation::default()
-            };
-            Some((Bytes::from(open.encode_to_vec()), ceiling))
-        });
+        let admitted = wanted
+            .into_iter()
+            .filter_map(|((session, generation, user), from_ms)| {
+                let ceiling = self.confine(clock_ms, from_ms..from_ms.saturating_add(life_ms))?;
+                let open = Mutation {
+                    session,
+                    r#gen: generation,
+                    user,
+                    operation: Some(Operation::OpenSession(OpenSession {})),
+                    ..Mutation::default()
+                };
+                Some((Bytes::from(open.encode_to_vec()), ceiling))
+            });
         admitted.unzip()
     }
 
@@ -150,13 +154,16 @@ impl Host {
     }
 }
 
-/// The session and range version that a request asks to open, and from when.
-fn session_to_open(request: &Request) -> Option<((u64, u64), u64)> {
+/// The session that a request asks to open, with its range version and its owner, and from when.
+fn session_to_open(request: &Request) -> Option<((u64, u64, Bytes), u64)> {
     let (Some(request::Op::Mutation(encoded)), 1..) = (&request.op, request.open_session_ms) else {
         return None;
     };
     let mutation = Mutation::decode(encoded.clone()).ok()?;
-    Some(((mutation.session, mutation.r#gen), request.open_session_ms))
+    Some((
+        (mutation.session, mutation.r#gen, mutation.user),
+        request.open_session_ms,
+    ))
 }
 
 #[cfg(test)]

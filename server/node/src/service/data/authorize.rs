@@ -59,7 +59,10 @@ impl<'a> Guard<'a> {
             Some(Op::Enqueue(enqueue)) => ("transaction", self.enqueue(enqueue)),
             // Its keys are checked in the reply.
             Some(Op::LeaseStatus(_)) => ("lease status", self.lease(Read)),
-            Some(Op::Mutation(encoded)) => ("write", self.mutation(ShardId(request.shard_id), encoded)),
+            Some(Op::Mutation(encoded)) => (
+                "write",
+                self.mutation(ShardId(request.shard_id), request.open_session_ms, encoded),
+            ),
             None => ("unknown", Err(Denied::Unknown)),
         };
         Some(reply::failure(request.id, self.enforce(action, checked).err()?))
@@ -165,7 +168,7 @@ impl<'a> Guard<'a> {
         }
     }
 
-    fn mutation(&self, shard: ShardId, encoded: &mut Bytes) -> Result<(), Denied> {
+    fn mutation(&self, shard: ShardId, open_session_ms: u64, encoded: &mut Bytes) -> Result<(), Denied> {
         let mutation = Mutation::decode(encoded.clone()).map_err(|_| Denied::Unknown)?;
         let operation = mutation.operation.as_ref().ok_or(Denied::Unknown)?;
         // In every mode, since a retry must name the same session after the mode has changed.
@@ -175,7 +178,7 @@ impl<'a> Guard<'a> {
                 is_within_share: (!mutation.request_id.is_empty()).then(|| {
                     crate::sync::lock(&self.security.request_ids).count(&user.name, self.host.now_ms())
                 }),
-                ..bound_ids(&user.name, &mutation)
+                ..bound_ids(&user.name, &mutation, open_session_ms)
             };
             let mut amended = Vec::with_capacity(encoded.len() + overrides.encoded_len());
             amended.extend_from_slice(encoded);
@@ -305,8 +308,8 @@ impl<'a> Guard<'a> {
 }
 
 /// The session, request and transaction ids in a namespace of the user's own, so that nobody
-/// can replay or block another's. A new lease gets the user as its owner.
-fn bound_ids(user: &str, mutation: &Mutation) -> Mutation {
+/// can replay or block another's. A new lease or session gets the user as its owner.
+fn bound_ids(user: &str, mutation: &Mutation, open_session_ms: u64) -> Mutation {
     let mut bound = Mutation::default();
     if mutation.session != 0 {
         bound.session = number(&digest(user, &mutation.session.to_be_bytes()));
@@ -317,7 +320,12 @@ fn bound_ids(user: &str, mutation: &Mutation) -> Mutation {
         step.id.owner = number(&digest(user, &[]));
         bound.operation = Some(Operation::Step(step));
     }
-    if let Some(Operation::GrantLease(_)) = mutation.operation {
+    if open_session_ms != 0
+        || matches!(
+            mutation.operation,
+            Some(Operation::GrantLease(_) | Operation::OpenSession(_))
+        )
+    {
         bound.user = Bytes::copy_from_slice(user.as_bytes());
     }
     if let Some((name, content)) = mutation.request_id.split_at_checked(REQUEST_NAME_BYTES) {
