@@ -16,6 +16,7 @@ const HOSTS: usize = 3;
 const SHARDS: u32 = 4;
 const ACCOUNTS: u8 = 10;
 const CONTENDERS: usize = 16;
+const HOT_CLIENTS: usize = 120;
 /// Plain operations in flight.
 const CALLERS: u8 = 64;
 
@@ -47,6 +48,8 @@ pub struct TransactionFigures {
     pub failures: u64,
     /// The longest that one took, retries included.
     pub slowest_ms: f64,
+    /// Transfers between the two hot accounts that failed.
+    pub hot_failures: u64,
 }
 
 /// A figure beside the one that it is judged by.
@@ -54,9 +57,9 @@ pub struct TransactionFigures {
 pub struct Comparison {
     /// What is compared, with the unit.
     pub what: &'static str,
-    /// Within one shard, or of the baseline.
+    /// Within one shard, of one client, or of the baseline.
     pub reference: f64,
-    /// Over two shards, or of this build.
+    /// Over two shards, of many clients, or of this build.
     pub measured: f64,
     /// The median of the rounds' ratios.
     pub ratio: f64,
@@ -130,10 +133,35 @@ pub async fn transactions(options: &TransactionOptions) -> anyhow::Result<Transa
         }
         comparisons.push(Comparison::of(what, rounds));
     }
+    let (hot, hot_failures) = compare_hot(&cluster, options).await?;
+    comparisons.push(hot);
+    let contenders = try_join_all((0..CONTENDERS).map(|_| connect(&cluster))).await?;
     Ok(TransactionFigures {
         comparisons,
-        ..contend(&cluster, options.turn * options.rounds).await?
+        hot_failures,
+        ..contend(&contenders, any_two_accounts, options.turn * options.rounds).await?
     })
+}
+
+/// Transfers between two accounts in two shards, by one client and by many. Also returns the failures.
+async fn compare_hot(cluster: &Cluster, options: &TransactionOptions) -> anyhow::Result<(Comparison, u64)> {
+    let clients = try_join_all((0..=HOT_CLIENTS).map(|_| connect(cluster))).await?;
+    let (mut rounds, mut failures, hot) = (Vec::new(), 0, || (0, ACCOUNTS / 2));
+    for _ in 0..options.rounds {
+        let one = contend(&clients[..1], hot, options.turn).await?;
+        let many = contend(&clients[1..], hot, options.turn).await?;
+        rounds.push((one.transfers_per_s, many.transfers_per_s));
+        failures += one.failures + many.failures;
+    }
+    Ok((
+        Comparison::of("hot transfers per second, by 1 client and by 120", rounds),
+        failures,
+    ))
+}
+
+fn any_two_accounts() -> (u8, u8) {
+    let from = rand::random_range(0..ACCOUNTS);
+    (from, (from + rand::random_range(1..ACCOUNTS)) % ACCOUNTS)
 }
 
 async fn connect(cluster: &Cluster) -> anyhow::Result<Client> {
@@ -182,14 +210,16 @@ async fn latency_ms(client: &Client, kind: Commit, other: u8, turn: Duration) ->
     Ok(median(latencies))
 }
 
-async fn contend(cluster: &Cluster, length: Duration) -> anyhow::Result<TransactionFigures> {
-    let clients = try_join_all((0..CONTENDERS).map(|_| connect(cluster))).await?;
+async fn contend(
+    clients: &[Client],
+    choose: fn() -> (u8, u8),
+    length: Duration,
+) -> anyhow::Result<TransactionFigures> {
     let (began, mut figures) = (Instant::now(), TransactionFigures::default());
     let contenders = clients.iter().map(|client| async move {
         let (mut done, mut failures, mut slowest) = (0, 0, Duration::ZERO);
         while began.elapsed() < length {
-            let (from, called) = (rand::random_range(0..ACCOUNTS), Instant::now());
-            let to = (from + rand::random_range(1..ACCOUNTS)) % ACCOUNTS;
+            let ((from, to), called) = (choose(), Instant::now());
             match transfer(client, &account(from), &account(to)).await {
                 Ok(()) => done += 1,
                 Err(_) => failures += 1,
@@ -260,6 +290,7 @@ impl fmt::Display for TransactionFigures {
         {
             writeln!(f, "{what}: {reference:.2}, {measured:.2}; ratio {ratio:.2}")?;
         }
+        writeln!(f, "hot transfers that failed: {}", self.hot_failures)?;
         write!(
             f,
             "{CONTENDERS} clients on {ACCOUNTS} accounts: {:.0} transfers/s, ",
