@@ -20,7 +20,7 @@ use crate::seeded_bug;
 
 /// By then the hosts have taken over.
 const CLEANUP_DEADLINE: Duration = Duration::from_secs(3);
-/// Records are forgotten at multiples of this, so that many share a log entry.
+/// Records are forgotten at multiples of this on the hosts' clocks, so that all clients share a log entry.
 const FORGET_INTERVAL_MS: u64 = 50;
 
 type Job = BoxFuture<'static, Result<(), Failure>>;
@@ -141,7 +141,8 @@ async fn finish(budget: &Budget, id: &TxnId, mut others: Vec<KeyRange>) -> Resul
         others.truncate(1);
     }
     resolve_all(budget, id, others, StepStatus::Committed).await?;
-    let now_ms = u64::from(budget.client.config().clock.now().subsec_millis());
+    let now = budget.client.config().clock.now();
+    let now_ms = budget.client.shared().hints.latest_clock_ms(now).unwrap_or(0);
     budget
         .sleep(Duration::from_millis(
             FORGET_INTERVAL_MS - now_ms % FORGET_INTERVAL_MS,

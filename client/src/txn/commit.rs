@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::budget::Budget;
 use super::cleanup::Prepared;
 use super::cut::pass;
+use super::predict::Predictor;
 use super::spans::{RangeMap, between, pieces, reads_by_shard, single, written_by};
 use super::tx::Attempt;
 use crate::dispatch::Answer;
@@ -39,6 +40,7 @@ pub(crate) struct Coordinator {
     fences: Mutex<BTreeMap<u64, (u64, u64)>>,
     /// The shards at which the latest queued transaction had to wait.
     contended: Mutex<BTreeSet<u64>>,
+    pub(super) predictor: Predictor,
     /// Each task of cleanup holds a receiver.
     pub(super) cleanups: watch::Sender<()>,
 }

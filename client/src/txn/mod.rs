@@ -11,6 +11,7 @@ mod commit;
 mod conditional;
 mod cut;
 mod error;
+mod predict;
 mod queue;
 mod run;
 mod snapshot;

@@ -30,7 +30,7 @@ impl Enqueue {
 }
 
 /// The keys that a transaction may read and write.
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(super) struct Footprint {
     pub(super) reads: RangeMap<()>,
     pub(super) writes: RangeMap<()>,
@@ -43,6 +43,12 @@ pub(super) struct Place {
     ticket: Option<u64>,
     /// A key of each shard in whose queue it may be.
     joined: BTreeMap<u64, Bytes>,
+}
+
+impl Footprint {
+    pub(super) fn has_reads_of(&self, other: &Self) -> bool {
+        self.reads.iter().eq(other.reads.iter())
+    }
 }
 
 impl Place {

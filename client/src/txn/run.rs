@@ -7,12 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, Either, select};
 
 use super::budget::Budget;
 use super::commit::{Committed, Terms, commit};
 use super::cut::{Cut, Gates, pass};
 use super::error::TxError;
+use super::predict::Prediction;
 use super::queue::{Footprint, Place};
 use super::tx::{Attempt, Tx};
 use crate::client::Client;
@@ -47,6 +48,8 @@ pub(super) struct Retries {
     /// Whether the queues have admitted the next attempt.
     is_admitted: bool,
     gates: Option<Gates>,
+    /// For the first attempt.
+    prediction: Option<Prediction>,
 }
 
 impl Client {
@@ -73,10 +76,17 @@ impl Client {
     {
         self.shared().counters.transactions.add(1);
         let mut retries = Retries::new(Budget::new(self), Contender::Queuing);
+        let (predictor, closure) = (&self.cluster.coordinator.predictor, std::any::type_name::<F>());
+        retries.prediction = predictor.predict(closure);
         loop {
             let attempt = retries.begin().await.map_err(|failure| self.failed(failure))?;
-            let running = body.clone()(Tx(Arc::clone(&attempt)));
-            let (is_final, result) = match running.await {
+            let running = Box::pin(body.clone()(Tx(Arc::clone(&attempt))));
+            let outcome = match select(running, retries.queue_as_predicted(&attempt)).await {
+                Either::Left((outcome, _)) => outcome,
+                Either::Right((failure, _)) => Err(failure.into()),
+            };
+            retries.end_prediction(&attempt);
+            let (is_final, result) = match outcome {
                 Ok(value) => (
                     retries
                         .commit(&attempt, Terms::default())
@@ -91,6 +101,8 @@ impl Client {
                 }
             };
             if is_final.map_err(|failure| self.failed(failure))? {
+                let is_contended = attempt.has_writes() && retries.place.expects_wait(|| attempt.footprint());
+                predictor.record(closure, is_contended.then(|| attempt.footprint()));
                 return result;
             }
         }
@@ -108,6 +120,7 @@ impl Retries {
             latest: None,
             is_admitted: false,
             gates: None,
+            prediction: None,
         }
     }
 
@@ -119,6 +132,31 @@ impl Retries {
         }
         self.is_admitted = true;
         self.place.wait(&keys(), self.attempts).await
+    }
+
+    /// Runs beside the attempt, and returns only if the wait fails.
+    fn queue_as_predicted<'a>(&'a mut self, attempt: &'a Attempt) -> BoxFuture<'a, Failure> {
+        Box::pin(async move {
+            if let Some(prediction) = &attempt.prediction {
+                prediction.first_read().await;
+                match self.place.wait(&prediction.keys, self.attempts).await {
+                    // A refusal, as for lack of rights, may concern keys that this run does not use.
+                    Err(failure) if !matches!(failure.end, End::Refused(_)) => return failure,
+                    _ => prediction.admit(),
+                };
+            }
+            std::future::pending().await
+        })
+    }
+
+    /// After a wrong prediction the transaction has yet to queue for its real keys.
+    fn end_prediction(&mut self, attempt: &Attempt) {
+        if let Some(prediction) = &attempt.prediction
+            && prediction.admit()
+            && prediction.keys.has_reads_of(&attempt.footprint())
+        {
+            self.queued_attempts += 1;
+        }
     }
 
     /// The first attempt, or the next after a conflict.
@@ -133,8 +171,8 @@ impl Retries {
             };
             self.attempts += 1;
             self.queued_attempts += u32::from(self.is_admitted);
-            let attempt = match std::mem::take(&mut self.is_admitted) {
-                true => Attempt::queued(self.budget.clone(), cut),
+            let attempt = match std::mem::take(&mut self.is_admitted) || self.prediction.is_some() {
+                true => Attempt::queued(self.budget.clone(), cut, self.prediction.take()),
                 false => Attempt::new(self.budget.clone(), cut),
             };
             self.latest = Some((Arc::clone(&attempt), self.budget.left()));

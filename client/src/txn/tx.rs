@@ -10,6 +10,7 @@ use futures_util::future::BoxFuture;
 use super::budget::Budget;
 use super::cut::{Cut, pass};
 use super::error::TxError;
+use super::predict::Prediction;
 use super::queue::Footprint;
 use super::spans::{RangeMap, has_keys, rest_from, single, written_by};
 use crate::config::ReadMode;
@@ -34,6 +35,7 @@ pub(super) struct Attempt {
     unconfirmed: Option<Budget>,
     /// Keys that lie in it are read there.
     cut: Cut,
+    pub(super) prediction: Option<Prediction>,
     log: Mutex<Log>,
 }
 
@@ -93,17 +95,19 @@ impl Attempt {
             budget,
             unconfirmed: None,
             cut,
+            prediction: None,
             log: Mutex::default(),
         })
     }
 
     /// An attempt that others wait for. Its reads save the round to a quorum by using the leader's lease. They
     /// are always validated, so nothing depends on clocks.
-    pub(super) fn queued(budget: Budget, cut: Cut) -> Arc<Self> {
+    pub(super) fn queued(budget: Budget, cut: Cut, prediction: Option<Prediction>) -> Arc<Self> {
         Arc::new(Self {
             unconfirmed: Some(budget.with_read_mode(ReadMode::Lease)),
             budget,
             cut,
+            prediction,
             log: Mutex::default(),
         })
     }
@@ -111,6 +115,7 @@ impl Attempt {
     /// Reads a key without regard to buffered writes.
     pub(super) fn stored(&self, key: Bytes) -> BoxFuture<'_, Result<Option<KeyValue>, Failure>> {
         Box::pin(async move {
+            self.before_read(&key).await;
             let range = single(&key);
             let mut at = self.cut.first_piece(&range).map(|(_, revision)| revision);
             let mut found = self.reader(at).get(key.clone(), at).await;
@@ -148,6 +153,7 @@ impl Attempt {
 
     /// The first visible pairs of a range, and where the keys end that this has read.
     async fn page(&self, range: &KeyRange, limit: usize) -> Result<(Vec<KeyValue>, Bytes), Failure> {
+        self.before_read(&range.start).await;
         let (piece, mut at) = self.cut.first_piece(range).unzip();
         let mut page = self
             .reader(at)
@@ -217,6 +223,12 @@ impl Attempt {
                     .await?
                     .is_current)
         })
+    }
+
+    async fn before_read(&self, key: &Bytes) {
+        if let Some(prediction) = &self.prediction {
+            prediction.before_read(key).await;
+        }
     }
 
     fn reader(&self, at_cut: Option<u64>) -> &Budget {

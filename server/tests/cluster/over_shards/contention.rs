@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use crate::harness::{Cluster, godwit};
+use crate::harness::{Cluster, eventually, godwit};
 
 const ACCOUNTS: [&str; 6] = ["1", "A", "a", "2", "B", "b"];
 
@@ -128,4 +128,27 @@ async fn separate_clients_on_hot_keys_queue_instead_of_retrying() {
     assert_eq!(sum(&pairs), 2 * CLIENTS as i64);
     // One attempt finds the conflict, and the next commits. The rest allows for places that time out.
     assert!(attempts.load(Relaxed) <= 4 * CLIENTS, "{attempts:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_closure_that_had_to_wait_queues_before_its_next_read() {
+    let cluster = Cluster::start(1, 8).await;
+    let clients = join_all((0..8).map(|_| cluster.client())).await;
+    eventually("most transfers take one attempt", || async {
+        let gets = || clients.iter().map(|client| client.stats().gets).sum::<u64>();
+        let before = gets();
+        join_all(clients.iter().map(|client| async move {
+            for _ in 0..8 {
+                transfer(client, 0).await.unwrap();
+            }
+        }))
+        .await;
+        let attempts = (gets() - before) / 3;
+        (attempts < 96)
+            .then_some(())
+            .ok_or(format!("{attempts} attempts for 64"))
+    })
+    .await;
+    let pairs = clients[0].scan(KeyRange::all(), 10).collect().await.unwrap();
+    assert_eq!(sum(&pairs), 0);
 }

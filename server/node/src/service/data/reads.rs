@@ -71,6 +71,7 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
         Some(Op::History(history)) if local.store.is_write_locked(&history.key) => return None,
         Some(Op::LeaseStatus(asked)) if local.store.is_lease_write_locked(asked.lease) => return None,
         Some(Op::Validate(validate)) => steps::validate(
+            host,
             local,
             &Guard::new(host, &caller.actor).reader(),
             request.id,

@@ -8,6 +8,7 @@ use storage::shard::intents::{ReadSpan, StepOutcome, Validity};
 
 use super::admission::Lanes;
 use super::allowance::Reader;
+use super::cleanups;
 use super::reply::error;
 use crate::host::{Host, LocalShard};
 use crate::metrics::RequestKind;
@@ -42,7 +43,13 @@ pub(super) fn premature(host: &Host, request: &Request) -> Reply {
     error(request.id, code, message)
 }
 
-pub(super) fn validate(local: &LocalShard, reader: &Reader, id: u64, request: &Validate) -> Reply {
+pub(super) fn validate(
+    host: &Host,
+    local: &LocalShard,
+    reader: &Reader,
+    id: u64,
+    request: &Validate,
+) -> Reply {
     let spans = Vec::from_iter(request.spans.iter().map(|span| ReadSpan {
         start: span.start.clone(),
         end: span.end.clone(),
@@ -55,6 +62,9 @@ pub(super) fn validate(local: &LocalShard, reader: &Reader, id: u64, request: &V
             Code::Invalid,
             "read spans must have keys, be in key order, and not overlap",
         );
+    }
+    if validity == Validity::Locked {
+        cleanups::flush(host, local);
     }
     if request.gate != 0 {
         // Each write is compared with every span of a gate.
