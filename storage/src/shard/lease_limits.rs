@@ -14,6 +14,8 @@ use super::store::ShardStore;
 pub const LEASE_RANGES_MAX: usize = 256;
 /// The size of the ranges of all leases of a shard. Every checkpoint writes them.
 pub const LEASE_RANGE_BYTES_MAX: usize = 8 << 20;
+/// A lease may always have this much, so that one user's long ranges cannot lock out the others.
+const GUARANTEED_RANGE_BYTES: usize = 512;
 /// Memory of a range beside its bounds, roughly.
 const RANGE_BYTES: usize = 128;
 
@@ -71,6 +73,7 @@ impl State {
         let after = before.with(Extent::Parts(vec![span])).simplified(&self.range);
         let growth = bytes(&after).saturating_sub(bytes_before);
         let fits = growth == 0
+            || bytes(&after) <= GUARANTEED_RANGE_BYTES
             || after.parts().len() <= LEASE_RANGES_MAX
                 && self.leases.extents().map(bytes).sum::<usize>() + growth <= LEASE_RANGE_BYTES_MAX;
         fits.then_some(()).ok_or(Refusal::TooLarge)

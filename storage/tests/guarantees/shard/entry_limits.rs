@@ -316,6 +316,18 @@ fn the_ranges_of_leases_locks_and_records_are_bounded_from_version_6_on() {
 }
 
 #[test]
+fn long_lease_ranges_leave_room_for_short_ones() {
+    let mut shard = Shard::new(Rules::V6);
+    // Each counts as exactly 128 KiB.
+    let long = KeyRun::new(&key(0), &vec![b'l'; (128 << 10) - 128 - key(0).len()].into());
+    assert_eq!(
+        shard.accepted((1..70).map(|lease| grant(lease, Some(long.clone())))),
+        64
+    );
+    assert_eq!(shard.accepted([grant(99, Some(KeyRun::single(&key(0))))]), 1);
+}
+
+#[test]
 fn an_old_record_with_too_many_ranges_is_recovered_as_one() {
     let mut shard = Shard::new(Rules::V5);
     shard.accepted([commit(0, 20_000)]);
