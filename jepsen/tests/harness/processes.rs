@@ -124,7 +124,7 @@ async fn hosts_are_hurt_and_healed_behind_the_proxy() {
 
 #[test]
 fn hosts_are_hurt_and_healed_in_namespaces() {
-    let name = "hosts_are_hurt_and_healed_in_namespaces";
+    let name = "processes::hosts_are_hurt_and_healed_in_namespaces";
     if inside(&[name, "--exact", "--nocapture"]) {
         let folder = Folder::new("namespaces");
         let runtime = tokio::runtime::Runtime::new().unwrap();
