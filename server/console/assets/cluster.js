@@ -70,7 +70,7 @@ function summary(overview, topology) {
     tile("Hosts up", `${up} of ${hosts.length}`, `in ${count(topology.regions.length, "region")}`,
       up < hosts.length ? "bad" : ""),
     tile("Shards available", up && !overview.alarms_omitted ? `${shard_count - lost} of ${shard_count}` : "–",
-      `${degraded} with a voter missing`, lost ? "bad" : degraded ? "warn" : ""),
+      `${degraded} of them with a voter missing`, lost ? "bad" : degraded ? "warn" : ""),
     tile("Accesses", amount(total), "per second"),
     tile("Served in the client's region", inRegion, total ? `${inZone} in its zone` : "no accesses"),
     tile("Migrations", status.migrations_active, "in progress"),
@@ -88,7 +88,7 @@ function resources({ cores, memory_bytes, memory_bytes_max, used_bytes, free_byt
     row("Disk", used_bytes, Math.min(used_bytes + free_bytes, quota_bytes || Infinity)));
 }
 
-function region(name, { hosts, flows, status }, topology) {
+function region(name, { hosts, flows, status, stale }, topology) {
   const members = hosts.filter((host) => host.region === name).sort((a, b) => a.zone.localeCompare(b.zone));
   const sent = sum(flows.filter((flow) => topology.zones.get(flow.zone) === name), "rate");
   return el("div",
@@ -99,7 +99,7 @@ function region(name, { hosts, flows, status }, topology) {
     ]),
     el("div.members", members.map((host) => el("div.host",
       el("div.toolbar", el("strong", topology.hostLabel(host.host_id)), health(host)),
-      el("div.muted", host.address, host.host_id === status.placement_leader && " · controller"),
+      el("div.muted", host.address, !stale && host.host_id === status.placement_leader && " · controller"),
       el("div.muted", `${count(host.homes, "home")} · ${count(host.replicas, "replica")}`),
       host.reachable && resources(host),
       host.reachable && !host.counted && el("div.warn", "Reports no access counts")))));
