@@ -1,6 +1,8 @@
 //! Imports, snapshots and backups keep revisions, versions and leases.
 
 use futures_util::stream::{self, TryStreamExt};
+use godwit_etcd::admin::Admin;
+use godwit_etcd::copy::Export;
 use godwit_etcd::{Client, Endpoint, pb};
 
 use super::support::{Served, Watch, all_events, contents, grant, put, write};
@@ -132,6 +134,10 @@ async fn a_backup_outlasts_a_writer_that_compacts_every_revision() {
     let served = Served::start(1, &[]).await;
     let (client, directory) = (served.client(0), tempfile::tempdir().unwrap());
     let (_, pairs) = fill(&client).await;
+    let admin = Admin::connect(&served.cluster.addresses()).await.unwrap();
+    let pinned = Export::pinned(admin.open(placement::ShardId(2)), directory.path()).await;
+    assert!(pinned.unwrap().next().await.unwrap().unwrap().pairs == pairs);
+
     let saved = directory.path().join("saved").display().to_string();
     let line = format!(
         "backup create {saved} --connect {}",
