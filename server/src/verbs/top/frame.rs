@@ -67,11 +67,17 @@ fn head(now: &Look, alarms: &Alarms) -> String {
     let unavailable = BTreeSet::from_iter(unavailable.map(|alarm| alarm.shard_id));
     let is_homeless = |shard: &&ShardStatus| shard.home == 0 || unavailable.contains(&shard.shard_id);
     let homeless = now.shards.iter().filter(is_homeless).count();
+    // A replica without a quorum still names the last leader that it knew.
+    let is_lost = alarms.listed.iter().any(|alarm| alarm.kind == "NOCONTROLLER");
+    let controller = match now.status.placement_leader {
+        _ if is_lost => "none".to_owned(),
+        0 => "unknown".to_owned(),
+        host => format!("host {host}"),
+    };
     format!(
-        "godwit top  {}  cluster {}  controller host {}  shards {} ({homeless} without a home)  migrations {}  paused {}",
+        "godwit top  {}  cluster {}  controller {controller}  shards {} ({homeless} without a home)  migrations {}  paused {}",
         utc(now.at_ms),
         escaped(now.status.cluster_id.as_bytes()),
-        id(now.status.placement_leader),
         now.shards.len(),
         now.migrations.len(),
         escaped(paused.as_bytes()),
@@ -226,7 +232,7 @@ fn migrations(now: &Look) -> String {
 
 #[cfg(test)]
 mod tests {
-    use client::proto::{DurationBucket, KindLoad, OriginLoad};
+    use client::proto::{Alarm, DurationBucket, KindLoad, OriginLoad};
 
     use super::*;
 
@@ -303,6 +309,18 @@ mod tests {
         );
         assert!(line("CatchingUp").contains("3.0 s"), "{shown}");
         assert!(shown.contains("(0 without a home)"), "{shown}");
+    }
+
+    #[test]
+    fn a_lost_controller_is_not_named() {
+        let (mut now, mut alarms) = (look(None), Alarms::default());
+        now.status.placement_leader = 2;
+        assert!(head(&now, &alarms).contains("controller host 2"));
+        alarms.listed.push(Alarm {
+            kind: "NOCONTROLLER".into(),
+            ..Alarm::default()
+        });
+        assert!(head(&now, &alarms).contains("controller none"));
     }
 
     #[test]
