@@ -76,7 +76,10 @@ impl State {
     }
 
     fn prepare(&mut self, id: &TxnId, part: &Part) -> Result<OutcomeKind, Refusal> {
-        if !self.accepts(id, part)? || self.intents.is_full(self.rules) || self.touches_ending_lease(part) {
+        if !self.accepts(id, part)?
+            || self.intents.is_full_for(id, self.rules)
+            || self.touches_ending_lease(part)
+        {
             return Ok(self.conflict());
         }
         self.intents.add_part(copied(id), copied(part));
@@ -92,7 +95,7 @@ impl State {
             return Ok(self.conflict());
         }
         if !commit.others.is_empty() {
-            if !self.intents.fences.admit(id) || self.intents.is_full(self.rules) {
+            if !self.intents.fences.admit(id) || self.intents.is_full_for(id, self.rules) {
                 return Ok(self.conflict());
             }
             self.intents

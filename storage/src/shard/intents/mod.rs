@@ -18,6 +18,7 @@ mod footprint;
 mod locks;
 mod pending;
 mod read;
+mod room;
 mod step;
 mod table;
 

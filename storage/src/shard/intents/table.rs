@@ -7,20 +7,12 @@ use prost::Message;
 
 use super::fences::Fences;
 use super::locks::Locks;
+use super::room::{Room, Usage};
 use super::step::{Part, TxnId};
 use crate::seeded_bug;
 use crate::shard::command::{EndedLease, KeyRun};
 use crate::shard::fingerprint::Fingerprint;
 use crate::shard::rules::Rules;
-
-/// Every checkpoint writes all parts and records, and a snapshot sends them in one frame.
-const BYTES_MAX: usize = 8 << 20;
-/// Counted for each part and record, which bounds their number.
-const OVERHEAD_BYTES: usize = 256;
-/// Keys and ranges in all parts and records. A short one takes far more memory than its encoding.
-const SPANS_MAX: usize = 1 << 17;
-/// Every write is compared with each range that is locked for reading.
-const RANGE_LOCKS_MAX: usize = 4_096;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Intents {
@@ -32,10 +24,9 @@ pub(crate) struct Intents {
     pub(super) ending: BTreeMap<u64, u64>,
     parts: BTreeMap<TxnId, Part>,
     records: BTreeMap<TxnId, Vec<KeyRun>>,
-    /// Derived from the parts and records, as are `bytes` and `spans`.
+    /// Derived from the parts and records, as is `room`.
     locks: Locks,
-    bytes: usize,
-    spans: usize,
+    room: Room,
 }
 
 /// [`Intents`] in a checkpoint.
@@ -89,9 +80,8 @@ impl Intents {
         self.locks.range_count()
     }
 
-    pub(super) fn is_full(&self, rules: Rules) -> bool {
-        self.bytes >= BYTES_MAX
-            || rules >= Rules::V6 && (self.spans >= SPANS_MAX || self.range_locks() >= RANGE_LOCKS_MAX)
+    pub(super) fn is_full_for(&self, id: &TxnId, rules: Rules) -> bool {
+        self.room.is_full_for(id.owner, rules)
     }
 
     /// After a merge, two parts of one transaction can meet in a shard. They become one.
@@ -101,8 +91,7 @@ impl Intents {
             part.writes.extend(earlier.writes);
         }
         if part != Part::default() {
-            self.bytes += weight(&id, std::slice::from_ref(&part));
-            self.spans += part.reads.len() + part.writes.len();
+            self.room.take(id.owner, Usage::of_part(&id, &part));
             self.locks.acquire(&part);
             self.parts.insert(id, part);
         }
@@ -110,23 +99,20 @@ impl Intents {
 
     pub(super) fn take_part(&mut self, id: &TxnId) -> Option<Part> {
         let part = self.parts.remove(id)?;
-        self.bytes -= weight(id, std::slice::from_ref(&part));
-        self.spans -= part.reads.len() + part.writes.len();
+        self.room.release(id.owner, Usage::of_part(id, &part));
         self.locks.release(&part);
         Some(part)
     }
 
     pub(super) fn add_record(&mut self, id: TxnId, others: Vec<KeyRun>) {
         self.forget(&id);
-        self.bytes += weight(&id, &others);
-        self.spans += others.len();
+        self.room.take(id.owner, Usage::of_record(&id, &others));
         self.records.insert(id, others);
     }
 
     pub(super) fn forget(&mut self, id: &TxnId) {
         if let Some(others) = self.records.remove(id) {
-            self.bytes -= weight(id, &others);
-            self.spans -= others.len();
+            self.room.release(id.owner, Usage::of_record(id, &others));
         }
     }
 
@@ -218,8 +204,4 @@ impl Intents {
         self.body()
             .map_or(print, |body| print.bytes(&body.encode_to_vec()))
     }
-}
-
-fn weight(id: &TxnId, contents: &[impl Message]) -> usize {
-    OVERHEAD_BYTES + id.encoded_len() + contents.iter().map(Message::encoded_len).sum::<usize>()
 }

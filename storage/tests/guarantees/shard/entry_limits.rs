@@ -316,6 +316,24 @@ fn the_ranges_of_leases_locks_and_records_are_bounded_from_version_6_on() {
 }
 
 #[test]
+fn one_users_unfinished_transactions_leave_room_for_the_others() {
+    let of = |owner, mut operation| {
+        if let Operation::Step(step) = &mut operation {
+            step.id.owner = owner;
+        }
+        operation
+    };
+    let records = |owner| (0..130).map(move |number| of(owner, commit(number, 1_024)));
+    let mut shard = Shard::new(Rules::V6);
+    assert_eq!(
+        [1, 2, 3].map(|owner| shard.accepted(records(owner))),
+        [128, 128, 0]
+    );
+    shard.accepted([of(2, step(0, StepKind::Forget(())))]);
+    assert_eq!([1, 3].map(|owner| shard.accepted(records(owner))), [0, 1]);
+}
+
+#[test]
 fn long_lease_ranges_leave_room_for_short_ones() {
     let mut shard = Shard::new(Rules::V6);
     // Each counts as exactly 128 KiB.
