@@ -1,5 +1,7 @@
 //! Transactions and snapshots over shards stay within their user's grants.
 
+use std::time::Duration;
+
 use client::proto::txn_step::Kind;
 use client::proto::{ReadSpan, TxnPart, Unit};
 use client::{Action, KeyRange, Transaction};
@@ -69,4 +71,33 @@ async fn a_user_commits_aborts_and_locks_nothing_of_others() {
         (value(&root, "x").await, value(&root, "y").await),
         (Some("new".into()), None)
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reader_that_keeps_abandoning_locks_does_not_starve_a_writer() {
+    let secure = Secure::describe(1).start().await;
+    secure.add_user("zoe", &["read a/ a0", "readwrite z/ z0"]);
+    let zoe = &secure.client(secure.tls("client.zoe")).await;
+    let root = secure.client(secure.tls("client.root")).await;
+    let revision = root.put("a/k", "old").await.unwrap().revision;
+    let abandon = |number: u32| {
+        let reads = vec![ReadSpan {
+            start: "a/k".into(),
+            end: "a/l".into(),
+            revision,
+        }];
+        let prepare = Kind::Prepare(TxnPart {
+            reads,
+            writes: Vec::new(),
+        });
+        step(zoe, format!("z/{number}").leak(), "a/k", prepare)
+    };
+    assert!(abandon(0).await.unwrap());
+    let writer = tokio::spawn(async move { root.put("a/k", "new").await });
+    for number in (1..).take_while(|_| !writer.is_finished()) {
+        abandon(number).await.unwrap();
+        // Each lock overlaps the one before.
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+    writer.await.unwrap().unwrap();
 }

@@ -82,7 +82,7 @@ impl Locks {
         self.read_ranges.len()
     }
 
-    fn is_read(&self, span: &KeyRun) -> bool {
+    pub(super) fn is_read(&self, span: &KeyRun) -> bool {
         let mut from_start = self
             .read_keys
             .range::<[u8], _>((Included(&span.start[..]), Unbounded));

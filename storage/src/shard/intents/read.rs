@@ -111,6 +111,24 @@ impl ShardStore {
         self.shared.read().state.is_blocked(operation)
     }
 
+    /// The first write of the operation that meets a read lock.
+    pub fn read_locked_write(&self, operation: &Operation) -> Option<KeyRun> {
+        let state = &self.shared.read().state;
+        let locks = state.intents.locks()?;
+        let mut writes = state.footprint(operation).writes.into_iter();
+        writes.find(|span| locks.is_read(span))
+    }
+
+    /// The transactions that hold a read lock on one of these keys. Walks all parts.
+    pub fn readers_of(&self, keys: &KeyRun) -> Vec<TxnId> {
+        let state = &self.shared.read().state;
+        let parts = state.intents.parts().iter();
+        parts
+            .filter(|(_, part)| part.reads.iter().any(|read| read.keys().overlaps(keys)))
+            .map(|(id, _)| id.clone())
+            .collect()
+    }
+
     /// The keys that the operation may read and write.
     pub fn footprint(&self, operation: &Operation) -> Footprint {
         self.shared.read().state.footprint(operation)

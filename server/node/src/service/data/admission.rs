@@ -16,6 +16,7 @@ use super::fresh::Freshness;
 use super::gates::Gates;
 use super::lane::Lane;
 use super::queue::Queue;
+use super::read_locks::{self, ReadLocks};
 use super::reads::read_in_turn;
 use super::spread::Part;
 use super::writes::mutate_in_turn;
@@ -40,6 +41,7 @@ pub(crate) struct Lanes {
     pub(super) freshness: Freshness,
     pub(super) gates: Gates,
     pub(super) queue: Mutex<Queue>,
+    pub(super) read_locks: Mutex<ReadLocks>,
     pub(super) cleanups: Cleanups,
     turns: Mutex<Turns>,
 }
@@ -145,6 +147,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         part.of(adding)
             .answer(|request| reply::error(request.id, Code::Overloaded, message.clone()));
     }
+    read_locks::ration(host, &local, &part, &mut mutations);
     let resolves = contention::order_steps(host, &local, &part, &mut mutations);
     cleanups::defer(host, &local, &part, &mut mutations);
     waits::delay_at_gates(host, &local, &part, &mut mutations);

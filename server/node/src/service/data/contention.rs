@@ -194,7 +194,7 @@ pub(super) fn note_outcome(local: &LocalShard, part: &Part, request: &Request, o
     }
 }
 
-fn step_of(request: &Request) -> Option<Step> {
+pub(super) fn step_of(request: &Request) -> Option<Step> {
     let is_step = RequestKind::of(request) == RequestKind::TransactionStep;
     match is_step.then(|| operation_of(request))?? {
         Operation::Step(step) => Some(*step),
@@ -210,7 +210,7 @@ fn answer(part: &Part, result: EnqueueResult) {
     });
 }
 
-fn range(start: &Bytes, end: &Bytes) -> KeyRange {
+pub(super) fn range(start: &Bytes, end: &Bytes) -> KeyRange {
     KeyRange {
         start: start.to_vec(),
         end: (!end.is_empty()).then(|| end.to_vec()),

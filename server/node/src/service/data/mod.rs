@@ -14,6 +14,7 @@ mod holder_reads;
 pub(super) mod kv;
 pub(super) mod lane;
 mod queue;
+mod read_locks;
 mod reads;
 pub(super) mod record;
 mod refusal;

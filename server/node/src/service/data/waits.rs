@@ -20,7 +20,7 @@ use super::gates::WRITER_TOKEN_MIN;
 use super::reads::serve_read;
 use super::results::answer_reads;
 use super::spread::{Part, deadline_of};
-use super::{cleanups, reply, steps};
+use super::{cleanups, read_locks, reply, steps};
 use crate::host::{Host, LocalShard};
 
 /// From then on a waiting request goes before new prepares.
@@ -80,6 +80,8 @@ pub(super) async fn mutate_later(host: Host, local: LocalShard, part: Part) {
         let is_free = !local.store.serves(request.r#gen) || !local.store.is_blocked(&operation);
         if is_free {
             queue_mutations(&host, &local, part.of(part.requests.clone()));
+        } else {
+            read_locks::charge(&host, &local, &operation);
         }
         is_free
     };
