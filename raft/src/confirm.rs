@@ -20,6 +20,9 @@
 //!
 //! Rounds of questions of one host follow each other: what comes during one travels with the next. One that takes long
 //! is waited for [`ALONE`] at most, so that far voters hold nothing up.
+//!
+//! A round first asks only the hosts whose answers decided the last one, where those make a quorum. The others are
+//! asked after a refusal, or after [`HEDGE_AFTER`]. The choice of voters has no bearing on safety.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -41,6 +44,10 @@ use crate::types::{LeaderId, Membership, StoredMembership};
 
 /// How long the next round waits for the end of the one before it.
 const ALONE: Duration = Duration::from_millis(1);
+/// Hosts that answer within this time are preferred, and are given as long before the others are asked.
+const HEDGE_AFTER: Duration = Duration::from_millis(4);
+/// One in this many rounds asks every voter, to find out which are the fastest now.
+const RACE_INTERVAL: u64 = 32;
 
 /// What a leader says of itself: it led when this was made, as far as it knew, and has applied an entry of its own.
 pub(crate) struct Claim {
@@ -113,6 +120,20 @@ impl Claim {
         others.map(|(id, member)| (*id, member.host))
     }
 
+    /// Whether it is enough to ask these hosts. Every voter is asked for a promise.
+    fn needs_only(&self, hosts: &[u64]) -> bool {
+        let membership = self.membership.membership();
+        let is_asked = |replica: &u64| {
+            membership
+                .get_node(replica)
+                .is_some_and(|member| hosts.contains(&member.host))
+        };
+        self.promise_ms == 0
+            && is_quorum(membership, |replica| {
+                *replica == self.leader.node_id || is_asked(replica)
+            })
+    }
+
     fn is_confirmed_by(&self, confirmed: &[u64]) -> bool {
         is_quorum(self.membership.membership(), |replica| {
             *replica == self.leader.node_id || confirmed.contains(replica)
@@ -138,10 +159,15 @@ struct State {
     waiting: Vec<Question>,
     /// A round is under way that the next one waits for.
     asking: bool,
+    /// The hosts that answered the last round before it was decided or hedged.
+    preferred: Vec<u64>,
+    rounds: u64,
 }
 
 struct Question {
     claim: Claim,
+    /// Whether only the round's preferred hosts are asked at first.
+    is_narrow: bool,
     confirmed: Vec<u64>,
     answer: oneshot::Sender<bool>,
 }
@@ -161,6 +187,7 @@ impl Confirmations {
         let (answer, answered) = oneshot::channel();
         let question = Question {
             claim,
+            is_narrow: false,
             confirmed: Vec::new(),
             answer,
         };
@@ -186,13 +213,29 @@ impl Confirmations {
     async fn follow(self: Arc<Self>) {
         // Reads that are ready to run join the round.
         tokio::task::yield_now().await;
-        let questions = std::mem::take(&mut self.lock().waiting);
-        let mut round = Round::start(&self.peers, questions, self.timeout);
+        let mut round = self.start_round();
         let decided = tokio::time::timeout(ALONE, round.decide()).await.is_ok();
         self.next();
-        if !decided {
-            round.decide().await;
+        if !decided
+            && tokio::time::timeout(HEDGE_AFTER - ALONE, round.decide())
+                .await
+                .is_err()
+        {
+            round.hedge();
         }
+        self.lock().preferred = std::mem::take(&mut round.confirming);
+        round.decide().await;
+    }
+
+    fn start_round(&self) -> Round<'_> {
+        let mut state = self.lock();
+        state.rounds += 1;
+        if state.rounds.is_multiple_of(RACE_INTERVAL) {
+            state.preferred.clear();
+        }
+        let (questions, preferred) = (std::mem::take(&mut state.waiting), state.preferred.clone());
+        drop(state);
+        Round::start(self, questions, preferred)
     }
 
     /// Begins the round behind one that ended or takes long.
@@ -208,21 +251,59 @@ impl Confirmations {
 
 /// What was asked of one voter: which question it belongs to, and who it is.
 type Asked = (usize, u64);
-type Answers = (Vec<Asked>, proto::ClaimsReply);
+/// A host, what it was asked, and its reply.
+type Answers = (u64, Vec<Asked>, proto::ClaimsReply);
 
 /// Questions that travel together.
-struct Round {
+struct Round<'a> {
+    of: &'a Confirmations,
+    /// Empty once every voter has been asked.
+    preferred: Vec<u64>,
+    /// The hosts that have confirmed an open question.
+    confirming: Vec<u64>,
     /// `None`: answered.
     questions: Vec<Option<Question>>,
     calls: FuturesUnordered<Pin<Box<dyn Future<Output = Answers> + Send>>>,
 }
 
-impl Round {
-    fn start(peers: &Peers, questions: Vec<Question>, timeout: Duration) -> Self {
+impl<'a> Round<'a> {
+    fn start(of: &'a Confirmations, mut questions: Vec<Question>, preferred: Vec<u64>) -> Self {
+        for question in &mut questions {
+            question.is_narrow = question.claim.needs_only(&preferred);
+        }
+        let mut round = Self {
+            of,
+            preferred: Vec::new(),
+            confirming: Vec::new(),
+            questions: questions.into_iter().map(Some).collect(),
+            calls: FuturesUnordered::new(),
+        };
+        round.send(|question, host| !question.is_narrow || preferred.contains(&host));
+        round.preferred = preferred;
+        // A voter that is alone needs nobody's word.
+        (0..round.questions.len()).for_each(|number| round.settle(number));
+        round
+    }
+
+    /// Asks the voters that were left out, unless that has been done.
+    fn hedge(&mut self) {
+        let preferred = std::mem::take(&mut self.preferred);
+        if !preferred.is_empty() {
+            self.send(|question, host| question.is_narrow && !preferred.contains(&host));
+        }
+    }
+
+    /// Sends the open questions to the chosen hosts among their voters.
+    fn send(&mut self, is_chosen: impl Fn(&Question, u64) -> bool) {
         let mut by_host: BTreeMap<u64, (Vec<Asked>, Vec<proto::Claim>)> = BTreeMap::new();
-        for (number, question) in questions.iter().enumerate() {
+        for (number, question) in self.questions.iter().enumerate() {
+            let Some(question) = question else { continue };
             let Claim { group, leader, .. } = &question.claim;
-            for (voter, host) in question.claim.other_voters() {
+            for (voter, host) in question
+                .claim
+                .other_voters()
+                .filter(|(_, host)| is_chosen(question, *host))
+            {
                 let (asked, claims) = by_host.entry(host).or_default();
                 asked.push((number, voter));
                 claims.push(proto::Claim {
@@ -234,40 +315,35 @@ impl Round {
                 });
             }
         }
-        let calls = FuturesUnordered::new();
         for (host, (asked, claims)) in by_host {
             let message = proto::Message {
                 body: Some(Body::Claims(proto::Claims { claims })),
                 ..Default::default()
             };
-            let link = peers.link(host);
+            let (link, timeout) = (self.of.peers.link(host), self.of.timeout);
             // Queued before this returns: a link sends in the order of its calls.
             let started = link.start(message);
-            calls.push(Box::pin(async move {
+            self.calls.push(Box::pin(async move {
                 let answer = match started {
                     Ok(reply) => link.wait(reply, timeout).await,
                     Err(e) => Err(e),
                 };
                 match answer {
-                    Ok(Body::ClaimsReply(reply)) => (asked, reply),
+                    Ok(Body::ClaimsReply(reply)) => (host, asked, reply),
                     // A host of an older build, or one that cannot be reached: it confirms nothing.
-                    Ok(_) | Err(_) => (asked, proto::ClaimsReply::default()),
+                    Ok(_) | Err(_) => (host, asked, proto::ClaimsReply::default()),
                 }
             }) as Pin<Box<dyn Future<Output = Answers> + Send>>);
         }
-        let mut round = Self {
-            questions: questions.into_iter().map(Some).collect(),
-            calls,
-        };
-        // A voter that is alone needs nobody's word.
-        (0..round.questions.len()).for_each(|number| round.settle(number));
-        round
     }
 
     /// Waits until every question is answered. May be broken off and called again.
     async fn decide(&mut self) {
         while self.questions.iter().any(Option::is_some) {
-            let Some((asked, reply)) = self.calls.next().await else {
+            if self.calls.is_empty() {
+                self.hedge();
+            }
+            let Some((host, asked, reply)) = self.calls.next().await else {
                 break;
             };
             for ((number, voter), confirmed) in asked.into_iter().zip(reply.confirmed) {
@@ -276,6 +352,9 @@ impl Round {
                 {
                     question.confirmed.push(voter);
                     self.settle(number);
+                    if !self.confirming.contains(&host) {
+                        self.confirming.push(host);
+                    }
                 }
             }
         }
@@ -332,7 +411,9 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::test_cluster::{Cluster, options, until};
     use crate::types::Member;
+    use crate::{Group, RaftOptions};
 
     fn membership(configs: &[&[u64]]) -> Membership {
         let configs: Vec<BTreeSet<u64>> = configs
@@ -345,6 +426,71 @@ mod tests {
             .map(|id| (*id, Member { host: *id }))
             .collect();
         Membership::new(configs, members).expect("a membership")
+    }
+
+    /// A cluster, the claim of its leader, and the leader followed by the other two.
+    async fn claimed() -> (Cluster, Claim, Vec<Group>) {
+        let cluster = Cluster::start_with(RaftOptions {
+            election_min: Duration::from_secs(4),
+            election_max: Duration::from_secs(5),
+            ..options()
+        })
+        .await;
+        let mut groups = cluster.groups.clone();
+        until("all follow", || {
+            groups.iter().all(|group| group.leader().is_some()).then_some(())
+        })
+        .await;
+        groups.sort_by_key(|group| !group.is_leader());
+        let claim = until("it claims", || {
+            Claim::of(groups[0].id().0, groups[0].registered())
+        })
+        .await;
+        (cluster, claim, groups)
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_round_asks_the_preferred_host_and_after_a_failure_the_other() {
+        let (mut cluster, claim, groups) = claimed().await;
+        let [second, third] = [1, 2].map(|at: usize| groups[at].raft_host().identity().host);
+        let ask = async |preferred: Vec<u64>| {
+            let (answer, answered) = oneshot::channel();
+            let question = Question {
+                claim: Claim::by(claim.group, claim.leader, claim.membership.clone()),
+                is_narrow: false,
+                confirmed: Vec::new(),
+                answer,
+            };
+            let mut round = Round::start(groups[0].raft_host().confirmations(), vec![question], preferred);
+            let calls = round.calls.len();
+            round.decide().await;
+            (calls, round.confirming, answered.await.unwrap())
+        };
+        assert_eq!(ask(vec![second]).await, (1, vec![second], true));
+        cluster.lose(&groups[1]).await;
+        assert_eq!(ask(vec![second]).await, (1, vec![third], true));
+        assert_eq!(ask(vec![99]).await, (2, vec![third], true));
+        cluster.lose(&groups[2]).await;
+        assert_eq!(ask(vec![third]).await, (1, vec![], false));
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_round_does_not_wait_until_a_silent_host_is_given_up() {
+        let (cluster, claim, groups) = claimed().await;
+        let (confirmations, silent) = (
+            groups[0].raft_host().confirmations(),
+            groups[1].raft_host().identity().host,
+        );
+        confirmations.lock().preferred = vec![silent];
+        cluster.silence(&groups[1]);
+        assert!(confirmations.confirm(claim).await);
+        assert!(confirmations.peers.link(silent).is_connected());
+        until("it is not preferred", || {
+            (!confirmations.lock().preferred.contains(&silent)).then_some(())
+        })
+        .await;
+        cluster.end().await;
     }
 
     #[test]
