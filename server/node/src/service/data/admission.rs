@@ -26,7 +26,7 @@ use crate::host::{Host, LocalShard, adds_data};
 /// How long requests wait here for the end of an election before they are sent on.
 pub(super) const ELECTION_WAIT: Duration = Duration::from_millis(500);
 /// Turns of a shard whose quorum is near: one, so that whatever comes while it is under way travels together.
-const TURNS_NEAR: usize = 1;
+pub(super) const TURNS_NEAR: usize = 1;
 /// Turns of a shard whose quorum is in other regions: nothing has to wait for an answer that takes long to come.
 const TURNS_FAR: usize = 64;
 
@@ -34,7 +34,7 @@ const TURNS_FAR: usize = 64;
 #[derive(Default)]
 pub(crate) struct Lanes {
     mutations: Arc<Lane<Part>>,
-    reads_by_index: Arc<Lane<Part>>,
+    pub(super) reads_by_index: Arc<Lane<Part>>,
     reads_by_lease: Arc<Lane<Part>>,
     reads_by_rule: Arc<Lane<Part>>,
     reads_anywhere: Arc<Lane<Part>>,
@@ -59,7 +59,7 @@ impl Lanes {
         queues.downcast_ref().expect("nothing else is stored there")
     }
 
-    fn turns_max(&self, host: &Host, shard: ShardId) -> usize {
+    pub(super) fn turns_max(&self, host: &Host, shard: ShardId) -> usize {
         let mut turns = self.turns.lock().expect("no holder of this lock panics");
         let map = host.map();
         if turns.most == 0 || turns.map_version != map.version {

@@ -14,7 +14,6 @@ use tokio::io::{AsyncRead, AsyncWrite, split};
 use tokio::time::Instant;
 use wire::{Reader, Writer};
 
-use super::admission::submit;
 use super::frames;
 use super::kv::KvService;
 use super::replies::{Answers, Replies};
@@ -189,7 +188,7 @@ impl Incoming {
         tracing::trace!(target: "godwit::steps", count = requests.len() as u64, "frame received");
         let host = &self.kv.host;
         for part in spread(host, memory, &self.caller, &self.replies, requests) {
-            submit(host, part);
+            self.kv.gets.submit(host, part);
         }
     }
 }

@@ -6,6 +6,7 @@ use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryReq
 use godwit_http::budget::{Account, Stage};
 use tonic::{Request, Response, Status};
 
+use super::gets::GetQueues;
 use super::reply;
 use super::spread::{Caller, deadline_of};
 use super::unary;
@@ -16,11 +17,15 @@ use crate::security::Actor;
 #[derive(Clone)]
 pub(crate) struct KvService {
     pub(in crate::service) host: Host,
+    pub(super) gets: GetQueues,
 }
 
 impl KvService {
     pub(crate) fn new(host: Host) -> Self {
-        Self { host }
+        Self {
+            host,
+            gets: GetQueues::new(),
+        }
     }
 
     pub(crate) fn server(self) -> KvServer<Self> {

@@ -10,6 +10,7 @@ pub(super) mod exchange;
 pub(super) mod frames;
 pub(super) mod fresh;
 mod gates;
+mod gets;
 mod holder_reads;
 pub(super) mod kv;
 pub(super) mod lane;
