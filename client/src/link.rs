@@ -65,6 +65,8 @@ struct State {
     asks: bool,
     /// Frames received.
     frames: u64,
+    /// Replies in the last frame that had any.
+    last_replies: usize,
     /// What a frame's requests may have, once the host has said so.
     requests_bytes_max: Option<usize>,
     closed: Option<Closed>,
@@ -337,6 +339,7 @@ impl Link {
     fn settle(&self, replies: Vec<Reply>) {
         tracing::trace!(target: "godwit::steps", count = replies.len() as u64, "replies received");
         let mut state = self.state();
+        state.last_replies = replies.len();
         for reply in replies {
             if let Some(waiter) = state.waiters.remove(&reply.id) {
                 // A receiver that is gone gave its operation up in this moment.
@@ -382,9 +385,10 @@ impl Link {
         Poll::Pending
     }
 
-    /// Whether more than one request is queued or unanswered.
+    /// Whether more than one request is queued or unanswered, or was just answered.
     fn is_busy(&self) -> bool {
-        self.state().waiters.len() > 1
+        let state = self.state();
+        state.waiters.len() > 1 || state.last_replies > 1
     }
 
     /// What the next frame holds. Nothing asks for a sign of life.
