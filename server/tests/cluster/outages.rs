@@ -146,3 +146,37 @@ async fn an_idle_host_logs_nothing_and_an_election_or_a_migration_one_line() {
     assert_eq!(log(), before);
     assert!(before.lines().count() < 12, "{before}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn gets_of_a_shard_without_a_quorum_fail_and_do_not_hold_up_others_at_their_host() {
+    let mut cluster = Cluster::start(4, 16).await;
+    let shards = cluster.shards().await;
+    let hosts = |at: usize| Vec::from_iter(shards[at].replicas.iter().map(|replica| replica.host_id));
+    let (lost, kept) = (0..16_usize)
+        .flat_map(|a| (0..a).map(move |b| (a, b)))
+        .find(|&(a, b)| {
+            shards[a].home == shards[b].home && hosts(a).iter().any(|host| !hosts(b).contains(host))
+        })
+        .expect("a host leads shards with different voters");
+    let key = |at: usize| [&shards[at].start[..], &b"k"[..]].concat();
+    let client = cluster.client().await;
+    client.put(key(kept), "v").await.unwrap();
+    client.put(key(lost), "v").await.unwrap();
+    let mut stopped = Vec::new();
+    for host in hosts(lost).into_iter().filter(|host| *host != shards[lost].home) {
+        stopped.push(cluster.index_of(host).await);
+    }
+    stopped.into_iter().for_each(|at| cluster.hosts[at].kill());
+    let healthy = async {
+        for _ in 0..200 {
+            let hasty = client.with_deadline(Duration::from_millis(10));
+            let (failed, found) = tokio::join!(hasty.get(key(lost)), client.get(key(kept)));
+            assert!(failed.is_err() && found.unwrap().pair.is_some());
+        }
+    };
+    let patient = client.with_deadline(2 * PATIENCE);
+    tokio::select! {
+        Ok(found) = patient.get(key(lost)) => panic!("{found:?}"),
+        served = tokio::time::timeout(PATIENCE, healthy) => served.unwrap(),
+    }
+}
