@@ -78,6 +78,7 @@ pub use mvcc::row_cache::{RowCache, RowCacheStats};
 pub use mvcc::sweep::SweepLimits;
 pub use record::UnsealError;
 pub use request_ids::{REQUEST_ID_LIFE_MS, REQUEST_IDS_MAX};
+pub use reshard::intake::Intake;
 pub use reshard::merge::{Absorb, AbsorbError, Freeze, MergeStep, Thaw};
 pub use reshard::split::{Heir, SPLIT_BASE, Split, Successor};
 pub use reshard::stage::StageError;

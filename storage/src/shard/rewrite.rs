@@ -256,7 +256,11 @@ impl Inner {
     fn check_idle(&self) -> Result<(), CaptureError> {
         match self.activity {
             // A copy holds what the newest checkpoint counts.
-            Activity::Idle if !self.importing && !self.has_uncounted_rows => Ok(()),
+            Activity::Idle
+                if !self.importing && !self.has_uncounted_rows && self.intake.strong_count() == 0 =>
+            {
+                Ok(())
+            }
             Activity::Stopped => Err(CaptureError::Stopped),
             _ => Err(CaptureError::InProgress),
         }

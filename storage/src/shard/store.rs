@@ -12,12 +12,12 @@
 //! - entries are applied one at a time, in the order of the log;
 //! - a checkpoint must not be captured before the log is durable up to the applied position (the
 //!   caller's duty: else a restart finds a state ahead of its log);
-//! - the file is written by one at a time: a checkpoint, an import's end or a rewrite.
+//! - the file is written by one at a time: a checkpoint, an import's end, a rewrite or an intake.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError};
+use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard, TryLockError, Weak};
 
 use bytes::Bytes;
 
@@ -38,6 +38,7 @@ use super::mvcc::rows::RowTable;
 use super::mvcc::sweep::SweepLimits;
 use super::mvcc::values::StoredValues;
 use super::record::IdentityBody;
+use super::reshard::intake::Intake;
 use super::reshard::merge::{Dowry, MergeStep};
 use super::reshard::split::Heir;
 use super::reshard::stage::Staged;
@@ -207,6 +208,10 @@ pub(crate) struct Inner {
     pub(super) dowry: Option<Dowry>,
     /// What was copied ahead for a split.
     pub(super) staged: Option<Staged>,
+    /// What copies the next shard into this file, which is not rewritten meanwhile.
+    pub(super) intake: Weak<Intake>,
+    /// What copies this shard for a merge. No version leaves the index meanwhile.
+    pub(super) copied_by: Weak<Intake>,
 }
 
 /// What the newest checkpoint says.
@@ -535,6 +540,8 @@ impl Inner {
             heirs: Vec::new(),
             dowry: None,
             staged: None,
+            intake: Weak::new(),
+            copied_by: Weak::new(),
         }
     }
 }

@@ -50,7 +50,7 @@ impl ShardStore {
     /// [`ReadError::Compacted`] where changes after `after` were forgotten.
     pub fn changes(&self, query: ChangeQuery<'_>) -> Result<ChangePage, ReadError> {
         let mut page = Page::new(query);
-        let (rows, newest) = {
+        let (rows, in_file, newest) = {
             let inner = self.shared.read();
             page.range = inner.state.range.clone();
             inner.check_complete(query.start, query.end, query.after)?;
@@ -58,24 +58,21 @@ impl ShardStore {
             if query.after >= newest {
                 return Ok(page.end(query.after, newest));
             }
-            let in_memory = inner.first_in_memory();
-            if in_memory.is_some_and(|first| first <= query.after + 1) {
+            let in_file = inner.saved_revision();
+            if in_file <= query.after {
                 page.take_from_memory(&inner);
                 return Ok(page.end(newest, newest));
             }
-            (
-                inner.rows.clone(),
-                in_memory.map_or(newest, |first| first - 1)..=newest,
-            )
+            (inner.rows.clone(), in_file, newest)
         };
-        let (in_file, newest) = newest.into_inner();
         let first = row_key(query.after + 1, b"");
         for row in rows.starting_at(&first)? {
             let (key, record) = row?;
             let Some((revision, name)) = split_row_key(&key) else {
                 return Err(ReadError::Corrupt("a row's key is too short".into()));
             };
-            if !page.has_room_for(revision) {
+            // Rows that were copied for a merge may have any revision.
+            if revision > in_file || !page.has_room_for(revision) {
                 break;
             }
             if page.wants(name) {
@@ -126,10 +123,11 @@ impl Inner {
         }
     }
 
-    /// The lowest revision that is not in the file.
-    fn first_in_memory(&self) -> Option<u64> {
+    /// The revision up to which all rows are in the file. Later ones are in memory.
+    pub(in crate::shard) fn saved_revision(&self) -> u64 {
         let frozen = self.frozen.as_ref().and_then(|rows| rows.first_revision());
-        frozen.or_else(|| self.state.fresh.first_revision())
+        let first = frozen.or_else(|| self.state.fresh.first_revision());
+        first.map_or(self.state.revision, |first| first.saturating_sub(1))
     }
 }
 

@@ -225,7 +225,11 @@ impl KeyIndex {
 
     /// Takes in the keys of another index, none of which is here. Visits each of them.
     pub(crate) fn absorb(&mut self, mut other: KeyIndex) {
-        self.keys.extend(other.keys);
+        // `append` rebuilds the tree from both, which pays unless the other one is much smaller.
+        match other.keys.len() < self.keys.len() / 4 {
+            true => self.keys.extend(other.keys),
+            false => self.keys.append(&mut other.keys),
+        }
         self.dying.absorb(other.dying);
         other.dead.take().for_each(|dead| self.dead.push(dead));
         self.condemned += other.condemned;

@@ -130,6 +130,9 @@ impl Inner {
 
     /// Takes about `rows_max` dead out of the index at most, and leaves `left_max`; false if there was nothing to do.
     fn sweep(&mut self, left_max: Amount, rows_max: u64) -> bool {
+        if self.copied_by.strong_count() > 0 {
+            return false;
+        }
         let keys = &mut self.state.keys;
         let condemned_before = keys.condemned();
         keys.condemn(self.reclaimed, rows_max);

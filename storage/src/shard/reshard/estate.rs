@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::engine::{Durability, Engine};
+use crate::engine::{Durability, Engine, ReadEngineError, WriteEngineError};
 use crate::failpoint::HostFailpoints;
 use crate::shard::copy;
 use crate::shard::file::OpenShardError;
 use crate::shard::machine::State;
 use crate::shard::mvcc::fresh::{FreshRow, FreshRows};
-use crate::shard::mvcc::rows::{RowTable, RowWriter, write_rows};
+use crate::shard::mvcc::rows::{RowTable, RowWriter, StoredRow, write_rows};
 use crate::shard::record::{Kind, row_key, seal, split_row_key};
 use crate::shard::rewrite::RewriteError;
 use crate::shard::store::CreateShardError;
@@ -51,13 +51,16 @@ impl Estate {
         let in_memory = frozen.chain(self.state.fresh.iter());
         let in_memory =
             in_memory.filter(|(revision, FreshRow { key, .. })| *revision >= from && is_held(*revision, key));
-        let in_memory = in_memory.map(|(revision, FreshRow { key, row })| {
-            let row_key = row_key(revision, key);
-            let record = seal(Kind::Row, &row_key, row);
-            (row_key.into(), record)
-        });
+        let in_memory = in_memory.map(|(revision, fresh)| sealed(revision, fresh));
         copy_rows(&self.rows, from, is_held, in_memory, engine, failpoints)
     }
+}
+
+/// A row from memory, as a file holds it.
+pub(super) fn sealed(revision: u64, FreshRow { key, row }: &FreshRow) -> StoredRow {
+    let row_key = row_key(revision, key);
+    let record = seal(Kind::Row, &row_key, row);
+    (row_key.into(), record)
 }
 
 /// Copies the wanted rows of a file, from a revision on, and then some more into another file. Each is verified.
@@ -75,8 +78,16 @@ pub(in crate::shard) fn copy_rows(
         Ok((row_key, _)) => split_row_key(row_key).is_some_and(|(revision, key)| wanted(revision, key)),
         Err(_) => true,
     });
-    let written = copy::copy_rows(in_file.chain(more.map(Ok)), engine, failpoints);
-    written.map_err(|error| match error {
+    put_rows(in_file.chain(more.map(Ok)), engine, failpoints)
+}
+
+/// Verifies rows and writes them into a file.
+pub(super) fn put_rows(
+    rows: impl Iterator<Item = Result<StoredRow, ReadEngineError>>,
+    engine: &Engine,
+    failpoints: &HostFailpoints,
+) -> Result<(), CreateShardError> {
+    copy::copy_rows(rows, engine, failpoints).map_err(|error| match error {
         RewriteError::Write(error) => error.into(),
         RewriteError::Read(error) => error.into(),
         other => OpenShardError::Io(io::Error::other(other)).into(),
@@ -90,10 +101,6 @@ pub(in crate::shard) fn remove_rows(
 ) -> Result<(), CreateShardError> {
     let view = engine.read().map_err(OpenShardError::from)?;
     let rows = RowTable::of(&view).map_err(OpenShardError::from)?;
-    let remove = |piece: &mut Vec<Vec<u8>>| {
-        let change = |rows: &mut RowWriter<'_, '_>| piece.drain(..).try_for_each(|key| rows.remove(&key));
-        write_rows(engine, Durability::Unsynced, change, |_| Ok(())).map(drop)
-    };
     let mut piece = Vec::new();
     for stored in rows.all().map_err(OpenShardError::from)? {
         let (row_key, _) = stored.map_err(OpenShardError::from)?;
@@ -101,10 +108,19 @@ pub(in crate::shard) fn remove_rows(
             piece.push(row_key.to_vec());
         }
         if piece.len() == REMOVED_AT_ONCE {
-            remove(&mut piece)?;
+            remove_row_keys(engine, piece.drain(..))?;
         }
     }
-    Ok(remove(&mut piece)?)
+    Ok(remove_row_keys(engine, piece.iter())?)
+}
+
+/// Removes the rows with these keys, which must be in ascending order.
+pub(super) fn remove_row_keys(
+    engine: &Engine,
+    mut keys: impl Iterator<Item = impl AsRef<[u8]>>,
+) -> Result<(), WriteEngineError> {
+    let change = |rows: &mut RowWriter<'_, '_>| keys.try_for_each(|key| rows.remove(key.as_ref()));
+    write_rows(engine, Durability::Unsynced, change, |_| Ok(())).map(drop)
 }
 
 impl std::fmt::Debug for Estate {

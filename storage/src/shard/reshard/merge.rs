@@ -8,21 +8,19 @@
 //!
 //! Sessions and leases are united: a mutation that was sent to either shard is known here. Revisions were counted apart,
 //! so the merged shard goes on after the greater of the two, and each part of the range keeps its own past (see
-//! `retention`). The rows are copied into the file before the entry is applied ([`ShardStore::prepare_absorb`]), where
-//! nobody sees them: they lie outside the range. The entry itself changes memory only. After a crash in between they are
-//! removed and copied again, so the frozen replica is needed until a checkpoint covers the entry.
+//! `retention`). The rows are copied into the file before the entry is applied ([`ShardStore::prepare_absorb`]), most of
+//! them before the freeze (see `intake`). The entry itself changes memory only. After a crash they are copied again, so the
+//! frozen replica is needed until a checkpoint covers the entry.
 
 use bytes::Bytes;
 use prost::Message;
 
-use super::estate::{Estate, remove_rows};
-use crate::engine::Engine;
+use super::intake::Intake;
 use crate::failpoint;
 use crate::shard::checkpoint::CaptureError;
 use crate::shard::command::{decode_batch, is_merge_step};
 use crate::shard::file::OpenShardError;
-use crate::shard::machine::{Outcome, OutcomeKind, Refusal, State};
-use crate::shard::mvcc::rows::RowTable;
+use crate::shard::machine::{Outcome, OutcomeKind, Refusal, ShardRange, State};
 use crate::shard::store::{Activity, CreateShardError, Inner, ShardStore};
 
 /// One step of a merge, as an entry of a shard's log asks for it.
@@ -83,12 +81,20 @@ pub enum AbsorbError {
     /// Rows could not be copied.
     #[error(transparent)]
     Copy(#[from] CreateShardError),
+    /// What was copied no longer fits the two replicas.
+    #[error("a range has changed or a snapshot was installed during the copy")]
+    Outdated,
+}
+
+impl From<OpenShardError> for AbsorbError {
+    fn from(error: OpenShardError) -> AbsorbError {
+        AbsorbError::Copy(error.into())
+    }
 }
 
 /// A frozen shard's state whose rows are in this replica's file.
 pub(in crate::shard) struct Dowry {
     state: State,
-    rows: RowTable,
     live_bytes: u64,
     shard: u64,
 }
@@ -138,95 +144,63 @@ impl ShardStore {
         }
     }
 
-    /// Copies what the next entry absorbs into this replica's file. Takes as long as the disk does. Until the entry is
+    /// Copies what the next entry absorbs into this replica's file, unless an [`Intake`] has. Until the entry is
     /// applied the file is not written by anything else.
     ///
     /// The newest checkpoint must cover all entries before this one: rows are told apart by the range that it has.
     pub fn prepare_absorb(&self, absorb: &Absorb, other: &ShardStore) -> Result<(), AbsorbError> {
         let _file = self.shared.file();
-        let (state, frozen, rows, engine, live_bytes) = {
-            let inner = other.shared.read();
-            let frozen_bytes = inner.frozen.as_ref().map_or(0, |rows| rows.bytes());
-            (
-                inner.state.clone(),
-                inner.frozen.clone(),
-                inner.rows.clone(),
-                inner.engine.clone(),
-                inner.live_bytes + inner.state.fresh.bytes() + frozen_bytes,
-            )
-        };
-        let estate = Estate {
-            state,
-            frozen,
-            rows,
-            _engine: engine,
-        };
-        let own = {
-            let mut inner = self.shared.write();
-            inner.check_absorbs(absorb, other.shared.owner.shard_id, &estate.state)?;
-            inner.begin(Activity::Absorb)?;
-            inner.engine.clone()
-        };
-        match self.take_rows(&estate, &own) {
-            Ok(rows) => {
-                self.shared.write().dowry = Some(Dowry {
-                    state: estate.state,
-                    rows,
-                    live_bytes,
-                    shard: absorb.shard,
-                });
-                Ok(())
-            }
-            Err(error) => {
-                self.shared.write().activity = match own.is_stopped() {
-                    true => Activity::Stopped,
-                    false => Activity::Idle,
-                };
-                Err(error.into())
-            }
+        let range = self.range();
+        check_absorbs(&range, absorb, other.shard_id(), &other.shared.read().state)?;
+        self.shared.write().begin(Activity::Absorb)?;
+        let taken = self.take_rows(other);
+        let mut inner = self.shared.write();
+        if taken.is_err() && inner.activity == Activity::Absorb {
+            inner.activity = Activity::Idle;
         }
+        let (state, live_bytes) = taken?;
+        inner.dowry = Some(Dowry {
+            state,
+            live_bytes,
+            shard: absorb.shard,
+        });
+        Ok(())
     }
 
     /// Puts the rows of another shard in the place of whatever the file holds outside the range.
-    fn take_rows(&self, estate: &Estate, own: &Engine) -> Result<RowTable, CreateShardError> {
+    fn take_rows(&self, other: &ShardStore) -> Result<(State, u64), AbsorbError> {
         let points = &self.shared.failpoints;
-        self.purge(own)?;
         failpoint!(points, "shard.absorb.before_copy").map_err(OpenShardError::Io)?;
-        estate.write_rows(own, points)?;
-        failpoint!(points, "shard.absorb.after_copy").map_err(OpenShardError::Io)?;
-        let view = own.read().map_err(OpenShardError::from)?;
-        Ok(RowTable::of(&view).map_err(OpenShardError::from)?)
-    }
-
-    /// Removes the rows outside the range: what a split has left behind, or a merge that did not happen.
-    fn purge(&self, engine: &Engine) -> Result<(), CreateShardError> {
-        let (range, versions) = {
-            let inner = self.shared.read();
-            (inner.state.range.clone(), inner.state.keys.versions())
-        };
-        let view = engine.read().map_err(OpenShardError::from)?;
-        let rows = RowTable::of(&view).map_err(OpenShardError::from)?;
-        if rows.count() == versions {
-            return Ok(());
+        let ahead = self.shared.read().intake.upgrade();
+        let ahead = ahead.filter(|intake| intake.is_from(other));
+        let mut taken = ahead.map_or(Err(AbsorbError::Outdated), |intake| intake.finish());
+        // Even a frozen replica may be sent a snapshot.
+        while matches!(taken, Err(AbsorbError::Outdated)) {
+            tracing::info!(
+                shard = self.shard_id(),
+                "a merge copies all rows, since none were copied ahead"
+            );
+            taken = Intake::begin(self, other)?.finish();
         }
-        remove_rows(engine, |_, key| !range.contains(key))
+        failpoint!(points, "shard.absorb.after_copy").map_err(OpenShardError::Io)?;
+        taken
     }
 }
 
-impl Inner {
-    fn check_absorbs(&self, absorb: &Absorb, shard: u64, other: &State) -> Result<(), AbsorbError> {
-        let is_next = self.state.range.end.as_ref() == Some(&other.range.start);
-        if shard == absorb.shard && is_next && other.is_frozen && other.range.r#gen == absorb.shard_gen {
-            return Ok(());
-        }
-        let found = format!(
-            "shard {shard} with the range {:?}, {}frozen, for {absorb:?}",
-            other.range,
-            if other.is_frozen { "" } else { "not " }
-        );
-        Err(AbsorbError::NotReady(found))
+fn check_absorbs(range: &ShardRange, absorb: &Absorb, shard: u64, other: &State) -> Result<(), AbsorbError> {
+    let is_next = range.end.as_ref() == Some(&other.range.start);
+    if shard == absorb.shard && is_next && other.is_frozen && other.range.r#gen == absorb.shard_gen {
+        return Ok(());
     }
+    let found = format!(
+        "shard {shard} with the range {:?}, {}frozen, for {absorb:?}",
+        other.range,
+        if other.is_frozen { "" } else { "not " }
+    );
+    Err(AbsorbError::NotReady(found))
+}
 
+impl Inner {
     /// Whether all is ready for an entry that absorbs, or nothing needs to be: it will be refused.
     pub(in crate::shard) fn is_prepared_for(&self, step: &MergeStep) -> bool {
         match step {
@@ -242,7 +216,6 @@ impl Inner {
     pub(in crate::shard) fn absorb(&mut self) {
         let Some(dowry) = self.dowry.take() else { return };
         self.state.absorb(dowry.state);
-        self.rows = std::sync::Arc::new(dowry.rows);
         self.live_bytes += dowry.live_bytes;
         self.reclaimed = self.reclaimed.min(self.state.retention.floor());
         self.merged_floor = self.state.retention.floor_over(b"", None);

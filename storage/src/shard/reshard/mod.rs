@@ -1,6 +1,7 @@
 //! Resharding: splits and merges of key ranges.
 
 pub(super) mod estate;
+pub(super) mod intake;
 pub(super) mod merge;
 pub(super) mod split;
 pub(super) mod stage;

@@ -22,7 +22,6 @@ use crate::shard::file::OpenShardError;
 use crate::shard::folder::{beside, create_engine, remove_leftover};
 use crate::shard::machine::Refusal;
 use crate::shard::mvcc::rows::RowTable;
-use crate::shard::record::split_row_key;
 use crate::shard::store::{CreateShardError, ShardStore};
 
 /// Why nothing was staged. The shard is as it was.
@@ -69,13 +68,19 @@ impl ShardStore {
             key: key.clone(),
             ..Split::default()
         };
-        let (former, rows, source) = {
+        let (former, rows, source, until, range) = {
             let mut inner = self.shared.write();
             inner.state.check_split(&split).map_err(StageError::Refused)?;
             if inner.staged.as_ref().is_some_and(|staged| staged.is_for(&split)) {
                 return Ok(true);
             }
-            (inner.staged.take(), inner.rows.clone(), inner.engine.clone())
+            (
+                inner.staged.take(),
+                inner.rows.clone(),
+                inner.engine.clone(),
+                inner.saved_revision(),
+                inner.state.range.clone(),
+            )
         };
         // Another one's file is in the way.
         drop(former);
@@ -83,9 +88,8 @@ impl ShardStore {
             disk: self.shared.disk.clone(),
             path: beside(&self.shared.path, "stage"),
         };
-        let until = newest_revision(&rows).map_err(CreateShardError::from)?;
         let engine = file.create(self.shared.cache_bytes)?;
-        let is_upper = |_: u64, of: &[u8]| of >= key.as_ref();
+        let is_upper = |_: u64, of: &[u8]| of >= key.as_ref() && range.contains(of);
         let points = &self.shared.failpoints;
         failpoint!(points, "shard.split.stage").map_err(|e| CreateShardError::from(OpenShardError::Io(e)))?;
         copy_rows(&rows, 0, is_upper, std::iter::empty(), &engine, points)?;
@@ -157,13 +161,6 @@ impl Complete {
         drop(self.0.engine);
         self.0.file
     }
-}
-
-fn newest_revision(rows: &RowTable) -> Result<u64, OpenShardError> {
-    Ok(rows
-        .last_key()?
-        .and_then(|key| split_row_key(&key).map(|(revision, _)| revision))
-        .unwrap_or(0))
 }
 
 impl StageFile {

@@ -18,21 +18,21 @@ use storage::sim_disk::SimDisk;
 
 use super::support::*;
 
-const LEFT: &str = "/left";
+pub(super) const LEFT: &str = "/left";
 const RIGHT: &str = "/right";
 const RIGHT_SHARD: u64 = 8;
 const KEYS: [&str; 6] = ["a", "b", "m", "mm", "n", "w"];
 /// The versions of both ranges after the split that every test begins with.
-const GEN: u64 = 4;
+pub(super) const GEN: u64 = 4;
 
 /// A shard, and the one that was split off it at "m". The left one's file has rows that went to the right.
-struct Pair {
-    disk: Arc<SimDisk>,
-    left: ShardStore,
-    right: ShardStore,
+pub(super) struct Pair {
+    pub(super) disk: Arc<SimDisk>,
+    pub(super) left: ShardStore,
+    pub(super) right: ShardStore,
 }
 
-fn right_identity() -> ShardIdentity {
+pub(super) fn right_identity() -> ShardIdentity {
     ShardIdentity {
         shard_id: RIGHT_SHARD,
         replica_id: 21,
@@ -40,11 +40,11 @@ fn right_identity() -> ShardIdentity {
     }
 }
 
-fn open_right(disk: &Arc<SimDisk>) -> ShardStore {
+pub(super) fn open_right(disk: &Arc<SimDisk>) -> ShardStore {
     ShardStore::open(disk.clone(), Path::new(RIGHT), &right_identity(), options()).unwrap()
 }
 
-fn pair() -> Pair {
+pub(super) fn pair() -> Pair {
     let disk = Arc::new(SimDisk::new(1));
     let left = create(disk.clone(), Path::new(LEFT));
     let rows = [put(9, 1, "n", b"old"), put(9, 2, "w", b"gone"), delete(9, 3, "w")];
@@ -67,7 +67,7 @@ fn pair() -> Pair {
 }
 
 /// Applies an entry at the next index.
-fn enter(store: &ShardStore, payload: Bytes) -> Outcome {
+pub(super) fn enter(store: &ShardStore, payload: Bytes) -> Outcome {
     let index = store.applied().map_or(0, |applied| applied.index) + 1;
     let outcomes = store.apply(at(index), Some(&payload)).unwrap();
     outcomes.into_iter().next().unwrap()
@@ -100,13 +100,13 @@ impl Pair {
         step(&self.left, MergeStep::Absorb(absorb()))
     }
 
-    fn merge(&self) {
+    pub(super) fn merge(&self) {
         assert_eq!(step(&self.right, freeze()), OutcomeKind::MergeStep);
         assert_eq!(self.absorb(), OutcomeKind::MergeStep);
     }
 }
 
-fn of_gen(generation: u64, mutation: Mutation) -> Mutation {
+pub(super) fn of_gen(generation: u64, mutation: Mutation) -> Mutation {
     Mutation {
         r#gen: generation,
         ..mutation
@@ -114,7 +114,7 @@ fn of_gen(generation: u64, mutation: Mutation) -> Mutation {
 }
 
 /// Applies mutations as clients of after the split send them.
-fn write(store: &ShardStore, stamped_ms: u64, mutations: &[Mutation]) -> Vec<Outcome> {
+pub(super) fn write(store: &ShardStore, stamped_ms: u64, mutations: &[Mutation]) -> Vec<Outcome> {
     let mutations: Vec<_> = mutations.iter().cloned().map(|it| of_gen(GEN, it)).collect();
     apply(store, stamped_ms, &mutations)
 }

@@ -8,6 +8,7 @@ mod entry_limits;
 mod exactly_once;
 mod failed_sync;
 mod follow;
+mod intakes;
 mod intents;
 mod keyspaces;
 mod leases;

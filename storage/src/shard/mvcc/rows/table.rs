@@ -77,12 +77,6 @@ impl RowTable {
             unpacked: Vec::new().into_iter(),
         })
     }
-
-    /// The greatest key.
-    pub(crate) fn last_key(&self) -> Result<Option<Bytes>, ReadEngineError> {
-        let last = self.blocks.range(..)?.next_back().transpose()?;
-        Ok(last.map(|(key, _)| key))
-    }
 }
 
 impl Iterator for StoredRows {

@@ -243,7 +243,6 @@ mod tests {
             }
             let model_bytes: usize = model.iter().map(|(key, own)| key.len() + own.len()).sum();
             assert_eq!((table.count(), bytes), (model.len() as u64, model_bytes as i64));
-            assert_eq!(table.last_key().unwrap().as_ref(), model.keys().next_back());
         }
     }
 
