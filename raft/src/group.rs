@@ -382,6 +382,18 @@ impl Group {
         self.registered.cell.try_checkpoint(urgency).await.map(|_| ())
     }
 
+    /// Runs a blocking job that writes the machine's file. Checkpoints, snapshot installs and closing wait for it.
+    ///
+    /// # Errors
+    /// When the replica is closed.
+    pub async fn write_exclusively<T: Send + 'static>(
+        &self,
+        urgency: Urgency,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, MachineFault> {
+        self.registered.cell.write_exclusively(urgency, job).await
+    }
+
     /// Bytes applied since the last checkpoint.
     pub fn dirty_bytes(&self) -> u64 {
         self.registered.cell.machine().dirty_bytes()

@@ -193,6 +193,20 @@ impl Cell {
         self.write_checkpoint(urgency).await
     }
 
+    /// See [`crate::Group::write_exclusively`].
+    pub(crate) async fn write_exclusively<T: Send + 'static>(
+        &self,
+        urgency: Urgency,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, MachineFault> {
+        let _writing = self.writing.lock().await;
+        self.check_open()?;
+        Ok(match urgency {
+            Urgency::Awaited => self.env.blocking(job).await,
+            Urgency::Background => self.env.background(job).await,
+        })
+    }
+
     /// The caller holds `writing`.
     async fn write_checkpoint(&self, urgency: Urgency) -> Result<Mark, MachineFault> {
         let (captured, mark) = loop {

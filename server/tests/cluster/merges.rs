@@ -88,6 +88,21 @@ async fn everything_goes_on_while_shards_are_merged() {
     .await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn every_host_uses_what_it_copied_ahead() {
+    let cluster = Cluster::start(3, 2).await;
+    let client = cluster.client().await;
+    let acknowledged = write_all(&client, &["lower".into(), "\u{e9}upper".into()], "apart").await;
+    assert_eq!(merge(&cluster, by_start(&cluster, "").await).await, "");
+    check_all(&client, &acknowledged).await;
+    for log in cluster.hosts.iter().map(|host| host.log()) {
+        assert!(
+            log.contains("copied ahead for a merge") && !log.contains("copies all rows"),
+            "{log}"
+        );
+    }
+}
+
 /// The shard that begins with this key.
 async fn by_start(cluster: &Cluster, start: &str) -> u64 {
     let shards = cluster.shards().await;
@@ -230,6 +245,7 @@ dies! {
     controller_dies_when_it_is_absorbed: "controller.leave_absorbing.before";
     controller_dies_when_the_range_has_changed_hands: "controller.leave_absorbing.after";
     controller_dies_when_nothing_is_left_of_it: "controller.leave_dissolving.before";
+    all_hosts_die_while_they_copy_ahead: "shard.absorb.stage";
     all_hosts_die_before_they_copy_what_they_absorb: "shard.absorb.before_copy";
     all_hosts_die_when_they_have_copied_what_they_absorb: "shard.absorb.after_copy";
 }

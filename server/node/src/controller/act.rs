@@ -88,7 +88,9 @@ impl Controller {
     /// Carries out one action. A failure is only logged: the next step looks again and decides anew.
     async fn act(&self, migration: &Migration, action: Action, decided_on: u64) {
         if let Action::Propose(command) = action {
-            self.advance(migration, &command).await;
+            if !self.is_staging_merge(migration, &command).await {
+                self.advance(migration, &command).await;
+            }
             return;
         }
         if seeded_bug::is_on("B13")

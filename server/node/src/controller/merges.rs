@@ -1,6 +1,6 @@
 //! Automatic merges: of cuts that no longer pay, within prefixes that are kept together, and of small shards.
 //!
-//! Both shards pause while the upper one's rows are copied, so a cut is undone only if that shard is small.
+//! A merge copies the upper shard's rows and pauses both shards, so a cut is undone only if that shard is small.
 //!
 //! Must hold: only `shards.bytes_min` merges across a boundary that the cluster did not choose itself.
 
@@ -15,7 +15,7 @@ use super::splits::is_idle;
 use super::{Controller, lock};
 use crate::config::HostConfig;
 
-/// The most that is copied, with requests paused, to undo a cut.
+/// The most that is copied to undo a cut.
 const ABSORBED_BYTES_MAX: u64 = 8 << 20;
 /// Between two rounds, unless a window is shorter.
 const ROUND_PAUSE_MS: u64 = 5_000;

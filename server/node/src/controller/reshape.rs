@@ -1,15 +1,28 @@
-//! Orders that change a shard's range: what a split parts with is copied ahead, then the split is ordered; a merge is made
-//! in steps.
+//! Orders that change a shard's range: rows are copied ahead, then the split or the steps of the merge are ordered.
+
+use std::time::Duration;
 
 use futures_util::future::join_all;
-use placement::{HostId, HostState, MergeStep, Migration, ShardId, SplitPlan};
+use placement::{
+    ClusterVersion, Command, HostId, HostState, MergeStep, Migration, MigrationState, ShardId, SplitPlan,
+};
 
 use super::Controller;
 use crate::control::step_merge_order::Step;
-use crate::control::{AbsorbedShard, SplitShardOrder, StageSplitOrder, StepMergeOrder, Successor};
+use crate::control::{
+    AbsorbedShard, SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder,
+    Successor,
+};
 
 /// How long hosts may copy ahead before a split is ordered all the same: then the new shard waits for what is missing.
 const STAGE_PATIENCE_MS: u64 = 120_000;
+/// A merge starts this long before its proposal expires, however much is copied by then.
+const START_MARGIN_MS: u64 = 10_000;
+/// How long a host may take to say how far it has copied.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long the replicas of a frozen shard are polled, before that is left to the regular rounds.
+const FREEZE_WAIT: Duration = Duration::from_secs(1);
+const FREEZE_POLL_PAUSE: Duration = Duration::from_millis(4);
 
 impl Controller {
     /// Orders a split, once what it parts with is copied ahead on every host that answers.
@@ -74,22 +87,50 @@ impl Controller {
             r#gen: generation,
             at: plan.at.clone().into(),
         };
-        match control.stage_split(order).await.map(tonic::Response::into_inner) {
-            Ok(reply) if reply.refused.is_empty() => reply.staged,
-            Ok(reply) => {
-                tracing::info!(%shard, %host, reason = reply.refused, "nothing is copied ahead for a split");
-                true
-            }
-            Err(status) => {
-                tracing::info!(%shard, %host, reason = status.message(), "nothing is copied ahead for a split");
-                true
-            }
+        is_done(shard, host, control.stage_split(order).await)
+    }
+
+    /// Whether `command` would start a merge for which hosts are still copying ahead. Until it starts, a merge can be
+    /// cancelled or superseded at no cost.
+    pub(super) async fn is_staging_merge(&self, migration: &Migration, command: &Command) -> bool {
+        let starts = matches!(command, Command::Advance(step) if step.next == MigrationState::Freezing);
+        let Some(plan) = migration.merge.as_ref().filter(|_| starts) else {
+            return false;
+        };
+        // Watches and splits of earlier releases would misread the copied rows after a rollback.
+        if !self.supports(ClusterVersion::LOCALITY)
+            || self.clock.now_ms().saturating_add(START_MARGIN_MS) >= migration.expires_ms
+        {
+            return false;
+        }
+        let hosts: Vec<HostId> = plan.replicas.values().map(|placed| placed.host).collect();
+        let staging = hosts
+            .into_iter()
+            .map(|host| self.stage_merge(migration, plan.shard, host));
+        join_all(staging).await.contains(&false)
+    }
+
+    async fn stage_merge(&self, migration: &Migration, absorbed: ShardId, host: HostId) -> bool {
+        let Ok(mut control) = self.control(host) else {
+            return true;
+        };
+        let order = StageMergeOrder {
+            order: self.order(host),
+            shard_id: migration.shard.0,
+            absorbed_shard_id: absorbed.0,
+            migration: migration.id.0,
+        };
+        // A host that does not answer would not freeze either.
+        match tokio::time::timeout(STAGE_TIMEOUT, control.stage_merge(order)).await {
+            Ok(reply @ Ok(_)) => is_done(migration.shard, host, reply),
+            _ => false,
         }
     }
 
     /// Orders a step of a merge.
     pub(super) async fn step_merge(&self, shard: ShardId, step: MergeStep) -> Result<(), String> {
         let host = self.leader_host(shard)?;
+        let freezes = matches!(step, MergeStep::Freeze { .. });
         let (generation, step) = match step {
             MergeStep::Freeze { generation } => (generation, Step::Freeze(true)),
             MergeStep::Thaw { generation } => (generation, Step::Thaw(true)),
@@ -112,6 +153,49 @@ impl Controller {
             step: Some(step),
         };
         let reply = self.control(host)?.step_merge(order).await;
-        self.obeyed(host, reply)
+        self.obeyed(host, reply)?;
+        if freezes {
+            let hosts: Vec<HostId> = {
+                let state = self.local.machine.state();
+                let replicas = state
+                    .shard(shard)
+                    .into_iter()
+                    .flat_map(|known| known.replicas.values());
+                replicas.map(|replica| replica.host).collect()
+            };
+            let polls = hosts
+                .into_iter()
+                .map(|host| self.poll_until_past(shard, generation, host));
+            drop(tokio::time::timeout(FREEZE_WAIT, join_all(polls)).await);
+        }
+        Ok(())
     }
+
+    /// Polls a host until its replica has left a version of the range. Requests wait for that, and regular rounds are slow.
+    async fn poll_until_past(&self, shard: ShardId, generation: u64, host: HostId) {
+        let is_past = || {
+            let view = self.observer.observation(shard).hosts.remove(&host);
+            view.is_some_and(|view| view.generations.values().any(|found| *found > generation))
+        };
+        let Ok(address) = self.address(host) else { return };
+        while !is_past() {
+            tokio::time::sleep(FREEZE_POLL_PAUSE).await;
+            self.observer.look(host, address.clone(), Some(shard)).await;
+        }
+    }
+}
+
+/// Whether a host has finished copying ahead, or will not.
+fn is_done(
+    shard: ShardId,
+    host: HostId,
+    reply: Result<tonic::Response<StageSplitReply>, tonic::Status>,
+) -> bool {
+    let reason = match reply.map(tonic::Response::into_inner) {
+        Ok(reply) if reply.refused.is_empty() => return reply.staged,
+        Ok(reply) => reply.refused,
+        Err(status) => status.message().to_owned(),
+    };
+    tracing::info!(%shard, %host, reason, "nothing is copied ahead");
+    true
 }

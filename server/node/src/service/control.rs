@@ -20,8 +20,8 @@ use crate::control::{
     InventoryRequest, ListWindowsReply, ListWindowsRequest, MapUpdate, MiddleKeyReply, MiddleKeyRequest,
     ObserveReply, ObserveRequest, Order, OrderReply, Progress, ProposeReply, ProposeRequest,
     ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply,
-    SplitShardOrder, StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply, TakeWindowRequest,
-    TransferHomeOrder, VersionReply, VersionRequest, Voters, WatchMapRequest,
+    SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply,
+    TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters, WatchMapRequest,
 };
 use crate::host::{Absorber, Beginning, Host};
 
@@ -426,11 +426,14 @@ impl Control for ControlService {
         &self,
         request: Request<StageSplitOrder>,
     ) -> Result<Response<StageSplitReply>, Status> {
-        let staged = self.stage(request.into_inner()).await;
-        Ok(Response::new(StageSplitReply {
-            staged: matches!(staged, Ok(true)),
-            refused: staged.err().unwrap_or_default(),
-        }))
+        Ok(stage_reply(self.stage(request.into_inner()).await))
+    }
+
+    async fn stage_merge(
+        &self,
+        request: Request<StageMergeOrder>,
+    ) -> Result<Response<StageSplitReply>, Status> {
+        Ok(stage_reply(self.stage_absorbed(request.into_inner()).await))
     }
 
     async fn split_shard(&self, request: Request<SplitShardOrder>) -> Result<Response<OrderReply>, Status> {
@@ -627,6 +630,13 @@ fn view(host: &Host, group: &Group) -> GroupView {
             .as_ref()
             .map_or(0, |local| reported_generation(&local.store)),
     }
+}
+
+fn stage_reply(staged: Result<bool, String>) -> Response<StageSplitReply> {
+    Response::new(StageSplitReply {
+        staged: matches!(staged, Ok(true)),
+        refused: staged.err().unwrap_or_default(),
+    })
 }
 
 /// A freeze counts only once it is durable: the merge goes ahead on the strength of it.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use placement::{HostId, ReplicaId};
+use placement::{HostId, MigrationId, ReplicaId, ShardId};
 use raft::founding_mark_with_learners;
 use storage::seeded_bug;
 use storage::shard::{
@@ -11,7 +11,7 @@ use storage::shard::{
 
 use super::control::ControlService;
 use crate::control::step_merge_order::Step;
-use crate::control::{SplitShardOrder, StageSplitOrder, StepMergeOrder};
+use crate::control::{SplitShardOrder, StageMergeOrder, StageSplitOrder, StepMergeOrder};
 
 /// How long an order to copy ahead waits for that to be done; a small shard is ready at once.
 const STAGE_WAIT: Duration = Duration::from_secs(2);
@@ -75,6 +75,17 @@ impl ControlService {
             Ok(Err(_)) => Err("the host stops".to_owned()),
             Err(_) => Ok(false),
         }
+    }
+
+    /// The same for what this host's replica will absorb.
+    pub(super) async fn stage_absorbed(&self, order: StageMergeOrder) -> Result<bool, String> {
+        let (_, group) = self.admit(order.order.as_ref(), order.shard_id)?;
+        let target = self.host.native_shard(group.id());
+        let source = self.host.native_shard(ShardId(order.absorbed_shard_id));
+        let (target, source) = target.zip(source).ok_or("the host lacks one of the two shards")?;
+        let copying = self.host.copy_ahead(MigrationId(order.migration), target, source);
+        let staged = tokio::time::timeout(STAGE_WAIT, copying).await;
+        staged.unwrap_or(Ok(false)).map_err(|e| e.to_string())
     }
 
     /// Has the shard's log make its step of a merge; nothing to do if it has.

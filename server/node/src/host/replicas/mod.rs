@@ -1,5 +1,6 @@
 //! The replicas on this host: how they are created, split, merged, recovered and destroyed.
 
+mod intakes;
 pub(super) mod local;
 pub(super) mod merges;
 pub(super) mod orders;
@@ -43,6 +44,7 @@ pub(super) struct State {
     shards: RwLock<BTreeMap<ShardId, LocalShard>>,
     successions: Arc<Successions>,
     neighbours: Neighbours,
+    intakes: intakes::Intakes,
     transactions: Arc<OpenTransactions>,
 }
 
@@ -56,6 +58,7 @@ impl State {
             shards: Default::default(),
             successions: Default::default(),
             neighbours: Default::default(),
+            intakes: Default::default(),
             transactions: Default::default(),
         })
     }

@@ -45,6 +45,8 @@ use crate::variant::name_of;
 
 /// A manual proposal that could not start after this long is rejected.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
+/// The same for a merge, whose hosts copy ahead before it starts.
+const MERGE_PROPOSAL_LIFE_MS: u64 = 130_000;
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call waits for a majority's word that this host's placement replica misses nothing. With the
 /// default settings an election is shorter.
@@ -221,12 +223,17 @@ impl AdminService {
                 text: reason,
                 ..Reasons::default()
             };
+            let kind = kind(state)?;
+            let life_ms = match kind {
+                ProposalKind::Merge { .. } => MERGE_PROPOSAL_LIFE_MS,
+                _ => PROPOSAL_LIFE_MS,
+            };
             Ok::<_, String>(Proposal {
                 shard,
-                kind: kind(state)?,
+                kind,
                 basis: known.epoch,
                 origin: Origin::Manual,
-                expires_ms: cluster_ms + PROPOSAL_LIFE_MS,
+                expires_ms: cluster_ms + life_ms,
                 reasons,
                 window: state.window(),
                 now_ms,
