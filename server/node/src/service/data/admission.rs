@@ -109,7 +109,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         kind.push(request);
     }
     if !stale.is_empty() {
-        part.of(stale).answer(|request| stale_route(request.id));
+        super::stale::refuse(host, part.of(stale), generation);
     }
     if !premature.is_empty() {
         part.of(premature)

@@ -25,6 +25,7 @@ mod request_ids;
 mod results;
 mod span;
 pub(super) mod spread;
+mod stale;
 mod steps;
 pub(super) mod unary;
 mod waits;
