@@ -9,6 +9,10 @@
 //! A reply is therefore left out as long as the append behind it ends no later than what the reply matches: that one's
 //! own reply says as much, and is dated rightly.
 //!
+//! That alone would cost overlapping writes a second round trip, since the commit of one puts an empty append behind
+//! the next. So an append is *backdated* to the one in flight before it, and then holds up no reply. An earlier date is
+//! always safe. The rule above still applies unless openraft was seen to take that date.
+//!
 //! An append that only tells of a new commit waits a moment: the next entries tell it too, and under load they follow at
 //! once, so it need not be sent at all. It is dated by when openraft gave it, which is not later than when it is sent; one
 //! that is left out is answered by the reply to the entries behind it. Sent or not, it costs the reply before it, so it
@@ -17,14 +21,17 @@
 use std::collections::VecDeque;
 use std::future::Future;
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::{Stream, StreamExt, stream};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft_rt::Instant;
 use tokio::sync::Notify;
 
 use super::network::Lane;
 use crate::cadence::Cadence;
+use crate::runtime::{HostInstant, backdated};
 use crate::types::{LogId, TypeConfig};
 
 /// Bytes of commands in flight to one replica beyond which the next append waits. They must be answered within the time that
@@ -43,6 +50,17 @@ struct Sent {
     bytes: usize,
     /// openraft has dated an empty one with the same end, which may never be sent.
     has_empty_behind: bool,
+    /// Just before it was queued for the peer.
+    at: HostInstant,
+    /// openraft's date for it, if known.
+    date: Option<HostInstant>,
+}
+
+impl Sent {
+    /// Whether the reply to this append proves contact at `date`.
+    fn proves(&self, date: Option<HostInstant>) -> bool {
+        date.is_some_and(|date| date <= self.at)
+    }
 }
 
 /// The appends in flight.
@@ -62,11 +80,40 @@ struct Appends {
     sent: VecDeque<Sent>,
     /// Empty ones that were let wait behind others, since the last that was sent or had nothing before it.
     waited: usize,
+    /// openraft's date for the last append that it gave, if known.
+    last_date: Option<HostInstant>,
 }
 
 impl InFlight {
     fn lock(&self) -> MutexGuard<'_, Appends> {
         self.0.appends.lock().expect("no panic under this lock")
+    }
+
+    /// Polls openraft for an append, backdated to the first one in flight that reaches the latest entry.
+    fn poll_input<S: Stream + Unpin>(
+        &self,
+        input: &mut S,
+        age_max: Duration,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<S::Item>> {
+        let (polled, date) = match self.latest_entry_sent_at() {
+            Some(at) => backdated(at, age_max, || input.poll_next_unpin(cx)),
+            None => (input.poll_next_unpin(cx), None),
+        };
+        if let Poll::Ready(Some(_)) = polled {
+            self.lock().last_date = date;
+        }
+        polled
+    }
+
+    fn latest_entry_sent_at(&self) -> Option<HostInstant> {
+        let appends = self.lock();
+        let end = appends.sent.back()?.end;
+        appends
+            .sent
+            .iter()
+            .find(|sent| sent.end == end)
+            .map(|sent| sent.at)
     }
 
     /// Lets an append wait for the next, if it only tells of a commit and nobody needs the reply that it holds up.
@@ -94,23 +141,29 @@ impl InFlight {
         if request.entries.is_empty() {
             appends.waited = 0;
         }
+        let date = appends.last_date.take();
         appends.sent.push_back(Sent {
             end: last_of(request),
             bytes: command_bytes(request),
             has_empty_behind: false,
+            at: HostInstant::now(),
+            date,
         });
     }
 
-    /// Takes the oldest append off. Whether its reply, which matches up to `matching`, says nothing about later ones.
+    /// Takes the oldest append off. Whether its reply, which matches up to `matching`, would be dated rightly.
     fn pop(&self, matching: Option<&Option<LogId>>) -> bool {
         let sent = &mut self.lock().sent;
         let answered = sent.pop_front();
         self.0.answered.notify_one();
-        let empty_behind = answered.as_ref().filter(|answered| answered.has_empty_behind);
-        match (matching, empty_behind.or(sent.front())) {
-            (Some(matching), Some(next)) => next.end > *matching,
-            _ => true,
+        let Some((answered, matching)) = answered.zip(matching) else {
+            return true;
+        };
+        if answered.has_empty_behind {
+            return answered.end > *matching;
         }
+        let mut covered = sent.iter().take_while(|later| later.end <= *matching);
+        covered.all(|later| answered.proves(later.date) && !later.has_empty_behind)
     }
 }
 
@@ -199,6 +252,9 @@ where
 {
     let in_flight = InFlight::default();
     let sent = in_flight.clone();
+    // A leader renews its lease once half of it has passed.
+    let (dating, age_max, mut input) = (in_flight.clone(), cadence.lease / 3, Box::pin(input));
+    let input = stream::poll_fn(move |cx| dating.poll_input(&mut input, age_max, cx));
     let input = without_idle_commits(input, lane, cadence, in_flight.clone());
     let replies = within_bytes(input, in_flight.clone())
         .map(move |request| {
@@ -219,6 +275,9 @@ where
 }
 
 #[cfg(test)]
+mod dating_tests;
+
+#[cfg(test)]
 mod tests {
     use std::convert::Infallible;
 
@@ -235,12 +294,12 @@ mod tests {
 
     type Replied = Result<StreamAppendResult<TypeConfig>, Infallible>;
 
-    fn id(index: u64) -> LogId {
+    pub(super) fn id(index: u64) -> LogId {
         LogId::new(LeaderId::new(1, 1), index)
     }
 
     /// The append of entries `from..to`.
-    fn append(from: u64, to: u64) -> AppendEntriesRequest<TypeConfig> {
+    pub(super) fn append(from: u64, to: u64) -> AppendEntriesRequest<TypeConfig> {
         let entry = |index| openraft::Entry {
             log_id: id(index),
             payload: Payload::default(),
