@@ -32,6 +32,7 @@ mod hibernation;
 mod host;
 mod inspect;
 mod keepalive;
+pub mod knobs;
 mod lease;
 mod log_store;
 mod machine;
