@@ -11,6 +11,7 @@
 //! - A core stops only while its replica has all that the leader has, applied and durable, and knows of no other vote.
 //! - A leader that leads on has to find out what the others have, by going through its log in steps of a few entries. So a group
 //!   hibernates with a few entries, and leaves a longer log behind first. With none at all it would send each the whole state.
+//!   Purges are paced, so a group that has waited too long for one keeps its log.
 //! - A replica that runs and has heard of no leader since its core was started asks the last one to speak, before it campaigns
 //!   and before it votes for somebody else.
 //! - A member on an unreachable host is left out. The leader then keeps its log, so that the member needs no
@@ -41,6 +42,8 @@ const LOG_MAX: u64 = 8;
 
 /// Groups that begin to hibernate in one part of a heartbeat; of those that need a checkpoint first, one.
 const STOPS_MAX: usize = 16;
+/// A group that is unused for this many times `hibernate_after` no longer waits for a purge.
+const OVERDUE_FACTOR: u32 = 2;
 /// Groups that are woken for a returned host in one part of a heartbeat.
 const WAKES_MAX: usize = 4;
 
@@ -54,12 +57,16 @@ pub(crate) struct Budget {
 impl Budget {
     /// Begins to hibernate a group that is led here, if it is due and there is room. Whether it has begun.
     pub(crate) fn try_hibernate(&mut self, host: &RaftHost, group: &Group) -> bool {
-        let Some(order) = (self.stops < STOPS_MAX).then(|| due(host, group)).flatten() else {
+        let Some(mut order) = (self.stops < STOPS_MAX).then(|| due(host, group)).flatten() else {
             return false;
         };
-        let needs_purge = order.absent.is_empty() && !group.registered().core.see(has_short_log);
+        let core = &group.registered().core;
+        let needs_purge = !order.keeps_log && !core.see(has_short_log);
         if needs_purge && std::mem::replace(&mut self.has_purged, true) {
-            return false;
+            if core.unused_for() / OVERDUE_FACTOR < host.options().hibernate_after {
+                return false;
+            }
+            order.keeps_log = true;
         }
         self.stops += 1;
         drop(host.env().spawn(lead(host.clone(), group.clone(), order)));
@@ -118,7 +125,12 @@ pub(crate) fn due(host: &RaftHost, group: &Group) -> Option<HibernationOrder> {
         let are_there = members
             .iter()
             .all(|(id, _)| has_all(host, replica, seen, *id, end.last));
-        (!is_joint && has_quorum && are_there).then_some(HibernationOrder { end, members, absent })
+        (!is_joint && has_quorum && are_there).then_some(HibernationOrder {
+            end,
+            members,
+            keeps_log: !absent.is_empty(),
+            absent,
+        })
     })
 }
 
@@ -159,13 +171,18 @@ pub(crate) struct HibernationOrder {
     members: Vec<(u64, u64)>,
     /// Hosts of the members that are left out.
     absent: Vec<u64>,
+    keeps_log: bool,
 }
 
 /// Stops the members' cores, then that of this leader. Where one refuses, heartbeats start the others again.
 async fn lead(host: RaftHost, group: Group, order: HibernationOrder) {
     let replica = group.registered();
-    let HibernationOrder { end, members, absent } = order;
-    let keeps_log = !absent.is_empty();
+    let HibernationOrder {
+        end,
+        members,
+        absent,
+        keeps_log,
+    } = order;
     let is_log_ready = |seen: &Metrics| has_short_log(seen) || keeps_log && log_entries(seen) > 0;
     if !replica.core.see(is_log_ready) {
         if !group.try_leave_log_behind().await || !replica.core.see(has_short_log) {
@@ -319,6 +336,44 @@ mod tests {
             cluster.write(leader).await;
         }
         assert_eq!(leader.raft_host().snapshot_counts().sent_bytes, 0);
+        cluster.end().await;
+    }
+
+    #[tokio::test]
+    async fn an_overdue_group_hibernates_without_a_purge_and_wakes_without_a_snapshot() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        let (host, core) = (leader.raft_host(), &leader.registered().core);
+        // Keeps the pulse, which has a purge to spare, from hibernating it.
+        let mut held = leader.core().await.expect("it runs");
+        for _ in 0..100 {
+            cluster.write(leader).await;
+        }
+        let (before, since) = (leader.status(), tokio::time::Instant::now());
+        let overdue = host.options().hibernate_after * OVERDUE_FACTOR;
+        until("it is overdue", || (core.unused_for() > overdue).then_some(())).await;
+        loop {
+            drop(held);
+            if due(host, leader).is_some() {
+                break;
+            }
+            held = leader.core_for_upkeep().await.expect("it runs");
+            tokio::time::sleep(host.options().heartbeat).await;
+        }
+        let _quiet = core.quiet();
+        let mut spent = Budget {
+            has_purged: true,
+            ..Budget::default()
+        };
+        assert!(spent.try_hibernate(host, leader));
+        cluster.hibernates().await;
+        // An attempt that times out counts as a use, and the next one purges.
+        assert!(
+            leader.status().purged_index == before.purged_index
+                || core.unused_for() + overdue / 2 < since.elapsed()
+        );
+        assert_eq!(cluster.write(leader).await, before.term);
+        assert_eq!(host.snapshot_counts().sent_bytes, 0);
         cluster.end().await;
     }
 
