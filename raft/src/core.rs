@@ -65,7 +65,8 @@ impl CoreParts {
         let raft = self.env.context.scope(starting).await?;
         self.follow_leadership(&raft);
         self.network.cadence.reset();
-        self.activity.note_start(self.group());
+        self.activity
+            .note_start(self.group(), self.machine.cell.written.clone());
         Ok(Running {
             raft: Arc::new(raft),
             ended: CancellationToken::new(),
@@ -85,6 +86,8 @@ impl CoreParts {
                 activity.note_change(group);
                 activity.leaderships.send_modify(|count| *count += 1);
             }
+            // It may have failed.
+            activity.note_change(group);
         }));
     }
 }
