@@ -99,19 +99,29 @@ impl Bulk<'_> {
 
     /// Makes the changes in their order. Most are of keys behind all others.
     fn make_piece(&self, tx: &mut WriteTx<'_>) -> Result<(), WriteEngineError> {
-        let changes = self.piece.iter();
-        let puts = changes.map_while(|(key, value)| Some((&key[..], value.as_deref()?)));
+        // Appending rebuilds the table's last page, whatever its size. A plain put leaves a large page alone.
+        let (first, rest) = self.piece.split_at(self.piece.len().min(1));
+        self.make_singly(tx, first)?;
+        let puts = rest
+            .iter()
+            .map_while(|(key, value)| Some((&key[..], value.as_deref()?)));
         let mut puts = puts.peekable();
         let appended = match puts.peek() {
             Some(_) => tx.append(self.table, puts)?,
             None => 0,
         };
-        self.piece[appended..]
-            .iter()
-            .try_for_each(|(key, value)| match value {
-                Some(value) => tx.put(self.table, key, value),
-                None => tx.delete(self.table, key),
-            })
+        self.make_singly(tx, &rest[appended..])
+    }
+
+    fn make_singly(
+        &self,
+        tx: &mut WriteTx<'_>,
+        changes: &[(Bytes, Option<Bytes>)],
+    ) -> Result<(), WriteEngineError> {
+        changes.iter().try_for_each(|(key, value)| match value {
+            Some(value) => tx.put(self.table, key, value),
+            None => tx.delete(self.table, key),
+        })
     }
 }
 

@@ -64,6 +64,8 @@ pub(crate) struct Pieces {
     gather: Gather,
     draft: Option<Draft>,
     unsynced: AtomicU64,
+    /// The longest write since the last sync.
+    page_bytes_max: AtomicU64,
     /// Bytes since the last commit that was synced.
     since_commit: AtomicU64,
     /// A sync failed, or the owner gave the file up.
@@ -78,6 +80,7 @@ impl Pieces {
             gather: Gather::new(file),
             draft,
             unsynced: AtomicU64::new(0),
+            page_bytes_max: AtomicU64::new(0),
             since_commit: AtomicU64::new(0),
             failed: AtomicBool::new(false),
             uses: AtomicU64::new(0),
@@ -106,7 +109,8 @@ impl Pieces {
         self.gather.set_len(len)
     }
 
-    /// Takes all of `bytes` for `offset`. A writer syncs if two pieces are full.
+    /// Takes all of `bytes` for `offset`. A writer syncs if two pieces are full, not counting the largest page: redb
+    /// writes one that exceeds its cache again at the commit, and only that copy is to reach the disk.
     pub(crate) fn write(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         self.check()?;
         self.uses.fetch_add(1, Ordering::Relaxed);
@@ -114,7 +118,11 @@ impl Pieces {
         let written = bytes.len() as u64;
         self.since_commit.fetch_add(written, Ordering::Relaxed);
         let unsynced = self.unsynced.fetch_add(written, Ordering::Relaxed) + written;
-        match IS_WRITER.get() && unsynced >= 2 * self.piece_bytes() + KEPT_BYTES {
+        let largest = self
+            .page_bytes_max
+            .fetch_max(written, Ordering::Relaxed)
+            .max(written);
+        match IS_WRITER.get() && unsynced >= 2 * self.piece_bytes() + KEPT_BYTES + largest {
             true => self.sync_piece(),
             false => Ok(()),
         }
@@ -138,6 +146,7 @@ impl Pieces {
         let stray_bytes_max = self.draft.map_or(0, |_| STRAY_BYTES_MAX);
         let kept = self.gather.write_runs(KEPT_BYTES, stray_bytes_max)?;
         self.unsynced.store(kept, Ordering::Relaxed);
+        self.page_bytes_max.store(0, Ordering::Relaxed);
         self.synced(self.file().sync_in_turn())?;
         if let Some(draft) = self.draft {
             self.file().uncache(draft.page_cache_bytes..self.file().len()?);
@@ -160,6 +169,7 @@ impl Pieces {
         }
         self.since_commit.store(0, Ordering::Relaxed);
         self.unsynced.store(0, Ordering::Relaxed);
+        self.page_bytes_max.store(0, Ordering::Relaxed);
         self.synced(self.file().sync_data())
     }
 
@@ -288,7 +298,7 @@ mod tests {
             append(&pieces);
             file.fails.store(true, Ordering::Relaxed);
             let failed = match in_a_write {
-                true => as_writer(|| pieces.write(0, &[0; (2 * PIECE_BYTES + KEPT_BYTES) as usize])),
+                true => as_writer(|| (0..1_024).try_for_each(|page| pieces.write(page * 4096, &[0; 4096]))),
                 false => pieces.commit(),
             };
             failed.unwrap_err();

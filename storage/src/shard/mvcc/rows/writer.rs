@@ -261,6 +261,20 @@ mod tests {
     }
 
     #[test]
+    fn a_large_row_is_written_once() {
+        for bytes in [130_000, 500_000, 1_000_000, 4_000_000] {
+            let disk = SimDisk::new(1);
+            let engine = engine(&disk);
+            let mut changes = puts(0..8_000_000 / bytes + 1, bytes as usize);
+            changes.extend(puts(1..2, 100));
+            let before = disk.stats().bytes_written;
+            let added_bytes = write(&engine, &changes) as u64;
+            let percent = (disk.stats().bytes_written - before) * 100 / added_bytes;
+            assert!(percent <= 130, "{percent} % for rows of {bytes} bytes");
+        }
+    }
+
+    #[test]
     fn what_is_left_of_neighbouring_blocks_is_packed_together() {
         let engine = engine(&SimDisk::new(1));
         write(&engine, &puts(0..1_600, 1_000));
