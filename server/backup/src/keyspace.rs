@@ -6,6 +6,8 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
+const BUFFER_BYTES: usize = 256 << 10;
+
 /// One keyspace and its snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -27,8 +29,9 @@ pub struct KeyspaceFile {
 impl KeyspaceFile {
     /// The length and the checksum of a file.
     pub fn measure(path: &Path) -> io::Result<(u64, u32)> {
-        let mut reader = crc32c::Crc32cReader::new(File::open(path)?);
-        Ok((io::copy(&mut reader, &mut io::sink())?, reader.crc32c()))
+        let mut file = io::BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
+        let mut checksum = crc32c::Crc32cWriter::new(io::sink());
+        Ok((io::copy(&mut file, &mut checksum)?, checksum.crc32c()))
     }
 
     pub(super) fn check(&self, directory: &Path) -> io::Result<()> {

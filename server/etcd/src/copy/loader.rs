@@ -4,11 +4,11 @@
 //! placement entry. Clients never see part of a copy, and a failure leaves the target as it was.
 
 use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
 
 use placement::auth::{AuthError, Realm};
 use placement::{Keyspace, KeyspaceChange, ShardId};
 use prost::Message;
-use sha2::{Digest, Sha256};
 use storage::shard::keyspace::LEASE_TTL_MAX;
 use tonic::Status;
 
@@ -58,7 +58,7 @@ pub struct Loader {
     staging: ShardId,
     revision: i64,
     leases: Vec<pb::LoadedLease>,
-    digest: Sha256,
+    digest: Digest,
 }
 
 impl Existing {
@@ -108,7 +108,7 @@ impl Loader {
             staging,
             revision,
             leases: Vec::new(),
-            digest: Sha256::new(),
+            digest: Digest::default(),
         })
     }
 
@@ -137,7 +137,7 @@ impl Loader {
             self.load(pinned.collect(), Vec::new()).await?;
             self.leases.extend(chunk.leases);
         }
-        add_to(&mut self.digest, &chunk.pairs);
+        self.digest.add(&chunk.pairs);
         let (mut pairs, mut bytes) = (Vec::new(), 0);
         for pair in chunk.pairs {
             if bytes >= COMMAND_BYTES {
@@ -183,9 +183,9 @@ impl Loader {
     /// Reads the copy back and compares it with what was added. `progress` gets the keys of each page.
     pub async fn verify(&self, mut progress: impl FnMut(u64)) -> Result<Summary, LoadError> {
         let mut copy = Export::begin(self.admin.open(self.staging)).await?;
-        let (mut digest, mut leases) = (Sha256::new(), BTreeSet::new());
+        let (mut digest, mut leases) = (Digest::default(), BTreeSet::new());
         while let Some(chunk) = copy.next().await? {
-            add_to(&mut digest, &chunk.pairs);
+            digest.add(&chunk.pairs);
             leases.extend(
                 chunk
                     .leases
@@ -195,7 +195,7 @@ impl Loader {
             );
             progress(chunk.pairs.len() as u64);
         }
-        let is_equal = digest.finalize() == self.digest.clone().finalize()
+        let is_equal = digest == self.digest
             && leases == self.leases.iter().map(|lease| lease.id).collect()
             && copy.summary().revision == self.revision;
         is_equal.then(|| copy.summary()).ok_or(LoadError::Differs)
@@ -231,8 +231,58 @@ impl Loader {
     }
 }
 
-fn add_to(digest: &mut Sha256, pairs: &[pb::KeyValue]) {
-    pairs
-        .iter()
-        .for_each(|pair| digest.update(pair.encode_length_delimited_to_vec()));
+/// A checksum of pairs in any order. It detects accidents, not forgery.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Digest(u64);
+
+impl Digest {
+    fn add(&mut self, pairs: &[pb::KeyValue]) {
+        for pair in pairs {
+            let pb::KeyValue {
+                key,
+                create_revision,
+                mod_revision,
+                version,
+                value,
+                lease,
+            } = pair;
+            let mut hasher = DefaultHasher::new();
+            (key, create_revision, mod_revision, version, lease).hash(&mut hasher);
+            (value.len(), crc32c::crc32c(value)).hash(&mut hasher);
+            self.0 = self.0.wrapping_add(hasher.finish());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_digest_depends_on_everything_but_the_order() {
+        let digest_after = |change: fn(&mut Vec<pb::KeyValue>)| {
+            let mut pairs = Vec::from(["a", "b"].map(|text| pb::KeyValue {
+                key: text.into(),
+                value: text.into(),
+                ..Default::default()
+            }));
+            change(&mut pairs);
+            let mut digest = Digest::default();
+            digest.add(&pairs);
+            digest
+        };
+        let original = digest_after(|_| ());
+        assert_eq!(original, digest_after(|pairs| pairs.reverse()));
+        for changed in [
+            digest_after(|pairs| pairs.truncate(1)),
+            digest_after(|pairs| pairs[0].key = "c".into()),
+            digest_after(|pairs| (pairs[0].value, pairs[1].value) = ("b".into(), "a".into())),
+            digest_after(|pairs| pairs[0].create_revision = 1),
+            digest_after(|pairs| pairs[0].mod_revision = 1),
+            digest_after(|pairs| pairs[0].version = 1),
+            digest_after(|pairs| pairs[0].lease = 1),
+        ] {
+            assert_ne!(original, changed);
+        }
+    }
 }

@@ -126,24 +126,23 @@ pub struct Reader {
 impl Reader {
     /// Reads the whole file once to check it.
     pub fn open(path: &Path) -> Result<Self, ReadError> {
-        let metadata = std::fs::metadata(path)?;
-        if !metadata.is_file() || metadata.len() < (MAGIC.len() + CHECKSUM_BYTES) as u64 {
-            return Err(ReadError::Foreign);
-        }
-        let mut file = BufReader::new(File::open(path)?);
-        if read_array(&mut file)? != *MAGIC {
-            return Err(ReadError::Foreign);
-        }
-        file.rewind()?;
-        let mut checksum = Sha256::new();
-        io::copy(
-            &mut file.by_ref().take(metadata.len() - CHECKSUM_BYTES as u64),
-            &mut checksum,
-        )?;
+        let (mut file, length) = open_past_magic(path)?;
+        let mut checksum = Sha256::new_with_prefix(MAGIC);
+        let rest = length - (MAGIC.len() + CHECKSUM_BYTES) as u64;
+        io::copy(&mut file.by_ref().take(rest), &mut checksum)?;
         if read_array::<CHECKSUM_BYTES>(&mut file)? != checksum.finalize()[..] {
             return Err(ReadError::Damaged);
         }
         file.seek(SeekFrom::Start(MAGIC.len() as u64))?;
+        Self::read_header(file)
+    }
+
+    /// Opens a file that the caller has checked against its backup's manifest.
+    pub fn open_verified(path: &Path) -> Result<Self, ReadError> {
+        Self::read_header(open_past_magic(path)?.0)
+    }
+
+    fn read_header(mut file: BufReader<File>) -> Result<Self, ReadError> {
         let SnapshotHeader {
             settings,
             revision,
@@ -161,6 +160,19 @@ impl Reader {
     pub fn next_chunk(&mut self) -> Result<Option<pb::Load>, ReadError> {
         read_frame(&mut self.file)
     }
+}
+
+/// Also returns the file's length.
+fn open_past_magic(path: &Path) -> Result<(BufReader<File>, u64), ReadError> {
+    let metadata = std::fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() < (MAGIC.len() + CHECKSUM_BYTES) as u64 {
+        return Err(ReadError::Foreign);
+    }
+    let mut file = BufReader::new(File::open(path)?);
+    if read_array(&mut file)? != *MAGIC {
+        return Err(ReadError::Foreign);
+    }
+    Ok((file, metadata.len()))
 }
 
 fn read_array<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {

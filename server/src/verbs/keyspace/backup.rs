@@ -145,7 +145,7 @@ pub(in crate::verbs) async fn check_regions(
 ) -> Result<(), KeyspaceError> {
     for saved in &backup.manifest.keyspaces {
         let path = backup.folder.join(&saved.file);
-        let file = snapshot::Reader::open(&path).map_err(in_file(&path))?;
+        let file = snapshot::Reader::open_verified(&path).map_err(in_file(&path))?;
         let settings = settings_for(admin, &saved.name, &file).await?;
         if let Some(allowed) = settings.rule(intent.rule_at(&[])).regions
             && !allowed.iter().any(|region| regions.contains(&region.0))
@@ -167,6 +167,7 @@ async fn settings_for(admin: &Admin, name: &str, file: &snapshot::Reader) -> Res
 }
 
 /// Returns the backup's entries with their new revisions and key counts. An existing target keeps its settings.
+/// The backup must have been verified.
 pub(in crate::verbs) async fn restore_all(
     admin: &Admin,
     backup: &Backup,
@@ -176,7 +177,7 @@ pub(in crate::verbs) async fn restore_all(
     let mut restored = Vec::new();
     for saved in &backup.manifest.keyspaces {
         let path = backup.folder.join(&saved.file);
-        let mut file = snapshot::Reader::open(&path).map_err(in_file(&path))?;
+        let mut file = snapshot::Reader::open_verified(&path).map_err(in_file(&path))?;
         let settings = settings_for(admin, &saved.name, &file).await?;
         let mut loader = Loader::begin(
             admin,
