@@ -34,7 +34,7 @@ enum Format {
 }
 
 impl Saved {
-    /// Recognizes the format by the content.
+    /// Recognizes the format by the content. Pairs come in the order of their revisions, which loads fastest.
     pub fn open(path: &Path) -> Result<Self, ReadError> {
         match Reader::open(path) {
             Err(ReadError::Foreign) => Self::open_etcd(path),
@@ -49,7 +49,8 @@ impl Saved {
     }
 
     fn open_etcd(path: &Path) -> Result<Self, ReadError> {
-        let (database, origin) = godwit_etcdfile::open(path)?;
+        let (mut database, origin) = godwit_etcdfile::open(path)?;
+        database.sort_by_revision();
         Self::of_database(database, origin)
     }
 
@@ -71,7 +72,7 @@ impl Saved {
         })
     }
 
-    /// The next chunk, as of an [`Export`](super::Export).
+    /// The next chunk. Pairs come no earlier than their leases.
     pub fn next_chunk(&mut self) -> Result<Option<pb::Load>, ReadError> {
         let database = match &mut self.format {
             Format::Backup(reader) => return reader.next_chunk(),

@@ -9,6 +9,7 @@
 
 use std::fs::File;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use bytes::Bytes;
@@ -18,6 +19,7 @@ use prost::Message;
 use sha2::{Digest, Sha256};
 use tonic::Status;
 
+use super::loader::COMMAND_BYTES;
 use super::{Export, Summary};
 use crate::proto::SnapshotHeader;
 use crate::{Endpoint, pb};
@@ -27,6 +29,8 @@ const BLOCK_BYTES: usize = 512;
 const CHECKSUM_BYTES: usize = 32;
 /// Well below the message limit of gRPC clients.
 const PIECE_BYTES: usize = 256 << 10;
+/// The most memory that a frame gets on the strength of its stated length.
+const RESERVED_BYTES_MAX: usize = 8 << 20;
 
 /// Why a file cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -121,6 +125,25 @@ pub struct Reader {
     /// What it holds.
     pub summary: Summary,
     file: BufReader<File>,
+    /// `None` before the first chunk.
+    unread: Option<std::vec::IntoIter<Place>>,
+}
+
+/// Where a pair lies in the file.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Place {
+    revision: i64,
+    offset: u64,
+    length: usize,
+}
+
+/// A [`pb::Load`] whose pairs are left encoded, as slices of their frame.
+#[derive(Message)]
+struct Outline {
+    #[prost(message, repeated, tag = "2")]
+    leases: Vec<pb::LoadedLease>,
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pairs: Vec<Bytes>,
 }
 
 impl Reader {
@@ -147,18 +170,60 @@ impl Reader {
             settings,
             revision,
             keys,
-        } = read_frame(&mut file)?.ok_or(ReadError::Damaged)?;
+        } = decode(read_frame(&mut file)?.ok_or(ReadError::Damaged)?)?;
         let settings = serde_json::from_str(&settings).map_err(|_| ReadError::Damaged)?;
         Ok(Self {
             settings,
             summary: Summary { revision, keys },
             file,
+            unread: None,
         })
     }
 
-    /// The next chunk of the export.
+    /// The next chunk: first all leases, then the pairs in the order of their revisions. A shard's file has that
+    /// order, so in any other each checkpoint would rewrite what the earlier ones wrote.
     pub fn next_chunk(&mut self) -> Result<Option<pb::Load>, ReadError> {
-        read_frame(&mut self.file)
+        let mut chunk = pb::Load {
+            revision: self.summary.revision,
+            ..Default::default()
+        };
+        let Some(unread) = &mut self.unread else {
+            chunk.leases = self.index_pairs()?;
+            return Ok(Some(chunk));
+        };
+        let mut bytes = 0;
+        while bytes < COMMAND_BYTES
+            && let Some(place) = unread.next()
+        {
+            let mut pair = vec![0; place.length];
+            self.file.get_ref().read_exact_at(&mut pair, place.offset)?;
+            chunk.pairs.push(decode(pair.into())?);
+            bytes += place.length;
+        }
+        Ok((bytes > 0).then_some(chunk))
+    }
+
+    /// Reads all frames, and returns their leases.
+    fn index_pairs(&mut self) -> Result<Vec<pb::LoadedLease>, ReadError> {
+        let (mut leases, mut places) = (Vec::new(), Vec::new());
+        while let Some(frame) = read_frame(&mut self.file)? {
+            let start = self.file.stream_position()? - frame.len() as u64;
+            let outline: Outline = decode(frame.clone())?;
+            leases.extend(outline.leases);
+            for pair in outline.pairs {
+                if pair.is_empty() || !frame.as_ptr_range().contains(&pair.as_ptr()) {
+                    return Err(ReadError::Damaged);
+                }
+                places.push(Place {
+                    revision: decode::<pb::KeyValue>(pair.clone())?.mod_revision,
+                    offset: start + (pair.as_ptr().addr() - frame.as_ptr().addr()) as u64,
+                    length: pair.len(),
+                });
+            }
+        }
+        places.sort_unstable();
+        self.unread = Some(places.into_iter());
+        Ok(leases)
     }
 }
 
@@ -180,10 +245,50 @@ fn read_array<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
     file.read_exact(&mut bytes).map(|()| bytes)
 }
 
-fn read_frame<M: Message + Default>(file: &mut impl Read) -> Result<Option<M>, ReadError> {
-    let (length, mut bytes) = (u32::from_be_bytes(read_array(file)?), Vec::new());
+fn read_frame(file: &mut impl Read) -> Result<Option<Bytes>, ReadError> {
+    let length = u32::from_be_bytes(read_array(file)?);
+    let mut bytes = Vec::with_capacity(RESERVED_BYTES_MAX.min(length as usize));
     file.take(length.into()).read_to_end(&mut bytes)?;
-    (length > 0)
-        .then(|| M::decode(Bytes::from(bytes)).map_err(|_| ReadError::Damaged))
-        .transpose()
+    Ok((length > 0).then(|| bytes.into()))
+}
+
+fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, ReadError> {
+    M::decode(bytes).map_err(|_| ReadError::Damaged)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leases_come_first_and_pairs_by_revision() {
+        let mut pairs = Vec::from_iter((0..200u8).map(|number| pb::KeyValue {
+            key: vec![number].into(),
+            mod_revision: i64::from(number) * 37 % 90,
+            value: vec![number; usize::from(number).pow(2)].into(),
+            ..Default::default()
+        }));
+        let header = SnapshotHeader {
+            settings: serde_json::json!(Keyspace::named("a")).to_string(),
+            revision: 90,
+            keys: 200,
+        };
+        let mut bytes = [&MAGIC[..], &frame(&header)].concat();
+        for (id, page) in (1..).zip(pairs.chunks(70)) {
+            bytes.extend(frame(&pb::Load {
+                revision: 90,
+                leases: vec![pb::LoadedLease { id, ttl: 5 }],
+                pairs: page.to_vec(),
+            }));
+        }
+        bytes.extend([0; 4]);
+        bytes.extend(Sha256::digest(&bytes));
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(file.path(), bytes).unwrap();
+        let mut reader = Reader::open(file.path()).unwrap();
+        assert_eq!(reader.next_chunk().unwrap().unwrap().leases.len(), 3);
+        pairs.sort_by_key(|pair| pair.mod_revision);
+        let chunks = std::iter::from_fn(|| reader.next_chunk().unwrap());
+        assert!(chunks.flat_map(|chunk| chunk.pairs).eq(pairs));
+    }
 }

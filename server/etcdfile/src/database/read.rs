@@ -23,7 +23,7 @@ pub struct Database<F> {
     pub(crate) applied_index: u64,
     pub(crate) has_checksum: bool,
     reader: Reader<F>,
-    unread: BTreeMap<Vec<u8>, Extent>,
+    unread: BTreeMap<Vec<u8>, (i64, Extent)>,
     leases: BTreeSet<i64>,
 }
 
@@ -55,6 +55,16 @@ impl<F: Read + Seek> Database<F> {
         self.unread.len() as u64
     }
 
+    /// Makes the pairs come in the order of their revisions.
+    pub fn sort_by_revision(&mut self) {
+        self.unread = std::mem::take(&mut self.unread)
+            .into_iter()
+            .map(|(key, (revision, extent))| {
+                ([&revision.to_be_bytes()[..], &key].concat(), (revision, extent))
+            })
+            .collect();
+    }
+
     fn index_keys(&mut self) -> Result<(), Error> {
         let exists = self.reader.scan(KEYS, |row, value, extent| {
             let (revision, pair) = (leading_number(row)?, KeyValue::decode(value)?);
@@ -64,7 +74,7 @@ impl<F: Read + Seek> Database<F> {
                 self.unread.remove(&pair.key[..]);
                 return Ok(());
             }
-            self.unread.insert(pair.key.to_vec(), extent);
+            self.unread.insert(pair.key.to_vec(), (revision, extent));
             require(
                 pair.mod_revision == revision && pair.version > 0,
                 "a key's revisions are invalid",
@@ -132,7 +142,7 @@ impl<F: Read + Seek> Iterator for Database<F> {
     type Item = Result<KeyValue, Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (_, extent) = self.unread.pop_first()?;
+        let (_, (_, extent)) = self.unread.pop_first()?;
         Some(self.pair(extent))
     }
 }
