@@ -1,15 +1,17 @@
 //! Bringing a backup's pairs into a cluster, whatever its shards and hosts are.
 //!
-//! Every pair is one put, many under way at once; the SDK sends those of a shard together. Each key is written once, with
+//! Neighbouring pairs of a shard are put in one transaction, and several are under way. Each key is written once, with
 //! what the chain's newest revision has, so the order does not matter, and a restore that was interrupted is repeated as a
 //! whole: it writes the same again. Afterwards the cluster is read and held against the backup, pair by pair.
 //!
 //! What is not brought back: revisions and versions, which the new shards count themselves, and leases. A key that hung on
 //! a lease becomes one that stays, unless it is left out. Nobody else may write while this goes on.
 
+use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use client::{Client, KeyRange, KeyValue, MutationError, ReadError};
+use client::{Action, Client, KeyRange, KeyValue, MutationError, ReadError, Transaction};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{
@@ -18,8 +20,12 @@ use super::{
     merge::{Merged, ReadRunError},
 };
 
-/// Puts of one shard of the backup that are under way at once.
-const PUTS_AT_ONCE: usize = 64;
+/// Batches of one shard of the backup that are under way at once.
+const BATCHES_AT_ONCE: usize = 8;
+/// The default of `limits.transaction_actions_max`.
+const BATCH_PAIRS_MAX: usize = 128;
+/// Of keys and values. A larger pair is a batch of its own.
+const BATCH_BYTES_MAX: usize = 256 << 10;
 /// How often a pair is put, at most, while it is not known whether it was.
 const ATTEMPTS_MAX: u32 = 3;
 /// A line of progress after so many pairs.
@@ -158,22 +164,55 @@ impl Restore<'_> {
     }
 
     async fn write(&self, shard: usize) -> Result<(), RestoreError> {
-        let pairs = Merged::open(self.chain, shard)?;
-        let pairs = stream::iter(pairs).map_err(RestoreError::from);
-        let put = |pair: KeyValue| async move {
-            match self.is_skipped(&pair) {
-                true => Ok(()),
-                false => self.put(pair).await,
-            }
+        let is_wanted =
+            |pair: &Result<KeyValue, ReadRunError>| !pair.as_ref().is_ok_and(|pair| self.is_skipped(pair));
+        let mut pairs = Merged::open(self.chain, shard)?.filter(is_wanted).peekable();
+        stream::iter(std::iter::from_fn(|| self.next_batch(&mut pairs).transpose()))
+            .try_for_each_concurrent(BATCHES_AT_ONCE, |batch| self.put_all(batch))
+            .await
+    }
+
+    /// Takes pairs that lie in one shard of the cluster, as far as the client knows.
+    fn next_batch(
+        &self,
+        pairs: &mut Peekable<impl Iterator<Item = Result<KeyValue, ReadRunError>>>,
+    ) -> Result<Option<Vec<KeyValue>>, RestoreError> {
+        let Some(first) = pairs.next().transpose()? else {
+            return Ok(None);
         };
-        pairs.try_for_each_concurrent(PUTS_AT_ONCE, put).await
+        let range = self.client.locate(&first.key).range;
+        let (mut bytes, mut batch) = (first.key.len() + first.value.len(), vec![first]);
+        while let Some(Ok(next)) = pairs.peek() {
+            bytes += next.key.len() + next.value.len();
+            if batch.len() == BATCH_PAIRS_MAX || bytes > BATCH_BYTES_MAX || !range.contains(&next.key) {
+                break;
+            }
+            batch.extend(pairs.next().transpose()?);
+        }
+        Ok(Some(batch))
+    }
+
+    async fn put_all(&self, batch: Vec<KeyValue>) -> Result<(), RestoreError> {
+        let count = batch.len() as u64;
+        let transaction = batch.iter().fold(Transaction::new(), |transaction, pair| {
+            transaction.then(Action::put(pair.key.clone(), pair.value.clone()))
+        });
+        // The cluster may allow only smaller transactions. Single puts also name the key that fails.
+        if count == 1 || self.client.transact(transaction).await.is_err() {
+            try_join_all(batch.into_iter().map(|pair| self.put(pair))).await?;
+        }
+        let written = self.written.fetch_add(count, Ordering::Relaxed) + count;
+        if written % PAIRS_A_LINE < count {
+            (self.progress)(format!("keys written: {written}"));
+        }
+        Ok(())
     }
 
     async fn put(&self, pair: KeyValue) -> Result<(), RestoreError> {
         let mut attempt = 1;
         loop {
             match self.client.put(pair.key.clone(), pair.value.clone()).await {
-                Ok(_) => break,
+                Ok(_) => return Ok(()),
                 // The same once more, or twice, is the same.
                 Err(error) if error.is_outcome_unknown() && attempt < ATTEMPTS_MAX => attempt += 1,
                 Err(source) => {
@@ -182,11 +221,6 @@ impl Restore<'_> {
                 }
             }
         }
-        let written = self.written.fetch_add(1, Ordering::Relaxed) + 1;
-        if written.is_multiple_of(PAIRS_A_LINE) {
-            (self.progress)(format!("keys written: {written}"));
-        }
-        Ok(())
     }
 
     /// Holds the cluster's keys of one shard of the backup against it.
