@@ -23,7 +23,7 @@ pub struct LargeOptions {
     megabytes: u32,
     /// The size of a value.
     #[arg(long, value_name = "BYTES", default_value_t = 5_000)]
-    #[arg(value_parser = value_parser!(u32).range(1..=500_000))]
+    #[arg(value_parser = value_parser!(u32).range(1..=1_000_000))]
     value_bytes: u32,
     /// The length of each phase.
     #[arg(long, default_value_t = 20, value_parser = value_parser!(u32).range(1..))]
@@ -31,6 +31,10 @@ pub struct LargeOptions {
     /// The stores to measure, one after the other.
     #[arg(long, value_delimiter = ',', default_value = "godwit,etcd")]
     stores: Vec<Contender>,
+    /// Measure the bytes that filling writes and the CPU time of a restore instead, also for native keys. Needs
+    /// etcdctl and etcdutl beside etcd.
+    #[arg(long)]
+    restore: bool,
 }
 
 /// Measures each store by itself.
@@ -40,6 +44,9 @@ pub async fn large(setup: &Setup, options: &LargeOptions) -> anyhow::Result<Figu
         megabytes: options.megabytes,
         value_bytes: options.value_bytes,
     };
+    if options.restore {
+        return super::restore::restores(setup, &options.stores, dataset).await;
+    }
     for &store in &options.stores {
         let (mut running, began) = (setup.start(store, 1, 1).await?, Instant::now());
         running.fill(0, dataset).await?;

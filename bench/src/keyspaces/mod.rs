@@ -3,6 +3,7 @@
 mod cut_over;
 mod figures;
 mod large;
+mod restore;
 mod setup;
 mod tenants;
 

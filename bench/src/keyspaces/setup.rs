@@ -14,10 +14,11 @@ use crate::workload::{Keys, Kind, Workload};
 pub(super) const CLIENTS: usize = 64;
 
 /// The programs that are measured, and the place for their data.
+#[derive(Clone)]
 pub struct Setup {
     pub(super) godwit: Godwit,
-    etcd: Etcd,
-    directory: PathBuf,
+    pub(super) etcd: Etcd,
+    pub(super) directory: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, clap::ValueEnum)]

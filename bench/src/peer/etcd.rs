@@ -66,6 +66,11 @@ impl Etcd {
         Ok(Self { program })
     }
 
+    /// A program that is installed beside etcd.
+    pub(crate) fn tool(&self, name: &str) -> PathBuf {
+        self.program.with_file_name(name)
+    }
+
     /// Starts members with empty disks below `folder`, and waits until one leads.
     pub(crate) async fn start_members(&self, folder: &Path, members: &[Member]) -> anyhow::Result<Cluster> {
         let named = |(number, member): (usize, &Member)| format!("m{number}=http://{}", member.advertised);
