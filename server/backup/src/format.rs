@@ -33,6 +33,8 @@ const DECOMPRESSED_BYTES_MAX: u64 = 64 << 20;
 /// The writer closes a frame at this many versions, even if they are empty.
 const FRAME_VERSIONS_MAX: usize = FRAME_BYTES / PAIR_BYTES;
 const ZSTD_LEVEL: i32 = 3;
+/// Only a frame with a very large value is longer. Up to here, a frame is read into one buffer that never grows.
+const USUAL_BYTES_MAX: usize = 2 * FRAME_BYTES;
 
 /// Why a file cannot be read.
 #[derive(Debug, thiserror::Error)]
@@ -312,7 +314,7 @@ impl FrameReader {
 
     /// As many bytes, or those that are left. A length that was altered reserves nothing.
     fn take(&mut self, length: u64) -> io::Result<Vec<u8>> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(length.min(USUAL_BYTES_MAX as u64) as usize);
         (&mut self.file).take(length).read_to_end(&mut bytes)?;
         self.at += bytes.len() as u64;
         self.crc32c = crc32c::crc32c_append(self.crc32c, &bytes);
@@ -336,10 +338,12 @@ struct FrameOutline {
 /// The error is the `what` of [`FormatError::Damaged`].
 fn decoded(compressed: &[u8]) -> Result<Frame, &'static str> {
     const UNREADABLE: &str = "bytes that cannot be read";
-    let mut bytes = Vec::new();
-    zstd::Decoder::with_buffer(compressed)
-        .and_then(|decoder| decoder.take(DECOMPRESSED_BYTES_MAX).read_to_end(&mut bytes))
-        .map_err(|_| UNREADABLE)?;
+    let mut bytes = zstd::bulk::decompress(compressed, USUAL_BYTES_MAX).unwrap_or_default();
+    if bytes.is_empty() {
+        zstd::Decoder::with_buffer(compressed)
+            .and_then(|decoder| decoder.take(DECOMPRESSED_BYTES_MAX).read_to_end(&mut bytes))
+            .map_err(|_| UNREADABLE)?;
+    }
     if bytes.len() as u64 == DECOMPRESSED_BYTES_MAX {
         return Err("64 MiB or more of decompressed data");
     }
@@ -347,7 +351,9 @@ fn decoded(compressed: &[u8]) -> Result<Frame, &'static str> {
     if outline.versions.len() > FRAME_VERSIONS_MAX {
         return Err("more than 32768 versions");
     }
-    Frame::decode(&bytes[..]).map_err(|_| UNREADABLE)
+    // The versions are slices of the buffer, and keep all of it in memory.
+    bytes.shrink_to_fit();
+    Frame::decode(bytes::Bytes::from(bytes)).map_err(|_| UNREADABLE)
 }
 
 #[cfg(test)]

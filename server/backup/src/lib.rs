@@ -41,7 +41,7 @@ pub use private::create_private_file;
 pub use restore::{RestoreError, RestoreOptions, Restored, restore, restore_with};
 pub use settings::write_settings;
 pub use stream::{StreamError, pack, unpack};
-pub use verify::{Faults, Verified, verify};
+pub use verify::{Faults, Verified, verify, verify_files};
 
 /// What is going on, for people.
 pub type Progress<'a> = &'a (dyn Fn(String) + Sync);

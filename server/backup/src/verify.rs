@@ -55,6 +55,13 @@ impl fmt::Display for Faults {
 
 /// Reads backups, oldest first.
 pub fn verify(folders: &[PathBuf]) -> Result<Verified, Faults> {
+    let (chain, mut found) = (verify_files(folders)?, Found::default());
+    let keys = count(&chain, &mut found);
+    found.check().map(|()| Verified { chain, keys })
+}
+
+/// Like [`verify`], without the second pass that counts the keys.
+pub fn verify_files(folders: &[PathBuf]) -> Result<Chain, Faults> {
     let mut found = Found::default();
     let backups = folders.iter().map(|folder| Backup::open(folder));
     let backups: Vec<Backup> = backups.filter_map(|opened| found.note(opened)).collect();
@@ -62,13 +69,10 @@ pub fn verify(folders: &[PathBuf]) -> Result<Verified, Faults> {
         check_folder(backup, &mut found);
     }
     found.check()?;
-    let chain = found.note(Chain::new(backups));
-    let keys = chain.as_ref().map(|chain| count(chain, &mut found));
-    found.check()?;
-    let (Some(chain), Some(keys)) = (chain, keys) else {
-        unreachable!("without a fault there are both")
-    };
-    Ok(Verified { chain, keys })
+    Chain::new(backups).map_err(|fault| Faults {
+        named: vec![fault.to_string()],
+        more: 0,
+    })
 }
 
 #[derive(Default)]

@@ -44,7 +44,9 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
             };
             created(&naming_role(connect, ClusterRole::Backup, made).await?)
         }
-        BackupVerb::Verify(args) => verified(&verify(&scratch.directories(&args.folders)?)?),
+        BackupVerb::Verify(args) => {
+            verified(&backup::verify(in_order(&scratch.directories(&args.folders)?)?)?)
+        }
         BackupVerb::Restore(restore) => {
             let restored = Box::pin(bring_back(connect, restore, scratch)).await;
             naming_role(connect, ClusterRole::Admin, restored).await?
@@ -87,12 +89,12 @@ async fn naming_role<T>(
 }
 
 /// Reports mistakes in the arguments first, so that they are not taken for damage.
-fn verify(folders: &[PathBuf]) -> Result<Verified, VerbError> {
+fn in_order(folders: &[PathBuf]) -> Result<&[PathBuf], VerbError> {
     match Chain::open(folders) {
         Err(error @ (ChainError::NoBase { .. } | ChainError::Broken { .. })) => {
             Err(VerbError::BackupOrder(error))
         }
-        _ => Ok(backup::verify(folders)?),
+        _ => Ok(folders),
     }
 }
 
@@ -162,7 +164,7 @@ async fn bring_back(
     restore: BackupRestoreArgs,
     scratch: &mut Scratch,
 ) -> Result<(Value, String), VerbError> {
-    let Verified { chain, .. } = verify(&scratch.directories(&restore.folders)?)?;
+    let chain = backup::verify_files(in_order(&scratch.directories(&restore.folders)?)?)?;
     let latest = chain.latest();
     let (saved, missing) = (settings::read(latest)?, offline::missing(&latest.manifest));
     if !missing.is_empty() && !restore.allow_partial {
