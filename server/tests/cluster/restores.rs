@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 
 use super::command_line::Shell;
-use super::harness::{Cluster, contents};
+use super::harness::{Cluster, check_all, contents, keys, write_all};
 
 async fn one_host() -> (Cluster, Shell) {
     let cluster = Cluster::start(1, 1).await;
@@ -126,6 +126,31 @@ async fn a_host_that_died_within_a_split_or_merge_is_backed_up_whole() {
             verified.contains(&format!("2 keys of {shards} shard")),
             "{verified}"
         );
+    }
+}
+
+#[tokio::test]
+async fn a_restore_writes_batches_unless_the_cluster_refuses_them() {
+    let (source, sh) = one_host().await;
+    let keys = keys(100);
+    let pairs = write_all(&source.client().await, &keys, "v").await;
+    sh.run("g backup create full");
+    for (actions_max, revisions_max) in [(128, 2), (4, 100)] {
+        let limit = format!("limits.transaction_actions_max={actions_max}");
+        let target = Cluster::start_with(1, 2, &[&limit]).await;
+        sh.run(&format!(
+            "export GODWIT_CONNECT={}; g backup restore full",
+            target.hosts[0].address
+        ));
+        let client = target.client().await;
+        check_all(&client, &pairs).await;
+        let mut restored = client
+            .scan(client::KeyRange::all(), usize::MAX)
+            .collect()
+            .await
+            .unwrap();
+        restored.dedup_by_key(|pair| pair.mod_revision);
+        assert!(restored.len() <= revisions_max, "{} revisions", restored.len());
     }
 }
 
