@@ -182,6 +182,8 @@ impl Loader {
 
     /// Reads the copy back and compares it with what was added. `progress` gets the keys of each page.
     pub async fn verify(&self, mut progress: impl FnMut(u64)) -> Result<Summary, LoadError> {
+        // A source without keys or leases has sent nothing that sets the revision.
+        self.load(Vec::new(), Vec::new()).await?;
         let mut copy = Export::begin(self.admin.open(self.staging)).await?;
         let (mut digest, mut leases) = (Digest::default(), BTreeSet::new());
         while let Some(chunk) = copy.next().await? {

@@ -280,3 +280,17 @@ async fn a_follower_finds_a_wrong_value_at_the_right_revision() {
         "{outcome:?}"
     );
 }
+
+#[tokio::test]
+async fn a_snapshot_without_keys_is_imported() {
+    let (served, file) = (
+        Served::start(1, &[]).await,
+        tempfile::NamedTempFile::new().unwrap(),
+    );
+    std::fs::write(file.path(), save(&served.client(0)).await).unwrap();
+    let imported = served.run(&format!(
+        "keyspace import empty --snapshot {}",
+        file.path().display()
+    ));
+    assert_eq!(imported.unwrap()["keys"], 0);
+}
