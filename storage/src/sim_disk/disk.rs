@@ -35,6 +35,8 @@ pub struct SimDiskStats {
     pub operations: u64,
     /// Calls of `sync_data`, and the sync inside each [`Disk::replace`].
     pub syncs: u64,
+    /// Bytes read through [`BlockFile::read`].
+    pub bytes_read: u64,
     /// Bytes written.
     pub bytes_written: u64,
     /// Bytes named to [`BlockFile::uncache`], as often as they were.
@@ -298,6 +300,7 @@ impl BlockFile for SimFile {
             .get(start..start + out.len())
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         out.copy_from_slice(bytes);
+        state.stats.bytes_read += out.len() as u64;
         Ok(())
     }
 

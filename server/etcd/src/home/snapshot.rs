@@ -122,7 +122,7 @@ fn begin(shard: &ShardStore, contents: Contents, room: Reservation) -> (u64, Pie
         leases,
         ..contents
     };
-    let (bytes, pieces) = godwit_etcdfile::write(contents, outlines, pairs.into_iter().map(PinnedPair::read));
+    let (bytes, pieces) = godwit_etcdfile::write(contents, outlines, PinnedPair::read_all(pairs));
     (
         bytes,
         Pieces {

@@ -5,6 +5,7 @@ use godwit_etcdpb::{KeyValue, LoadedLease};
 use super::Error;
 use crate::shard::ShardStore;
 use crate::shard::mvcc::read::Located;
+use crate::shard::mvcc::rows::StoredRow;
 
 /// The keys and leases of a keyspace. It pins its view of the file, so a later compaction does not affect it.
 pub struct Image {
@@ -71,10 +72,15 @@ impl PinnedPair {
         self.version.key.len() + self.value_bytes as usize
     }
 
-    /// Reads it without displacing anything from the row cache.
-    pub fn read(self) -> Result<KeyValue, Error> {
+    /// Reads an image's pairs, each block once, without displacing anything from the row cache.
+    pub fn read_all(pairs: Vec<Self>) -> impl Iterator<Item = Result<KeyValue, Error>> + Send {
+        let mut block = Vec::new();
+        pairs.into_iter().map(move |pair| pair.read(&mut block))
+    }
+
+    fn read(self, block: &mut Vec<StoredRow>) -> Result<KeyValue, Error> {
         let (key, mod_revision) = (self.version.key.clone(), self.mod_revision());
-        let row = self.version.read_stored()?;
+        let row = self.version.read_through(block)?;
         Ok(KeyValue {
             key,
             create_revision: row.create_revision.cast_signed(),

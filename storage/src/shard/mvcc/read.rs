@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::read_ahead::PageReader;
-use super::rows::RowTable;
+use super::rows::{RowTable, StoredRow};
 use crate::engine::ReadEngineError;
 use crate::shard::bounds;
 use crate::shard::command::KeyRun;
@@ -462,6 +462,23 @@ impl Located {
         }
     }
 
+    /// Like [`Self::read_stored`], for versions in the file's order. `block` keeps the last block between calls.
+    pub(crate) fn read_through(&self, block: &mut Vec<StoredRow>) -> Result<Row, ReadError> {
+        let view = match &self.place {
+            Place::Memory(row) => return Ok(row.clone()),
+            Place::File(view) => view,
+        };
+        let key = row_key(self.revision, &self.key);
+        if block.last().is_none_or(|(last, _)| last[..] < key[..]) {
+            // The row may be sound although its block is not.
+            *block = view.block_of(&key).unwrap_or_default();
+        }
+        match block.binary_search_by(|(own, _)| own[..].cmp(&key[..])) {
+            Ok(at) => Ok(unseal(Kind::Row, &key, Bytes::copy_from_slice(&block[at].1))?),
+            Err(_) => read_row(view, self.revision, &self.key),
+        }
+    }
+
     /// The version as its reader gets it; `None`: a deletion.
     fn pair(self, shared: &Shared) -> Result<Option<KeyValue>, ReadError> {
         let version = self.version(shared)?;
@@ -474,12 +491,8 @@ impl Located {
         Ok(self.read(shared)?.into_version(key, mod_revision))
     }
 
-    /// The file's rows, unless this one is in memory.
-    pub(super) fn file(&self) -> Option<&RowTable> {
-        match &self.place {
-            Place::Memory(_) => None,
-            Place::File(rows) => Some(rows),
-        }
+    pub(super) fn is_in_file(&self) -> bool {
+        matches!(self.place, Place::File(_))
     }
 }
 

@@ -9,15 +9,14 @@ use bytes::Bytes;
 
 use super::read::{Located, ReadError};
 use super::row_cache::ROW_OVERHEAD_BYTES;
-use super::rows::RowTable;
+use super::rows::StoredRow;
 use crate::shard::bounds;
 use crate::shard::machine::KeyValue;
-use crate::shard::record::{Kind, Row, row_key, split_row_key, unseal};
+use crate::shard::record::{Kind, Row, split_row_key, unseal};
 use crate::shard::store::Shared;
 
 /// A shorter page is unlikely to be followed by others.
 const PAGE_ROWS_MIN: usize = 128;
-const VALUE_BYTES_MAX: u32 = 8 << 10;
 
 /// Reads the versions of one page. The shard's lock must not be held.
 pub(crate) struct PageReader<'a> {
@@ -42,37 +41,28 @@ impl<'a> PageReader<'a> {
     /// The version, a deletion included.
     pub(crate) fn read(&mut self, version: Located) -> Result<KeyValue, ReadError> {
         let Shared { row_cache, owner, .. } = self.shared;
-        if let Some(file) = version.file().filter(|_| self.is_long) {
-            if let Some(row) = row_cache.peek(owner.replica_id, version.revision, &version.key) {
-                return Ok(row.into_version(version.key, version.revision));
-            }
-            if self.shares_block(&version) {
-                self.cache_neighbors(file, &version);
-            }
+        if !(self.is_long && version.is_in_file()) {
+            return version.version(self.shared);
         }
-        version.version(self.shared)
-    }
-
-    /// A large row has a block to itself, which would be read twice.
-    fn shares_block(&self, version: &Located) -> bool {
-        let inner = self.shared.read();
-        inner
-            .state
-            .keys
-            .head(&version.key)
-            .is_some_and(|head| head.value_len < VALUE_BYTES_MAX)
+        if let Some(row) = row_cache.peek(owner.replica_id, version.revision, &version.key) {
+            return Ok(row.into_version(version.key, version.revision));
+        }
+        let mut block = Vec::new();
+        let row = version.read_through(&mut block)?;
+        row_cache.insert(owner.replica_id, version.revision, &version.key, &row);
+        self.cache_neighbors(&block, &version);
+        Ok(row.into_version(version.key, version.revision))
     }
 
     /// Damage is left for whoever reads the damaged row.
-    fn cache_neighbors(&mut self, file: &RowTable, of: &Located) {
+    fn cache_neighbors(&mut self, block: &[StoredRow], of: &Located) {
         let Shared { row_cache, owner, .. } = self.shared;
         let room_bytes = *self
             .room_bytes
             .get_or_insert_with(|| row_cache.read_ahead_bytes());
-        if room_bytes == 0 {
+        if room_bytes == 0 || block.len() < 2 {
             return;
         }
-        let block = file.block_of(&row_key(of.revision, &of.key)).unwrap_or_default();
         let mut rows = Vec::from_iter(
             block
                 .iter()

@@ -71,6 +71,14 @@ struct Counted {
     misses: AtomicU64,
 }
 
+impl Counted {
+    fn count(&self, row: Option<Row>) -> Option<Row> {
+        let count = if row.is_some() { &self.hits } else { &self.misses };
+        count.fetch_add(1, Ordering::Relaxed);
+        row
+    }
+}
+
 /// The figures of a cache of rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct RowCacheStats {
@@ -108,23 +116,14 @@ impl RowCache {
     pub(crate) fn get(&self, replica: u64, revision: u64, key: &[u8]) -> Option<Row> {
         let counted = self.0.as_ref()?;
         let found = counted.rows.get(&(replica, crc32c::crc32c(key)));
-        let row = found.and_then(|kept| kept.is(revision, key).then_some(kept.row));
-        let count = if row.is_some() {
-            &counted.hits
-        } else {
-            &counted.misses
-        };
-        count.fetch_add(1, Ordering::Relaxed);
-        row
+        counted.count(found.and_then(|kept| kept.is(revision, key).then_some(kept.row)))
     }
 
-    /// A lookup for scans, which does not make the row displace those in frequent use. It counts no miss.
+    /// A lookup for scans, which does not make the row displace those in frequent use.
     pub(super) fn peek(&self, replica: u64, revision: u64, key: &[u8]) -> Option<Row> {
         let counted = self.0.as_ref()?;
         let found = counted.rows.peek(&(replica, crc32c::crc32c(key)));
-        let kept = found.filter(|kept| kept.is(revision, key))?;
-        counted.hits.fetch_add(1, Ordering::Relaxed);
-        Some(kept.row)
+        counted.count(found.and_then(|kept| kept.is(revision, key).then_some(kept.row)))
     }
 
     /// How many bytes of rows can be added before the first of them is evicted, with a margin.

@@ -4,12 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use storage::shard::command::KeyRun;
+use storage::shard::keyspace::PinnedPair;
 use storage::shard::{RowCache, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
 
 use super::support::{apply, checkpoint, create, identity, open_session, options, put};
 
 const KEYS: u64 = 4_000;
+/// A block and the branch above it.
+const MISS_BYTES: u64 = 24 << 10;
 
 #[test]
 fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
@@ -29,6 +32,7 @@ fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
         let row_cache = RowCache::new(cache_bytes);
         let cached = ShardOptions {
             row_cache: row_cache.clone(),
+            cache_bytes: 16 << 10,
             ..options()
         };
         let store = ShardStore::open(disk.clone(), path, &identity(1), cached).unwrap();
@@ -36,6 +40,7 @@ fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
             .scan_keys(&KeyRun::default(), usize::MAX, usize::MAX)
             .unwrap();
         assert_eq!((keys.pairs.len() as u64, row_cache.stats().misses), (KEYS, 0));
+        let before = disk.stats().bytes_read;
         let (mut next, mut count) = (Some(bytes::Bytes::new()), 0);
         while let Some(start) = next {
             let page = store.scan_at(&start, None, 500, usize::MAX, KEYS).unwrap();
@@ -44,5 +49,18 @@ fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
         }
         assert_eq!(count, KEYS);
         assert!(row_cache.stats().misses <= misses_max, "{:?}", row_cache.stats());
+        let scanned = disk.stats().bytes_read;
+        assert!(
+            scanned - before <= misses_max * MISS_BYTES,
+            "{}",
+            scanned - before
+        );
+        let pairs = PinnedPair::read_all(store.image().pairs).map(Result::unwrap);
+        assert_eq!(
+            pairs.filter(|pair| pair.value == pair.key.repeat(20)).count() as u64,
+            KEYS
+        );
+        let imaged = disk.stats().bytes_read - scanned;
+        assert!(imaged <= 40 * MISS_BYTES, "{imaged}");
     }
 }
