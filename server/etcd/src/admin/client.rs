@@ -7,6 +7,7 @@ use bytes::Bytes;
 use client::{Connector, TcpConnector};
 use placement::auth::Realm;
 use placement::{Keyspace, KeyspaceChange, ShardId};
+use storage::shard::keyspace::Digest;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
@@ -15,7 +16,7 @@ use crate::endpoint::channel;
 use crate::error::Error;
 use crate::proto::keyspaces_client::KeyspacesClient;
 use crate::proto::{
-    ChangeRequest, Empty, ExecuteRequest, ImageRequest, Listed, LoadRequest, ReplayRequest,
+    ChangeRequest, DigestRequest, Empty, ExecuteRequest, ImageRequest, Listed, LoadRequest, ReplayRequest,
     RestoreRealmRequest,
 };
 use crate::{Endpoint, Method, pb};
@@ -181,6 +182,13 @@ impl Remote {
             )),
             reply => reply.map(drop),
         }
+    }
+
+    pub(crate) async fn digest(&self) -> Result<Digest, Status> {
+        let request = DigestRequest { shard: self.shard.0 };
+        Ok(Digest(
+            self.admin.0.clone().digest(request).await?.into_inner().digest,
+        ))
     }
 
     pub(crate) async fn load(&self, load: pb::Load) -> Result<(), Status> {

@@ -16,8 +16,8 @@ use crate::link::CALL_BYTES_MAX;
 use crate::pb::command::Write;
 use crate::proto::keyspaces_server::{Keyspaces, KeyspacesServer};
 use crate::proto::{
-    ChangeRequest, Empty, ExecuteReply, ExecuteRequest, ImageRequest, ListReply, Listed, LoadRequest,
-    ReplayRequest, ReplicaSnapshotRequest, RestoreRealmRequest, forwarded::Call,
+    ChangeRequest, DigestReply, DigestRequest, Empty, ExecuteReply, ExecuteRequest, ImageRequest, ListReply,
+    Listed, LoadRequest, ReplayRequest, ReplicaSnapshotRequest, RestoreRealmRequest, forwarded::Call,
 };
 use crate::store::Store;
 use crate::{Endpoint, Method, home};
@@ -110,6 +110,12 @@ impl Keyspaces for Service {
             .unary(method, request)
             .await?;
         Ok(Response::new(ExecuteReply { response }))
+    }
+
+    async fn digest(&self, request: Request<DigestRequest>) -> Result<Response<DigestReply>, Status> {
+        let store = self.store(request.into_inner().shard)?;
+        let answer = store.call(&Call::Digest(Empty {})).await?;
+        Ok(Response::new(crate::codec::decode(answer.body)?))
     }
 
     async fn load(&self, request: Request<LoadRequest>) -> Result<Response<Empty>, Status> {

@@ -1,21 +1,20 @@
 //! Makes a keyspace from the chunks of an export.
 //!
-//! They go into a staging keyspace, which is read back and compared, and then takes the target's name in one
+//! They go into a staging keyspace, which is compared with them by a checksum, and then takes the target's name in one
 //! placement entry. Clients never see part of a copy, and a failure leaves the target as it was.
 
 use std::collections::BTreeSet;
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use placement::auth::{AuthError, Realm};
 use placement::{Keyspace, KeyspaceChange, ShardId};
 use prost::Message;
-use storage::shard::keyspace::LEASE_TTL_MAX;
+use storage::shard::keyspace::{Digest, LEASE_TTL_MAX};
 use tonic::Status;
 
 use super::follower::{REVISION_BYTES_MAX, REVISION_KEYS_MAX};
 use super::{Export, Summary, summarize};
 use crate::admin::{Admin, Remote};
-use crate::pb;
+use crate::{Endpoint, pb};
 
 pub(super) const COMMAND_BYTES: usize = 1 << 20;
 
@@ -180,27 +179,32 @@ impl Loader {
         self.leases.len()
     }
 
-    /// Reads the copy back and compares it with what was added. `progress` gets the keys of each page.
+    /// Compares the copy with what was added. `progress` gets the number of keys of each step.
     pub async fn verify(&self, mut progress: impl FnMut(u64)) -> Result<Summary, LoadError> {
         // A source without keys or leases has sent nothing that sets the revision.
         self.load(Vec::new(), Vec::new()).await?;
-        let mut copy = Export::begin(self.admin.open(self.staging)).await?;
-        let (mut digest, mut leases) = (Digest::default(), BTreeSet::new());
-        while let Some(chunk) = copy.next().await? {
-            digest.add(&chunk.pairs);
-            leases.extend(
-                chunk
-                    .leases
-                    .iter()
-                    .filter(|lease| lease.ttl > 0)
-                    .map(|lease| lease.id),
-            );
-            progress(chunk.pairs.len() as u64);
-        }
+        let copy = self.copy();
+        let summary = summarize(&copy).await?;
+        let digest = match copy.digest().await.inspect(|_| progress(summary.keys)) {
+            Ok(digest) => digest,
+            // Hosts of release 0.2 have no such call.
+            Err(_) => self.read_back(progress).await?,
+        };
+        let leases = copy.call(pb::LeaseLeasesRequest {}).await?.leases;
+        let leases = BTreeSet::from_iter(leases.iter().map(|lease| lease.id));
         let is_equal = digest == self.digest
             && leases == self.leases.iter().map(|lease| lease.id).collect()
-            && copy.summary().revision == self.revision;
-        is_equal.then(|| copy.summary()).ok_or(LoadError::Differs)
+            && summary.revision == self.revision;
+        is_equal.then_some(summary).ok_or(LoadError::Differs)
+    }
+
+    async fn read_back(&self, mut progress: impl FnMut(u64)) -> Result<Digest, Status> {
+        let (mut copy, mut digest) = (Export::begin(self.copy()).await?, Digest::default());
+        while let Some(chunk) = copy.next().await? {
+            digest.add(&chunk.pairs);
+            progress(chunk.pairs.len() as u64);
+        }
+        Ok(digest)
     }
 
     /// Starts the leases with their full TTLs, and gives the copy the target's name.
@@ -230,61 +234,5 @@ impl Loader {
     /// Drops the staging keyspace. Not after a failed [`Self::publish`], which may still take effect.
     pub async fn discard(self) -> Result<(), Status> {
         self.admin.change(&KeyspaceChange::Drop(self.staging)).await
-    }
-}
-
-/// A checksum of pairs in any order. It detects accidents, not forgery.
-#[derive(Debug, Default, PartialEq, Eq)]
-struct Digest(u64);
-
-impl Digest {
-    fn add(&mut self, pairs: &[pb::KeyValue]) {
-        for pair in pairs {
-            let pb::KeyValue {
-                key,
-                create_revision,
-                mod_revision,
-                version,
-                value,
-                lease,
-            } = pair;
-            let mut hasher = DefaultHasher::new();
-            (key, create_revision, mod_revision, version, lease).hash(&mut hasher);
-            (value.len(), crc32c::crc32c(value)).hash(&mut hasher);
-            self.0 = self.0.wrapping_add(hasher.finish());
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_digest_depends_on_everything_but_the_order() {
-        let digest_after = |change: fn(&mut Vec<pb::KeyValue>)| {
-            let mut pairs = Vec::from(["a", "b"].map(|text| pb::KeyValue {
-                key: text.into(),
-                value: text.into(),
-                ..Default::default()
-            }));
-            change(&mut pairs);
-            let mut digest = Digest::default();
-            digest.add(&pairs);
-            digest
-        };
-        let original = digest_after(|_| ());
-        assert_eq!(original, digest_after(|pairs| pairs.reverse()));
-        for changed in [
-            digest_after(|pairs| pairs.truncate(1)),
-            digest_after(|pairs| pairs[0].key = "c".into()),
-            digest_after(|pairs| (pairs[0].value, pairs[1].value) = ("b".into(), "a".into())),
-            digest_after(|pairs| pairs[0].create_revision = 1),
-            digest_after(|pairs| pairs[0].mod_revision = 1),
-            digest_after(|pairs| pairs[0].version = 1),
-            digest_after(|pairs| pairs[0].lease = 1),
-        ] {
-            assert_ne!(original, changed);
-        }
     }
 }

@@ -17,7 +17,7 @@ use super::{accesses, maintenance};
 use crate::codec::encode;
 use crate::error::Error;
 use crate::pb::{self, command::Write, request_op::Request};
-use crate::proto::{Answer, Bounds, Events, EventsRequest, StaleRead, forwarded::Call};
+use crate::proto::{Answer, Bounds, DigestReply, Events, EventsRequest, StaleRead, forwarded::Call};
 use crate::store::{AttemptError, Store};
 use crate::watch::PAGE_BYTES;
 
@@ -255,6 +255,11 @@ impl Replica<'_> {
                 header: None,
                 alarms: maintenance::alarms(self.store, &self.local),
             }),
+            Call::Digest(_) => {
+                let shard = self.local.store.clone();
+                let digest = self.store.front.long_read(move || shard.digest().0).await;
+                encode(&DigestReply { digest })
+            }
             Call::Hash(request) => {
                 encode(&maintenance::hash(self.store, &self.local, request, revisions).await?)
             }

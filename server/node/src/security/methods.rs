@@ -84,7 +84,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.keyspace.Keyspaces", Need::Role(Backup), &["Image"]),
     // `Execute` checks the etcd request inside against the caller's roles.
     ("godwit.keyspace.Keyspaces", Need::Role(Viewer), &["List", "Execute"]),
-    ("godwit.keyspace.Keyspaces", Need::Role(Admin), &["Change", "Load", "Replay"]),
+    ("godwit.keyspace.Keyspaces", Need::Role(Admin), &["Change", "Load", "Digest", "Replay"]),
     ("grpc.health.v1.Health", Need::Nothing, &["Check", "Watch"]),
     ("grpc.reflection.v1.ServerReflection", Need::User, &["ServerReflectionInfo"]),
     ("grpc.reflection.v1alpha.ServerReflection", Need::User, &["ServerReflectionInfo"]),

@@ -294,3 +294,34 @@ async fn a_snapshot_without_keys_is_imported() {
     ));
     assert_eq!(imported.unwrap()["keys"], 0);
 }
+
+#[tokio::test]
+async fn a_load_is_verified_in_one_step_and_a_lost_pair_is_found() {
+    let served = Served::start(1, &[]).await;
+    let admin = Admin::connect(&served.cluster.addresses()).await.unwrap();
+    let mut loader = Loader::begin(&admin, Keyspace::named("other"), 9, Existing::Refuse)
+        .await
+        .unwrap();
+    let mut chunk = pb::Load {
+        revision: 9,
+        leases: vec![pb::LoadedLease { id: -1, ttl: 60 }],
+        pairs: Vec::from_iter((1..=50u8).map(|key| pb::KeyValue {
+            key: vec![key].into(),
+            create_revision: 2,
+            mod_revision: 5,
+            version: 3,
+            value: "first".into(),
+            lease: -i64::from(key % 2),
+        })),
+    };
+    loader.push(chunk.clone()).await.unwrap();
+    let mut steps = Vec::new();
+    loader.verify(|keys| steps.push(keys)).await.unwrap();
+    assert_eq!(steps, [50]);
+
+    // The copy skips a key that it has already.
+    chunk.pairs.truncate(1);
+    chunk.pairs[0].value = "second".into();
+    loader.push(chunk).await.unwrap();
+    assert!(matches!(loader.verify(drop).await, Err(LoadError::Differs)));
+}

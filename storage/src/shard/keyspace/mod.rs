@@ -9,6 +9,7 @@
 //! 4. `respond` reads their rows, outside the lock and on the answering host only.
 
 mod apply;
+mod digest;
 mod error;
 mod history;
 mod image;
@@ -20,6 +21,7 @@ mod select;
 mod validate;
 
 pub use apply::{Applied, Effect, LEASE_TTL_MAX, encode_entry, is_entry, leases_of};
+pub use digest::Digest;
 pub use error::Error;
 pub use history::{EventPage, Previous, Revisions};
 pub use image::{Image, PinnedPair};
