@@ -14,7 +14,7 @@ use storage::shard::{AbsorbError, Intake};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::host::{Host, LocalShard};
+use crate::host::{Host, HostFailure, LocalShard};
 
 /// How long an order keeps the task going.
 const ORDER_LIFE: Duration = Duration::from_secs(15);
@@ -97,12 +97,16 @@ impl Task {
     async fn run(self) {
         let Err(error) = self.follow().await;
         tracing::debug!(migration = %self.merge, %error, "stopped copying ahead");
+        if matches!(error, IntakeError::Copy(AbsorbError::Copy(_))) {
+            // Finds out whether the failed write has left the file unusable.
+            drop(self.save(&self.target, 0, Urgency::Awaited).await);
+        }
         drop(self.readiness.send_replace(Err(Arc::new(error))));
     }
 
     async fn follow(&self) -> Result<std::convert::Infallible, IntakeError> {
         let mut urgency = Urgency::Background;
-        self.target.group.checkpoint(urgency).await?;
+        self.save(&self.target, 0, urgency).await?;
         let (target, source) = (self.target.store.clone(), self.source.store.clone());
         let begin = move || target.begin_intake(&source);
         let intake = self.target.group.write_exclusively(urgency, begin).await??;
@@ -130,13 +134,14 @@ impl Task {
             if self.target.group.write_exclusively(urgency, advance).await?? {
                 break;
             }
-            save(&self.target, UNSAVED_BYTES_IN_ROUND, urgency).await?;
+            self.save(&self.target, UNSAVED_BYTES_IN_ROUND, urgency).await?;
         }
         // The merge takes its own checkpoints now, and would have to wait for these.
         if self.source.store.is_frozen() {
             return Ok(());
         }
-        let [target, source] = [&self.target, &self.source].map(|local| save(local, UNSAVED_BYTES, urgency));
+        let [target, source] =
+            [&self.target, &self.source].map(|local| self.save(local, UNSAVED_BYTES, urgency));
         let (target, source) = join(target, source).await;
         Ok(target.and(source)?)
     }
@@ -159,11 +164,19 @@ impl Task {
         });
         is_wanted.then_some(()).ok_or(IntakeError::Abandoned)
     }
-}
 
-async fn save(local: &LocalShard, unsaved_bytes_min: u64, urgency: Urgency) -> Result<(), MachineFault> {
-    match local.group.dirty_bytes() >= unsaved_bytes_min {
-        true => local.group.checkpoint(urgency).await,
-        false => Ok(()),
+    /// Checkpoints a replica that has this much to save. As with any checkpoint, a failure stops the host.
+    async fn save(&self, local: &LocalShard, bytes_min: u64, urgency: Urgency) -> Result<(), MachineFault> {
+        if local.group.dirty_bytes() < bytes_min {
+            return Ok(());
+        }
+        local.group.checkpoint(urgency).await.inspect_err(|fault| {
+            if !fault.is_harmless() {
+                self.host.fail(HostFailure::Replica {
+                    shard: local.group.id(),
+                    reason: fault.to_string(),
+                });
+            }
+        })
     }
 }
