@@ -360,13 +360,14 @@ mod tests {
             held = leader.core_for_upkeep().await.expect("it runs");
             tokio::time::sleep(host.options().heartbeat).await;
         }
-        let _quiet = core.quiet();
+        let quiet = core.quiet();
         let mut spent = Budget {
             has_purged: true,
             ..Budget::default()
         };
         assert!(spent.try_hibernate(host, leader));
         cluster.hibernates().await;
+        drop(quiet);
         // An attempt that times out counts as a use, and the next one purges.
         assert!(
             leader.status().purged_index == before.purged_index
