@@ -11,7 +11,6 @@ use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use client::{Action, Client, KeyRange, KeyValue, MutationError, ReadError, Transaction};
-use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{
@@ -22,6 +21,8 @@ use super::{
 
 /// Batches of one shard of the backup that are under way at once.
 const BATCHES_AT_ONCE: usize = 8;
+/// Of a batch that is written pair by pair.
+const PUTS_AT_ONCE: usize = 8;
 /// The default of `limits.transaction_actions_max`.
 const BATCH_PAIRS_MAX: usize = 128;
 /// Of keys and values. A larger pair is a batch of its own.
@@ -199,7 +200,10 @@ impl Restore<'_> {
         });
         // The cluster may allow only smaller transactions. Single puts also name the key that fails.
         if count == 1 || self.client.transact(transaction).await.is_err() {
-            try_join_all(batch.into_iter().map(|pair| self.put(pair))).await?;
+            stream::iter(batch)
+                .map(Ok)
+                .try_for_each_concurrent(PUTS_AT_ONCE, |pair| self.put(pair))
+                .await?;
         }
         let written = self.written.fetch_add(count, Ordering::Relaxed) + count;
         if written % PAIRS_A_LINE < count {
