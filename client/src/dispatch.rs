@@ -417,6 +417,8 @@ impl<'a> Call<'a> {
             delivery = ticket.reply() => return delivery,
             () = config.clock.sleep(deadline.saturating_sub(config.clock.now())) => {}
             () = link.hangs(config.retry.attempt_timeout / 4), if may_leave => {}
+            // Its follower may not have noticed yet that it hangs.
+            () = link.hangs(config.retry.attempt_timeout), if self.slow_home.is_some() => {}
         }
         Err(ticket.give_up())
     }
