@@ -140,9 +140,8 @@ impl Intake {
         let (rows, sum) = (source.state.keys.versions(), source.state.keys.rows_sum());
         let found = (foreign_rows, keys.versions(), keys.rows_sum());
         if found != (rows, rows, sum) {
-            let why =
-                format!("a merge copied (rows, versions, sum) {found:?} of {rows} rows with the sum {sum}");
-            return Err(OpenShardError::Corrupt(why).into());
+            let why = format!("(rows, versions, sum) {found:?} of {rows} rows with the sum {sum}");
+            return Err(AbsorbError::Differs(why));
         }
         // Cloning the source's index would take as long as it has keys.
         let own_keys = std::mem::take(&mut source.state.keys);

@@ -84,6 +84,9 @@ pub enum AbsorbError {
     /// What was copied no longer fits the two replicas.
     #[error("a range has changed or a snapshot was installed during the copy")]
     Outdated,
+    /// The copy is complete, and is not what the frozen replica holds.
+    #[error("the copy differs from the shard to be absorbed: {0}")]
+    Differs(String),
 }
 
 impl From<OpenShardError> for AbsorbError {
@@ -176,6 +179,12 @@ impl ShardStore {
         let ahead = self.shared.read().intake.upgrade();
         let ahead = ahead.filter(|intake| intake.is_from(other));
         let mut taken = ahead.map_or(Err(AbsorbError::Outdated), |intake| intake.finish());
+        // The merge cannot be given up any more, so a fresh copy is tried before the replica stops.
+        if let Err(AbsorbError::Differs(why)) = &taken {
+            tracing::warn!(shard = self.shard_id(), %why, "what was copied ahead differs from its source");
+            debug_assert!(taken.is_ok(), "{why}");
+            taken = Err(AbsorbError::Outdated);
+        }
         // Even a frozen replica may be sent a snapshot.
         while matches!(taken, Err(AbsorbError::Outdated)) {
             tracing::info!(
