@@ -17,6 +17,8 @@ use crate::engine::{Durability, Engine, WriteEngineError, WriteTx};
 
 /// The most that a removal costs: a page that was not written yet.
 const PAGE_BYTES: usize = 4096;
+/// The longest value behind which others are appended.
+const APPENDED_BYTES_MAX: usize = 16 << 10;
 
 /// Takes changes of a table, which are cheapest in the order of their keys.
 pub(crate) struct Bulk<'e> {
@@ -100,7 +102,13 @@ impl Bulk<'_> {
     /// Makes the changes in their order. Most are of keys behind all others.
     fn make_piece(&self, tx: &mut WriteTx<'_>) -> Result<(), WriteEngineError> {
         // Appending rebuilds the table's last page, whatever its size. A plain put leaves a large page alone.
-        let (first, rest) = self.piece.split_at(self.piece.len().min(1));
+        let is_large = |value: &Bytes| value.len() > APPENDED_BYTES_MAX;
+        let last_large = self
+            .piece
+            .iter()
+            .rposition(|(_, value)| value.as_ref().is_some_and(is_large));
+        let first_small = last_large.map_or(0, |at| at + 1);
+        let (first, rest) = self.piece.split_at(self.piece.len().min(first_small + 1));
         self.make_singly(tx, first)?;
         let puts = rest
             .iter()
