@@ -96,6 +96,11 @@ mod tests {
         };
         let write = async {
             let term = cluster.write(leader).await;
+            leader
+                .registered()
+                .core
+                .cadence()
+                .go_direct_for(Duration::from_secs(60));
             cluster.delay(options.lease() * 2 / 3);
             for _ in 0..3 {
                 assert_eq!(cluster.write(leader).await, term);
