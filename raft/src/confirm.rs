@@ -22,7 +22,7 @@
 //! is waited for [`ALONE`] at most, so that far voters hold nothing up.
 //!
 //! A round first asks only the hosts whose answers decided the last one, where those make a quorum. The others are
-//! asked after a refusal, or after [`HEDGE_AFTER`]. The choice of voters has no bearing on safety.
+//! asked once those have failed, or after [`HEDGE_AFTER`]. The choice of voters has no bearing on safety.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -411,9 +411,10 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::conformance::test_env;
     use crate::test_cluster::{Cluster, options, until};
     use crate::types::Member;
-    use crate::{Group, RaftOptions};
+    use crate::{Connecting, Connector, Env, Group, HostIdentity, RaftOptions};
 
     fn membership(configs: &[&[u64]]) -> Membership {
         let configs: Vec<BTreeSet<u64>> = configs
@@ -475,22 +476,47 @@ mod tests {
         cluster.end().await;
     }
 
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_round_does_not_wait_until_a_silent_host_is_given_up() {
-        let (cluster, claim, groups) = claimed().await;
-        let (confirmations, silent) = (
-            groups[0].raft_host().confirmations(),
-            groups[1].raft_host().identity().host,
+    /// Records who is dialed, which a link does at its first call, and never connects.
+    #[derive(Default)]
+    struct Silent(Mutex<Vec<String>>);
+
+    impl Connector for Silent {
+        fn connect(&self, address: String) -> Connecting {
+            self.0.lock().unwrap().push(address);
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_others_are_asked_when_the_preferred_host_is_silent() {
+        let dialed = Arc::new(Silent::default());
+        let env = Env {
+            connector: dialed.clone(),
+            ..test_env()
+        };
+        let peers = Peers::new(
+            HostIdentity {
+                cluster_id: "c".into(),
+                host: 1,
+            },
+            env,
         );
-        confirmations.lock().preferred = vec![silent];
-        cluster.silence(&groups[1]);
-        assert!(confirmations.confirm(claim).await);
-        assert!(confirmations.peers.link(silent).is_connected());
-        until("it is not preferred", || {
-            (!confirmations.lock().preferred.contains(&silent)).then_some(())
-        })
-        .await;
-        cluster.end().await;
+        (2..=3).for_each(|host: u64| peers.set_address(host, host.to_string()));
+        let confirmations = Confirmations::new(peers, Duration::from_secs(1));
+        confirmations.lock().preferred = vec![3];
+        let voters = Arc::new(StoredMembership::new(None, membership(&[&[1, 2, 3]])));
+        let mut confirmed =
+            Box::pin(confirmations.confirm(Claim::by(1, LeaderId { term: 1, node_id: 1 }, voters)));
+        tokio::time::timeout(HEDGE_AFTER / 2, &mut confirmed)
+            .await
+            .unwrap_err();
+        assert_eq!(*dialed.0.lock().unwrap(), ["3"]);
+        tokio::time::timeout(HEDGE_AFTER * 2, &mut confirmed)
+            .await
+            .unwrap_err();
+        assert_eq!(*dialed.0.lock().unwrap(), ["3", "2"]);
+        assert!(confirmations.lock().preferred.is_empty());
+        assert!(!confirmed.await);
     }
 
     #[test]
