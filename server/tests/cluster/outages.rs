@@ -149,15 +149,19 @@ async fn an_idle_host_logs_nothing_and_an_election_or_a_migration_one_line() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gets_of_a_shard_without_a_quorum_fail_and_do_not_hold_up_others_at_their_host() {
-    let mut cluster = Cluster::start(4, 16).await;
+    let mut cluster = Cluster::start(4, 4).await;
     let shards = cluster.shards().await;
     let hosts = |at: usize| Vec::from_iter(shards[at].replicas.iter().map(|replica| replica.host_id));
-    let (lost, kept) = (0..16_usize)
-        .flat_map(|a| (0..a).map(move |b| (a, b)))
+    let (lost, kept) = (0..shards.len())
+        .flat_map(|a| (0..shards.len()).map(move |b| (a, b)))
         .find(|&(a, b)| {
-            shards[a].home == shards[b].home && hosts(a).iter().any(|host| !hosts(b).contains(host))
+            hosts(b).contains(&shards[a].home) && hosts(a).iter().any(|host| !hosts(b).contains(host))
         })
-        .expect("a host leads shards with different voters");
+        .expect("the shards have different voters");
+    if shards[kept].home != shards[lost].home {
+        let (shard, to) = (shards[kept].shard_id.to_string(), shards[lost].home.to_string());
+        admin(&cluster, &["home", &shard, "--to", &to, "--wait"]);
+    }
     let key = |at: usize| [&shards[at].start[..], &b"k"[..]].concat();
     let client = cluster.client().await;
     client.put(key(kept), "v").await.unwrap();
