@@ -116,7 +116,7 @@ pub struct InitArgs {
     /// Create the shards once this many hosts have joined; 0: at once
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=10_000))]
     pub hosts: u32,
-    /// The failure that every shard must stay available through [default: none; shards stay as spread over regions as they begin]
+    /// The failure that every shard must stay available through [default: none; voters spread over all regions]
     #[arg(long, value_name = "GOAL")]
     pub survive: Option<super::SurviveArg>,
     /// How reads are made linearizable [default: index]

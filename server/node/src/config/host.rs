@@ -143,7 +143,7 @@ pub struct Limits {
     /// Maximum keys attached to one lease.
     pub lease_keys_max: u64,
     /// How long superseded versions and deletions stay readable, by the leader's clock. Bounds how far back a
-    /// read, a watch or an incremental backup can start, and how long a full backup can read one revision.
+    /// read or a watch can start, and how long a backup can read one revision.
     pub retention_ms: u64,
     /// Maximum memory of one user's or keyspace's queued requests, if the memory budget allows that much.
     pub in_flight_bytes_max: u64,
@@ -462,7 +462,7 @@ impl Default for ProfilerConfig {
 pub struct BalancerConfig {
     /// Whether forecasts become proposals. Repair, drain, rules and manual moves work either way.
     pub enabled: bool,
-    /// The placement policy; `godwit demo --help` lists them. `burn-model` uses a moving average until it has
+    /// The placement policy; `godwit demo --help` lists them. `burn-model` follows observed accesses until it has
     /// a model. With training disabled and no `model_file`, the default is `ewma-hysteresis`.
     pub policy: PolicyName,
     /// A trained model, for the `burn-model` policy only.
