@@ -6,7 +6,7 @@
 //! controller starts its forecaster from the configured history and from the windows that were collected before.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 use std::time::Duration;
 
 use client::proto::{CloseWindowReply, PlanOutcome};
@@ -23,7 +23,7 @@ use placement::{
 
 use super::forecast::{self, PolicyError};
 use super::learning::{PolicyForecaster, Sources};
-use super::{Controller, write};
+use super::{Controller, lock, write};
 use crate::config::PolicyName;
 use crate::control::TakeWindowRequest;
 use crate::net::DistanceError;
@@ -451,7 +451,7 @@ impl Controller {
     }
 
     pub(super) fn planning(&self) -> MutexGuard<'_, Planning> {
-        self.planning.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.planning)
     }
 
     pub(super) fn lease_reads_ppm(&self) -> u32 {

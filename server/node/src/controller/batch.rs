@@ -1,12 +1,12 @@
 //! Group commit for the placement log: the proposals and steps of many migrations share an entry.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use placement::{Accepted, ClusterVersion, Command, Response};
 use tokio::sync::oneshot;
 
-use super::{Controller, write};
+use super::{Controller, lock, write};
 
 /// How long the first command of a batch waits for others.
 const LINGER: Duration = Duration::from_millis(5);
@@ -22,13 +22,9 @@ pub(super) struct BatchQueue(Mutex<Vec<Queued>>);
 impl BatchQueue {
     /// Whether the command is the first of its batch.
     fn push(&self, queued: Queued) -> bool {
-        let mut queue = self.lock();
+        let mut queue = lock(&self.0);
         queue.push(queued);
         queue.len() == 1
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Queued>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -48,7 +44,7 @@ impl Controller {
 
     async fn flush(self) {
         tokio::time::sleep(LINGER).await;
-        let mut queued = std::mem::take(&mut *self.batch.lock());
+        let mut queued = std::mem::take(&mut *lock(&self.batch.0));
         while !queued.is_empty() {
             let (commands, writers): (Vec<_>, Vec<_>) =
                 queued.drain(..queued.len().min(COMMANDS_MAX)).unzip();

@@ -4,12 +4,12 @@
 //! differs by a fifth, so that jitter does not move shards.
 
 use std::collections::BTreeMap;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::MutexGuard;
 
 use client::proto::RoundTrip;
 use placement::HostId;
 
-use super::Controller;
+use super::{Controller, lock};
 use crate::control::ZoneRoundTrip;
 
 /// A busy host delays a ping by this much, so a shorter round trip says nothing about distance.
@@ -71,7 +71,7 @@ impl Controller {
     }
 
     pub(super) fn distances(&self) -> MutexGuard<'_, Distances> {
-        self.distances.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.distances)
     }
 }
 

@@ -5,14 +5,13 @@
 //! gone, a new forecaster is shown all of them. So it is after splits and merges: the windows are recounted
 //! over the present shards, which gives each new shard its own history.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use placement::{ShardId, WindowId};
 
 use super::balance::{BalanceError, Balancer};
 use super::forecast::{self, PolicyError};
-use super::{Controller, PhasedForecaster};
+use super::{Controller, PhasedForecaster, lock};
 use crate::config::PolicyName;
 
 /// How long the first forecast waits for other hosts' windows. What comes later is learnt at the end of a window.
@@ -93,7 +92,7 @@ impl Controller {
                 .unwrap_or(0),
             false => 0,
         };
-        let mut keeper = self.models.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keeper = lock(&self.models);
         (keeper.loaded, keeper.windows) = (sources.model.clone(), windows);
         Ok((sources, forecaster))
     }

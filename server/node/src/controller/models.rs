@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use ml::partition::RangeQuery;
@@ -17,7 +16,7 @@ use placement::planner::RttMatrix;
 use placement::{Command, ModelChange, ModelRecord, Origin, Zone};
 use serde_json::json;
 
-use super::{Controller, write};
+use super::{Controller, lock, write};
 use crate::config::{BalancerConfig, PolicyName};
 use crate::process;
 use crate::profiler::WindowArchive;
@@ -122,7 +121,7 @@ impl Controller {
     /// Begins to train a model on the windows that are kept, if one is due; `serving` is the name of who forecasts now.
     pub(super) fn retrain_if_due(&self, policy: PolicyName, serving: &str, windows: usize) {
         {
-            let mut keeper = self.models.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut keeper = lock(&self.models);
             (keeper.policy, keeper.serving, keeper.windows) = (Some(policy), serving.to_owned(), windows);
         }
         let config = &self.host.config().balancer;
@@ -136,7 +135,7 @@ impl Controller {
             let version = models.active().map(|kept| kept.record.version.clone());
             version.zip(models.active_since_ms())
         };
-        let mut keeper = self.models.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keeper = lock(&self.models);
         if keeper.is_training || (windows as u64) < self.windows_needed() {
             return;
         }
@@ -158,7 +157,7 @@ impl Controller {
             if let Some(reason) = &failure {
                 tracing::info!(reason, "no new model");
             }
-            let mut keeper = controller.models.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut keeper = lock(&controller.models);
             (keeper.is_training, keeper.failure) = (false, failure);
         });
     }

@@ -2,7 +2,7 @@
 //!
 //! The controller sends it with every poll of a host, so `admin status` is answered by any host alone.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,7 +13,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::models::ModelKeeper;
-use super::{Controller, forecast};
+use super::{Controller, forecast, lock};
 use crate::config::{BalancerConfig, PolicyName};
 
 /// An older status is of a controller that may be gone.
@@ -40,11 +40,11 @@ impl ReportedStatus {
     /// A controller of an older release sends no bytes.
     pub(crate) fn store(&self, encoded: &Bytes) {
         let received = (!encoded.is_empty()).then(|| (Instant::now(), encoded.clone()));
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = received;
+        *lock(&self.0) = received;
     }
 
     pub(crate) fn current(&self) -> Option<BalancerStatus> {
-        let received = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let received = lock(&self.0).clone();
         let (_, encoded) = received.filter(|(at, _)| at.elapsed() < AGE_MAX)?;
         BalancerStatus::decode(encoded).ok()
     }
@@ -86,7 +86,7 @@ impl Controller {
 
     /// The balancer is locked for as long as a plan is carried out; the last known names stand in then.
     fn current_keeper(&self) -> ModelKeeper {
-        let mut keeper = self.models.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keeper = lock(&self.models);
         if let Ok(balancer) = self.balancer.try_lock() {
             keeper.policy = balancer.policy;
             keeper.serving = balancer

@@ -8,6 +8,7 @@ use client::Connector;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::control::control_client::ControlClient;
+use crate::sync;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest control message; a shard map of ten thousand shards fits.
@@ -53,12 +54,12 @@ impl Channels {
 
     /// Where the placement replica is whose shard map this host follows at the moment.
     pub(crate) fn followed(&self) -> Option<String> {
-        self.followed.lock().expect("no panic under this lock").clone()
+        sync::lock(&self.followed).clone()
     }
 
     /// Notes whose shard map this host follows from now on.
     pub(super) fn follow(&self, address: Option<&str>) {
-        *self.followed.lock().expect("no panic under this lock") = address.map(ToOwned::to_owned);
+        *sync::lock(&self.followed) = address.map(ToOwned::to_owned);
     }
 
     /// The control service at an address. Connects when it is first called, and again after a failure.
@@ -71,7 +72,7 @@ impl Channels {
 
     /// A channel to an address.
     pub fn channel(&self, address: &str) -> Result<Channel, ControlError> {
-        let mut open = self.open.lock().expect("no panic under this lock");
+        let mut open = sync::lock(&self.open);
         if let Some(channel) = open.get(address) {
             return Ok(channel.clone());
         }
@@ -82,14 +83,11 @@ impl Channels {
 
     /// Closes the channel to an address that nobody has any more.
     pub fn forget(&self, address: &str) {
-        self.open
-            .lock()
-            .expect("no panic under this lock")
-            .remove(address);
+        sync::lock(&self.open).remove(address);
     }
 
     pub(crate) fn forget_all(&self) {
-        self.open.lock().expect("no panic under this lock").clear();
+        sync::lock(&self.open).clear();
     }
 
     /// A channel that is not shared or kept.

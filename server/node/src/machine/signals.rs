@@ -11,6 +11,8 @@ use storage::shard::{Absorb, ShardStore};
 use tokio::sync::{Notify, futures::Notified};
 use tokio::time::Instant;
 
+use crate::sync;
+
 /// A replica that waits for the one that it is to absorb raises an alarm after this time.
 const COMPLAINT_PERIOD: Duration = Duration::from_secs(10);
 
@@ -31,16 +33,12 @@ struct Inner {
 
 impl Neighbours {
     pub(crate) fn stores(&self) -> MutexGuard<'_, BTreeMap<ShardId, ShardStore>> {
-        self.inner.stores.lock().expect("no panic under this lock")
-    }
-
-    fn waiting(&self) -> MutexGuard<'_, BTreeMap<ShardId, Instant>> {
-        self.inner.waiting.lock().expect("no panic under this lock")
+        sync::lock(&self.inner.stores)
     }
 
     /// The replicas that cannot finish a merge, and for how long they have waited.
     pub(crate) fn stuck(&self) -> BTreeMap<ShardId, Duration> {
-        self.waiting()
+        sync::lock(&self.inner.waiting)
             .iter()
             .map(|(shard, since)| (*shard, since.elapsed()))
             .collect()
@@ -55,7 +53,7 @@ impl Neighbours {
 
     pub(crate) fn go(&self, shard: ShardId) {
         self.stores().remove(&shard);
-        self.waiting().remove(&shard);
+        sync::lock(&self.inner.waiting).remove(&shard);
     }
 
     pub(crate) fn changed(&self) -> Notified<'_> {
@@ -77,14 +75,14 @@ impl Neighbours {
             changed.as_mut().enable();
             let there = self.stores().get(&ShardId(absorb.shard)).cloned();
             if let Some(store) = there.filter(|store| store.is_durably_frozen_at(absorb.shard_gen)) {
-                self.waiting().remove(&by);
+                sync::lock(&self.inner.waiting).remove(&by);
                 return store;
             }
             if tokio::time::timeout_at(began + COMPLAINT_PERIOD, changed.as_mut())
                 .await
                 .is_err()
             {
-                if self.waiting().insert(by, began).is_none() {
+                if sync::lock(&self.inner.waiting).insert(by, began).is_none() {
                     tracing::error!(shard = %by, lacks = absorb.shard, "alarm STUCK: a replica cannot finish a merge");
                 }
                 changed.await;
@@ -136,6 +134,6 @@ impl OpenTransactions {
     }
 
     pub(crate) fn shards(&self) -> MutexGuard<'_, BTreeMap<ShardId, Tracked>> {
-        self.0.lock().expect("no panic under this lock")
+        sync::lock(&self.0)
     }
 }

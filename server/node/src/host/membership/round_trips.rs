@@ -4,7 +4,7 @@
 //! use the Raft streams and the runtime's clock and draw no random numbers, so simulations stay deterministic.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
@@ -12,6 +12,7 @@ use placement::HostId;
 
 use crate::control::ZoneRoundTrip;
 use crate::host::Host;
+use crate::sync;
 
 const PING_PAUSE: Duration = Duration::from_secs(1);
 const PING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,7 +36,7 @@ struct Samples {
 impl RoundTrips {
     /// The zones with enough samples.
     pub(crate) fn report(&self) -> Vec<ZoneRoundTrip> {
-        let zones = self.lock();
+        let zones = sync::lock(&self.0);
         let known = zones
             .iter()
             .filter(|(_, samples)| samples.recent.len() >= SAMPLES_MIN);
@@ -50,17 +51,13 @@ impl RoundTrips {
     }
 
     fn record(&self, zone: String, sample: Option<Duration>) {
-        let mut zones = self.lock();
+        let mut zones = sync::lock(&self.0);
         let samples = zones.entry(zone).or_default();
         match sample {
             Some(sample) => samples.recent.push_front(sample),
             None => samples.failures += 1,
         }
         samples.recent.truncate(SAMPLES_MAX);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Samples>> {
-        self.0.lock().expect("no panic under this lock")
     }
 }
 
@@ -98,7 +95,7 @@ impl Host {
             by_zone.entry(host.zone.clone()).or_default().push(*id);
         }
         by_zone.remove(&self.config().zone);
-        let mut samples = self.shared.membership.round_trips.lock();
+        let mut samples = sync::lock(&self.shared.membership.round_trips.0);
         samples.retain(|zone, _| by_zone.contains_key(zone));
         let targets = by_zone.into_iter().map(|(zone, hosts)| {
             let failures = samples.get(&zone).map_or(0, |samples| samples.failures);

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,6 +22,7 @@ use storage::shard::command::{Mutation, OpenSession, Operation};
 use storage::shard::{Rules, ShardStore};
 
 use crate::host::{Host, LocalShard};
+use crate::sync;
 
 /// The timestamps of the entries that one replica proposes.
 #[derive(Default)]
@@ -48,7 +49,7 @@ impl Timestamps {
     /// That clock never goes back. After one wall clock was far ahead it would otherwise stand still, and with it
     /// MVCC garbage collection and session expiry. It runs 1% slow, so that wall clocks catch up with a small lead.
     fn running_clock_ms(&self, shard_ms: u64, uptime: Duration) -> u64 {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.0);
         let running_ms = state
             .anchor
             .map(|(ms, at)| ms + uptime.saturating_sub(at).as_millis() as u64 * 99 / 100);
@@ -60,7 +61,7 @@ impl Timestamps {
 
     /// The timestamp for an entry that is proposed at `now_ms`.
     pub(crate) fn next(&self, now_ms: u64) -> u64 {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.0);
         let stamp_ms = state.ceilings_ms.iter().copied().fold(now_ms, u64::min);
         state.highest_ms = state.highest_ms.max(stamp_ms);
         stamp_ms
@@ -96,7 +97,7 @@ impl Timestamps {
 
     /// Keeps the shard's clock, which will be `clock_ms` at least, within `span`; `None` if it may be outside.
     fn confine(&self, clock_ms: u64, span: Range<u64>) -> Option<Ceiling<'_>> {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.0);
         if !span.contains(&clock_ms) || state.highest_ms >= span.end {
             return None;
         }
@@ -107,15 +108,11 @@ impl Timestamps {
             at_ms,
         })
     }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic under this lock")
-    }
 }
 
 impl Drop for Ceiling<'_> {
     fn drop(&mut self) {
-        let ceilings = &mut self.timestamps.lock().ceilings_ms;
+        let ceilings = &mut sync::lock(&self.timestamps.0).ceilings_ms;
         if let Some(index) = ceilings.iter().position(|at_ms| *at_ms == self.at_ms) {
             ceilings.swap_remove(index);
         }

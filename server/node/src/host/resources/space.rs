@@ -13,8 +13,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -26,6 +26,7 @@ use prost::Message;
 use crate::config::StorageConfig;
 use crate::control::SpaceNotice;
 use crate::host::Host;
+use crate::sync;
 
 /// How often the host looks at its disk, and tells of having no space.
 const LOOK_PAUSE: Duration = Duration::from_secs(1);
@@ -116,12 +117,12 @@ pub(super) enum Turn {
 impl Space {
     /// What this host saw last, and since when it has no space.
     pub(crate) fn own(&self) -> (Look, Option<u64>) {
-        let state = self.lock();
+        let state = sync::lock(&self.state);
         (state.own, state.short_since_ms)
     }
 
     pub(super) fn note_own(&self, look: Look, config: &StorageConfig, now_ms: u64) -> Turn {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.state);
         let was_short = state.short_since_ms.is_some();
         let is_short = look.is_short(was_short, config);
         state.own = look;
@@ -136,7 +137,7 @@ impl Space {
 
     /// Takes another host's notice, at `now` on this host's clock.
     pub(crate) fn note_other(&self, host: HostId, is_short: bool, now: Duration) {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.state);
         match is_short {
             true => drop(state.others.insert(host, now + NOTICE_LIFE)),
             false => drop(state.others.remove(&host)),
@@ -145,14 +146,14 @@ impl Space {
     }
 
     fn forget_old(&self, now: Duration) {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.state);
         state.others.retain(|_, until| *until > now);
         self.publish(&state);
     }
 
     /// The first host among these, or this one, that has no space.
     fn first_short(&self, here: HostId, hosts: &[u64], now: Duration) -> Option<HostId> {
-        let state = self.lock();
+        let state = sync::lock(&self.state);
         if state.short_since_ms.is_some() {
             return Some(here);
         }
@@ -164,10 +165,6 @@ impl Space {
     fn publish(&self, state: &State) {
         let any = state.short_since_ms.is_some() || !state.others.is_empty();
         self.any.store(any, Ordering::Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no panic under this lock")
     }
 }
 

@@ -4,7 +4,7 @@
 //! ages, for replicas that are created or restarted later. Before a shard's first upkeep entry a reused lease id
 //! cannot be told from its predecessor, so only the leader measures, and anew in each term.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::quorum_clock::QuorumClock;
 use crate::host::Host;
 use crate::host::replicas::local::LocalShard;
 use crate::host::replicas::worklist::Worklist;
+use crate::sync;
 
 /// How often leases are looked at.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
@@ -55,7 +56,7 @@ struct State {
 impl LeaseClock {
     /// How much of a lease's length is left; all of it, where that was not measured.
     pub(crate) fn left_ms(&self, host: &Host, lease: &LeaseState) -> u64 {
-        let state = self.state();
+        let state = sync::lock(&self.0);
         let now = state.clock.now(host.uptime());
         let age_ms = state.ages.age_ms(lease.id, lease.renewals, now);
         lease.ttl_ms.saturating_sub(age_ms)
@@ -63,11 +64,7 @@ impl LeaseClock {
 
     /// Grants the grace of a new leader while a backup's gate is closed.
     pub(crate) fn defer_for_backup(&self, until: Option<tokio::time::Instant>) {
-        self.state().backup_ends = until;
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic under this lock")
+        sync::lock(&self.0).backup_ends = until;
     }
 }
 
@@ -80,11 +77,11 @@ impl Host {
             let may_upgrade = self.cluster_version() >= ClusterVersion::SHARD_RULES;
             let has_work = |local: &LocalShard| {
                 local.store.has_leases()
-                    || !local.lease_clock.state().ages.is_empty()
+                    || !sync::lock(&local.lease_clock.0).ages.is_empty()
                     || may_upgrade && local.store.needs_upgrade() && !local.group.hibernates()
             };
             for local in worklist.select(&self, has_work) {
-                let mut state = local.lease_clock.state();
+                let mut state = sync::lock(&local.lease_clock.0);
                 self.time_leases(&local, &mut state);
                 if let (Some(term), false) = (state.term, state.is_proposing)
                     && let Some(entry) = self.next_entry(&local, &state, may_upgrade)
@@ -99,7 +96,7 @@ impl Host {
     /// Logs the ages that are known here, before a replica that has not measured them takes over.
     pub(crate) async fn log_lease_ages(&self, local: &LocalShard) {
         let ages = {
-            let state = local.lease_clock.state();
+            let state = sync::lock(&local.lease_clock.0);
             state
                 .is_upgraded
                 .then(|| state.ages.unlogged(state.clock.now(self.uptime())))
@@ -181,7 +178,7 @@ async fn propose(local: LocalShard, entry: Bytes, term: u64) {
     if let Err(error) = local.group.propose_in_term(entry, term).await {
         tracing::debug!(shard = %local.group.id(), %error, "a lease entry was not committed");
     }
-    let mut state = local.lease_clock.state();
+    let mut state = sync::lock(&local.lease_clock.0);
     if state.term == Some(term) {
         state.is_proposing = false;
     }

@@ -10,7 +10,7 @@
 //! answer. Replicas scrub one after another on a host, and a shard has one scrub at a time.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use placement::{HostId, ReplicaId, ShardId};
@@ -22,6 +22,7 @@ use crate::control::{Checksum, ScrubOutcome, ScrubQuery};
 use crate::host::Host;
 use crate::host::replicas::local::LocalShard;
 use crate::host::replicas::worklist::Worklist;
+use crate::sync;
 
 /// How often the host looks for scrubs that entries have asked for.
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
@@ -108,17 +109,17 @@ pub(crate) enum ScrubFailure {
 impl Scrubs {
     /// The alarms that this host has raised.
     pub(crate) fn alarms(&self) -> Vec<((ShardId, ReplicaId), Corrupt)> {
-        let known = self.corrupt();
+        let known = sync::lock(&self.corrupt);
         known.iter().map(|(of, corrupt)| (*of, corrupt.clone())).collect()
     }
 
     fn note_here(&self, replica: ReplicaId, id: u64, finding: Finding) {
-        self.here().insert(replica, (id, finding));
+        sync::lock(&self.here).insert(replica, (id, finding));
     }
 
     /// What this host knows of a scrub of a replica here; `None`: nothing yet.
     fn finding_here(&self, replica: ReplicaId, id: u64) -> Option<Finding> {
-        let known = self.here();
+        let known = sync::lock(&self.here);
         let (of, finding) = known.get(&replica)?;
         match *of == id {
             true => Some(finding.clone()),
@@ -128,7 +129,7 @@ impl Scrubs {
 
     /// Raises and ends alarms by a report.
     fn judge(&self, shard: ShardId, report: &Report, now_ms: u64) {
-        let mut corrupt = self.corrupt();
+        let mut corrupt = sync::lock(&self.corrupt);
         // A replica that is none any more has no alarm.
         let is_member = |replica: ReplicaId| report.replicas.iter().any(|of| of.replica == replica);
         corrupt.retain(|(of, replica), _| *of != shard || is_member(*replica));
@@ -152,14 +153,6 @@ impl Scrubs {
                 }
             }
         }
-    }
-
-    fn here(&self) -> MutexGuard<'_, BTreeMap<ReplicaId, (u64, Finding)>> {
-        self.here.lock().expect("no panic under this lock")
-    }
-
-    fn corrupt(&self) -> MutexGuard<'_, BTreeMap<(ShardId, ReplicaId), Corrupt>> {
-        self.corrupt.lock().expect("no panic under this lock")
     }
 }
 

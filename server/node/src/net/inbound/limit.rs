@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::accept::Listener;
+use crate::sync;
 
 /// Evicted connections that may still be open before accepting pauses.
 const CLOSING_MAX: usize = 16;
@@ -77,7 +78,7 @@ impl ConnectionLimit {
 
     /// Whether the connection from `remote` may serve a client. It leaves the reserve once there is room.
     pub fn admit_client(&self, remote: SocketAddr) -> Result<(), TooManyConnections> {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.0);
         let has_room = state.has_room();
         match state.find(remote) {
             Some((id, _)) if has_room => drop(state.reserve.remove(&id)),
@@ -94,24 +95,24 @@ impl ConnectionLimit {
 
     /// Protects the connection from `remote` against eviction by lower ranks.
     pub(crate) fn raise(&self, remote: SocketAddr, rank: Rank) {
-        if let Some((_, reserved)) = self.lock().find(remote) {
+        if let Some((_, reserved)) = sync::lock(&self.0).find(remote) {
             reserved.rank = reserved.rank.max(rank);
         }
     }
 
     /// A lower limit closes nothing.
     pub(crate) fn resize(&self, limit: usize, reserve_max: usize) {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.0);
         (state.counts.limit, state.reserve_max) = (limit, reserve_max);
     }
 
     pub(crate) fn counts(&self) -> ConnectionCounts {
-        self.lock().counts
+        sync::lock(&self.0).counts
     }
 
     /// Counts a socket of the client at `remote` while it is open.
     pub(crate) fn count<S>(&self, stream: S, remote: SocketAddr) -> Counted<S> {
-        let mut state = self.lock();
+        let mut state = sync::lock(&self.0);
         let reserved = (!state.has_room()).then(|| {
             state.evict_if_full();
             state.counts.over_limit += 1;
@@ -135,17 +136,13 @@ impl ConnectionLimit {
     }
 
     fn is_draining(&self) -> bool {
-        let state = self.lock();
+        let state = sync::lock(&self.0);
         state
             .reserve
             .values()
             .filter(|reserved| reserved.evicted.is_cancelled())
             .count()
             >= CLOSING_MAX
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic under this lock")
     }
 }
 
@@ -214,7 +211,7 @@ impl<S: Unpin> Counted<S> {
 
 impl<S> Drop for Counted<S> {
     fn drop(&mut self) {
-        let mut state = self.limit.lock();
+        let mut state = sync::lock(&self.limit.0);
         state.counts.open -= 1;
         if let Some((id, _)) = &self.reserved {
             state.reserve.remove(id);

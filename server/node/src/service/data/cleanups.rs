@@ -3,7 +3,7 @@
 //! No caller waits for them, and in an entry of their own they would delay that write by a whole round. They
 //! go at once if a request waits for a lock.
 
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use client::proto::Request;
@@ -16,17 +16,12 @@ use super::spread::Part;
 use super::waits::operation_of;
 use crate::host::{Host, LocalShard};
 use crate::metrics::RequestKind;
+use crate::sync;
 
 const DELAY: Duration = Duration::from_millis(3);
 
 #[derive(Default)]
 pub(super) struct Cleanups(Mutex<Vec<Part>>);
-
-impl Cleanups {
-    fn parts(&self) -> MutexGuard<'_, Vec<Part>> {
-        self.0.lock().expect("no panic under this lock")
-    }
-}
 
 /// Takes the mutations if all are cleanups. Otherwise queues the waiting cleanups ahead of them.
 pub(super) fn defer(host: &Host, local: &LocalShard, part: &Part, mutations: &mut Vec<Request>) {
@@ -36,10 +31,7 @@ pub(super) fn defer(host: &Host, local: &LocalShard, part: &Part, mutations: &mu
     if !mutations.iter().all(is_cleanup) || host.metrics().transactions.waiting.get() > 0 {
         return flush(host, local);
     }
-    Lanes::of(local)
-        .cleanups
-        .parts()
-        .push(part.of(std::mem::take(mutations)));
+    sync::lock(&Lanes::of(local).cleanups.0).push(part.of(std::mem::take(mutations)));
     let (owner, local) = (host.clone(), local.clone());
     host.spawn(async move {
         tokio::time::sleep(DELAY).await;
@@ -48,7 +40,7 @@ pub(super) fn defer(host: &Host, local: &LocalShard, part: &Part, mutations: &mu
 }
 
 pub(super) fn flush(host: &Host, local: &LocalShard) {
-    let parts = std::mem::take(&mut *Lanes::of(local).cleanups.parts());
+    let parts = std::mem::take(&mut *sync::lock(&Lanes::of(local).cleanups.0));
     parts
         .into_iter()
         .for_each(|part| queue_mutations(host, local, part));

@@ -1,7 +1,7 @@
 //! Ends a watch stream when its user loses read access. The SDK then resumes the watches that are still
 //! permitted.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
 use client::proto::{Error, StartWatch, WatchReplies};
@@ -12,6 +12,7 @@ use tonic::Status;
 use super::authorize::Guard;
 use crate::host::Host;
 use crate::security::Actor;
+use crate::sync;
 
 type Frames = BoxStream<'static, Result<WatchReplies, Status>>;
 
@@ -32,7 +33,7 @@ impl WatchRights {
     }
 
     pub(super) fn admit(&self, watch: &StartWatch) -> Result<(), Error> {
-        let mut relied_on = self.relied_on();
+        let mut relied_on = sync::lock(&self.relied_on);
         let guard = Guard::new(&self.host, &self.actor);
         guard.admit_watch(&watch.start, &watch.end)?;
         relied_on.add(&guard.readable());
@@ -57,13 +58,9 @@ impl WatchRights {
     }
 
     fn relied_on_is_readable(&self) -> bool {
-        let relied_on = self.relied_on();
+        let relied_on = sync::lock(&self.relied_on);
         Guard::new(&self.host, &self.actor)
             .readable()
             .includes(&relied_on)
-    }
-
-    fn relied_on(&self) -> MutexGuard<'_, KeySet> {
-        self.relied_on.lock().expect("no panic under this lock")
     }
 }
