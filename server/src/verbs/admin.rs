@@ -352,12 +352,8 @@ fn id_or_all(what: &'static str, id: Option<u64>) -> Result<u64, VerbError> {
 }
 
 pub(super) fn accepted(reply: MigrationReply) -> Result<Listing, VerbError> {
-    match reply.refused.is_empty() {
-        true => Ok(Listing::Accepted(reply.migration_id)),
-        false => Err(VerbError::Refused {
-            message: reply.refused,
-        }),
-    }
+    VerbError::check_refusal(reply.refused)?;
+    Ok(Listing::Accepted(reply.migration_id))
 }
 
 #[cfg(test)]

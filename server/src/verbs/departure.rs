@@ -2,7 +2,7 @@
 
 use client::proto::{DepartureReply, HostStatus, Remnant};
 
-use super::text::escaped;
+use super::text::{counted, escaped};
 
 /// Remnants named in one message.
 const REMNANTS_MAX: usize = 8;
@@ -28,13 +28,13 @@ pub(super) fn counts(departure: &DepartureReply) -> String {
         .remnants
         .iter()
         .filter(|remnant| remnant.is_home)
-        .count();
+        .count() as u64;
     let replicas = departure
         .remnants
         .iter()
         .filter(|remnant| remnant.replica_id != 0)
-        .count();
-    let holds = format!("{} and {}", number(replicas, "replica"), number(homes, "home"));
+        .count() as u64;
+    let holds = format!("{} and {}", counted(replicas, "replica"), counted(homes, "home"));
     match (host.state.as_str(), host.admission.as_str()) {
         ("decommissioned", _) => format!("host {id} has left the cluster permanently"),
         (_, "draining") if departure.remnants.is_empty() => {
@@ -43,13 +43,6 @@ pub(super) fn counts(departure: &DepartureReply) -> String {
         (_, "draining" | "decommissioning") => format!("host {id} is {state}: {holds} left"),
         (_, "cordoned") => format!("host {id} is {state}: it keeps {holds}, and takes no more"),
         _ => format!("host {id} is {state}: it takes replicas and homes"),
-    }
-}
-
-fn number(of: usize, what: &str) -> String {
-    match of {
-        1 => format!("1 {what}"),
-        more => format!("{more} {what}s"),
     }
 }
 

@@ -118,10 +118,8 @@ impl Operator<'_> {
         };
         let reply = self.calls.change_admission(request).await;
         let refused = reply.map_err(self.changing_failed())?.refused;
-        match refused.is_empty() {
-            true => self.follow(&wish, progress).await,
-            false => Err(VerbError::Refused { message: refused }),
-        }
+        VerbError::check_refusal(refused)?;
+        self.follow(&wish, progress).await
     }
 
     async fn follow(&self, wish: &Wish, progress: &mut dyn Write) -> Result<Listing, VerbError> {

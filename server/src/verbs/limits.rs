@@ -75,12 +75,8 @@ impl Operator<'_> {
 
     pub(super) async fn change_limits(&self, request: ChangeLimitsRequest) -> Result<Listing, VerbError> {
         let reply = self.calls.change_limits(request).await.map_err(self.failed())?;
-        match reply.refused.is_empty() {
-            true => Ok(Listing::Limits(reply.limits.unwrap_or_default())),
-            false => Err(VerbError::Refused {
-                message: reply.refused,
-            }),
-        }
+        VerbError::check_refusal(reply.refused)?;
+        Ok(Listing::Limits(reply.limits.unwrap_or_default()))
     }
 
     pub(super) async fn cancel(&self, args: CancelArgs) -> Result<Listing, VerbError> {
@@ -88,15 +84,11 @@ impl Operator<'_> {
             migration_id: args.migration,
         };
         let reply = self.calls.cancel(request).await.map_err(self.failed())?;
-        match reply.refused.is_empty() {
-            true => Ok(Listing::Cancelled {
-                migration: args.migration,
-                state: reply.state,
-            }),
-            false => Err(VerbError::Refused {
-                message: reply.refused,
-            }),
-        }
+        VerbError::check_refusal(reply.refused)?;
+        Ok(Listing::Cancelled {
+            migration: args.migration,
+            state: reply.state,
+        })
     }
 }
 

@@ -92,12 +92,7 @@ async fn change(
         reason: reason.to_owned(),
     };
     let reply = calls.change_model(request).await.map_err(failed(connect, LOOK))?;
-    match reply.refused.is_empty() {
-        true => Ok(()),
-        false => Err(VerbError::Refused {
-            message: reply.refused,
-        }),
-    }
+    VerbError::check_refusal(reply.refused)
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, VerbError> {

@@ -277,6 +277,14 @@ pub enum VerbError {
 }
 
 impl VerbError {
+    /// Fails with a reply's `refused` field, unless it is empty.
+    pub(super) fn check_refusal(message: String) -> Result<(), Self> {
+        match message.is_empty() {
+            true => Ok(()),
+            false => Err(Self::Refused { message }),
+        }
+    }
+
     pub(super) fn in_file(path: &Path) -> impl FnOnce(io::Error) -> Self {
         |source| Self::File {
             path: path.to_owned(),

@@ -58,15 +58,9 @@ impl Operator<'_> {
             reason: args.reason,
         };
         let reply = self.calls.recover_shard(request).await.map_err(self.failed())?;
-        match reply.refused.is_empty() {
-            true => {
-                crate::output::notice(WARNING);
-                Ok(Listing::Accepted(reply.migration_id))
-            }
-            false => Err(VerbError::Refused {
-                message: reply.refused,
-            }),
-        }
+        VerbError::check_refusal(reply.refused)?;
+        crate::output::notice(WARNING);
+        Ok(Listing::Accepted(reply.migration_id))
     }
 
     async fn survey(&self, shard_id: u64) -> Result<Survey, VerbError> {

@@ -93,13 +93,8 @@ impl Operator<'_> {
             RulesRequest::Reads(request) => self.calls.change_reads(request).await,
             RulesRequest::Splitting(request) => self.calls.change_splitting(request).await,
         };
-        match reply
-            .map_err(connect::failed(self.connect, "godwit admin rules"))?
-            .refused
-        {
-            message if message.is_empty() => Ok(()),
-            message => Err(VerbError::Refused { message }),
-        }
+        let reply = reply.map_err(connect::failed(self.connect, "godwit admin rules"))?;
+        VerbError::check_refusal(reply.refused)
     }
 }
 

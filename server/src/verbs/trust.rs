@@ -19,11 +19,7 @@ impl Operator<'_> {
                 reason: args.reason,
             };
             let reply = self.calls.restore_trust(request).await.map_err(self.failed())?;
-            if !reply.refused.is_empty() {
-                return Err(VerbError::Refused {
-                    message: reply.refused,
-                });
-            }
+            VerbError::check_refusal(reply.refused)?;
         }
         let reply = self.calls.trust(args.limit).await.map_err(self.failed())?;
         Ok(Listing::Trust(reply))

@@ -24,11 +24,7 @@ impl Operator<'_> {
         };
         if let Some(change) = change {
             let reply = self.calls.change_windows(change).await.map_err(self.failed())?;
-            if !reply.refused.is_empty() {
-                return Err(VerbError::Refused {
-                    message: reply.refused,
-                });
-            }
+            VerbError::check_refusal(reply.refused)?;
         }
         let reply = self.calls.windows().await.map_err(self.failed())?;
         Ok(Listing::Windows(reply))
