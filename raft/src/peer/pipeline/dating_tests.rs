@@ -12,7 +12,6 @@ use super::tests::{append, id};
 use super::*;
 use crate::cadence::tests::{FRESH, cadence};
 use crate::runtime::{ClockSkew, HostContext};
-use crate::types::Command;
 
 const STEP: Duration = Duration::from_millis(10);
 
@@ -62,13 +61,10 @@ impl Model {
 
     /// Offers the entries `from..to`.
     async fn give(&mut self, from: u64, to: u64, committed: u64) {
-        let mut request = AppendEntriesRequest {
+        let request = AppendEntriesRequest {
             leader_commit: Some(id(committed)),
             ..append(from, to)
         };
-        for entry in &mut request.entries {
-            entry.payload.command = Some(Command(vec![0].into()));
-        }
         self.requests.send(request).unwrap();
         self.run(STEP).await;
     }
