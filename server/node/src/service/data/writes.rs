@@ -21,9 +21,6 @@ const SPARE_PAUSE_LATENCIES: u32 = 4;
 pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
     let bytes_max = host.config().limits.batch_bytes_max;
     loop {
-        if raft::knobs::knob(7, 0) == 1 && turn.has_work() {
-            tokio::task::yield_now().await;
-        }
         // A far quorum's entries wait for the network, not for the CPU.
         let permit = match turn.has_work() && commits_nearby(&host, &local) {
             true => Some(host.entry_permit().await),
