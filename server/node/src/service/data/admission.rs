@@ -158,9 +158,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     waits::delay_at_gates(host, &local, &part, &mut mutations);
     let lanes = Lanes::of(&local);
     if !mutations.is_empty()
-        && let Some(turn) = lanes
-            .mutations
-            .push(part.of(mutations), at_home.max(raft::knobs::knob(6, 1)))
+        && let Some(turn) = lanes.mutations.push(part.of(mutations), at_home)
     {
         host.spawn(mutate_in_turn(host.clone(), local.clone(), turn));
     }
