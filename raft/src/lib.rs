@@ -32,7 +32,6 @@ mod hibernation;
 mod host;
 mod inspect;
 mod keepalive;
-pub mod knobs;
 mod lease;
 mod log_store;
 mod machine;

@@ -85,12 +85,6 @@ fn runtime() -> std::io::Result<Runtime> {
         let processors = std::thread::available_parallelism().map_or(2, NonZero::get);
         builder.worker_threads((processors - 1).max(1));
     }
-    if std::env::var_os("PUTS_NO_LIFO").is_some() {
-        builder.disable_lifo_slot();
-    }
-    if std::env::var_os("PUTS_EVENTS").is_some() {
-        builder.event_interval(255);
-    }
     builder.enable_all().build()
 }
 

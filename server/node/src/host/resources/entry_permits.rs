@@ -64,9 +64,7 @@ impl EntryPermits {
             ticket,
         };
         if let Some(granted) = wait
-            && tokio::time::timeout(WAIT_MAX * raft::knobs::knob(5, 1) as u32, granted)
-                .await
-                .is_err()
+            && tokio::time::timeout(WAIT_MAX, granted).await.is_err()
         {
             lock(&self.0).leave(ticket);
         }
@@ -78,7 +76,7 @@ impl EntryPermit<'_> {
     /// Whether the host is busy, and at least three of its shards have writes.
     pub(crate) fn is_contended(&self) -> bool {
         let state = lock(&self.permits.0);
-        state.is_busy && state.held.len() + state.waiting.len() >= raft::knobs::knob(4, 3)
+        state.is_busy && state.held.len() + state.waiting.len() >= 3
     }
 }
 
@@ -116,10 +114,7 @@ impl State {
         while let Some(next) = self.waiting.first_entry()
             && self.held.len() < limit.max(next.get().limit)
         {
-            self.held.insert(
-                next.remove_entry().0,
-                now + LAPSE * raft::knobs::knob(5, 1) as u32,
-            );
+            self.held.insert(next.remove_entry().0, now + LAPSE);
         }
     }
 
@@ -127,8 +122,8 @@ impl State {
         if !self.is_busy {
             return usize::MAX;
         }
-        let share = (self.held.len() + self.waiting.len()).div_ceil(raft::knobs::knob(0, SHARDS_PER_PERMIT));
-        share.max(raft::knobs::knob(1, WORKER_PERMITS_MIN) * self.workers.count)
+        let share = (self.held.len() + self.waiting.len()).div_ceil(SHARDS_PER_PERMIT);
+        share.max(WORKER_PERMITS_MIN * self.workers.count)
     }
 
     fn sample(&mut self, executor: &dyn Executor, now: Instant) {
@@ -137,9 +132,7 @@ impl State {
             && let Some(workers) = executor.workers()
         {
             let busy = workers.busy.saturating_sub(self.workers.busy) / workers.count.max(1) as u32;
-            self.is_busy = elapsed.is_some_and(|elapsed| {
-                busy * 100 >= elapsed * raft::knobs::knob(2, BUSY_PERCENT as usize) as u32
-            });
+            self.is_busy = elapsed.is_some_and(|elapsed| busy * 100 >= elapsed * BUSY_PERCENT);
             (self.sampled_at, self.workers) = (Some(now), workers);
         }
     }

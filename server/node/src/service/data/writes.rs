@@ -32,9 +32,9 @@ pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn
         let received = parts[0].received;
         mutate(&host, &local, parts).await;
         if permit.is_some_and(|permit| permit.is_contended()) {
-            local.group.batch_for_spare_followers(
-                received.elapsed() * raft::knobs::knob(3, SPARE_PAUSE_LATENCIES as usize) as u32,
-            );
+            local
+                .group
+                .batch_for_spare_followers(received.elapsed() * SPARE_PAUSE_LATENCIES);
         }
     }
 }
