@@ -55,9 +55,6 @@ struct State {
     leading: Option<Leading>,
     /// Callers for whom heartbeats are answered locally.
     renewals: usize,
-    /// How long followers that no commit waits for may go without appends, and until when that holds.
-    spare_pause: Duration,
-    spare_pause_until: Duration,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -209,26 +206,6 @@ impl Cadence {
         self.lock().renewals > 0
     }
 
-    pub(crate) fn allow_spare_pause(&self, pause: Duration) {
-        let mut state = self.lock();
-        state.spare_pause = pause.min(self.heartbeat);
-        state.spare_pause_until = self.context.uptime() + self.heartbeat;
-    }
-
-    /// Waits while entries gather for a follower that the last commit did not need. Not in a direct group.
-    pub(crate) async fn spare_pause(&self) {
-        let (became_direct, now) = (self.became_direct.notified(), self.context.uptime());
-        let pause = {
-            let state = self.lock();
-            (state.direct_until..state.spare_pause_until)
-                .contains(&now)
-                .then_some(state.spare_pause)
-        };
-        if let Some(pause) = pause.filter(|_| self.is_coalesced()) {
-            drop(tokio::time::timeout(pause, became_direct).await);
-        }
-    }
-
     /// Waits for as long as a commit may stay unannounced; `direct` is that time for a direct group.
     pub(crate) async fn commit_pause(&self, direct: Duration) {
         let became_direct = self.became_direct.notified();
@@ -252,7 +229,7 @@ pub(crate) mod tests {
     use super::*;
     use crate::runtime::ClockSkew;
 
-    pub(crate) const FRESH: Contact = Contact {
+    const FRESH: Contact = Contact {
         term: 1,
         acknowledged_ago: Some(Duration::ZERO),
         hosts_respond: true,

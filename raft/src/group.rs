@@ -167,12 +167,6 @@ impl Group {
         self.propose_fenced(command, term, Announce::Lazily).await
     }
 
-    /// For the next heartbeat interval, followers that commits do not wait for get one append per `pause`, and at
-    /// least one per heartbeat. That saves CPU. If another follower stalls, a commit waits until the pause ends.
-    pub fn batch_for_spare_followers(&self, pause: Duration) {
-        self.registered.core.cadence().allow_spare_pause(pause);
-    }
-
     async fn propose_fenced(
         &self,
         command: Bytes,

@@ -17,9 +17,6 @@
 //! once, so it need not be sent at all. It is dated by when openraft gave it, which is not later than when it is sent; one
 //! that is left out is answered by the reply to the entries behind it. Sent or not, it costs the reply before it, so it
 //! does not wait where a commit may need that reply.
-//!
-//! A follower is *spare* if the latest entry was committed without it. On a busy host its stream then pauses, so that it
-//! gets several entries in one append. The followers that made that commit do not pause, so a quorum goes on.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -117,18 +114,6 @@ impl InFlight {
             .iter()
             .find(|sent| sent.end == end)
             .map(|sent| sent.at)
-    }
-
-    /// Whether an append only announces that the entries in flight were committed without this follower. It must be
-    /// backdated, since their reply is heard during the pause.
-    fn is_overtaken_by(&self, request: &AppendEntriesRequest<TypeConfig>) -> bool {
-        let appends = self.lock();
-        request.entries.is_empty()
-            && request.leader_commit == request.prev_log_id
-            && appends
-                .sent
-                .back()
-                .is_some_and(|sent| sent.bytes > 0 && sent.proves(appends.last_date))
     }
 
     /// Lets an append wait for the next, if it only tells of a commit and nobody needs the reply that it holds up.
@@ -231,16 +216,10 @@ where
     S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + 's,
 {
     // It may end while it is looked at for what follows, and is looked at again then.
-    stream::unfold((Box::pin(input.fuse()), false), move |(mut input, is_spare)| {
+    stream::unfold(Box::pin(input.fuse()), move |mut input| {
         let (in_flight, cadence) = (in_flight.clone(), cadence.clone());
         async move {
-            if is_spare {
-                cadence.spare_pause().await;
-            }
             let mut request = input.next().await?;
-            if in_flight.is_overtaken_by(&request) {
-                cadence.spare_pause().await;
-            }
             // A heartbeat asks whether this leader still leads: its answer is waited for.
             while lane == Lane::Append && in_flight.lets_wait(&request) {
                 let next = tokio::select! {
@@ -251,9 +230,7 @@ where
                 let Some(next) = next else { break };
                 request = next;
             }
-            // A follower that is catching up gets entries from before the commit, and does not pause.
-            let is_spare = !request.entries.is_empty() && last_of(&request) == request.leader_commit;
-            Some((request, (input, is_spare)))
+            Some((request, input))
         }
     })
 }

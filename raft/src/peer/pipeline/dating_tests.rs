@@ -10,7 +10,7 @@ use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::tests::{append, id};
 use super::*;
-use crate::cadence::tests::{FRESH, cadence};
+use crate::cadence::tests::cadence;
 use crate::runtime::{ClockSkew, HostContext};
 
 const STEP: Duration = Duration::from_millis(10);
@@ -112,11 +112,7 @@ async fn no_reply_is_dated_after_its_append_was_sent_and_the_last_is_heard() {
         println!("seed {seed}");
         let (random, cadence) = (HostContext::new(seed, ClockSkew::default()), Arc::new(cadence()));
         let (mut model, mut last) = (Model::new(cadence.clone()), 1);
-        if seed % 2 == 0 {
-            cadence.next_beat(FRESH);
-        }
         for _ in 0..100 {
-            cadence.allow_spare_pause(STEP * 3);
             match random.random_below(10) {
                 0 => advance(cadence.lease).await,
                 1..=4 => model.answer().await,
@@ -133,25 +129,4 @@ async fn no_reply_is_dated_after_its_append_was_sent_and_the_last_is_heard() {
         }
         assert_eq!(model.matched, Some(id(last)));
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_a_spare_follower_pauses_and_only_in_a_coalesced_group() {
-    let cadence = Arc::new(cadence());
-    cadence.next_beat(FRESH);
-    cadence.allow_spare_pause(STEP * 5);
-    let mut model = Model::new(cadence.clone());
-    model.give(1, 2, 2).await;
-    model.give(2, 4, 2).await;
-    model.give(4, 5, 2).await;
-    assert_eq!(model.wire.len(), 3, "it catches up, and then is needed");
-    model.give(5, 5, 4).await;
-    model.give(5, 7, 6).await;
-    assert_eq!(model.wire.len(), 3, "entry 4 was committed without it");
-    model.run(STEP * 5).await;
-    model.give(7, 8, 7).await;
-    assert_eq!(model.wire.len(), 4, "so was entry 6");
-    cadence.go_direct();
-    model.give(8, 9, 8).await;
-    assert_eq!(model.wire.len(), 6);
 }

@@ -72,14 +72,6 @@ impl EntryPermits {
     }
 }
 
-impl EntryPermit<'_> {
-    /// Whether the host is busy, and at least three of its shards have writes.
-    pub(crate) fn is_contended(&self) -> bool {
-        let state = lock(&self.permits.0);
-        state.is_busy && state.held.len() + state.waiting.len() >= 3
-    }
-}
-
 impl Drop for EntryPermit<'_> {
     fn drop(&mut self) {
         lock(&self.permits.0).leave(self.ticket);

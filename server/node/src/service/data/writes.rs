@@ -14,10 +14,6 @@ use super::spread::Part;
 use super::{contention, entry_limits, reply, request_ids, steps, waits};
 use crate::host::{Host, LocalShard};
 
-/// A busy host pauses a shard's spare followers for this multiple of a write's latency. That also bounds the delay
-/// when one of them is suddenly needed.
-const SPARE_PAUSE_LATENCIES: u32 = 4;
-
 pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
     let bytes_max = host.config().limits.batch_bytes_max;
     loop {
@@ -29,13 +25,8 @@ pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn
         let Some(parts) = turn.take(bytes_max, Part::bytes) else {
             return;
         };
-        let received = parts[0].received;
         mutate(&host, &local, parts).await;
-        if permit.is_some_and(|permit| permit.is_contended()) {
-            local
-                .group
-                .batch_for_spare_followers(received.elapsed() * SPARE_PAUSE_LATENCIES);
-        }
+        drop(permit);
     }
 }
 
