@@ -7,7 +7,6 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use storage::log::{LogFault, LogWriter};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -42,20 +41,6 @@ pub trait Executor: Send + Sync + 'static {
     fn write_log(&self, writer: LogWriter, ended: LogEnded) {
         self.execute(Box::new(move || ended(writer.run())));
     }
-
-    /// The use of the threads that run the host's tasks. `None` where it is not measured, as in a simulation.
-    fn workers(&self) -> Option<Workers> {
-        None
-    }
-}
-
-/// The threads that run a host's tasks.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Workers {
-    /// Their number.
-    pub count: usize,
-    /// The time for which they have had tasks to run, added up.
-    pub busy: Duration,
 }
 
 /// Told how the log's writer ended.

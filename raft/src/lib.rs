@@ -60,7 +60,7 @@ pub use activity::{ChangeCursor, WriteCursor};
 pub use change::{ChangeError, MemberChange};
 pub use config::{RaftOptions, RaftOptionsError};
 pub use disk_health::DiskHealth;
-pub use env::{Connecting, Connector, Env, Executor, IoStream, LogEnded, TokioExecutor, Workers};
+pub use env::{Connecting, Connector, Env, Executor, IoStream, LogEnded, TokioExecutor};
 pub use found::{founding_mark, founding_mark_with_learners};
 pub use group::{Group, GroupStatus, ProposeError, ReplicaProgress};
 pub use handover::TransferError;

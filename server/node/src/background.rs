@@ -6,8 +6,8 @@
 
 use std::io;
 
-use raft::{Executor, TokioExecutor, Workers};
-use tokio::runtime::{Builder, Handle, Runtime};
+use raft::{Executor, TokioExecutor};
+use tokio::runtime::{Builder, Runtime};
 
 /// The most jobs in the background that run at once; further ones wait.
 const THREADS_MAX: usize = 16;
@@ -46,15 +46,6 @@ impl Executor for HostExecutor {
         if let Some(background) = &self.background {
             drop(background.spawn_blocking(job));
         }
-    }
-
-    fn workers(&self) -> Option<Workers> {
-        let metrics = Handle::try_current().ok()?.metrics();
-        let count = metrics.num_workers();
-        let busy = (0..count)
-            .map(|worker| metrics.worker_total_busy_duration(worker))
-            .sum();
-        Some(Workers { count, busy })
     }
 }
 

@@ -1,14 +1,12 @@
 //! Limits on disk space, memory, descriptors and watches.
 
 pub(super) mod descriptors;
-mod entry_permits;
 pub(super) mod memory_guard;
 pub(super) mod space;
 mod stall;
 
 use std::sync::Arc;
 
-use entry_permits::{EntryPermit, EntryPermits};
 use godwit_http::budget::Budget;
 use space::Space;
 use tokio::sync::Semaphore;
@@ -25,7 +23,6 @@ pub(super) struct State {
     memory: Space,
     write_budget: memory_guard::WriteBudget,
     connections: ConnectionLimit,
-    entry_permits: EntryPermits,
 }
 
 impl State {
@@ -41,7 +38,6 @@ impl State {
             memory: Default::default(),
             write_budget: Default::default(),
             connections: Default::default(),
-            entry_permits: Default::default(),
         }
     }
 }
@@ -55,12 +51,6 @@ impl Host {
     /// The memory for clients' requests and replies.
     pub fn budget(&self) -> &Arc<Budget> {
         &self.shared.resources.budget
-    }
-
-    /// Waits until a shard may seal an entry of clients' writes. Keep the permit until the entry is committed.
-    pub(crate) async fn entry_permit(&self) -> EntryPermit<'_> {
-        let permits = &self.shared.resources.entry_permits;
-        permits.acquire(&*self.env().executor).await
     }
 
     /// Counts a new watch against the host's limit.

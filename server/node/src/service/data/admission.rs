@@ -73,11 +73,6 @@ impl Lanes {
     }
 }
 
-/// Whether this replica leads, with a quorum in its own region.
-pub(super) fn commits_nearby(host: &Host, local: &LocalShard) -> bool {
-    local.group.is_leader() && Lanes::of(local).turns_max(host, local.group.id()) == TURNS_NEAR
-}
-
 /// Has a part executed; the answers go where the part says.
 pub(crate) fn submit(host: &Host, mut part: Part) {
     let Some(local) = host.native_shard(part.shard) else {

@@ -49,13 +49,6 @@ impl<T> Lane<T> {
 pub struct Turn<T>(Option<Arc<Lane<T>>>);
 
 impl<T> Turn<T> {
-    /// Whether anything waits. Only [`Self::take`] ends the turn.
-    pub(super) fn has_work(&self) -> bool {
-        self.0
-            .as_ref()
-            .is_some_and(|lane| !lane.lock().waiting.is_empty())
-    }
-
     /// What has waited, in the order of its coming: as much as weighs no more than `weight_max`, but one at least.
     /// `None` when nothing waits; the turn has ended then.
     pub fn take(&mut self, weight_max: u64, weight: impl Fn(&T) -> u64) -> Option<Vec<T>> {

@@ -6,7 +6,7 @@ use client::proto::{Code, ReadMode, Reply, Request};
 use raft::{Position, ProposeError, ReadError, Response};
 use storage::shard::{Outcome, OutcomeKind, Refusal, encode_batch};
 
-use super::admission::{ELECTION_WAIT, commits_nearby, home, in_time};
+use super::admission::{ELECTION_WAIT, home, in_time};
 use super::lane::Turn;
 use super::reads::confirm_leading;
 use super::record::record_mutation;
@@ -16,17 +16,8 @@ use crate::host::{Host, LocalShard};
 
 pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
     let bytes_max = host.config().limits.batch_bytes_max;
-    loop {
-        // A far quorum's entries wait for the network, not for the CPU.
-        let permit = match turn.has_work() && commits_nearby(&host, &local) {
-            true => Some(host.entry_permit().await),
-            false => None,
-        };
-        let Some(parts) = turn.take(bytes_max, Part::bytes) else {
-            return;
-        };
+    while let Some(parts) = turn.take(bytes_max, Part::bytes) {
         mutate(&host, &local, parts).await;
-        drop(permit);
     }
 }
 
