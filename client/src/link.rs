@@ -388,7 +388,7 @@ impl Link {
     /// Whether more than one request is queued or unanswered, or was just answered.
     fn is_busy(&self) -> bool {
         let state = self.state();
-        state.waiters.len() > 1 || state.last_replies > 1 && ({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_C").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) == 1
+        state.waiters.len() > 1 || state.last_replies > 1
     }
 
     /// What the next frame holds. Nothing asks for a sign of life.

@@ -214,7 +214,7 @@ impl Confirmations {
         // Reads that are ready to run join the round.
         tokio::task::yield_now().await;
         let mut round = self.start_round();
-        let decided = tokio::time::timeout(ALONE * ({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_W").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) as u32, round.decide()).await.is_ok();
+        let decided = tokio::time::timeout(ALONE, round.decide()).await.is_ok();
         self.next();
         if !decided
             && tokio::time::timeout(HEDGE_AFTER - ALONE, round.decide())
@@ -230,7 +230,7 @@ impl Confirmations {
     fn start_round(&self) -> Round<'_> {
         let mut state = self.lock();
         state.rounds += 1;
-        if ({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_A").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) == 0 || state.rounds.is_multiple_of(RACE_INTERVAL) {
+        if state.rounds.is_multiple_of(RACE_INTERVAL) {
             state.preferred.clear();
         }
         let (questions, preferred) = (std::mem::take(&mut state.waiting), state.preferred.clone());

@@ -97,7 +97,7 @@ impl Store {
 
 /// Lets the calls that have arrived reach the queue. Otherwise the first would get a batch of its own.
 async fn gather<T>(turn: &mut Turn<T>) -> &mut Turn<T> {
-    for _ in 0..({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_Y").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) { tokio::task::yield_now().await; }
+    tokio::task::yield_now().await;
     turn
 }
 

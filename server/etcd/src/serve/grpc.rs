@@ -35,7 +35,7 @@ pub(super) async fn serve(
                     Method::Authenticate => OPEN_BYTES_MAX,
                     _ => caller.limits.message_bytes_max(),
                 };
-                if ({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_U").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) == 1 && !method.is_streaming() && !request.headers().contains_key("grpc-encoding") {
+                if !method.is_streaming() && !request.headers().contains_key("grpc-encoding") {
                     let answered = Box::pin(unary(&caller, method, request.into_body(), bytes_max)).await;
                     return answered.unwrap_or_else(|error| Status::from(error).into_http());
                 }

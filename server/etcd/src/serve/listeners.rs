@@ -188,7 +188,7 @@ async fn serve(
         .header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
-        .auto_date_header(({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_U").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) == 0)
+        .auto_date_header(false)
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)

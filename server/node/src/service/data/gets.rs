@@ -35,7 +35,7 @@ impl GetQueues {
 
     /// Like [`submit`], which gets every part that has other requests.
     pub(super) fn submit(&self, host: &Host, part: Part) {
-        if ({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_B").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) == 0 || !part.requests.iter().all(is_index_get) {
+        if !part.requests.iter().all(is_index_get) {
             return submit(host, part);
         }
         let hash = (part.shard.0.wrapping_mul(GOLDEN_RATIO) >> 32) as usize;
@@ -52,7 +52,7 @@ fn is_index_get(request: &Request) -> bool {
 async fn serve_batches(host: Host, mut turn: Turn<Part>) {
     loop {
         // Frames that have arrived on other connections join the batch.
-        for _ in 0..({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_Y").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) { tokio::task::yield_now().await; }
+        tokio::task::yield_now().await;
         let Some(mut parts) = turn.take(u64::MAX, |_| 0) else {
             return;
         };
@@ -65,7 +65,7 @@ async fn serve_batches(host: Host, mut turn: Turn<Part>) {
             }
         }
         let mut served = shards.collect::<()>();
-        if tokio::time::timeout(BATCH_WAIT * ({ static V: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| std::env::var("XG_W").ok().and_then(|v| v.parse().ok()).unwrap_or(1)); *V }) as u32, &mut served).await.is_err() {
+        if tokio::time::timeout(BATCH_WAIT, &mut served).await.is_err() {
             host.spawn(served);
         }
     }
