@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use bytes::{BufMut, Bytes};
 use futures_util::FutureExt;
 use futures_util::stream::{self, BoxStream, StreamExt};
-use http::{HeaderMap, HeaderValue, header};
+use http::HeaderMap;
 use http_body_util::StreamBody;
 use hyper::body::Frame;
 use tonic::Status;
@@ -33,24 +33,6 @@ pub fn stream_response<T: Send + 'static>(messages: Messages) -> tonic::Response
     response
         .extensions_mut()
         .insert(Replacement(Arc::new(Mutex::new(body))));
-    response
-}
-
-/// A successful response of one encoded message.
-pub fn unary_response(message: &[u8]) -> http::Response<Body> {
-    let framed = [&[0_u8][..], &(message.len() as u32).to_be_bytes()[..], message].concat();
-    let mut trailers = HeaderMap::with_capacity(1);
-    trailers.insert(
-        header::HeaderName::from_static("grpc-status"),
-        HeaderValue::from_static("0"),
-    );
-    let frames = [Frame::data(Bytes::from(framed)), Frame::trailers(trailers)];
-    let mut response = http::Response::new(Body::new(StreamBody::new(
-        stream::iter(frames).map(Ok::<_, Status>),
-    )));
-    response
-        .headers_mut()
-        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 

@@ -105,14 +105,9 @@ impl Caller {
         })
     }
 
-    /// Counts a call.
-    pub(crate) fn begin(&self, method: Method) -> Observation {
-        Observation::begin(self.store.clone(), method)
-    }
-
     /// Starts a client's call, and counts it.
     pub(crate) async fn serve(self, method: Method, requests: Messages) -> Result<Messages, Error> {
-        let observation = self.begin(method);
+        let observation = Observation::begin(self.store.clone(), method);
         let opened = self.open(method, observation.requests(requests)).await;
         observation.responses(opened)
     }

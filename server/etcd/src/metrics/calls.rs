@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use godwit_node::keyspace::{Families, Labels};
 use prometheus::{HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts};
@@ -160,19 +159,6 @@ impl Observation {
 
     pub(crate) fn fail(&mut self, error: &Error) {
         self.code = error.code();
-    }
-
-    pub(crate) fn request(&mut self, request: Result<Bytes, Error>) -> Result<Bytes, Error> {
-        let request = request.inspect_err(|error| self.fail(error))?;
-        self.store.metrics.received_bytes.inc_by(request.len() as u64);
-        Ok(request)
-    }
-
-    pub(crate) fn response(mut self, response: Result<Bytes, Error>) -> Result<Bytes, Error> {
-        let response = response.inspect_err(|error| self.fail(error))?;
-        self.store.metrics.sent_bytes.inc_by(response.len() as u64);
-        self.code = Code::Ok;
-        Ok(response)
     }
 
     pub(crate) fn requests(&self, requests: Messages) -> Messages {

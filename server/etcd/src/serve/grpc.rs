@@ -5,7 +5,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
 use godwit_http::budget::{Account, Stage};
 use godwit_http::cost::Cost;
-use godwit_http::grpc::{stream_response, unary_response};
+use godwit_http::grpc::stream_response;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::{Grpc, StreamingService};
@@ -35,10 +35,6 @@ pub(super) async fn serve(
                     Method::Authenticate => OPEN_BYTES_MAX,
                     _ => caller.limits.message_bytes_max(),
                 };
-                if !method.is_streaming() && !request.headers().contains_key("grpc-encoding") {
-                    let answered = Box::pin(unary(&caller, method, request.into_body(), bytes_max)).await;
-                    return answered.unwrap_or_else(|error| Status::from(error).into_http());
-                }
                 let mut grpc = Grpc::new(Raw)
                     .accept_compressed(CompressionEncoding::Gzip)
                     .max_decoding_message_size(bytes_max);
@@ -61,32 +57,6 @@ pub(super) async fn serve(
         return response;
     }
     Status::from(Error::Unsupported(path.to_owned())).into_http()
-}
-
-/// An uncompressed unary call, which needs none of the stream adaptors of [`Service`].
-async fn unary(
-    caller: &Caller,
-    method: Method,
-    body: Body,
-    bytes_max: usize,
-) -> Result<http::Response<Body>, Error> {
-    let mut observation = caller.begin(method);
-    let request = observation.request(only_message(body, bytes_max).await)?;
-    let answer = caller.answer(method, request).await;
-    Ok(unary_response(&observation.response(answer)?))
-}
-
-async fn only_message(body: Body, bytes_max: usize) -> Result<Bytes, Error> {
-    let mut messages = Streaming::<Bytes>::new_request(Raw, body, None, Some(bytes_max));
-    let refusal = move |status: Status| as_in_grpc_go(status, bytes_max);
-    let message = messages
-        .message()
-        .await
-        .map_err(refusal)?
-        .ok_or(Error::NoMessage)?;
-    // Reads the end of the request. Otherwise HTTP/2 would reset the stream.
-    messages.message().await.map_err(refusal)?;
-    Ok(message)
 }
 
 /// Reports liveness only, as etcd's does.

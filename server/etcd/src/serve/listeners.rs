@@ -188,7 +188,6 @@ async fn serve(
         .header_read_timeout(IDLE_TIMEOUT);
     builder
         .http2()
-        .auto_date_header(false)
         .timer(TokioTimer::new())
         .keep_alive_interval(KEEPALIVE)
         .keep_alive_timeout(KEEPALIVE)
