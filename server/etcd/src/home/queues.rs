@@ -95,17 +95,8 @@ impl Store {
     }
 }
 
-/// Lets the calls that have arrived reach the queue. Otherwise the first would get a batch of its own.
-async fn gather<T>(turn: &mut Turn<T>) -> &mut Turn<T> {
-    tokio::task::yield_now().await;
-    turn
-}
-
 async fn commit_batches(host: Host, shard: ShardId, mut turn: Turn<Queued>) {
-    while let Some(batch) = gather(&mut turn)
-        .await
-        .take(ENTRY_BYTES_MAX, |(command, _)| command.len() as u64)
-    {
+    while let Some(batch) = turn.take(ENTRY_BYTES_MAX, |(command, _)| command.len() as u64) {
         let mut waiting = batch.into_iter();
         while waiting.len() > 0 {
             commit_entry(&host, shard, &mut waiting).await;
@@ -188,7 +179,7 @@ async fn propose(host: &Host, local: &LocalShard, commands: Vec<Bytes>) -> Resul
 }
 
 async fn confirm_batches(host: Host, shard: ShardId, mut turn: Turn<Responder<()>>) {
-    while let Some(batch) = gather(&mut turn).await.take(u64::MAX, |_| 0) {
+    while let Some(batch) = turn.take(u64::MAX, |_| 0) {
         let confirmed = match host.shard(shard).map(|local| local.group) {
             Some(group) if host.map().allows_leases(shard) => confirm(Box::pin(group.read_at_home())).await,
             Some(group) => confirm(group.read_index()).await,
