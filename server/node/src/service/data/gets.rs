@@ -50,12 +50,7 @@ fn is_index_get(request: &Request) -> bool {
 }
 
 async fn serve_batches(host: Host, mut turn: Turn<Part>) {
-    loop {
-        // Frames that have arrived on other connections join the batch.
-        tokio::task::yield_now().await;
-        let Some(mut parts) = turn.take(u64::MAX, |_| 0) else {
-            return;
-        };
+    while let Some(mut parts) = turn.take(u64::MAX, |_| 0) {
         parts.sort_by_key(|part| part.shard);
         let (mut parts, shards) = (parts.into_iter(), FuturesUnordered::new());
         while let Some(shard) = parts.as_slice().first().map(|part| part.shard) {
