@@ -96,7 +96,6 @@ impl ControlService {
             Step::Freeze(_) => (MergeStep::Freeze(Freeze { r#gen: order.r#gen }), order.r#gen + 1),
             Step::Thaw(_) => (MergeStep::Thaw(Thaw { r#gen: order.r#gen }), order.r#gen + 2),
             Step::Absorb(other) => {
-                tracing::info!("XT order");
                 let absorb = Absorb {
                     r#gen: order.r#gen,
                     shard: other.shard_id,

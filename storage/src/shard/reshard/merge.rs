@@ -156,9 +156,7 @@ impl ShardStore {
         let range = self.range();
         check_absorbs(&range, absorb, other.shard_id(), &other.shared.read().state)?;
         self.shared.write().begin(Activity::Absorb)?;
-        tracing::info!("XT copy");
         let taken = self.take_rows(other);
-        tracing::info!("XT copied");
         let mut inner = self.shared.write();
         if taken.is_err() && inner.activity == Activity::Absorb {
             inner.activity = Activity::Idle;
@@ -227,7 +225,6 @@ impl Inner {
     pub(in crate::shard) fn absorb(&mut self) {
         let Some(dowry) = self.dowry.take() else { return };
         self.state.absorb(dowry.state);
-        tracing::info!("XT joined");
         self.live_bytes += dowry.live_bytes;
         self.reclaimed = self.reclaimed.min(self.state.retention.floor());
         self.merged_floor = self.state.retention.floor_over(b"", None);
@@ -278,7 +275,6 @@ impl State {
             return Err(Refusal::StaleRange);
         }
         self.is_frozen = true;
-        tracing::info!("XT frozen");
         self.range.r#gen += 1;
         Ok(())
     }

@@ -28,7 +28,7 @@ impl Host {
                     continue;
                 }
                 match local.group.checkpoint(Urgency::Awaited).await {
-                    Ok(()) => { tracing::info!("XT durable"); neighbours.frozen() }
+                    Ok(()) => neighbours.frozen(),
                     Err(e) if e.is_harmless() => {}
                     Err(e) => {
                         return self.fail(HostFailure::Replica {

@@ -19,8 +19,7 @@ const MAP_WAIT: Duration = Duration::from_millis(250);
 pub(super) fn refuse(host: &Host, part: Part, generation: u64) {
     let shard = part.shard;
     let is_current = move |map: &ShardMap| map.route(shard).is_none_or(|route| route.r#gen >= generation);
-    static OFF: std::sync::LazyLock<bool> = std::sync::LazyLock::new(|| std::env::var_os("X_NO_HOLD").is_some());
-    if *OFF || is_current(&host.map()) {
+    if is_current(&host.map()) {
         return part.answer(|request| stale_route(request.id));
     }
     let mut maps = host.maps();
