@@ -148,11 +148,6 @@ impl RaftHost {
     /// The groups that have changed, applied an entry or installed a snapshot since `cursor`. A few other awake ones
     /// are added in rotation, so that a caller eventually notices what has any other cause.
     pub fn written_groups(&self, cursor: &mut WriteCursor) -> BTreeSet<ShardId> {
-        static OFF: std::sync::LazyLock<bool> =
-            std::sync::LazyLock::new(|| std::env::var_os("IDLE_NO_WRITTEN").is_some());
-        if *OFF {
-            return self.active_groups(&mut cursor.changes);
-        }
         let mut written = self.activity().written_since(cursor);
         written.extend(self.changed_groups(&mut cursor.changes));
         written

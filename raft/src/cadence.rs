@@ -171,22 +171,12 @@ impl Cadence {
 
     /// A timeout, lengthened while this host is short of CPU.
     pub(crate) fn with_slack(&self, timeout: Duration) -> Duration {
-        static OFF: std::sync::LazyLock<bool> =
-            std::sync::LazyLock::new(|| std::env::var_os("IDLE_NO_SLACK").is_some());
-        if *OFF {
-            return timeout;
-        }
         timeout + self.congestion.slack()
     }
 
     /// Whether a proposal renews openraft's lease locally even if the group is direct. On a congested host, real
     /// acknowledgements are too old when they arrive. Not for a group that is always direct, or during a transfer.
     pub(crate) fn is_starved(&self) -> bool {
-        static OFF: std::sync::LazyLock<bool> =
-            std::sync::LazyLock::new(|| std::env::var_os("IDLE_NO_SLACK").is_some());
-        if *OFF {
-            return false;
-        }
         if self.congestion.slack() < self.heartbeat {
             return false;
         }

@@ -75,11 +75,6 @@ impl Host {
     /// The last writes of a burst need one more entry to date them. If many shards are about to hibernate without it,
     /// they get it now: waking them all for it would keep the host busy long after the load.
     fn to_date_early(&self, mut shards: Vec<LocalShard>) -> Vec<LocalShard> {
-        static OFF: std::sync::LazyLock<bool> =
-            std::sync::LazyLock::new(|| std::env::var_os("IDLE_NO_EARLY").is_some());
-        if *OFF {
-            return Vec::new();
-        }
         let idle_ms = self.config().raft.hibernate_after_ms / 4 * 3;
         shards
             .retain(|local| !local.group.hibernates() && local.store.would_date_versions(local.now_ms(self)));
