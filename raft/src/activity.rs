@@ -55,6 +55,7 @@ pub(crate) struct Activity {
 struct State {
     awake: BTreeMap<ShardId, Awake>,
     passes: u64,
+    recent_wakes: u64,
     next: u64,
     /// The latest change of each group, by its position; and the inverse.
     changes: BTreeMap<u64, ShardId>,
@@ -67,6 +68,17 @@ impl Activity {
     pub(crate) fn note_start(&self, group: ShardId, written: Written) {
         written.raise();
         self.lock().awake.insert(group, Awake { written, pass: 0 });
+    }
+
+    pub(crate) fn note_wake(&self) {
+        self.lock().recent_wakes += 1;
+    }
+
+    /// A decaying count of the groups woken from hibernation: about those of the last 16 calls.
+    pub(crate) fn sample_wakes(&self) -> u64 {
+        let mut state = self.lock();
+        state.recent_wakes = state.recent_wakes * 15 / 16;
+        state.recent_wakes
     }
 
     pub(crate) fn note_stop(&self, group: ShardId) {

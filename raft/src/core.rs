@@ -399,6 +399,7 @@ impl Core {
             self.parts.activity.note_stop(self.parts.group());
         })?;
         self.note_start();
+        self.parts.activity.note_wake();
         let raft = &running.raft;
         let lease_over = self.times().heard_by_last.map(|heard| heard + self.parts.lease);
         let wait = lease_over.map(|over| over.saturating_duration_since(self.env().context.now()));

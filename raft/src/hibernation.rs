@@ -44,6 +44,9 @@ const LOG_MAX: u64 = 8;
 const STOPS_MAX: usize = 16;
 /// A group that is unused for this many times `hibernate_after` no longer waits for a purge.
 const OVERDUE_FACTOR: u32 = 2;
+/// Above this many wake-ups in four heartbeats, only overdue groups hibernate. Wake-ups slow a load down, so that its
+/// groups would hibernate between any two writes, and keep it slow.
+const THRASHING_WAKES: u64 = 128;
 /// Groups that are woken for a returned host in one part of a heartbeat.
 const WAKES_MAX: usize = 4;
 
@@ -52,18 +55,31 @@ const WAKES_MAX: usize = 4;
 pub(crate) struct Budget {
     stops: usize,
     has_purged: bool,
+    is_thrashing: bool,
 }
 
 impl Budget {
+    /// The budget of one part of a heartbeat.
+    pub(crate) fn new(host: &RaftHost) -> Self {
+        Self {
+            is_thrashing: host.activity().sample_wakes() > THRASHING_WAKES,
+            ..Self::default()
+        }
+    }
+
     /// Begins to hibernate a group that is led here, if it is due and there is room. Whether it has begun.
     pub(crate) fn try_hibernate(&mut self, host: &RaftHost, group: &Group) -> bool {
         let Some(mut order) = (self.stops < STOPS_MAX).then(|| due(host, group)).flatten() else {
             return false;
         };
         let core = &group.registered().core;
+        let is_overdue = core.unused_for() / OVERDUE_FACTOR >= host.options().hibernate_after;
+        if self.is_thrashing && !is_overdue {
+            return false;
+        }
         let needs_purge = !order.keeps_log && !core.see(has_short_log);
         if needs_purge && std::mem::replace(&mut self.has_purged, true) {
-            if core.unused_for() / OVERDUE_FACTOR < host.options().hibernate_after {
+            if !is_overdue {
                 return false;
             }
             order.keeps_log = true;
@@ -375,6 +391,19 @@ mod tests {
         );
         assert_eq!(cluster.write(leader).await, before.term);
         assert_eq!(host.snapshot_counts().sent_bytes, 0);
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_host_that_wakes_many_groups_hibernates_only_overdue_ones() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        let host = leader.raft_host();
+        (0..THRASHING_WAKES * 10_000).for_each(|_| host.activity().note_wake());
+        let began = tokio::time::Instant::now();
+        cluster.write(leader).await;
+        cluster.hibernates().await;
+        assert!(began.elapsed() >= host.options().hibernate_after * OVERDUE_FACTOR);
         cluster.end().await;
     }
 
