@@ -1,48 +1,18 @@
 //! Which groups of a host are awake, and which have changed.
 //!
 //! A hibernating group applies nothing. Periodic tasks therefore visit only these, and cost nothing for the rest.
-//! Tasks that depend only on a group's state also skip those that are awake and have applied nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use placement::ShardId;
 use tokio::sync::watch;
 
 use crate::host::RaftHost;
 
-/// About this many awake groups count as written in each pass, in rotation, whether or not they are.
-const ROTATED: usize = 8;
-
 /// A position in one process's sequence of changes. The default is before the first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ChangeCursor(pub u64);
-
-/// What one task has seen of [`RaftHost::written_groups`].
-#[derive(Debug, Default)]
-pub struct WriteCursor {
-    changes: ChangeCursor,
-    /// The number of its last pass, among those of all tasks.
-    pass: u64,
-    rotation: usize,
-}
-
-/// Raised after a group's state has changed. A flag, so that applying takes no lock that groups share.
-#[derive(Clone, Default)]
-pub(crate) struct Written(Arc<AtomicBool>);
-
-impl Written {
-    pub(crate) fn raise(&self) {
-        self.0.store(true, Ordering::Release);
-    }
-}
-
-struct Awake {
-    written: Written,
-    /// The last pass that found the flag raised.
-    pass: u64,
-}
 
 #[derive(Default)]
 pub(crate) struct Activity {
@@ -53,9 +23,7 @@ pub(crate) struct Activity {
 
 #[derive(Default)]
 struct State {
-    awake: BTreeMap<ShardId, Awake>,
-    passes: u64,
-    recent_wakes: u64,
+    awake: BTreeSet<ShardId>,
     next: u64,
     /// The latest change of each group, by its position; and the inverse.
     changes: BTreeMap<u64, ShardId>,
@@ -65,20 +33,8 @@ struct State {
 }
 
 impl Activity {
-    pub(crate) fn note_start(&self, group: ShardId, written: Written) {
-        written.raise();
-        self.lock().awake.insert(group, Awake { written, pass: 0 });
-    }
-
-    pub(crate) fn note_wake(&self) {
-        self.lock().recent_wakes += 1;
-    }
-
-    /// A decaying count of the groups woken from hibernation: about those of the last 16 calls.
-    pub(crate) fn sample_wakes(&self) -> u64 {
-        let mut state = self.lock();
-        state.recent_wakes = state.recent_wakes * 15 / 16;
-        state.recent_wakes
+    pub(crate) fn note_start(&self, group: ShardId) {
+        self.lock().awake.insert(group);
     }
 
     pub(crate) fn note_stop(&self, group: ShardId) {
@@ -112,24 +68,7 @@ impl Activity {
     }
 
     pub(crate) fn awake(&self) -> BTreeSet<ShardId> {
-        self.lock().awake.keys().copied().collect()
-    }
-
-    fn written_since(&self, cursor: &mut WriteCursor) -> BTreeSet<ShardId> {
-        let state = &mut *self.lock();
-        state.passes += 1;
-        let since = std::mem::replace(&mut cursor.pass, state.passes);
-        cursor.rotation = (cursor.rotation + 1) % state.awake.len().div_ceil(ROTATED).max(1);
-        let mut written = Vec::new();
-        for (place, (group, awake)) in state.awake.iter_mut().enumerate() {
-            if awake.written.0.swap(false, Ordering::Acquire) {
-                awake.pass = state.passes;
-            }
-            if awake.pass > since || place / ROTATED == cursor.rotation {
-                written.push(*group);
-            }
-        }
-        BTreeSet::from_iter(written)
+        self.lock().awake.clone()
     }
 
     fn changed_since(&self, cursor: &mut ChangeCursor) -> BTreeSet<ShardId> {
@@ -156,14 +95,6 @@ impl RaftHost {
         active.extend(self.changed_groups(cursor));
         active
     }
-
-    /// The groups that have changed, applied an entry or installed a snapshot since `cursor`. A few other awake ones
-    /// are added in rotation, so that a caller eventually notices what has any other cause.
-    pub fn written_groups(&self, cursor: &mut WriteCursor) -> BTreeSet<ShardId> {
-        let mut written = self.activity().written_since(cursor);
-        written.extend(self.changed_groups(&mut cursor.changes));
-        written
-    }
 }
 
 #[cfg(test)]
@@ -187,31 +118,6 @@ mod tests {
         }
         host.close_group(leader.id()).await;
         assert_eq!(host.changed_groups(&mut cursor), BTreeSet::from([leader.id()]));
-        cluster.end().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn every_task_sees_a_written_group_at_once_and_the_others_in_rotation() {
-        let cluster = Cluster::start().await;
-        let leader = cluster.leader().await;
-        let held = leader.core().await.expect("it runs");
-        let activity = leader.raft_host().activity();
-        (1_000..1_100).for_each(|id| activity.note_start(ShardId(id), Written::default()));
-        let mut cursors = [WriteCursor::default(), WriteCursor::default()];
-        for cursor in &mut cursors {
-            assert_eq!(activity.written_since(cursor), activity.awake());
-        }
-        let mut seen = BTreeSet::new();
-        for _ in 0..=100 / ROTATED {
-            cluster.write(leader).await;
-            for cursor in &mut cursors {
-                let written = activity.written_since(cursor);
-                assert!(written.contains(&leader.id()) && written.len() <= ROTATED + 1);
-                seen.extend(written);
-            }
-        }
-        assert_eq!(seen, activity.awake());
-        drop(held);
         cluster.end().await;
     }
 }

@@ -65,8 +65,7 @@ impl CoreParts {
         let raft = self.env.context.scope(starting).await?;
         self.follow_leadership(&raft);
         self.network.cadence.reset();
-        self.activity
-            .note_start(self.group(), self.machine.cell.written.clone());
+        self.activity.note_start(self.group());
         Ok(Running {
             raft: Arc::new(raft),
             ended: CancellationToken::new(),
@@ -86,8 +85,6 @@ impl CoreParts {
                 activity.note_change(group);
                 activity.leaderships.send_modify(|count| *count += 1);
             }
-            // It may have failed.
-            activity.note_change(group);
         }));
     }
 }
@@ -399,7 +396,6 @@ impl Core {
             self.parts.activity.note_stop(self.parts.group());
         })?;
         self.note_start();
-        self.parts.activity.note_wake();
         let raft = &running.raft;
         let lease_over = self.times().heard_by_last.map(|heard| heard + self.parts.lease);
         let wait = lease_over.map(|over| over.saturating_duration_since(self.env().context.now()));

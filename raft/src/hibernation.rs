@@ -11,7 +11,6 @@
 //! - A core stops only while its replica has all that the leader has, applied and durable, and knows of no other vote.
 //! - A leader that leads on has to find out what the others have, by going through its log in steps of a few entries. So a group
 //!   hibernates with a few entries, and leaves a longer log behind first. With none at all it would send each the whole state.
-//!   Purges are paced, so a group that has waited too long for one keeps its log.
 //! - A replica that runs and has heard of no leader since its core was started asks the last one to speak, before it campaigns
 //!   and before it votes for somebody else.
 //! - A member on an unreachable host is left out. The leader then keeps its log, so that the member needs no
@@ -42,11 +41,6 @@ const LOG_MAX: u64 = 8;
 
 /// Groups that begin to hibernate in one part of a heartbeat; of those that need a checkpoint first, one.
 const STOPS_MAX: usize = 16;
-/// A group that is unused for this many times `hibernate_after` no longer waits for a purge.
-const OVERDUE_FACTOR: u32 = 2;
-/// Above this many wake-ups in four heartbeats, only overdue groups hibernate. Wake-ups slow a load down, so that its
-/// groups would hibernate between any two writes, and keep it slow.
-const THRASHING_WAKES: u64 = 128;
 /// Groups that are woken for a returned host in one part of a heartbeat.
 const WAKES_MAX: usize = 4;
 
@@ -55,34 +49,17 @@ const WAKES_MAX: usize = 4;
 pub(crate) struct Budget {
     stops: usize,
     has_purged: bool,
-    is_thrashing: bool,
 }
 
 impl Budget {
-    /// The budget of one part of a heartbeat.
-    pub(crate) fn new(host: &RaftHost) -> Self {
-        Self {
-            is_thrashing: host.activity().sample_wakes() > THRASHING_WAKES,
-            ..Self::default()
-        }
-    }
-
     /// Begins to hibernate a group that is led here, if it is due and there is room. Whether it has begun.
     pub(crate) fn try_hibernate(&mut self, host: &RaftHost, group: &Group) -> bool {
-        let Some(mut order) = (self.stops < STOPS_MAX).then(|| due(host, group)).flatten() else {
+        let Some(order) = (self.stops < STOPS_MAX).then(|| due(host, group)).flatten() else {
             return false;
         };
-        let core = &group.registered().core;
-        let is_overdue = core.unused_for() / OVERDUE_FACTOR >= host.options().hibernate_after;
-        if self.is_thrashing && !is_overdue {
-            return false;
-        }
-        let needs_purge = !order.keeps_log && !core.see(has_short_log);
+        let needs_purge = order.absent.is_empty() && !group.registered().core.see(has_short_log);
         if needs_purge && std::mem::replace(&mut self.has_purged, true) {
-            if !is_overdue {
-                return false;
-            }
-            order.keeps_log = true;
+            return false;
         }
         self.stops += 1;
         drop(host.env().spawn(lead(host.clone(), group.clone(), order)));
@@ -141,12 +118,7 @@ pub(crate) fn due(host: &RaftHost, group: &Group) -> Option<HibernationOrder> {
         let are_there = members
             .iter()
             .all(|(id, _)| has_all(host, replica, seen, *id, end.last));
-        (!is_joint && has_quorum && are_there).then_some(HibernationOrder {
-            end,
-            members,
-            keeps_log: !absent.is_empty(),
-            absent,
-        })
+        (!is_joint && has_quorum && are_there).then_some(HibernationOrder { end, members, absent })
     })
 }
 
@@ -187,18 +159,13 @@ pub(crate) struct HibernationOrder {
     members: Vec<(u64, u64)>,
     /// Hosts of the members that are left out.
     absent: Vec<u64>,
-    keeps_log: bool,
 }
 
 /// Stops the members' cores, then that of this leader. Where one refuses, heartbeats start the others again.
 async fn lead(host: RaftHost, group: Group, order: HibernationOrder) {
     let replica = group.registered();
-    let HibernationOrder {
-        end,
-        members,
-        absent,
-        keeps_log,
-    } = order;
+    let HibernationOrder { end, members, absent } = order;
+    let keeps_log = !absent.is_empty();
     let is_log_ready = |seen: &Metrics| has_short_log(seen) || keeps_log && log_entries(seen) > 0;
     if !replica.core.see(is_log_ready) {
         if !group.try_leave_log_behind().await || !replica.core.see(has_short_log) {
@@ -352,58 +319,6 @@ mod tests {
             cluster.write(leader).await;
         }
         assert_eq!(leader.raft_host().snapshot_counts().sent_bytes, 0);
-        cluster.end().await;
-    }
-
-    #[tokio::test]
-    async fn an_overdue_group_hibernates_without_a_purge_and_wakes_without_a_snapshot() {
-        let cluster = Cluster::start().await;
-        let leader = cluster.leader().await;
-        let (host, core) = (leader.raft_host(), &leader.registered().core);
-        // Keeps the pulse, which has a purge to spare, from hibernating it.
-        let mut held = leader.core().await.expect("it runs");
-        for _ in 0..100 {
-            cluster.write(leader).await;
-        }
-        let (before, since) = (leader.status(), tokio::time::Instant::now());
-        let overdue = host.options().hibernate_after * OVERDUE_FACTOR;
-        until("it is overdue", || (core.unused_for() > overdue).then_some(())).await;
-        loop {
-            drop(held);
-            if due(host, leader).is_some() {
-                break;
-            }
-            held = leader.core_for_upkeep().await.expect("it runs");
-            tokio::time::sleep(host.options().heartbeat).await;
-        }
-        let quiet = core.quiet();
-        let mut spent = Budget {
-            has_purged: true,
-            ..Budget::default()
-        };
-        assert!(spent.try_hibernate(host, leader));
-        cluster.hibernates().await;
-        drop(quiet);
-        // An attempt that times out counts as a use, and the next one purges.
-        assert!(
-            leader.status().purged_index == before.purged_index
-                || core.unused_for() + overdue / 2 < since.elapsed()
-        );
-        assert_eq!(cluster.write(leader).await, before.term);
-        assert_eq!(host.snapshot_counts().sent_bytes, 0);
-        cluster.end().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_host_that_wakes_many_groups_hibernates_only_overdue_ones() {
-        let cluster = Cluster::start().await;
-        let leader = cluster.leader().await;
-        let host = leader.raft_host();
-        (0..THRASHING_WAKES * 10_000).for_each(|_| host.activity().note_wake());
-        let began = tokio::time::Instant::now();
-        cluster.write(leader).await;
-        cluster.hibernates().await;
-        assert!(began.elapsed() >= host.options().hibernate_after * OVERDUE_FACTOR);
         cluster.end().await;
     }
 

@@ -56,7 +56,7 @@ pub mod proto {
     tonic::include_proto!("godwit.peer");
 }
 
-pub use activity::{ChangeCursor, WriteCursor};
+pub use activity::ChangeCursor;
 pub use change::{ChangeError, MemberChange};
 pub use config::{RaftOptions, RaftOptionsError};
 pub use disk_health::DiskHealth;

@@ -53,10 +53,7 @@ pub(crate) async fn keep(host: Weak<Shared>, heartbeat: Duration) {
         if part == 0 {
             lease::exchange::renew(&host);
         }
-        let mut round = Round {
-            hibernations: hibernation::Budget::new(&host),
-            ..Round::default()
-        };
+        let mut round = Round::default();
         let awake = host.activity().awake().into_iter();
         let due = awake.filter(|group| group.0 % u64::from(PARTS) == u64::from(part));
         for group in due.filter_map(|group| host.group(group)) {

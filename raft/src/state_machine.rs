@@ -22,7 +22,6 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::activity::Written;
 use crate::convert::Mark;
 use crate::env::Env;
 use crate::machine::{Captured, Imported, Machine, MachineFault, Preparation, Release, Response};
@@ -94,7 +93,6 @@ pub(crate) struct Cell {
     env: Env,
     /// The newest membership received gives this replica a vote. Sets the priority of applying only.
     is_promoted: AtomicBool,
-    pub(crate) written: Written,
     /// Seeded bug B4: the answers of entries that were applied before they were committed.
     #[cfg(feature = "seeded-bugs")]
     early: Mutex<std::collections::BTreeMap<u64, Response>>,
@@ -112,7 +110,6 @@ impl Cell {
             gate,
             env,
             is_promoted: AtomicBool::new(false),
-            written: Written::default(),
             #[cfg(feature = "seeded-bugs")]
             early: Mutex::default(),
         }))
@@ -277,7 +274,6 @@ impl Cell {
             .await?;
         self.set_durable(&mark);
         *self.lock_mark() = mark;
-        self.written.raise();
         Ok(())
     }
 
@@ -367,7 +363,6 @@ impl Cell {
             }
         };
         mark.follow(entry);
-        self.written.raise();
         Ok(response)
     }
 }

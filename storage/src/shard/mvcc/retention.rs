@@ -97,7 +97,9 @@ impl Retention {
     /// The same, but leaves the floor to the caller. Returns the revision that has just expired, or 0.
     pub(crate) fn expire(&mut self, clock_ms: u64, revision: u64) -> u64 {
         let mut expired = 0;
-        if self.is_age_due(clock_ms) {
+        let step_ms = self.retention_ms / AGES_MAX;
+        let due = |last: &Age| clock_ms >= last.at_ms.saturating_add(step_ms);
+        if self.ages.back().is_none_or(due) {
             self.ages.push_back(Age {
                 at_ms: clock_ms,
                 revision,
@@ -134,18 +136,6 @@ impl Retention {
             Some(oldest) => earliest_ms.max(oldest.at_ms.saturating_add(self.retention_ms)),
             None => earliest_ms,
         })
-    }
-
-    /// Whether `revision` has no age yet, and an entry at `clock_ms` would give it one.
-    pub(crate) fn would_date(&self, clock_ms: u64, revision: u64) -> bool {
-        self.is_age_due(clock_ms) && self.ages.back().is_none_or(|last| last.revision < revision)
-    }
-
-    fn is_age_due(&self, clock_ms: u64) -> bool {
-        let step_ms = self.retention_ms / AGES_MAX;
-        self.ages
-            .back()
-            .is_none_or(|last| clock_ms >= last.at_ms.saturating_add(step_ms))
     }
 
     /// Forgets what was superseded at or before `revision`, whatever its age. Nothing is remembered again.
@@ -247,18 +237,6 @@ mod tests {
         }
         let restored = Retention::restore(6_400, retention.floor(), &retention.ages(), &[]);
         assert_eq!(restored.ages, retention.ages);
-    }
-
-    #[test]
-    fn an_early_entry_dates_the_last_writes_so_none_is_due_until_they_expire() {
-        let mut retention = Retention::new(6_400);
-        retention.observe(0, 1);
-        retention.observe(10, 2);
-        assert_eq!(retention.due_ms(10, 2..=2), Some(810));
-        assert_eq!([99, 100].map(|ms| retention.would_date(ms, 2)), [false, true]);
-        retention.observe(100, 2);
-        assert!(!retention.would_date(1_000, 2));
-        assert_eq!(retention.due_ms(100, 2..=2), Some(6_500));
     }
 
     #[test]

@@ -74,15 +74,6 @@ impl ShardStore {
             .filter(|_| !state.is_frozen)
     }
 
-    /// Whether an entry at `clock_ms` would start the retention period of the versions that were superseded last.
-    pub fn would_date_versions(&self, clock_ms: u64) -> bool {
-        let state = &self.shared.read().state;
-        let deaths = state
-            .keys
-            .deaths_above(state.retention.floor().max(state.compacted));
-        deaths.is_some_and(|deaths| state.retention.would_date(clock_ms, *deaths.end()))
-    }
-
     /// Does a slice of what the next capture would do while requests wait; false if there was nothing to do. Waits for no disk.
     pub fn sweep_ahead(&self) -> bool {
         let mut inner = self.shared.write();

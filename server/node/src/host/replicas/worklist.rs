@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use placement::ShardId;
-use raft::{ChangeCursor, WriteCursor};
+use raft::ChangeCursor;
 
 use super::local::LocalShard;
 use crate::host::Host;
@@ -12,7 +12,6 @@ use crate::host::Host;
 #[derive(Default)]
 pub(crate) struct Worklist {
     cursor: ChangeCursor,
-    writes: WriteCursor,
     /// These may hibernate and still have the property.
     selected: BTreeSet<ShardId>,
 }
@@ -20,26 +19,10 @@ pub(crate) struct Worklist {
 impl Worklist {
     /// The replicas that pass `test`, which runs under the lock of the list.
     pub(crate) fn select(&mut self, host: &Host, test: impl Fn(&LocalShard) -> bool) -> Vec<LocalShard> {
-        let written = host.raft().map(|raft| raft.written_groups(&mut self.writes));
-        self.select_among(host, &written.unwrap_or_default(), test)
-    }
-
-    /// The same for a property that an awake replica can get without applying anything.
-    pub(crate) fn select_awake(
-        &mut self,
-        host: &Host,
-        test: impl Fn(&LocalShard) -> bool,
-    ) -> Vec<LocalShard> {
-        let active = host.raft().map(|raft| raft.active_groups(&mut self.cursor));
-        self.select_among(host, &active.unwrap_or_default(), test)
-    }
-
-    fn select_among(
-        &mut self,
-        host: &Host,
-        active: &BTreeSet<ShardId>,
-        test: impl Fn(&LocalShard) -> bool,
-    ) -> Vec<LocalShard> {
+        let Some(raft) = host.raft() else {
+            return Vec::new();
+        };
+        let active = raft.active_groups(&mut self.cursor);
         let shards = host.locked_shards();
         let candidates = active.union(&self.selected).filter_map(|shard| shards.get(shard));
         let found: Vec<LocalShard> = candidates.filter(|local| test(local)).cloned().collect();

@@ -137,7 +137,7 @@ impl Host {
             let is_unfit = |group: &raft::Group| {
                 group.leads_without_vote() || stuck.contains_key(&group.id()) && group.is_leader()
             };
-            for local in worklist.select_awake(&self, |local| is_unfit(&local.group)) {
+            for local in worklist.select(&self, |local| is_unfit(&local.group)) {
                 local.group.resign(HANDOVER_TIMEOUT).await;
             }
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use placement::ShardId;
-use raft::{Group, MachineFault, Urgency, WriteCursor};
+use raft::{ChangeCursor, Group, MachineFault, Urgency};
 use storage::shard::{RewriteError, RewriteLimits, ShardStore};
 use tokio::time::Instant;
 
@@ -60,17 +60,13 @@ impl Host {
         // Measured by the runtime's clock: after a jump back of the wall clock nothing would be due for as long.
         let mut dirty: BTreeMap<ShardId, (Instant, u64)> = BTreeMap::new();
         let mut garbage_since: BTreeMap<ShardId, Instant> = BTreeMap::new();
-        let mut cursor = WriteCursor::default();
+        let mut cursor = ChangeCursor::default();
         let Some(raft) = self.raft() else { return };
         let mut saved = Vec::new();
         loop {
             tokio::time::sleep(LOOK_PAUSE).await;
             let now = Instant::now();
-            for shard in raft
-                .written_groups(&mut cursor)
-                .into_iter()
-                .chain(saved.drain(..))
-            {
+            for shard in raft.active_groups(&mut cursor).into_iter().chain(saved.drain(..)) {
                 let group = raft.group(shard);
                 if let Some(reason) = group.as_ref().and_then(Group::failure) {
                     return self.replica_failed(shard, reason);

@@ -74,7 +74,7 @@ impl Host {
                 (worklist, unresponsive) = (Worklist::default(), peers);
             }
             let shards = worklist
-                .select_awake(&self, |local| is_silent(&local.group))
+                .select(&self, |local| is_silent(&local.group))
                 .into_iter()
                 .map(|local| local.group);
             let silent = shards.chain(self.placement().map(|local| local.group).filter(is_silent));

@@ -16,8 +16,6 @@ use crate::host::{Host, LocalShard};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Groups that one pass wakes. Shards that fell idle together are also due together.
 const SHARDS_MAX: usize = 32;
-/// Entries that one pass proposes early, to groups that are still awake.
-const EARLY_MAX: usize = 256;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Host {
@@ -27,14 +25,10 @@ impl Host {
         loop {
             tokio::time::sleep(INTERVAL).await;
             self.change_retentions().await;
-            let led = worklist.select(&self, |local| {
-                local.group.leading_term().is_some() && local.store.retention_due_ms().is_some()
-            });
-            let (mut shards, later): (Vec<_>, Vec<_>) =
-                led.into_iter().partition(|local| self.needs_empty_entry(local));
+            let mut shards = worklist.select(&self, |local| local.store.retention_due_ms().is_some());
+            shards.retain(|local| self.needs_empty_entry(local));
             shards.sort_by_cached_key(|local| local.store.clock_ms());
             shards.truncate(SHARDS_MAX);
-            shards.extend(self.to_date_early(later));
             join_all(shards.into_iter().map(|local| self.propose_empty_entry(local))).await;
         }
     }
@@ -65,28 +59,10 @@ impl Host {
 
     fn needs_empty_entry(&self, local: &LocalShard) -> bool {
         let is_due = |due_ms| due_ms <= local.now_ms(self);
-        local.store.retention_due_ms().is_some_and(is_due) && self.may_advance_clock(local)
-    }
-
-    fn may_advance_clock(&self, local: &LocalShard) -> bool {
-        self.has_quorum(local.group.id()) && !self.waits_for_upgrade(local)
-    }
-
-    /// The last writes of a burst need one more entry to date them. If many shards are about to hibernate without it,
-    /// they get it now: waking them all for it would keep the host busy long after the load.
-    fn to_date_early(&self, mut shards: Vec<LocalShard>) -> Vec<LocalShard> {
-        let idle_ms = self.config().raft.hibernate_after_ms / 4 * 3;
-        shards
-            .retain(|local| !local.group.hibernates() && local.store.would_date_versions(local.now_ms(self)));
-        if idle_ms == 0 || shards.len() <= SHARDS_MAX {
-            return Vec::new();
-        }
-        shards.retain(|local| {
-            local.now_ms(self).saturating_sub(local.store.clock_ms()) >= idle_ms
-                && self.may_advance_clock(local)
-        });
-        shards.truncate(EARLY_MAX);
-        shards
+        local.group.is_leader()
+            && local.store.retention_due_ms().is_some_and(is_due)
+            && self.has_quorum(local.group.id())
+            && !self.waits_for_upgrade(local)
     }
 
     /// Under the earlier rules, a keyspace whose history has all expired refuses a watch from its current revision.
@@ -108,9 +84,7 @@ impl Host {
             Rules::V5 => encode_batch(stamped_ms, []),
             rules => rules.encode_batch(stamped_ms, []),
         };
-        if let Ok(Err(error)) =
-            tokio::time::timeout(PROPOSAL_TIMEOUT, local.group.propose_data(entry, None)).await
-        {
+        if let Ok(Err(error)) = tokio::time::timeout(PROPOSAL_TIMEOUT, local.group.propose(entry)).await {
             tracing::debug!(shard = %local.group.id(), %error, "the shard's clock was not advanced");
         }
     }
