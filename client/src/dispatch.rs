@@ -52,8 +52,6 @@ pub(crate) struct Call<'a> {
     stumbles: u32,
     /// The host that failed last.
     avoid: Option<Arc<str>>,
-    /// A host that failed, and that another has named as the home since.
-    slow_home: Option<Arc<str>>,
     backoff: Option<Backoff>,
     last_pause: bool,
     sequence: Option<Sequence>,
@@ -93,7 +91,6 @@ impl<'a> Call<'a> {
             redirects: 0,
             stumbles: 0,
             avoid: None,
-            slow_home: None,
             backoff: None,
             last_pause: false,
             sequence: None,
@@ -374,11 +371,7 @@ impl<'a> Call<'a> {
         op: request::Op,
     ) -> Result<(u64, reply::Result), Setback> {
         let config = &self.cluster.shared.config;
-        let is_slow = self.slow_home.as_ref() == Some(&route.address);
-        let factor = if is_slow { SLOW_HOME_FACTOR } else { 1 };
-        let limit = self
-            .left()
-            .min(config.retry.attempt_timeout.saturating_mul(factor));
+        let limit = self.left().min(config.retry.attempt_timeout);
         let deadline = config.clock.now().saturating_add(limit);
         let place = match link.free_place() {
             Some(place) => place,
@@ -417,8 +410,6 @@ impl<'a> Call<'a> {
             delivery = ticket.reply() => return delivery,
             () = config.clock.sleep(deadline.saturating_sub(config.clock.now())) => {}
             () = link.hangs(config.retry.attempt_timeout / 4), if may_leave => {}
-            // Its follower may not have noticed yet that it hangs.
-            () = link.hangs(config.retry.attempt_timeout), if self.slow_home.is_some() => {}
         }
         Err(ticket.give_up())
     }
@@ -476,7 +467,6 @@ impl<'a> Call<'a> {
                 self.pause().await;
             }
             Kind::HostFailed | Kind::Unknown => {
-                self.slow_home = None;
                 self.avoid = Some(Arc::clone(&route.address));
                 self.stumble(route, Pace::FailOver).await;
             }
@@ -493,12 +483,6 @@ impl<'a> Call<'a> {
     async fn redirect(&mut self, route: &Route, hint: Option<HostAddress>) {
         let is_hinted = hint.is_some();
         let new = hint.filter(|home| *home.address != *route.address);
-        if new
-            .as_ref()
-            .is_some_and(|home| Some(&*home.address) == self.avoid.as_deref())
-        {
-            self.slow_home.clone_from(&self.avoid);
-        }
         match new.filter(|home| Some(&*home.address) != self.avoid.as_deref()) {
             Some(home) if self.redirects < self.cluster.shared.config.retry.redirects_max => {
                 self.redirects += 1;
@@ -609,10 +593,6 @@ enum Pace {
     Refresh,
     FailOver,
 }
-
-/// Attempt timeouts that a home gets once a follower has confirmed it. If an overloaded home needs longer than one,
-/// equal attempts would all fail, and each would add to its load.
-const SLOW_HOME_FACTOR: u32 = 3;
 
 /// The fields of a request beside key and value, roughly.
 const REQUEST_OVERHEAD_BYTES: usize = 64;

@@ -6,13 +6,12 @@
 //!
 //! Only liveness depends on this. Neither a commit nor a read lease ever rests on a keepalive.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 
 use crate::config::RaftOptions;
-use crate::congestion::Congestion;
 use crate::runtime::HostContext;
 
 /// What a leader sends in one heartbeat interval.
@@ -42,7 +41,6 @@ pub(crate) struct Cadence {
     context: HostContext,
     pub(crate) heartbeat: Duration,
     pub(crate) lease: Duration,
-    congestion: Arc<Congestion>,
     state: Mutex<State>,
     became_direct: Notify,
 }
@@ -76,12 +74,11 @@ impl Drop for LocalRenewal<'_> {
 }
 
 impl Cadence {
-    pub(crate) fn new(context: HostContext, options: &RaftOptions, congestion: Arc<Congestion>) -> Self {
+    pub(crate) fn new(context: HostContext, options: &RaftOptions) -> Self {
         Self {
             context,
             heartbeat: options.heartbeat,
             lease: options.lease(),
-            congestion,
             state: Mutex::default(),
             became_direct: Notify::new(),
         }
@@ -169,24 +166,6 @@ impl Cadence {
         at.is_some_and(|at| self.context.uptime() < at + self.lease)
     }
 
-    /// A timeout, lengthened while this host is short of CPU.
-    pub(crate) fn with_slack(&self, timeout: Duration) -> Duration {
-        timeout + self.congestion.slack()
-    }
-
-    /// Whether a proposal renews openraft's lease locally even if the group is direct. On a congested host, real
-    /// acknowledgements are too old when they arrive. Not for a group that is always direct, or during a transfer.
-    pub(crate) fn is_starved(&self) -> bool {
-        if self.congestion.slack() < self.heartbeat {
-            return false;
-        }
-        let state = self.lock();
-        let is_leaving = state
-            .leading
-            .is_some_and(|leading| Some(leading.term) == state.transfer_term);
-        state.direct_until != Duration::MAX && !is_leaving
-    }
-
     pub(crate) fn renew_locally(&self) -> LocalRenewal<'_> {
         self.lock().renewals += 1;
         LocalRenewal(self)
@@ -231,11 +210,7 @@ pub(crate) mod tests {
     };
 
     pub(crate) fn cadence() -> Cadence {
-        Cadence::new(
-            HostContext::new(1, ClockSkew::default()),
-            &RaftOptions::default(),
-            Arc::default(),
-        )
+        Cadence::new(HostContext::new(1, ClockSkew::default()), &RaftOptions::default())
     }
 
     #[tokio::test(start_paused = true)]

@@ -74,43 +74,4 @@ mod tests {
         until("the leader is replaced once the load ends", successor).await;
         cluster.end().await;
     }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn congested_hosts_commit_although_a_round_trip_outlasts_the_lease() {
-        let options = RaftOptions {
-            hibernate_after: Duration::ZERO,
-            ..options()
-        };
-        let cluster = Cluster::start_with(options.clone()).await;
-        let leader = cluster.leader().await;
-        let congest = async {
-            loop {
-                for group in &cluster.groups {
-                    group
-                        .raft_host()
-                        .congestion()
-                        .observe(Duration::MAX, options.heartbeat);
-                }
-                tokio::time::sleep(options.heartbeat / 4).await;
-            }
-        };
-        let write = async {
-            let term = cluster.write(leader).await;
-            leader
-                .registered()
-                .core
-                .cadence()
-                .go_direct_for(Duration::from_secs(60));
-            cluster.delay(options.lease() * 2 / 3);
-            for _ in 0..3 {
-                assert_eq!(cluster.write(leader).await, term);
-            }
-        };
-        tokio::select! {
-            biased;
-            () = congest => {}
-            () = write => {}
-        }
-        cluster.end().await;
-    }
 }

@@ -305,22 +305,11 @@ impl Core {
     /// Makes up for the heartbeats that a coalesced group has left out.
     async fn renew_lease(&self, raft: &GodwitRaft, wake: Wake) {
         let cadence = self.cadence();
-        let is_local = wake == Wake::Proposal && (cadence.is_coalesced() || cadence.is_starved());
-        let _local = is_local.then(|| cadence.renew_locally());
-        let began = self.env().context.now();
+        let _local = (wake == Wake::Proposal && cadence.is_coalesced()).then(|| cadence.renew_locally());
         let before = self.see(|metrics| metrics.last_quorum_acked);
         drop(raft.trigger().heartbeat().await);
-        let patience = cadence.heartbeat * 2;
-        let wait = raft.wait(Some(if is_local {
-            cadence.with_slack(patience)
-        } else {
-            patience
-        }));
-        let is_renewed = |now: &Metrics| {
-            // A late reply to an earlier append may arrive first.
-            let is_late = is_local && now.last_quorum_acked.is_some_and(|at| *at < began);
-            now.last_quorum_acked != before && !is_late || !self.is_lease_ending(now)
-        };
+        let wait = raft.wait(Some(cadence.heartbeat * 2));
+        let is_renewed = |now: &Metrics| now.last_quorum_acked != before || !self.is_lease_ending(now);
         if wait
             .metrics(is_renewed, "a quorum's acknowledgement")
             .await
@@ -349,8 +338,7 @@ impl Core {
 
     async fn acquire(self: &Arc<Self>, wake: Wake) -> Result<InUse<'_>, Fatal<TypeConfig>> {
         let core = self.started(wake).await?;
-        let renews = self.cadence().was_kept_alive() || wake == Wake::Proposal && self.cadence().is_starved();
-        if renews && self.see(|metrics| self.is_lease_ending(metrics)) {
+        if self.cadence().was_kept_alive() && self.see(|metrics| self.is_lease_ending(metrics)) {
             Box::pin(self.renew_lease(&core, wake)).await;
         }
         Ok(core)

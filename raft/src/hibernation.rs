@@ -180,7 +180,7 @@ async fn lead(host: RaftHost, group: Group, order: HibernationOrder) {
             vote: Some(convert::vote_to_proto(&end.vote)),
             last: Some(convert::log_id_to_proto(&end.last)),
         });
-        let patience = host.options().heartbeat * PATIENCE_HEARTBEATS + host.congestion().slack();
+        let patience = host.options().heartbeat * PATIENCE_HEARTBEATS;
         let member = (member, HostId(on));
         let answer = host
             .ask(group.id().0, replica.replica, member, order, patience)

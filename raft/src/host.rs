@@ -126,7 +126,7 @@ pub(crate) struct Shared {
     groups: RwLock<BTreeMap<u64, Group>>,
     destroyed: RwLock<BTreeSet<u64>>,
     activity: Arc<Activity>,
-    congestion: Arc<Congestion>,
+    congestion: Congestion,
     elections: Semaphore,
     has_short_lease: AtomicBool,
     lease_upkeep: Upkeep,
@@ -154,7 +154,7 @@ impl RaftHost {
             groups: RwLock::default(),
             destroyed: RwLock::default(),
             activity: Arc::default(),
-            congestion: Arc::default(),
+            congestion: Congestion::default(),
             elections: Semaphore::new(QUEUED_ELECTIONS_MAX),
             has_short_lease: AtomicBool::new(false),
             lease_upkeep: Upkeep::default(),
@@ -203,11 +203,7 @@ impl RaftHost {
         #[cfg(feature = "seeded-bugs")]
         let log = log.applying_to(cell.clone());
         let config = self.shared.options.to_openraft(group)?;
-        let cadence = Arc::new(Cadence::new(
-            self.shared.env.context.clone(),
-            self.options(),
-            self.shared.congestion.clone(),
-        ));
+        let cadence = Arc::new(Cadence::new(self.shared.env.context.clone(), self.options()));
         if start.group == ShardId::PLACEMENT {
             cadence.go_direct_for(Duration::MAX);
         }

@@ -25,8 +25,7 @@ impl Batch {
     /// Adds one for each other member of a group that is led here in `term`.
     pub(crate) fn add(&mut self, group: &Group, term: u64) {
         let replica = group.registered();
-        let cadence = replica.core.cadence();
-        let is_settled = replica.core.unused_for() > cadence.with_slack(cadence.heartbeat * SETTLE_INTERVALS);
+        let is_settled = replica.core.unused_for() > replica.core.cadence().heartbeat * SETTLE_INTERVALS;
         replica.core.see(|seen| {
             let members = seen.membership_config.membership().nodes();
             for (id, member) in members.filter(|(id, _)| **id != replica.replica) {

@@ -300,19 +300,3 @@ async fn hosts_are_told_how_much_time_is_left() {
         "what is left of the deadline, but no more than one attempt may take"
     );
 }
-
-#[tokio::test]
-async fn a_home_that_a_follower_confirms_gets_a_longer_attempt() {
-    let (cluster, _hosts) = FakeCluster::start(2, &[]).await;
-    let (mut config, attempt) = (cluster.config(), Duration::from_secs(60));
-    config.retry.attempt_timeout = attempt;
-    config.deadline = 10 * attempt;
-    let client = Client::connect(config).await.unwrap();
-    cluster.inject(Fault::UnknownBefore);
-    client.put("k", "v").await.unwrap();
-    let seen = cluster.mutations();
-    let is_long = seen
-        .iter()
-        .map(|seen| Duration::from_millis(seen.request.deadline_ms.into()) > attempt);
-    assert_eq!(Vec::from_iter(is_long), [false, false, true]);
-}

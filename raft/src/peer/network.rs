@@ -147,7 +147,7 @@ impl Sender {
 
     async fn append_reply(&self, reply: StartedCall) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
         let reply = reply.map_err(rpc_error)?;
-        let waiting = self.link.wait(reply, self.cadence.with_slack(self.reply_timeout));
+        let waiting = self.link.wait(reply, self.reply_timeout);
         let reply = waiting.await;
         if self.lane == Lane::Append && matches!(reply, Err(CallError::Unreachable { .. })) {
             // Otherwise every group that is led here would retry ten times a second while a host is down.
@@ -162,10 +162,7 @@ impl Sender {
             Lane::Append if self.probes.answer(self.to, request) => return None,
             Lane::Append => Body::Append(append_to_proto(request)),
             Lane::Heartbeat
-                if self.cadence.is_renewing()
-                    && self
-                        .link
-                        .responds_within(self.cadence.with_slack(self.cadence.lease)) =>
+                if self.cadence.is_renewing() && self.link.responds_within(self.cadence.lease) =>
             {
                 self.probes.note_local_answer();
                 return None;
