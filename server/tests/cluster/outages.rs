@@ -162,7 +162,7 @@ async fn gets_of_a_shard_without_a_quorum_fail_and_do_not_hold_up_others_at_thei
         let (shard, to) = (shards[kept].shard_id.to_string(), shards[lost].home.to_string());
         admin(&cluster, &["home", &shard, "--to", &to, "--wait"]);
     }
-    let key = |at: usize| [&shards[at].start[..], &b"k"[..]].concat();
+    let key = |at: usize| [&shards[at].start[..], &b"\0"[..]].concat();
     let client = cluster.client().await;
     client.put(key(kept), "v").await.unwrap();
     client.put(key(lost), "v").await.unwrap();
