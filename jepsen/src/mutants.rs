@@ -195,7 +195,7 @@ const MUTANTS: [Mutant; 57] = [
             through_etcd("reset,kill-leader", 180),
         ],
     ),
-    of("B42", &[through_etcd("kill-leader", 60)]),
+    of("B42", &[through_etcd("kill-all", 30)]),
     of("B50", &[Recipe::Search]),
     of("B51", &[Recipe::Search]),
     of("B52", &[Recipe::Search]),
