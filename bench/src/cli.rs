@@ -9,6 +9,7 @@ use bench::layout_change::LayoutChange;
 use bench::peer::Route;
 use bench::placement::{Parts, SHARDS, ShardMap};
 use bench::workload::{Keys, Kind};
+use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 /// Godwit beside other stores, measured.
@@ -187,8 +188,11 @@ pub(crate) struct GeoArgs {
 #[derive(Debug, Args)]
 pub(crate) struct CompareArgs {
     /// The other store.
-    #[arg(long, value_enum)]
-    pub(crate) peer: PeerName,
+    #[arg(long, value_enum, required_unless_present = "baseline")]
+    pub(crate) peer: Option<PeerName>,
+    /// Compares with another build of `godwit` instead, through the SDK.
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["peer", "etcd", "html"])]
+    pub(crate) baseline: Option<String>,
     /// Only what tells most: ends within five minutes, and names the rounds that there was no time for.
     #[arg(long)]
     pub(crate) quick: bool,
@@ -217,6 +221,7 @@ pub(crate) struct CompareArgs {
     pub(crate) connections: Vec<usize>,
     /// How godwit is reached.
     #[arg(long, value_enum, value_delimiter = ',')]
+    #[arg(default_value_if("baseline", ArgPredicate::IsPresent, "stream"))]
     pub(crate) path: Vec<Route>,
     #[arg(long)]
     pub(crate) key_count: Option<u64>,
@@ -534,6 +539,18 @@ mod tests {
             assert_eq!(measurement.data, PathBuf::from("d"));
             assert_eq!(measurement.settings, ["a=1", "b=2"]);
         }
+    }
+
+    #[test]
+    fn a_comparison_has_either_a_peer_or_a_baseline() {
+        let routes = |line: &str| match Cli::try_parse_from(line.split(' ')).ok()?.command {
+            Command::Measure(Measurement::Compare(args)) => Some(args.matrix().routes),
+            other => panic!("{other:?}"),
+        };
+        assert_eq!(routes("bench compare --baseline old"), Some(vec![Route::Stream]));
+        assert_eq!(routes("bench compare --peer etcd"), Some(Matrix::full().routes));
+        assert_eq!(routes("bench compare"), None);
+        assert_eq!(routes("bench compare --peer etcd --baseline old"), None);
     }
 
     #[test]

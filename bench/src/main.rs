@@ -6,7 +6,7 @@ mod output;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bench::compare::{Options, Report, compare, render_page};
+use bench::compare::{Options, Report, compare, compare_builds, render_page};
 use bench::failover::{Trials, failover};
 use bench::geo::{GeoOptions, geo, geo_without_model};
 use bench::keyspaces::{self, Figures, Setup};
@@ -156,7 +156,6 @@ async fn measure_transactions(args: cli::TransactionsArgs) -> anyhow::Result<()>
 }
 
 async fn compared(args: &CompareArgs) -> anyhow::Result<()> {
-    let cli::PeerName::Etcd = args.peer;
     let options = Options {
         matrix: args.matrix(),
         etcd: args.etcd.clone(),
@@ -169,15 +168,18 @@ async fn compared(args: &CompareArgs) -> anyhow::Result<()> {
         output::check(file)?;
     }
     let mut report = Report::default();
-    let compared = compare(&options, &mut report, |report| {
+    let progress = |report: &Report| {
         if let Some(row) = report.rows.last() {
             eprintln!("{row}");
         }
         if let Err(e) = output::keep_json(json, report) {
             eprintln!("bench: {e:#}");
         }
-    })
-    .await;
+    };
+    let compared = match &args.baseline {
+        Some(baseline) => compare_builds(&options, baseline, &mut report, progress).await,
+        None => compare(&options, &mut report, progress).await,
+    };
     if compared.is_err() && report.rows.is_empty() {
         return compared;
     }

@@ -23,7 +23,7 @@ const VALUE_BYTES: usize = 256;
 const WARM_UP_S: f64 = 1.0;
 /// How long a cluster is left alone before its idleness is measured. A group hibernates after ten seconds without use, its file
 /// gives up its pages within ten more, and the allocator follows.
-const SETTLE: Duration = Duration::from_secs(30);
+const SETTLE: Duration = Duration::from_secs(60);
 
 /// What is measured.
 #[derive(Clone, Debug)]

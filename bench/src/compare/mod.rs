@@ -67,25 +67,61 @@ struct Sample {
 pub async fn compare(
     options: &Options,
     report: &mut Report,
-    mut told: impl FnMut(&Report),
+    told: impl FnMut(&Report),
 ) -> anyhow::Result<()> {
     let etcd = Etcd::find(options.etcd.as_deref())?;
-    report.peer_version = etcd.version()?;
-    for shards in &options.matrix.shards {
-        for value_bytes in &options.matrix.value_bytes {
-            let mut own = Godwit::own(*shards, Route::Stream)?;
-            own.settings = options.settings.clone();
-            report.version = own.version()?;
-            let mut stage = Stage::set(options, own, etcd.clone(), *value_bytes).await?;
-            stage.measure(report, &mut told).await?;
-        }
-    }
+    compare_with(options, |_| Box::new(etcd.clone()), report, told).await?;
     if options.matrix.routes.contains(&Route::Etcd) && options.matrix.limit.is_none() {
         let own = Godwit {
             settings: options.settings.clone(),
             ..Godwit::own(1, Route::Etcd)?
         };
         report.scenarios = scenarios::measure(options, &Keyspace(own), &etcd).await?;
+    }
+    Ok(())
+}
+
+/// Compares this build with `baseline`, another `godwit` program. Both get the same shards and settings, and
+/// this build's SDK as their client.
+///
+/// # Errors
+/// When the matrix has another route than the SDK's, a cluster does not start, or a load fails altogether.
+pub async fn compare_builds(
+    options: &Options,
+    baseline: &str,
+    report: &mut Report,
+    progress: impl FnMut(&Report),
+) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        options.matrix.routes == [Route::Stream],
+        "a baseline is compared only with --path stream"
+    );
+    let peer = |own: &Godwit| -> Box<dyn Peer> {
+        Box::new(Godwit {
+            program: vec![baseline.to_owned()],
+            ..own.clone()
+        })
+    };
+    compare_with(options, peer, report, progress).await
+}
+
+/// Measures the matrix. `peer` gives the store that a cluster of this build is compared with.
+async fn compare_with(
+    options: &Options,
+    peer: impl Fn(&Godwit) -> Box<dyn Peer>,
+    report: &mut Report,
+    mut progress: impl FnMut(&Report),
+) -> anyhow::Result<()> {
+    for shards in &options.matrix.shards {
+        for value_bytes in &options.matrix.value_bytes {
+            let mut own = Godwit::own(*shards, Route::Stream)?;
+            own.settings = options.settings.clone();
+            let peer = peer(&own);
+            report.peer_version = peer.version()?;
+            report.version = own.version()?;
+            let mut stage = Stage::set(options, own, peer, *value_bytes).await?;
+            stage.measure(report, &mut progress).await?;
+        }
     }
     Ok(())
 }
@@ -106,7 +142,7 @@ impl<'a> Stage<'a> {
     async fn set(
         options: &'a Options,
         godwit: Godwit,
-        etcd: Etcd,
+        other: Box<dyn Peer>,
         value_bytes: usize,
     ) -> anyhow::Result<Self> {
         let matrix = &options.matrix;
@@ -118,7 +154,7 @@ impl<'a> Stage<'a> {
             true => Keyspace(godwit.clone()).start(&directory, HOSTS).await?,
             false => godwit.start(&directory, HOSTS).await?,
         };
-        let peer = etcd.start(&in_folder(folder.path(), "etcd")?, HOSTS).await?;
+        let peer = other.start(&in_folder(folder.path(), "peer")?, HOSTS).await?;
         let mut contenders = Vec::new();
         for route in &matrix.routes {
             let godwit = Godwit {
@@ -131,7 +167,7 @@ impl<'a> Stage<'a> {
             };
             contenders.push(Contender::new(Side::Godwit, *route, godwit));
         }
-        contenders.push(Contender::new(Side::Peer, Route::Etcd, Box::new(etcd)));
+        contenders.push(Contender::new(Side::Peer, Route::Etcd, other));
         let mut stage = Self {
             options,
             shards: godwit.shards,
