@@ -39,8 +39,11 @@ const PATIENCE_HEARTBEATS: u32 = 2;
 /// Entries that a leader which leads on sends at once to find out what another has: openraft's `MAX_ENTRIES_PER_PROBE`.
 const LOG_MAX: u64 = 8;
 
-/// Groups that begin to hibernate in one part of a heartbeat; of those that need a checkpoint first, one.
+/// Groups that begin to hibernate in one part of a heartbeat.
 const STOPS_MAX: usize = 16;
+/// Those among them that need a checkpoint first. At this rate the groups that a host leads among 4,096 shards on
+/// three hosts hibernate within a minute of a load.
+const PURGES_MAX: usize = 2;
 /// Groups that are woken for a returned host in one part of a heartbeat.
 const WAKES_MAX: usize = 4;
 
@@ -48,7 +51,7 @@ const WAKES_MAX: usize = 4;
 #[derive(Default)]
 pub(crate) struct Budget {
     stops: usize,
-    has_purged: bool,
+    purges: usize,
 }
 
 impl Budget {
@@ -58,9 +61,10 @@ impl Budget {
             return false;
         };
         let needs_purge = order.absent.is_empty() && !group.registered().core.see(has_short_log);
-        if needs_purge && std::mem::replace(&mut self.has_purged, true) {
+        if needs_purge && self.purges == PURGES_MAX {
             return false;
         }
+        self.purges += usize::from(needs_purge);
         self.stops += 1;
         drop(host.env().spawn(lead(host.clone(), group.clone(), order)));
         true

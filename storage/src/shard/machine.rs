@@ -239,6 +239,11 @@ pub(crate) fn apply_batch(
         return state.stay_frozen(at, batch);
     }
     state.rules = state.rules.max(batch.rules);
+    if state.rules >= Rules::V6 {
+        state
+            .retention
+            .resume(state.clock_ms, batch.stamped_ms, state.revision);
+    }
     state.clock_ms = state.clock_ms.max(batch.stamped_ms);
     if seeded_bug::is_on("B26") {
         // Seeded bug B26: each replica takes the time from its own clock, not from the entry.

@@ -4,7 +4,6 @@
 //! doubles would hold room for as many again.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 
 use super::amount::Amount;
 use super::key::Key;
@@ -103,12 +102,12 @@ impl DyingQueue {
         self.amount
     }
 
-    /// The lowest and the highest `died_at` above `floor`.
-    pub(in crate::shard) fn deaths_above(&self, floor: u64) -> Option<RangeInclusive<u64>> {
+    /// The lowest `died_at` above `floor`.
+    pub(in crate::shard) fn first_death_above(&self, floor: u64) -> Option<u64> {
         let piece = self.pieces.partition_point(|piece| piece.is_dead(floor));
         let versions = &self.pieces.get(piece)?.versions;
         let first = versions.get(versions.partition_point(|dying| dying.died_at <= floor))?;
-        Some(first.died_at..=self.pieces.back()?.versions.back()?.died_at)
+        Some(first.died_at)
     }
 
     fn into_versions(self) -> impl Iterator<Item = Dying> {

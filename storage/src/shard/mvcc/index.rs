@@ -13,7 +13,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::{Bound, RangeInclusive};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -380,9 +380,9 @@ impl KeyIndex {
         self.dead.amount() + self.dying.dead_at(floor)
     }
 
-    /// The floors at which the first and the last of the old versions that are visible at `floor` become garbage.
-    pub(crate) fn deaths_above(&self, floor: u64) -> Option<RangeInclusive<u64>> {
-        self.dying.deaths_above(floor)
+    /// The floor at which the first of the old versions that are visible at `floor` becomes garbage.
+    pub(crate) fn first_death_above(&self, floor: u64) -> Option<u64> {
+        self.dying.first_death_above(floor)
     }
 
     /// How many versions are condemned and not swept yet.

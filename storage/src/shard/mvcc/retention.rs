@@ -9,7 +9,6 @@
 //! version may be kept up to a sixty-fourth of the retention longer.
 
 use std::collections::VecDeque;
-use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 
@@ -88,6 +87,18 @@ impl Retention {
         self.ages.clear();
     }
 
+    /// Dates `revision` by the entry at `last_ms` if the next one, at `clock_ms`, follows a pause. The last writes
+    /// before a pause would otherwise need an entry of their own to get an age, which wakes a hibernating group.
+    pub(crate) fn resume(&mut self, last_ms: u64, clock_ms: u64, revision: u64) {
+        let is_pause = clock_ms.saturating_sub(last_ms) >= self.retention_ms / IDLE_ENTRIES_MAX;
+        if is_pause && self.ages.back().is_some_and(|last| last.revision < revision) {
+            self.ages.push_back(Age {
+                at_ms: last_ms,
+                revision,
+            });
+        }
+    }
+
     /// Takes note that the shard stands at `revision` at `clock_ms`, which never goes back.
     pub(crate) fn observe(&mut self, clock_ms: u64, revision: u64) {
         let expired = self.expire(clock_ms, revision);
@@ -125,17 +136,14 @@ impl Retention {
         self.compacted_floor == self.floor
     }
 
-    /// When an entry should follow the one at `clock_ms`, so that the floor passes `revisions`; `None` if it never does.
-    ///
-    /// The last writes before a pause may have no age yet. The first entry then gives them one.
-    pub(crate) fn due_ms(&self, clock_ms: u64, revisions: RangeInclusive<u64>) -> Option<u64> {
+    /// When an entry should follow the one at `clock_ms`, so that the floor passes `revision`; `None` if it never does.
+    pub(crate) fn due_ms(&self, clock_ms: u64, revision: u64) -> Option<u64> {
         clock_ms.checked_add(self.retention_ms)?;
         let earliest_ms = clock_ms + self.retention_ms / IDLE_ENTRIES_MAX;
-        let age_of = |revision: &u64| self.ages.iter().find(|age| age.revision >= *revision);
-        Some(match age_of(revisions.end()).and(age_of(revisions.start())) {
-            Some(oldest) => earliest_ms.max(oldest.at_ms.saturating_add(self.retention_ms)),
-            None => earliest_ms,
-        })
+        let age = self.ages.iter().find(|age| age.revision >= revision);
+        // Without an age yet, it gets this one from `resume`.
+        let written_ms = age.map_or(clock_ms, |age| age.at_ms);
+        Some(earliest_ms.max(written_ms.saturating_add(self.retention_ms)))
     }
 
     /// Forgets what was superseded at or before `revision`, whatever its age. Nothing is remembered again.
@@ -237,6 +245,20 @@ mod tests {
         }
         let restored = Retention::restore(6_400, retention.floor(), &retention.ages(), &[]);
         assert_eq!(restored.ages, retention.ages);
+    }
+
+    #[test]
+    fn one_entry_expires_the_last_writes_before_a_pause() {
+        let mut retention = Retention::new(6_400);
+        retention.observe(0, 1);
+        retention.observe(10, 2);
+        assert_eq!(retention.due_ms(10, 2), Some(6_410));
+        for (clock_ms, floor) in [(6_409, 1), (6_410, 2)] {
+            let mut retention = retention.clone();
+            retention.resume(10, clock_ms, 2);
+            retention.observe(clock_ms, 2);
+            assert_eq!(retention.floor(), floor);
+        }
     }
 
     #[test]

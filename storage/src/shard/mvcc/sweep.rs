@@ -65,12 +65,12 @@ impl ShardStore {
     /// expire. `None` if it has none that will.
     pub fn retention_due_ms(&self) -> Option<u64> {
         let state = &self.shared.read().state;
-        let deaths = state
+        let revision = state
             .keys
-            .deaths_above(state.retention.floor().max(state.compacted))?;
+            .first_death_above(state.retention.floor().max(state.compacted))?;
         state
             .retention
-            .due_ms(state.clock_ms, deaths)
+            .due_ms(state.clock_ms, revision)
             .filter(|_| !state.is_frozen)
     }
 

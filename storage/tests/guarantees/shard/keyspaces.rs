@@ -96,9 +96,9 @@ fn a_compaction_at_a_mass_deletion_frees_it_under_the_new_rules() {
 
 #[test]
 fn an_idle_keyspace_keeps_the_events_of_its_current_revision_under_the_new_rules() {
-    for (rules, floor) in [(Rules::V6, 6), (Rules::V5, 7)] {
+    for (rules, entries, floor) in [(Rules::V6, 1, 6), (Rules::V5, 2, 7)] {
         let store = deleted(rules, 1);
-        for index in 7..9 {
+        for index in 7..7 + entries {
             let entry = rules.encode_batch(store.retention_due_ms().unwrap(), []);
             store.apply(at(index), Some(&entry)).unwrap();
         }

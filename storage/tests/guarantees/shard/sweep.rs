@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use storage::seed::SplitMix64;
 use storage::shard::command::Mutation;
-use storage::shard::{ShardOptions, ShardStore, SweepLimits};
+use storage::shard::{Rules, ShardOptions, ShardStore, SweepLimits};
 use storage::sim_disk::SimDisk;
 
 use super::support::*;
@@ -265,11 +265,14 @@ fn a_few_empty_entries_expire_all_history_and_then_none_is_due() {
         }
         for _ in 0..10 {
             if let Some(due_ms) = store.retention_due_ms() {
-                apply(store, due_ms, &[]);
+                assert!(due_ms >= retention_ms, "none is needed to date writes");
+                let next = at(store.applied().unwrap().index + 1);
+                let entry = Rules::V6.encode_batch(due_ms, []);
+                store.apply(next, Some(&entry)).unwrap();
             }
         }
         assert_eq!(store.retention_due_ms(), None);
-        assert!((retention_ms..=retention_ms * 5 / 4).contains(&(store.clock_ms() - writer.clock_ms)));
+        assert!((retention_ms..=retention_ms * 9 / 8).contains(&(store.clock_ms() - writer.clock_ms)));
         // The first one saves the writes, and leaves their share of garbage.
         checkpoint(store);
         checkpoint(store);
