@@ -11,9 +11,8 @@
 //!
 //! What must hold: a deletion leaves no sooner than the versions before it, or the last of those would be the key's again.
 
+use std::collections::VecDeque;
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
 
 use bytes::Bytes;
 
@@ -21,6 +20,7 @@ use super::amount::Amount;
 use super::dead::Dead;
 use super::dying::{Dying, DyingQueue};
 use super::key::Key;
+use super::key_map::KeyMap;
 use crate::shard::fingerprint::Fingerprint;
 use crate::shard::record::Row;
 
@@ -109,7 +109,7 @@ impl Versions {
 /// All keys of a shard and their revisions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KeyIndex {
-    keys: BTreeMap<Key, Versions>,
+    keys: KeyMap<Versions>,
     /// Ascending in `died_at`.
     dying: DyingQueue,
     /// Also some that have left with a later version of their key.
@@ -162,7 +162,7 @@ impl KeyIndex {
 
     /// Puts a version into the tree and counts it. Gives the index's own key, that version and the one before it.
     fn place(&mut self, key: Key, next: impl FnOnce(Option<&Head>) -> Head) -> (Key, Head, Option<Head>) {
-        let (own, head, superseded) = match self.keys.entry(key) {
+        let (own, head, superseded) = match self.keys.tree_mut(&key).entry(key) {
             Entry::Occupied(mut there) => {
                 let own = there.key().clone();
                 let versions = there.get_mut();
@@ -200,7 +200,7 @@ impl KeyIndex {
             keys: self.keys.split_off(key),
             ..KeyIndex::default()
         };
-        for (own, versions) in &upper.keys {
+        for (own, versions) in upper.keys.range(&[], None) {
             upper.versions += 1 + versions.older.len() as u64;
             let (bytes, print) = weight_of(own, &versions.head);
             upper.live_keys += u64::from(versions.head.is_live());
@@ -223,13 +223,9 @@ impl KeyIndex {
         upper
     }
 
-    /// Takes in the keys of another index, none of which is here. Visits each of them.
+    /// Takes in the keys of another index, which all lie above these. Visits the old versions, and no key.
     pub(crate) fn absorb(&mut self, mut other: KeyIndex) {
-        // `append` rebuilds the tree from both, which pays unless the other one is much smaller.
-        match other.keys.len() < self.keys.len() / 4 {
-            true => self.keys.extend(other.keys),
-            false => self.keys.append(&mut other.keys),
-        }
+        self.keys.append(other.keys);
         self.dying.absorb(other.dying);
         other.dead.take().for_each(|dead| self.dead.push(dead));
         self.condemned += other.condemned;
@@ -294,7 +290,8 @@ impl KeyIndex {
         start: &'a [u8],
         end: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
-        self.range(start, end)
+        self.keys
+            .range(start, end)
             .map(|(key, versions)| (key, &versions.head))
     }
 
@@ -305,7 +302,7 @@ impl KeyIndex {
         end: Option<&'a [u8]>,
         revision: u64,
     ) -> impl Iterator<Item = (&'a Key, u64)> {
-        let keys = self.range(start, end);
+        let keys = self.keys.range(start, end);
         keys.filter_map(move |(key, versions)| Some((key, versions.at(revision)?)))
     }
 
@@ -316,26 +313,10 @@ impl KeyIndex {
         end: Option<&'a [u8]>,
         revision: u64,
     ) -> impl DoubleEndedIterator<Item = (&'a [u8], u64)> {
-        self.range(start, end).filter_map(move |(key, versions)| {
+        self.keys.range(start, end).filter_map(move |(key, versions)| {
             let stamp = versions.stamp_at(revision).filter(|stamp| stamp.is_live())?;
             Some((&key[..], stamp.revision()))
         })
-    }
-
-    fn range<'a>(
-        &'a self,
-        start: &'a [u8],
-        end: Option<&'a [u8]>,
-    ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a Versions)> {
-        let empty = end.is_some_and(|end| end <= start);
-        let end = end.map_or(Bound::Unbounded, Bound::Excluded);
-        let bounds = if empty {
-            // BTreeMap refuses a range that runs backwards; this one holds nothing.
-            (Bound::Included(start), Bound::Excluded(start))
-        } else {
-            (Bound::Included(start), end)
-        };
-        self.keys.range::<[u8], _>(bounds)
     }
 
     /// Notes which versions nobody sees at `floor` or above, the first `rows_max` to have died. They stay until they are swept.
@@ -412,7 +393,7 @@ impl KeyIndex {
     /// The index's own copy of a key.
     #[cfg(debug_assertions)]
     pub(crate) fn own_key(&self, key: &[u8]) -> Option<Key> {
-        Some(self.keys.get_key_value(key)?.0.clone())
+        Some(self.keys.tree(key).get_key_value(key)?.0.clone())
     }
 
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
@@ -421,15 +402,17 @@ impl KeyIndex {
 
     /// A short key is compared faster as a [`Key`] than as bytes.
     fn versions_of(&self, key: &[u8]) -> Option<&Versions> {
+        let tree = self.keys.tree(key);
         match Key::inline(key) {
-            Some(short) => self.keys.get(&short),
-            None => self.keys.get(key),
+            Some(short) => tree.get(&short),
+            None => tree.get(key),
         }
     }
 
     /// Takes out a version, if it is still there, and with a deletion all before it. See also [`SHIFTED_MAX`].
     fn remove(&mut self, dead: &Dying, gone: &mut Vec<(u64, Key)>) {
-        let Some(Versions { head, older }) = self.keys.get_mut(&dead.key) else {
+        let tree = self.keys.tree_mut(&dead.key);
+        let Some(Versions { head, older }) = tree.get_mut(&dead.key) else {
             return;
         };
         let end = older.partition_point(|stamp| stamp.revision() <= dead.revision);
@@ -444,7 +427,7 @@ impl KeyIndex {
         );
         if head.mod_revision == dead.revision {
             gone.push((dead.revision, dead.key.clone()));
-            self.keys.remove(&dead.key);
+            tree.remove(&dead.key);
         } else if older.len() <= older.capacity() / 4 {
             older.shrink_to(older.len() * 2);
         }
@@ -500,6 +483,8 @@ pub(crate) fn head_fingerprint(key: &[u8], head: &Head) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn head(revision: u64, version: u64) -> Head {
@@ -590,7 +575,8 @@ mod tests {
         gone.sort();
         assert_eq!(gone, [3, 6]);
         assert_eq!(index.head(b"b"), None);
-        assert!(index.keys.values().all(|versions| versions.older.is_empty()) && index.dying.is_empty());
+        let has_older = index.keys.range(&[], None).any(|(_, own)| !own.older.is_empty());
+        assert!(!has_older && index.dying.is_empty());
         assert_eq!((index.versions(), index.live_keys()), (1, 1));
     }
 
@@ -688,7 +674,7 @@ mod tests {
                 .into_iter()
                 .eq(1..9_990)
         );
-        assert!(index.keys[&b"hot"[..]].older.capacity() <= 40);
+        assert!(index.versions_of(b"hot").unwrap().older.capacity() <= 40);
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub(super) mod dying;
 pub(super) mod fresh;
 pub(super) mod index;
 pub(super) mod key;
+mod key_map;
 pub(super) mod read;
 pub(super) mod read_ahead;
 pub(super) mod retention;
