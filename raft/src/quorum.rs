@@ -31,9 +31,16 @@ impl Group {
             acknowledged.map(|at| *at)
         } else {
             core.last_heard()
+                .filter(|_| core.see(|metrics| self.leader_may_have_quorum(metrics)))
         };
         let lease = self.raft_host().response_timeout();
         leads && is_alone || contact.is_some_and(|at| self.env().context.now() < at + lease)
+    }
+
+    /// A leader without a quorum still probes its followers. Of up to three voters, it and one follower are a quorum.
+    fn leader_may_have_quorum(&self, metrics: &Metrics) -> bool {
+        let configs = metrics.membership_config.membership().get_joint_config();
+        configs.iter().all(|voters| voters.len() <= 3) || self.hosts_of_quorum_respond(metrics)
     }
 
     pub(crate) fn hosts_of_quorum_respond(&self, metrics: &Metrics) -> bool {
@@ -102,6 +109,24 @@ mod tests {
             assert!(leader.is_leader());
             cluster.end().await;
         }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_follower_that_is_left_with_its_leader_among_five_loses_contact() {
+        let mut cluster = Cluster::start_hosts(5, |host, _| match host {
+            5 => long_lease(),
+            _ => options(),
+        })
+        .await;
+        let (leader, follower) = (cluster.leader().await.clone(), cluster.groups[4].clone());
+        until("it is in contact", || follower.is_in_contact().then_some(())).await;
+        for group in cluster.groups.clone() {
+            if ![leader.replica(), follower.replica()].contains(&group.replica()) {
+                cluster.lose(&group).await;
+            }
+        }
+        until("contact is lost", || (!follower.is_in_contact()).then_some(())).await;
+        cluster.end().await;
     }
 
     #[tokio::test(flavor = "multi_thread")]

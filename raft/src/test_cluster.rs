@@ -123,9 +123,14 @@ impl Cluster {
 
     /// With the options, and the changes to its environment, that `configure` chooses for each host.
     pub(crate) async fn start_each(configure: impl Fn(u64, &mut Env) -> RaftOptions) -> Self {
+        Self::start_hosts(HOSTS, configure).await
+    }
+
+    /// The same with `hosts` voters.
+    pub(crate) async fn start_hosts(hosts: u64, configure: impl Fn(u64, &mut Env) -> RaftOptions) -> Self {
         let net = Net::default();
         let (mut stores, mut groups) = (Vec::new(), Vec::new());
-        for number in 1..=HOSTS {
+        for number in 1..=hosts {
             let store = Stores::new();
             let silence = CancellationToken::new();
             let way = Way {
@@ -141,7 +146,7 @@ impl Cluster {
                 host: number,
             };
             let host = RaftHost::new(identity, configure(number, &mut env), env, store.hub());
-            for peer in 1..=HOSTS {
+            for peer in 1..=hosts {
                 host.set_address(HostId(peer), peer.to_string());
             }
             let start = StartGroup {
@@ -157,7 +162,7 @@ impl Cluster {
             stores.push(store);
             groups.push(group);
         }
-        let members = (1..=HOSTS).map(|id| (ReplicaId(id), HostId(id))).collect();
+        let members = (1..=hosts).map(|id| (ReplicaId(id), HostId(id))).collect();
         groups[0].initialize(&members).await.expect("a new group");
         let cluster = Self { net, stores, groups };
         // A new leader refuses what comes before a quorum has answered it.
