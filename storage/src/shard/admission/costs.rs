@@ -20,6 +20,8 @@ pub(super) struct Cost {
     pub(super) bytes: u64,
     /// Deleted and imported rows. The data or the request bounds them, so they refuse no command.
     pub(super) row_bytes: u64,
+    /// The part of `bytes` that a keyspace's comparisons read.
+    pub(super) compared_bytes: u64,
     /// Keys and locks that are examined.
     pub(super) visits: u64,
     /// Ranges that the entry has locked so far.
@@ -171,7 +173,7 @@ impl Estimate<'_> {
     }
 
     /// The values of a response are read after the entry, outside the lock.
-    fn request(&mut self, op: &RequestOp) {
+    pub(super) fn request(&mut self, op: &RequestOp) {
         self.items(1);
         match &op.request {
             Some(Request::RequestRange(range)) => {
@@ -189,6 +191,7 @@ impl Estimate<'_> {
             }
             Some(Request::RequestTxn(txn)) => {
                 self.items(txn.compare.len());
+                let before = self.cost.bytes;
                 for compare in &txn.compare {
                     let usage = match compare.target() {
                         CompareTarget::Value => Use::Read(usize::MAX),
@@ -196,6 +199,7 @@ impl Estimate<'_> {
                     };
                     self.interval(&compare.key, &compare.range_end, usage);
                 }
+                self.cost.compared_bytes += self.cost.bytes - before;
                 txn.success
                     .iter()
                     .chain(&txn.failure)

@@ -11,5 +11,5 @@ mod sizes;
 mod workload;
 
 pub use sizes::{Field, Rejection, SHARDS_MAX, WRITE_BYTES_MAX, check_command};
-pub(super) use workload::Pending;
+pub(super) use workload::{Pending, check_read};
 pub use workload::{Workload, has_ranges};

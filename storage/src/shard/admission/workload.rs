@@ -17,6 +17,7 @@ use prost::Message;
 use super::costs::{Cost, Estimate};
 use crate::shard::command::Mutation;
 use crate::shard::keyspace::{Error, leaves};
+use crate::shard::machine::State;
 use crate::shard::{ShardStore, bounds};
 
 /// An entry ends with the request that reaches one of these.
@@ -81,7 +82,7 @@ impl Workload {
     /// # Errors
     /// If the command alone is too much work. It must not be proposed.
     pub fn add_command(&mut self, command: &Command) -> Result<(), Error> {
-        let visits_max = COMMAND_VISITS_MAX + 2 * self.store.shared.read().state.keys.versions();
+        let visits_max = visits_max(&self.store.shared.read().state);
         let cost = self.estimate(Cost::default(), visits_max, |estimate| estimate.command(command));
         // Also if it is refused: the commands before it must not wait for many such estimates.
         self.cost.visits += cost.visits;
@@ -165,6 +166,33 @@ impl Pending {
             }
         }
     }
+}
+
+/// Limits a transaction that only reads. It is not replicated, but no entry is applied while it walks the index
+/// and compares values. Its response has a limit of its own.
+pub(in crate::shard) fn check_read(state: &State, op: &RequestOp) -> Result<(), Error> {
+    if !matches!(op.request, Some(Request::RequestTxn(_))) || !has_ranges(op) {
+        return Ok(());
+    }
+    let mut estimate = Estimate {
+        state,
+        pending: &mut Pending::default(),
+        written: &mut Vec::new(),
+        cost: Cost::default(),
+        visits_max: visits_max(state),
+    };
+    estimate.request(op);
+    if estimate.cost.visits > estimate.visits_max {
+        return Err(Error::VisitsTooManyKeys(estimate.visits_max));
+    }
+    if estimate.cost.compared_bytes > COMMAND_BYTES_MAX {
+        return Err(Error::ReadsTooMuch(COMMAND_BYTES_MAX));
+    }
+    Ok(())
+}
+
+fn visits_max(state: &State) -> u64 {
+    COMMAND_VISITS_MAX + 2 * state.keys.versions()
 }
 
 /// Whether a request compares, reads or deletes more than single keys.

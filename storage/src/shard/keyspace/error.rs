@@ -32,9 +32,9 @@ pub enum Error {
     PermissionDenied,
     #[error("etcdserver: request is too large")]
     RequestTooLarge,
-    #[error("godwit: the ranges of a transaction that writes can cover at most {0} keys together")]
+    #[error("godwit: the ranges of a transaction can cover at most {0} keys together")]
     VisitsTooManyKeys(u64),
-    #[error("godwit: a transaction that writes can compare, keep and select at most {0} bytes")]
+    #[error("godwit: a transaction can compare, keep and select at most {0} bytes")]
     ReadsTooMuch(u64),
     #[error("godwit: transactions can be nested at most {0} deep")]
     TooDeep(usize),

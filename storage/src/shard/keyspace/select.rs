@@ -6,6 +6,7 @@ use godwit_etcdpb::{RangeRequest, RequestOp};
 use super::plan::{Plan, plan};
 use super::{Error, Interval};
 use crate::shard::ShardStore;
+use crate::shard::admission::check_read;
 use crate::shard::mvcc::read::Located;
 use crate::shard::store::Inner;
 
@@ -108,6 +109,7 @@ impl ShardStore {
     /// Like [`Self::select`], for a response of at most `bytes_max` bytes.
     pub fn select_within(&self, op: &RequestOp, bytes_max: usize) -> Result<(u64, Selection), Error> {
         let inner = self.shared.read();
+        check_read(&inner.state, op)?;
         let mut budget = Budget(Some(bytes_max.min(RESPONSE_BYTES_MAX)));
         let root = select(&inner, plan(&self.shared, &inner, op)?, &mut budget)?;
         Ok((inner.state.revision, Selection { root, budget }))

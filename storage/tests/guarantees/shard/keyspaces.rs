@@ -8,7 +8,7 @@ use godwit_etcdpb::{self as pb, command::Write, request_op::Request};
 use prost::Message;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
-use storage::shard::keyspace::{Interval, Previous, encode_entry};
+use storage::shard::keyspace::{Error, Interval, Previous, encode_entry};
 use storage::shard::{Limits, Rules, ShardIdentity, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
 
@@ -105,6 +105,36 @@ fn an_idle_keyspace_keeps_the_events_of_its_current_revision_under_the_new_rules
         assert_eq!((store.retention_due_ms(), store.used_bytes()), (None, 0));
         assert_eq!((store.revisions().compacted, store.revisions().floor), (7, floor));
     }
+}
+
+#[test]
+fn a_transaction_that_only_reads_is_limited_in_keys_and_compared_bytes() {
+    let store = create(Arc::new(SimDisk::new(1)));
+    for key in 0..2_000_u16 {
+        let request = Some(Request::RequestPut(pb::PutRequest {
+            key: key.to_be_bytes().to_vec().into(),
+            value: vec![7; 100].into(),
+            ..Default::default()
+        }));
+        write(&store, Rules::V6, Write::Op(pb::RequestOp { request }));
+    }
+    let comparing_all = |target: pb::compare::CompareTarget, times| {
+        let compare = pb::Compare {
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            target: target.into(),
+            ..Default::default()
+        };
+        let request = Some(Request::RequestTxn(pb::TxnRequest {
+            compare: vec![compare; times],
+            ..Default::default()
+        }));
+        store.select(&pb::RequestOp { request }).map(drop)
+    };
+    use pb::compare::CompareTarget::{Value, Version};
+    assert!(comparing_all(Version, 2_000).is_ok() && comparing_all(Value, 50).is_ok());
+    assert!(matches!(comparing_all(Version, 2_200), Err(Error::VisitsTooManyKeys(_))));
+    assert!(matches!(comparing_all(Value, 128), Err(Error::ReadsTooMuch(_))));
 }
 
 fn key(rng: &mut ChaCha8Rng) -> Bytes {
