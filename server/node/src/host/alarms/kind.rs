@@ -146,7 +146,7 @@ impl AlarmKind {
             }
             Self::Snapshot => {
                 "The replica cannot catch up. Check the logs and disks of both hosts, and run `godwit admin \
-                 scrub SHARD`."
+                 scrub --shard SHARD`."
             }
             Self::NoSpace => {
                 "Writes that add data are refused. Free or add disk space, add a host, or delete keys and \
@@ -166,7 +166,7 @@ impl AlarmKind {
             }
             Self::Corrupt => {
                 "Replace the replica with `godwit admin move`, check the host's disk and memory, and run \
-                 `godwit admin scrub SHARD`."
+                 `godwit admin scrub --shard SHARD`."
             }
             Self::Stuck => "Move the replica to another host with `godwit admin move`.",
             Self::Rtt => "Correct the file of round trips on this host. It is read again in each window.",
