@@ -41,6 +41,7 @@ impl Scanner {
         let (range, wanted) = (self.range.clone(), limit.saturating_add(1));
         let mut scan = match self.args.revision {
             Some(revision) => client.scan_at(range, wanted, revision).map_err(unread)?,
+            None if self.args.keys_only => client.scan_keys(range, wanted),
             None => client.scan(range, wanted),
         };
         let (mut buffer, mut shown) = (self.opening().to_owned(), 0);
