@@ -20,6 +20,8 @@ use crate::front::Binding;
 
 /// Of the calls that anybody may make.
 const OPEN_BYTES_MAX: usize = 8 << 10;
+/// A keep-alive holds only a lease's id. Many of a stream wait at once, and compressed ones are not metered then.
+const KEEP_ALIVE_BYTES_MAX: usize = 128;
 
 pub(super) async fn serve(
     binding: &Binding,
@@ -33,6 +35,7 @@ pub(super) async fn serve(
             Ok(caller) => {
                 let bytes_max = match method {
                     Method::Authenticate => OPEN_BYTES_MAX,
+                    Method::LeaseKeepAlive => KEEP_ALIVE_BYTES_MAX,
                     _ => caller.limits.message_bytes_max(),
                 };
                 let mut grpc = Grpc::new(Raw)

@@ -14,13 +14,17 @@ use super::support::{Served, all_events, contents, grant, put};
 use crate::harness::until;
 
 async fn compressed<R: godwit_etcd::Rpc>(address: &str, request: R) -> Result<(), Status> {
+    compressed_as(address, R::METHOD, request).await
+}
+
+async fn compressed_as<R: godwit_etcd::Rpc>(address: &str, method: Method, request: R) -> Result<(), Status> {
     let channel = Channel::from_shared(format!("http://{address}"))
         .unwrap()
         .connect_lazy();
     let mut grpc = tonic::client::Grpc::new(channel).send_compressed(CompressionEncoding::Gzip);
     grpc.ready().await.unwrap();
     let (path, codec) = (
-        Method::path(R::METHOD).parse().unwrap(),
+        method.path().parse().unwrap(),
         tonic_prost::ProstCodec::<R, R::Response>::default(),
     );
     grpc.unary(Request::new(request), path, codec).await.map(drop)
@@ -34,6 +38,9 @@ async fn compressed_requests_have_the_limits_of_others() {
     assert_eq!(contents(&served.client(0)).await.1[0].value, "v");
     let long = compressed(address, put("k", &"v".repeat(3 << 20))).await;
     assert_eq!(long.unwrap_err().code(), Code::ResourceExhausted);
+    // To a keep-alive, the value is an unknown field.
+    let padded = compressed_as(address, Method::LeaseKeepAlive, put("", &"v".repeat(1 << 10))).await;
+    assert_eq!(padded.unwrap_err().code(), Code::ResourceExhausted);
     let wide = pb::TxnRequest {
         success: vec![Default::default(); 100_000],
         ..Default::default()
