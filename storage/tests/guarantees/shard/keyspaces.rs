@@ -133,7 +133,10 @@ fn a_transaction_that_only_reads_is_limited_in_keys_and_compared_bytes() {
     };
     use pb::compare::CompareTarget::{Value, Version};
     assert!(comparing_all(Version, 2_000).is_ok() && comparing_all(Value, 50).is_ok());
-    assert!(matches!(comparing_all(Version, 2_200), Err(Error::VisitsTooManyKeys(_))));
+    assert!(matches!(
+        comparing_all(Version, 2_200),
+        Err(Error::VisitsTooManyKeys(_))
+    ));
     assert!(matches!(comparing_all(Value, 128), Err(Error::ReadsTooMuch(_))));
 }
 
