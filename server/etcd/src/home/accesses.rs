@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::proto::Code;
 use godwit_node::host::AccessOf;
 use godwit_node::keyspace::RequestKind;
-use godwit_node::profiler::Op;
+use godwit_node::profiler::{Op, RuleRead};
 use storage::shard::keyspace::{self, leaves};
 
 use crate::error::Error;
@@ -15,6 +15,7 @@ use crate::store::{AttemptError, Store};
 
 pub(super) fn record(
     store: &Store,
+    group: &raft::Group,
     origin: &str,
     call: &Call,
     outcome: &Result<Answer, AttemptError>,
@@ -38,6 +39,7 @@ pub(super) fn record(
         (_, RequestKind::Scan) => Op::Scan,
         _ => Op::Get,
     };
+    let allows_leases = !op.is_write() && host.map().allows_leases(store.shard);
     let access = AccessOf {
         span: None,
         shard: store.shard,
@@ -45,8 +47,8 @@ pub(super) fn record(
         origin,
         origin_id: None,
         op,
-        by_lease: matches!(call, Call::StaleRead(_))
-            || !op.is_write() && host.map().allows_leases(store.shard),
+        by_lease: matches!(call, Call::StaleRead(_)) || allows_leases,
+        rule_read: (allows_leases && matches!(call, Call::Read(_))).then(|| RuleRead::at(group)),
         key,
         user: "",
         bytes: (call.encoded_len() + answer.body.len()) as u64,

@@ -74,7 +74,14 @@ pub(crate) async fn execute(
         term: replica.local.store.applied().map_or(0, |at| at.term),
         body,
     });
-    accesses::record(store, origin, call, &answer, started.elapsed());
+    accesses::record(
+        store,
+        &replica.local.group,
+        origin,
+        call,
+        &answer,
+        started.elapsed(),
+    );
     answer
 }
 

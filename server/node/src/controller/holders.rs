@@ -3,14 +3,15 @@
 use client::proto::ReadLeases;
 use futures_util::future::join_all;
 use placement::planner::Forecast;
-use placement::planner::leases::{Growth, Served};
+use placement::planner::leases::Growth;
 use placement::{Command, Origin, ShardId};
 
+use super::react::Polled;
 use super::{Controller, lock};
 
 impl Controller {
     /// Takes in what the hosts served during `span_ms` of real time, and changes holders where that pays.
-    pub(super) async fn place_leases(&self, served: &[Served], span_ms: u64) {
+    pub(super) async fn place_leases(&self, polled: &[Polled], span_ms: u64) {
         // An unusable file of distances has its own alarm.
         let Ok(rtt) = self.rtt() else { return };
         let growth = match self.may_propose(Origin::Model) {
@@ -19,7 +20,10 @@ impl Controller {
         };
         let changes = {
             let (mut planner, state) = (lock(&self.leases), self.local.machine.state());
-            planner.observe(&state, &rtt, served, span_ms);
+            let served = polled
+                .iter()
+                .filter_map(|it| Some(it.for_leases(state.read_rule(state.shard(it.shard())?))));
+            planner.observe(&state, &rtt, &Vec::from_iter(served), span_ms);
             planner.plan(&state, &rtt, growth)
         };
         // Only a read rule leads to changes, so the cluster version allows them.

@@ -11,7 +11,8 @@ use placement::planner::leases::Served;
 use placement::planner::quorum::{self, Observed, Phases, REACTION_INTERVAL_MS};
 use placement::planner::{Counted, Forecast, PlannedMove};
 use placement::{
-    ClusterVersion, HostId, HostState, Origin, Proposal, REACTIVE_POLICY, Shard, ShardId, WindowId, Zone,
+    ClusterVersion, HostId, HostState, Origin, Proposal, REACTIVE_POLICY, ReadRule, Shard, ShardId, WindowId,
+    Zone,
 };
 
 use super::balance::BalanceError;
@@ -28,34 +29,62 @@ const INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The interval after a step, since a quorum follows its clients in several.
 const STEP_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The reads and writes that one host last reported, by shard and origin.
+/// What one host has served of a shard, for one origin, since the last poll.
+pub(super) struct Polled {
+    served: Served,
+    /// Those among the reads that follow a read rule with leases.
+    rule_reads: u64,
+}
+
+impl Polled {
+    /// With only the reads that a holder could serve. Under `index` that is all of them, since no client can
+    /// follow the rule whose gain is being estimated.
+    pub(super) fn for_leases(&self, rule: ReadRule) -> Served {
+        let reads = match rule {
+            ReadRule::Index => self.served.reads,
+            ReadRule::Local | ReadRule::Everywhere => self.rule_reads,
+        };
+        Served {
+            reads,
+            ..self.served.clone()
+        }
+    }
+
+    pub(super) fn shard(&self) -> ShardId {
+        self.served.shard
+    }
+}
+
+/// The reads, rule reads and writes that one host last reported, by shard and origin.
 #[derive(Default)]
-struct Baseline(Option<BTreeMap<(u64, String), (u64, u64)>>);
+struct Baseline(Option<BTreeMap<(u64, String), [u64; 3]>>);
 
 impl Baseline {
     /// The accesses since the last report. The first one yields none: its totals may be days old.
-    fn advance(&mut self, host: HostId, totals: Vec<AccessTotal>) -> Vec<Served> {
-        let row = |total: AccessTotal| ((total.shard_id, total.origin), (total.reads, total.writes));
+    fn advance(&mut self, host: HostId, totals: Vec<AccessTotal>) -> Vec<Polled> {
+        let row = |it: AccessTotal| ((it.shard_id, it.origin), [it.reads, it.rule_reads, it.writes]);
         let before = self.0.replace(totals.into_iter().map(row).collect());
-        let mut served = Vec::new();
+        let mut polled = Vec::new();
         let Some((before, now)) = before.zip(self.0.as_ref()) else {
-            return served;
+            return polled;
         };
-        for (key, &(reads, writes)) in now {
+        for (key, totals) in now {
             // A total that has fallen began again at zero, after a restart or with a new replica.
-            let base = before.get(key).filter(|base| base.0 <= reads && base.1 <= writes);
-            let (reads, writes) = base.map_or((reads, writes), |base| (reads - base.0, writes - base.1));
+            let has_risen = |base: &&[u64; 3]| base.iter().zip(totals).all(|(base, total)| base <= total);
+            let base = before.get(key).filter(has_risen).unwrap_or(&[0; 3]);
+            let [reads, rule_reads, writes] = std::array::from_fn(|at| totals[at] - base[at]);
             if reads + writes > 0 {
-                served.push(Served {
+                let served = Served {
                     host,
                     shard: ShardId(key.0),
                     origin: Zone(key.1.clone()),
                     reads,
                     writes,
-                });
+                };
+                polled.push(Polled { served, rule_reads });
             }
         }
-        served
+        polled
     }
 }
 
@@ -170,7 +199,7 @@ impl Controller {
         config.enabled && !config.external_windows && self.supports(ClusterVersion::LOCALITY)
     }
 
-    async fn poll_accesses(&self, baselines: &mut BTreeMap<HostId, Baseline>) -> Vec<Served> {
+    async fn poll_accesses(&self, baselines: &mut BTreeMap<HostId, Baseline>) -> Vec<Polled> {
         let hosts: BTreeMap<HostId, String> = {
             let state = self.local.machine.state();
             let up = state.hosts().values().filter(|host| host.state == HostState::Up);
@@ -204,9 +233,9 @@ impl Controller {
     }
 
     /// What an earlier home or a follower served is no evidence against the present home.
-    fn served_at_home(&self, served: &[Served]) -> BTreeMap<ShardId, Counted> {
+    fn served_at_home(&self, polled: &[Polled]) -> BTreeMap<ShardId, Counted> {
         let (state, mut shards) = (self.local.machine.state(), BTreeMap::<ShardId, Counted>::new());
-        for served in served {
+        for Polled { served, .. } in polled {
             if state.shard(served.shard).and_then(Shard::home_host) == Some(served.host) {
                 let counted = shards.entry(served.shard).or_default();
                 counted.reads += served.reads;
@@ -236,13 +265,27 @@ mod tests {
                 shard_id: 1,
                 origin: "east".to_owned(),
                 reads,
-                writes: 0,
+                ..AccessTotal::default()
             };
             baseline
                 .advance(HostId(1), vec![total])
                 .pop()
-                .map(|counted| counted.reads)
+                .map(|polled| polled.served.reads)
         });
         assert_eq!(news, [None, Some(30), None, Some(7), Some(3)]);
+    }
+
+    #[test]
+    fn under_a_rule_with_leases_only_the_reads_that_follow_it_earn_one() {
+        let mut baseline = Baseline::default();
+        baseline.advance(HostId(1), Vec::new());
+        let total = AccessTotal {
+            reads: 10,
+            rule_reads: 4,
+            ..AccessTotal::default()
+        };
+        let polled = baseline.advance(HostId(1), vec![total]);
+        let reads = [ReadRule::Index, ReadRule::Local].map(|rule| polled[0].for_leases(rule).reads);
+        assert_eq!(reads, [10, 4]);
     }
 }

@@ -47,6 +47,25 @@ impl fmt::Display for Op {
     }
 }
 
+/// Where a read that follows a read rule with leases was served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RuleRead {
+    /// At the home. A holder in the client's region could have served it.
+    AtHome,
+    /// At a holder, so the place of the home made no difference.
+    AtHolder,
+}
+
+impl RuleRead {
+    /// For a read that the local replica of `group` has served.
+    pub fn at(group: &raft::Group) -> Self {
+        match group.is_leader() {
+            true => Self::AtHome,
+            false => Self::AtHolder,
+        }
+    }
+}
+
 /// One served request. Borrowed: recording copies only what it keeps.
 #[derive(Debug, Clone, Copy)]
 pub struct Access<'a> {
@@ -58,6 +77,8 @@ pub struct Access<'a> {
     pub op: Op,
     /// Whether it is a read that relied on the leader's lease.
     pub by_lease: bool,
+    /// `None` for a write, and for a read that no holder may serve.
+    pub rule_read: Option<RuleRead>,
     /// The key, or the first key of a scan's page.
     pub key: &'a [u8],
     /// The lowest and highest key of the transaction that it is part of.

@@ -213,6 +213,7 @@ mod tests {
             origin: origins.number("east"),
             op: Op::Get,
             by_lease: false,
+            rule_read: None,
             key,
             span: None,
             user: "",

@@ -22,7 +22,7 @@ mod totals;
 mod trail;
 mod window_archive;
 
-pub use access::{Access, Op};
+pub use access::{Access, Op, RuleRead};
 pub use access_log::{
     AccessLog, AccessLogFileError, AccessLogOptions, access_log_files, is_access_log_file, key_text,
     open_access_log_file, read_access_log_file,

@@ -15,7 +15,7 @@ use super::origins::Origins;
 use super::report::{Touch, WindowReport};
 use super::shard_profile::ShardProfile;
 use super::trail::{Step, TRAIL_MAX, Trail};
-use super::{Access, OriginId, Totals};
+use super::{Access, OriginId, RuleRead, Totals};
 
 /// Most shards told apart on one host; accesses of others are counted as untracked.
 pub const SHARDS_MAX: usize = 1_024;
@@ -78,21 +78,26 @@ impl Profiler {
             .unwrap_or_else(|| self.origin(name))
     }
 
-    /// Counts one access.
+    /// Counts one access. Windows leave out reads at holders, which would draw the home away from its writers
+    /// and gain nothing.
     pub fn record(&self, access: Access<'_>) {
         let (key, prefix) = ml::key_digests(access.key);
         let user = ml::digest(access.user.as_bytes());
-        if access.by_lease {
-            self.lease_reads.fetch_add(1, Ordering::Relaxed);
-        }
         let mut stripe = self.stripe(access.shard);
         let writes = u64::from(access.op.is_write());
         let total = stripe.totals.entry((access.shard, access.origin)).or_default();
         total.add(Totals {
             reads: 1 - writes,
+            rule_reads: u64::from(access.rule_read.is_some()),
             writes,
             bytes: access.bytes,
         });
+        if access.rule_read == Some(RuleRead::AtHolder) {
+            return;
+        }
+        if access.by_lease {
+            self.lease_reads.fetch_add(1, Ordering::Relaxed);
+        }
         if stripe.count(&access, key, user, self) {
             let step = Step {
                 at_ms: access.at_ms,
@@ -256,6 +261,7 @@ mod tests {
             origin,
             op,
             by_lease: op == Op::Scan,
+            rule_read: None,
             key,
             user,
             bytes: 10,
@@ -305,6 +311,19 @@ mod tests {
             profiler.take_window(WINDOW),
             WindowReport::empty(WINDOW, HostId(1))
         );
+    }
+
+    #[test]
+    fn reads_at_a_holder_are_in_the_totals_and_in_no_window() {
+        let profiler = Profiler::new(HostId(1), 7);
+        let read = access(1, profiler.origin("east"), Op::Get, b"k", "u");
+        for rule_read in [None, Some(RuleRead::AtHome), Some(RuleRead::AtHolder)] {
+            profiler.record(Access { rule_read, ..read });
+        }
+        let totals = profiler.totals()[0].2;
+        assert_eq!((totals.reads, totals.rule_reads), (3, 2));
+        let window = profiler.take_window(WINDOW);
+        assert_eq!(window.shards[&ShardId(1)].origins[&Zone::from("east")].reads(), 2);
     }
 
     #[test]

@@ -428,6 +428,7 @@ mod tests {
                 shard,
                 origin,
                 by_lease: false,
+                rule_read: None,
                 span: None,
                 op: *op,
                 key: key.as_bytes(),

@@ -4,6 +4,8 @@
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) reads: u64,
+    /// Those among the reads that follow a read rule with leases.
+    pub(crate) rule_reads: u64,
     pub(crate) writes: u64,
     pub(crate) bytes: u64,
 }
@@ -11,6 +13,7 @@ pub(crate) struct Totals {
 impl Totals {
     pub(crate) fn add(&mut self, other: Self) {
         self.reads += other.reads;
+        self.rule_reads += other.rule_reads;
         self.writes += other.writes;
         self.bytes += other.bytes;
     }

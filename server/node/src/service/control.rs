@@ -548,6 +548,7 @@ impl Control for ControlService {
             shard_id: shard.0,
             origin: origin.0,
             reads: totals.reads,
+            rule_reads: totals.rule_reads,
             writes: totals.writes,
         });
         Ok(Response::new(AccessTotalsReply {

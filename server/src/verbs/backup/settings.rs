@@ -7,15 +7,15 @@ use std::time::Duration;
 use client::proto::SecurityMode;
 use client::{AdminClient, AdminError};
 use placement::auth::{Mode, Realm};
-use placement::{SavedPolicy, Settings};
+use placement::{ReadRule, SavedPolicy, Settings};
 use tokio::time::{Instant, sleep};
 
 use super::error::{BackupError, listed};
 use crate::backup::{self, Backup, Chain};
 use crate::cli::{BackupRestoreArgs, ConnectArgs};
 use crate::output::to_stderr;
-use crate::verbs::VerbError;
 use crate::verbs::connect::failed;
+use crate::verbs::{VerbError, read_rules};
 
 /// The command that shows whether a change took effect.
 const CHECK: &str = "godwit admin history";
@@ -127,6 +127,10 @@ impl Cluster<'_> {
         to_stderr("restored users and roles");
         if let Some(policy) = &saved.policy {
             to_stderr("restored rules, limits and models");
+            let mut rules = policy.intent.reads().iter();
+            if rules.any(|(_, rule)| *rule != ReadRule::Index) {
+                to_stderr(read_rules::ASSUMPTION);
+            }
             self.await_regions(policy).await?;
             if let Some(now) = self.settings().await?.and_then(|now| now.policy) {
                 warn_of_differences(policy, &now);

@@ -14,7 +14,7 @@ use tokio::sync::mpsc;
 
 use crate::host::Host;
 use crate::metrics::RequestKind;
-use crate::profiler::{Access, AccessLog, AccessLogOptions, AccessSampler, Op, OriginId, key_text};
+use crate::profiler::{Access, AccessLog, AccessLogOptions, AccessSampler, Op, OriginId, RuleRead, key_text};
 
 /// Samples waiting for the disk.
 const SAMPLES_MAX: usize = 4096;
@@ -31,6 +31,7 @@ pub struct AccessOf<'a> {
     pub origin_id: Option<OriginId>,
     pub op: Op,
     pub by_lease: bool,
+    pub rule_read: Option<RuleRead>,
     pub key: &'a [u8],
     /// The lowest and highest key of the transaction that it is part of.
     pub span: Option<(&'a [u8], &'a [u8])>,
@@ -83,6 +84,7 @@ impl Host {
             origin: profiler.current_origin(access.origin_id, access.origin),
             op: access.op,
             by_lease: access.by_lease,
+            rule_read: access.rule_read,
             key: access.key,
             span: access.span,
             user: access.user,

@@ -165,6 +165,8 @@ fn access_of<'a>(
         origin_id: caller.origin_id,
         op,
         by_lease,
+        rule_read: (by_lease && request.read_mode() == ReadMode::Rule)
+            .then(|| profiler::RuleRead::at(&local.group)),
         key,
         span: None,
         user,
