@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Status, Streaming};
 
+use super::rotation::Rotation;
 use crate::endpoint::channel;
 use crate::error::Error;
 use crate::proto::keyspaces_client::KeyspacesClient;
@@ -25,7 +26,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// Each waits up to seven seconds for a leader. A busy controller can take longer to start a group.
 const START_ATTEMPTS: u32 = 5;
 
-/// A connection to one host. Its calls see each other's changes.
+/// A connection to one host. Its calls see each other's changes. If it breaks, the next call goes to the next host.
 #[derive(Clone)]
 pub struct Admin(KeyspacesClient<Channel>);
 
@@ -58,9 +59,12 @@ impl Admin {
     /// The same through a connector, such as the SDK's for TLS.
     pub async fn connect_with(addresses: &[String], connector: Arc<dyn Connector>) -> Result<Self, Status> {
         let mut last = Status::invalid_argument("no address was given");
-        for address in addresses {
-            let channel = channel(address, connector.clone())
-                .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        for (place, address) in addresses.iter().enumerate() {
+            let channel = channel(
+                address,
+                Arc::new(Rotation::new(connector.clone(), addresses, place)),
+            )
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
             let admin = Self(KeyspacesClient::new(channel).max_decoding_message_size(usize::MAX));
             last = match timeout(PROBE_TIMEOUT, admin.list()).await {
                 Ok(Ok(_)) => return Ok(admin),

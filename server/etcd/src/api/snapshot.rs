@@ -64,7 +64,12 @@ impl Caller {
         voters.sort_by_key(|voter| (*voter != host.id().0, *voter != home));
         let mut failure = Error::NoLeader;
         for voter in voters {
-            match self.snapshot_at(HostId(voter), request.clone()).await {
+            let mut request = request.clone();
+            // Another voter may have restarted too, and be back at its checkpoint.
+            if voter != host.id().0 {
+                request.revision_min = revision_min.max(store.seen_revision());
+            }
+            match self.snapshot_at(HostId(voter), request).await {
                 Ok(blobs) => return Ok(blobs.map_ok(|blob| encode(&blob)).err_into().boxed()),
                 Err(error) => failure = error,
             }

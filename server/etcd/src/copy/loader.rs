@@ -207,7 +207,7 @@ impl Loader {
         Ok(digest)
     }
 
-    /// Starts the leases with their full TTLs, and gives the copy the target's name.
+    /// Starts the leases with their full TTLs, and gives the copy the target's name. It keeps its current settings.
     pub async fn publish(&self) -> Result<(), LoadError> {
         self.load(self.leases.clone(), Vec::new()).await?;
         let replaced = self.existing.check(&self.admin, &self.settings.name).await?;
@@ -220,12 +220,17 @@ impl Loader {
                 self.admin.restore_realm(name, &self.realm).await?;
             }
         }
+        let staged = self.admin.find(&self.staging_name()).await?;
+        let keyspace = Keyspace {
+            name: self.settings.name.clone(),
+            ..staged.map_or_else(|| self.settings.clone(), |staged| staged.settings)
+        };
         let replaces = replaced.map(|(shard, _)| shard);
         Ok(self
             .admin
             .change(&KeyspaceChange::Update {
                 shard: self.staging,
-                keyspace: self.settings.clone(),
+                keyspace,
                 replaces,
             })
             .await?)

@@ -50,6 +50,7 @@ pub(super) async fn import(admin: &Admin, args: &KeyspaceImportArgs) -> Result<O
         ));
     }
     warn_if_full(admin, &args.name).await;
+    users.warn_of_kept_users();
     let name = &args.name;
     Ok(users.report((
         json!({ "name": name, "revision": revision, "keys": keys, "leases": leases, "revisions_missed": missed }),
@@ -64,9 +65,9 @@ async fn warn_if_full(admin: &Admin, name: &str) {
         && let Ok(status) = admin.open(keyspace.shard).call(pb::StatusRequest {}).await
         && status.db_size_in_use.cast_unsigned() >= keyspace.settings.quota_bytes
     {
-        crate::output::notice(
-            "warning: the copy is over its quota; raise it with `godwit keyspace update --quota-bytes`",
-        );
+        crate::output::notice(format!(
+            "warning: the copy is over its quota; raise it with `godwit keyspace update {name} --quota-bytes SIZE`"
+        ));
     }
 }
 
@@ -121,6 +122,7 @@ async fn from_etcd(
         }
         let follower = Follower::begin(&loader).await?;
         fill(&mut loader, &args.name, keys, next).await?;
+        warn_if_full(admin, &format!("{}{}", args.name, Keyspace::STAGING_SUFFIX)).await;
         let following = Following {
             args,
             etcd: &mut etcd,

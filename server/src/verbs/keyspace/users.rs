@@ -13,6 +13,8 @@ use crate::output::to_stderr;
 pub(super) struct Users {
     /// The target has Auth on, and so keeps its own users.
     is_target_protected: bool,
+    /// The users of a target with Auth off.
+    earlier_users: Vec<String>,
     /// The source's, if they are known.
     realm: Option<Realm>,
     fetched: Option<AuthState>,
@@ -32,18 +34,18 @@ enum AuthState {
 
 impl Users {
     pub(super) async fn for_target(admin: &Admin, name: &str) -> Result<Self, KeyspaceError> {
-        let is_target_protected = match admin.find(name).await? {
-            Some(target) => {
-                admin
-                    .open(target.shard)
-                    .call(pb::AuthStatusRequest {})
-                    .await?
-                    .enabled
+        let (mut is_target_protected, mut earlier_users) = (false, Vec::new());
+        if let Some(target) = admin.find(name).await? {
+            let target = admin.open(target.shard);
+            is_target_protected = target.call(pb::AuthStatusRequest {}).await?.enabled;
+            // They only go into a warning, so an operator who may not list them can still import.
+            if !is_target_protected && let Ok(listed) = target.call(pb::UserListRequest {}).await {
+                earlier_users = listed.users;
             }
-            None => false,
-        };
+        }
         Ok(Self {
             is_target_protected,
+            earlier_users,
             realm: None,
             fetched: None,
         })
@@ -83,6 +85,23 @@ impl Users {
 
     pub(super) async fn protect(&self, loader: &mut Loader) -> Result<(), KeyspaceError> {
         Ok(loader.protect(self.realm.clone().unwrap_or_default()).await?)
+    }
+
+    /// While the target's Auth was off, any of its clients could add users.
+    pub(super) fn warn_of_kept_users(&self) {
+        let Some(realm) = self.realm.as_ref().filter(|realm| realm.is_enabled) else {
+            return;
+        };
+        for name in self
+            .earlier_users
+            .iter()
+            .filter(|name| !realm.users.contains_key(*name))
+        {
+            to_stderr(&format!(
+                "warning: the user {name:?} was added here while Auth was off, and keeps its roles; \
+                 `etcdctl user delete` removes it"
+            ));
+        }
     }
 
     /// Adds to the import's result, and warns of what did not come along.

@@ -143,6 +143,51 @@ async fn a_host_without_a_replica_and_the_last_survivor_give_snapshots() {
     .await;
 }
 
+#[tokio::test]
+async fn a_host_without_a_replica_passes_on_no_checkpoint_of_a_restarted_voter() {
+    let mut served = Served::start(4, &[]).await;
+    let voters = eventually("it has three voters", || async {
+        let voters = served.keyspaces()[0]["voters"].as_array().unwrap().clone();
+        (voters.len() == 3).then_some(voters).ok_or_else(String::new)
+    })
+    .await;
+    let mut places = Vec::new();
+    for voter in voters {
+        places.push(served.cluster.index_of(voter.as_u64().unwrap()).await);
+    }
+    let outsider = served.client((0..4).find(|host| !places.contains(host)).unwrap());
+    write(&outsider, "key", "value").await;
+    let (_, pairs) = contents(&outsider).await;
+    for host in &places {
+        served.cluster.hosts[*host].kill();
+    }
+    served.cluster.hosts[places[0]].start("");
+    // It succeeds only if a checkpoint happened to include the write.
+    if let Ok(blobs) = outsider.stream(stream::iter([pb::SnapshotRequest {}])).await {
+        let file: Vec<u8> = blobs.map_ok(|it| it.blob.to_vec()).try_concat().await.unwrap();
+        assert!(read(&file).unwrap().1 == pairs);
+    }
+}
+
+#[tokio::test]
+async fn a_load_keeps_settings_that_changed_meanwhile_and_its_client_outlasts_a_host() {
+    let mut served = Served::start(3, &[]).await;
+    let admin = Admin::connect(&served.cluster.addresses()).await.unwrap();
+    let loader = Loader::begin(&admin, Keyspace::named("other"), 1, Existing::Refuse)
+        .await
+        .unwrap();
+    served
+        .run("keyspace update other.importing --quota-bytes 8GiB")
+        .unwrap();
+    loader.publish().await.unwrap();
+    served.cluster.hosts[0].kill();
+    let published = eventually("another host answers", || async {
+        admin.find("other").await.ok().flatten().ok_or_else(String::new)
+    })
+    .await;
+    assert_eq!(published.settings.quota_bytes, 8 << 30);
+}
+
 /// Leaves lease 2 with a key and lease 3 without. One deletion is larger than a usual command.
 async fn change(client: &Client) {
     for id in 2..=4 {
