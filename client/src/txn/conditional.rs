@@ -5,6 +5,7 @@
 //! a previous value against the limit.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join, try_join_all};
@@ -215,17 +216,37 @@ fn checked(list: &[Action]) -> Result<Vec<Act>, Failure> {
 
 async fn all_hold(attempt: &Attempt, compares: &[Compare]) -> Result<bool, Failure> {
     for compares in compares.chunks(GETS_AT_ONCE) {
-        let reads = Vec::from_iter(compares.iter().map(|compare| attempt.stored(compare.key.clone())));
-        if !try_join_all(reads)
-            .await?
-            .into_iter()
-            .zip(compares)
-            .all(|(pair, compare)| holds(compare, pair))
-        {
+        let checks = Vec::from_iter(compares.iter().map(|compare| check(attempt, compare)));
+        if try_join_all(checks).await?.contains(&false) {
             return Ok(false);
         }
     }
     Ok(true)
+}
+
+/// Drops the stored value as it arrives, so that a chunk's values are never in memory together.
+async fn check(attempt: &Attempt, compare: &Compare) -> Result<bool, Failure> {
+    Ok(holds(compare, attempt.stored(compare.key.clone()).await?))
+}
+
+/// Fails as soon as the reads that share `bytes` are far over the limit of results, instead of holding them all.
+async fn stored_within(
+    attempt: &Attempt,
+    key: &Bytes,
+    bytes: &AtomicUsize,
+) -> Result<Option<KeyValue>, Failure> {
+    let pair = attempt.stored(key.clone()).await?;
+    let added = pair.as_ref().map_or(0, |pair| pair.value.len());
+    // Twice, since the transaction's own writes may replace some of them.
+    match bytes.fetch_add(added, Ordering::Relaxed) + added > 2 * RESULT_BYTES_MAX {
+        true => Err(results_too_large()),
+        false => Ok(pair),
+    }
+}
+
+fn results_too_large() -> Failure {
+    let cause = format!("the transaction returns more than the limit of {RESULT_BYTES_MAX} bytes");
+    Failure::refused(Refusal::TooLarge, cause)
 }
 
 fn holds(compare: &Compare, pair: Option<KeyValue>) -> bool {
@@ -252,9 +273,10 @@ async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>,
     let (mut results, mut get_bytes, mut scan_bytes) = (Vec::new(), 0, RESULT_BYTES_MAX);
     let mut pairs_left = RESULT_PAIRS_MAX;
     for acts in acts.chunks(GETS_AT_ONCE) {
+        let stored_bytes = AtomicUsize::new(0);
         let gets = Vec::from_iter(
             acts.iter()
-                .filter_map(|act| Some(attempt.stored(returned_key(act)?.clone()))),
+                .filter_map(|act| Some(stored_within(attempt, returned_key(act)?, &stored_bytes))),
         );
         let mut stored = try_join_all(gets).await?.into_iter();
         for act in acts {
@@ -274,8 +296,7 @@ async fn evaluate(attempt: &Attempt, acts: &[Act]) -> Result<Vec<Option<Acted>>,
             });
         }
         if get_bytes > RESULT_BYTES_MAX {
-            let cause = format!("the transaction returns more than the limit of {RESULT_BYTES_MAX} bytes");
-            return Err(Failure::refused(Refusal::TooLarge, cause));
+            return Err(results_too_large());
         }
     }
     // Scans get what the gets leave.

@@ -8,24 +8,23 @@ use godwit_http::budget::Stage;
 use godwit_node::host::{LocalRead, LocalShard};
 use placement::HostId;
 use storage::shard::admission::check_command;
-use storage::shard::keyspace::{self, Applied, Effect, Interval, Previous, leaves};
+use storage::shard::keyspace::{self, Applied, Effect, leaves};
 use storage::shard::{Rules, ShardStore};
 use tokio::time::{Instant, timeout};
 
 use super::responses::{Payer, Thread};
-use super::{accesses, maintenance};
+use super::{accesses, events, maintenance};
 use crate::codec::encode;
 use crate::error::Error;
 use crate::pb::{self, command::Write, request_op::Request};
-use crate::proto::{Answer, Bounds, DigestReply, Events, EventsRequest, StaleRead, forwarded::Call};
+use crate::proto::{Answer, Bounds, DigestReply, EventsRequest, StaleRead, forwarded::Call};
 use crate::store::{AttemptError, Store};
-use crate::watch::PAGE_BYTES;
 
 /// How long a poll for events waits. An empty response confirms that the home still leads.
 const POLL_WAIT: Duration = Duration::from_secs(1);
 
 /// A revision, and an encoded response without its header.
-type Outcome = Result<(u64, Bytes), AttemptError>;
+pub(super) type Outcome = Result<(u64, Bytes), AttemptError>;
 
 /// `origin` is the zone of the host that the client is connected to.
 pub(crate) async fn execute(
@@ -98,8 +97,10 @@ impl Replica<'_> {
         if matches!(write, Write::Replay(_)) && self.local.rules(&self.store.front.host) < Rules::V6 {
             return Err(Error::Unsupported("following an etcd before cluster version 6".to_owned()).into());
         }
-        if self.lacks_space_for(write) && self.local.group.is_leader() {
-            return Err(Error::NoSpace.into());
+        if let Err(refusal) = self.check_space(write)
+            && self.local.group.is_leader()
+        {
+            return Err(refusal.into());
         }
         let Applied { revision, effect } = self.store.commit(self.payer.account, encode(command)).await?;
         let body = match effect? {
@@ -145,21 +146,23 @@ impl Replica<'_> {
         maintenance::full_host(self.store, &self.local).is_some()
     }
 
-    fn lacks_space_for(&self, write: &Write) -> bool {
+    fn check_space(&self, write: &Write) -> Result<(), Error> {
         let is_full = match write {
             Write::Op(op) if leaves(op).any(|leaf| matches!(leaf, Request::RequestPut(_))) => self.is_full(),
             Write::Grant(_) => self.is_full(),
             // The backup of a keyspace that is over its quota must be restorable.
             Write::Load(_) | Write::Replay(_) => maintenance::exhausted_host(self.store).is_some(),
-            Write::Op(_) | Write::Compact(_) | Write::Renew(_) | Write::Revoke(_) => return false,
+            Write::Op(_) | Write::Compact(_) | Write::Renew(_) | Write::Revoke(_) => return Ok(()),
         };
-        is_full
-            || self
-                .store
-                .front
-                .host
-                .charge_memory(self.store.shard, self.local.store.bytes_added(write))
-                .is_some()
+        let (host, shard) = (&self.store.front.host, self.store.shard);
+        if is_full || host.short_of_memory(shard).is_some() {
+            return Err(Error::NoSpace);
+        }
+        // Only a burst: clients retry this refusal.
+        match host.charge_memory(shard, self.local.store.bytes_added(write)) {
+            Some(_) => Err(Error::Overloaded),
+            None => Ok(()),
+        }
     }
 
     /// A learner may still be empty, so only voters serve stale reads.
@@ -219,22 +222,7 @@ impl Replica<'_> {
         if !(self.local.group.is_leader() && has_news()) {
             self.store.confirm().await?;
         }
-        // A feed, which alone asks without a key, must not queue behind the watches that catch up.
-        let is_feed = request.key.is_empty();
-        let (shard, request) = (self.local.store.clone(), request.clone());
-        let read = || {
-            self.store
-                .front
-                .host
-                .env()
-                .blocking(move || read_events(&shard, &request))
-        };
-        if is_feed {
-            return read().await;
-        }
-        let _permit = self.store.page_reads.acquire().await;
-        let room = self.store.account.wait_for(Stage::Reply, PAGE_BYTES).await;
-        read().await.map(|(revision, page)| (revision, room.attach(page)))
+        events::read(self.store, &self.local.store, request).await
     }
 
     async fn inspect(&self, call: &Call) -> Outcome {
@@ -298,33 +286,4 @@ impl Replica<'_> {
             ..unknown
         }
     }
-}
-
-fn read_events(shard: &ShardStore, request: &EventsRequest) -> Outcome {
-    let previous = if request.with_previous {
-        Previous::Included
-    } else {
-        Previous::Omitted
-    };
-    let page = shard.events(
-        &Interval::new(&request.key, &request.range_end),
-        request.after,
-        previous,
-    );
-    let keyspace::Revisions { current, floor, .. } = shard.revisions();
-    let events = match page {
-        Ok(page) => Events {
-            events: page.events,
-            through: page.through,
-            current,
-            compact_revision: 0,
-        },
-        Err(keyspace::Error::Compacted) => Events {
-            current,
-            compact_revision: floor + 1,
-            ..Events::default()
-        },
-        Err(error) => return Err(error.into()),
-    };
-    Ok((current, encode(&events)))
 }

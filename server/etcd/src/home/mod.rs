@@ -1,6 +1,7 @@
 //! Executes calls on this host's replica of a keyspace, whichever host received them.
 
 mod accesses;
+mod events;
 mod execute;
 mod maintenance;
 mod queues;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{BoxStream, StreamExt, TryStreamExt};
-use godwit_http::budget::{Account, Stage};
+use godwit_http::budget::{Account, NEGLIGIBLE_BYTES, Stage};
 use godwit_http::cost::Cost;
 use godwit_http::grpc::stream_response;
 use tonic::body::Body;
@@ -20,7 +20,7 @@ use crate::front::Binding;
 
 /// Of the calls that anybody may make.
 const OPEN_BYTES_MAX: usize = 8 << 10;
-/// A keep-alive holds only a lease's id. Many of a stream wait at once, and compressed ones are not metered then.
+/// A keep-alive holds only a lease's id, and many of a stream wait at once.
 const KEEP_ALIVE_BYTES_MAX: usize = 128;
 
 pub(super) async fn serve(
@@ -107,9 +107,11 @@ impl StreamingService<Bytes> for Service {
     }
 }
 
-/// The listener's meter sees only compressed bytes. The decoder keeps the buffer of its longest message.
+/// The listener's meter sees only compressed bytes. The decoder keeps the buffer of its longest message, and
+/// a stream may queue many.
 fn meter_inflated(requests: Messages, account: &Account, method: Method) -> Messages {
     let (shape, mut room) = (SCHEMA.shape(method.path()), account.charge(Stage::Upload, 0));
+    let account = account.clone();
     let metered = requests.map(move |message| -> Result<Bytes, Error> {
         let message = message?;
         let flat = Cost {
@@ -121,6 +123,10 @@ fn meter_inflated(requests: Messages, account: &Account, method: Method) -> Mess
             .check()
             .map_err(Status::from)?;
         room.try_grow(cost.memory_bytes().saturating_sub(room.bytes()))?;
+        if method.is_streaming() && message.len() > NEGLIGIBLE_BYTES {
+            let queued = account.try_reserve(Stage::Upload, cost.memory_bytes())?;
+            return Ok(godwit_http::with_guard(message, queued));
+        }
         Ok(message)
     });
     metered.boxed()

@@ -134,6 +134,7 @@ impl Feed {
             range_end: Bytes::from_static(&[0]),
             after: *self.position.borrow(),
             with_previous: state.wanting_previous > 0,
+            may_omit_previous: true,
         })
     }
 
@@ -155,7 +156,7 @@ impl Feed {
                 inbox,
                 ..
             } = &state.subscribers[&number];
-            if *wants_previous && !request.with_previous {
+            if *wants_previous && (!request.with_previous || page.previous_omitted) {
                 state.evict(number, request.after);
                 continue;
             }

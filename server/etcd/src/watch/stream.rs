@@ -192,7 +192,7 @@ impl WatchStream {
             .front
             .host
             .watch_slot()?
-            .with_keys(&self.access.account, request.encoded_len())?;
+            .for_client(&self.access.account, request.encoded_len())?;
         let watcher = Watcher::new(request, current, slot);
         self.access.authorize_watch(&watcher.request)?;
         match watcher.request.watch_id {

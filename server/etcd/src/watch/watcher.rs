@@ -77,6 +77,7 @@ impl Watcher {
 
     pub(super) fn next_page(&self) -> EventsRequest {
         EventsRequest {
+            may_omit_previous: false,
             key: self.request.key.clone(),
             range_end: self.request.range_end.clone(),
             after: self.after,

@@ -70,6 +70,17 @@ pub struct Reservation {
 #[must_use]
 pub struct AwaitingClient(Account);
 
+/// One of a tenant's watches, until it is dropped.
+#[derive(Debug)]
+pub struct CountedWatch(Arc<()>);
+
+impl CountedWatch {
+    /// How many other watches the tenant has.
+    pub fn others(&self) -> usize {
+        Arc::strong_count(&self.0).saturating_sub(2)
+    }
+}
+
 impl Account {
     pub(super) fn new(budget: Arc<Budget>, tenant: Arc<Held>, socket: Option<Weak<dyn Socket>>) -> Self {
         Self(Arc::new(Holder {
@@ -181,6 +192,11 @@ impl Account {
         }
     }
 
+    /// Counts a watch for the tenant.
+    pub fn count_watch(&self) -> CountedWatch {
+        CountedWatch(self.0.tenant.watches.clone())
+    }
+
     /// See [`AwaitingClient`].
     pub fn await_client(&self) -> AwaitingClient {
         self.0.awaited.fetch_add(1, SeqCst);
@@ -200,12 +216,20 @@ impl Account {
 
     /// Threads that ask at the same moment may each get the last room.
     pub(super) fn pool_for(&self, stage: Stage, bytes: usize) -> Option<Stage> {
-        if self.has_room(stage) {
+        if self.has_room(stage) || stage == Stage::Snapshot && self.may_overtake(bytes) {
             return Some(stage);
         }
         let is_spared = bytes <= SMALL_BYTES
             && (self.held_bytes(Stage::Spare) + bytes <= 2 * SMALL_BYTES || self.has_room(Stage::Spare));
         is_spared.then_some(Stage::Spare)
+    }
+
+    /// One large snapshot fills its pool for as long as its client likes. A tenant's only snapshot goes ahead of it,
+    /// if the pool alone would hold that one.
+    fn may_overtake(&self, bytes: usize) -> bool {
+        let [_, tenant, all] = self.levels().map(|held| held.bytes(Stage::Snapshot));
+        let limit = self.0.budget.limit_bytes(Stage::Snapshot);
+        tenant == 0 && bytes <= limit && all + bytes <= self.0.budget.reservation_bytes_max()
     }
 
     pub(super) fn take(&self, stage: Stage, pool: Stage, bytes: usize) -> Reservation {

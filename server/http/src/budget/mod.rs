@@ -19,6 +19,8 @@ mod pools;
 mod tests;
 mod window;
 
-pub use account::{Account, AwaitingClient, Exhausted, NEGLIGIBLE_BYTES, Reservation, SMALL_BYTES, Socket};
+pub use account::{
+    Account, AwaitingClient, CountedWatch, Exhausted, NEGLIGIBLE_BYTES, Reservation, SMALL_BYTES, Socket,
+};
 pub use pools::{Budget, EVICTION_INTERVAL, Pressure, Stage};
 pub use window::{Slot, Window};

@@ -75,13 +75,17 @@ pub enum Pressure {
     Process,
 }
 
-/// Bytes by stage.
+/// What an account, a tenant or the whole host holds.
 #[derive(Debug, Default)]
-pub(super) struct Held([AtomicUsize; Stage::ALL.len()]);
+pub(super) struct Held {
+    by_stage: [AtomicUsize; Stage::ALL.len()],
+    /// Each of a tenant's watches holds a clone.
+    pub(super) watches: Arc<()>,
+}
 
 impl Held {
     pub(super) fn counter(&self, stage: Stage) -> &AtomicUsize {
-        &self.0[stage as usize]
+        &self.by_stage[stage as usize]
     }
 
     pub(super) fn bytes(&self, stage: Stage) -> usize {

@@ -42,6 +42,16 @@ fn fill(account: &Account, bytes: usize) -> Vec<Reservation> {
 }
 
 #[test]
+fn a_large_snapshot_holds_up_its_own_tenant_and_other_large_ones() {
+    let budget = budget();
+    let snapshot = |tenant, bytes| budget.open(tenant, None).try_reserve(Stage::Snapshot, bytes);
+    let _slow = snapshot("ann", 100 * MIB).unwrap();
+    assert!(snapshot("ann", MIB).is_err() && snapshot("bob", 100 * MIB).is_err());
+    let others = ["a", "b", "c", "d", "e", "f", "g", "h"].map(|tenant| snapshot(tenant, 20 * MIB));
+    assert_eq!(others.iter().filter(|room| room.is_ok()).count(), 7);
+}
+
+#[test]
 fn a_connection_gets_a_third_a_tenant_half_and_small_requests_always_pass() {
     let budget = budget();
     let large = Vec::from_iter((0..50).map(|_| fill(&budget.open("ann", None), MIB)));

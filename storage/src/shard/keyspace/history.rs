@@ -34,6 +34,9 @@ pub struct Revisions {
 pub enum Previous {
     /// They do, at the cost of a read each.
     Included,
+    /// They do, unless those of one revision exceed this many bytes. A page ends before such a revision, and one
+    /// that would begin with it is [`Error::ResponseTooLarge`].
+    Within(usize),
     /// They do not.
     Omitted,
 }
@@ -116,16 +119,17 @@ impl ShardStore {
                 Err(Error::Compacted)
             }
             Err(ReadError::Compacted { .. }) => Err(Error::Compacted),
-            page => Ok(page?),
+            page => page?.ok_or(Error::ResponseTooLarge),
         }
     }
 
+    /// `None` if the first revision's previous values are too large.
     fn read_events(
         &self,
         keys: &Interval<'_>,
         after: u64,
         previous: Previous,
-    ) -> Result<EventPage, ReadError> {
+    ) -> Result<Option<EventPage>, ReadError> {
         let page = self.changes(ChangeQuery {
             after,
             start: keys.start,
@@ -134,15 +138,26 @@ impl ShardStore {
             bytes_max: PAGE_BYTES,
         })?;
         let (mut events, mut bytes, mut through) = (Vec::new(), 0, after);
+        // Where the current revision begins among the events, and the size of its previous values.
+        let (mut first, mut previous_bytes) = (0, 0);
         for change in page.changes {
-            if change.mod_revision > through && bytes >= PAGE_BYTES {
-                return Ok(EventPage { events, through });
+            if change.mod_revision > through {
+                if bytes >= PAGE_BYTES {
+                    return Ok(Some(EventPage { events, through }));
+                }
+                (first, previous_bytes) = (events.len(), 0);
             }
             through = change.mod_revision;
-            let replaced = match previous == Previous::Included && change.version != 1 {
+            let replaced = match previous != Previous::Omitted && change.version != 1 {
                 true => self.version_before(&change.key, through)?,
                 false => None,
             };
+            previous_bytes += replaced.as_ref().map_or(0, |pair| pair.value.len());
+            if matches!(previous, Previous::Within(bytes_max) if previous_bytes > bytes_max) {
+                events.truncate(first);
+                let through = through - 1;
+                return Ok((first > 0).then_some(EventPage { events, through }));
+            }
             let kind = if change.version == 0 {
                 EventType::Delete
             } else {
@@ -156,10 +171,10 @@ impl ShardStore {
             bytes += event.encoded_len();
             events.push(event);
         }
-        Ok(EventPage {
+        Ok(Some(EventPage {
             events,
             through: page.through,
-        })
+        }))
     }
 
     /// A CRC-32C of the pairs that exist at a revision, or now if that is not positive. Reads them all.

@@ -21,6 +21,8 @@ const ALARM_PERCENT: u64 = 75;
 const EVICTION_PERCENT: u64 = 65;
 /// A written byte is held several times over: in the request, the WAL's tail, the memtable and a checkpoint.
 const COPIES: u64 = 8;
+/// Too small for a burst of them to overshoot, so another client's burst does not refuse them.
+const SMALL_WRITE_BYTES: usize = 4 << 10;
 
 /// Bytes that clients may write until the next sample, so that no burst overshoots the limit unseen.
 #[derive(Debug)]
@@ -42,6 +44,7 @@ impl Host {
                 .0
                 .fetch_sub(bytes as i64, Ordering::Relaxed)
                 < 0
+                && bytes > SMALL_WRITE_BYTES
         };
         self.short_of_memory(shard)
             .or_else(|| is_spent().then(|| self.id()))

@@ -56,10 +56,7 @@ impl Host {
     /// Counts a new watch against the host's limit.
     pub fn watch_slot(&self) -> Result<WatchSlot, TooManyWatches> {
         match self.shared.resources.watch_slots.clone().try_acquire_owned() {
-            Ok(permit) => Ok(WatchSlot {
-                _permit: Arc::new(permit),
-                _keys: None,
-            }),
+            Ok(permit) => Ok(WatchSlot::new(permit, self.config().watch.host_watches_max)),
             Err(_) => {
                 self.metrics().refused_watches.inc();
                 Err(TooManyWatches::Count(self.config().watch.host_watches_max))
