@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::condition::Condition;
 use crate::ids::{HostId, Region, Zone};
 use crate::intent::{Intent, Survival};
 use crate::model::Shard;
@@ -82,6 +83,23 @@ impl Placement {
     /// The rules that operators have set.
     pub fn intent(&self) -> &Intent {
         &self.intent
+    }
+
+    /// Whether a change takes a voter off a full host, which stops the shard's writes, and gives up only a spread
+    /// over regions that no goal asks for and that would not survive every region's loss anyway.
+    pub(crate) fn escapes_full_host(&self, shard: &Shard, after: &[HostId]) -> bool {
+        let before = shard.voter_hosts();
+        let is_full = |id: &HostId| {
+            self.host(*id)
+                .is_some_and(|host| host.condition == Condition::Full)
+        };
+        let leaves_full = before.iter().any(|id| !after.contains(id) && is_full(id));
+        let (before, after) = (self.misfit(shard, &before), self.misfit(shard, after));
+        leaves_full
+            && self.rule_of(shard).survive.is_none()
+            && before.region_crowding > 0
+            && after.outside <= before.outside
+            && after.zone_crowding <= before.zone_crowding
     }
 
     /// The rule of a shard. The placement group is spread over regions under any goal.

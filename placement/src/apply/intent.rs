@@ -75,10 +75,13 @@ impl Placement {
         self.supports(ClusterVersion::STANDBYS) && (origin != Origin::Manual || has_rule)
     }
 
-    /// Only repair and drain may bend the survival goal: a voter in the wrong zone is better than none.
+    /// Only repair and drain may bend the survival goal: a voter in the wrong zone is better than none. Without
+    /// a goal, so may a move off a full host.
     pub(crate) fn check_fit(&self, shard: &Shard, after: &[HostId], origin: Origin) -> Result<(), Refusal> {
         let before = shard.voter_hosts();
-        let may_bend = matches!(origin, Origin::Repair | Origin::Drain) || after.len() > before.len();
+        let may_bend = matches!(origin, Origin::Repair | Origin::Drain)
+            || after.len() > before.len()
+            || self.escapes_full_host(shard, after);
         let (before, after) = (self.misfit(shard, &before), self.misfit(shard, after));
         match may_bend || after.is_within(before) || self.rule_of(shard).demands(before, after) {
             true => Ok(()),

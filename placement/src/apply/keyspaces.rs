@@ -128,8 +128,18 @@ impl Placement {
         let mut voters = Vec::from_iter(home.map(|host| host.id));
         for _ in 1..self.rules.replication_factor {
             let free = allowed().filter(|host| !voters.contains(&host.id));
-            let next =
-                free.min_by_key(|host| (host.condition.is_alarm(), self.crowding(host, &voters, &loads)));
+            let next = free.min_by_key(|host| {
+                let (domain, zone, region, load, id) = self.crowding(host, &voters, &loads);
+                (
+                    host.condition.is_alarm(),
+                    domain,
+                    zone,
+                    region,
+                    host.condition,
+                    load,
+                    id,
+                )
+            });
             voters.extend(next.map(|host| host.id));
         }
         voters

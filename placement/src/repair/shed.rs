@@ -1,7 +1,7 @@
 //! Moving voters off hosts that fill up.
 //!
 //! A full voter stops its shard's writes, so shedding begins before the alarm. It moves few replicas at a time, which
-//! lets it stop as soon as the host has room, and it never makes a shard's spread worse.
+//! lets it stop as soon as the host has room, and it never lowers the failures that a shard survives.
 
 use super::enforce::{best_host, hosts_after, replace_voter};
 use super::needs::Need;
@@ -18,9 +18,9 @@ pub(super) fn shed(placement: &Placement, shard: &Shard, room: &Room) -> Option<
         .filter(|(_, host)| is_due(placement, shard, *host, room));
     due.find_map(|(from, host)| {
         let to = best_host(placement, shard, Some(from), room, Origin::Rule)?;
-        let after = placement.misfit(shard, &hosts_after(shard, Some(from), Some(to)));
-        after
-            .is_within(placement.misfit(shard, &shard.voter_hosts()))
+        let after = hosts_after(shard, Some(from), Some(to));
+        let before = placement.misfit(shard, &shard.voter_hosts());
+        (placement.misfit(shard, &after).is_within(before) || placement.escapes_full_host(shard, &after))
             .then(|| Need {
                 origin: Origin::Rule,
                 kind: replace_voter(placement, shard, from, to),

@@ -173,6 +173,38 @@ fn a_full_host_sheds_voters_only_where_the_spread_stays() {
 }
 
 #[test]
+fn a_full_host_alone_in_a_second_region_sheds_its_voters() {
+    let mut cluster = Cluster::geo(1, 1, 1);
+    for region in ["g1", "g1", "g2"] {
+        cluster.add_host_in(region);
+        cluster.settle();
+    }
+    assert!(voters(cluster.first()).contains(&4));
+    cluster.set_condition(4, Condition::Full);
+    cluster.settle();
+    assert_eq!(voters(cluster.first()), [1, 2, 3].into());
+}
+
+#[test]
+fn a_new_keyspace_prefers_a_sound_host_to_a_tight_one_with_fewer_replicas() {
+    let mut cluster = Cluster::geo(1, 1, 1);
+    for _ in 0..3 {
+        cluster.add_host_in("g1");
+        cluster.settle();
+    }
+    let idle = (1..=4)
+        .find(|host| !voters(cluster.first()).contains(host))
+        .unwrap();
+    cluster.set_condition(idle, Condition::Tight);
+    cluster.apply(Command::ChangeKeyspace {
+        change: KeyspaceChange::Create(Keyspace::named("k")),
+        now_ms: 0,
+    });
+    let (shard, _) = cluster.placement.keyspaces().next().unwrap();
+    assert!(!voters(shard).contains(&idle));
+}
+
+#[test]
 fn repair_needs_room_for_the_shard_and_no_more() {
     let mut cluster = Cluster::geo(3, 3, 1);
     cluster.crash(HostId(3));

@@ -35,7 +35,8 @@ const PHRASES: &[(&str, &str)] = &[
     (
         ": what is merely down may come back",
         ". Restart the hosts that are down, and the shard resumes without loss. If they are lost, wait until \
-         `godwit admin hosts` shows them as dead (see `godwit admin limits --dead-after`), and try again",
+         `godwit admin hosts` shows them as dead (see `godwit admin limits --dead-after`), and try again. \
+         If the placement group has lost its quorum too, begin with `godwit admin recover --all --dry-run`",
     ),
     ("to be nearer,", "to be nearer to its clients,"),
     ("to keep within a host's part of the accesses", "to balance load"),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::proto::SecurityMode;
 use client::{AdminClient, AdminError};
 use placement::auth::{Mode, Realm};
-use placement::{ReadRule, SavedPolicy, Settings};
+use placement::{Origin, ReadRule, SavedPolicy, Settings};
 use tokio::time::{Instant, sleep};
 
 use super::error::{BackupError, listed};
@@ -179,6 +179,12 @@ impl Cluster<'_> {
             .iter()
             .all(|rule| rule.regions.is_empty())
         {
+            return Ok(());
+        }
+        if policy.limits.paused.contains(&Origin::Rule) {
+            warn(
+                "moves by rule are paused, so keys may be written outside their regions until `godwit admin resume rule`",
+            );
             return Ok(());
         }
         to_stderr("waiting until the shards are in their regions");

@@ -150,7 +150,7 @@ impl AlarmKind {
             }
             Self::NoSpace => {
                 "Writes that add data are refused. Free or add disk space, add a host, or delete keys and \
-                 compact. Replicas leave by themselves only if they stay as spread over zones and regions; \
+                 compact. Replicas leave by themselves only if each shard then survives the same failures; \
                  `godwit admin drain HOST` moves the rest."
             }
             Self::NoMemory => {
