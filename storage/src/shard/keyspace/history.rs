@@ -10,6 +10,7 @@ use prost::Message;
 
 use super::{Error, Interval};
 use crate::shard::machine::State;
+use crate::shard::mvcc::read_ahead::PageReader;
 use crate::shard::{ChangeQuery, ReadError, Rules, ShardStore};
 
 const PAGE_ROWS: usize = 8_192;
@@ -185,8 +186,9 @@ impl ShardStore {
             let keys = inner.state.keys.live_range_at(&[], None, at);
             keys.map(|(key, revision)| inner.locate(key, revision)).collect()
         };
+        let mut reader = PageReader::new(&self.shared, versions.len(), None);
         versions.into_iter().try_fold(0, |hash, version| {
-            let pair = KeyValue::from(version.version(&self.shared)?);
+            let pair = KeyValue::from(reader.read(version)?);
             Ok(crc32c::crc32c_append(hash, &pair.encode_to_vec()))
         })
     }

@@ -16,7 +16,7 @@ use crate::shard::record::{Kind, Row, split_row_key, unseal};
 use crate::shard::store::Shared;
 
 /// A shorter page is unlikely to be followed by others.
-const PAGE_ROWS_MIN: usize = 128;
+const PAGE_ROWS_MIN: usize = 32;
 
 /// Reads the versions of one page. The shard's lock must not be held.
 pub(crate) struct PageReader<'a> {

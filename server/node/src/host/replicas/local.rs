@@ -244,6 +244,7 @@ impl Host {
         replica: ReplicaId,
     ) -> Result<(), ReplicaError> {
         let raft = self.raft().ok_or(ReplicaError::NoCluster)?;
+        let mut store = None;
         if shard == ShardId::PLACEMENT {
             if self
                 .placement()
@@ -257,7 +258,7 @@ impl Host {
                 .get(&shard)
                 .is_some_and(|local| local.group.replica() == replica)
             {
-                shards.remove(&shard);
+                store = shards.remove(&shard).map(|local| local.store);
                 self.shared.replicas.neighbours.go(shard);
                 if let Some(profiler) = self.profiler() {
                     profiler.retire(shard);
@@ -265,6 +266,8 @@ impl Host {
             }
         }
         raft.destroy_replica(shard, replica).await?;
+        // Freeing a large index would hold up a worker of the runtime.
+        self.env().blocking(move || drop(store)).await;
         Ok(self.folder().remove_replica(shard, replica, self.failpoints())?)
     }
 
