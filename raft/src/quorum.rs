@@ -115,14 +115,17 @@ mod tests {
     async fn a_follower_that_is_left_with_its_leader_among_five_loses_contact() {
         let mut cluster = Cluster::start_hosts(5, |host, _| match host {
             5 => long_lease(),
-            _ => options(),
+            _ => RaftOptions {
+                hibernate_after: Duration::ZERO,
+                ..options()
+            },
         })
         .await;
         let (leader, follower) = (cluster.leader().await.clone(), cluster.groups[4].clone());
         until("it is in contact", || follower.is_in_contact().then_some(())).await;
         for group in cluster.groups.clone() {
             if ![leader.replica(), follower.replica()].contains(&group.replica()) {
-                cluster.lose(&group).await;
+                cluster.kill(&group).await;
             }
         }
         until("contact is lost", || (!follower.is_in_contact()).then_some(())).await;

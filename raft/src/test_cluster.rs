@@ -56,6 +56,8 @@ struct Peer {
     host: Arc<OnceLock<RaftHost>>,
     /// Cancelled: its streams stay open, and nothing comes through.
     silence: CancellationToken,
+    /// Cancelled: the streams to it are closed.
+    killed: CancellationToken,
 }
 
 /// How one host reaches the others.
@@ -69,12 +71,17 @@ impl Connector for Way {
         let peer = self.net.peers.lock().unwrap().get(&address).cloned();
         let (net, own_silence) = (self.net.clone(), self.silence.clone());
         Box::pin(async move {
-            let Peer { host, silence } = peer.ok_or(io::ErrorKind::ConnectionRefused)?;
+            let Peer {
+                host,
+                silence,
+                killed,
+            } = peer.ok_or(io::ErrorKind::ConnectionRefused)?;
             let (near, left) = duplex(1 << 20);
             let (right, mut far) = duplex(1 << 20);
             tokio::spawn(async move {
                 let (left, right) = (split(left), split(right));
                 let carrying = try_join(net.carry(left.0, right.1), net.carry(right.0, left.1));
+                let carrying = killed.run_until_cancelled(carrying);
                 let carrying = silence.run_until_cancelled(carrying);
                 if own_silence
                     .run_until_cancelled(carrying)
@@ -157,7 +164,12 @@ impl Cluster {
             let group = host.open_group(start).await.expect("it opens");
             assert!(!group.is_voter(), "an empty replica has no vote");
             let host = Arc::new(OnceLock::from(host));
-            let peer = Peer { host, silence };
+            let killed = CancellationToken::new();
+            let peer = Peer {
+                host,
+                silence,
+                killed,
+            };
             net.peers.lock().unwrap().insert(number.to_string(), peer);
             stores.push(store);
             groups.push(group);
@@ -213,6 +225,13 @@ impl Cluster {
         self.net.peers.lock().unwrap().remove(&host.to_string());
         self.groups.retain(|other| other.replica() != group.replica());
         group.raft_host().shutdown().await;
+    }
+
+    /// Like [`Self::lose`], and closes the streams that others have opened to it, as the end of a process does.
+    pub(crate) async fn kill(&mut self, group: &Group) {
+        let host = group.raft_host().identity().host;
+        self.net.peers.lock().unwrap()[&host.to_string()].killed.cancel();
+        self.lose(group).await;
     }
 
     pub(crate) async fn end(self) {
