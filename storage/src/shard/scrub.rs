@@ -20,6 +20,8 @@ use super::store::{Inner, ShardStore};
 
 /// Keys that are taken from the index under one lock.
 const PIECE: usize = 256;
+/// Rows that are read in the file's order, in one pass over it. Their locations take about 16 MiB.
+const PASS_ROWS: usize = 512 * PIECE;
 
 /// Where a scrub was asked for, and the state there but for the values of its rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -108,22 +110,23 @@ impl ShardStore {
 
     /// Reads everything that was visible at the point. Takes as long as reading all rows; entries are applied meanwhile.
     pub fn scrub(&self, point: &ScrubPoint) -> Result<Scrubbed, ScrubError> {
-        let (mut start, mut keys, mut sum) = (Vec::new(), 0_u64, 0_u64);
-        loop {
-            let piece = self.shared.read().scrub_piece(&start, point)?;
-            let is_last = piece.len() < PIECE;
-            for located in piece {
-                let (key, revision) = (located.key.clone(), located.revision);
-                let row = located.read_stored().map_err(ScrubError::Unreadable)?;
-                let head = Head::new(revision, &row);
+        let (mut next, mut keys, mut sum) = (Some(Vec::new()), 0_u64, 0_u64);
+        while next.is_some() {
+            let mut pass = Vec::new();
+            while let Some(start) = next.as_ref().filter(|_| pass.len() < PASS_ROWS) {
+                let piece = self.shared.read().scrub_piece(start, point)?;
+                next = piece.get(PIECE - 1).map(|last| [&last.key[..], &[0]].concat());
+                pass.extend(piece);
+            }
+            pass.sort_unstable_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
+            let mut block = Vec::new();
+            for located in pass {
+                let row = located.read_through(&mut block).map_err(ScrubError::Unreadable)?;
+                let head = Head::new(located.revision, &row);
                 if head.is_live() {
                     keys += 1;
-                    sum = sum.wrapping_add(head_fingerprint(&key, &head));
+                    sum = sum.wrapping_add(head_fingerprint(&located.key, &head));
                 }
-                start = [&key[..], &[0]].concat();
-            }
-            if is_last {
-                break;
             }
         }
         if sum != point.rows {

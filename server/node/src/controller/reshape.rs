@@ -16,8 +16,6 @@ use crate::control::{
 
 /// How long hosts may copy ahead before a split is ordered all the same: then the new shard waits for what is missing.
 const STAGE_PATIENCE_MS: u64 = 120_000;
-/// A merge starts this long before its proposal expires, however much is copied by then.
-const START_MARGIN_MS: u64 = 10_000;
 /// How long a host may take to say how far it has copied.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long the replicas of a frozen shard are polled, before that is left to the regular rounds.
@@ -91,16 +89,14 @@ impl Controller {
     }
 
     /// Whether `command` would start a merge for which hosts are still copying ahead. Until it starts, a merge can be
-    /// cancelled or superseded at no cost.
+    /// cancelled, superseded or left to expire at no cost. Afterwards both shards pause for whatever is left to copy.
     pub(super) async fn is_staging_merge(&self, migration: &Migration, command: &Command) -> bool {
         let starts = matches!(command, Command::Advance(step) if step.next == MigrationState::Freezing);
         let Some(plan) = migration.merge.as_ref().filter(|_| starts) else {
             return false;
         };
         // Watches and splits of earlier releases would misread the copied rows after a rollback.
-        if !self.supports(ClusterVersion::LOCALITY)
-            || self.clock.now_ms().saturating_add(START_MARGIN_MS) >= migration.expires_ms
-        {
+        if !self.supports(ClusterVersion::LOCALITY) {
             return false;
         }
         let hosts: Vec<HostId> = plan.replicas.values().map(|placed| placed.host).collect();

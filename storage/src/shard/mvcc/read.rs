@@ -454,15 +454,7 @@ impl Located {
         Ok(row)
     }
 
-    /// The same without the cache of rows: what lies in the file comes from there.
-    pub(crate) fn read_stored(self) -> Result<Row, ReadError> {
-        match self.place {
-            Place::Memory(row) => Ok(row),
-            Place::File(view) => read_row(&view, self.revision, &self.key),
-        }
-    }
-
-    /// Like [`Self::read_stored`], for versions in the file's order. `block` keeps the last block between calls.
+    /// The same without the row cache, for versions in the file's order. `block` keeps the last block between calls.
     pub(crate) fn read_through(&self, block: &mut Vec<StoredRow>) -> Result<Row, ReadError> {
         let view = match &self.place {
             Place::Memory(row) => return Ok(row.clone()),

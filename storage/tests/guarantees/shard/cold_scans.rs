@@ -8,6 +8,7 @@ use storage::shard::keyspace::PinnedPair;
 use storage::shard::{RowCache, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
 
+use super::scrub::scrub;
 use super::support::{apply, checkpoint, create, identity, open_session, options, put};
 
 const KEYS: u64 = 4_000;
@@ -62,5 +63,8 @@ fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
         );
         let imaged = disk.stats().bytes_read - scanned;
         assert!(imaged <= 40 * MISS_BYTES, "{imaged}");
+        assert_eq!(scrub(&store).unwrap().keys, KEYS);
+        let scrubbed = disk.stats().bytes_read - scanned - imaged;
+        assert!(scrubbed <= 40 * MISS_BYTES, "{scrubbed}");
     }
 }

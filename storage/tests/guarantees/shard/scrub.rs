@@ -21,7 +21,7 @@ fn ask(store: &ShardStore, id: u64) -> ScrubPoint {
     point
 }
 
-fn scrub(store: &ShardStore) -> Result<Scrubbed, ScrubError> {
+pub(super) fn scrub(store: &ShardStore) -> Result<Scrubbed, ScrubError> {
     store.scrub(&ask(store, 1))
 }
 

@@ -46,7 +46,7 @@ use crate::variant::name_of;
 /// A manual proposal that could not start after this long is rejected.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
 /// The same for a merge, whose hosts copy ahead before it starts.
-const MERGE_PROPOSAL_LIFE_MS: u64 = 130_000;
+const MERGE_PROPOSAL_LIFE_MS: u64 = 600_000;
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call waits for a majority's word that this host's placement replica misses nothing. With the
 /// default settings an election is shorter.
