@@ -34,8 +34,9 @@ const PHRASES: &[(&str, &str)] = &[
     ),
     (
         ": what is merely down may come back",
-        ". Restart the hosts that are down, and the shard resumes without loss. If they are lost, wait until \
-         `godwit admin hosts` shows them as dead (see `godwit admin limits --dead-after`), and try again. \
+        ". A shard that serves needs no recovery. If its hosts are down, restart them, and it resumes without loss. \
+         If they are lost, wait until `godwit admin hosts` shows them as dead (see `godwit admin limits --dead-after`), \
+         and try again. \
          If the placement group has lost its quorum too, begin with `godwit admin recover --all --dry-run`",
     ),
     ("to be nearer,", "to be nearer to its clients,"),

@@ -162,10 +162,24 @@ impl Operator<'_> {
             })
             .await;
         let shards = reply.map_err(self.failed())?.shards;
-        match args.shard {
-            Some(shard) if shards.is_empty() => Err(VerbError::NoShard(shard)),
+        match (args.shard, &shards[..]) {
+            (Some(shard), []) => Err(VerbError::NoShard(shard)),
+            (Some(_), [shard]) if shard.start.is_empty() && shard.end.is_empty() => {
+                let keyspace = self.keyspace_shard(shard_id).await?;
+                Ok(keyspace.unwrap_or(Listing::Shards(shards)))
+            }
             _ => Ok(Listing::Shards(shards)),
         }
+    }
+
+    /// Only the list of all shards names the keyspaces.
+    async fn keyspace_shard(&self, shard_id: u64) -> Result<Option<Listing>, VerbError> {
+        let reply = self.calls.shards(ShardsRequest::default()).await;
+        let keyspaces = reply.map_err(self.failed())?.keyspaces;
+        Ok(keyspaces.into_iter().find_map(|keyspace| {
+            let (name, shard) = (keyspace.name, keyspace.shard?);
+            (shard.shard_id == shard_id).then_some(Listing::KeyspaceShard { name, shard })
+        }))
     }
 
     /// Asks every host that is not gone for good; one that does not answer is listed as silent.

@@ -138,6 +138,9 @@ async fn connect_until_deadline(connect: &ConnectArgs, config: ClientConfig) -> 
     let addresses = addresses(connect);
     match Client::connect(config).await {
         Ok(client) => Ok(client),
+        Err(ConnectError::Unreachable { .. }) if probe::lacks_cluster(connect).await => {
+            Err(VerbError::NotInitialized { addresses })
+        }
         Err(ConnectError::Unreachable { .. }) if probe::lacks_shards(connect).await => {
             Err(VerbError::NoShardsYet)
         }

@@ -54,6 +54,10 @@ pub(super) enum Listing {
         usage: BTreeMap<u64, UsageReply>,
     },
     Shards(Vec<ShardStatus>),
+    KeyspaceShard {
+        name: String,
+        shard: ShardStatus,
+    },
     /// What the hosts that answered said, and those that did not.
     Replicas {
         replicas: Vec<ReplicaState>,
@@ -112,7 +116,8 @@ impl Listing {
             Self::Hosts { hosts, .. } if hosts.is_empty() => "no hosts".to_owned(),
             Self::Hosts { hosts, usage } => hosts_text(hosts, usage),
             Self::Shards(shards) if shards.is_empty() => "no shards yet".to_owned(),
-            Self::Shards(shards) => shards_text(shards),
+            Self::Shards(shards) => shards_text(shards, None),
+            Self::KeyspaceShard { name, shard } => shards_text(std::slice::from_ref(shard), Some(name)),
             Self::Replicas { replicas, silent } => replicas_text(replicas, silent),
             Self::Scrubbed(shards) if shards.is_empty() => "no shards yet".to_owned(),
             Self::Scrubbed(shards) => scrubbed_text(shards),
@@ -160,6 +165,9 @@ impl Listing {
                 json!({ "hosts": documents::each(hosts, host) })
             }
             Self::Shards(shards) => json!({ "shards": documents::each(shards, documents::shard) }),
+            Self::KeyspaceShard { name, shard } => {
+                json!({ "shards": [documents::shard(shard)], "keyspace": name })
+            }
             Self::Replicas { replicas, silent } => json!({
                 "replicas": documents::each(replicas, documents::replica_state),
                 "silent_hosts": documents::each(silent, documents::silent_host),
@@ -256,7 +264,7 @@ fn hosts_text(hosts: &[HostStatus], usage: &BTreeMap<u64, UsageReply>) -> String
     text::table(columns, hosts.iter().map(row))
 }
 
-fn shards_text(shards: &[ShardStatus]) -> String {
+fn shards_text(shards: &[ShardStatus], keyspace: Option<&str>) -> String {
     let columns = [
         numbers("shard"),
         words("range"),
@@ -270,7 +278,7 @@ fn shards_text(shards: &[ShardStatus]) -> String {
         let affinities = shard.affinities.iter();
         [
             shard.shard_id.to_string(),
-            text::range(&shard.start, &shard.end),
+            text::contents(shard, keyspace),
             format!("{}.{}", shard.r#gen, shard.conf_ver),
             id(shard.home),
             replicas(&shard.replicas),

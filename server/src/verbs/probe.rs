@@ -130,15 +130,27 @@ pub(super) async fn no_cluster(connect: &ConnectArgs) -> VerbError {
         }
     }
     sleep(JOIN_GRACE).await;
-    let statuses = join_all(connect.connect.iter().map(|address| direct_status_of(address))).await;
-    if statuses
-        .iter()
-        .all(|status| status.as_ref().is_ok_and(|status| status.cluster_id.is_empty()))
-    {
+    if uninitialized_hosts(connect).await == connect.connect.len() {
         return VerbError::NotInitialized { addresses };
     }
     notice(format!("still waiting for a shard map from {addresses}"));
     std::future::pending().await
+}
+
+/// How many of the hosts answer that they belong to no cluster; 0 if another belongs to one.
+async fn uninitialized_hosts(connect: &ConnectArgs) -> usize {
+    let statuses = join_all(connect.connect.iter().map(|address| direct_status_of(address))).await;
+    let answers = Vec::from_iter(statuses.into_iter().flatten());
+    match answers.iter().all(|status| status.cluster_id.is_empty()) {
+        true => answers.len(),
+        false => 0,
+    }
+}
+
+/// Whether the hosts that are running wait for `godwit init`.
+pub(super) async fn lacks_cluster(connect: &ConnectArgs) -> bool {
+    let counted = timeout(DIAGNOSIS_TIMEOUT, Box::pin(uninitialized_hosts(connect))).await;
+    matches!(counted, Ok(1..))
 }
 
 /// Whether the controller has created no shards yet. The SDK reports only the address that it tried last,

@@ -5,6 +5,7 @@
 
 use std::{fmt::Write as _, time::Duration};
 
+use client::proto::ShardStatus;
 use comfy_table::{CellAlignment, LineStyle, Table, TableStyle};
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -115,6 +116,14 @@ pub(super) fn range(start: &[u8], end: &[u8]) -> String {
         }
     };
     format!("[{}, {})", bound(start, "start"), bound(end, "end"))
+}
+
+/// What a shard holds: a keyspace, or a range of native keys.
+pub(super) fn contents(shard: &ShardStatus, keyspace: Option<&str>) -> String {
+    keyspace.map_or_else(
+        || range(&shard.start, &shard.end),
+        |name| format!("keyspace {name}"),
+    )
 }
 
 /// Milliseconds since 1970 as date and time, UTC. 0, which stands for "not yet", is nothing.

@@ -164,7 +164,10 @@ async fn refusals_name_the_cause_and_the_limit() {
         ("no earlier model", "g model rollback"),
         ("no host 9", "g admin cordon h9"),
         ("no host 9", "g admin home 1 --to 9"),
-        ("Restart the hosts that are down", "g admin recover 1 --unsafe"),
+        (
+            "A shard that serves needs no recovery",
+            "g admin recover 1 --unsafe",
+        ),
     ] {
         sh.expect(1, message, script);
     }
@@ -196,6 +199,12 @@ fn a_missing_cluster_or_file_is_reported_without_waiting_for_the_deadline() {
         "run `godwit init`",
         "retry g admin status; g kv get k --deadline-ms 600000",
     );
+    sh.run(&format!(
+        "blames_no_init() {{ [[ $(g kv put k v --deadline-ms 300 --connect {},{} 2>&1) == *'run `godwit init`'* ]]; }}
+         retry blames_no_init",
+        sh.connect,
+        free_address()
+    ));
     sh.run("g init --hosts 3");
     sh.run(&format!(
         "blames_init() {{ [[ $(g kv put k v --deadline-ms 300 --connect {},{} 2>&1) == *'init --hosts'* ]]; }}

@@ -91,10 +91,7 @@ fn report(hot: &[(&ShardStatus, Rates, Option<&str>)], silent: &[SilentHost], in
             format!("{:.1}", rates.reads),
             format!("{:.1}", rates.writes),
             text::bytes(rates.bytes as u64),
-            keyspace.map_or_else(
-                || text::range(&shard.start, &shard.end),
-                |name| format!("keyspace {name}"),
-            ),
+            text::contents(shard, *keyspace),
         ]
     });
     let table = match hot {

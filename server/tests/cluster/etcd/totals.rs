@@ -2,6 +2,7 @@
 
 use client::proto::overview_client::OverviewClient;
 use client::proto::{AccessCountsRequest, ShardsRequest};
+use serde_json::Value;
 
 use super::support::{Served, write};
 use crate::http::fetch;
@@ -21,7 +22,10 @@ async fn all_views_count_the_accesses_of_every_api() {
     assert_eq!(keyspace.name, "default");
     let hot = admin.shard_loads_of(address).await.unwrap().shards;
     let writes = Vec::from_iter(hot.iter().map(|it| (it.shard_id, it.writes)));
-    assert_eq!(writes, [(1, 2), (keyspace.shard.as_ref().unwrap().shard_id, 1)]);
+    let shard = keyspace.shard.as_ref().unwrap().shard_id;
+    assert_eq!(writes, [(1, 2), (shard, 1)]);
+    let names = [1, shard].map(|id| served.run(&format!("admin shards {id}")).unwrap()["keyspace"].take());
+    assert_eq!(names, [Value::Null, "default".into()]);
 
     let total: u64 = hot.iter().map(|it| it.reads + it.writes).sum();
     let top = admin.load_of(address).await.unwrap().origins;
