@@ -133,7 +133,7 @@ const MUTANTS: [Mutant; 57] = [
     of("B14", &[SIMULATED]),
     of(
         "B15",
-        &[SIMULATED, only(&[FaultClass::StepCrash, FaultClass::Crash])],
+        &[only(&[FaultClass::StepCrash, FaultClass::Crash]), SIMULATED],
     ),
     of("B16", &[SIMULATED]),
     of("B17", &[SIMULATED]),
@@ -141,8 +141,8 @@ const MUTANTS: [Mutant; 57] = [
     of(
         "B19",
         &[
-            SIMULATED,
             only(&[FaultClass::BitRot, FaultClass::Crash]),
+            SIMULATED,
             run("bit-rot,kill-all", 90),
         ],
     ),
@@ -161,8 +161,8 @@ const MUTANTS: [Mutant; 57] = [
     of(
         "B27",
         &[
-            SIMULATED,
             only(&[FaultClass::Hold, FaultClass::Partition, FaultClass::TransferStorm]),
+            SIMULATED,
         ],
     ),
     of("B28", &[SIMULATED]),

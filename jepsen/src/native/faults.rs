@@ -34,7 +34,7 @@ const CUT_MOMENT: u64 = 128;
 const COUNTERS: u64 = 2048;
 
 /// A clock slower than this stands still; one faster than this overflows within a day.
-const PPM_LIMITS: std::ops::RangeInclusive<i64> = -900_000..=100_000_000;
+const PPM_LIMITS: std::ops::RangeInclusive<i64> = -999_000..=100_000_000;
 
 /// What happens to writes that were not synced yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,11 +2,13 @@
 
 #![allow(clippy::unwrap_used)]
 
+use std::ffi::OsString;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use jepsen::native::{Clock, FaultControl, compile_faults};
 use jepsen::simulate::{Campaign, Summary};
 
 const JOBS: usize = 2;
@@ -116,8 +118,9 @@ fn the_commit_protocol_keeps_its_invariants() {
 }
 
 /// The beginning of what a schedule says, down to every state of every replica. The rest is not compared.
-fn trace(seed: u64) -> Vec<u8> {
+fn trace(seed: u64, environment: &[(&str, OsString)]) -> Vec<u8> {
     let mut schedule = Command::new(env!("CARGO_BIN_EXE_jepsen"))
+        .envs(environment.iter().cloned())
         .args(["simulate", "--json", "--seed", &seed.to_string()])
         // openraft's own lines show the machine's clock.
         .env("RUST_LOG", "info,openraft=off,jepsen::states=trace")
@@ -135,10 +138,16 @@ fn trace(seed: u64) -> Vec<u8> {
 /// The lines that are compared: the forming of the cluster and its first seconds under faults.
 const LINES: usize = 2_000;
 
-/// h2 forgets streams that were reset by the machine's clock, a second after: a build as slow as the tests' may differ
-/// from itself from there on. The program of `jepsen mutants` is fast enough to be compared whole.
+/// h2 forgets a reset stream after one second of the machine's clock, which would make a trace depend on the machine's
+/// load. So that clock runs a thousand times slower here.
 #[test]
 fn a_seed_gives_the_same_trace_in_two_processes() {
+    let directory = tempfile::tempdir().unwrap();
+    let library = compile_faults(directory.path()).unwrap();
+    let faults = FaultControl::open(&directory.path().join("faults")).unwrap();
+    faults.set_monotonic_clock(Clock::Rate { ppm: -999_000 }).unwrap();
+    let environment = faults.environment(&library, directory.path());
+    let trace = |seed| trace(seed, &environment);
     for seed in [11, 12, 13] {
         let states = trace(seed);
         assert!(
@@ -150,6 +159,7 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
         assert!(states == again, "seed {seed} has two traces");
     }
     assert!(trace(11) != trace(12), "two seeds have one trace");
+    assert!(faults.counters().unwrap().clock_bent > 0);
 }
 
 #[test]
