@@ -18,6 +18,7 @@
 //! - When a host is lost, those that it led stand for election as ever (`failover.rs`). One that only falls silent is noticed
 //!   when the streams to it are given up, or by the first request that comes to another host.
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use openraft_rt::Instant;
 use placement::{HostId, ShardId};
@@ -39,10 +40,11 @@ const PATIENCE_HEARTBEATS: u32 = 2;
 /// Entries that a leader which leads on sends at once to find out what another has: openraft's `MAX_ENTRIES_PER_PROBE`.
 const LOG_MAX: u64 = 8;
 
-/// Groups that begin to hibernate in one part of a heartbeat.
-const STOPS_MAX: usize = 16;
-/// Those among them that need a checkpoint first. At this rate the groups that a host leads among 4,096 shards on
-/// three hosts hibernate within a minute of a load.
+/// Hibernations that a host has in progress, so that a slower cluster begins fewer. One that times out stops the
+/// followers only to start them again, and hundreds of those a second would sustain an overload.
+pub(crate) const STOPS_MAX: usize = 16;
+/// Those that begin with a checkpoint, in one part of a heartbeat. At this rate the groups that a host leads among
+/// 4,096 shards on three hosts hibernate within a minute of a load.
 const PURGES_MAX: usize = 2;
 /// Groups that are woken for a returned host in one part of a heartbeat.
 const WAKES_MAX: usize = 4;
@@ -50,14 +52,16 @@ const WAKES_MAX: usize = 4;
 /// Spreads the hibernation of many groups over time.
 #[derive(Default)]
 pub(crate) struct Budget {
-    stops: usize,
     purges: usize,
 }
 
 impl Budget {
     /// Begins to hibernate a group that is led here, if it is due and there is room. Whether it has begun.
     pub(crate) fn try_hibernate(&mut self, host: &RaftHost, group: &Group) -> bool {
-        let Some(order) = (self.stops < STOPS_MAX).then(|| due(host, group)).flatten() else {
+        let Ok(slot) = host.hibernations().clone().try_acquire_owned() else {
+            return false;
+        };
+        let Some(order) = due(host, group) else {
             return false;
         };
         let needs_purge = order.absent.is_empty() && !group.registered().core.see(has_short_log);
@@ -65,8 +69,8 @@ impl Budget {
             return false;
         }
         self.purges += usize::from(needs_purge);
-        self.stops += 1;
-        drop(host.env().spawn(lead(host.clone(), group.clone(), order)));
+        let leading = lead(host.clone(), group.clone(), order);
+        drop(host.env().spawn(leading.map(|()| drop(slot))));
         true
     }
 }
@@ -184,7 +188,7 @@ async fn lead(host: RaftHost, group: Group, order: HibernationOrder) {
             vote: Some(convert::vote_to_proto(&end.vote)),
             last: Some(convert::log_id_to_proto(&end.last)),
         });
-        let patience = host.options().heartbeat * PATIENCE_HEARTBEATS;
+        let patience = host.options().heartbeat * PATIENCE_HEARTBEATS + host.congestion().slack();
         let member = (member, HostId(on));
         let answer = host
             .ask(group.id().0, replica.replica, member, order, patience)
@@ -304,6 +308,38 @@ mod tests {
             }
             assert_eq!(cluster.write(leader).await, term, "no election");
         }
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_congested_leader_waits_longer_for_its_followers_to_stop() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        cluster.write(leader).await;
+        let heartbeat = options().heartbeat;
+        cluster.delay(heartbeat * PATIENCE_HEARTBEATS * 3 / 5);
+        let all_hibernate = || {
+            let congest = |group: &Group| group.raft_host().congestion().observe(Duration::MAX, heartbeat);
+            cluster.groups.iter().for_each(congest);
+            cluster.groups.iter().all(Group::hibernates).then_some(())
+        };
+        until("all hibernate", all_hibernate).await;
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn no_hibernation_begins_while_too_many_are_in_progress() {
+        let cluster = Cluster::start().await;
+        let leader = cluster.leader().await;
+        let host = leader.raft_host();
+        let in_progress = host.hibernations().acquire_many(STOPS_MAX as u32).await;
+        cluster.write(leader).await;
+        let unused = Duration::from_millis(300) + host.options().hibernate_after;
+        let is_long_unused = || (leader.registered().core.unused_for() > unused).then_some(());
+        until("it has not been used for long", is_long_unused).await;
+        assert!(!leader.hibernates());
+        drop(in_progress);
+        cluster.hibernates().await;
         cluster.end().await;
     }
 

@@ -128,6 +128,7 @@ pub(crate) struct Shared {
     activity: Arc<Activity>,
     congestion: Congestion,
     elections: Semaphore,
+    hibernations: Arc<Semaphore>,
     has_short_lease: AtomicBool,
     lease_upkeep: Upkeep,
 }
@@ -156,6 +157,7 @@ impl RaftHost {
             activity: Arc::default(),
             congestion: Congestion::default(),
             elections: Semaphore::new(QUEUED_ELECTIONS_MAX),
+            hibernations: Arc::new(Semaphore::new(crate::hibernation::STOPS_MAX)),
             has_short_lease: AtomicBool::new(false),
             lease_upkeep: Upkeep::default(),
         };
@@ -283,6 +285,10 @@ impl RaftHost {
 
     pub(crate) fn elections(&self) -> &Semaphore {
         &self.shared.elections
+    }
+
+    pub(crate) fn hibernations(&self) -> &Arc<Semaphore> {
+        &self.shared.hibernations
     }
 
     /// Lets voters replace a silent leader after its lease, instead of after `election_max`. To be called
