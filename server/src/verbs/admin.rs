@@ -33,6 +33,8 @@ use crate::serve::SystemClock;
 const LOOK: &str = "godwit admin migrations --all";
 const LOOK_AT_HOSTS: &str = "godwit admin hosts";
 const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// `--wait` says so if its migration has not started after this long.
+const NOT_STARTED_NOTICE: Duration = Duration::from_secs(5);
 
 /// Makes the call and prints its answer.
 pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
@@ -264,11 +266,23 @@ impl Operator<'_> {
             limit: u32::MAX,
         };
         let unknown = |cause| VerbError::Unconfirmed { cause, look: LOOK };
+        let mut notice_at = Some(tokio::time::Instant::now() + NOT_STARTED_NOTICE);
         loop {
             tokio::time::sleep(MIGRATION_POLL_INTERVAL).await;
             let reply = self.calls.migrations(request).await;
             let known = reply.map_err(|error| unknown(error.to_string()))?.migrations;
             match known.iter().find(|migration| migration.migration_id == id) {
+                Some(migration) if migration.state == "Proposed" => {
+                    if notice_at
+                        .take_if(|at| *at <= tokio::time::Instant::now())
+                        .is_some()
+                    {
+                        crate::output::notice(format!(
+                            "migration {id} has not started: it waits for a host that is down, a limit, or rows that \
+                             are copied ahead. `godwit admin cancel {id}` ends it"
+                        ));
+                    }
+                }
                 Some(migration) if migration.ended_ms == 0 => {}
                 Some(migration) if migration.state == "Done" => {
                     // A shard's only replica moves in two migrations; the end of the first proposes the second.

@@ -20,8 +20,8 @@ use super::store::{Inner, ShardStore};
 
 /// Keys that are taken from the index under one lock.
 const PIECE: usize = 256;
-/// Rows that are read in the file's order, in one pass over it. Their locations take about 16 MiB.
-const PASS_ROWS: usize = 512 * PIECE;
+/// Memory for the keys and locations of the rows that are read in the file's order, in one pass over it.
+const PASS_BYTES: usize = 16 << 20;
 
 /// Where a scrub was asked for, and the state there but for the values of its rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -112,10 +112,11 @@ impl ShardStore {
     pub fn scrub(&self, point: &ScrubPoint) -> Result<Scrubbed, ScrubError> {
         let (mut next, mut keys, mut sum) = (Some(Vec::new()), 0_u64, 0_u64);
         while next.is_some() {
-            let mut pass = Vec::new();
-            while let Some(start) = next.as_ref().filter(|_| pass.len() < PASS_ROWS) {
+            let (mut pass, mut bytes) = (Vec::new(), 0);
+            while let Some(start) = next.as_ref().filter(|_| bytes < PASS_BYTES) {
                 let piece = self.shared.read().scrub_piece(start, point)?;
                 next = piece.get(PIECE - 1).map(|last| [&last.key[..], &[0]].concat());
+                bytes += size_of_val(&piece[..]) + piece.iter().map(|row| row.key.len()).sum::<usize>();
                 pass.extend(piece);
             }
             pass.sort_unstable_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));

@@ -17,6 +17,8 @@ use crate::config::HostConfig;
 
 /// The most that is copied to undo a cut.
 const ABSORBED_BYTES_MAX: u64 = 8 << 20;
+/// How long a merge of any size may wait for its hosts to copy ahead.
+pub(crate) const MERGE_PROPOSAL_LIFE_MS: u64 = 600_000;
 /// Between two rounds, unless a window is shorter.
 const ROUND_PAUSE_MS: u64 = 5_000;
 /// Pairs that are worked on at once.
@@ -109,7 +111,12 @@ impl Controller {
                 let shard = if shard == lower.id { lower } else { upper };
                 let (policy, why) = cause.describe();
                 let text = format!("merging {} and {}: {why}", lower.id, upper.id);
-                proposals.push(self.reshaping(&state, shard, kind, Origin::Rule, policy, text));
+                let mut proposal = self.reshaping(&state, shard, kind, Origin::Rule, policy, text);
+                // The other causes copy little. A proposal that expires is followed by one that copies anew.
+                if cause == MergeCause::Small {
+                    proposal.expires_ms = proposal.now_ms + MERGE_PROPOSAL_LIFE_MS;
+                }
+                proposals.push(proposal);
             }
             // The next pair shares the upper shard, whose replicas may still move.
             pairs.next();

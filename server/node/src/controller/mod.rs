@@ -51,6 +51,7 @@ pub(crate) use balance::{BalanceError, Balancer};
 use clock::LogClock;
 pub(crate) use explain::Outlook;
 pub use forecast::{PolicyError, forecaster, plan_costs, plan_options, slow_average};
+pub(crate) use merges::MERGE_PROPOSAL_LIFE_MS;
 use models::ModelKeeper;
 pub(crate) use models::record_of;
 use observe::Observer;

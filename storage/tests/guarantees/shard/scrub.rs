@@ -65,6 +65,21 @@ fn equal_replicas_agree_wherever_their_rows_lie() {
     assert_eq!(before.keys, a_scrubbed.keys);
 }
 
+#[test]
+fn keys_that_need_several_passes_count_once_each() {
+    const KEYS: u64 = 4_608;
+    let store = create(Arc::new(SimDisk::new(1)), Path::new(A));
+    apply(&store, 1, &[open_session(1)]);
+    for sequence in 1..=KEYS {
+        let key = format!("{:04}", sequence * 1_237 % KEYS).repeat(1_000);
+        let mut write = put(1, sequence, &key, b"value");
+        write.low_water = sequence;
+        apply(&store, 2, &[write]);
+    }
+    checkpoint(&store);
+    assert_eq!(scrub(&store).unwrap().keys, KEYS);
+}
+
 /// Replaying the log gives the same number as at the first time: the entry is part of the log.
 #[test]
 fn a_replayed_scrub_says_the_same() {

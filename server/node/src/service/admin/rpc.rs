@@ -38,15 +38,13 @@ use super::replica_states;
 use super::trust;
 use super::windows;
 use crate::config::UnknownPolicy;
-use crate::controller::{BalanceError, middle_key};
+use crate::controller::{BalanceError, MERGE_PROPOSAL_LIFE_MS, middle_key};
 use crate::host::{Host, MESSAGE_BYTES_MAX, ProposeFailure, ShardMap, version_of_joiner};
 use crate::service::carry_out;
 use crate::variant::name_of;
 
 /// A manual proposal that could not start after this long is rejected.
 const PROPOSAL_LIFE_MS: u64 = 60_000;
-/// The same for a merge, whose hosts copy ahead before it starts.
-const MERGE_PROPOSAL_LIFE_MS: u64 = 600_000;
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a call waits for a majority's word that this host's placement replica misses nothing. With the
 /// default settings an election is shorter.
