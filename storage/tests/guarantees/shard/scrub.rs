@@ -68,10 +68,12 @@ fn equal_replicas_agree_wherever_their_rows_lie() {
 #[test]
 fn keys_that_need_several_passes_count_once_each() {
     const KEYS: u64 = 4_608;
-    let store = create(Arc::new(SimDisk::new(1)), Path::new(A));
+    let mut options = options();
+    options.limits.key_bytes_max = 4 << 10;
+    let store = ShardStore::create(Arc::new(SimDisk::new(1)), Path::new(A), identity(1), options).unwrap();
     apply(&store, 1, &[open_session(1)]);
     for sequence in 1..=KEYS {
-        let key = format!("{:04}", sequence * 1_237 % KEYS).repeat(1_000);
+        let key = format!("k{:04}", sequence * 1_237 % KEYS).repeat(800);
         let mut write = put(1, sequence, &key, b"value");
         write.low_water = sequence;
         apply(&store, 2, &[write]);
