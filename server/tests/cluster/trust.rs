@@ -89,8 +89,18 @@ async fn what_is_in_shadow_is_not_carried_out_and_the_reactive_rule_stands_in() 
     let cluster = start().await;
     let shadowed = admin(&cluster, &["shadow", "model", "--reason", "to see"]);
     assert_eq!(shadowed["shadow"], serde_json::json!(["model"]));
+    // The reactive rule acts within a window. If it moved the home first, the model would have nothing to propose.
+    admin(&cluster, &["pause", "balance"]);
     let (_, other) = places(&cluster).await;
     let client = cluster.client_from(&cluster.hosts[other].zone).await;
+    let shadows = eventually("the model's move is recorded", || async {
+        write_all(&client, &keys(8), "v").await;
+        Some(events(&cluster, "Shadowed"))
+            .filter(|shadows| !shadows.is_empty())
+            .ok_or("no event".to_owned())
+    })
+    .await;
+    admin(&cluster, &["resume", "balance"]);
     eventually("the reactive rule moves the home", || async {
         write_all(&client, &keys(8), "v").await;
         let moved = admin(&cluster, &["migrations", "--all"]);
@@ -104,7 +114,6 @@ async fn what_is_in_shadow_is_not_carried_out_and_the_reactive_rule_stands_in() 
     let moved = admin(&cluster, &["migrations", "--all"]);
     let moves = moved["migrations"].as_array().unwrap();
     assert!(moves.iter().all(|one| one["origin"] != "model"), "{moved}");
-    let shadows = events(&cluster, "Shadowed");
     assert!(
         shadows[0]["detail"]
             .as_str()
