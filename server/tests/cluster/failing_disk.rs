@@ -7,8 +7,8 @@ use std::time::Duration;
 use client::ClientConfig;
 use storage::sim_disk::SimDisk;
 
-use super::harness::{check_all, free_address, init_through};
-use super::simulated::{connect, power_on};
+use super::harness::{check_all, free_address, init_through, until};
+use super::simulated::{Powered, connect, power_on};
 
 /// What the disk still takes when it begins to fill up.
 const LEFT_BYTES: u64 = 512 << 10;
@@ -20,9 +20,9 @@ async fn a_full_disk_stops_the_host_and_loses_nothing_acknowledged() {
     let disk = Arc::new(SimDisk::new(1));
     let mut host = power_on(&disk, 0, &addresses, 1);
     init_alone(&addresses).await;
-    let client = connect(&addresses).await.with_deadline(Duration::from_secs(2));
+    let client = connect(&addresses).await;
     disk.limit_writes(Some(LEFT_BYTES));
-    let acknowledged = write_until_refused(&client, VALUE_BYTES).await;
+    let acknowledged = write_until_refused(&client, &host, VALUE_BYTES).await;
     assert!(!acknowledged.is_empty());
     let ended = tokio::time::timeout(super::harness::PATIENCE, &mut host.ended).await;
     let error = ended.expect("the host stops").unwrap().unwrap_err().to_string();
@@ -47,7 +47,7 @@ async fn a_failed_sync_stops_the_host_and_loses_nothing_acknowledged() {
         let disk = Arc::new(SimDisk::new(nth));
         let mut host = power_on(&disk, 0, &addresses, nth);
         init_alone(&addresses).await;
-        let client = connect(&addresses).await.with_deadline(Duration::from_secs(2));
+        let client = connect(&addresses).await;
         let failing = disk.clone();
         let again = tokio::spawn(async move {
             loop {
@@ -55,7 +55,7 @@ async fn a_failed_sync_stops_the_host_and_loses_nothing_acknowledged() {
                 tokio::time::sleep(Duration::from_millis(300)).await;
             }
         });
-        let acknowledged = write_until_refused(&client, 8).await;
+        let acknowledged = write_until_refused(&client, &host, 8).await;
         again.abort();
         disk.mend();
         let ended = tokio::time::timeout(super::harness::PATIENCE, &mut host.ended).await;
@@ -83,8 +83,13 @@ async fn init_alone(addresses: &[String]) {
     connect(addresses).await.get("any").await.unwrap();
 }
 
-/// Writes until a write is refused: what was acknowledged.
-async fn write_until_refused(client: &client::Client, value_bytes: usize) -> BTreeMap<String, String> {
+/// Writes until a write is refused or the host stops: what was acknowledged. The client needs a long deadline, or a slow
+/// write would be taken for the disk's refusal.
+async fn write_until_refused(
+    client: &client::Client,
+    host: &Powered,
+    value_bytes: usize,
+) -> BTreeMap<String, String> {
     let mut acknowledged = BTreeMap::new();
     let writing = async {
         for number in 0.. {
@@ -95,8 +100,9 @@ async fn write_until_refused(client: &client::Client, value_bytes: usize) -> BTr
             acknowledged.insert(key, value);
         }
     };
-    tokio::time::timeout(super::harness::PATIENCE, writing)
-        .await
-        .expect("the host stops at some time");
+    tokio::select! {
+        () = writing => {}
+        () = until("the host stops", || host.ended.is_finished()) => {}
+    }
     acknowledged
 }

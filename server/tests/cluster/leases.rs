@@ -109,19 +109,23 @@ async fn a_lease_that_ended_on_one_side_of_a_split_is_over_after_the_merge() {
     for key in ["a", "z"] {
         lease.put(key, "v").await.unwrap();
     }
-    assert_eq!(split(&cluster, shard, "m").await, "");
+    // Also during the split and the merge, which may take longer than the lease lasts.
     let keeping = async {
         loop {
             client.keep_lease("a", lease.id()).await.unwrap();
             tokio::time::sleep(KEPT_TTL / 10).await;
         }
     };
+    let reshaping = async {
+        assert_eq!(split(&cluster, shard, "m").await, "");
+        goes(&client, "z").await;
+        client.keep_lease("a", lease.id()).await.unwrap();
+        assert_eq!(merge(&cluster, shard).await, "");
+    };
     tokio::select! {
         () = keeping => {}
-        () = goes(&client, "z") => {}
+        () = reshaping => {}
     }
-    client.keep_lease("a", lease.id()).await.unwrap();
-    assert_eq!(merge(&cluster, shard).await, "");
     client.keep_lease("a", lease.id()).await.unwrap();
     let ended = lease.keep().await;
     assert!(matches!(ended, Err(MutationError::NoLease { .. })), "{ended:?}");
@@ -150,7 +154,7 @@ async fn a_lease_that_ended_is_over_although_it_is_used_on_keys_beyond() {
 async fn a_lock_changes_hands_when_its_holder_falls_silent() {
     let cluster = Cluster::start(3, 2).await;
     let (first, second) = (cluster.client().await, cluster.client().await);
-    let (one, two) = (first.lease(TTL), second.lease(TTL * 20));
+    let (one, two) = (first.lease(KEPT_TTL), second.lease(TTL * 20));
     assert!(
         one.compare_and_set("lock", Expect::Absent, "one")
             .await

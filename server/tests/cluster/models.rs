@@ -71,11 +71,12 @@ async fn a_cluster_trains_a_model_by_itself_and_goes_back_to_the_one_before() {
         refused.contains("no model burn-unknown is registered"),
         "{refused}"
     );
-    let before = versions(&model(&cluster, &["list"]).unwrap(), "active");
     let back = model(&cluster, &["rollback", "--reason", "test"]).unwrap();
-    assert_ne!(versions(&back, "active"), before);
     let (_, out, _) = godwit(&["--connect", &cluster.hosts[0].address, "admin", "history"]);
-    assert!(out.contains("is active again, instead of"), "{out}");
+    // Training goes on and may activate a model at any time, so only the history tells which one the rollback replaced.
+    let (_, rest) = out.split_once("is active again, instead of ").expect(&out);
+    let replaced = rest.split([',', ' ']).next().unwrap();
+    assert_ne!(versions(&back, "active"), [replaced]);
     // All hosts die: models are in the log.
     for host in &mut cluster.hosts {
         host.kill();

@@ -10,7 +10,7 @@ use std::process::{Child, Command, Stdio};
 use client::proto::MoveHomeRequest;
 use serde_json::Value;
 
-use super::harness::{Cluster, PATIENCE, check_all, eventually, free_address, keys, write_all};
+use super::harness::{Cluster, PATIENCE, admin, check_all, eventually, free_address, keys, write_all};
 
 const SHARDS: u32 = 4;
 
@@ -140,6 +140,8 @@ async fn a_host_says_how_it_fares() {
         })
         .await;
     }
+    // Homes would follow the client within a window, and a move by hand may be refused then.
+    admin(&cluster, &["pause", "model", "balance"]);
     requests_are_counted(&cluster, &monitors).await;
     homes_are_counted(&cluster, &monitors).await;
 

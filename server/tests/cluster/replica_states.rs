@@ -33,7 +33,9 @@ async fn settled(cluster: &Cluster) -> ByShard {
             let distinct: BTreeSet<u64> = replicas.iter().map(|replica| replica.applied_index).collect();
             replicas.len() == cluster.hosts.len() && distinct.len() == 1
         };
-        match shards.values().all(positions) {
+        // A new shard has a home before its first election, and until then its replicas are equal too.
+        let is_led = |replicas: &Vec<ReplicaState>| replicas.iter().any(|replica| replica.role == "leader");
+        match shards.values().all(positions) && shards.values().all(is_led) {
             true => Ok(shards),
             false => Err(format!("{shards:#?}")),
         }

@@ -46,9 +46,10 @@ async fn a_replica_serves_what_it_knew_a_moment_ago_and_no_longer() {
     for host in (0..3).filter(|host| *host != near) {
         cluster.hosts[host].kill();
     }
+    // Only for reads that are to fail: one that is served may take longer on a busy machine.
     let hasty = |client: &Client| client.with_deadline(Duration::from_millis(500));
     assert_eq!(
-        value(&hasty(&stale)).await.as_deref(),
+        value(&stale).await.as_deref(),
         Some("two"),
         "nobody leads, and it may be that old"
     );
@@ -65,7 +66,7 @@ async fn a_replica_serves_what_it_knew_a_moment_ago_and_no_longer() {
     })
     .await;
     assert_eq!(
-        value(&hasty(&client.with_read_mode(ReadMode::Stale(STALENESS * 100))))
+        value(&client.with_read_mode(ReadMode::Stale(STALENESS * 100)))
             .await
             .as_deref(),
         Some("two")
