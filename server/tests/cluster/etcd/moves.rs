@@ -63,15 +63,14 @@ async fn moves_fail_no_request_and_break_no_watch() {
     )
     .await;
     let clients = [0, 1, 2, 3].map(|host| served.client(host));
-    assert_eq!(
-        clients[0]
-            .call(pb::MemberListRequest::default())
-            .await
-            .unwrap()
-            .members
-            .len(),
-        4
-    );
+    // A host is listed only once it has answered within the call's timeout of one second.
+    eventually("all hosts are members", || async {
+        let listed = clients[0].call(pb::MemberListRequest::default()).await.unwrap();
+        (listed.members.len() == 4)
+            .then_some(())
+            .ok_or(format!("{listed:?}"))
+    })
+    .await;
     let watches =
         join_all((0..4).map(async |host| Watch::open(&served.client(host), all_events()).await)).await;
     let is_moving = Cell::new(true);

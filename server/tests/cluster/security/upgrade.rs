@@ -76,13 +76,13 @@ async fn a_running_cluster_becomes_secure_without_a_failed_operation() {
 
     secure.ok("security mode require");
     refused(ann.get("old").await, "no read access");
-    refused(
-        plaintext
-            .with_deadline(std::time::Duration::from_secs(2))
-            .get("old")
-            .await,
-        "requires TLS",
-    );
+    // The client retries until its deadline, and names the cause only if a host has answered by then.
+    let impatient = plaintext.with_deadline(std::time::Duration::from_secs(2));
+    eventually("the refusal of plaintext names its cause", || async {
+        let error = impatient.get("old").await.map(drop).unwrap_err().to_string();
+        error.contains("requires TLS").then_some(()).ok_or(error)
+    })
+    .await;
     secure.ok("admin scrub");
     secure.ok("security mode off");
     plaintext.get("old").await.unwrap();
