@@ -26,6 +26,8 @@ async fn all_views_count_the_accesses_of_every_api() {
     assert_eq!(writes, [(1, 2), (shard, 1)]);
     let names = [1, shard].map(|id| served.run(&format!("admin shards {id}")).unwrap()["keyspace"].take());
     assert_eq!(names, [Value::Null, "default".into()]);
+    let status = served.run("admin status").unwrap();
+    assert_eq!([&status["shards_total"], &status["shards_led_here"]], [1, 1]);
 
     let total: u64 = hot.iter().map(|it| it.reads + it.writes).sum();
     let top = admin.load_of(address).await.unwrap().origins;

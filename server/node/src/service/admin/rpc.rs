@@ -311,10 +311,11 @@ impl Admin for AdminService {
             let state = local.machine.state();
             (state.applied_index(), state.active_migrations().count() as u64)
         });
-        let led_here = self
-            .host
-            .shards()
+        // Like the total, this leaves out keyspaces.
+        let led_here = map
+            .shards
             .iter()
+            .filter_map(|route| self.host.shard(ShardId(route.shard_id)))
             .filter(|local| local.group.is_leader())
             .count();
         Ok(Response::new(StatusReply {
