@@ -278,8 +278,8 @@ impl Operator<'_> {
                         .is_some()
                     {
                         crate::output::notice(format!(
-                            "migration {id} has not started: it waits for a host that is down, a limit, or rows that \
-                             are copied ahead. `godwit admin cancel {id}` ends it"
+                            "migration {id} has not started: it may be waiting for a host that is down, a limit, or \
+                             rows that are copied ahead. `godwit admin cancel {id}` ends it"
                         ));
                     }
                 }

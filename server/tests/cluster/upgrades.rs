@@ -1,8 +1,10 @@
 //! A rolling upgrade under load, a rollback, and the rise of the cluster version.
 //!
-//! `PREVIOUS_GODWIT` names a binary of release 0.1. Without it, this build held at version 1 plays that part.
+//! `PREVIOUS_GODWIT` names a binary of release 0.1 or 0.2. A release without a binary is played by this build, held at
+//! the release's cluster version.
 
 use std::collections::BTreeMap;
+use std::process::Command;
 
 use client::Client;
 use tokio_util::sync::CancellationToken;
@@ -18,21 +20,38 @@ enum Build {
     Current,
 }
 
-fn start(host: &mut Host, build: Build) {
-    host.program = std::env::var("PREVIOUS_GODWIT")
-        .ok()
-        .filter(|_| build == Build::Previous);
+/// The release that an upgrade starts from.
+#[derive(Clone, Copy)]
+struct Release {
+    name: &'static str,
+    cluster_version: u32,
+    /// A rule and a value for it that need the next cluster version.
+    newer_rule: (&'static str, &'static str),
+}
+
+impl Release {
+    fn binary(self) -> Option<String> {
+        std::env::var("PREVIOUS_GODWIT").ok().filter(|path| {
+            let printed = Command::new(path).arg("--version").output().unwrap().stdout;
+            printed.starts_with(format!("godwit {}.", self.name).as_bytes())
+        })
+    }
+}
+
+fn start(host: &mut Host, from: Release, build: Build) {
+    host.program = from.binary().filter(|_| build == Build::Previous);
     host.settings = vec!["profiler.window_ms=1000".to_owned()];
     if build != Build::Current && host.program.is_none() {
-        host.settings.push("cluster_version_max=1".to_owned());
+        host.settings
+            .push(format!("cluster_version_max={}", from.cluster_version));
     }
     host.start("");
 }
 
-async fn restart(cluster: &mut Cluster, index: usize, build: Build) {
+async fn restart(cluster: &mut Cluster, index: usize, from: Release, build: Build) {
     cluster.hosts[index].signal("TERM");
     assert!(cluster.hosts[index].wait_for_end().success());
-    start(&mut cluster.hosts[index], build);
+    start(&mut cluster.hosts[index], from, build);
     eventually("all replicas are equal", || async {
         let (code, out, err) = godwit(&["--connect", &cluster.hosts[index].address, "admin", "scrub"]);
         assert!(!out.contains("corrupt"), "{out}");
@@ -60,11 +79,32 @@ fn assert_formats(cluster: &Cluster, format: u32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosts_roll_forward_and_back_until_the_version_rises() {
+    roll(Release {
+        name: "0.1",
+        cluster_version: 1,
+        newer_rule: ("survive", "zone"),
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_of_release_0_2_roll_forward_and_back() {
+    roll(Release {
+        name: "0.2",
+        cluster_version: 5,
+        newer_rule: ("reads", "local"),
+    })
+    .await;
+}
+
+async fn roll(from: Release) {
+    let (rule, value) = from.newer_rule;
+    let flag = format!("--{rule}");
     let mut cluster = Cluster::processes(3);
     cluster
         .hosts
         .iter_mut()
-        .for_each(|host| start(host, Build::Previous));
+        .for_each(|host| start(host, from, Build::Previous));
     cluster.init(4).await;
     cluster.wait_until_settled(4).await;
     let stop = CancellationToken::new();
@@ -74,7 +114,7 @@ async fn hosts_roll_forward_and_back_until_the_version_rises() {
         .into_iter()
         .enumerate()
     {
-        restart(&mut cluster, index, build).await;
+        restart(&mut cluster, index, from, build).await;
     }
     let (code, _, err) = godwit(&[
         "--connect",
@@ -82,13 +122,11 @@ async fn hosts_roll_forward_and_back_until_the_version_rises() {
         "admin",
         "rules",
         "set",
-        "--survive",
-        "zone",
+        &flag,
+        value,
     ]);
-    assert!(
-        code == Some(1) && err.contains("needs cluster version 2"),
-        "{err}"
-    );
+    let refusal = format!("needs cluster version {}", from.cluster_version + 1);
+    assert!(code == Some(1) && err.contains(&refusal), "{err}");
     eventually("the status names the host that holds the version", || async {
         let status = admin(&cluster, &["status"]);
         (status["upgrade_waits_for"].as_array().map(Vec::len) == Some(1))
@@ -99,8 +137,8 @@ async fn hosts_roll_forward_and_back_until_the_version_rises() {
 
     for build in [Build::Previous, Build::Current] {
         for index in 0..3 {
-            assert_formats(&cluster, 2);
-            restart(&mut cluster, index, build).await;
+            assert_formats(&cluster, from.cluster_version + 1);
+            restart(&mut cluster, index, from, build).await;
         }
     }
     eventually("the version rises", || async {
@@ -111,15 +149,12 @@ async fn hosts_roll_forward_and_back_until_the_version_rises() {
     })
     .await;
     assert_formats(&cluster, LATEST + 1);
-    assert_eq!(
-        admin(&cluster, &["rules", "set", "--survive", "zone"])["survive"],
-        "zone"
-    );
+    assert_eq!(admin(&cluster, &["rules", "set", &flag, value])[rule], value);
     stop.cancel();
     check_all(&cluster.client().await, &loading.await.unwrap()).await;
 
     let late = cluster.add_host();
-    start(&mut cluster.hosts[late], Build::Previous);
+    start(&mut cluster.hosts[late], from, Build::Previous);
     eventually("an older host is refused", || async {
         let log = std::fs::read_to_string(cluster.hosts[late].folder.join("host.log")).unwrap();
         log.contains(&format!("the cluster is at version {LATEST}"))
