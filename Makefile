@@ -41,9 +41,7 @@ fuzz:
 etcd-checks:
 	server/etcd/checks/run
 
-# Checks that the SDK's public API has only grown since BASELINE, release 0.2. Without --release-type, the step from
-# 0.2 to 0.3 would allow any change.
+# Checks that the SDK's public API has only grown since BASELINE, release 0.2.
 BASELINE ?= 4ec2a3b
 semver:
-	@cargo semver-checks --version || { echo "run: cargo install --locked cargo-semver-checks" >&2; exit 1; }
-	cargo semver-checks -p client -p godwit-tls --default-features --release-type minor --baseline-rev $(BASELINE)
+	server/tests/compat/semver $(BASELINE)
