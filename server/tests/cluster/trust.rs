@@ -89,18 +89,16 @@ async fn what_is_in_shadow_is_not_carried_out_and_the_reactive_rule_stands_in() 
     let cluster = start().await;
     let shadowed = admin(&cluster, &["shadow", "model", "--reason", "to see"]);
     assert_eq!(shadowed["shadow"], serde_json::json!(["model"]));
-    // The reactive rule acts within a window. If it moved the home first, the model would have nothing to propose.
-    admin(&cluster, &["pause", "balance"]);
     let (_, other) = places(&cluster).await;
     let client = cluster.client_from(&cluster.hosts[other].zone).await;
+    // Too few writes for the reactive rule, which needs 16. Once it is due, it overrules the model's forecasts.
+    write_all(&client, &keys(8), "v").await;
     let shadows = eventually("the model's move is recorded", || async {
-        write_all(&client, &keys(8), "v").await;
         Some(events(&cluster, "Shadowed"))
             .filter(|shadows| !shadows.is_empty())
             .ok_or("no event".to_owned())
     })
     .await;
-    admin(&cluster, &["resume", "balance"]);
     eventually("the reactive rule moves the home", || async {
         write_all(&client, &keys(8), "v").await;
         let moved = admin(&cluster, &["migrations", "--all"]);
