@@ -33,7 +33,13 @@ impl Release {
     fn binary(self) -> Option<String> {
         std::env::var("PREVIOUS_GODWIT").ok().filter(|path| {
             let printed = Command::new(path).arg("--version").output().unwrap().stdout;
-            printed.starts_with(format!("godwit {}.", self.name).as_bytes())
+            let printed = String::from_utf8_lossy(&printed);
+            let is_release = |name: &str| printed.starts_with(&format!("godwit {name}."));
+            assert!(
+                is_release("0.1") || is_release("0.2"),
+                "PREVIOUS_GODWIT must be of release 0.1 or 0.2, but {path} is {printed}"
+            );
+            is_release(self.name)
         })
     }
 }
