@@ -141,7 +141,13 @@ const MUTANTS: [Mutant; 57] = [
     of(
         "B19",
         &[
-            only(&[FaultClass::BitRot, FaultClass::Crash]),
+            // Classes strike in this order, and bits flip once: the files must hold rows by then.
+            only(&[
+                FaultClass::Crash,
+                FaultClass::Slow,
+                FaultClass::Hold,
+                FaultClass::BitRot,
+            ]),
             SIMULATED,
             run("bit-rot,kill-all", 90),
         ],

@@ -60,20 +60,26 @@ pub(super) fn may_wipe_again(world: &World<'_>, number: usize) -> bool {
     newest(world, is_expendable).flatten() == Some(true)
 }
 
-/// Flips a bit of some file that the host keeps; whether there was one.
+/// Flips a bit of some file that the host keeps; whether there was one. Zero bytes are skipped, since most of a
+/// replica's file is unused.
 pub(super) fn flip(chance: &mut Chance, disk: &SimDisk) -> bool {
     let folder = ["/data/replicas", "/data/replicas", "/data"][pick(chance, 3)];
-    let files: Vec<(PathBuf, u64)> = disk
+    let files: Vec<(PathBuf, Vec<u64>)> = disk
         .list(Path::new(folder))
         .unwrap_or_default()
         .into_iter()
-        .filter_map(|path| Some((path.clone(), disk.image(&path).ok()?.len() as u64)))
-        .filter(|(_, bytes)| *bytes > 0)
+        .filter_map(|path| Some((path.clone(), used_offsets(&disk.image(&path).ok()?))))
+        .filter(|(_, used)| !used.is_empty())
         .collect();
     if files.is_empty() {
         return false;
     }
-    let (path, bytes) = &files[pick(chance, files.len())];
+    let (path, used) = &files[pick(chance, files.len())];
     let bit = u8::try_from(chance.below(8)).unwrap_or(0);
-    disk.flip(path, chance.below(*bytes), bit).is_ok()
+    disk.flip(path, used[pick(chance, used.len())], bit).is_ok()
+}
+
+fn used_offsets(image: &[u8]) -> Vec<u64> {
+    let used = (0..).zip(image).filter(|(_, byte)| **byte != 0);
+    used.map(|(offset, _)| offset).collect()
 }

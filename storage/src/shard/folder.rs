@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use super::file::OpenShardError;
 use crate::disk::{Disk, OpenMode};
 use crate::engine::{Draft, Engine, EngineOptions};
+use crate::seeded_bug;
 
 /// The path of a temporary file for `path`.
 pub(crate) fn beside(path: &Path, suffix: &str) -> PathBuf {
@@ -74,7 +75,8 @@ pub(crate) fn open_verified(
     cache_bytes: usize,
 ) -> Result<Engine, OpenShardError> {
     let options = EngineOptions {
-        verify_on_open: true,
+        // Seeded bug B19: page checksums are ignored too, or they would hide the mistake in the records.
+        verify_on_open: !seeded_bug::is_on("B19"),
         ..engine_options(cache_bytes)
     };
     open(disk, path, options)
