@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use client::BoxFuture;
 use client::grpc::{TIMEOUT_HEADER, parse_timeout};
 use futures_util::{FutureExt, TryFutureExt};
-use godwit_http::{TEXT, gateway, response};
+use godwit_http::{TEXT, gateway, meter, response};
 use http::{Request, Response, StatusCode, Version};
 use tonic::Status;
 use tonic::body::Body;
@@ -71,7 +71,8 @@ where
         }
         let header = request.headers().get(TIMEOUT_HEADER);
         let timeout = header.and_then(|value| parse_timeout(value.as_bytes()));
-        let drain = is_gateway.then(|| gateway::drain_later(request.body_mut()));
+        let is_json = is_gateway || !meter::is_grpc(request.headers());
+        let drain = is_json.then(|| gateway::drain_later(request.body_mut()));
         let Self(inner, host, schemas) = self.clone();
         let call = authorize(host.clone(), request, move |request| {
             metering::serve(host, schemas, request, inner)

@@ -3,12 +3,17 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use bytes::Bytes;
 use godwit_etcd::pb::{self, request_op::Request};
 use godwit_etcd::{Code, Endpoint};
+use http_body_util::StreamBody;
+use hyper::body::Frame;
+use hyper::client::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 
 use super::support::{Served, contents, op, put, wait_until_served};
-use crate::harness::PATIENCE;
+use crate::harness::{Cluster, PATIENCE};
 
 /// The status and the JSON lines of the response, unless the connection is refused.
 fn http(address: &str, request: &str, body: &str) -> Option<(u16, Vec<Value>)> {
@@ -172,4 +177,19 @@ async fn an_error_waits_for_the_body_of_its_request_but_not_for_ever() {
         assert_eq!(&status, b"HTTP/1.1 404");
         assert!(began.elapsed().as_millis() >= 500, "{address} did not wait");
     }
+}
+
+#[tokio::test]
+async fn the_native_port_waits_for_the_body_before_it_refuses_etcds_json() {
+    let cluster = Cluster::start(1, 1).await;
+    let address = &cluster.hosts[0].address;
+    let stream = TokioIo::new(tokio::net::TcpStream::connect(address).await.unwrap());
+    let (mut sender, connection) = http2::handshake(TokioExecutor::new(), stream).await.unwrap();
+    tokio::spawn(connection);
+    let endless = StreamBody::new(futures_util::stream::pending::<std::io::Result<Frame<Bytes>>>());
+    let request = hyper::Request::post(format!("http://{address}/v3/kv/range"));
+    let began = std::time::Instant::now();
+    let response = sender.send_request(request.body(endless).unwrap()).await.unwrap();
+    assert_eq!(response.status(), 404);
+    assert!(began.elapsed().as_millis() >= 500, "it did not wait");
 }
