@@ -12,9 +12,12 @@ use super::plan::pick;
 use super::survival::newest;
 use super::world::{SimHost, World};
 use crate::generate::Chance;
+use crate::workload::WorkloadName;
 
 /// Hosts without which no disk is spoilt: three replicas, and one host to make a new one on.
 const HOSTS_TO_SPOIL_MIN: usize = 4;
+/// Bits that flip in one file.
+const FLIPS_MAX: u64 = 4;
 /// Voters of every group when a disk is spoilt.
 const VOTERS_MIN: usize = 3;
 /// Whether every group has a majority without any one host.
@@ -60,26 +63,34 @@ pub(super) fn may_wipe_again(world: &World<'_>, number: usize) -> bool {
     newest(world, is_expendable).flatten() == Some(true)
 }
 
-/// Flips a bit of some file that the host keeps; whether there was one. Zero bytes are skipped, since most of a
-/// replica's file is unused.
+/// Flips a few bits of one file that the host keeps; whether there was one. Most of a replica's file is unused, and
+/// few of its used bytes are rows, so half of the time the flips are aimed at the keys of rows.
 pub(super) fn flip(chance: &mut Chance, disk: &SimDisk) -> bool {
-    let folder = ["/data/replicas", "/data/replicas", "/data"][pick(chance, 3)];
-    let files: Vec<(PathBuf, Vec<u64>)> = disk
-        .list(Path::new(folder))
-        .unwrap_or_default()
+    let targets = [key_offsets, used_offsets][pick(chance, 2)];
+    let files: Vec<(PathBuf, Vec<usize>)> = ["/data", "/data/replicas"]
         .into_iter()
-        .filter_map(|path| Some((path.clone(), used_offsets(&disk.image(&path).ok()?))))
-        .filter(|(_, used)| !used.is_empty())
+        .flat_map(|folder| disk.list(Path::new(folder)).unwrap_or_default())
+        .filter_map(|path| Some((path.clone(), targets(&disk.image(&path).ok()?))))
+        .filter(|(_, offsets)| !offsets.is_empty())
         .collect();
     if files.is_empty() {
         return false;
     }
-    let (path, used) = &files[pick(chance, files.len())];
-    let bit = u8::try_from(chance.below(8)).unwrap_or(0);
-    disk.flip(path, used[pick(chance, used.len())], bit).is_ok()
+    let (path, offsets) = &files[pick(chance, files.len())];
+    (0..=chance.below(FLIPS_MAX)).all(|_| {
+        let (offset, bit) = (offsets[pick(chance, offsets.len())], pick(chance, 8));
+        disk.flip(path, offset as u64, bit as u8).is_ok()
+    })
 }
 
-fn used_offsets(image: &[u8]) -> Vec<u64> {
-    let used = (0..).zip(image).filter(|(_, byte)| **byte != 0);
-    used.map(|(offset, _)| offset).collect()
+/// Where the name of a workload follows a slash, as it does in each key.
+fn key_offsets(image: &[u8]) -> Vec<usize> {
+    let names = WorkloadName::ALL.map(|workload| workload.name().as_bytes());
+    (1..image.len())
+        .filter(|at| image[at - 1] == b'/' && names.iter().any(|name| image[*at..].starts_with(name)))
+        .collect()
+}
+
+fn used_offsets(image: &[u8]) -> Vec<usize> {
+    (0..image.len()).filter(|at| image[*at] != 0).collect()
 }

@@ -399,13 +399,10 @@ impl Weather {
             self.spoilt = Some(victim);
             return Some(victim);
         }
-        let flips = 1 + self.chance.below(4);
-        for _ in 0..flips {
-            if spoil::flip(&mut self.chance, &world.hosts[victim].disk) {
-                self.spoilt = Some(victim);
-                self.rotten = Some(victim);
-                checks.disk_lost(victim);
-            }
+        if spoil::flip(&mut self.chance, &world.hosts[victim].disk) {
+            self.spoilt = Some(victim);
+            self.rotten = Some(victim);
+            checks.disk_lost(victim);
         }
         Some(victim)
     }
