@@ -3,13 +3,13 @@
 //! Now and then a watcher lets go and begins again from the position that it kept, as a program that was restarted does.
 //! When the others have stopped it asks every shard how far it has come, and goes on until it has been told as much.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
     Client, KeyRange, ReadMode, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate,
 };
+use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::keys::letters;
@@ -131,23 +131,20 @@ impl Watcher {
         }
     }
 
-    /// Where the shards that may hold keys stand, each by one of its keys.
-    async fn revisions(&self) -> BTreeMap<String, u64> {
-        let keys = letters().map(|letter| (self.client.locate(letter.as_bytes()).shard_id, letter));
-        let of_shards: BTreeMap<u64, String> = keys.collect();
-        let mut revisions = BTreeMap::new();
+    /// The revision of each letter's shard. One key per shard would not do: after a merge, a watch has several parts
+    /// in one shard, and each has its own position.
+    async fn revisions(&self) -> Vec<(String, u64)> {
         // The revision that a lease holder reports can precede acknowledged writes to other keys.
-        let at_home = self.client.with_read_mode(ReadMode::Index);
-        for key in of_shards.into_values() {
-            let read = loop {
+        let at_home = &self.client.with_read_mode(ReadMode::Index);
+        let reads = letters().map(|key| async move {
+            loop {
                 match at_home.get(key.clone()).await {
-                    Ok(read) => break read,
+                    Ok(read) => break (key, read.revision),
                     Err(_) => tokio::time::sleep(REST).await,
                 }
-            };
-            revisions.insert(key, read.revision);
-        }
-        revisions
+            }
+        });
+        join_all(reads).await
     }
 
     fn note(&self, step: WatchStep) {

@@ -96,11 +96,12 @@ fn schedules_with_a_repeatedly_wiped_machine_hold() {
 
 #[test]
 fn schedules_with_reads_at_holders_hold() {
-    for transactions in [false, true] {
+    // In seed 47, one part of a watch over merged shards receives the last write after the other part has ended.
+    for (transactions, seeds) in [(false, vec![1, 47]), (true, vec![1])] {
         let summary = all_hold(&Campaign {
             local_reads: true,
             transactions,
-            ..schedules(vec![1])
+            ..schedules(seeds)
         });
         assert!(summary.holder_reads > Some(0), "{summary}");
     }
