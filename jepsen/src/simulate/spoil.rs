@@ -16,7 +16,7 @@ use crate::workload::WorkloadName;
 
 /// Hosts without which no disk is spoilt: three replicas, and one host to make a new one on.
 const HOSTS_TO_SPOIL_MIN: usize = 4;
-/// Bits that flip in one file.
+/// The most bits that flip in one file.
 const FLIPS_MAX: u64 = 4;
 /// Voters of every group when a disk is spoilt.
 const VOTERS_MIN: usize = 3;

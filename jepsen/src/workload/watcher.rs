@@ -132,7 +132,8 @@ impl Watcher {
     }
 
     /// The revision of each letter's shard. One key per shard would not do: after a merge, a watch has several parts
-    /// in one shard, and each has its own position.
+    /// in one shard, and each has its own position. A part that holds no one-letter key, which only automatic
+    /// splits make, is not waited for.
     async fn revisions(&self) -> Vec<(String, u64)> {
         // The revision that a lease holder reports can precede acknowledged writes to other keys.
         let at_home = &self.client.with_read_mode(ReadMode::Index);
