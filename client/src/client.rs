@@ -12,6 +12,8 @@ use crate::{
     error::{ConnectError, End, Failure, MutationError, ReadError},
     operation::{Expect, Fetched, KeyRange, Previous, Swapped, Versions, Written},
     origin::follow_nearest_zone,
+    own_leases::lease_use,
+    paging::At,
     proto::{Compact, CompareAndSet, Delete, Get, History, MutationResult, Put, mutation, reply},
     request::{Operation, nearer},
     scan::Scan,
@@ -19,6 +21,7 @@ use crate::{
     shared::Shared,
     stats::Stats,
     transaction::{Transacted, Transaction},
+    txn::Wait,
     watch::{Watch, WatchError, WatchOptions},
 };
 
@@ -37,6 +40,8 @@ pub struct Client {
     /// No read mode was named, so each shard's read rule decides.
     follows_read_rule: bool,
     pub(crate) timing: Timing,
+    /// Its reads are validated later.
+    pub(crate) is_unconfirmed: bool,
     /// Aborted when the last handle is dropped.
     background: Arc<JoinSet<()>>,
 }
@@ -61,6 +66,7 @@ impl Client {
             options,
             follows_read_rule: true,
             timing: Timing::Strict,
+            is_unconfirmed: false,
             background: Arc::new(background),
         })
     }
@@ -118,6 +124,7 @@ impl Client {
             options,
             follows_read_rule: false,
             timing: self.timing,
+            is_unconfirmed: self.is_unconfirmed,
             background: Arc::clone(&self.background),
         }
     }
@@ -176,10 +183,15 @@ impl Client {
 
     /// Reads up to `limit` pairs of a range, in key order, a page at a time.
     pub fn scan(&self, range: KeyRange, limit: usize) -> Scan {
-        Scan::new(self.clone(), range, limit, 0)
+        Scan::new(self, [(range, At::Present)], limit)
     }
 
-    /// Like [`Client::scan`], without values and leases, so that hosts read nothing from disk. Hosts before
+    /// The number of keys in a range. Like a scan, it is of one instant only in a [`snapshot`](Self::snapshot).
+    pub async fn count(&self, range: KeyRange) -> Result<u64, ReadError> {
+        self.scan(range, usize::MAX).count().await
+    }
+
+    /// Like [`Client::scan`], without values, leases and expiry times, so that hosts read nothing from disk. Hosts before
     /// release 0.3 still send both.
     pub fn scan_keys(&self, range: KeyRange, limit: usize) -> Scan {
         self.scan(range, limit).keys_only()
@@ -191,7 +203,7 @@ impl Client {
     /// # Errors
     /// [`ReadError::Invalid`] for revision 0; pages fail as [`get_at`](Self::get_at) does.
     pub fn scan_at(&self, range: KeyRange, limit: usize, revision: u64) -> Result<Scan, ReadError> {
-        Ok(Scan::new(self.clone(), range, limit, past(revision)?))
+        Ok(Scan::new(self, [(range, At::Revision(past(revision)?))], limit))
     }
 
     /// Sets a key.
@@ -216,6 +228,7 @@ impl Client {
             value: value.into(),
             return_previous,
             lease: 0,
+            ..Default::default()
         };
         self.set(put).await
     }
@@ -268,6 +281,7 @@ impl Client {
             applied,
             previous,
             existed,
+            ..
         } = outcome;
         Ok(Swapped {
             applied,
@@ -294,25 +308,47 @@ impl Client {
     /// lie in two shards before cluster version 5; [`MutationError::TooLarge`] where it has too many parts,
     /// or its gets would give too much.
     pub async fn transact(&self, transaction: Transaction) -> Result<Transacted, MutationError> {
+        Ok(self.transact_until(transaction, Wait::Commit).await?.0)
+    }
+
+    /// Like [`Client::transact`], and also returns for each result the revision of its keys. Writes in several shards
+    /// take one more round trip.
+    ///
+    /// A revision is `None` for a range whose keys are not known to share one, and if the shard has not reported it
+    /// within half of the remaining deadline. The transaction has taken effect all the same.
+    pub async fn transact_with_revisions(
+        &self,
+        transaction: Transaction,
+    ) -> Result<(Transacted, Vec<Option<u64>>), MutationError> {
+        self.transact_until(transaction, Wait::Revisions).await
+    }
+
+    async fn transact_until(
+        &self,
+        transaction: Transaction,
+        wait: Wait,
+    ) -> Result<(Transacted, Vec<Option<u64>>), MutationError> {
         self.cluster.shared.counters.transactions.add(1);
         let transaction = transaction.into_proto();
         if transaction.keys().next().is_none() {
             let message = "a transaction without a key".to_owned();
             return Err(MutationError::Invalid { message });
         }
-        let executed = self
-            .execute(mutation::Op::Transaction(transaction), Bytes::new())
-            .await;
-        let (revision, result) = executed.map_err(|error| match error {
+        let actions = transaction.then.iter().chain(&transaction.otherwise);
+        let leased = Vec::from_iter(actions.filter_map(|action| lease_use(action.act.as_ref()?)));
+        self.grant_own(leased).await?;
+        if let Some(feature) = transaction.feature() {
+            self.require(feature).await?;
+        }
+        let executed = self.transact_anywhere(transaction, Bytes::new(), wait).await;
+        let executed = executed.map_err(|failure| match self.failed(failure).into() {
             MutationError::Incompatible { .. } => MutationError::Invalid {
                 message: "a transaction must lie in one shard before cluster version 5".to_owned(),
             },
             other => other,
         })?;
-        let transacted = match result {
-            reply::Result::Transaction(result) => Transacted::of(revision, result),
-            _ => None,
-        };
+        let transacted = Transacted::of(executed.common_revision.unwrap_or(0), executed.result)
+            .zip(Some(executed.revisions));
         transacted.ok_or_else(|| self.misanswered("a transaction").into())
     }
 
@@ -347,7 +383,8 @@ impl Client {
     /// revisions. Ends when every shard is watched, within the deadline of this handle's operations, or later if
     /// the hosts' answers wait behind events that are still arriving.
     pub async fn watch(&self, range: KeyRange, options: WatchOptions) -> Result<Watch, WatchError> {
-        Watch::begin(&self.cluster, range, options, self.options.deadline).await
+        let watch = Watch::new(&self.cluster, range, options)?;
+        watch.begin(self.options.deadline).await
     }
 
     /// Where a key lives, as far as this client knows: for those who place work near data. May be out of date.
@@ -426,12 +463,6 @@ impl Client {
         self.options.deadline
     }
 
-    /// One page of a scan.
-    pub(crate) async fn page(&self, scan: Operation) -> Result<Answer, Failure> {
-        self.cluster.shared.counters.scan_pages.add(1);
-        self.perform(scan).await
-    }
-
     pub(crate) async fn write(&self, op: mutation::Op) -> Result<Written, MutationError> {
         let (revision, outcome) = self.mutate(op).await?;
         Ok(Written {
@@ -449,7 +480,7 @@ impl Client {
         }
     }
 
-    fn misanswered(&self, what: &str) -> Failure {
+    pub(crate) fn misanswered(&self, what: &str) -> Failure {
         self.failed(Failure {
             end: End::UnknownOutcome,
             attempts: 1,
@@ -463,7 +494,8 @@ impl Client {
     }
 
     pub(crate) fn call(&self, operation: Operation) -> Call<'_> {
-        let call = Call::new(&self.cluster, &self.options, operation).with_timing(self.timing);
+        let mut call = Call::new(&self.cluster, &self.options, operation).with_timing(self.timing);
+        call.is_unconfirmed = self.is_unconfirmed;
         if self.follows_read_rule {
             call.by_read_rule()
         } else {

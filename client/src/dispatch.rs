@@ -52,6 +52,9 @@ pub(crate) struct Call<'a> {
     operation: Operation,
     request_id: Bytes,
     follows_read_rule: bool,
+    is_in_snapshot: bool,
+    /// See [`Request::unconfirmed`].
+    pub(crate) is_unconfirmed: bool,
     timing: Timing,
     /// On the client's clock.
     deadline: Duration,
@@ -98,6 +101,8 @@ impl<'a> Call<'a> {
             operation,
             request_id: Bytes::new(),
             follows_read_rule: false,
+            is_in_snapshot: false,
+            is_unconfirmed: false,
             timing: Timing::Strict,
             deadline: now.saturating_add(options.deadline),
             attempts: 0,
@@ -120,6 +125,12 @@ impl<'a> Call<'a> {
         Self { request_id, ..self }
     }
 
+    /// See [`Request::in_snapshot`].
+    pub(crate) fn in_snapshot(mut self) -> Self {
+        self.is_in_snapshot = true;
+        self
+    }
+
     /// Lets the shard's read rule decide, if this reads keys.
     pub(crate) fn by_read_rule(mut self) -> Self {
         self.follows_read_rule = matches!(
@@ -132,6 +143,11 @@ impl<'a> Call<'a> {
     /// What is seldom needed is boxed: an operation that waits takes the memory of all that it might yet do.
     pub(crate) async fn run(mut self) -> Result<Answer, Failure> {
         self.check_size()?;
+        if let Operation::Mutation(op) = &self.operation
+            && let Some(feature) = crate::Feature::needed_by(op)
+        {
+            self.cluster.require(feature, self.left()).await?;
+        }
         loop {
             let route = self.route();
             // A transaction over several shards conflicts as one mutation. If it was sent before a split,
@@ -189,6 +205,11 @@ impl<'a> Call<'a> {
         // The host's own timer may end a moment before this one.
         let timeout = limit / 8 * 7;
         self.timeouts += u32::from(took >= timeout);
+        if took >= timeout
+            && let Operation::Scan(scan) | Operation::Keys(scan) = &mut self.operation
+        {
+            scan.bytes_max = crate::paging::after_timeout(scan.bytes_max);
+        }
         // A shard that is down must not keep the keys of others locked.
         if let Operation::Mutation(proto::mutation::Op::Step(step)) = &self.operation
             && let Some(id) = &step.id
@@ -201,7 +222,7 @@ impl<'a> Call<'a> {
     /// Whoever has served what only a home serves is that, whatever the map said.
     fn remember(&self, route: &Route) {
         let is_new = route.shard.home.as_ref() != Some(&route.address);
-        if is_new && self.needs_home() && !route.is_holder {
+        if is_new && self.needs_home() && !route.is_holder && !self.is_in_snapshot {
             let Route { shard, address, .. } = route;
             self.cluster
                 .routes
@@ -255,7 +276,13 @@ impl<'a> Call<'a> {
 
     /// The shard's home, unless that failed last; otherwise its other hosts in turn.
     fn route(&self) -> Route {
-        let (shard, fetched) = self.cluster.routes.shard_of(self.operation.key());
+        let (shard, fetched) = match &self.operation {
+            Operation::Scan(scan) | Operation::Keys(scan) if scan.reverse => {
+                let table = self.cluster.routes.table();
+                (Arc::clone(table.shard_before(&scan.end)), table.fetched)
+            }
+            other => self.cluster.routes.shard_of(other.key()),
+        };
         let usable = |address: &&Arc<str>| Some(*address) != self.avoid.as_ref();
         let holder = self.holder(&shard);
         let is_holder = holder.is_some();
@@ -489,6 +516,8 @@ impl<'a> Call<'a> {
             open_session_ms: self.sequence.as_ref().map_or(0, |sequence| sequence.open_ms),
             keys_only: matches!(self.operation, Operation::Keys(_)),
             takes_routes: true,
+            in_snapshot: self.is_in_snapshot,
+            unconfirmed: self.is_unconfirmed,
         }
     }
 

@@ -2,13 +2,21 @@
 
 use bytes::Bytes;
 
-use crate::client::{Client, misread};
+use crate::client::Client;
 use crate::error::{MutationError, ReadError};
 use crate::operation::KeyRange;
-use crate::proto::{Scan, ScanResult, mutation, reply};
+use crate::proto::{ScanResult, Transaction, mutation, reply};
 use crate::request::Operation;
+use crate::txn::{Executed, Wait};
 
 impl Client {
+    /// Connects for a host that times its callers' requests itself. The homes then leave them out of that latency.
+    pub async fn connect_as_proxy(config: crate::ClientConfig) -> Result<Self, crate::ConnectError> {
+        let client = Self::connect(config).await?;
+        client.shared().become_proxy();
+        Ok(client)
+    }
+
     /// Applies a mutation once, and returns the shard's revision with the result. `request_id` is empty, or
     /// as described at [`Mutation::request_id`](crate::proto::Mutation::request_id).
     pub async fn execute(
@@ -17,30 +25,36 @@ impl Client {
         request_id: Bytes,
     ) -> Result<(u64, reply::Result), MutationError> {
         if let mutation::Op::Transaction(transaction) = op {
-            let done = self.transact_anywhere(transaction, request_id).await;
-            return done.map_err(|failure| self.failed(failure).into());
+            let done = self
+                .transact_anywhere(transaction, request_id, Wait::Commit)
+                .await;
+            let done = done.map_err(|failure| self.failed(failure))?;
+            return Ok((
+                done.first_revision.unwrap_or(0),
+                reply::Result::Transaction(done.result),
+            ));
         }
         let call = self.call(Operation::Mutation(op)).with_request_id(request_id);
         let answer = call.run().await.map_err(|failure| self.failed(failure))?;
         Ok((answer.revision, answer.result))
     }
 
+    /// The same for a transaction, with revisions as from [`Client::transact_with_revisions`].
+    pub async fn execute_transaction(
+        &self,
+        transaction: Transaction,
+        request_id: Bytes,
+    ) -> Result<Executed, MutationError> {
+        let done = self
+            .transact_anywhere(transaction, request_id, Wait::Revisions)
+            .await;
+        done.map_err(|failure| self.failed(failure).into())
+    }
+
     /// Reads up to `limit` pairs from the first shard of a range. Unlike on the wire, `next` leads on into
     /// the following shard, and is empty only at the end of the range.
     pub async fn scan_page(&self, range: &KeyRange, limit: u32) -> Result<ScanResult, ReadError> {
-        let scan = Scan {
-            start: range.start.clone(),
-            end: range.end.clone(),
-            limit,
-            ..Scan::default()
-        };
-        let answer = self.page(crate::request::Operation::Scan(scan)).await?;
-        let reply::Result::Scan(mut page) = answer.result else {
-            return Err(misread().into());
-        };
-        if page.next.is_empty() && range.contains(&answer.shard.end) {
-            page.next = answer.shard.end.clone();
-        }
-        Ok(page)
+        let limit = if limit == 0 { u32::MAX } else { limit };
+        self.scan(range.clone(), limit as usize).next_page().await
     }
 }

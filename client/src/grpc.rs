@@ -8,12 +8,16 @@ use prost::Message;
 use tonic::transport::{Channel, Endpoint, Uri};
 pub use wire::stall_timeout;
 
-use crate::proto::{ScanResult, action_result, reply};
+use crate::proto::{ScanResult, TransactionResult, action_result, reply};
 use crate::{BoxFuture, ByteStream, Connector};
 
 /// Metadata of `Kv.ShardMap`. In a request: the version that the caller has. A host that repeats it in its
 /// response lists only the shards that have changed since; each replaces what its range overlaps.
 pub const MAP_SINCE_HEADER: &str = "godwit-map-since";
+/// Metadata of a shard map: a cluster version that is active.
+pub const ACTIVE_VERSION_HEADER: &str = "godwit-active-version";
+/// Metadata of a shard map: the cluster version that the host's data directory is ready for.
+pub const ANNOUNCED_VERSION_HEADER: &str = "godwit-announced-version";
 /// In the response to `ShardMap`: the id of the host that answers, which its address does not reveal behind a proxy.
 pub const HOST_ID_HEADER: &str = "godwit-host-id";
 
@@ -98,8 +102,7 @@ impl PageBudget {
     pub fn truncate(&mut self, page: &mut ScanResult) -> bool {
         let cut = page.pairs.iter().position(|pair| !self.admit(pair));
         if let Some(cut) = cut {
-            page.next = page.pairs[cut].key.clone();
-            page.pairs.truncate(cut);
+            page.truncate(cut);
         }
         cut.is_some()
     }
@@ -132,22 +135,26 @@ pub fn fit_message(result: &mut reply::Result) {
             history.versions.retain(|version| budget.admit(version));
             history.more |= history.versions.len() < count;
         }
-        reply::Result::Transaction(transaction) => {
-            let mut scans = Vec::new();
-            for result in transaction
-                .results
-                .iter_mut()
-                .filter_map(|action| action.result.as_mut())
-            {
-                match result {
-                    action_result::Result::Scan(page) => scans.push(page),
-                    fixed => budget.used_bytes += fixed.encoded_len() + FRAMING_BYTES,
-                }
-            }
-            for page in scans {
-                budget.truncate(page);
-            }
-        }
+        reply::Result::Transaction(transaction) => fit_transaction(transaction),
         _ => {}
+    }
+}
+
+/// The same for the results of a transaction.
+pub fn fit_transaction(transaction: &mut TransactionResult) {
+    let mut budget = PageBudget::default();
+    let mut scans = Vec::new();
+    for result in transaction
+        .results
+        .iter_mut()
+        .filter_map(|action| action.result.as_mut())
+    {
+        match result {
+            action_result::Result::Scan(page) => scans.push(page),
+            fixed => budget.used_bytes += fixed.encoded_len() + FRAMING_BYTES,
+        }
+    }
+    for page in scans {
+        budget.truncate(page);
     }
 }

@@ -20,6 +20,7 @@ pub mod grpc;
 pub mod proto;
 pub mod tls;
 
+mod add;
 mod admin;
 mod alarms;
 mod backup_admin;
@@ -28,14 +29,21 @@ mod cluster;
 mod config;
 mod dispatch;
 mod error;
+mod expiry;
+mod features;
 mod gateway;
 mod granted;
 mod hints;
 mod inspect;
+#[cfg(feature = "serde")]
+mod json;
 mod lease;
 mod link;
+mod lock;
 mod operation;
 mod origin;
+mod own_leases;
+mod paging;
 mod placement_admin;
 mod pool;
 mod relay;
@@ -56,12 +64,18 @@ mod transport;
 mod txn;
 mod watch;
 
+pub use add::Added;
 pub use admin::AdminClient;
 pub use alarms::Alarms;
 pub use client::{Client, Location};
 pub use config::{ClientConfig, Limits, ReadMode, RequestOptions, RetryPolicy, Transport};
 pub use error::{AdminError, ConnectError, MutationError, ReadError};
+pub use expiry::Expiry;
+pub use features::Feature;
+#[cfg(feature = "serde")]
+pub use json::{JsonError, to_json};
 pub use lease::{Lease, LeaseStatus};
+pub use lock::{Leader, Lock, LockError, LockGuard, Observer};
 pub use operation::{Expect, Fetched, KeyRange, Previous, Swapped, Versions, Written};
 pub use proto::KeyValue;
 pub use scan::Scan;
@@ -70,5 +84,5 @@ pub use seam::{
 };
 pub use stats::Stats;
 pub use transaction::{Action, ActionResult, Compare, Property, Relation, Transacted, Transaction};
-pub use txn::{Snapshot, Tx, TxError};
-pub use watch::{Event, Watch, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate};
+pub use txn::{Executed, Snapshot, SnapshotToken, TokenError, Tx, TxError};
+pub use watch::{Event, Watch, WatchError, WatchFrom, WatchItem, WatchOptions, WatchPosition, WatchUpdate};

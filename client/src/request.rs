@@ -14,7 +14,7 @@ use crate::{
 #[derive(Debug, Clone)]
 pub(crate) enum Operation {
     Get(proto::Get),
-    /// The part of the range that lies in the shard of its start.
+    /// The part of the range that lies in the shard of its start, or in reverse of its end.
     Scan(proto::Scan),
     /// A scan without values.
     Keys(proto::Scan),
@@ -116,6 +116,7 @@ impl Operation {
                 ..Mutation::default()
             }),
             Self::Scan(scan) | Self::Keys(scan) => request::Op::Scan(proto::Scan {
+                start: (&scan.start).max(&shard.start).clone(),
                 end: nearer(&scan.end, &shard.end),
                 ..scan.clone()
             }),

@@ -93,6 +93,20 @@ pub(crate) enum MapError {
     Gap { shard_id: u64 },
 }
 
+impl ShardRoute {
+    /// Whether this route is newer than each shard that it overlaps. `shards` are in key order, and `version` gives
+    /// the first key and the range version of one.
+    #[doc(hidden)]
+    pub fn supersedes<T>(&self, shards: &[T], version: impl Fn(&T) -> (&Bytes, u64)) -> bool {
+        let first = shards.partition_point(|shard| *version(shard).0 <= self.start);
+        shards[first.saturating_sub(1)..]
+            .iter()
+            .map(version)
+            .take_while(|(start, _)| self.end.is_empty() || **start < self.end)
+            .all(|(_, generation)| generation < self.r#gen)
+    }
+}
+
 impl Routes {
     /// No map yet, for a client in `zone`; empty: it does not say.
     pub(crate) fn new(zone: &str) -> Self {
@@ -184,7 +198,7 @@ impl Routes {
     /// Takes over those of `routes` that are newer than the shards they overlap, if they replace whole shards.
     pub(crate) fn amend(&self, mut routes: Vec<ShardRoute>) {
         self.current.send_if_modified(|current| {
-            routes.retain(|route| current.is_superseded_by(route));
+            routes.retain(|route| route.supersedes(&current.shards, |it| (&it.start, it.generation)));
             if routes.is_empty() {
                 return false;
             }
@@ -288,14 +302,6 @@ impl RoutingTable {
         }
     }
 
-    fn is_superseded_by(&self, route: &ShardRoute) -> bool {
-        let first = self.shards.partition_point(|shard| shard.start <= route.start);
-        self.shards[first.saturating_sub(1)..]
-            .iter()
-            .take_while(|shard| route.end.is_empty() || shard.start < route.end)
-            .all(|shard| shard.generation < route.r#gen)
-    }
-
     /// Whether `other` lacks an amendment.
     fn is_ahead_of(&self, other: &Self) -> bool {
         let is_newer = |shard: &Arc<Shard>| shard.generation > other.shard_of(&shard.start).generation;
@@ -322,6 +328,14 @@ impl RoutingTable {
             "a map is installed before the first operation, and starts at the empty key"
         );
         &self.shards[after - 1]
+    }
+
+    /// The shard of the last keys before `end`; empty: the end of the key space.
+    pub(crate) fn shard_before(&self, end: &[u8]) -> &Arc<Shard> {
+        &self.shards[self
+            .shards
+            .partition_point(|shard| end.is_empty() || *shard.start < *end)
+            - 1]
     }
 
     pub(crate) fn shard_ids(&self) -> impl ExactSizeIterator<Item = u64> {

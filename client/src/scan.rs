@@ -1,90 +1,117 @@
 //! Scans: a range of keys, a page at a time, across shards.
 //!
 //! Each page is one linearizable read of one shard, with the operation's whole deadline to itself. The pages together
-//! are not a snapshot: a key that changes while the scan is under way is seen as it is when its page is read. What
+//! are not a snapshot, and those of different shards are read in any order. What
 //! holds is that keys come in order and once, and that a key that exists, unchanged, from the scan's begin to its end
 //! is seen, whatever splits, merges or moves meanwhile.
 //!
 //! A scan at a revision is a snapshot, and stays within one shard: each shard counts its own revisions. Where the range
 //! goes on in another, the scan fails once it has given out what the first one has, if that is not enough.
 
-use std::{collections::VecDeque, sync::Arc};
-
-use bytes::Bytes;
-use futures_util::{Stream, stream};
-
-use crate::{
-    client::{Client, misread},
-    dispatch::Answer,
-    error::ReadError,
-    operation::KeyRange,
-    proto::{self, KeyValue, reply},
-    request::Operation,
-    txn::Cut,
+use std::{
+    collections::VecDeque,
+    future::poll_fn,
+    pin::Pin,
+    task::{Context, Poll, ready},
+    time::Duration,
 };
 
-/// A scan under way.
+use futures_util::Stream;
+
+use crate::{
+    client::Client,
+    error::ReadError,
+    operation::KeyRange,
+    paging::{At, Content, Order, Page, Pager},
+    proto::{KeyValue, ScanResult},
+};
+
+/// A scan under way. As a [`Stream`] it ends after the first error.
 pub struct Scan {
-    client: Client,
+    pager: Pager,
     page: VecDeque<KeyValue>,
-    /// What is still to be read. `None`: nothing.
-    rest: Option<KeyRange>,
     /// Pairs still to be given out, those in `page` included.
     limit: usize,
-    /// The revision to read at; 0: the newest.
-    revision: u64,
-    /// The rest lies in another shard than what was read.
-    has_left_shard: bool,
-    /// Of a snapshot: the revisions to read at.
-    cut: Option<Arc<Cut>>,
-    operation: fn(proto::Scan) -> Operation,
+    has_begun: bool,
+    has_stream_failed: bool,
 }
 
 impl Scan {
-    pub(crate) fn new(client: Client, range: KeyRange, limit: usize, revision: u64) -> Self {
-        let empty = !range.end.is_empty() && range.start >= range.end;
+    pub(crate) fn new(
+        client: &Client,
+        pieces: impl IntoIterator<Item = (KeyRange, At)>,
+        limit: usize,
+    ) -> Self {
+        let client = if limit == usize::MAX {
+            client.for_bulk()
+        } else {
+            client.clone()
+        };
         Self {
-            client: if limit == usize::MAX {
-                client.for_bulk()
-            } else {
-                client
-            },
+            pager: Pager::new(client, pieces),
             page: VecDeque::new(),
-            rest: (!empty).then_some(range),
             limit,
-            revision,
-            has_left_shard: false,
-            cut: None,
-            operation: Operation::Scan,
+            has_begun: false,
+            has_stream_failed: false,
         }
     }
 
-    pub(crate) fn keys_only(self) -> Self {
-        Self {
-            operation: Operation::Keys,
-            ..self
-        }
+    /// Reads from the last key to the first. Needs cluster version 7.
+    ///
+    /// # Panics
+    /// If the scan has already read a page.
+    #[must_use]
+    pub fn reverse(mut self) -> Self {
+        assert!(!self.has_begun, "a scan cannot be reversed after it has begun");
+        self.pager = self.pager.with_order(Order::Descending);
+        self
     }
 
-    pub(crate) fn at_cut(self, cut: Arc<Cut>) -> Self {
-        Self {
-            cut: Some(cut),
-            ..self
-        }
+    /// Lets hosts leave out values and leases.
+    #[must_use]
+    pub fn keys_only(mut self) -> Self {
+        self.pager = self.pager.with_content(Content::Keys);
+        self
+    }
+
+    /// Holds about this many bytes of later shards before they are needed, instead of 8 MiB. With 0, shards are
+    /// read one after another.
+    #[must_use]
+    pub fn with_read_ahead(mut self, bytes: usize) -> Self {
+        self.pager.ahead_bytes_max = bytes;
+        self
+    }
+
+    /// Gives this deadline to each page that is requested from now on.
+    #[must_use]
+    pub fn with_deadline(mut self, deadline: Duration) -> Self {
+        self.pager.client.options.deadline = deadline;
+        self
     }
 
     /// The next pair; `None`: there are no more. After an error the scan stands where it was: calling again reads the
     /// same page again.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, ReadError> {
-        while self.limit > 0 {
-            if let Some(pair) = self.page.pop_front() {
-                self.limit -= 1;
-                return Ok(Some(pair));
-            }
-            let Some(rest) = self.rest.clone() else { break };
-            self.read_page(rest).await?;
+        poll_fn(|cx| self.poll_pair(cx)).await
+    }
+
+    /// The next pairs of one shard, perhaps none. `next` is where another scan would continue: its start, or its end
+    /// if it is reversed. Stop when that is empty or the limit is reached.
+    pub async fn next_page(&mut self) -> Result<ScanResult, ReadError> {
+        if self.page.is_empty()
+            && let Some(page) = poll_fn(|cx| self.poll_page(cx)).await?
+        {
+            self.page = page.pairs.into();
         }
-        Ok(None)
+        let mut page = ScanResult {
+            pairs: std::mem::take(&mut self.page).into(),
+            next: self.pager.position(),
+            reverse: self.pager.order() == Order::Descending,
+            count: 0,
+        };
+        page.truncate(self.limit);
+        self.limit -= page.pairs.len();
+        Ok(page)
     }
 
     /// All that is left, in one go.
@@ -96,55 +123,55 @@ impl Scan {
         Ok(pairs)
     }
 
-    /// The pairs as a stream, which ends after the first error.
-    pub fn into_stream(self) -> impl Stream<Item = Result<KeyValue, ReadError>> + Send {
-        stream::try_unfold(self, |mut scan| async move {
-            let pair = scan.next().await?;
-            Ok(pair.map(|pair| (pair, scan)))
-        })
+    /// The number of pairs that are left. Hosts count them in their indexes.
+    pub async fn count(mut self) -> Result<u64, ReadError> {
+        self.pager = self.pager.with_content(Content::Count);
+        let limit = self.limit;
+        self.limit = limit.saturating_sub(self.page.len());
+        while let Some(page) = poll_fn(|cx| self.poll_page(cx)).await? {
+            self.limit = self.limit.saturating_sub(page.count as usize);
+        }
+        Ok((limit - self.limit) as u64)
     }
 
-    async fn read_page(&mut self, rest: KeyRange) -> Result<(), ReadError> {
-        if let Some(cut) = &self.cut {
-            let (pairs, rest) = Box::pin(cut.page(&self.client, &rest, self.limit)).await?;
-            (self.page, self.rest) = (pairs.into(), rest);
-            return Ok(());
+    /// The pairs as a stream whose `next`, `collect` and `count` are those of `StreamExt`.
+    pub fn into_stream(self) -> impl Stream<Item = Result<KeyValue, ReadError>> + Send + Unpin {
+        self
+    }
+
+    fn poll_pair(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<KeyValue>, ReadError>> {
+        while self.limit > 0 {
+            if let Some(pair) = self.page.pop_front() {
+                self.limit -= 1;
+                return Poll::Ready(Ok(Some(pair)));
+            }
+            let Some(page) = ready!(self.poll_page(cx))? else {
+                break;
+            };
+            self.page = page.pairs.into();
         }
-        if self.revision > 0 && self.has_left_shard {
-            let message = "the range extends into another shard, but revisions are per shard".to_owned();
-            return Err(ReadError::Invalid { message });
+        Poll::Ready(Ok(None))
+    }
+
+    fn poll_page(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Page>, ReadError>> {
+        if self.limit == 0 {
+            return Poll::Ready(Ok(None));
         }
-        let page_pairs = self.client.config().limits.scan_page_pairs.max(1);
-        let limit = u32::try_from(self.limit).unwrap_or(u32::MAX).min(page_pairs);
-        let request = proto::Scan {
-            start: rest.start.clone(),
-            end: rest.end.clone(),
-            limit,
-            revision: self.revision,
-        };
-        let Answer { result, shard, .. } = self.client.page((self.operation)(request)).await?;
-        let reply::Result::Scan(found) = result else {
-            return Err(misread().into());
-        };
-        self.rest = rest_after(rest, &found.next, &shard.end)?;
-        self.has_left_shard = found.next.is_empty();
-        self.page.extend(found.pairs);
-        Ok(())
+        let page = ready!(self.pager.poll_next(cx, self.limit));
+        self.has_begun |= page.is_ok();
+        Poll::Ready(page.map_err(|failure| self.pager.client.failed(failure).into()))
     }
 }
 
-/// What is left of a range after a page: from `next` if the shard has more, else from the shard's end.
-fn rest_after(range: KeyRange, next: &Bytes, shard_end: &Bytes) -> Result<Option<KeyRange>, ReadError> {
-    let start = if next.is_empty() { shard_end } else { next };
-    if start.is_empty() || !range.end.is_empty() && *start >= range.end {
-        return Ok(None);
+impl Stream for Scan {
+    type Item = Result<KeyValue, ReadError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_stream_failed {
+            return Poll::Ready(None);
+        }
+        let pair = ready!(self.poll_pair(cx));
+        self.has_stream_failed = pair.is_err();
+        Poll::Ready(pair.transpose())
     }
-    if *start <= range.start {
-        let message = "a page of a scan does not lead on".to_owned();
-        return Err(ReadError::Incompatible { message });
-    }
-    Ok(Some(KeyRange {
-        start: start.clone(),
-        end: range.end,
-    }))
 }

@@ -1,12 +1,14 @@
 //! What every part of one client refers to: its settings, its counts, and the cluster it belongs to.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use rand::{RngExt, SeedableRng, rngs::SmallRng};
 use tokio::sync::watch;
 
 use crate::{
-    config::ClientConfig, hints::Hints, proto::Hello, relay::Reachability, stats::Counters, txn::Committing,
+    config::ClientConfig, hints::Hints, own_leases::OwnLeases, paging::PageSize, proto::Hello,
+    relay::Reachability, stats::Counters, txn::Committing,
 };
 
 /// The parts of a client that never change hands.
@@ -14,6 +16,9 @@ pub(crate) struct Shared {
     pub(crate) config: ClientConfig,
     pub(crate) counters: Counters,
     pub(crate) hints: Hints,
+    pub(crate) leases: OwnLeases,
+    is_proxy: AtomicBool,
+    pub(crate) page_size: PageSize,
     pub(crate) committing: Committing,
     pub(crate) reachability: Reachability,
     /// The configured origin, or else the zone that is nearest as far as is known.
@@ -35,6 +40,9 @@ impl Shared {
         };
         Arc::new(Self {
             hints: Hints::default(),
+            leases: OwnLeases::default(),
+            is_proxy: AtomicBool::new(false),
+            page_size: PageSize::default(),
             committing: Committing::default(),
             reachability: Reachability::default(),
             origin: watch::Sender::new(config.origin.clone()),
@@ -51,10 +59,17 @@ impl Shared {
             .send_if_modified(|origin| std::mem::replace(origin, zone.to_owned()) != zone);
     }
 
+    /// Streams that are open already repeat their greeting before the next request.
+    pub(crate) fn become_proxy(&self) {
+        self.is_proxy.store(true, Ordering::Relaxed);
+        self.origin.send_modify(|_| {});
+    }
+
     /// What to say first on a stream.
     pub(crate) fn hello(&self) -> Hello {
         Hello {
             cluster_id: self.cluster_id.get().map(|id| id.to_string()).unwrap_or_default(),
+            proxied: self.is_proxy.load(Ordering::Relaxed),
             user_id: self.config.user_id.clone(),
             origin: self.origin.borrow().clone(),
             sign_of_life_ms: u32::try_from(self.config.transport.keep_alive_interval.as_millis())

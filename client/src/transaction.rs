@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::operation::{KeyRange, Previous};
 use crate::proto::{self, KeyValue, action, action_result, compare};
+use crate::txn::SnapshotToken;
 
 /// A transaction to be made. Its keys may lie in any shards.
 ///
@@ -95,6 +96,20 @@ impl Compare {
         })
     }
 
+    /// No key of `range` may have been inserted, updated or deleted since the snapshot, which must cover the range.
+    /// The comparison also fails once the snapshot is compacted.
+    #[must_use]
+    pub fn unchanged(range: KeyRange, since: &SnapshotToken) -> Self {
+        Self(proto::Compare {
+            key: range.start,
+            relation: Relation::Equal.into(),
+            operand: Some(compare::Operand::Unchanged(proto::Unchanged {
+                end: range.end,
+                snapshot: since.to_bytes(),
+            })),
+        })
+    }
+
     /// The key must exist.
     #[must_use]
     pub fn exists(key: impl Into<Bytes>) -> Self {
@@ -131,7 +146,7 @@ impl Compare {
 pub struct Action(proto::Action);
 
 impl Action {
-    fn new(act: action::Act) -> Self {
+    pub(crate) fn new(act: action::Act) -> Self {
         Self(proto::Action { act: Some(act) })
     }
 
@@ -149,6 +164,7 @@ impl Action {
             value: value.into(),
             return_previous: previous == Previous::Value,
             lease: 0,
+            ..Default::default()
         }))
     }
 
@@ -160,6 +176,7 @@ impl Action {
             value: value.into(),
             return_previous: false,
             lease,
+            ..Default::default()
         }))
     }
 
@@ -204,7 +221,19 @@ impl Action {
             start: range.start,
             end: range.end,
             limit,
-            revision: 0,
+            ..proto::Scan::default()
+        }))
+    }
+
+    /// The same from the last key to the first. The result's `next` is the end to continue with.
+    #[must_use]
+    pub fn scan_reverse(KeyRange { start, end }: KeyRange, limit: u32) -> Self {
+        Self::new(action::Act::Scan(proto::Scan {
+            start,
+            end,
+            limit,
+            reverse: true,
+            ..proto::Scan::default()
         }))
     }
 }
@@ -213,7 +242,8 @@ impl Action {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transacted {
     /// The revision of its changes; of the shard, where it changed nothing.
-    /// Each shard has its own: over several shards this is one of them, so read a key to learn its revision.
+    /// 0 if its keys are not known to share one, as after writes in several shards: see
+    /// [`Client::transact_with_revisions`](crate::Client::transact_with_revisions).
     pub revision: u64,
     /// Whether all comparisons held.
     pub succeeded: bool,
@@ -263,6 +293,13 @@ impl Transacted {
 impl ActionResult {
     fn of(result: proto::ActionResult) -> Option<Self> {
         Some(match result.result? {
+            // A variant of its own would break callers' matches.
+            action_result::Result::Change(proto::MutationResult { sum: Some(sum), .. }) => {
+                Self::Read(Some(KeyValue {
+                    value: sum.to_string().into(),
+                    ..KeyValue::default()
+                }))
+            }
             action_result::Result::Change(change) => Self::Changed {
                 existed: change.existed,
                 previous: change.previous,
@@ -301,6 +338,12 @@ impl proto::Transaction {
             action::Act::DeleteRange(range) => Some(&range.start),
         });
         compared.chain(acted)
+    }
+
+    /// Whether it has a reverse scan or a count, which the SDK evaluates and shards do not.
+    pub fn has_client_scans(&self) -> bool {
+        let mut actions = self.then.iter().chain(&self.otherwise);
+        actions.any(|it| matches!(&it.act, Some(action::Act::Scan(scan)) if scan.reverse || scan.count_only))
     }
 
     /// The end of every range; empty: the end of the key space.

@@ -229,10 +229,10 @@ impl Unary {
         while pairs > 0 {
             let scan = |_: &ShardRoute| {
                 request::Op::Scan(Scan {
-                    revision: 0,
                     start: start.clone(),
                     end: end.clone(),
                     limit: u32::try_from(pairs).unwrap_or(u32::MAX),
+                    ..Scan::default()
                 })
             };
             let shard = self.route(&start)?.0;
@@ -257,6 +257,7 @@ fn put_of(key: Bytes, value: Bytes) -> Put {
         value,
         return_previous: false,
         lease: 0,
+        ..Default::default()
     }
 }
 

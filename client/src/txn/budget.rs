@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::client::Client;
 use crate::config::{ReadMode, RequestOptions};
-use crate::dispatch::{Answer, Call, Timing};
+use crate::dispatch::{Answer, Timing};
 use crate::error::Failure;
 use crate::request::Operation;
 
@@ -33,9 +33,12 @@ impl Budget {
         }
     }
 
-    pub(super) fn with_read_mode(&self, mode: ReadMode) -> Self {
+    /// For reads that are validated later. Hosts of release 0.3 serve them by lease.
+    pub(super) fn unconfirmed(&self) -> Self {
+        let mut client = self.client.with_read_mode(ReadMode::Lease);
+        client.is_unconfirmed = true;
         Self {
-            client: self.client.with_read_mode(mode),
+            client,
             until: self.until,
         }
     }
@@ -53,6 +56,11 @@ impl Budget {
     }
 
     pub(super) async fn send_as(&self, operation: Operation, request_id: Bytes) -> Result<Answer, Failure> {
+        Box::pin(self.caller().call(operation).with_request_id(request_id).run()).await
+    }
+
+    /// A client with the time that is left, whose reads are neither stale nor served by a lease's holder.
+    pub(super) fn caller(&self) -> Client {
         let mut options = RequestOptions {
             deadline: self.left(),
             ..self.client.options.clone()
@@ -60,12 +68,6 @@ impl Budget {
         if matches!(options.read_mode, ReadMode::Stale(_)) {
             options.read_mode = ReadMode::Follower;
         }
-        Box::pin(
-            Call::new(&self.client.cluster, &options, operation)
-                .with_timing(self.client.timing)
-                .with_request_id(request_id)
-                .run(),
-        )
-        .await
+        self.client.with_options(options)
     }
 }

@@ -1,8 +1,8 @@
 //! Conditional transactions over any keys.
 //!
-//! One that lies in one shard is a single mutation. Otherwise the client evaluates it as a shard would, and
-//! commits the result. Each shard reports the results of its writes, so a write reads its key only to count
-//! a previous value against the limit.
+//! One that lies in one shard and compares no range is a single mutation. Otherwise the client evaluates it as a
+//! shard would, and commits the result. Each shard reports the results of its writes, so a write reads its key only to
+//! count a previous value against the limit.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,12 +13,15 @@ use futures_util::future::{BoxFuture, try_join, try_join_all};
 use super::budget::Budget;
 use super::commit::{Committed, SHARDS_MAX, Terms, anchor_in, cancel};
 use super::queue::{Footprint, check_rights};
+use super::revisions::{Executed, Revisions, Wait};
 use super::run::{Contender, Retries};
 use super::spans::{RangeMap, between, has_keys, single, written_by};
 use super::tx::{Attempt, bytes_of};
+use super::unchanged::{are_unchanged, compared_ranges, is_range};
 use crate::client::Client;
 use crate::dispatch::Answer;
 use crate::error::{End, Failure};
+use crate::paging::Order;
 use crate::proto::action::Act;
 use crate::proto::action_result::Result as Acted;
 use crate::proto::compare::Operand;
@@ -41,21 +44,26 @@ const SCANS_MAX: usize = SHARDS_MAX;
 const GETS_AT_ONCE: usize = 32;
 
 impl Client {
-    /// Returns the revision and the result.
     pub(crate) fn transact_anywhere(
         &self,
         transaction: Transaction,
         request_id: Bytes,
-    ) -> BoxFuture<'_, Result<(u64, reply::Result), Failure>> {
+        wait: Wait,
+    ) -> BoxFuture<'_, Result<Executed, Failure>> {
         Box::pin(async move {
             let budget = Budget::new(self);
-            let whole = Operation::Mutation(mutation::Op::Transaction(transaction.clone()));
-            let answer = budget.send_as(whole, request_id.clone()).await?;
-            if !matches!(answer.result, reply::Result::Step(_)) {
-                return Ok((answer.revision, answer.result));
+            if !transaction.compares.iter().any(is_range) && !transaction.has_client_scans() {
+                let whole = Operation::Mutation(mutation::Op::Transaction(transaction.clone()));
+                let answer = budget.send_as(whole, request_id.clone()).await?;
+                match answer.result {
+                    reply::Result::Transaction(result) => {
+                        return Ok(Executed::in_one_shard(answer.revision, result));
+                    }
+                    reply::Result::Step(_) => {}
+                    _ => return Err(Failure::misanswered()),
+                }
             }
-            let (revision, result) = Box::pin(over_shards(&budget, &transaction, request_id)).await?;
-            Ok((revision, reply::Result::Transaction(result)))
+            Box::pin(over_shards(&budget, &transaction, request_id, wait)).await
         })
     }
 }
@@ -64,7 +72,8 @@ async fn over_shards(
     budget: &Budget,
     transaction: &Transaction,
     request_id: Bytes,
-) -> Result<(u64, TransactionResult), Failure> {
+    wait: Wait,
+) -> Result<Executed, Failure> {
     let actions = transaction.compares.len() + transaction.then.len() + transaction.otherwise.len();
     check_count("comparisons and actions", actions, ACTIONS_MAX)?;
     let (then, otherwise) = (checked(&transaction.then)?, checked(&transaction.otherwise)?);
@@ -75,48 +84,99 @@ async fn over_shards(
         .find_map(written_by)
         .as_ref()
         .map(anchor_in);
-    let compares = &transaction.compares;
-    let mut retries = Retries::new(budget.clone(), contender(compares, &then));
-    let keys = || footprint(compares, &[&then[..], &otherwise].concat());
-    let has_waited = anchor.is_some() && retries.queue_if_busy(keys).await?;
-    // As within one shard, the caller also needs the rights for what is not executed. Queues check them too.
-    let has_choice = !compares.is_empty() || !otherwise.is_empty();
-    let mut unchecked = (has_choice && !has_waited).then(keys);
-    let first_key = transaction.keys().next().cloned().unwrap_or_default();
-    let request = Some(request_id).filter(|id| !id.is_empty()).zip(anchor);
-    loop {
-        let attempt = retries.begin().await?;
-        let permitted = check_rights(budget, &first_key, unchecked.take().unwrap_or_default());
-        let (succeeded, ()) = try_join(all_hold(&attempt, compares), permitted).await?;
-        let acts = if succeeded { &then } else { &otherwise };
-        let read = evaluate(&attempt, acts).await?;
-        let done = match retries
-            .commit(
-                &attempt,
-                Terms {
-                    request: request.clone(),
-                    succeeded,
-                },
-            )
-            .await
-        {
-            Ok(None) => continue,
-            Ok(Some(done)) => done,
-            Err(failure) => earlier_outcome(budget, request, failure).await?,
-        };
-        let results = done.results.map(|written| {
-            let results = acts
-                .iter()
-                .zip(read)
-                .map(|(act, read)| read.or_else(|| result_of(act, &written)));
-            Vec::from_iter(results.map(|result| ActionResult { result }))
-        });
-        let result = TransactionResult {
-            succeeded: done.succeeded,
-            replayed: results.is_none(),
-            results: results.unwrap_or_default(),
-        };
-        return Ok((done.revision, result));
+    let first_key = anchor
+        .as_ref()
+        .or(transaction.keys().next())
+        .cloned()
+        .unwrap_or_default();
+    let plan = Plan {
+        compares: &transaction.compares,
+        then,
+        otherwise,
+        first_key,
+        request: Some(request_id).filter(|id| !id.is_empty()).zip(anchor),
+        wait,
+    };
+    let (mut done, read) = match plan.commit(budget).await {
+        Ok(committed) => committed,
+        Err(failure) => (
+            earlier_outcome(budget, plan.request.clone(), failure).await?,
+            Vec::new(),
+        ),
+    };
+    let acts = if done.succeeded {
+        &plan.then
+    } else {
+        &plan.otherwise
+    };
+    if wait == Wait::Revisions {
+        done.revisions.complete(budget, acts).await;
+    }
+    let results = done.results.map(|written| {
+        let results = acts
+            .iter()
+            .zip(read)
+            .map(|(act, read)| read.or_else(|| result_of(act, &written)));
+        Vec::from_iter(results.map(|result| ActionResult { result }))
+    });
+    let result = TransactionResult {
+        succeeded: done.succeeded,
+        replayed: results.is_none(),
+        results: results.unwrap_or_default(),
+    };
+    Ok(done.revisions.attach(result, acts, &plan.first_key))
+}
+
+/// A transaction whose lists are checked.
+struct Plan<'a> {
+    compares: &'a [Compare],
+    then: Vec<Act>,
+    otherwise: Vec<Act>,
+    /// The first that it may write, or else its first.
+    first_key: Bytes,
+    request: Option<(Bytes, Bytes)>,
+    wait: Wait,
+}
+
+impl Plan<'_> {
+    /// Retries until an attempt commits. Also returns the results of that attempt's reads.
+    async fn commit(&self, budget: &Budget) -> Result<(Committed, Vec<Option<Acted>>), Failure> {
+        let Self {
+            compares,
+            then,
+            otherwise,
+            ..
+        } = self;
+        let (ranges, mut has_changed) = (compared_ranges(budget, compares)?, false);
+        let mut retries = Retries::new(budget.clone(), contender(compares, then));
+        let keys = || footprint(compares, &[&then[..], otherwise].concat());
+        let may_write = then.iter().chain(otherwise).any(|act| written_by(act).is_some());
+        let has_waited = may_write && retries.queue_if_busy(keys).await?;
+        // As within one shard, the caller also needs the rights for what is not executed. Queues check them too.
+        let has_choice = !compares.is_empty() || !otherwise.is_empty();
+        let mut unchecked = (has_choice && !has_waited).then(keys);
+        loop {
+            let attempt = retries.begin().await?;
+            if !has_changed && !are_unchanged(&attempt, attempt.reader(None), &ranges).await? {
+                has_changed = true;
+                // The cut may precede the change.
+                if attempt.has_cut() {
+                    continue;
+                }
+            }
+            let permitted = check_rights(budget, &self.first_key, unchecked.take().unwrap_or_default());
+            let compared = async { Ok(!has_changed && all_hold(&attempt, compares).await?) };
+            let (succeeded, ()) = try_join(compared, permitted).await?;
+            let read = evaluate(&attempt, if succeeded { then } else { otherwise }).await?;
+            let terms = Terms {
+                request: self.request.clone(),
+                succeeded,
+                wait: self.wait,
+            };
+            if let Some(done) = retries.commit(&attempt, terms).await? {
+                return Ok((done, read));
+            }
+        }
     }
 }
 
@@ -124,11 +184,14 @@ fn footprint(compares: &[Compare], acts: &[Act]) -> Footprint {
     let read = acts.iter().filter_map(|act| match act {
         Act::Get(get) => Some(single(&get.key)),
         Act::Scan(scan) => Some(between(&scan.start, &scan.end)),
-        Act::Put(put) => put.return_previous.then(|| single(&put.key)),
+        Act::Put(put) => (put.return_previous || put.add.is_some()).then(|| single(&put.key)),
         Act::Delete(delete) => delete.return_previous.then(|| single(&delete.key)),
         Act::DeleteRange(_) => None,
     });
-    let compared = compares.iter().map(|compare| single(&compare.key));
+    let compared = compares.iter().map(|compare| match &compare.operand {
+        Some(Operand::Unchanged(since)) => between(&compare.key, &since.end),
+        _ => single(&compare.key),
+    });
     Footprint {
         reads: compared.chain(read).map(|range| (range, ())).collect(),
         writes: acts
@@ -157,7 +220,7 @@ fn contender(compares: &[Compare], then: &[Act]) -> Contender {
     }
 }
 
-/// A prepare does not know the request id, and may refuse the retry of a request that was executed.
+/// Reads and prepares do not know the request id, and may refuse the retry of a request that was executed.
 async fn earlier_outcome(
     budget: &Budget,
     request: Option<(Bytes, Bytes)>,
@@ -172,7 +235,7 @@ async fn earlier_outcome(
         && found.status() == StepStatus::Duplicate
     {
         return Ok(Committed {
-            revision,
+            revisions: Revisions::of_duplicate(&anchor, revision),
             succeeded: found.succeeded,
             results: None,
         });
@@ -226,7 +289,7 @@ async fn all_hold(attempt: &Attempt, compares: &[Compare]) -> Result<bool, Failu
 
 /// Drops the stored value as it arrives, so that a chunk's values are never in memory together.
 async fn check(attempt: &Attempt, compare: &Compare) -> Result<bool, Failure> {
-    Ok(holds(compare, attempt.stored(compare.key.clone()).await?))
+    Ok(is_range(compare) || holds(compare, attempt.stored(compare.key.clone()).await?))
 }
 
 /// Fails as soon as the reads that share `bytes` are far over the limit of results, instead of holding them all.
@@ -258,7 +321,7 @@ fn holds(compare: &Compare, pair: Option<KeyValue>) -> bool {
         Some(Operand::Exists(wanted)) => exists.cmp(wanted),
         Some(Operand::Lease(lease)) => pair.lease.cmp(lease),
         Some(Operand::Value(value)) if exists => pair.value.cmp(value),
-        Some(Operand::Value(_)) | None => return false,
+        Some(Operand::Value(_) | Operand::Unchanged(_)) | None => return false,
     };
     match compare.relation() {
         Relation::Equal => ordering.is_eq(),
@@ -325,17 +388,25 @@ async fn scan(
     pairs_left: usize,
     bytes_left: &mut usize,
 ) -> Result<ScanResult, Failure> {
+    let range = between(&scan.start, &scan.end);
+    if scan.count_only {
+        return Ok(ScanResult {
+            count: attempt.count(range).await?,
+            ..ScanResult::default()
+        });
+    }
     let limit = match scan.limit {
         0 => SCAN_PAIRS_MAX,
         limit => SCAN_PAIRS_MAX.min(limit as usize),
     };
     let limit = limit.min(pairs_left);
     let pairs = attempt
-        .scan(between(&scan.start, &scan.end), limit + 1, *bytes_left)
+        .scan(range, Order::of(scan), limit + 1, *bytes_left)
         .await?;
     let mut page = ScanResult {
         pairs,
-        next: Bytes::new(),
+        reverse: scan.reverse,
+        ..ScanResult::default()
     };
     truncate(&mut page, limit, bytes_left);
     // Slices of the reply would keep the pairs that were cut off in memory.
@@ -352,8 +423,7 @@ async fn scan(
 fn truncate(page: &mut ScanResult, limit: usize, bytes_left: &mut usize) {
     for (at, pair) in page.pairs.iter().enumerate() {
         if at == limit || bytes_of(pair) > *bytes_left {
-            page.next = Bytes::copy_from_slice(&pair.key);
-            return page.pairs.truncate(at);
+            return page.truncate(at);
         }
         *bytes_left -= bytes_of(pair);
     }

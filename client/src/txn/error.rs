@@ -42,11 +42,19 @@ impl From<Failure> for TxError {
 }
 
 impl Failure {
-    pub(super) fn refused(refusal: Refusal, cause: impl Into<String>) -> Self {
+    pub(crate) fn refused(refusal: Refusal, cause: impl Into<String>) -> Self {
         Self {
             end: End::Refused(refusal),
             attempts: 1,
             cause: cause.into(),
+        }
+    }
+
+    pub(super) fn misanswered() -> Self {
+        Self {
+            end: End::UnknownOutcome,
+            attempts: 1,
+            cause: "a transaction was answered with another operation's result".to_owned(),
         }
     }
 

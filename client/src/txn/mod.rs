@@ -1,7 +1,7 @@
 //! Transactions and snapshots over shards. The client coordinates; see `docs/internals/transactions.md`.
 //!
 //! - [`tx`]: one attempt's reads and buffered writes. [`run`]: retries. [`queue`]: waiting for busy keys.
-//! - [`conditional`]: `transact` on top of both.
+//! - [`conditional`]: `transact` on top of both. [`unchanged`]: its range comparisons. [`revisions`]: those of its results.
 //! - [`commit`]: two-phase commit. [`cleanup`]: what follows the outcome. [`renewal`]: keeping a slow commit alive.
 //! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them.
 
@@ -14,14 +14,20 @@ mod error;
 mod predict;
 mod queue;
 mod renewal;
+mod revisions;
 mod run;
 mod snapshot;
 mod spans;
+mod token;
 mod tx;
+mod unchanged;
 
 pub(crate) use commit::{Coordinator, cancel};
-pub(crate) use cut::Cut;
 pub use error::TxError;
 pub(crate) use renewal::Committing;
+pub use revisions::Executed;
+pub(crate) use revisions::Wait;
 pub use snapshot::Snapshot;
+pub(crate) use spans::between;
+pub use token::{SnapshotToken, TokenError};
 pub use tx::Tx;

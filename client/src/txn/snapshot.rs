@@ -7,14 +7,15 @@ use futures_util::future::BoxFuture;
 
 use super::budget::Budget;
 use super::cut::{Cut, Gates};
-use super::spans::{between, rest_from, single};
+use super::spans::single;
+use super::token::{SnapshotToken, TokenError};
 use crate::client::{Client, misread};
 use crate::error::{Failure, ReadError};
 use crate::operation::{Fetched, KeyRange};
-use crate::proto::{self, Hold, KeyValue, reply};
-use crate::request::{Operation, nearer};
+use crate::paging::At;
+use crate::proto::{self, Hold, reply};
+use crate::request::Operation;
 use crate::scan::Scan;
-use crate::setback::Refusal;
 use crate::watch::common;
 
 /// A range as it was at one instant, across shards. It holds nothing on the hosts, and can be read for as
@@ -24,14 +25,6 @@ pub struct Snapshot {
     client: Client,
     range: KeyRange,
     cut: Arc<Cut>,
-}
-
-/// Pairs from one shard.
-pub(super) struct Page {
-    pub(super) pairs: Vec<KeyValue>,
-    /// There are no other pairs in this range.
-    pub(super) covered: KeyRange,
-    pub(super) revision: u64,
 }
 
 impl Client {
@@ -52,23 +45,50 @@ impl Client {
             })
         })
     }
+
+    /// The snapshot that a token names, narrowed to `range`. It sends no request.
+    pub fn snapshot_at(&self, token: &SnapshotToken, range: KeyRange) -> Result<Snapshot, TokenError> {
+        let cut = Arc::new(Cut(token.within(self.shared(), &range)?.into_iter().collect()));
+        Ok(Snapshot {
+            client: self.clone(),
+            range,
+            cut,
+        })
+    }
 }
 
 impl Snapshot {
+    /// Names it for watches, comparisons and other clients.
+    #[must_use]
+    pub fn token(&self) -> SnapshotToken {
+        SnapshotToken::new(self.client.shared(), self.cut.0.iter().cloned().collect())
+    }
+
     /// Reads a key.
     ///
     /// # Errors
     /// [`ReadError::Invalid`] outside the snapshot's range, [`ReadError::Compacted`] once it is too old.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Fetched, ReadError> {
         let key = key.into();
-        let (_, revision) = self.cut.first_piece(&single(&key)).ok_or_else(outside)?;
+        let (_, revision) = self
+            .cut
+            .first_piece(&single(&key))
+            .ok_or(TokenError::OutOfRange)?;
         Ok(Budget::new(&self.client).get(key, Some(revision)).await?)
     }
 
     /// Reads up to `limit` of the snapshot's pairs that lie in `range`, in key order.
     pub fn scan(&self, range: KeyRange, limit: usize) -> Scan {
-        let (range, limit) = common(&range, &self.range).map_or((range, 0), |shared| (shared, limit));
-        Scan::new(self.client.clone(), range, limit, 0).at_cut(Arc::clone(&self.cut))
+        Scan::new(
+            &Budget::new(&self.client).caller(),
+            self.cut.pieces(&range),
+            limit,
+        )
+    }
+
+    /// The number of the snapshot's keys that lie in `range`.
+    pub async fn count(&self, range: KeyRange) -> Result<u64, ReadError> {
+        self.scan(range, usize::MAX).count().await
     }
 
     /// The revision that it shows of `range`; `None` unless that is the same for all of these keys.
@@ -87,16 +107,11 @@ impl Cut {
         Some((common(piece, range)?, *revision))
     }
 
-    /// The first page of a range, and what is left to read.
-    pub(crate) async fn page(
-        &self,
-        client: &Client,
-        range: &KeyRange,
-        limit: usize,
-    ) -> Result<(Vec<KeyValue>, Option<KeyRange>), Failure> {
-        let (piece, revision) = self.first_piece(range).ok_or_else(outside)?;
-        let page = Budget::new(client).page(&piece, limit, Some(revision)).await?;
-        Ok((page.pairs, rest_from(range, &page.covered.end)))
+    /// The parts of `range` that it covers, in key order.
+    pub(super) fn pieces(&self, range: &KeyRange) -> impl Iterator<Item = (KeyRange, At)> {
+        self.0
+            .iter()
+            .filter_map(|(piece, revision)| Some((common(piece, range)?, At::Cut(*revision))))
     }
 }
 
@@ -111,12 +126,9 @@ impl Budget {
             });
         }
         self.client.shared().counters.gets.add(1);
-        let answer = self
-            .send(Operation::Get(proto::Get {
-                key,
-                revision: at.unwrap_or(0),
-            }))
-            .await?;
+        let (caller, revision) = (self.caller(), at.unwrap_or(0));
+        let call = caller.call(Operation::Get(proto::Get { key, revision }));
+        let answer = Box::pin(if at.is_some() { call.in_snapshot() } else { call }.run()).await?;
         match answer.result {
             reply::Result::Get(found) => Ok(Fetched {
                 revision: at.unwrap_or(answer.revision),
@@ -125,41 +137,4 @@ impl Budget {
             _ => Err(misread()),
         }
     }
-
-    pub(super) async fn page(
-        &self,
-        range: &KeyRange,
-        limit: usize,
-        at: Option<u64>,
-    ) -> Result<Page, Failure> {
-        if at == Some(0) {
-            return Ok(Page {
-                pairs: Vec::new(),
-                covered: range.clone(),
-                revision: 0,
-            });
-        }
-        self.client.shared().counters.scan_pages.add(1);
-        let pairs_max = self.client.config().limits.scan_page_pairs.max(1);
-        let scan = proto::Scan {
-            start: range.start.clone(),
-            end: range.end.clone(),
-            limit: u32::try_from(limit).unwrap_or(u32::MAX).min(pairs_max),
-            revision: at.unwrap_or(0),
-        };
-        let answer = self.send(Operation::Scan(scan)).await?;
-        let reply::Result::Scan(found) = answer.result else {
-            return Err(misread());
-        };
-        let end = nearer(&found.next, &nearer(&range.end, &answer.shard.end));
-        Ok(Page {
-            pairs: found.pairs,
-            covered: between(&range.start, &end),
-            revision: answer.revision,
-        })
-    }
-}
-
-fn outside() -> Failure {
-    Failure::refused(Refusal::Invalid, "the key lies outside the snapshot's range")
 }

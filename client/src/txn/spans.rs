@@ -25,7 +25,14 @@ impl<V> Default for RangeMap<V> {
 impl<V: Clone> RangeMap<V> {
     /// Replaces whatever lies in the range.
     pub(super) fn insert(&mut self, range: KeyRange, value: V) {
-        for (old, value) in Vec::from_iter(self.overlapping(&range).cloned()) {
+        self.remove(&range);
+        if has_keys(&range) {
+            self.0.insert(range.start.clone(), (range, value));
+        }
+    }
+
+    pub(super) fn remove(&mut self, range: &KeyRange) {
+        for (old, value) in Vec::from_iter(self.overlapping(range).cloned()) {
             self.0.remove(&old.start);
             if old.start < range.start {
                 self.0.insert(
@@ -36,9 +43,6 @@ impl<V: Clone> RangeMap<V> {
             if let Some(above) = rest_from(&old, &range.end) {
                 self.0.insert(above.start.clone(), (above, value));
             }
-        }
-        if has_keys(&range) {
-            self.0.insert(range.start.clone(), (range, value));
         }
     }
 
@@ -73,7 +77,7 @@ impl<V: Clone> FromIterator<(KeyRange, V)> for RangeMap<V> {
     }
 }
 
-pub(super) fn between(start: &Bytes, end: &Bytes) -> KeyRange {
+pub(crate) fn between(start: &Bytes, end: &Bytes) -> KeyRange {
     KeyRange {
         start: start.clone(),
         end: end.clone(),

@@ -12,10 +12,13 @@ use super::cut::{Cut, pass};
 use super::error::TxError;
 use super::predict::Prediction;
 use super::queue::Footprint;
-use super::spans::{RangeMap, has_keys, rest_from, single, written_by};
-use crate::config::ReadMode;
+use super::spans::{RangeMap, single, written_by};
+use crate::add::{adding, checked_sum, sum};
 use crate::error::{End, Failure};
+use crate::expiry::Expiry;
 use crate::operation::KeyRange;
+use crate::own_leases::lease_use;
+use crate::paging::{At, Content, Order, Page, Pager};
 use crate::proto::action::Act;
 use crate::proto::{Delete, DeleteRange, Hold, KeyValue, Put};
 use crate::setback::Refusal;
@@ -24,7 +27,7 @@ use crate::setback::Refusal;
 /// are buffered until the commit, and reads see them. Reads may run concurrently.
 ///
 /// A pair that the attempt has written has the `mod_revision` 0; if the key is new, the `create_revision`
-/// too.
+/// too. Its `expires_at_ms` is an estimate.
 #[derive(Debug)]
 pub struct Tx(pub(super) Arc<Attempt>);
 
@@ -57,7 +60,17 @@ impl Tx {
 
     /// Reads up to `limit` pairs of a range, in key order. A key that others insert among them is a conflict.
     pub async fn scan(&self, range: KeyRange, limit: usize) -> Result<Vec<KeyValue>, TxError> {
-        Ok(self.0.scan(range, limit, usize::MAX).await?)
+        Ok(self.0.scan(range, Order::Ascending, limit, usize::MAX).await?)
+    }
+
+    /// The same from the last key to the first.
+    pub async fn scan_reverse(&self, range: KeyRange, limit: usize) -> Result<Vec<KeyValue>, TxError> {
+        Ok(self.0.scan(range, Order::Descending, limit, usize::MAX).await?)
+    }
+
+    /// The number of keys in a range. Any change that others make in it is a conflict.
+    pub async fn count(&self, range: KeyRange) -> Result<u64, TxError> {
+        Ok(self.0.count(range).await?)
     }
 
     /// Sets a key.
@@ -65,14 +78,29 @@ impl Tx {
         self.put_leased(key, value, 0);
     }
 
-    /// Sets a key and attaches it to a lease, which must have been granted on the key's shard.
+    /// Sets a key and attaches it to a [`Lease`](crate::Lease) of this client, or to a lease that was granted on
+    /// the key's shard.
     pub fn put_leased(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, lease: u64) {
         self.0.write(Act::Put(Put {
             key: key.into(),
             value: value.into(),
             return_previous: false,
             lease,
+            ..Default::default()
         }));
+    }
+
+    /// Sets a key that expires. A TTL counts from the commit, so this attempt's reads show no expiry time for it.
+    pub fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: impl Into<Expiry>) {
+        self.0.write(Act::Put(ttl.into().put(key.into(), value.into())));
+    }
+
+    /// Like [`Client::add`](crate::Client::add), and returns the new value. It reads the key, so unlike
+    /// [`Action::add`](crate::Action::add) it conflicts with other adds.
+    pub async fn add(&self, key: impl Into<Bytes>, delta: i64) -> Result<i64, TxError> {
+        let key = key.into();
+        let stored = self.0.stored(key.clone()).await?;
+        Ok(self.0.log().add(key, stored, delta)?)
     }
 
     /// Removes a key.
@@ -100,11 +128,10 @@ impl Attempt {
         })
     }
 
-    /// An attempt that others wait for. Its reads save the round to a quorum by using the leader's lease. They
-    /// are always validated, so nothing depends on clocks.
-    pub(super) fn queued(budget: Budget, cut: Cut, prediction: Option<Prediction>) -> Arc<Self> {
+    /// Its reads save the round trip to a quorum. They are always validated, so nothing depends on clocks.
+    pub(super) fn unconfirmed(budget: Budget, cut: Cut, prediction: Option<Prediction>) -> Arc<Self> {
         Arc::new(Self {
-            unconfirmed: Some(budget.with_read_mode(ReadMode::Lease)),
+            unconfirmed: Some(budget.unconfirmed()),
             budget,
             cut,
             prediction,
@@ -129,63 +156,94 @@ impl Attempt {
     }
 
     pub(super) fn visible(&self, key: &Bytes, stored: Option<KeyValue>) -> Option<KeyValue> {
-        self.log().visible(key, stored)
+        self.log().visible(key, stored, self.now_ms())
+    }
+
+    /// By the hosts' clocks, which are known after any read.
+    fn now_ms(&self) -> u64 {
+        let shared = self.budget.client.shared();
+        shared
+            .hints
+            .latest_clock_ms(shared.config.clock.now())
+            .unwrap_or(0)
     }
 
     /// Stops after the page with which the pairs exceed `bytes_max`.
     pub(super) fn scan(
         &self,
         range: KeyRange,
+        order: Order,
         limit: usize,
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<Vec<KeyValue>, Failure>> {
         Box::pin(async move {
-            let (mut pairs, mut bytes, mut rest) = (Vec::new(), 0, Some(range).filter(has_keys));
-            while let Some(range) = rest.filter(|_| pairs.len() < limit && bytes <= bytes_max) {
-                let (page, end) = self.page(&range, limit - pairs.len()).await?;
-                bytes += page.iter().map(bytes_of).sum::<usize>();
-                pairs.extend(page);
-                rest = rest_from(&range, &end);
+            self.before_read(&range.start).await;
+            let (pieces, reader) = self.pieces(&range);
+            let mut pager = Pager::new(reader.caller(), pieces.iter().cloned()).with_order(order);
+            let (mut pairs, mut bytes) = (Vec::new(), 0);
+            while pairs.len() < limit
+                && bytes <= bytes_max
+                && let Some(page) = next_page(&mut pager, reader, limit - pairs.len()).await?
+            {
+                let visible = self
+                    .log()
+                    .read_page(page, order, limit - pairs.len(), self.now_ms());
+                bytes += visible.iter().map(bytes_of).sum::<usize>();
+                pairs.extend(visible);
             }
             Ok(pairs)
         })
     }
 
-    /// The first visible pairs of a range, and where the keys end that this has read.
-    async fn page(&self, range: &KeyRange, limit: usize) -> Result<(Vec<KeyValue>, Bytes), Failure> {
-        self.before_read(&range.start).await;
-        let (piece, mut at) = self.cut.first_piece(range).unzip();
-        let mut page = self
-            .reader(at)
-            .page(piece.as_ref().unwrap_or(range), limit, at)
-            .await;
-        if is_compacted(&page) {
-            (at, page) = (None, self.budget.page(range, limit, None).await);
-        }
-        let (mut page, mut log) = (page?, self.log());
-        let written = log
-            .writes
-            .overlapping(&page.covered)
-            .map(|(range, _)| (range.start.clone(), None));
-        let mut stored = BTreeMap::from_iter(written);
-        stored.extend(page.pairs.into_iter().map(|pair| (pair.key.clone(), Some(pair))));
-        let pairs = Vec::from_iter(
-            stored
-                .into_iter()
-                .filter_map(|(key, pair)| log.visible(&key, pair))
-                .take(limit),
-        );
-        if let Some(last) = pairs.last().filter(|_| pairs.len() == limit) {
-            page.covered.end = single(&last.key).end;
-        }
-        log.add_read(page.covered.clone(), page.revision, at);
-        Ok((pairs, page.covered.end))
+    /// Hosts count the keys between the buffered writes.
+    pub(super) fn count(&self, range: KeyRange) -> BoxFuture<'_, Result<u64, Failure>> {
+        Box::pin(async move {
+            self.before_read(&range.start).await;
+            let ((mut pieces, reader), mut count) = (self.pieces(&range), 0);
+            for (written, act) in self.log().writes.overlapping(&range) {
+                pieces.remove(written);
+                count += u64::from(!matches!(act, Act::Delete(_) | Act::DeleteRange(_)));
+            }
+            let mut pager = Pager::new(reader.caller(), pieces.iter().cloned()).with_content(Content::Count);
+            while let Some(page) = next_page(&mut pager, reader, usize::MAX).await? {
+                count += page.count;
+                self.log().add_read(page.covered, page.revision, page.at_cut);
+            }
+            Ok(count)
+        })
+    }
+
+    /// The state in which each part of a range is read, and through which budget.
+    fn pieces(&self, range: &KeyRange) -> (RangeMap<At>, &Budget) {
+        let at_cut = self
+            .cut
+            .0
+            .overlapping(range)
+            .next()
+            .map(|(_, revision)| *revision);
+        let present = std::iter::once((range.clone(), At::Present));
+        (
+            present.chain(self.cut.pieces(range)).collect(),
+            self.reader(at_cut),
+        )
     }
 
     pub(super) fn write(&self, act: Act) {
         if let Some(range) = written_by(&act) {
             self.log().writes.insert(range, act);
         }
+    }
+
+    /// Records ranges that are unchanged since before this attempt, and so were the same at its cut.
+    pub(super) fn note_unchanged(&self, ranges: Vec<(KeyRange, u64)>) {
+        for (range, revision) in ranges {
+            let at_cut = self.has_cut() && self.unconfirmed.is_none();
+            self.log().add_read(range, revision, at_cut.then_some(revision));
+        }
+    }
+
+    pub(super) fn has_cut(&self) -> bool {
+        self.cut.0.iter().next().is_some()
     }
 
     /// Of a key that was read twice, the earlier revision counts.
@@ -198,6 +256,10 @@ impl Attempt {
     /// In key order.
     pub(super) fn writes(&self) -> Vec<(KeyRange, Act)> {
         self.log().writes.iter().cloned().collect()
+    }
+
+    pub(super) fn lease_uses(&self) -> Vec<(u64, Bytes)> {
+        Vec::from_iter(self.log().writes.iter().filter_map(|(_, act)| lease_use(act)))
     }
 
     pub(super) fn has_writes(&self) -> bool {
@@ -231,7 +293,7 @@ impl Attempt {
         }
     }
 
-    fn reader(&self, at_cut: Option<u64>) -> &Budget {
+    pub(super) fn reader(&self, at_cut: Option<u64>) -> &Budget {
         self.unconfirmed
             .as_ref()
             .filter(|_| at_cut.is_none())
@@ -244,26 +306,82 @@ impl Attempt {
 }
 
 impl Log {
+    /// Folds an add into the key's buffered write, since a commit changes each key once.
+    fn add(&mut self, key: Bytes, stored: Option<KeyValue>, delta: i64) -> Result<i64, Failure> {
+        let sum = sum(self.visible(&key, stored, 0).as_ref(), delta)?;
+        let mut put = match self.writes.at(&key) {
+            None => adding(key, 0, Expiry::Never),
+            Some((_, Act::Put(put))) => put.clone(),
+            Some(_) => Expiry::Never.put(key, Bytes::new()),
+        };
+        match &mut put.add {
+            Some(total) => *total = checked_sum(*total, delta)?,
+            None => put.value = sum.to_string().into(),
+        }
+        self.writes.insert(single(&put.key), Act::Put(put));
+        Ok(sum)
+    }
+
+    /// The first `limit` visible pairs of a page. The keys beyond them do not count as read.
+    fn read_page(&mut self, mut page: Page, order: Order, limit: usize, now_ms: u64) -> Vec<KeyValue> {
+        let written = self.writes.overlapping(&page.covered);
+        let mut stored = BTreeMap::from_iter(written.map(|(range, _)| (range.start.clone(), None)));
+        stored.extend(page.pairs.into_iter().map(|pair| (pair.key.clone(), Some(pair))));
+        let visible = stored
+            .into_iter()
+            .filter_map(|(key, pair)| self.visible(&key, pair, now_ms));
+        let pairs = match order {
+            Order::Ascending => Vec::from_iter(visible.take(limit)),
+            Order::Descending => Vec::from_iter(visible.rev().take(limit)),
+        };
+        match (pairs.get(limit - 1), order) {
+            (Some(last), Order::Ascending) => page.covered.end = single(&last.key).end,
+            (Some(last), Order::Descending) => page.covered.start = single(&last.key).start,
+            (None, _) => {}
+        }
+        self.add_read(page.covered, page.revision, page.at_cut);
+        pairs
+    }
+
     fn add_read(&mut self, range: KeyRange, revision: u64, at_cut: Option<u64>) {
         self.reads.push((range, revision));
         self.reads_at_cut += usize::from(at_cut.is_some());
     }
 
-    fn visible(&self, key: &Bytes, stored: Option<KeyValue>) -> Option<KeyValue> {
+    fn visible(&self, key: &Bytes, stored: Option<KeyValue>, now_ms: u64) -> Option<KeyValue> {
         match self.writes.at(key) {
             None => stored,
             Some((_, Act::Put(put))) => {
+                // An add without a sum fails the commit.
+                let sum = put.add.and_then(|delta| sum(stored.as_ref(), delta).ok());
+                let (lease, expires_at_ms) = match (&stored, put.add) {
+                    (Some(kept), Some(_)) => (kept.lease, kept.expires_at_ms),
+                    _ if put.ttl_ms > 0 => (0, now_ms.saturating_add(put.ttl_ms)),
+                    _ => (put.lease, put.expires_at_ms),
+                };
                 let before = stored.unwrap_or_default();
                 Some(KeyValue {
                     key: key.clone(),
-                    value: put.value.clone(),
+                    value: sum.map_or_else(|| put.value.clone(), |sum| sum.to_string().into()),
                     create_revision: before.create_revision,
                     mod_revision: 0,
                     version: before.version + 1,
-                    lease: put.lease,
+                    lease,
+                    expires_at_ms,
                 })
             }
             Some(_) => None,
+        }
+    }
+}
+
+/// Falls back on the present if the cut is compacted.
+async fn next_page(pager: &mut Pager, reader: &Budget, wanted: usize) -> Result<Option<Page>, Failure> {
+    loop {
+        pager.client.options.deadline = reader.left();
+        let page = pager.next(wanted).await;
+        if !(is_compacted(&page) && pager.leave_cut()) {
+            return page;
         }
     }
 }

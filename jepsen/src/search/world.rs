@@ -8,7 +8,7 @@ use storage::shard::command::{
     Act, Action, Compact, GrantLease, KeyRun, Operation, Put, RevokeLease, Transaction,
 };
 use storage::shard::intents::{Intent, ReadSpan, TxnId, Validity};
-use storage::shard::{EndedLease, OutcomeKind, ScanPage, ShardStore, encode_ended_leases};
+use storage::shard::{EndedLease, OutcomeKind, ScanPage, ScanQuery, ShardStore, encode_ended_leases};
 
 use super::protocol::{Message, Txn};
 use super::shards::{Shards, apply, mutate, range_of};
@@ -238,8 +238,7 @@ impl World {
         let Some(page) = self
             .shards
             .of(&piece.start)
-            .scan_unlocked(piece, usize::MAX, usize::MAX)
-            .transpose()?
+            .scan_page(&ScanQuery::of(piece.clone()))?
         else {
             return Ok(None);
         };
@@ -291,6 +290,7 @@ impl World {
             value: self.next_number().to_string().into(),
             return_previous: false,
             lease,
+            ..Default::default()
         }
     }
 

@@ -2,7 +2,7 @@
 //! retry policies repeat.
 
 use bytes::Bytes;
-use client::{AdminError, ConnectError, MutationError, ReadError, WatchError};
+use client::{AdminError, ConnectError, LockError, MutationError, ReadError, WatchError};
 use tonic::{Code, Status};
 
 /// Statuses travel in headers, which clients limit to 8 KiB after percent-encoding.
@@ -33,6 +33,12 @@ pub(crate) enum CallError {
     ResultsTooLarge { bytes: usize, limit: usize },
     #[error("lease {id} has expired, or was not granted for the prefix {}", quoted(.prefix))]
     NoLease { id: u64, prefix: Bytes },
+    #[error(
+        "the deadline passed while waiting for the lock: repeat the request, whose request_id keeps its place"
+    )]
+    StillWaiting,
+    #[error(transparent)]
+    Lock(LockError),
     #[error("the shard returned the result of another operation")]
     UnexpectedResult,
     #[error(transparent)]
@@ -62,8 +68,14 @@ pub(crate) enum InvalidRequest {
     EmptyRange,
     #[error("key cannot be combined with prefix, start or end")]
     KeyAndRange,
+    #[error("unchanged cannot be combined with key or relation")]
+    UnchangedWithKey,
     #[error("resume_token is not one that a watch returned")]
     ResumeToken,
+    #[error(transparent)]
+    Snapshot(#[from] client::TokenError),
+    #[error("revision cannot be combined with snapshot")]
+    RevisionAndSnapshot,
     #[error("relation {0} is unknown")]
     Relation(i32),
     #[error("ttl_ms is {ttl_ms}, and must be from 1 to {limit}")]
@@ -81,11 +93,22 @@ impl CallError {
         )
     }
 
+    /// Ends a stream. After a timeout a shard has lost its quorum, and the caller can resume later or elsewhere.
+    pub(crate) fn into_stream_status(self) -> Status {
+        match self.is_clean_timeout() {
+            true => Status::unavailable(self.to_string()),
+            false => self.into(),
+        }
+    }
+
     fn code(&self) -> Code {
         use {MutationError as Write, ReadError as Read};
         match self {
             _ if self.is_clean_timeout() => Code::DeadlineExceeded,
             Self::Write(Write::UnknownOutcome { .. }) => Code::DeadlineExceeded,
+            Self::StillWaiting => Code::DeadlineExceeded,
+            Self::Lock(LockError::NotHeld) => Code::NotFound,
+            Self::Lock(_) => Code::InvalidArgument,
             Self::Write(Write::SessionExpired { .. }) => Code::Unknown,
             Self::Read(Read::PermissionDenied { .. })
             | Self::Write(Write::PermissionDenied { .. })
@@ -102,12 +125,26 @@ impl CallError {
             | Self::Read(Read::Unavailable { .. })
             | Self::Write(Write::Unavailable { .. }) => Code::Unavailable,
             Self::ClusterVersion { .. } | Self::SeveralShards { .. } => Code::FailedPrecondition,
+            Self::Read(Read::Incompatible { .. })
+            | Self::Write(Write::NotANumber { .. } | Write::Incompatible { .. }) => Code::FailedPrecondition,
+            Self::Write(Write::Overflow { .. }) => Code::OutOfRange,
             Self::Write(Write::Conflict { .. }) => Code::Aborted,
             Self::NoLease { .. } | Self::Write(Write::NoLease { .. }) => Code::NotFound,
             Self::ResultsTooLarge { .. } | Self::Write(Write::NoSpace { .. }) => Code::ResourceExhausted,
             Self::Read(Read::Compacted { .. } | Read::FutureRevision { .. })
             | Self::Watch(WatchError::Compacted { .. }) => Code::OutOfRange,
             Self::UnexpectedResult | Self::Read(_) | Self::Write(_) | Self::Watch(_) => Code::Internal,
+        }
+    }
+}
+
+impl From<LockError> for CallError {
+    fn from(error: LockError) -> Self {
+        match error {
+            LockError::Read(error) => Self::Read(error),
+            LockError::Write(error) => Self::Write(error),
+            LockError::Watch(error) => Self::Watch(error),
+            other => Self::Lock(other),
         }
     }
 }

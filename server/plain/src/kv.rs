@@ -1,25 +1,27 @@
-//! Get, Put, Delete and Scan.
+//! Get, Put and Delete.
 
 use bytes::Bytes;
-use client::grpc::PageBudget;
+use client::KeyRange;
 use client::proto::{self as wire, mutation, reply};
-use godwit_http::budget::{Reservation, Stage};
 use prost::Message;
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
 use crate::proto::{
-    DeleteRequest, DeleteResponse, GetRequest, GetResponse, KeyValue, PutRequest, PutResponse, ScanRequest,
-    ScanResponse,
+    DeleteRequest, DeleteResponse, GetRequest, GetResponse, KeyValue, PutRequest, PutResponse,
 };
 use crate::{range, request_id};
-
-const SCAN_LIMIT_DEFAULT: u32 = 1_000;
 
 pub(crate) async fn get(call: Call, request: GetRequest) -> Result<GetResponse, CallError> {
     let key = range::key(&request.key)?;
     let read = || async {
         let found = match request.revision {
+            0 if !request.snapshot.is_empty() => {
+                call.snapshot_at(&request.snapshot, KeyRange::of(&key[..]..=&key[..]))?
+                    .get(key.clone())
+                    .await?
+            }
+            _ if !request.snapshot.is_empty() => return Err(InvalidRequest::RevisionAndSnapshot.into()),
             0 => call.client().get(key.clone()).await?,
             revision => call.client().get_at(key.clone(), revision).await?,
         };
@@ -74,71 +76,6 @@ async fn write(
     })
 }
 
-/// Reads shard after shard until the page is full, half of the time is used, or memory is short.
-pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanResponse, CallError> {
-    let mut rest = match range::select(&request.prefix, &request.start, &request.end) {
-        Err(InvalidRequest::EmptyRange) => return Ok(ScanResponse::default()),
-        selected => selected?,
-    };
-    let mut wanted = if request.limit == 0 {
-        SCAN_LIMIT_DEFAULT
-    } else {
-        request.limit
-    };
-    let (mut pairs, mut budget, reserve) = (Vec::new(), PageBudget::default(), call.time_left() / 2);
-    let mut rooms = Vec::<Reservation>::new();
-    loop {
-        let read = || async {
-            let mut page = call.client().scan_page(&rest, wanted).await?;
-            request.project(&mut page);
-            Ok::<_, CallError>(page)
-        };
-        let (mut page, room) = if pairs.is_empty() {
-            call.read(read, page_bytes).await?
-        } else {
-            let page = read().await?;
-            match call.account.try_reserve(Stage::Response, page_bytes(&page)) {
-                Ok(room) => (page, room),
-                Err(_) => {
-                    return Ok(ScanResponse {
-                        pairs,
-                        next: rest.start,
-                    });
-                }
-            }
-        };
-        rooms.push(room);
-        let is_full = budget.truncate(&mut page);
-        wanted = wanted.saturating_sub(page.pairs.len() as u32);
-        pairs.extend(page.pairs.into_iter().map(KeyValue::from));
-        if is_full || wanted == 0 || page.next.is_empty() || call.time_left() < reserve {
-            return Ok(ScanResponse {
-                pairs,
-                next: page.next,
-            });
-        }
-        rest.start = page.next;
-    }
-}
-
-fn page_bytes(page: &wire::ScanResult) -> usize {
-    page.pairs
-        .iter()
-        .map(|pair| pair.encoded_len() + size_of::<KeyValue>())
-        .sum()
-}
-
-impl ScanRequest {
-    /// Applies `keys_only`. Keys are copied, since a slice would keep the values' frame in memory.
-    pub(crate) fn project(&self, page: &mut wire::ScanResult) {
-        if self.keys_only {
-            for pair in &mut page.pairs {
-                (pair.key, pair.value) = (Bytes::copy_from_slice(&pair.key), Bytes::new());
-            }
-        }
-    }
-}
-
 impl PutRequest {
     pub(crate) fn to_wire(&self) -> Result<wire::Put, InvalidRequest> {
         Ok(wire::Put {
@@ -146,6 +83,9 @@ impl PutRequest {
             value: self.value.clone(),
             return_previous: self.return_previous,
             lease: self.lease,
+            ttl_ms: self.ttl_ms,
+            expires_at_ms: self.expires_at_ms,
+            add: None,
         })
     }
 }
@@ -168,6 +108,7 @@ impl From<wire::KeyValue> for KeyValue {
             mod_revision: pair.mod_revision,
             version: pair.version,
             lease: pair.lease,
+            expires_at_ms: pair.expires_at_ms,
         }
     }
 }

@@ -6,20 +6,25 @@
 //!
 //! This crate knows nothing of a host but its [`Backend`], and the memory account that comes with each request.
 
+mod add;
 mod backend;
 mod error;
+mod features;
 mod health;
 mod json;
 mod kv;
 mod lease;
+mod lock;
 mod memory;
 mod range;
 mod request_id;
+mod resume_tokens;
+mod scan;
 mod service;
 mod txn;
 mod watch;
 
-pub use backend::Backend;
+pub use backend::{Backend, CallKind};
 pub use service::{SCHEMA, routes};
 
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]

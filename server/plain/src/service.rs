@@ -10,9 +10,9 @@ use tonic::{Request, Response, Status};
 use tonic_health::pb::health_server::HealthServer;
 use tonic_reflection::server::Builder;
 
-use crate::backend::{Backend, Proxy};
+use crate::backend::{Backend, CallKind, Proxy};
 use crate::proto::store_server::{Store, StoreServer};
-use crate::{json, kv, lease, proto, txn, watch};
+use crate::{json, kv, lease, lock, proto, txn, watch};
 
 /// The public protocols. Those between hosts are not listed.
 const DESCRIPTOR_SETS: [&[u8]; 3] = [
@@ -60,48 +60,95 @@ type Reply<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Store for Proxy {
+    type ObserveStream = Messages<proto::LeaderResponse>;
     type WatchStream = Messages<proto::WatchResponse>;
 
     async fn get(&self, request: Request<proto::GetRequest>) -> Reply<proto::GetResponse> {
-        self.serve(request, kv::get).await
+        self.timed(CallKind::Get, request, kv::get).await
     }
 
     async fn put(&self, request: Request<proto::PutRequest>) -> Reply<proto::PutResponse> {
-        self.serve(request, kv::put).await
+        self.timed(CallKind::Put, request, kv::put).await
+    }
+
+    async fn add(&self, request: Request<proto::AddRequest>) -> Reply<proto::AddResponse> {
+        self.serve(request, crate::add::add).await
+    }
+
+    async fn features(&self, request: Request<proto::FeaturesRequest>) -> Reply<proto::FeaturesResponse> {
+        self.serve(request, crate::features::features).await
     }
 
     async fn delete(&self, request: Request<proto::DeleteRequest>) -> Reply<proto::DeleteResponse> {
-        self.serve(request, kv::delete).await
+        self.timed(CallKind::Delete, request, kv::delete).await
     }
 
     async fn scan(&self, request: Request<proto::ScanRequest>) -> Reply<proto::ScanResponse> {
-        self.serve(request, kv::scan).await
+        self.timed(CallKind::Scan, request, crate::scan::scan).await
     }
 
     async fn txn(&self, request: Request<proto::TxnRequest>) -> Reply<proto::TxnResponse> {
-        self.serve(request, txn::txn).await
+        self.timed(CallKind::Transaction, request, txn::txn).await
     }
 
     async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Self::WatchStream> {
         Ok(stream_response(watch::open(self, request).await?))
     }
 
+    async fn lock(&self, request: Request<proto::LockRequest>) -> Reply<proto::LockResponse> {
+        self.serve(request, lock::acquire).await
+    }
+
+    async fn lock_keep_alive(
+        &self,
+        request: Request<proto::HeldLock>,
+    ) -> Reply<proto::LockKeepAliveResponse> {
+        self.timed(CallKind::KeepLease, request, lock::keep_alive).await
+    }
+
+    async fn unlock(&self, request: Request<proto::HeldLock>) -> Reply<proto::UnlockResponse> {
+        self.timed(CallKind::RevokeLease, request, lock::release).await
+    }
+
+    async fn campaign(&self, request: Request<proto::LockRequest>) -> Reply<proto::LockResponse> {
+        self.lock(request).await
+    }
+
+    async fn proclaim(&self, request: Request<proto::ProclaimRequest>) -> Reply<proto::ProclaimResponse> {
+        self.timed(CallKind::Transaction, request, lock::proclaim).await
+    }
+
+    async fn resign(&self, request: Request<proto::HeldLock>) -> Reply<proto::UnlockResponse> {
+        self.unlock(request).await
+    }
+
+    async fn leader(&self, request: Request<proto::LeaderRequest>) -> Reply<proto::LeaderResponse> {
+        self.timed(CallKind::Get, request, lock::leader).await
+    }
+
+    async fn observe(&self, request: Request<proto::LeaderRequest>) -> Reply<Self::ObserveStream> {
+        Ok(stream_response(
+            self.serve(request, lock::observe).await?.into_inner(),
+        ))
+    }
+
     async fn lease_grant(&self, request: Request<proto::LeaseGrantRequest>) -> Reply<proto::Lease> {
-        self.serve(request, lease::grant).await
+        self.timed(CallKind::GrantLease, request, lease::grant).await
     }
 
     async fn lease_keep_alive(&self, request: Request<proto::Lease>) -> Reply<proto::LeaseKeepAliveResponse> {
-        self.serve(request, lease::keep_alive).await
+        self.timed(CallKind::KeepLease, request, lease::keep_alive).await
     }
 
     async fn lease_revoke(&self, request: Request<proto::Lease>) -> Reply<proto::LeaseRevokeResponse> {
-        self.serve(request, lease::revoke).await
+        self.timed(CallKind::RevokeLease, request, lease::revoke).await
     }
 
     async fn lease_time_to_live(
         &self,
         request: Request<proto::Lease>,
     ) -> Reply<proto::LeaseTimeToLiveResponse> {
-        self.serve(request, lease::time_to_live).await
+        self.timed(CallKind::LeaseStatus, request, lease::time_to_live)
+            .await
     }
 }

@@ -1,12 +1,12 @@
 //! Transactions, which the SDK coordinates if they span shards.
 
 use bytes::Bytes;
-use client::grpc::{MESSAGE_BYTES_MAX, fit_message};
+use client::grpc::{MESSAGE_BYTES_MAX, fit_transaction};
+use client::proto as wire;
 use client::proto::action::Act;
 use client::proto::action_result::Result as Acted;
 use client::proto::compare::Operand;
-use client::proto::{self as wire, mutation, reply};
-use client::{Client, KeyRange, MutationError};
+use client::{Client, Executed, KeyRange, MutationError, SnapshotToken};
 use prost::Message;
 
 use crate::backend::Call;
@@ -15,8 +15,8 @@ use crate::proto::compare::{Relation, Target};
 use crate::proto::operation::Kind;
 use crate::proto::operation_result::Kind as ResultKind;
 use crate::proto::{
-    Compare, DeleteRangeResponse, DeleteResponse, GetResponse, Operation, OperationResult, PutResponse,
-    ScanResponse, TxnRequest, TxnResponse,
+    AddResponse, Compare, DeleteRangeResponse, DeleteResponse, GetResponse, Operation, OperationResult,
+    PutResponse, ScanResponse, TxnRequest, TxnResponse, Unchanged,
 };
 use crate::{range, request_id};
 
@@ -38,7 +38,12 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         .fold(0, usize::saturating_add);
     let _room = call.reserve_values(values).await?;
     loop {
-        let (revision, result) = execute(&call.client(), &transaction, id.clone()).await?;
+        let Executed {
+            result,
+            revisions,
+            first_revision,
+            ..
+        } = execute(&call.client(), &transaction, id.clone()).await?;
         let list = if result.succeeded {
             &request.success
         } else {
@@ -55,10 +60,11 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         let results = list
             .iter()
             .zip(result.results)
-            .map(|(op, acted)| result_of(op, acted, revision));
+            .zip(revisions)
+            .map(|((op, acted), revision)| result_of(op, acted, revision.unwrap_or(0)));
         let response = TxnResponse {
             succeeded: result.succeeded,
-            revision,
+            revision: first_revision.unwrap_or(0),
             results: results.collect(),
             results_omitted,
         };
@@ -77,25 +83,17 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
     }
 }
 
-async fn execute(
-    client: &Client,
-    transaction: &wire::Transaction,
-    id: Bytes,
-) -> Result<(u64, wire::TransactionResult), CallError> {
-    let executed = client
-        .execute(mutation::Op::Transaction(transaction.clone()), id)
-        .await;
+async fn execute(client: &Client, transaction: &wire::Transaction, id: Bytes) -> Result<Executed, CallError> {
+    let executed = client.execute_transaction(transaction.clone(), id).await;
     if let Err(MutationError::Incompatible { .. }) = executed
+        && transaction.feature().is_none()
         && let Some(boundary) = crossed_boundary(client, transaction)
     {
         return Err(CallError::SeveralShards { boundary });
     }
-    let (revision, mut result) = executed?;
-    fit_message(&mut result);
-    match result {
-        reply::Result::Transaction(result) => Ok((revision, result)),
-        _ => Err(CallError::UnexpectedResult),
-    }
+    let mut executed = executed?;
+    fit_transaction(&mut executed.result);
+    Ok(executed)
 }
 
 fn crossed_boundary(client: &Client, transaction: &wire::Transaction) -> Option<Bytes> {
@@ -114,7 +112,7 @@ fn values_returned(operation: &Operation) -> usize {
         Some(Kind::Get(_)) => 1,
         Some(Kind::Put(put)) => put.return_previous.into(),
         Some(Kind::Delete(delete)) => delete.return_previous.into(),
-        Some(Kind::DeleteRange(_)) | None => 0,
+        Some(Kind::DeleteRange(_) | Kind::Add(_)) | None => 0,
     }
 }
 
@@ -133,12 +131,32 @@ fn compare(compare: &Compare) -> Result<wire::Compare, InvalidRequest> {
         Some(Target::ModRevision(revision)) => Operand::ModRevision(revision),
         Some(Target::Exists(exists)) => Operand::Exists(exists),
         Some(Target::Lease(lease)) => Operand::Lease(lease),
+        Some(Target::Unchanged(_)) if !compare.key.is_empty() || relation != wire::Relation::Equal => {
+            return Err(InvalidRequest::UnchangedWithKey);
+        }
+        Some(Target::Unchanged(keys)) => return unchanged(keys),
         None => return Err(InvalidRequest::Missing("the target of a comparison")),
     };
     Ok(wire::Compare {
         key: range::key(&compare.key)?,
         relation: relation.into(),
         operand: Some(operand),
+    })
+}
+
+fn unchanged(keys: Unchanged) -> Result<wire::Compare, InvalidRequest> {
+    let token = SnapshotToken::from_bytes(&keys.snapshot)?;
+    let KeyRange { start, end } = match range::select(&keys.prefix, &keys.start, &keys.end)? {
+        all if all == KeyRange::all() => token.range(),
+        selected => selected,
+    };
+    Ok(wire::Compare {
+        key: start,
+        relation: wire::Relation::Equal.into(),
+        operand: Some(Operand::Unchanged(wire::Unchanged {
+            end,
+            snapshot: keys.snapshot,
+        })),
     })
 }
 
@@ -150,12 +168,17 @@ fn action(operation: &Operation) -> Result<wire::Action, InvalidRequest> {
         .ok_or(Missing("the kind of an operation"))?
     {
         Kind::Get(get) if get.revision > 0 => return Err(InTransaction("revision")),
+        Kind::Get(get) if !get.snapshot.is_empty() => return Err(InTransaction("snapshot")),
+        Kind::Scan(scan) if !scan.snapshot.is_empty() => return Err(InTransaction("snapshot")),
+        Kind::Scan(scan) if scan.return_snapshot => return Err(InTransaction("return_snapshot")),
         Kind::Put(put) if !put.request_id.is_empty() => return Err(InTransaction("request_id")),
         Kind::Delete(delete) if !delete.request_id.is_empty() => return Err(InTransaction("request_id")),
         Kind::Get(get) => Act::Get(wire::Get {
             key: range::key(&get.key)?,
             revision: 0,
         }),
+        Kind::Add(add) if !add.request_id.is_empty() => return Err(InTransaction("request_id")),
+        Kind::Add(add) => Act::Put(add.to_wire()?),
         Kind::Put(put) => Act::Put(put.to_wire()?),
         Kind::Delete(delete) => Act::Delete(delete.to_wire()?),
         Kind::Scan(scan) => {
@@ -164,6 +187,8 @@ fn action(operation: &Operation) -> Result<wire::Action, InvalidRequest> {
                 start,
                 end,
                 limit: scan.limit,
+                reverse: scan.reverse,
+                count_only: scan.count_only,
                 ..wire::Scan::default()
             })
         }
@@ -181,6 +206,9 @@ fn result_of(operation: &Operation, acted: wire::ActionResult, revision: u64) ->
             pair: found.pair.map(Into::into),
             revision,
         }),
+        Acted::Change(wire::MutationResult { sum: Some(value), .. }) => {
+            ResultKind::Add(AddResponse { value, revision })
+        }
         Acted::Change(change) => {
             let (existed, previous) = (change.existed, change.previous.map(Into::into));
             match operation.kind {
@@ -203,9 +231,14 @@ fn result_of(operation: &Operation, acted: wire::ActionResult, revision: u64) ->
             ResultKind::Scan(ScanResponse {
                 pairs: page.pairs.into_iter().map(Into::into).collect(),
                 next: page.next,
+                count: page.count,
+                snapshot: Bytes::new(),
             })
         }
-        Acted::DeleteRange(range) => ResultKind::DeleteRange(DeleteRangeResponse { deleted: range.keys }),
+        Acted::DeleteRange(range) => ResultKind::DeleteRange(DeleteRangeResponse {
+            deleted: range.keys,
+            revision,
+        }),
     });
     OperationResult { kind }
 }

@@ -4,6 +4,7 @@
 //! from standard input.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 
@@ -60,6 +61,8 @@ pub enum ReadChoice {
 pub enum KvVerb {
     /// Write a key
     Put(PutArgs),
+    /// Add to a key's decimal number and print the result; an absent key counts as 0
+    Add(AddArgs),
     /// Read a key; exits with 2 when it is absent
     Get(GetArgs),
     /// Delete a key, a prefix or a range
@@ -68,9 +71,9 @@ pub enum KvVerb {
     Scan(ScanArgs),
     /// Count the keys in a range or with a prefix
     Count(super::RangeArgs),
-    /// Print the keys and values of a range as JSON Lines
+    /// Print the keys and values of a range at one instant, as JSON Lines
     Export(super::RangeArgs),
-    /// Write the keys and values of a JSON Lines file, replacing existing values
+    /// Write the keys and values of a CSV or JSON Lines file, replacing existing values
     Import(super::ImportArgs),
     /// Show the shard that holds a key, with its range and home
     Locate {
@@ -107,6 +110,22 @@ pub struct PutArgs {
     /// Attach the key to this lease of its shard
     #[arg(long, value_name = "ID", conflicts_with = "previous", value_parser = clap::value_parser!(u64).range(1..))]
     pub lease: Option<u64>,
+    /// Delete the key after this long, such as 90s or 7d
+    #[arg(long, value_name = "DURATION", conflicts_with_all = ["lease", "previous"], value_parser = super::moment::parse_ttl)]
+    pub ttl: Option<Duration>,
+}
+
+/// Flags of `kv add`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct AddArgs {
+    /// The key
+    pub key: String,
+    /// The amount, which may be negative
+    #[arg(default_value_t = 1, allow_negative_numbers = true)]
+    pub delta: i64,
+    /// If this creates the key, delete it after this long
+    #[arg(long, value_name = "DURATION", value_parser = super::moment::parse_ttl)]
+    pub ttl: Option<Duration>,
 }
 
 /// Flags of `kv get`.
@@ -117,6 +136,9 @@ pub struct GetArgs {
     /// Read the key at this revision of its shard
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub revision: Option<u64>,
+    /// Read in the snapshot with this token, from `kv scan --print-snapshot`
+    #[arg(long, value_name = "TOKEN", conflicts_with = "revision")]
+    pub snapshot: Option<client::SnapshotToken>,
     /// Print exactly the value's bytes, without a line feed, even to a terminal
     #[arg(long, conflicts_with = "json")]
     pub raw: bool,
@@ -139,8 +161,9 @@ pub struct KeyHistoryArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "A comparison has a key and one of value, exists, version, create_revision, mod_revision \
-                  and lease; \"is\" may be =, !=, < or >. The actions are put (with value, and optionally lease), \
-                  get, delete, scan (with end and limit) and delete_range (with end)."
+                  and lease; \"is\" may be =, !=, < or >. The actions are put (with value, and optionally lease or \
+                  ttl_ms), add (with delta, and optionally ttl_ms), \
+                  get, delete, scan (with end, limit and reverse) and delete_range (with end)."
 )]
 pub struct TxnArgs {
     /// The document, as {"if": [{"key": "a", "exists": true}], "then": [{"put": "a", "value": "1"}], "else":
@@ -207,6 +230,12 @@ pub struct WatchArgs {
     /// Start after this revision; the keys must be in one shard [default: now]
     #[arg(long, value_name = "REVISION")]
     pub after: Option<u64>,
+    /// Start with the changes that this snapshot lacks
+    #[arg(long, value_name = "TOKEN", conflicts_with = "after")]
+    pub snapshot: Option<client::SnapshotToken>,
+    /// Also print a snapshot token whenever the changes so far hold only whole transactions; may delay writers
+    #[arg(long)]
+    pub consistent: bool,
     /// Also print what each key held before
     #[arg(long)]
     pub previous: bool,
@@ -268,6 +297,15 @@ pub struct ScanArgs {
     /// Print keys without values
     #[arg(long)]
     pub keys_only: bool,
+    /// From the last key to the first
+    #[arg(long)]
+    pub reverse: bool,
+    /// Read one instant, and print its token to standard error, or in the JSON document
+    #[arg(long, conflicts_with = "revision")]
+    pub print_snapshot: bool,
+    /// Read in the snapshot with this token, from `kv scan --print-snapshot`
+    #[arg(long, value_name = "TOKEN", conflicts_with = "revision")]
+    pub snapshot: Option<client::SnapshotToken>,
     /// Read at this revision; the range must be in one shard
     #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..))]
     pub revision: Option<u64>,
@@ -331,6 +369,7 @@ mod tests {
             value_file: None,
             previous: false,
             lease: None,
+            ttl: None,
         };
         assert_eq!(verb(&["put", "k", "v"]), KvVerb::Put(put.clone()));
         let from_file = PutArgs {
@@ -372,6 +411,7 @@ mod tests {
             KvVerb::Get(GetArgs {
                 key: "k".into(),
                 revision: None,
+                snapshot: None,
                 raw: false
             })
         );
@@ -408,6 +448,9 @@ mod tests {
             prefix: None,
             limit: 100,
             keys_only: false,
+            reverse: false,
+            print_snapshot: false,
+            snapshot: None,
             revision: None,
         };
         assert_eq!(verb(&["scan"]), KvVerb::Scan(all.clone()));

@@ -19,6 +19,9 @@ pub struct RangeArgs {
     /// All keys that begin with PREFIX
     #[arg(long, conflicts_with_all = ["start", "end"])]
     pub prefix: Option<String>,
+    /// Read in the snapshot with this token, from `kv scan --print-snapshot`
+    #[arg(long, value_name = "TOKEN")]
+    pub snapshot: Option<client::SnapshotToken>,
 }
 
 /// Flags of `admin can-stop`.
@@ -34,12 +37,21 @@ pub struct CanStopArgs {
 /// Flags of `kv import`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ImportArgs {
-    /// JSON Lines, each with a "key" and a "value"; - is standard input
+    /// CSV with a header, or JSON Lines; - is standard input
     #[arg(default_value = "-")]
     pub file: PathBuf,
     /// Skip keys that were attached to a lease, instead of making them permanent
     #[arg(long)]
     pub skip_leased: bool,
+    /// The column or field that holds the key [default: key]
+    #[arg(long, value_name = "NAME")]
+    pub key_field: Option<String>,
+    /// The column or field that holds the value [default: value; with --key-field, the whole row as JSON]
+    #[arg(long, value_name = "NAME")]
+    pub value_field: Option<String>,
+    /// Text to put before each key, such as user/
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub prefix: String,
 }
 
 /// Flags of `godwit lock`.
@@ -52,6 +64,9 @@ pub struct ImportArgs {
 pub struct LockArgs {
     /// The key that represents the lock
     pub name: String,
+    /// What `elect leader` shows while the lock is held [default: the process id]
+    #[arg(long)]
+    pub value: Option<String>,
     /// How long the lock outlives a holder that has crashed
     #[arg(long, value_name = "MS", default_value_t = 10_000, value_parser = value_parser!(u64).range(1_000..))]
     pub ttl_ms: u64,

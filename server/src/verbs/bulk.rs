@@ -1,14 +1,17 @@
-//! Count, export and delete a range of any size, a page at a time. The pages are not a snapshot.
+//! Count, export and delete a range of any size, a page at a time.
 
 use std::io::{BufWriter, Write};
 use std::time::{Duration, Instant};
 
-use client::{Action, ActionResult, Client, KeyRange, KeyValue, MutationError, Transaction};
+use client::{
+    Action, ActionResult, Client, KeyRange, KeyValue, MutationError, ReadError, SnapshotToken, Transaction,
+};
 use futures_util::{Stream, TryStreamExt};
 use serde_json::json;
 
 use super::VerbError;
 use super::kv::{failed_write, unread, unwritten};
+use super::scan::snapshot_at;
 use super::text::{self, counted, octets};
 use crate::output::notice;
 
@@ -49,27 +52,58 @@ impl Progress {
     }
 }
 
-pub(super) async fn count(client: &Client, range: &KeyRange) -> Result<u64, VerbError> {
-    let (mut pairs, mut progress) = (
-        client.scan_keys(range.clone(), usize::MAX),
-        Progress::new("counted"),
-    );
-    let failed = |error| unread(text::range(&range.start, &range.end), error);
-    while pairs.next().await.map_err(failed)?.is_some() {
-        progress.add(1);
-    }
-    Ok(progress.keys)
+pub(super) async fn count(
+    client: &Client,
+    range: &KeyRange,
+    token: Option<SnapshotToken>,
+) -> Result<u64, VerbError> {
+    let counted = match token {
+        Some(token) => snapshot_at(client, &token, range)?.count(range.clone()).await,
+        None => client.count(range.clone()).await,
+    };
+    counted.map_err(|error| unread(text::range(&range.start, &range.end), error))
 }
 
-pub(super) async fn export(client: &Client, range: &KeyRange, out: &mut dyn Write) -> Result<u64, VerbError> {
-    let (mut pairs, mut progress) = (pairs(client, range), Progress::new("exported"));
-    let mut out = BufWriter::new(out);
-    while let Some(pair) = pairs
-        .try_next()
-        .await
-        .map_err(|error| progress.interrupted(error))?
-    {
+/// Exports one instant. Unless `token` names it, the present replaces a snapshot that cannot be taken or has expired.
+pub(super) async fn export(
+    client: &Client,
+    range: &KeyRange,
+    token: Option<SnapshotToken>,
+    out: &mut dyn Write,
+) -> Result<u64, VerbError> {
+    let failed = |error| unread(text::range(&range.start, &range.end), error);
+    let present = |rest: &KeyRange, cause: &str| {
+        notice(format!("warning: the export is not of one instant: {cause}"));
+        client.scan(rest.clone(), usize::MAX)
+    };
+    let snapshot = match &token {
+        Some(token) => Ok(snapshot_at(client, token, range)?),
+        None => client.snapshot(range.clone()).await,
+    };
+    let mut scan = match snapshot {
+        Ok(snapshot) => snapshot.scan(range.clone(), usize::MAX),
+        Err(error @ (ReadError::Incompatible { .. } | ReadError::Deadline { .. })) => {
+            present(range, &error.to_string())
+        }
+        Err(error) => return Err(failed(error)),
+    };
+    let (mut out, mut progress, mut rest) = (BufWriter::new(out), Progress::new("exported"), range.clone());
+    loop {
+        let pair = match scan.next().await {
+            Ok(Some(pair)) => pair,
+            Ok(None) => break,
+            Err(ReadError::Compacted { .. }) if token.is_none() => {
+                let keys = counted(progress.keys, "key");
+                scan = present(&rest, &format!("it outlasted the retention period after {keys}"));
+                continue;
+            }
+            Err(error) => return Err(progress.interrupted(failed(error))),
+        };
+        rest.start = [&pair.key[..], &[0]].concat().into();
         let mut line = json!({ "key": octets(&pair.key), "value": octets(&pair.value) });
+        if pair.expires_at_ms != 0 {
+            line["expires_at_ms"] = json!(pair.expires_at_ms);
+        }
         if pair.lease != 0 {
             line["lease"] = json!(pair.lease);
         }
@@ -121,6 +155,7 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
 }
 
 fn pairs(client: &Client, range: &KeyRange) -> impl Stream<Item = Result<KeyValue, VerbError>> + Unpin {
-    Box::pin(client.scan(range.clone(), usize::MAX).into_stream())
+    client
+        .scan_keys(range.clone(), usize::MAX)
         .map_err(|error| unread(text::range(&range.start, &range.end), error))
 }

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use client::{Expect, KeyRange, MutationError, Previous, ReadError, ReadMode};
+use client::{Expect, Expiry, KeyRange, MutationError, Previous, ReadError, ReadMode};
 use serde_json::{Value, json};
 
 use super::{
@@ -18,13 +18,13 @@ use super::{
     import,
     input::{self, STDIN},
     lease, pairs,
-    scan::Scanner,
+    scan::{Scanner, snapshot_at},
     text, transaction,
     watch::{self, Form},
 };
 use crate::cli::{
-    CasArgs, CasExpect, CompactArgs, ConnectArgs, DeleteArgs, Encoding, GetArgs, ImportArgs, KeyHistoryArgs,
-    KvArgs, KvVerb, LeaseArgs, PutArgs, RangeArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
+    AddArgs, CasArgs, CasExpect, CompactArgs, ConnectArgs, DeleteArgs, Encoding, GetArgs, ImportArgs,
+    KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs, PutArgs, RangeArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
 };
 use crate::output::{is_terminal_control, notice, to_stderr};
 use godwit_node::trace;
@@ -52,6 +52,7 @@ pub async fn kv(connect: &ConnectArgs, args: KvArgs, out: &mut dyn Write) -> Res
     };
     match args.verb {
         KvVerb::Put(put) => verb.traced_put(put).await,
+        KvVerb::Add(add) => verb.add(add).await,
         KvVerb::Get(get) => verb.get(get).await,
         KvVerb::Count(range) => verb.count(range).await,
         KvVerb::Export(range) => verb.export(range).await,
@@ -103,6 +104,7 @@ impl Verb<'_> {
             value_file,
             previous,
             lease,
+            ttl,
         } = put;
         let key = self.encoding.decode(&key)?;
         if value.as_deref() == Some(STDIN) {
@@ -115,9 +117,10 @@ impl Verb<'_> {
         };
         let wanted = wanted(previous);
         let client = self.open().await?.client;
-        let written = match lease {
-            Some(lease) => client.put_leased(key.clone(), value, lease).await,
-            None => client.put_with(key.clone(), value, wanted).await,
+        let written = match (lease, ttl) {
+            (Some(lease), _) => client.put_leased(key.clone(), value, lease).await,
+            (_, Some(ttl)) => client.put_with_ttl(key.clone(), value, ttl).await,
+            (None, None) => client.put_with(key.clone(), value, wanted).await,
         };
         let written = written.map_err(|error| unwritten(&key, error))?;
         if self.json {
@@ -126,12 +129,27 @@ impl Verb<'_> {
         self.print(&pairs::put_text(&written, wanted))
     }
 
+    async fn add(&mut self, add: AddArgs) -> Result<Exit, VerbError> {
+        let key = self.encoding.decode(&add.key)?;
+        let ttl = add.ttl.map_or(Expiry::Never, Expiry::After);
+        let client = self.open().await?.client;
+        let added = client.add_with_ttl(key.clone(), add.delta, ttl).await;
+        let added = added.map_err(|error| unwritten(&key, error))?;
+        let document = json!({ "key": text::octets(&key), "value": added.value, "revision": added.revision });
+        self.print_either(&document, &added.value.to_string())
+    }
+
     async fn get(&mut self, get: GetArgs) -> Result<Exit, VerbError> {
         let key = self.encoding.decode(&get.key)?;
         let client = self.open().await?.client;
-        let fetched = match get.revision {
-            Some(revision) => client.get_at(key.clone(), revision).await,
-            None => client.get(key.clone()).await,
+        let fetched = match (get.revision, &get.snapshot) {
+            (Some(revision), _) => client.get_at(key.clone(), revision).await,
+            (None, Some(token)) => {
+                snapshot_at(&client, token, &token.range())?
+                    .get(key.clone())
+                    .await
+            }
+            (None, None) => client.get(key.clone()).await,
         };
         let fetched = fetched.map_err(|source| unread(text::abridged(&key), source))?;
         if self.json {
@@ -190,19 +208,19 @@ impl Verb<'_> {
 
     async fn count(&mut self, args: RangeArgs) -> Result<Exit, VerbError> {
         let range = range_of(&args.start, &args.end, args.prefix.as_deref(), self.encoding)?;
-        let count = bulk::count(&self.open().await?.client, &range).await?;
+        let count = bulk::count(&self.open().await?.client, &range, args.snapshot).await?;
         self.print_either(&json!({ "count": count }), &count.to_string())
     }
 
     async fn export(&mut self, args: RangeArgs) -> Result<Exit, VerbError> {
         let range = range_of(&args.start, &args.end, args.prefix.as_deref(), self.encoding)?;
-        let keys = bulk::export(&self.open().await?.client, &range, self.out).await?;
+        let keys = bulk::export(&self.open().await?.client, &range, args.snapshot, self.out).await?;
         notice(format!("exported {}", text::counted(keys, "key")));
         Ok(Exit::Ok)
     }
 
     async fn import(&mut self, args: ImportArgs) -> Result<Exit, VerbError> {
-        import::check(&args.file)?;
+        import::check(&args)?;
         let keys = import::import(&self.open().await?.client.for_bulk(), &args).await?;
         self.print_either(
             &json!({ "imported": keys }),
@@ -265,13 +283,15 @@ impl Verb<'_> {
             reason,
         })?;
         let client = self.open().await?.client;
-        let transacted = client.transact(transaction).await;
+        let transacted = client.transact_with_revisions(transaction).await;
         client.flush().await;
-        let transacted = transacted.map_err(|error| failed_write("the transaction".to_owned(), error))?;
+        let (transacted, revisions) =
+            transacted.map_err(|error| failed_write("the transaction".to_owned(), error))?;
         if self.json {
-            self.print(&pairs::transacted_document(&transacted).to_string())?;
+            self.print(&pairs::transacted_document(&transacted, &revisions).to_string())?;
         } else {
-            self.out.write_all(outline.describe(&transacted).as_bytes())?;
+            self.out
+                .write_all(outline.describe(&transacted, &revisions).as_bytes())?;
         }
         Ok(exit(transacted.succeeded))
     }

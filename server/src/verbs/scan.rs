@@ -3,14 +3,14 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use client::{Client, KeyRange, KeyValue};
+use client::{Client, KeyRange, KeyValue, Scan, Snapshot, SnapshotToken};
 
 use super::VerbError;
 use super::kv::unread;
 use super::pairs::pair_document;
 use super::text::{self, counted, escaped, octets};
 use crate::cli::ScanArgs;
-use crate::output::notice;
+use crate::output::{notice, to_stderr};
 
 /// Output is held back up to this size, so that a short scan that fails prints nothing.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -37,13 +37,10 @@ impl Scanner {
             limit => (usize::try_from(limit).unwrap_or(usize::MAX), left),
         };
         let unread = |error| unread(text::range(&self.range.start, &self.range.end), error);
+        let started = Instant::now();
         // One more than is shown, to learn whether there are more.
-        let (range, wanted) = (self.range.clone(), limit.saturating_add(1));
-        let mut scan = match self.args.revision {
-            Some(revision) => client.scan_at(range, wanted, revision).map_err(unread)?,
-            None if self.args.keys_only => client.scan_keys(range, wanted),
-            None => client.scan(range, wanted),
-        };
+        let (mut scan, token) = self.begin(client, limit.saturating_add(1)).await?;
+        left = left.saturating_sub(started.elapsed());
         let (mut buffer, mut shown) = (self.opening().to_owned(), 0);
         let next = loop {
             let started = Instant::now();
@@ -59,7 +56,10 @@ impl Scanner {
             }
         };
         if self.json {
-            buffer += &format!("],\"more\":{}}}\n", next.is_some());
+            let token = token.map_or_else(String::new, |token| format!(",\"snapshot\":\"{token}\""));
+            buffer += &format!("],\"more\":{}{token}}}\n", next.is_some());
+        } else if let Some(token) = token {
+            to_stderr(&format!("snapshot {token}"));
         }
         out.write_all(buffer.as_bytes())?;
         if let Some(next) = next.filter(|_| !self.json) {
@@ -69,6 +69,28 @@ impl Scanner {
             ));
         }
         Ok(())
+    }
+
+    /// The scan, and the token to print.
+    async fn begin(&self, client: &Client, limit: usize) -> Result<(Scan, Option<SnapshotToken>), VerbError> {
+        let Self { args, range, .. } = self;
+        let unread = |error| unread(text::range(&range.start, &range.end), error);
+        let snapshot = match &args.snapshot {
+            Some(token) => Some(snapshot_at(client, token, range)?),
+            None if args.print_snapshot => Some(client.snapshot(range.clone()).await.map_err(unread)?),
+            None => None,
+        };
+        let scan = match (&snapshot, args.revision) {
+            (Some(snapshot), _) => snapshot.scan(range.clone(), limit),
+            (None, Some(revision)) => client.scan_at(range.clone(), limit, revision).map_err(unread)?,
+            (None, None) => client.scan(range.clone(), limit),
+        };
+        let scan = if args.keys_only { scan.keys_only() } else { scan };
+        let scan = if args.reverse { scan.reverse() } else { scan };
+        Ok((
+            scan,
+            snapshot.filter(|_| args.print_snapshot).map(|it| it.token()),
+        ))
     }
 
     fn opening(&self) -> &'static str {
@@ -94,4 +116,14 @@ impl Scanner {
             deadline_ms: u64::try_from(self.deadline.as_millis()).unwrap_or(u64::MAX),
         }
     }
+}
+
+pub(super) fn snapshot_at(
+    client: &Client,
+    token: &SnapshotToken,
+    range: &KeyRange,
+) -> Result<Snapshot, VerbError> {
+    client
+        .snapshot_at(token, range.clone())
+        .map_err(|error| unread(text::range(&range.start, &range.end), error.into()))
 }

@@ -2,8 +2,12 @@
 //!
 //! `docs/guide/command-line.md` describes the format.
 
+use std::num::NonZeroU64;
+use std::time::Duration;
+
 use client::{
-    Action, ActionResult, Compare, KeyRange, KeyValue, Property, Relation, Transacted, Transaction,
+    Action, ActionResult, Compare, Expiry, KeyRange, KeyValue, Property, Relation, SnapshotToken, Transacted,
+    Transaction,
 };
 use serde::Deserialize;
 
@@ -21,11 +25,14 @@ struct Document {
     otherwise: Vec<ActionDocument>,
 }
 
-/// One of the properties, compared as `is` says.
+/// One of the properties, compared as `is` says; or a snapshot token, with an optional part of its range.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CompareDocument {
-    key: Octets,
+    key: Option<Octets>,
+    unchanged: Option<String>,
+    start: Option<Octets>,
+    end: Option<Octets>,
     #[serde(default)]
     is: RelationDocument,
     value: Option<Octets>,
@@ -53,7 +60,7 @@ enum RelationDocument {
 #[serde(
     untagged,
     deny_unknown_fields,
-    expecting = "expected an action: put with value, delete, delete_range, get or scan"
+    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, delete, delete_range, get or scan"
 )]
 enum ActionDocument {
     Put {
@@ -61,6 +68,16 @@ enum ActionDocument {
         value: Octets,
         #[serde(default)]
         lease: u64,
+    },
+    PutWithTtl {
+        put: Octets,
+        value: Octets,
+        ttl_ms: NonZeroU64,
+    },
+    Add {
+        add: Octets,
+        delta: i64,
+        ttl_ms: Option<NonZeroU64>,
     },
     Delete {
         delete: Octets,
@@ -79,6 +96,8 @@ enum ActionDocument {
         end: Octets,
         #[serde(default)]
         limit: u32,
+        #[serde(default)]
+        reverse: bool,
     },
 }
 
@@ -91,8 +110,8 @@ pub(super) struct Outline {
 }
 
 impl Outline {
-    /// The outcome, then the result of each action.
-    pub(super) fn describe(&self, transacted: &Transacted) -> String {
+    /// The outcome, then the result of each action. Writes show their own revisions if there is no common one.
+    pub(super) fn describe(&self, transacted: &Transacted, revisions: &[Option<u64>]) -> String {
         let (outcome, subjects) = match (transacted.succeeded, self.is_conditional) {
             (true, false) => ("committed", &self.then),
             (true, true) => ("the comparisons held,", &self.then),
@@ -102,11 +121,17 @@ impl Outline {
             Some(results) => subjects
                 .iter()
                 .zip(results)
-                .map(|(subject, result)| subject.describe(result))
+                .zip(revisions)
+                .map(|((subject, result), own)| {
+                    subject.describe(result, own.filter(|_| transacted.revision == 0))
+                })
                 .collect(),
             None => "the results are unavailable after a retry\n".to_owned(),
         };
-        format!("{outcome} at revision {}\n{results}", transacted.revision)
+        match transacted.revision {
+            0 => format!("{}\n{results}", outcome.trim_end_matches(',')),
+            revision => format!("{outcome} at revision {revision}\n{results}"),
+        }
     }
 }
 
@@ -118,9 +143,13 @@ struct Subject {
 
 impl Subject {
     fn of(action: &ActionDocument) -> Self {
-        use ActionDocument::{Delete, DeleteRange, Get, Put, Scan};
+        use ActionDocument::{Add, Delete, DeleteRange, Get, Put, PutWithTtl, Scan};
         let keys = match action {
-            Put { put: key, .. } | Delete { delete: key } | Get { get: key } => quoted(&key.0),
+            Put { put: key, .. }
+            | PutWithTtl { put: key, .. }
+            | Add { add: key, .. }
+            | Delete { delete: key }
+            | Get { get: key } => quoted(&key.0),
             DeleteRange {
                 delete_range: start,
                 end,
@@ -129,11 +158,11 @@ impl Subject {
         };
         Self {
             keys,
-            is_put: matches!(action, Put { .. }),
+            is_put: matches!(action, Put { .. } | PutWithTtl { .. } | Add { .. }),
         }
     }
 
-    fn describe(&self, result: &ActionResult) -> String {
+    fn describe(&self, result: &ActionResult, revision: Option<u64>) -> String {
         let line = |pair: &KeyValue| format!("{}\t{}\n", escaped(&pair.key), escaped(&pair.value));
         let effect = match result {
             ActionResult::Changed { existed: true, .. } if self.is_put => "replaced",
@@ -141,13 +170,17 @@ impl Subject {
             ActionResult::Changed { existed: true, .. } => "deleted",
             ActionResult::Changed { .. } | ActionResult::Read(None) => "absent",
             ActionResult::RangeDeleted { keys } => &format!("deleted {} in", counted(*keys, "key")),
+            ActionResult::Read(Some(sum)) if self.is_put => {
+                return format!("{} is now {}\n", self.keys, escaped(&sum.value));
+            }
             ActionResult::Read(Some(pair)) => return line(pair),
             ActionResult::Scanned { pairs, next } => {
                 let more = next.iter().map(|next| format!("more from {}\n", escaped(next)));
                 return pairs.iter().map(line).chain(more).collect();
             }
         };
-        format!("{effect} {}\n", self.keys)
+        let at = revision.map(|revision| format!(" at revision {revision}"));
+        format!("{effect} {}{}\n", self.keys, at.unwrap_or_default())
     }
 }
 
@@ -186,6 +219,22 @@ impl CompareDocument {
             self.lease.map(Property::Lease),
         ];
         let mut given = properties.into_iter().flatten();
+        let key = match (self.key, self.unchanged) {
+            (Some(key), None) if self.start.is_none() && self.end.is_none() => key,
+            (None, Some(token)) if given.next().is_none() && matches!(self.is, RelationDocument::Equal) => {
+                let token = token.parse::<SnapshotToken>().map_err(|e| e.to_string())?;
+                let range = KeyRange {
+                    start: self.start.map_or(token.range().start, Into::into),
+                    end: self.end.map_or(token.range().end, Into::into),
+                };
+                return Ok(Compare::unchanged(range, &token));
+            }
+            _ => {
+                return Err(
+                    "needs either key and a property, or unchanged and optionally start and end".to_owned(),
+                );
+            }
+        };
         let (Some(property), None) = (given.next(), given.next()) else {
             return Err(
                 "needs exactly one of value, version, create_revision, mod_revision, exists and lease"
@@ -198,26 +247,42 @@ impl CompareDocument {
             RelationDocument::Greater => Relation::Greater,
             RelationDocument::Less => Relation::Less,
         };
-        Ok(Compare::new(self.key, relation, property))
+        Ok(Compare::new(key, relation, property))
     }
 }
 
 impl From<ActionDocument> for Action {
     fn from(action: ActionDocument) -> Self {
+        let after = |ttl_ms: NonZeroU64| Expiry::After(Duration::from_millis(ttl_ms.get()));
         match action {
             ActionDocument::Put { put, value, lease } => Self::put_leased(put, value, lease),
+            ActionDocument::PutWithTtl { put, value, ttl_ms } => {
+                Self::put_with_ttl(put, value, after(ttl_ms))
+            }
+            ActionDocument::Add { add, delta, ttl_ms } => {
+                Self::add_with_ttl(add, delta, ttl_ms.map_or(Expiry::Never, after))
+            }
             ActionDocument::Delete { delete } => Self::delete(delete),
             ActionDocument::DeleteRange { delete_range, end } => Self::delete_range(KeyRange {
                 start: delete_range.into(),
                 end: end.into(),
             }),
             ActionDocument::Get { get } => Self::get(get),
-            ActionDocument::Scan { scan, end, limit } => {
+            ActionDocument::Scan {
+                scan,
+                end,
+                limit,
+                reverse,
+            } => {
                 let range = KeyRange {
                     start: scan.into(),
                     end: end.into(),
                 };
-                Self::scan(range, limit)
+                if reverse {
+                    Self::scan_reverse(range, limit)
+                } else {
+                    Self::scan(range, limit)
+                }
             }
         }
     }
@@ -257,6 +322,8 @@ mod tests {
             ),
             (r#"{"if": [{"key": "a", "is": "~", "version": 1}]}"#, "~"),
             (r#"{"then": [{"put": "a"}]}"#, "put with value"),
+            (r#"{"if": [{"unchanged": "AAAA"}]}"#, "not a snapshot token"),
+            (r#"{"if": [{"unchanged": "AAAA", "is": "!="}]}"#, "either key"),
             ("[", "EOF"),
         ] {
             let error = parse(text.as_bytes()).expect_err(text);

@@ -117,3 +117,16 @@ async fn a_slow_commit_keeps_its_prepared_parts_and_an_abandoned_one_does_not() 
     carried.store(CUT_BYTES, SeqCst);
     assert_eq!(near.get(upper).await.unwrap().pair.unwrap().value, "slow");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scan_pages_shrink_on_a_slow_link() {
+    let cluster = Cluster::start(1, 1).await;
+    let near = cluster.client().await;
+    for key in 0..20 {
+        near.put(vec![key], vec![7; 100_000]).await.unwrap();
+    }
+    let (client, _) = slow_client(&cluster).await;
+    let mut scan = client.scan(KeyRange::all(), 20);
+    assert_eq!(scan.next_page().await.unwrap().pairs.len(), 11);
+    assert!((1..=5).contains(&scan.next_page().await.unwrap().pairs.len()));
+}

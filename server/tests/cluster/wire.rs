@@ -39,6 +39,7 @@ fn a_put_and_a_delete_arrive_as_sent() {
         value: "v".into(),
         return_previous: true,
         lease: 0,
+        ..Default::default()
     };
     let Some(Operation::Put(read)) = through(mutation::Op::Put(put)).operation else {
         panic!("not a put")
@@ -138,6 +139,7 @@ fn leases_arrive_as_sent() {
         value: "v".into(),
         return_previous: false,
         lease: 8,
+        ..Default::default()
     };
     let Some(Operation::Put(read)) = through(mutation::Op::Put(put)).operation else {
         panic!("not a put")
@@ -180,12 +182,14 @@ fn a_transaction_arrives_as_sent() {
                 value: "v".into(),
                 return_previous: true,
                 lease: 0,
+                ..Default::default()
             })),
             act(action::Act::Scan(proto::Scan {
                 start: "a".into(),
                 end: "z".into(),
                 limit: 3,
                 revision: 4,
+                ..Default::default()
             })),
         ],
         otherwise: vec![

@@ -11,6 +11,7 @@
 //!   mutation apply once.
 //! - [`keyspace`]: etcd's requests, for a shard that is a store of its own.
 //! - [`intents`]: locks and commit records of transactions over shards.
+//! - [`ttl`]: keys that expire.
 //! - [`store`]: [`ShardStore`], the machine over a file: open, apply, read.
 //! - [`checkpoint`]: writing the state down while entries are still applied.
 //! - `rows`: how rows lie in the file, in blocks.
@@ -45,6 +46,7 @@ mod lease_limits;
 mod limits;
 pub mod machine;
 mod mvcc;
+mod put;
 mod record;
 mod request_ids;
 mod reshard;
@@ -57,6 +59,7 @@ mod session_order;
 mod snapshot;
 pub mod store;
 mod transaction;
+pub mod ttl;
 mod upkeep;
 mod validate;
 
@@ -68,13 +71,14 @@ pub use command::{
 pub use confine::LeaseUse;
 pub use file::OpenShardError;
 pub use lease::LeaseState;
-pub use lease_limits::{LEASE_RANGE_BYTES_MAX, LEASE_RANGES_MAX};
+pub use lease_limits::{LEASE_RANGE_BYTES_MAX, LEASE_RANGES_MAX, LEASES_FORMER_DEFAULT, LEASES_UNLIMITED};
 pub use limits::{Limits, UnknownLimit};
 pub use machine::{KeyValue, Outcome, OutcomeKind, Position, Refusal, ShardRange};
 pub use mvcc::changes;
 pub use mvcc::changes::{ChangePage, ChangeQuery};
-pub use mvcc::read::{Found, History, ReadError, ScanPage, ShardStats};
+pub use mvcc::read::{Found, History, ReadError, ShardStats};
 pub use mvcc::row_cache::{RowCache, RowCacheStats};
+pub use mvcc::scan::{Overflow, ScanContent, ScanOrder, ScanPage, ScanQuery};
 pub use mvcc::sweep::SweepLimits;
 pub use record::UnsealError;
 pub use request_ids::{REQUEST_ID_LIFE_MS, REQUEST_IDS_MAX};

@@ -72,7 +72,14 @@ impl Machine {
             .take_while(|(key, _)| inside(key));
         let pairs = found.by_ref().take(limit).map(|(_, pair)| pair.clone()).collect();
         let next = found.next().map(|(key, _)| key.clone()).unwrap_or_default();
-        Ok((self.revision, reply::Result::Scan(ScanResult { pairs, next })))
+        Ok((
+            self.revision,
+            reply::Result::Scan(ScanResult {
+                pairs,
+                next,
+                ..ScanResult::default()
+            }),
+        ))
     }
 
     /// True: this mutation would be answered from memory.
@@ -144,6 +151,7 @@ impl Machine {
                 applied,
                 existed,
                 previous,
+                sum: None,
             })
         };
         let leased = |exists| match exists {

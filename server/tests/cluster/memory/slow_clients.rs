@@ -178,7 +178,7 @@ async fn neither_many_watches_nor_many_cancelled_calls_block_a_channel() {
         .unwrap();
     let request = plain::GetRequest {
         key: "k".into(),
-        revision: 0,
+        ..Default::default()
     };
     let get = || async {
         store

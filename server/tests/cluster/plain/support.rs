@@ -43,7 +43,7 @@ pub(super) fn put(key: &str, value: &str) -> PutRequest {
 pub(super) fn get(key: &str) -> GetRequest {
     GetRequest {
         key: key.to_owned().into(),
-        revision: 0,
+        ..Default::default()
     }
 }
 
@@ -72,7 +72,10 @@ pub(super) async fn scan_keys(store: &mut Store, mut request: ScanRequest) -> Ve
         if page.next.is_empty() {
             return keys;
         }
-        request.start = page.next;
+        match request.reverse {
+            true => request.end = page.next,
+            false => request.start = page.next,
+        }
     }
 }
 
@@ -101,6 +104,10 @@ pub(super) async fn split(cluster: &Cluster, at: &'static str) -> u64 {
     assert_eq!(started.refused, "");
     assert_eq!(cluster.wait_for(started.migration_id).await.state, "Done");
     shard_id
+}
+
+pub(super) async fn merge(cluster: &Cluster, shard_id: u64) {
+    assert_eq!(crate::reshaping::merge(cluster, shard_id).await, "");
 }
 
 #[track_caller]

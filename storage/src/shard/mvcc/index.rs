@@ -2,17 +2,13 @@
 //!
 //! Rows lie in the file by revision, so that a checkpoint appends; this index is what finds a key.
 //! It is rebuilt at open by recording every row, as `apply` did but many at a time.
-//! A key costs about 160 bytes and what it is longer than [`Key`] holds itself, and each older
-//! version that is retained some 60: values stay out.
+//! Values stay out; see [`KEY_BYTES`] and [`VERSION_BYTES`] for what it costs.
 //!
 //! A version is dead when nobody can see it: superseded at or before the retention's floor, or a
 //! deletion itself that old. [`KeyIndex::condemn`] finds those in the order in which they died
 //! without visiting any other key, and [`KeyIndex::sweep`] takes them out in the order in which they lie.
 //!
 //! What must hold: a deletion leaves no sooner than the versions before it, or the last of those would be the key's again.
-
-use std::collections::VecDeque;
-use std::collections::btree_map::Entry;
 
 use bytes::Bytes;
 
@@ -21,15 +17,19 @@ use super::dead::Dead;
 use super::dying::{Dying, DyingQueue};
 use super::key::Key;
 use super::key_map::KeyMap;
+use super::scan::ScanOrder;
+use super::tombstones::TombstoneRuns;
+use super::versions::Versions;
 use crate::shard::fingerprint::Fingerprint;
 use crate::shard::record::Row;
 
 /// Removing a version shifts the older ones of its key. If there are more than this, they are removed with it, since they
 /// are dead too. A version therefore costs constant time in whatever order the sweep finds it.
 const SHIFTED_MAX: usize = 32;
-/// About what a key takes in memory beside its own bytes, and what each further version takes.
-const KEY_BYTES: u64 = 160;
-const VERSION_BYTES: u64 = 60;
+/// About what a key takes in memory beside [`Key::heap_bytes`]. No replicated outcome may depend on these estimates.
+const KEY_BYTES: u64 = 100;
+/// The same for each further version.
+const VERSION_BYTES: u64 = 80;
 
 /// A key's newest version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,61 +58,11 @@ impl Head {
     }
 }
 
-/// The versions of one key.
-#[derive(Debug, Clone)]
-struct Versions {
-    head: Head,
-    /// Superseded revisions, ascending.
-    older: VecDeque<Stamp>,
-}
-
-/// A version's revision, and in the lowest bit whether it is live: counting keys in the past reads no rows.
-#[derive(Debug, Clone, Copy)]
-struct Stamp(u64);
-
-impl Stamp {
-    fn of(head: &Head) -> Stamp {
-        Stamp(head.mod_revision << 1 | u64::from(head.is_live()))
-    }
-
-    fn revision(self) -> u64 {
-        self.0 >> 1
-    }
-
-    fn is_live(self) -> bool {
-        self.0 & 1 == 1
-    }
-}
-
-impl Versions {
-    /// The revision of the version that was the newest at `revision`.
-    fn at(&self, revision: u64) -> Option<u64> {
-        self.stamp_at(revision).map(Stamp::revision)
-    }
-
-    fn stamp_at(&self, revision: u64) -> Option<Stamp> {
-        if self.head.mod_revision <= revision {
-            return Some(Stamp::of(&self.head));
-        }
-        let after = self
-            .older
-            .partition_point(|candidate| candidate.revision() <= revision);
-        after.checked_sub(1).map(|at| self.older[at])
-    }
-
-    /// Notes that a version is not the newest any more. Most keys have few older ones, so little room is kept for more.
-    fn supersede(&mut self, head: &Head) {
-        if self.older.len() == self.older.capacity() {
-            self.older.reserve_exact(2 + self.older.len() / 2);
-        }
-        self.older.push_back(Stamp::of(head));
-    }
-}
-
 /// All keys of a shard and their revisions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KeyIndex {
     keys: KeyMap<Versions>,
+    tombstones: TombstoneRuns,
     /// The number of `keys`, deleted ones included, and their memory.
     resident: Amount,
     /// Ascending in `died_at`.
@@ -131,7 +81,7 @@ pub(crate) struct KeyIndex {
 impl KeyIndex {
     /// The newest version of a key, a deletion included.
     pub(crate) fn head(&self, key: &[u8]) -> Option<&Head> {
-        self.versions_of(key).map(|versions| &versions.head)
+        self.versions_of(key).map(Versions::head)
     }
 
     /// The newest version of a key that exists.
@@ -167,23 +117,19 @@ impl KeyIndex {
 
     /// Puts a version into the tree and counts it. Gives the index's own key, that version and the one before it.
     fn place(&mut self, key: Key, next: impl FnOnce(Option<&Head>) -> Head) -> (Key, Head, Option<Head>) {
-        let (own, head, superseded) = match self.keys.tree_mut(&key).entry(key) {
-            Entry::Occupied(mut there) => {
-                let own = there.key().clone();
-                let versions = there.get_mut();
-                let head = next(Some(&versions.head));
-                let superseded = std::mem::replace(&mut versions.head, head);
-                versions.supersede(&superseded);
-                (own, head, Some(superseded))
+        let (own, head, superseded) = self.keys.upsert(key, |own, versions| {
+            let superseded = versions.as_ref().map(|versions| *versions.head());
+            let head = next(superseded.as_ref());
+            match versions {
+                Some(versions) => versions.push(head),
+                None => self.resident += resident(own),
             }
-            Entry::Vacant(free) => {
-                let (own, head) = (free.key().clone(), next(None));
-                let older = VecDeque::new();
-                free.insert(Versions { head, older });
-                self.resident += resident(&own);
-                (own, head, None)
-            }
-        };
+            let first = superseded.is_none().then(|| Versions::new(head));
+            (first, (own.clone(), head, superseded))
+        });
+        if !superseded.is_some_and(|head| head.is_live()) {
+            self.tombstones.interrupt(&own);
+        }
         self.versions += 1;
         self.count(&own, &head, 1);
         if let Some(superseded) = superseded {
@@ -202,15 +148,16 @@ impl KeyIndex {
 
     /// Takes out the keys from `key` on. Visits each of them.
     pub(crate) fn split_off(&mut self, key: &[u8]) -> KeyIndex {
+        self.tombstones = TombstoneRuns::default();
         let mut upper = KeyIndex {
             keys: self.keys.split_off(key),
             ..KeyIndex::default()
         };
         for (own, versions) in upper.keys.range(&[], None) {
             upper.resident += resident(own);
-            upper.versions += 1 + versions.older.len() as u64;
-            let (bytes, print) = weight_of(own, &versions.head);
-            upper.live_keys += u64::from(versions.head.is_live());
+            upper.versions += 1 + versions.older().len() as u64;
+            let (bytes, print) = weight_of(own, versions.head());
+            upper.live_keys += u64::from(versions.head().is_live());
             upper.live_bytes += bytes;
             upper.print_sum = upper.print_sum.wrapping_add(print);
         }
@@ -233,6 +180,7 @@ impl KeyIndex {
 
     /// Takes in the keys of another index, which all lie above these. Visits the old versions, and no key.
     pub(crate) fn absorb(&mut self, mut other: KeyIndex) {
+        self.tombstones = TombstoneRuns::default();
         self.keys.append(other.keys);
         self.dying.absorb(other.dying);
         other.dead.take().for_each(|dead| self.dead.push(dead));
@@ -269,12 +217,12 @@ impl KeyIndex {
     /// The revisions of a key's versions, the newest first, without those superseded at or before `floor`. The last may
     /// be a deletion at or before the floor, which nobody sees: only its row tells.
     pub(crate) fn revisions_above(&self, key: &[u8], floor: u64) -> Vec<u64> {
-        let Some(Versions { head, older }) = self.versions_of(key) else {
+        let Some(versions) = self.versions_of(key) else {
             return Vec::new();
         };
-        let mut seen = vec![head.mod_revision];
-        let mut superseded_at = head.mod_revision;
-        for stamp in older.iter().rev() {
+        let mut superseded_at = versions.head().mod_revision;
+        let mut seen = vec![superseded_at];
+        for stamp in versions.older().rev() {
             if superseded_at <= floor {
                 break;
             }
@@ -290,7 +238,33 @@ impl KeyIndex {
         start: &'a [u8],
         end: Option<&'a [u8]>,
     ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
-        self.heads(start, end).filter(|(_, head)| head.is_live())
+        let keys = self
+            .tombstones
+            .skip(&self.keys, start, end, ScanOrder::Ascending, u64::MAX);
+        keys.map(|(key, versions)| (key, versions.head()))
+    }
+
+    /// The keys of `[start, end)` that existed at `revision`, with the revision of their version then, and its head if it
+    /// is still the newest.
+    pub(crate) fn scan<'a>(
+        &'a self,
+        start: &'a [u8],
+        end: Option<&'a [u8]>,
+        order: ScanOrder,
+        revision: u64,
+    ) -> impl Iterator<Item = (&'a Key, u64, Option<&'a Head>)> {
+        let keys = self.tombstones.skip(&self.keys, start, end, order, revision);
+        keys.filter_map(move |(key, versions)| {
+            let found = versions
+                .stamp_at(revision)
+                .filter(|stamp| stamp.is_live())?
+                .revision();
+            Some((
+                key,
+                found,
+                Some(versions.head()).filter(|head| head.mod_revision == found),
+            ))
+        })
     }
 
     /// The same with the deleted keys that are still in the index.
@@ -301,7 +275,7 @@ impl KeyIndex {
     ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
         self.keys
             .range(start, end)
-            .map(|(key, versions)| (key, &versions.head))
+            .map(|(key, versions)| (key, versions.head()))
     }
 
     /// The keys of `[start, end)` that had a version at `revision`, a deletion perhaps, and that version's revision.
@@ -387,7 +361,7 @@ impl KeyIndex {
 
     /// About how much memory the index takes.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.resident.bytes + self.versions.saturating_sub(self.live_keys) * VERSION_BYTES
+        self.resident.bytes + self.versions.saturating_sub(self.resident.rows) * VERSION_BYTES
     }
 
     /// The part of it that no compaction frees.
@@ -412,44 +386,32 @@ impl KeyIndex {
     /// The index's own copy of a key.
     #[cfg(debug_assertions)]
     pub(crate) fn own_key(&self, key: &[u8]) -> Option<Key> {
-        Some(self.keys.tree(key).get_key_value(key)?.0.clone())
+        Some(self.keys.get(key)?.0.clone())
     }
 
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
         print.number(self.live_keys).number(self.print_sum)
     }
 
-    /// A short key is compared faster as a [`Key`] than as bytes.
     fn versions_of(&self, key: &[u8]) -> Option<&Versions> {
-        let tree = self.keys.tree(key);
-        match Key::inline(key) {
-            Some(short) => tree.get(&short),
-            None => tree.get(key),
-        }
+        self.keys.get(key).map(|(_, versions)| versions)
     }
 
     /// Takes out a version, if it is still there, and with a deletion all before it. See also [`SHIFTED_MAX`].
     fn remove(&mut self, dead: &Dying, gone: &mut Vec<(u64, Key)>) {
-        let tree = self.keys.tree_mut(&dead.key);
-        let Some(Versions { head, older }) = tree.get_mut(&dead.key) else {
+        let Some(versions) = self.keys.get_mut(&dead.key) else {
             return;
         };
-        let end = older.partition_point(|stamp| stamp.revision() <= dead.revision);
+        let end = versions.count_below(dead.revision + 1);
         let start = match dead.is_deletion() || end > SHIFTED_MAX {
             true => 0,
-            false => older.partition_point(|stamp| stamp.revision() < dead.revision),
+            false => versions.count_below(dead.revision),
         };
-        gone.extend(
-            older
-                .drain(start..end)
-                .map(|stamp| (stamp.revision(), dead.key.clone())),
-        );
-        if head.mod_revision == dead.revision {
+        versions.remove(start..end, |revision| gone.push((revision, dead.key.clone())));
+        if versions.head().mod_revision == dead.revision {
             gone.push((dead.revision, dead.key.clone()));
-            tree.remove(&dead.key);
+            self.keys.remove(&dead.key);
             self.resident -= resident(&dead.key);
-        } else if older.len() <= older.capacity() / 4 {
-            older.shrink_to(older.len() * 2);
         }
     }
 
@@ -478,10 +440,10 @@ fn ended_by(key: &Key, head: &Head, superseded: Option<Head>) -> impl Iterator<I
     })
 }
 
-fn resident(key: &[u8]) -> Amount {
+fn resident(key: &Key) -> Amount {
     Amount {
         rows: 1,
-        bytes: KEY_BYTES + key.len() as u64,
+        bytes: KEY_BYTES + key.heap_bytes(),
     }
 }
 
@@ -521,6 +483,7 @@ mod tests {
             value: bytes::Bytes::from_static(b"val"),
             lease: 0,
             ordinal: 0,
+            expiry: None,
         };
         Head::new(revision, &row)
     }
@@ -602,7 +565,7 @@ mod tests {
         gone.sort();
         assert_eq!(gone, [3, 6]);
         assert_eq!(index.head(b"b"), None);
-        let has_older = index.keys.range(&[], None).any(|(_, own)| !own.older.is_empty());
+        let has_older = index.keys.range(&[], None).any(|(_, own)| own.older().len() > 0);
         assert!(!has_older && index.dying.is_empty());
         assert_eq!((index.versions(), index.live_keys()), (1, 1));
     }
@@ -701,7 +664,7 @@ mod tests {
                 .into_iter()
                 .eq(1..9_990)
         );
-        assert!(index.versions_of(b"hot").unwrap().older.capacity() <= 40);
+        assert!(matches!(index.versions_of(b"hot"), Some(Versions::Long(long)) if long.1.capacity() <= 40));
     }
 
     #[test]

@@ -13,5 +13,8 @@ pub(super) mod read_ahead;
 pub(super) mod retention;
 pub(super) mod row_cache;
 pub(super) mod rows;
+pub(super) mod scan;
 pub(super) mod sweep;
+mod tombstones;
 pub(super) mod values;
+mod versions;

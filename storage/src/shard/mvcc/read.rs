@@ -8,18 +8,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read_ahead::PageReader;
 use super::rows::{RowTable, StoredRow};
 use crate::engine::ReadEngineError;
-use crate::shard::bounds;
-use crate::shard::command::KeyRun;
 use crate::shard::lease::LeaseState;
 use crate::shard::machine::KeyValue;
 use crate::shard::record::{Kind, Row, UnsealError, row_key, unseal};
 use crate::shard::store::{Inner, ShardStore, Shared};
-
-/// Keys that a scan at a revision takes from the index under one lock.
-const SCAN_PIECE: usize = 256;
 
 /// Why a read failed.
 #[derive(Debug, thiserror::Error)]
@@ -46,17 +40,6 @@ pub enum ReadError {
         /// The shard's revision.
         newest: u64,
     },
-}
-
-/// Pairs of a range, in key order, all as of one revision.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ScanPage {
-    /// The pairs.
-    pub pairs: Vec<KeyValue>,
-    /// Where to go on; `None`: the range is exhausted in this shard.
-    pub next: Option<Bytes>,
-    /// The shard's revision that the page shows.
-    pub revision: u64,
 }
 
 /// What a read of one key finds.
@@ -188,140 +171,6 @@ impl ShardStore {
         }))
     }
 
-    /// Pairs of `[start, end)` within the shard's range, in key order, as they were at the revision `at`: at most
-    /// `limit`, and no more once keys and values reach `bytes_max`, but one at least, if there is one. An `end` of
-    /// `None` means the range's.
-    pub fn scan_at(
-        &self,
-        start: &[u8],
-        end: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-        at: u64,
-    ) -> Result<ScanPage, ReadError> {
-        let (mut pairs, mut bytes) = (Vec::new(), 0);
-        let mut start = Bytes::copy_from_slice(start);
-        loop {
-            // Deletions are known by their rows, which are read outside the lock: hence in pieces.
-            let piece: Vec<Located> = {
-                let inner = self.shared.read();
-                inner.check_readable(&start, end, at)?;
-                let keys = inner.state.keys.range_at(&start, end, at).take(SCAN_PIECE);
-                keys.map(|(key, revision)| inner.locate(key, revision)).collect()
-            };
-            let last = piece.len() < SCAN_PIECE;
-            let mut reader = PageReader::new(&self.shared, limit.min(pairs.len() + piece.len()), end);
-            for version in piece {
-                let key = version.key.clone();
-                if !pairs.is_empty() && (pairs.len() >= limit || bytes >= bytes_max) {
-                    return Ok(ScanPage {
-                        pairs,
-                        next: Some(key),
-                        revision: at,
-                    });
-                }
-                let pair = reader.read(version)?;
-                if pair.version > 0 {
-                    bytes += pair.key.len() + pair.value.len();
-                    pairs.push(pair);
-                }
-                start = [&key[..], &[0]].concat().into();
-            }
-            if last {
-                return Ok(ScanPage {
-                    pairs,
-                    next: None,
-                    revision: at,
-                });
-            }
-        }
-    }
-
-    /// Pairs of `[start, end)` within the shard's range, in key order: at most `limit`, and no more
-    /// once keys and values reach `bytes_max`, but one at least. An `end` of `None` means the
-    /// range's.
-    pub fn scan(
-        &self,
-        start: &[u8],
-        end: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Result<ScanPage, ReadError> {
-        let (located, next, revision) = {
-            let inner = self.shared.read();
-            let (located, next) = inner.locate_range(start, end, limit, bytes_max);
-            (located, next, inner.state.revision)
-        };
-        self.page_of(located, end, next, revision)
-    }
-
-    /// The same for a client; `None` while a write lock lies in the page.
-    pub fn scan_unlocked(
-        &self,
-        span: &KeyRun,
-        limit: usize,
-        bytes_max: usize,
-    ) -> Option<Result<ScanPage, ReadError>> {
-        let inner = self.shared.read();
-        let (located, next) = inner.locate_range(&span.start, bounds::end(&span.end), limit, bytes_max);
-        if inner
-            .state
-            .blocks_read(|| KeyRun::new(&span.start, next.as_ref().unwrap_or(&span.end)))
-        {
-            return None;
-        }
-        let revision = inner.state.revision;
-        drop(inner);
-        Some(self.page_of(located, bounds::end(&span.end), next, revision))
-    }
-
-    /// Like [`Self::scan_unlocked`], from the index alone: the pairs have no values and no leases.
-    pub fn scan_keys(&self, span: &KeyRun, limit: usize, bytes_max: usize) -> Option<ScanPage> {
-        let state = &self.shared.read().state;
-        let (mut pairs, mut bytes, mut next) = (Vec::new(), 0, None);
-        for (key, head) in state.keys.live_range(&span.start, bounds::end(&span.end)) {
-            let key = Bytes::copy_from_slice(key);
-            if pairs.len() >= limit || bytes >= bytes_max {
-                next = Some(key);
-                break;
-            }
-            bytes += key.len();
-            pairs.push(KeyValue {
-                key,
-                value: Bytes::new(),
-                create_revision: head.create_revision,
-                mod_revision: head.mod_revision,
-                version: head.version,
-                lease: 0,
-            });
-        }
-        let is_locked = state.blocks_read(|| KeyRun::new(&span.start, next.as_ref().unwrap_or(&span.end)));
-        (!is_locked).then_some(ScanPage {
-            pairs,
-            next,
-            revision: state.revision,
-        })
-    }
-
-    fn page_of(
-        &self,
-        located: Vec<Located>,
-        end: Option<&[u8]>,
-        next: Option<Bytes>,
-        revision: u64,
-    ) -> Result<ScanPage, ReadError> {
-        let mut pairs = Vec::with_capacity(located.len());
-        let mut reader = PageReader::new(&self.shared, located.len(), end);
-        for version in located {
-            pairs.push(reader.read(version)?);
-        }
-        Ok(ScanPage {
-            pairs,
-            next,
-            revision,
-        })
-    }
-
     /// The revision of the newest change.
     pub fn revision(&self) -> u64 {
         self.shared.read().state.revision
@@ -362,12 +211,14 @@ impl ShardStore {
 
     /// About how much memory the key index takes.
     pub fn index_bytes(&self) -> u64 {
-        self.shared.read().state.keys.memory_bytes()
+        let state = &self.shared.read().state;
+        state.keys.memory_bytes() + state.expiries.memory_bytes()
     }
 
     /// The same without deleted keys and old versions.
     pub fn live_index_bytes(&self) -> u64 {
-        self.shared.read().state.keys.live_memory_bytes()
+        let state = &self.shared.read().state;
+        state.keys.live_memory_bytes() + state.expiries.memory_bytes()
     }
 
     /// How much the shard holds.
@@ -409,24 +260,6 @@ impl Inner {
             None => self.state.keys.live(key).map(|head| head.mod_revision),
         };
         Ok(found.map(|found| self.locate(key, found)))
-    }
-
-    fn locate_range(
-        &self,
-        start: &[u8],
-        end: Option<&[u8]>,
-        limit: usize,
-        bytes_max: usize,
-    ) -> (Vec<Located>, Option<Bytes>) {
-        let (mut located, mut bytes) = (Vec::new(), 0);
-        for (key, head) in self.state.keys.live_range(start, end) {
-            if located.len() >= limit || bytes >= bytes_max {
-                return (located, Some(Bytes::copy_from_slice(key)));
-            }
-            bytes += key.len() + head.value_len as usize;
-            located.push(self.locate(key, head.mod_revision));
-        }
-        (located, None)
     }
 
     /// Whether `[start, end)` can be read at a revision.
@@ -507,6 +340,7 @@ impl Row {
             mod_revision,
             version: self.version,
             lease: self.lease,
+            expires_at_ms: self.expiry.map_or(0, |expiry| expiry.unix_ms),
         }
     }
 }

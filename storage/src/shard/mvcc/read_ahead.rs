@@ -22,6 +22,8 @@ const PAGE_ROWS_MIN: usize = 32;
 pub(crate) struct PageReader<'a> {
     shared: &'a Shared,
     end: Option<&'a [u8]>,
+    /// Of a descending scan: its lowest key.
+    down_to: Option<&'a [u8]>,
     is_long: bool,
     /// What the cache can take, as of the page's first miss.
     room_bytes: Option<u64>,
@@ -33,8 +35,16 @@ impl<'a> PageReader<'a> {
         Self {
             shared,
             end,
+            down_to: None,
             is_long: rows >= PAGE_ROWS_MIN,
             room_bytes: None,
+        }
+    }
+
+    pub(super) fn descending(self, start: &'a [u8]) -> Self {
+        Self {
+            down_to: Some(start),
+            ..self
         }
     }
 
@@ -78,8 +88,14 @@ impl<'a> PageReader<'a> {
             keys.live_bytes() + keys.live_keys() * ROW_OVERHEAD_BYTES
         };
         let share = room_bytes.saturating_mul(rows.len() as u64) / shard_bytes.max(1);
-        rows.retain(|((_, key), _)| *key != &of.key[..] && bounds::contains(&of.key, self.end, key));
+        let (start, end) = self
+            .down_to
+            .map_or((&of.key[..], self.end), |start| (start, Some(&of.key[..])));
+        rows.retain(|((_, key), _)| *key != &of.key[..] && bounds::contains(start, end, key));
         rows.sort_unstable_by_key(|((_, key), _)| *key);
+        if self.down_to.is_some() {
+            rows.reverse();
+        }
         for ((revision, key), (stored_key, record)) in rows.into_iter().take(share as usize) {
             // A copy: a slice would keep the whole block in memory.
             if let Ok(row) = unseal::<Row>(Kind::Row, stored_key, Bytes::copy_from_slice(record)) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use storage::shard::command::KeyRun;
 use storage::shard::keyspace::PinnedPair;
-use storage::shard::{RowCache, ShardOptions, ShardStore};
+use storage::shard::{RowCache, ScanContent, ScanQuery, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
 
 use super::scrub::scrub;
@@ -38,7 +38,11 @@ fn a_cold_scan_misses_once_for_a_block_and_not_for_a_row() {
         };
         let store = ShardStore::open(disk.clone(), path, &identity(1), cached).unwrap();
         let keys = store
-            .scan_keys(&KeyRun::default(), usize::MAX, usize::MAX)
+            .scan_page(&ScanQuery {
+                content: ScanContent::Keys,
+                ..ScanQuery::of(KeyRun::default())
+            })
+            .unwrap()
             .unwrap();
         assert_eq!((keys.pairs.len() as u64, row_cache.stats().misses), (KEYS, 0));
         let before = disk.stats().bytes_read;

@@ -11,24 +11,15 @@ use client::proto::request::Op;
 use client::proto::{Code, ReadMode, Request};
 use placement::{HostId, ReplicaId, ShardId};
 
-use super::cleanups::{self, Cleanups};
+use super::contention::{self, Contention};
+use super::decoded::Decoded;
 use super::fresh::Freshness;
-use super::gates::Gates;
 use super::lane::Lane;
-use super::queue::Queue;
-use super::read_locks::{self, ReadLocks};
-use super::reads::read_in_turn;
+use super::reads::{is_in_applied_snapshot, read_in_turn};
 use super::spread::Part;
 use super::writes::mutate_in_turn;
-use super::{contention, entry_limits, holder_reads, reply, steps, waits};
-use crate::host::{Host, LocalShard, adds_data};
-
-/// How long requests wait here for the end of an election before they are sent on.
-pub(super) const ELECTION_WAIT: Duration = Duration::from_millis(500);
-/// Turns of a shard whose quorum is near: one, so that whatever comes while it is under way travels together.
-pub(super) const TURNS_NEAR: usize = 1;
-/// Turns of a shard whose quorum is in other regions: nothing has to wait for an answer that takes long to come.
-const TURNS_FAR: usize = 64;
+use super::{commit, entry_limits, holder_reads, reply, stale, steps};
+use crate::host::{Extended, Host, LocalShard, adds_data};
 
 /// What waits for one shard.
 #[derive(Default)]
@@ -39,10 +30,7 @@ pub(crate) struct Lanes {
     reads_by_rule: Arc<Lane<Part>>,
     reads_anywhere: Arc<Lane<Part>>,
     pub(super) freshness: Freshness,
-    pub(super) gates: Gates,
-    pub(super) queue: Mutex<Queue>,
-    pub(super) read_locks: Mutex<ReadLocks>,
-    pub(super) cleanups: Cleanups,
+    pub(super) contention: Contention,
     turns: Mutex<Turns>,
 }
 
@@ -53,10 +41,13 @@ struct Turns {
     most: usize,
 }
 
+impl Extended for LocalShard {
+    type Extension = Lanes;
+}
+
 impl Lanes {
     pub(super) fn of(local: &LocalShard) -> &Self {
-        let queues = local.queues.get_or_init(|| Box::new(Self::default()));
-        queues.downcast_ref().expect("nothing else is stored there")
+        local.queues.get_or_init(Box::default)
     }
 
     pub(super) fn turns_max(&self, host: &Host, shard: ShardId) -> usize {
@@ -64,10 +55,7 @@ impl Lanes {
         let map = host.map();
         if turns.most == 0 || turns.map_version != map.version {
             turns.map_version = map.version;
-            turns.most = match map.has_quorum_near(shard, host.id()) {
-                true => TURNS_NEAR,
-                false => TURNS_FAR,
-            };
+            turns.most = commit::turns_max(host, shard);
         }
         turns.most
     }
@@ -77,113 +65,99 @@ impl Lanes {
 pub(crate) fn submit(host: &Host, mut part: Part) {
     let Some(local) = host.native_shard(part.shard) else {
         let home = home_in_map(host, part.shard);
+        if home.is_none() && host.expects_successor(part.shard) {
+            return super::stale::await_successor(host, part);
+        }
         part.answer(|request| reply::not_home(request.id, home.clone()));
         return;
     };
     let (generation, is_frozen) = (local.store.generation(), local.store.is_frozen());
-    let mut stale = Vec::new();
-    let (accepts_steps, mut premature) = (local.store.accepts_steps(), Vec::new());
-    let mut mutations = Vec::new();
-    let [mut by_index, mut by_lease, mut anywhere] = [Vec::new(), Vec::new(), Vec::new()];
-    let (mut fresh_enough, mut by_rule) = (Vec::new(), Vec::new());
-    let write_bytes = part.bytes() as usize;
-    let now = host.uptime();
-    for request in std::mem::take(&mut part.requests) {
-        let kind = match &request.op {
-            _ if request.r#gen != generation || is_frozen => &mut stale,
-            _ if !accepts_steps && steps::is_premature(host, &request) => &mut premature,
-            Some(Op::Mutation(_)) => &mut mutations,
-            Some(Op::Enqueue(_)) => {
-                contention::enqueue(host, &local, part.of(vec![request]));
-                continue;
+    if let Some(outdated) = part.split_off(|request| request.r#gen != generation || is_frozen) {
+        stale::refuse(host, &local, outdated);
+    }
+    if !local.store.accepts_steps() {
+        part.refuse(|request| steps::is_premature(host, request).then(|| steps::premature(host, request)));
+    }
+    if let Some(past) = part.split_off(|request| is_in_applied_snapshot(&local, request)) {
+        let (owner, local) = (host.clone(), local.clone());
+        host.spawn(async move { contention::serve_reads(&owner, &local, &past) });
+    }
+    submit_reads(host, &local, &mut part);
+    if !part.requests.is_empty() {
+        submit_mutations(host, &local, part);
+    }
+}
+
+/// Leaves only the mutations in `part`.
+fn submit_reads(host: &Host, local: &LocalShard, part: &mut Part) {
+    let [mut by_index, mut by_lease, mut by_rule, mut anywhere, mut fresh] = [const { Vec::new() }; 5];
+    let mut requests = std::mem::take(&mut part.requests);
+    for request in requests.extract_if(.., |request| request.encoded().is_none()) {
+        match request.read_mode() {
+            _ if matches!(request.op, Some(Op::Enqueue(_))) => {
+                contention::enqueue(host, local, part.of(vec![request]))
             }
-            _ => match request.read_mode() {
-                ReadMode::Index => &mut by_index,
-                ReadMode::Lease => &mut by_lease,
-                ReadMode::Rule => &mut by_rule,
-                ReadMode::Follower => &mut anywhere,
-                ReadMode::Stale if is_fresh_enough(host, &local, &request, now) => &mut fresh_enough,
-                ReadMode::Stale => &mut anywhere,
-            },
-        };
-        kind.push(request);
+            _ if request.unconfirmed && local.group.is_established_leader() => fresh.push(request),
+            ReadMode::Index => by_index.push(request),
+            ReadMode::Lease => by_lease.push(request),
+            ReadMode::Rule => by_rule.push(request),
+            ReadMode::Stale if is_fresh_enough(host, local, &request) => fresh.push(request),
+            ReadMode::Follower | ReadMode::Stale => anywhere.push(request),
+        }
     }
-    if !stale.is_empty() {
-        super::stale::refuse(host, &local, part.of(stale));
-    }
-    if !premature.is_empty() {
-        part.of(premature)
-            .answer(|request| steps::premature(host, request));
-    }
-    if !fresh_enough.is_empty() {
-        waits::serve_reads(host, &local, &part.of(fresh_enough));
+    part.requests = requests;
+    if !fresh.is_empty() {
+        contention::serve_reads(host, local, &part.of(fresh));
     }
     if !by_rule.is_empty() {
-        holder_reads::divert(host, &local, &part, &mut by_rule, &mut by_index);
+        holder_reads::divert(host, local, part, &mut by_rule, &mut by_index);
     }
-    let turns_max = Lanes::of(&local).turns_max(host, part.shard);
-    // A replica that does not lead refuses at once: there is nothing to wait for.
-    let at_home = if local.group.is_leader() {
-        turns_max
-    } else {
-        usize::MAX
-    };
-    entry_limits::reject_oversized(host, &local, &part, &mut mutations);
-    if let Some(full) = host.short_of_space(part.shard) {
-        let (adding, others) = mutations.into_iter().partition(adds);
-        mutations = others;
-        part.of(adding)
-            .answer(|request| reply::no_space(request.id, full));
-    }
-    if write_bytes > 0
-        && let Some(full) = host.charge_memory(part.shard, write_bytes)
-    {
-        let (adding, others) = mutations.into_iter().partition(adds);
-        mutations = others;
-        let message = format!(
-            "host {} is near its memory limit (limits.memory_bytes_max)",
-            full.0
-        );
-        part.of(adding)
-            .answer(|request| reply::error(request.id, Code::Overloaded, message.clone()));
-    }
-    read_locks::ration(host, &local, &part, &mut mutations);
-    let resolves = contention::order_steps(host, &local, &part, &mut mutations);
-    cleanups::defer(host, &local, &part, &mut mutations);
-    waits::delay_at_gates(host, &local, &part, &mut mutations);
-    let lanes = Lanes::of(&local);
-    if !mutations.is_empty()
-        && let Some(turn) = lanes.mutations.push(part.of(mutations), at_home)
-    {
-        host.spawn(mutate_in_turn(host.clone(), local.clone(), turn));
-    }
-    contention::note_resolves(&local, &resolves);
-    let reads = [
-        (&lanes.reads_by_index, by_index, at_home),
-        (&lanes.reads_by_lease, by_lease, at_home),
-        (&lanes.reads_by_rule, by_rule, at_home),
-        (&lanes.reads_anywhere, anywhere, turns_max),
-    ];
-    for (lane, reads, turns_max) in reads {
+    let lanes = Lanes::of(local);
+    let queue = |lane: &Arc<Lane<Part>>, reads: Vec<Decoded>, turns_max: &dyn Fn() -> usize| {
         if !reads.is_empty()
-            && let Some(turn) = lane.push(part.of(reads), turns_max)
+            && let Some(turn) = lane.push(part.of(reads), turns_max())
         {
             host.spawn(read_in_turn(host.clone(), local.clone(), turn));
         }
-    }
+    };
+    let at_home = || turns_at_home(host, local);
+    queue(&lanes.reads_by_index, by_index, &at_home);
+    queue(&lanes.reads_by_lease, by_lease, &at_home);
+    queue(&lanes.reads_by_rule, by_rule, &at_home);
+    queue(&lanes.reads_anywhere, anywhere, &|| {
+        lanes.turns_max(host, part.shard)
+    });
 }
 
-/// Queues mutations that have waited outside the lane.
+fn submit_mutations(host: &Host, local: &LocalShard, mut part: Part) {
+    entry_limits::reject_oversized(host, local, &mut part);
+    super::preconditions::check(host, local, &mut part);
+    let adds = |request: &Decoded| request.operation().is_some_and(adds_data);
+    if let Some(full) = host.short_of_space(part.shard) {
+        part.refuse(|request| adds(request).then(|| reply::no_space(request.id, full)));
+    }
+    if let Some(HostId(full)) = host.charge_memory(part.shard, part.bytes() as usize) {
+        let message = format!("host {full} is near its memory limit (limits.memory_bytes_max)");
+        part.refuse(|request| adds(request).then(|| reply::error(request.id, Code::Overloaded, &message)));
+    }
+    Contention::admit(host, local, part);
+}
+
+/// Queues mutations for the log.
 pub(super) fn queue_mutations(host: &Host, local: &LocalShard, part: Part) {
-    let turns_max = Lanes::of(local).turns_max(host, part.shard);
-    if let Some(turn) = Lanes::of(local).mutations.push(part, turns_max) {
+    if !part.requests.is_empty()
+        && let Some(turn) = Lanes::of(local).mutations.push(part, turns_at_home(host, local))
+    {
         host.spawn(mutate_in_turn(host.clone(), local.clone(), turn));
     }
 }
 
-/// Whether a request adds data to its shard.
-fn adds(request: &Request) -> bool {
-    matches!(&request.op, Some(Op::Mutation(mutation)) if adds_data(mutation))
+/// A replica that does not lead refuses at once: there is nothing to wait for.
+fn turns_at_home(host: &Host, local: &LocalShard) -> usize {
+    match local.group.is_leader() {
+        true => Lanes::of(local).turns_max(host, local.group.id()),
+        false => usize::MAX,
+    }
 }
 
 /// Answers and drops what is too late, and says how long the rest may take at most.
@@ -194,10 +168,12 @@ pub(super) fn in_time(mut parts: Vec<Part>) -> (Vec<Part>, Duration) {
 }
 
 /// Whether a read that may be stale can be served as things stand.
-fn is_fresh_enough(host: &Host, local: &LocalShard, request: &Request, now: Duration) -> bool {
+fn is_fresh_enough(host: &Host, local: &LocalShard, request: &Request) -> bool {
     let most = Duration::from_millis(u64::from(request.staleness_ms));
     let awake = host.env().context.awake_for();
-    Lanes::of(local).freshness.is_within(most.min(awake), now)
+    Lanes::of(local)
+        .freshness
+        .is_within(most.min(awake), host.uptime())
 }
 
 /// Where a shard is led, as far as its group knows. While that elects somebody, the map would name whoever was lost.

@@ -6,15 +6,20 @@ use placement::ShardId;
 use raft::ReadError;
 use storage::seeded_bug;
 use storage::shard::command::KeyRun;
+use storage::shard::{Overflow, ScanContent, ScanOrder, ScanQuery};
 
-use super::admission::{ELECTION_WAIT, Lanes, home, in_time};
+use super::admission::{Lanes, home, in_time};
 use super::authorize::Guard;
+use super::commit::ELECTION_WAIT;
 use super::lane::Turn;
 use super::record::record;
 use super::spread::{Caller, Part};
-use super::{reply, steps, waits};
+use super::{contention, reply, steps};
 use crate::host::{Host, LocalShard};
 use crate::profiler;
+
+/// The keys that one page counts, under the shard's lock.
+const COUNTED_KEYS_MAX: usize = 1 << 16;
 
 pub(super) async fn read_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
     while let Some(parts) = turn.take(u64::MAX, |_| 0) {
@@ -38,7 +43,7 @@ async fn read(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     tracing::trace!(target: "godwit::steps", count = count as u64, "leadership confirmed");
     for part in parts {
         match &confirmed {
-            Ok(Ok(())) => waits::serve_reads(host, local, &part),
+            Ok(Ok(())) => contention::serve_reads(host, local, &part),
             Ok(Err(ReadError::NotLeader { leader })) => {
                 part.answer(|request| reply::not_home(request.id, home(host, *leader)));
             }
@@ -157,6 +162,45 @@ fn serve_lease(host: &Host, local: &LocalShard, request: &Request, asked: &Lease
     reply::lease(request.id, revision, result)
 }
 
+/// Whether this reads a snapshot that the replica has reached. The past does not change, so it needs no confirmation.
+pub(super) fn is_in_applied_snapshot(local: &LocalShard, request: &Request) -> bool {
+    let revision = match &request.op {
+        Some(Op::Get(get)) if request.in_snapshot => get.revision,
+        Some(Op::Scan(scan)) if request.in_snapshot => scan.revision,
+        _ => return false,
+    };
+    (1..=local.store.revision()).contains(&revision)
+}
+
+/// A scan within the host's limits.
+pub(super) fn scan_query(host: &Host, request: &Request, scan: &client::proto::Scan) -> ScanQuery {
+    let (content, limit) = match (scan.count_only, request.keys_only) {
+        (true, _) => (ScanContent::Count, COUNTED_KEYS_MAX),
+        (false, true) => (ScanContent::Keys, pairs_max(host, scan.limit)),
+        (false, false) => (ScanContent::Pairs, pairs_max(host, scan.limit)),
+    };
+    ScanQuery {
+        span: KeyRun::new(&scan.start, &scan.end),
+        at: at(scan.revision),
+        order: if scan.reverse {
+            ScanOrder::Descending
+        } else {
+            ScanOrder::Ascending
+        },
+        content,
+        limit,
+        bytes_max: match scan.bytes_max {
+            0 => bytes_max(host),
+            asked => bytes_max(host).min(asked as usize),
+        },
+        overflow: if scan.read_ahead {
+            Overflow::Excluded
+        } else {
+            Overflow::Included
+        },
+    }
+}
+
 fn serve_scan(
     host: &Host,
     local: &LocalShard,
@@ -164,19 +208,10 @@ fn serve_scan(
     request: &Request,
     scan: &client::proto::Scan,
 ) -> Option<Reply> {
-    let (pairs_max, bytes_max) = (pairs_max(host, scan.limit), bytes_max(host));
-    let end = (!scan.end.is_empty()).then_some(&scan.end[..]);
-    let page = match at(scan.revision) {
-        Some(at) => local.store.scan_at(&scan.start, end, pairs_max, bytes_max, at),
-        None if request.keys_only => {
-            Ok(local
-                .store
-                .scan_keys(&KeyRun::new(&scan.start, &scan.end), pairs_max, bytes_max)?)
-        }
-        None => local
-            .store
-            .scan_unlocked(&KeyRun::new(&scan.start, &scan.end), pairs_max, bytes_max)?,
-    };
+    let page = local
+        .store
+        .scan_page(&scan_query(host, request, scan))
+        .transpose()?;
     Some(match page {
         Ok(page) => {
             let bytes = page
@@ -193,7 +228,7 @@ fn serve_scan(
                 &scan.start,
                 bytes,
             );
-            reply::scan(request.id, page)
+            reply::scan(request.id, scan, page)
         }
         Err(e) => reply::read_failed(request.id, &e),
     })

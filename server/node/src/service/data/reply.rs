@@ -61,10 +61,12 @@ pub(crate) fn get(id: u64, revision: u64, pair: Option<storage::shard::KeyValue>
     }
 }
 
-pub(crate) fn scan(id: u64, page: ScanPage) -> Reply {
+pub(crate) fn scan(id: u64, request: &client::proto::Scan, page: ScanPage) -> Reply {
     let result = ScanResult {
         pairs: page.pairs.into_iter().map(key_value).collect(),
         next: page.next.unwrap_or_default(),
+        reverse: request.reverse,
+        count: page.count,
     };
     Reply {
         id,
@@ -126,6 +128,13 @@ pub(crate) fn mutation(id: u64, outcome: Outcome) -> Reply {
                 result: Some(reply::Result::Transaction(result)),
             };
         }
+        OutcomeKind::Added(sum) => {
+            return Reply {
+                id,
+                revision: outcome.revision,
+                result: Some(reply::Result::Mutation(added(sum))),
+            };
+        }
         OutcomeKind::Step(step) => return super::steps::reply(id, outcome.revision, step),
         OutcomeKind::Refused(refusal) => return refused(id, refusal),
     };
@@ -133,11 +142,20 @@ pub(crate) fn mutation(id: u64, outcome: Outcome) -> Reply {
         applied,
         previous: previous.map(key_value),
         existed,
+        sum: None,
     };
     Reply {
         id,
         revision: outcome.revision,
         result: Some(reply::Result::Mutation(result)),
+    }
+}
+
+fn added(sum: i64) -> MutationResult {
+    MutationResult {
+        applied: true,
+        sum: Some(sum),
+        ..MutationResult::default()
     }
 }
 
@@ -147,7 +165,9 @@ fn acted_result(acted: Acted) -> ActionResult {
             applied: true,
             previous: previous.map(key_value),
             existed,
+            sum: None,
         }),
+        Acted::Added(sum) => action_result::Result::Change(added(sum)),
         Acted::RangeDeleted { keys } => action_result::Result::DeleteRange(DeleteRangeResult { keys }),
         Acted::Read(pair) => action_result::Result::Get(GetResult {
             pair: pair.map(key_value),
@@ -155,6 +175,7 @@ fn acted_result(acted: Acted) -> ActionResult {
         Acted::Scanned { pairs, next } => action_result::Result::Scan(ScanResult {
             pairs: pairs.into_iter().map(key_value).collect(),
             next: next.unwrap_or_default(),
+            ..ScanResult::default()
         }),
     };
     ActionResult { result: Some(result) }
@@ -191,7 +212,9 @@ fn refused(id: u64, refusal: Refusal) -> Reply {
         Refusal::Forbidden => {
             return error(id, Code::PermissionDenied, Denied::Lease(Verb::Write).to_string());
         }
-        Refusal::TooManyLeases => (Code::Overloaded, "the shard has as many leases as it may"),
+        Refusal::TooManyLeases => (Code::NoSpace, "the shard has as many leases as it may"),
+        Refusal::NotANumber => (Code::NotANumber, "the value is not a decimal 64-bit integer"),
+        Refusal::Overflow => (Code::Overflow, "the sum does not fit a signed 64-bit integer"),
         Refusal::Locked => (Code::Overloaded, LOCKED),
         Refusal::Invalid => (Code::Invalid, "the mutation has a missing or invalid field"),
     };
@@ -207,5 +230,6 @@ pub fn key_value(pair: storage::shard::KeyValue) -> KeyValue {
         mod_revision: pair.mod_revision,
         version: pair.version,
         lease: pair.lease,
+        expires_at_ms: pair.expires_at_ms,
     }
 }

@@ -11,9 +11,9 @@ use godwit_http::budget::{Exhausted, Reservation, SMALL_BYTES, Stage};
 use prost::Message;
 use tokio::time::timeout_at;
 
-use super::reads::serve_read;
-use super::spread::{Part, deadline_of};
-use super::{reply, waits};
+use super::reads::{scan_query, serve_read};
+use super::spread::{Part, give_up_at};
+use super::{contention, reply};
 use crate::host::{Host, LocalShard};
 
 /// The memory of a reply of `encoded_bytes`, which is held both decoded and encoded while it is sent.
@@ -47,74 +47,60 @@ pub(super) fn answer_reads(
         return Vec::new();
     }
     let account = part.replies.account();
-    // For each read without an answer: the bytes that it needs, or `None` if it is locked.
-    let (mut needs, mut spared) = (Vec::new(), Vec::<Reservation>::new());
-    let deferred = part.answer_some(|request| {
+    let (mut locked, mut spared, mut is_short) = (Vec::new(), Vec::<Reservation>::new(), false);
+    part.answer_some(|request| {
+        let retry = |bytes| {
+            let part = part.detached(request);
+            host.spawn(read_with_room(host.clone(), local.clone(), part, bytes));
+        };
         let has_room = account.has_room(Stage::Reply);
         // Reading thousands of pages only to drop them would hold up the shard.
         let is_paged = matches!(request.op, Some(Op::Scan(_) | Op::History(_)));
-        if !has_room && is_paged && (matches!(needs.last(), Some(Some(_))) || is_long_scan(local, request)) {
-            needs.push(Some(host.config().limits.scan_bytes_max as usize));
+        if !has_room && is_paged && (is_short || is_long_scan(host, local, request)) {
+            is_short = true;
+            retry(host.config().limits.scan_bytes_max as usize);
             return None;
         }
         let Some(reply) = read(request) else {
-            needs.push(None);
+            locked.push(part.detached(request));
             return None;
         };
         if !has_room {
             let bytes = memory_bytes(&reply, reply.encoded_len());
-            spared.push(
-                account
-                    .try_reserve(Stage::Reply, bytes)
-                    .inspect_err(|_| needs.push(Some(bytes)))
-                    .ok()?,
-            );
+            let room = account.try_reserve(Stage::Reply, bytes);
+            is_short |= room.is_err();
+            spared.push(room.inspect_err(|_| retry(bytes)).ok()?);
         }
         Some(reply)
     });
-    let mut locked = Vec::new();
-    for (part, need) in deferred.into_iter().zip(needs) {
-        match need {
-            Some(bytes) => host.spawn(read_with_room(host.clone(), local.clone(), part, bytes)),
-            None => locked.push(part),
-        }
-    }
     locked
 }
 
 /// Reads only the start of the page.
-fn is_long_scan(local: &LocalShard, request: &Request) -> bool {
+fn is_long_scan(host: &Host, local: &LocalShard, request: &Request) -> bool {
     let Some(Op::Scan(scan)) = &request.op else {
         return false;
     };
-    let end = (!scan.end.is_empty()).then_some(&scan.end[..]);
-    let at = if scan.revision == 0 {
-        local.store.revision()
-    } else {
-        scan.revision
-    };
-    let small = SMALL_BYTES / size_of::<KeyValue>();
-    let pairs = if scan.limit == 0 {
-        small
-    } else {
-        small.min(scan.limit as usize)
-    };
-    local
-        .store
-        .scan_at(&scan.start, end, pairs, SMALL_BYTES, at)
-        .is_ok_and(|page| page.next.is_some() && page.pairs.len() != scan.limit as usize)
+    let mut query = scan_query(host, request, scan);
+    query.at = query.at.or(Some(local.store.revision()));
+    query.limit = query.limit.min(SMALL_BYTES / size_of::<KeyValue>());
+    query.bytes_max = query.bytes_max.min(SMALL_BYTES);
+    !scan.count_only
+        && matches!(local.store.scan_page(&query), Ok(Some(page)) if page.next.is_some() && page.pairs.len() != scan.limit as usize)
 }
 
 async fn read_with_room(host: Host, local: LocalShard, part: Part, bytes: usize) {
-    let give_up_at = part.received + deadline_of(&part.requests[0]) / 2;
-    let Ok(Ok(_room)) = timeout_at(give_up_at, part.replies.account().reserve(Stage::Reply, bytes)).await
-    else {
+    let room = part.replies.account().reserve(Stage::Reply, bytes);
+    let Ok(Ok(_room)) = timeout_at(give_up_at(&part), room).await else {
         return part.answer(overloaded);
     };
     if !part.replies.is_closed() {
-        let locked = part.answer_some(|request| serve_read(&host, &local, &part.caller, request));
-        locked
-            .iter()
-            .for_each(|part| waits::serve_reads(&host, &local, part));
+        part.answer_some(|request| {
+            let reply = serve_read(&host, &local, &part.caller, request);
+            if reply.is_none() {
+                contention::serve_reads(&host, &local, &part);
+            }
+            reply
+        });
     }
 }

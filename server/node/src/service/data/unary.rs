@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::proto::request::Op;
-use client::proto::{Code, Reply, Request, UnaryRequest};
+use client::proto::{Code, Mutation, Reply, Request, UnaryRequest};
 use godwit_http::budget::{Account, Exhausted, Stage};
 use placement::ShardId;
 use prost::Message;
 
 use super::admission::submit;
 use super::authorize::Guard;
+use super::decoded::Decoded;
 use super::replies::Replies;
 use super::reply;
 use super::spread::{Caller, deadline_of, refusal, spread};
@@ -29,35 +30,47 @@ pub(crate) async fn call(
     // What is to be refused must not be decoded for routing.
     if request.r#gen == 0 && (request.op.is_none() || refusal(host, &request).is_none()) {
         let map = host.map();
-        if lacks_session(&request) {
+        let mutation = match &request.op {
+            Some(Op::Mutation(encoded)) => Mutation::decode(encoded.clone()).ok(),
+            _ => None,
+        };
+        if mutation.as_ref().is_some_and(|mutation| mutation.session == 0) {
             return reply::error(request.id, Code::Invalid, NO_SESSION);
+        }
+        if let Some(client::proto::mutation::Op::Transaction(it)) =
+            mutation.as_ref().and_then(|it| it.op.as_ref())
+            && it.has_client_scans()
+        {
+            let message = "a reverse scan or count in a transaction needs godwit.store.v1.Store";
+            return reply::error(request.id, Code::Invalid, message);
         }
         let named_shard = || {
             map.route(ShardId(request.shard_id))
                 .map(|route| route.start.clone())
         };
-        let key = match routed_key(&request).or_else(named_shard) {
+        let key = match routed_key(&request, mutation.clone()).or_else(named_shard) {
             Some(key) => key,
             None => return reply::error(request.id, Code::Invalid, NO_KEY),
         };
         let Some(route) = map.shard_of(&key) else {
             return reply::error(request.id, Code::Unavailable, "the cluster has no shards yet");
         };
-        if let Some(foreign) = key_elsewhere(&request, route) {
+        if let Some(foreign) = key_elsewhere(mutation.as_ref(), route) {
             let message =
                 format!("a transaction lies in one shard, and {foreign:?} is in another than {key:?}");
             return reply::error(request.id, Code::Invalid, message);
         }
         (request.shard_id, request.r#gen) = (route.shard_id, route.r#gen);
-        if let Some(Op::Mutation(mutation)) = &mut request.op {
-            *mutation = with_generation(mutation, route.r#gen);
+        if let Some(mut mutation) = mutation {
+            mutation.r#gen = route.r#gen;
+            request.op = Some(Op::Mutation(mutation.encode_to_vec().into()));
         }
         let received = tokio::time::Instant::now();
         let here = execute_one(host, account, caller, request.clone()).await;
         let left = deadline_of(&request).saturating_sub(received.elapsed());
         request.deadline_ms = u32::try_from(left.as_millis() + 1).unwrap_or(u32::MAX);
         return match forward_to(&here) {
-            Some(address) => forward(host, account, caller, request, &address)
+            Some(address) => forward(host, account, caller, Decoded::new(request), &address)
                 .await
                 .unwrap_or(here),
             None => here,
@@ -97,7 +110,7 @@ async fn forward(
     host: &Host,
     account: &Account,
     caller: &Caller,
-    mut request: Request,
+    mut request: Decoded,
     address: &str,
 ) -> Option<Reply> {
     // The home trusts this host, so the caller's rights are applied here.
@@ -109,6 +122,7 @@ async fn forward(
         cluster_id: host.cluster_id().unwrap_or_default(),
         user_id: caller.user.clone(),
         origin: caller.origin.clone(),
+        proxied: true,
         ..Default::default()
     };
     let timeout = deadline_of(&request);
@@ -119,7 +133,7 @@ async fn forward(
         client::proto::kv_client::KvClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let call = kv.call(UnaryRequest {
         hello: Some(hello),
-        request: Some(request),
+        request: Some(request.request),
     });
     match tokio::time::timeout(timeout, call).await {
         Ok(Ok(reply))
@@ -144,14 +158,7 @@ async fn forward(
     }
 }
 
-fn lacks_session(request: &Request) -> bool {
-    let Some(Op::Mutation(encoded)) = &request.op else {
-        return false;
-    };
-    client::proto::Mutation::decode(encoded.clone()).is_ok_and(|mutation| mutation.session == 0)
-}
-
-fn routed_key(request: &Request) -> Option<Bytes> {
+fn routed_key(request: &Request, mutation: Option<Mutation>) -> Option<Bytes> {
     use client::proto::mutation::Op as Change;
     match request.op.as_ref()? {
         Op::Get(get) => Some(get.key.clone()),
@@ -160,7 +167,7 @@ fn routed_key(request: &Request) -> Option<Bytes> {
         Op::Validate(validate) => validate.spans.first().map(|span| span.start.clone()),
         Op::Enqueue(enqueue) => Some(enqueue.key.clone()),
         Op::LeaseStatus(status) => Some(status.key.clone()),
-        Op::Mutation(mutation) => match client::proto::Mutation::decode(mutation.clone()).ok()?.op? {
+        Op::Mutation(_) => match mutation?.op? {
             Change::Put(put) => Some(put.key),
             Change::Delete(delete) => Some(delete.key),
             Change::CompareAndSet(cas) => Some(cas.key),
@@ -176,26 +183,10 @@ fn routed_key(request: &Request) -> Option<Bytes> {
 }
 
 /// A key of a transaction that lies outside the route of its first.
-fn key_elsewhere(request: &Request, route: &client::proto::ShardRoute) -> Option<Bytes> {
-    let Some(Op::Mutation(encoded)) = &request.op else {
-        return None;
-    };
-    let mutation = client::proto::Mutation::decode(encoded.clone()).ok()?;
-    let Some(client::proto::mutation::Op::Transaction(transaction)) = mutation.op else {
+fn key_elsewhere(mutation: Option<&Mutation>, route: &client::proto::ShardRoute) -> Option<Bytes> {
+    let Some(client::proto::mutation::Op::Transaction(transaction)) = &mutation?.op else {
         return None;
     };
     let inside = |key: &Bytes| *key >= route.start && (route.end.is_empty() || *key < route.end);
     transaction.keys().find(|key| !inside(key)).cloned()
-}
-
-fn with_generation(encoded: &Bytes, generation: u64) -> Bytes {
-    match client::proto::Mutation::decode(encoded.clone()) {
-        Ok(mutation) => client::proto::Mutation {
-            r#gen: generation,
-            ..mutation
-        }
-        .encode_to_vec()
-        .into(),
-        Err(_) => encoded.clone(),
-    }
 }

@@ -1,0 +1,197 @@
+//! One page of a range, from one shard.
+
+use bytes::Bytes;
+
+use crate::client::{Client, misread};
+use crate::error::Failure;
+use crate::features::Feature;
+use crate::operation::KeyRange;
+use crate::proto::{self, KeyValue, ScanResult, reply};
+use crate::request::Operation;
+use crate::routes::Shard;
+use crate::setback::Refusal;
+use crate::txn::between;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Order {
+    Ascending,
+    Descending,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Content {
+    Pairs,
+    Keys,
+    Count,
+}
+
+/// The state that is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum At {
+    Present,
+    /// A revision that the caller named, which means nothing in the next shard.
+    Revision(u64),
+    /// A revision of a cut, which holds for these keys in any shard.
+    Cut(u64),
+}
+
+pub(super) struct PageRequest {
+    pub(super) range: KeyRange,
+    pub(super) at: At,
+    pub(super) order: Order,
+    pub(super) content: Content,
+    pub(super) limit: u32,
+    pub(super) bytes_max: u32,
+    /// The page may be empty if its first pair exceeds `bytes_max`.
+    pub(super) is_ahead: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Page {
+    pub(crate) pairs: Vec<KeyValue>,
+    /// The number of keys in `covered`.
+    pub(crate) count: u64,
+    pub(crate) covered: KeyRange,
+    pub(crate) revision: u64,
+    /// The revision, if it is that of a cut.
+    pub(crate) at_cut: Option<u64>,
+    /// The shard has no more of the requested keys.
+    pub(super) ends_shard: bool,
+    /// What is left of the requested range.
+    pub(super) rest: Option<KeyRange>,
+}
+
+impl Order {
+    pub(crate) fn of(scan: &proto::Scan) -> Self {
+        if scan.reverse {
+            Self::Descending
+        } else {
+            Self::Ascending
+        }
+    }
+
+    /// The part of `range` that is read before `bound`, and the rest. An empty bound is never reached.
+    pub(crate) fn split(self, range: &KeyRange, bound: &Bytes) -> (KeyRange, Option<KeyRange>) {
+        let (lower, upper) = (between(&range.start, bound), between(bound, &range.end));
+        match self {
+            Self::Ascending if !bound.is_empty() && upper.contains(bound) => (lower, Some(upper)),
+            Self::Descending if *bound > range.start => (upper, Some(lower)),
+            _ => (range.clone(), None),
+        }
+    }
+
+    /// The bound at which a scan leaves a shard.
+    pub(super) fn exit(self, shard: &Shard) -> &Bytes {
+        match self {
+            Self::Ascending => &shard.end,
+            Self::Descending => &shard.start,
+        }
+    }
+
+    /// The bound at which a scan enters a range.
+    pub(super) fn entry(self, range: &KeyRange) -> &Bytes {
+        match self {
+            Self::Ascending => &range.start,
+            Self::Descending => &range.end,
+        }
+    }
+}
+
+impl PageRequest {
+    pub(super) async fn send(self, client: &Client) -> Result<Page, Failure> {
+        let (revision, at_cut) = match self.at {
+            At::Present => (0, None),
+            At::Revision(revision) => (revision, None),
+            At::Cut(revision) => (revision, Some(revision)),
+        };
+        // A shard is empty at revision 0, which on the wire means the present.
+        if at_cut == Some(0) {
+            return Ok(Page {
+                covered: self.range,
+                at_cut,
+                ends_shard: true,
+                ..Page::default()
+            });
+        }
+        if self.order == Order::Descending {
+            client.require(Feature::ReverseScan).await?;
+        }
+        client.shared().counters.scan_pages.add(1);
+        let call = client.call(self.operation(revision));
+        let answer = if at_cut.is_some() {
+            call.in_snapshot()
+        } else {
+            call
+        }
+        .run()
+        .await?;
+        let reply::Result::Scan(found) = answer.result else {
+            return Err(misread());
+        };
+        let ends_shard = found.next.is_empty();
+        let bound = if ends_shard {
+            self.order.exit(&answer.shard)
+        } else {
+            &found.next
+        };
+        let (covered, rest) = self.order.split(&self.range, bound);
+        if !self.is_ahead && !covered.contains(&covered.start) {
+            return Err(Failure::refused(
+                Refusal::Incompatible,
+                "a page of a scan made no progress",
+            ));
+        }
+        Ok(Page {
+            // Hosts before release 0.4 return the keys instead of counting them.
+            count: found.count + found.pairs.len() as u64,
+            pairs: found.pairs,
+            covered,
+            revision: answer.revision,
+            at_cut,
+            ends_shard,
+            rest,
+        })
+    }
+
+    fn operation(&self, revision: u64) -> Operation {
+        let scan = proto::Scan {
+            start: self.range.start.clone(),
+            end: self.range.end.clone(),
+            limit: self.limit,
+            revision,
+            reverse: self.order == Order::Descending,
+            count_only: self.content == Content::Count,
+            bytes_max: self.bytes_max,
+            read_ahead: self.is_ahead,
+        };
+        match self.content {
+            Content::Pairs => Operation::Scan(scan),
+            Content::Keys | Content::Count => Operation::Keys(scan),
+        }
+    }
+}
+
+impl Page {
+    /// Of keys and values.
+    pub(super) fn bytes(&self) -> usize {
+        self.pairs
+            .iter()
+            .map(|pair| pair.key.len() + pair.value.len())
+            .sum()
+    }
+}
+
+impl ScanResult {
+    /// Keeps the first `count` pairs, and lets `next` lead to the others.
+    pub(crate) fn truncate(&mut self, count: usize) {
+        if let Some(omitted) = self.pairs.get(count) {
+            self.next = omitted
+                .key
+                .iter()
+                .copied()
+                .chain(self.reverse.then_some(0))
+                .collect();
+            self.pairs.truncate(count);
+        }
+    }
+}

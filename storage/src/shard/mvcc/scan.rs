@@ -1,0 +1,247 @@
+//! Pages of a range: pairs, keys or their number, in either order, of the present or the past.
+//!
+//! As in [`read`](super::read), versions are selected under the lock and their rows are read after it.
+
+use bytes::Bytes;
+
+use super::index::Head;
+use super::read::{Located, ReadError};
+use super::read_ahead::PageReader;
+use crate::shard::bounds;
+use crate::shard::command::KeyRun;
+use crate::shard::machine::KeyValue;
+use crate::shard::store::{Inner, ShardStore};
+
+/// What to read.
+#[derive(Debug, Clone)]
+pub struct ScanQuery {
+    /// The keys, as far as they are the shard's.
+    pub span: KeyRun,
+    /// The revision; `None`: the present.
+    pub at: Option<u64>,
+    /// The direction.
+    pub order: ScanOrder,
+    /// What is returned of each key.
+    pub content: ScanContent,
+    /// The most keys.
+    pub limit: usize,
+    /// The size of keys and values at which the page ends.
+    pub bytes_max: usize,
+    /// Whether the last pair may exceed it.
+    pub overflow: Overflow,
+}
+
+/// The direction of a scan.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScanOrder {
+    /// From the first key.
+    Ascending,
+    /// From the last key.
+    Descending,
+}
+
+/// What a scan returns.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ScanContent {
+    /// Whole pairs.
+    Pairs,
+    /// No values. Current versions come from the index alone, and have no leases.
+    Keys,
+    /// Only the number of keys.
+    Count,
+}
+
+/// What happens to the pair that crosses a page's size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Overflow {
+    /// It ends the page, so every page makes progress.
+    Included,
+    /// It is left for the next page.
+    Excluded,
+}
+
+/// Pairs of a range, all as of one revision.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ScanPage {
+    /// The pairs, in the order of the scan.
+    pub pairs: Vec<KeyValue>,
+    /// The result of [`ScanContent::Count`].
+    pub count: u64,
+    /// The start of the next page, or its end in descending order; `None`: the range is exhausted in this shard.
+    pub next: Option<Bytes>,
+    /// The shard's revision that the page shows.
+    pub revision: u64,
+}
+
+enum Selected {
+    Key(KeyValue),
+    Row(Located),
+}
+
+impl ScanOrder {
+    pub(super) fn next<I: DoubleEndedIterator>(self, items: &mut I) -> Option<I::Item> {
+        match self {
+            Self::Ascending => items.next(),
+            Self::Descending => items.next_back(),
+        }
+    }
+
+    /// The bound of a page that begins with `key`.
+    fn bound(self, key: &[u8]) -> Bytes {
+        key.iter()
+            .copied()
+            .chain((self == Self::Descending).then_some(0))
+            .collect()
+    }
+}
+
+impl ScanQuery {
+    /// All pairs of the present, in key order.
+    pub fn of(span: KeyRun) -> Self {
+        Self {
+            span,
+            at: None,
+            order: ScanOrder::Ascending,
+            content: ScanContent::Pairs,
+            limit: usize::MAX,
+            bytes_max: usize::MAX,
+            overflow: Overflow::Included,
+        }
+    }
+
+    /// Adds a pair's size to `used`; false if the page ends before that pair.
+    fn admit(&self, used: &mut usize, bytes: usize) -> bool {
+        let before = std::mem::replace(used, *used + bytes);
+        match self.overflow {
+            Overflow::Included => before < self.bytes_max.max(1),
+            Overflow::Excluded => *used <= self.bytes_max,
+        }
+    }
+
+    fn covered_by(&self, page: &ScanPage) -> KeyRun {
+        match (&page.next, self.order) {
+            (None, _) => self.span.clone(),
+            (Some(next), ScanOrder::Ascending) => KeyRun::new(&self.span.start, next),
+            (Some(next), ScanOrder::Descending) => KeyRun::new(next, &self.span.end),
+        }
+    }
+}
+
+impl ShardStore {
+    /// One page; `None` while a write lock lies in a page of the present.
+    pub fn scan_page(&self, query: &ScanQuery) -> Result<Option<ScanPage>, ReadError> {
+        let inner = self.shared.read();
+        let (page, selected) = select(&inner, query)?;
+        if query.at.is_none() && inner.state.blocks_read(|| query.covered_by(&page)) {
+            return Ok(None);
+        }
+        drop(inner);
+        self.fill_page(page, selected, query).map(Some)
+    }
+
+    /// Pairs of `[start, end)` at the revision `at`, in key order. An `end` of `None` means the shard's.
+    pub fn scan_at(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        limit: usize,
+        bytes_max: usize,
+        at: u64,
+    ) -> Result<ScanPage, ReadError> {
+        let [start, end] = [start, end.unwrap_or_default()].map(Bytes::copy_from_slice);
+        let query = ScanQuery {
+            at: Some(at),
+            limit,
+            bytes_max,
+            ..ScanQuery::of(KeyRun { start, end })
+        };
+        let (page, selected) = select(&self.shared.read(), &query)?;
+        self.fill_page(page, selected, &query)
+    }
+
+    /// The same at the newest revision, regardless of locks.
+    pub fn scan(
+        &self,
+        start: &[u8],
+        end: Option<&[u8]>,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Result<ScanPage, ReadError> {
+        self.scan_at(start, end, limit, bytes_max, self.revision())
+    }
+
+    /// The index lacks the sizes of superseded versions, so the page may end earlier than selected.
+    fn fill_page(
+        &self,
+        mut page: ScanPage,
+        selected: Vec<Selected>,
+        query: &ScanQuery,
+    ) -> Result<ScanPage, ReadError> {
+        let (mut reader, mut used) = (
+            PageReader::new(&self.shared, selected.len(), bounds::end(&query.span.end)),
+            0,
+        );
+        if query.order == ScanOrder::Descending {
+            reader = reader.descending(&query.span.start);
+        }
+        page.pairs.reserve_exact(selected.len());
+        for version in selected {
+            let mut pair = match version {
+                Selected::Key(pair) => pair,
+                Selected::Row(located) => reader.read(located)?,
+            };
+            if !query.admit(&mut used, pair.key.len() + pair.value.len()) {
+                page.next = Some(query.order.bound(&pair.key));
+                break;
+            }
+            if query.content == ScanContent::Keys {
+                pair.value = Bytes::new();
+            }
+            page.pairs.push(pair);
+        }
+        Ok(page)
+    }
+}
+
+/// A page without its pairs, and their versions.
+fn select(inner: &Inner, query: &ScanQuery) -> Result<(ScanPage, Vec<Selected>), ReadError> {
+    let (start, end) = (&query.span.start, bounds::end(&query.span.end));
+    if let Some(at) = query.at {
+        inner.check_readable(start, end, at)?;
+    }
+    let mut page = ScanPage {
+        revision: query.at.unwrap_or(inner.state.revision),
+        ..ScanPage::default()
+    };
+    let (mut selected, mut used) = (Vec::new(), 0);
+    let keys = inner.state.keys.scan(start, end, query.order, page.revision);
+    for (taken, (key, revision, head)) in keys.enumerate() {
+        let bytes = match (query.content, head) {
+            (ScanContent::Count, _) => 0,
+            (ScanContent::Pairs, Some(head)) => key.len() + head.value_len as usize,
+            _ => key.len(),
+        };
+        if taken >= query.limit.max(1) || !query.admit(&mut used, bytes) {
+            page.next = Some(query.order.bound(key));
+            break;
+        }
+        match (query.content, head) {
+            (ScanContent::Count, _) => page.count += 1,
+            (ScanContent::Keys, Some(head)) => selected.push(Selected::Key(without_value(key, head))),
+            _ => selected.push(Selected::Row(inner.locate(key, revision))),
+        }
+    }
+    Ok((page, selected))
+}
+
+fn without_value(key: &[u8], head: &Head) -> KeyValue {
+    KeyValue {
+        key: Bytes::copy_from_slice(key),
+        value: Bytes::new(),
+        create_revision: head.create_revision,
+        mod_revision: head.mod_revision,
+        version: head.version,
+        lease: 0,
+        expires_at_ms: 0,
+    }
+}
