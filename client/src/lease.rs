@@ -20,6 +20,7 @@ use crate::{
     error::{End, Failure, MutationError, ReadError},
     granted::Granted,
     operation::{Expect, KeyRange, Swapped, Written},
+    own_leases::Registration,
     proto::{self, CompareAndSet, GrantLease, KeepLease, KeyRun, Put, RevokeLease, mutation, reply},
     request::Operation,
     seam::within,
@@ -43,13 +44,9 @@ impl Client {
     /// A lease of `ttl` on every shard where it will be used. Nothing is asked of a host yet.
     #[must_use]
     pub fn lease(&self, ttl: Duration) -> Lease {
-        Lease {
-            id: self.shared().random(),
-            client: self.clone(),
-            ttl,
-            granted: Mutex::default(),
-            granting: Mutex::default(),
-        }
+        let mut lease = Lease::with_id(self, self.shared().random(), ttl);
+        lease._registration = Some(self.shared().leases.register(lease.id, &lease.grants));
+        lease
     }
 
     /// Makes a lease on the shard that holds `key`; false: there is one of this id.
@@ -143,7 +140,9 @@ impl Client {
             value: value.into(),
             return_previous: false,
             lease,
+            ..Default::default()
         };
+        self.grant_own(vec![(lease, put.key.clone())]).await?;
         self.set(put).await
     }
 
@@ -164,6 +163,7 @@ impl Client {
             new_value: new_value.into(),
             lease,
         };
+        self.grant_own(vec![(lease, swap.key.clone())]).await?;
         self.swap(swap).await
     }
 }
@@ -176,6 +176,13 @@ impl Client {
 pub struct Lease {
     client: Client,
     id: u64,
+    grants: Arc<Grants>,
+    _registration: Option<Registration>,
+}
+
+/// What a lease shares with the writes that name its id.
+#[derive(Debug)]
+pub(crate) struct Grants {
     ttl: Duration,
     granted: Mutex<Granted>,
     /// Held while it is granted on a shard, by the shard's id: one that does not answer holds up no other.
@@ -183,6 +190,24 @@ pub struct Lease {
 }
 
 impl Lease {
+    pub(crate) fn with_id(client: &Client, id: u64, ttl: Duration) -> Self {
+        let grants = Grants {
+            ttl,
+            granted: Mutex::default(),
+            granting: Mutex::default(),
+        };
+        Self::sharing(client, id, Arc::new(grants))
+    }
+
+    pub(crate) fn sharing(client: &Client, id: u64, grants: Arc<Grants>) -> Self {
+        Self {
+            client: client.clone(),
+            id,
+            grants,
+            _registration: None,
+        }
+    }
+
     /// Its id, the same on all shards.
     #[must_use]
     pub fn id(&self) -> u64 {
@@ -255,7 +280,7 @@ impl Lease {
         let mut asked = FuturesUnordered::new();
         let mut waiting = HashSet::new();
         let clock = &self.client.config().clock;
-        let mut turn = clock.sleep(self.left().saturating_sub(self.ttl / 3 * 2));
+        let mut turn = clock.sleep(self.left().saturating_sub(self.grants.ttl / 3 * 2));
         let mut end = clock.sleep(self.left());
         loop {
             tokio::select! {
@@ -276,7 +301,7 @@ impl Lease {
                     end = clock.sleep(left);
                 }
                 () = &mut turn => {
-                    turn = clock.sleep(self.ttl / 3);
+                    turn = clock.sleep(self.grants.ttl / 3);
                     end = clock.sleep(self.left());
                     for part in self.parts() {
                         if waiting.insert(part.clone()) {
@@ -294,6 +319,10 @@ impl Lease {
     /// # Errors
     /// Where it could not be ended on one of its shards; it has ended on the others that could be asked.
     pub async fn revoke(self) -> Result<(), MutationError> {
+        self.revoke_parts().await
+    }
+
+    pub(crate) async fn revoke_parts(&self) -> Result<(), MutationError> {
         let mut revoked = HashSet::new();
         let mut outcome = Ok(());
         loop {
@@ -315,7 +344,7 @@ impl Lease {
     }
 
     /// Makes sure that it was granted on the shard of a key.
-    async fn grant(&self, key: &Bytes) -> Result<(), MutationError> {
+    pub(crate) async fn grant(&self, key: &Bytes) -> Result<(), MutationError> {
         if self.granted().gap_at(key).is_none() {
             return Ok(());
         }
@@ -334,10 +363,13 @@ impl Lease {
             end: gap.end.clone(),
         });
         let mut sent = clock.now();
-        let is_new = self.client.grant_on(key.clone(), on, self.id, self.ttl).await?;
+        let is_new = self
+            .client
+            .grant_on(key.clone(), on, self.id, self.grants.ttl)
+            .await?;
         // That there is one already is an earlier attempt's doing, for nobody else has this id. Like one that took long to
         // be granted, it may be near its end.
-        if !is_new || clock.now().saturating_sub(sent) > self.ttl / 3 {
+        if !is_new || clock.now().saturating_sub(sent) > self.grants.ttl / 3 {
             sent = clock.now();
             self.client.keep_lease(key.clone(), self.id).await?;
         }
@@ -350,7 +382,11 @@ impl Lease {
     }
 
     fn granting_on(&self, shard_id: u64) -> Arc<tokio::sync::Mutex<()>> {
-        let mut granting = self.granting.lock().expect("no holder of this lock panics");
+        let mut granting = self
+            .grants
+            .granting
+            .lock()
+            .expect("no holder of this lock panics");
         Arc::clone(granting.entry(shard_id).or_default())
     }
 
@@ -377,14 +413,14 @@ impl Lease {
     /// How long it lasts yet wherever it is used, as far as that was confirmed.
     fn left(&self) -> Duration {
         let now = self.client.config().clock.now();
-        let left = |kept: Duration| kept.saturating_add(self.ttl).saturating_sub(now);
-        self.granted().kept_last().map_or(self.ttl, left)
+        let left = |kept: Duration| kept.saturating_add(self.grants.ttl).saturating_sub(now);
+        self.granted().kept_last().map_or(self.grants.ttl, left)
     }
 
     fn unconfirmed(&self) -> MutationError {
         let message = format!(
             "lease {} may have ended: no renewal was confirmed for {:?}",
-            self.id, self.ttl
+            self.id, self.grants.ttl
         );
         MutationError::NoLease { message }
     }
@@ -399,6 +435,6 @@ impl Lease {
     }
 
     fn granted(&self) -> MutexGuard<'_, Granted> {
-        self.granted.lock().expect("no holder of this lock panics")
+        self.grants.granted.lock().expect("no holder of this lock panics")
     }
 }

@@ -8,9 +8,10 @@ use client::{BoxFuture, ByteStream, ClientConfig, Connector};
 use godwit_console::{Check, Console, Gate, Opened};
 use godwit_node::config::HostConfig;
 use godwit_node::host::Host;
+use godwit_node::keyspace::RequestKind;
 use godwit_node::security::{Actor, Port};
 use godwit_node::serve::ServeError;
-use godwit_plain::Backend;
+use godwit_plain::{Backend, CallKind};
 use placement::ClusterVersion;
 use placement::auth::ClusterRole;
 use tokio::net::TcpStream;
@@ -22,7 +23,7 @@ pub(crate) fn plain_backend(host: &Host) -> Backend {
     client.origin = host.config().zone.clone();
     client.connector = host.connector();
     client.limits.request_bytes_max = request_bytes_max;
-    let (host, delegating) = (host.clone(), host.clone());
+    let (host, delegating, timing) = (host.clone(), host.clone(), host.clone());
     Backend {
         client,
         delegate: Box::new(move |extensions| delegating.connector_for(&Actor::of(extensions))),
@@ -30,7 +31,22 @@ pub(crate) fn plain_backend(host: &Host) -> Backend {
         request_bytes_max,
         watch_bytes_max: host.config().watch.queue_bytes_max,
         request_ids_version: ClusterVersion::SHARD_RULES.0,
+        start_timer: Box::new(move |kind| Box::new(timing.time_request(request_kind(kind)))),
         unready_reason: Box::new(move || host.unready_reason()),
+    }
+}
+
+fn request_kind(kind: CallKind) -> RequestKind {
+    match kind {
+        CallKind::Get => RequestKind::Get,
+        CallKind::Put => RequestKind::Put,
+        CallKind::Delete => RequestKind::Delete,
+        CallKind::Scan => RequestKind::Scan,
+        CallKind::Transaction => RequestKind::Transaction,
+        CallKind::GrantLease => RequestKind::GrantLease,
+        CallKind::KeepLease => RequestKind::KeepLease,
+        CallKind::RevokeLease => RequestKind::RevokeLease,
+        CallKind::LeaseStatus => RequestKind::LeaseStatus,
     }
 }
 

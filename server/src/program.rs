@@ -114,6 +114,7 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
             .await?
             .print(args.json, &mut out)?),
         Command::Init(args) => Ok(verbs::init(&cli.connect, args, &mut out).await?),
+        Command::Elect(verb) => return Ok(verbs::elect(&cli.connect, verb, &mut out).await?),
         Command::Lock(args) => return Ok(verbs::lock(&cli.connect, args, &mut out).await?),
         Command::Kv(args) if matches!(args.verb, KvVerb::Scan(_) | KvVerb::Export(_) | KvVerb::Watch(_)) => {
             Ok(verbs::kv(&cli.connect, args, &mut io::stdout()).await?)

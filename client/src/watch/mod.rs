@@ -11,10 +11,12 @@ mod attempt;
 mod options;
 mod outage;
 mod part;
+mod points;
 mod running;
 mod stream;
 
 pub(crate) use options::common;
 pub use options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate};
+pub use points::WatchItem;
 pub use running::Watch;
 pub(crate) use stream::WatchStreams;

@@ -194,6 +194,8 @@ impl WatchError {
             | Refusal::TooLarge
             | Refusal::FutureRevision
             | Refusal::NoLease
+            | Refusal::NotANumber
+            | Refusal::Overflow
             | Refusal::NoSpace => Self::Invalid { message },
         }
     }

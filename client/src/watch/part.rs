@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bytes::Bytes;
+
 use super::{attempt::Missed, outage::Outage, stream::WatchStream};
 use crate::{operation::KeyRange, retry::Backoff};
 
@@ -12,6 +14,8 @@ pub(super) struct Part {
     pub(super) shard_id: u64,
     /// Told up to here; `None`: it begins with what comes.
     pub(super) after: Option<u64>,
+    /// Later changes wait for the next consistent point.
+    pub(super) ceiling: u64,
     pub(super) state: State,
     pub(super) backoff: Backoff,
     /// Attempts since the last one that was told anything.
@@ -34,6 +38,8 @@ pub(super) enum State {
     Running { attempt: Attempt },
     /// To be started again when there is room: it was told more than waits to be handed out while the watch is made.
     Full,
+    /// Stopped before a change above its ceiling.
+    AtCeiling,
 }
 
 /// A watch on a host's stream, which ends when this is dropped.
@@ -56,6 +62,7 @@ impl Part {
             range,
             shard_id: 0,
             after,
+            ceiling: u64::MAX,
             state: State::Waiting {
                 until: Duration::ZERO,
             },
@@ -66,9 +73,21 @@ impl Part {
         }
     }
 
+    /// Takes out the keys from `at` on.
+    pub(super) fn split_off(&mut self, at: &Bytes, backoff: Backoff) -> Self {
+        let rest = KeyRange {
+            start: at.clone(),
+            end: std::mem::replace(&mut self.range.end, at.clone()),
+        };
+        Self {
+            ceiling: self.ceiling,
+            ..Self::new(rest, self.after, backoff)
+        }
+    }
+
     pub(super) fn attempt(&self) -> Option<&Attempt> {
         match &self.state {
-            State::Waiting { .. } | State::Lost | State::Full => None,
+            State::Waiting { .. } | State::Lost | State::Full | State::AtCeiling => None,
             State::Starting { attempt, .. } | State::Running { attempt } => Some(attempt),
         }
     }
@@ -80,14 +99,14 @@ impl Part {
 
     /// Whether it was told where it begins, so that it will miss nothing.
     pub(super) fn has_begun(&self) -> bool {
-        matches!(self.state, State::Running { .. } | State::Full)
+        matches!(self.state, State::Running { .. } | State::Full | State::AtCeiling)
     }
 
     /// When something is to be done about it, on the client's clock.
     pub(super) fn due(&self) -> Option<Duration> {
         match &self.state {
             State::Waiting { until } | State::Starting { until, .. } => Some(*until),
-            State::Lost | State::Running { .. } | State::Full => None,
+            State::Lost | State::Running { .. } | State::Full | State::AtCeiling => None,
         }
     }
 

@@ -1,7 +1,7 @@
 //! The handle of a watch, which drives its parts.
 //!
 //! There is no task behind it: whatever is to be done about a part is done while the application waits in
-//! [`Watch::next`]. Only the map is fetched in a task: that takes longer than an application may wait at a time.
+//! [`Watch::next`]. Only maps and snapshots are fetched in tasks: that takes longer than an application may wait at a time.
 //!
 //! What must hold: a part's `after` moves only with what is handed out or, before that, waits in `ready`. And nothing but
 //! [`Watch::wait`] waits, or one part would hold back what others are told.
@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::{
     sync::{Notify, mpsc},
     task::{JoinError, JoinSet},
@@ -23,6 +24,7 @@ use super::{
     options::{Event, WatchError, WatchFrom, WatchOptions, WatchPosition, WatchUpdate, common},
     outage::Outage,
     part::{Attempt, Part, State},
+    points::{Points, WatchItem},
 };
 use crate::{
     cluster::Cluster,
@@ -35,7 +37,7 @@ use crate::{
 };
 
 /// A watch retries a refusal for its deadline, and at least for this long.
-const OUTAGE_MIN: Duration = Duration::from_secs(5);
+pub(super) const OUTAGE_MIN: Duration = Duration::from_secs(5);
 
 /// A range of keys that is watched. Dropping it ends the watch.
 ///
@@ -63,37 +65,37 @@ pub struct Watch {
     patience: Duration,
     /// The map cannot be fetched, and another cluster answers.
     replaced: Outage,
+    points: Option<Box<Points>>,
 }
 
 impl Watch {
     /// Begins to watch; ends when every part is told by some host.
-    pub(crate) async fn begin(
-        cluster: &Arc<Cluster>,
-        range: KeyRange,
-        options: WatchOptions,
-        deadline: Duration,
-    ) -> Result<Self, WatchError> {
-        let mut watch = Self::new(cluster, range, options)?;
-        watch.patience = deadline.max(OUTAGE_MIN);
+    pub(crate) async fn begin(mut self, deadline: Duration) -> Result<Self, WatchError> {
+        self.patience = deadline.max(OUTAGE_MIN);
+        let cluster = Arc::clone(&self.cluster);
         let clock = Arc::clone(&cluster.shared.config.clock);
         let is_queued = |part: &Part| !part.has_begun() && part.is_receiving(&cluster.shared);
         let mut limit = deadline;
         loop {
-            match within(&clock, limit, watch.started()).await {
-                Ok(started) => return started.map(|()| watch),
-                Err(_) if watch.parts.values().any(is_queued) => {
+            match within(&clock, limit, self.started()).await {
+                Ok(started) => return started.map(|()| self),
+                Err(_) if self.parts.values().any(is_queued) => {
                     limit = cluster.shared.config.retry.attempt_timeout
                 }
                 Err(_) => {
                     return Err(WatchError::Deadline {
-                        cause: watch.last_cause,
+                        cause: self.last_cause,
                     });
                 }
             }
         }
     }
 
-    fn new(cluster: &Arc<Cluster>, range: KeyRange, options: WatchOptions) -> Result<Self, WatchError> {
+    pub(crate) fn new(
+        cluster: &Arc<Cluster>,
+        range: KeyRange,
+        options: WatchOptions,
+    ) -> Result<Self, WatchError> {
         let parts = first_parts(cluster, &range, options.from).map_err(|why| WatchError::Invalid {
             message: why.to_owned(),
         })?;
@@ -115,9 +117,16 @@ impl Watch {
             over: None,
             patience: OUTAGE_MIN,
             replaced: Outage::default(),
+            points: None,
             last_cause: "no host has answered".to_owned(),
             cluster: Arc::clone(cluster),
         })
+    }
+
+    pub(super) fn with_points(mut self, points: Points) -> Self {
+        self.parts.values_mut().for_each(|part| part.ceiling = 0);
+        self.points = Some(Box::new(points));
+        self
     }
 
     async fn started(&mut self) -> Result<(), WatchError> {
@@ -135,13 +144,45 @@ impl Watch {
     /// The watch is over; every further call says the same.
     pub async fn next(&mut self) -> Result<WatchUpdate, WatchError> {
         loop {
-            if let Some(update) = self.ready.pop_front() {
-                return Ok(update);
-            }
-            if let Some(update) = self.step().await? {
+            if let WatchItem::Update(update) = self.next_item().await? {
                 return Ok(update);
             }
         }
+    }
+
+    /// Like [`next`](Self::next), with the points of a watch from [`watch_consistent`](crate::Client::watch_consistent).
+    pub async fn next_item(&mut self) -> Result<WatchItem, WatchError> {
+        loop {
+            if let Some(update) = self.ready.pop_front() {
+                return Ok(WatchItem::Update(update));
+            }
+            let points = self.points.as_mut().filter(|_| self.over.is_none());
+            if let Some(point) = points.and_then(|points| points.advance(&self.parts)) {
+                return Ok(WatchItem::Consistent(point));
+            }
+            if let Some(update) = self.step().await? {
+                return Ok(WatchItem::Update(update));
+            }
+        }
+    }
+
+    /// The results of [`next`](Self::next), up to the first error.
+    #[must_use]
+    pub fn into_stream(self) -> BoxStream<'static, Result<WatchUpdate, WatchError>> {
+        stream::try_unfold(
+            self,
+            |mut watch| async move { Ok(Some((watch.next().await?, watch))) },
+        )
+        .boxed()
+    }
+
+    /// The results of [`next_item`](Self::next_item), up to the first error.
+    #[must_use]
+    pub fn into_item_stream(self) -> BoxStream<'static, Result<WatchItem, WatchError>> {
+        stream::try_unfold(self, |mut watch| async move {
+            Ok(Some((watch.next_item().await?, watch)))
+        })
+        .boxed()
     }
 
     /// How far the watch has come, with all that [`next`](Self::next) has handed out.
@@ -214,6 +255,10 @@ impl Watch {
             () = self.wake.notified() => None,
             Some(refreshed) = self.refreshing.join_next() => {
                 self.start_what_was_lost(refreshed);
+                None
+            }
+            Some(taken) = async { self.points.as_mut()?.taken().await } => {
+                self.over = self.points.as_mut()?.aim(taken, &mut self.parts).err();
                 None
             }
             () = pause => None,
@@ -325,11 +370,7 @@ impl Watch {
         if ends_here {
             return;
         }
-        let rest = KeyRange {
-            start: shard.end.clone(),
-            end: std::mem::replace(&mut part.range.end, shard.end.clone()),
-        };
-        let rest = Part::new(rest, part.after, Backoff::new(&self.cluster.shared));
+        let rest = part.split_off(&shard.end, Backoff::new(&self.cluster.shared));
         self.parts.insert(rest.range.start.clone(), rest);
     }
 
@@ -434,7 +475,8 @@ impl Watch {
 
 impl Part {
     /// Events as an update, without what was told before.
-    fn update(&mut self, told: WatchEvents) -> Option<WatchUpdate> {
+    pub(super) fn update(&mut self, mut told: WatchEvents) -> Option<WatchUpdate> {
+        self.cap(&mut told);
         let after = self.after.unwrap_or(0);
         if told.revision <= after {
             return None;
@@ -492,7 +534,7 @@ fn first_parts(
         }
         WatchFrom::Position(position) => {
             let parts = position.within(range);
-            let parts = parts.ok_or("the position does not cover the range")?;
+            let parts = parts.ok_or("the snapshot or the position does not cover the range")?;
             Ok(parts
                 .into_iter()
                 .map(|(range, after)| (range, Some(after)))

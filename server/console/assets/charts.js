@@ -8,7 +8,7 @@ export function showCharts({ requests, step_s }) {
   const line = (name, color, field) => ({ name, color, values: requests.map((point) => point?.[field] ?? null) });
   show("requests",
     chart("Requests per second", [line("all hosts", BLUE, "rate")], amount, step_s),
-    chart("Latency at the hosts", [line("mean", BLUE, "mean_micros"), line("p99", ORANGE, "p99_micros")],
+    chart("Latency with forwarding", [line("mean", BLUE, "mean_micros"), line("p99", ORANGE, "p99_micros")],
       duration, step_s));
 }
 

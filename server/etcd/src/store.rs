@@ -174,6 +174,7 @@ impl Store {
 
     /// Makes a call, and returns its answer once `account` has room for it.
     pub(crate) async fn call_for(&self, account: &Account, call: &Call) -> Result<Answer, Error> {
+        let _timer = home::describe(call).map(|(kind, _)| self.front.host.time_request(kind));
         let mut target = self.first_target(call)?;
         let (mut failing_since, mut backoff) = (None, Duration::ZERO);
         let mut voters_tried = 0;

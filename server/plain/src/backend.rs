@@ -31,6 +31,21 @@ type Delegation = (Bytes, Arc<dyn Connector>);
 /// By caller: when it last called, and its client.
 type Clients = BTreeMap<Bytes, (Instant, Arc<OnceCell<Client>>)>;
 
+/// The kinds of calls whose latency is measured. Streams and waits for locks have none.
+#[derive(Debug, Clone, Copy)]
+#[allow(missing_docs, reason = "named after the calls")]
+pub enum CallKind {
+    Get,
+    Put,
+    Delete,
+    Scan,
+    Transaction,
+    GrantLease,
+    KeepLease,
+    RevokeLease,
+    LeaseStatus,
+}
+
 /// What the services need of the host that they run on.
 pub struct Backend {
     /// Settings of the SDK clients. Its own connector is used only to read the cluster version.
@@ -45,6 +60,8 @@ pub struct Backend {
     pub watch_bytes_max: u64,
     /// The cluster version from which shards honor request ids.
     pub request_ids_version: u32,
+    /// Measures a call until the result is dropped.
+    pub start_timer: Box<dyn Fn(CallKind) -> Box<dyn Send> + Send + Sync>,
     /// Why the host is not ready; `None` if it is.
     pub unready_reason: Box<dyn Fn() -> Option<String> + Send + Sync>,
 }
@@ -117,6 +134,17 @@ impl Proxy {
         }
     }
 
+    /// Like [`Self::serve`], and measures the latency, with forwarding and retries.
+    pub(crate) async fn timed<Q, R, F: Future<Output = Result<R, CallError>>>(
+        &self,
+        kind: CallKind,
+        request: Request<Q>,
+        method: impl FnOnce(Call, Q) -> F,
+    ) -> Result<Response<R>, Status> {
+        let _timer = (self.backend.start_timer)(kind);
+        self.serve(request, method).await
+    }
+
     async fn connect(&self, (caller, connector): Delegation, deadline: Instant) -> Result<Client, CallError> {
         let client = client_of(
             &mut self.clients.lock().expect("no panic under this lock"),
@@ -126,7 +154,7 @@ impl Proxy {
         let connecting = client.get_or_try_init(|| async {
             match (self.backend.unready_reason)() {
                 Some(reason) => Err(CallError::NotReady(reason)),
-                None => Ok(Client::connect(ClientConfig {
+                None => Ok(Client::connect_as_proxy(ClientConfig {
                     connector,
                     ..self.backend.client.clone()
                 })

@@ -17,7 +17,7 @@ use tonic::body::Body;
 use crate::backend::Proxy;
 use crate::proto::store_server::{SERVICE_NAME, Store};
 use crate::service::DESCRIPTORS;
-use crate::watch;
+use crate::{lock, watch};
 
 pub(crate) async fn serve(State(proxy): State<Proxy>, request: Request) -> Response {
     if request.method() != Method::POST {
@@ -36,6 +36,8 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
     match call.method.name() {
         "Get" => call.reply(proxy.get(call.request()?).await?),
         "Put" => call.reply(proxy.put(call.request()?).await?),
+        "Add" => call.reply(proxy.add(call.request()?).await?),
+        "Features" => call.reply(proxy.features(call.request()?).await?),
         "Delete" => call.reply(proxy.delete(call.request()?).await?),
         "Scan" => call.reply(proxy.scan(call.request()?).await?),
         "Txn" => call.reply(proxy.txn(call.request()?).await?),
@@ -44,6 +46,12 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
         "LeaseKeepAlive" => call.reply(proxy.lease_keep_alive(call.request()?).await?),
         "LeaseRevoke" => call.reply(proxy.lease_revoke(call.request()?).await?),
         "LeaseTimeToLive" => call.reply(proxy.lease_time_to_live(call.request()?).await?),
+        "Lock" | "Campaign" => call.reply(proxy.lock(call.request()?).await?),
+        "LockKeepAlive" => call.reply(proxy.lock_keep_alive(call.request()?).await?),
+        "Unlock" | "Resign" => call.reply(proxy.unlock(call.request()?).await?),
+        "Proclaim" => call.reply(proxy.proclaim(call.request()?).await?),
+        "Leader" => call.reply(proxy.leader(call.request()?).await?),
+        "Observe" => Ok(call.stream(proxy.serve(call.request()?, lock::observe).await?.into_inner())),
         name => Err(Status::unimplemented(format!("{name} is served over gRPC only"))),
     }
 }

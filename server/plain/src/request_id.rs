@@ -2,6 +2,8 @@
 //!
 //! Hosts of different releases must compute the same bytes, or a retry at another host would run again.
 
+use std::num::NonZeroU64;
+
 use bytes::Bytes;
 use prost::Message;
 use sha2::{Digest, Sha256};
@@ -33,6 +35,22 @@ pub(crate) fn for_lease(digest: Bytes, user: Option<&str>) -> Bytes {
     };
     let name = Sha256::digest([name, user.as_bytes()].concat());
     [&name[..NAME_BYTES], content].concat().into()
+}
+
+/// The lease of one user's acquisition of one lock; positive in languages without unsigned integers.
+pub(crate) fn for_lock(
+    id: &str,
+    name: &[u8],
+    user: Option<&str>,
+) -> Result<Option<NonZeroU64>, InvalidRequest> {
+    let (bytes, limit) = (id.len(), BYTES_MAX);
+    if bytes > limit {
+        return Err(InvalidRequest::LongRequestId { bytes, limit });
+    }
+    let parts = [id.as_bytes(), name, user.unwrap_or_default().as_bytes()];
+    let digest = Sha256::digest(parts.map(|part| Sha256::digest(part).to_vec()).concat());
+    let bits = digest.first_chunk().filter(|_| !id.is_empty());
+    Ok(bits.and_then(|bits| NonZeroU64::new((u64::from_be_bytes(*bits) >> 1).max(1))))
 }
 
 fn digest(id: &str, request: &impl Message) -> Bytes {

@@ -72,7 +72,7 @@ impl Store for Proxy {
     }
 
     async fn add(&self, request: Request<proto::AddRequest>) -> Reply<proto::AddResponse> {
-        self.serve(request, crate::add::add).await
+        self.timed(CallKind::Put, request, crate::add::add).await
     }
 
     async fn features(&self, request: Request<proto::FeaturesRequest>) -> Reply<proto::FeaturesResponse> {

@@ -5,18 +5,22 @@ use std::convert::Infallible;
 
 use bytes::Bytes;
 use client::grpc::{PAGE_BYTES_MAX, paginate};
-use client::{Client, KeyRange, Watch, WatchFrom, WatchOptions, WatchPosition};
+use client::{
+    Client, KeyRange, SnapshotToken, Watch, WatchError, WatchFrom, WatchItem, WatchOptions, WatchPosition,
+};
 use futures_util::{FutureExt, StreamExt, stream};
 use godwit_http::budget::{Slot, Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
 use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status};
 
 use crate::backend::{Call, Proxy};
 use crate::error::{CallError, InvalidRequest};
 use crate::proto::watch_request::Position;
 use crate::proto::{Event, WatchRequest, WatchResponse, event};
+use crate::resume_tokens::TokenSchedule;
 use crate::{SCHEMA, range};
 
 /// An encoded response. The last of a batch has the batch's room.
@@ -26,9 +30,18 @@ struct Relay {
     client: Client,
     range: KeyRange,
     previous: bool,
+    has_points: bool,
     window: Window,
     /// Bounded by `window`.
     queue: mpsc::UnboundedSender<Queued>,
+}
+
+/// Turns a watch's items into responses.
+#[derive(Clone)]
+struct Batcher {
+    tokens: TokenSchedule,
+    /// Whether no event has come since the last consistent point; `None` without such points.
+    is_consistent: Option<bool>,
 }
 
 /// The encoded responses of a watch.
@@ -41,6 +54,10 @@ pub(crate) async fn open(proxy: &Proxy, request: Request<WatchRequest>) -> Resul
 }
 
 async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Messages, CallError> {
+    let mut batcher = Batcher {
+        tokens: TokenSchedule::of(&request),
+        is_consistent: request.consistent.then_some(false),
+    };
     let range = match range::select(&request.prefix, &request.start, &request.end)? {
         range if request.key.is_empty() => range,
         range if range == KeyRange::all() => KeyRange::of(request.key.clone()..=request.key),
@@ -49,6 +66,10 @@ async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Mess
     let from = match request.position {
         None => WatchFrom::Now,
         Some(Position::AfterRevision(revision)) => WatchFrom::After(revision),
+        Some(Position::Snapshot(token)) => {
+            let token = SnapshotToken::from_bytes(&token).map_err(WatchError::from)?;
+            call.client().after_snapshot(&token)?
+        }
         Some(Position::ResumeToken(token)) => {
             SCHEMA
                 .check("godwit.v1.WatchPosition", &token)
@@ -61,6 +82,7 @@ async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Mess
         client: call.client(),
         range,
         previous: request.return_previous,
+        has_points: request.consistent,
         window: Window::new(call.account, Stage::Response, bytes_max),
         queue,
     };
@@ -70,8 +92,9 @@ async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Mess
         resume_token: watch.position().to_bytes(),
         ..WatchResponse::default()
     };
+    batcher.tokens.note_token(&created.resume_token);
     relay.send(Ok(created.encode_to_vec().into()), None);
-    tokio::spawn(relay.run(watch));
+    tokio::spawn(relay.run(watch, batcher));
     Ok(stream::poll_fn(move |context| queued.poll_recv(context))
         .map(|(response, _)| response)
         .boxed())
@@ -83,7 +106,10 @@ impl Relay {
             from,
             previous: self.previous,
         };
-        Ok(Box::pin(self.client.watch(self.range.clone(), options)).await?)
+        Ok(match self.has_points {
+            true => Box::pin(self.client.watch_consistent(self.range.clone(), options)).await?,
+            false => Box::pin(self.client.watch(self.range.clone(), options)).await?,
+        })
     }
 
     fn send(&self, response: Result<Bytes, Status>, room: Option<Slot>) {
@@ -91,30 +117,29 @@ impl Relay {
     }
 
     /// Ends with the response stream.
-    async fn run(self, watch: Watch) {
+    async fn run(self, watch: Watch, batcher: Batcher) {
         let Err(error) = tokio::select! {
-            failed = self.forward(watch) => failed,
+            failed = self.forward(watch, batcher) => failed,
             () = self.queue.closed() => return,
         };
-        let status = match error.is_clean_timeout() {
-            // A shard has lost its quorum. The caller can resume later, or at another host.
-            true => Status::unavailable(error.to_string()),
-            false => error.into(),
-        };
-        self.send(Err(status), None);
+        self.send(Err(error.into_stream_status()), None);
     }
 
-    async fn forward(&self, mut watch: Watch) -> Result<Infallible, CallError> {
+    async fn forward(&self, mut watch: Watch, mut batcher: Batcher) -> Result<Infallible, CallError> {
         let mut reserved = None;
         loop {
-            let position = watch.position();
-            let batch = next_batch(&mut watch).await?;
+            let (position, before) = (watch.position(), batcher.clone());
+            let batch = batcher.next(&mut watch).await?;
+            if batch.is_empty() {
+                continue;
+            }
             let bytes = batch
                 .iter()
                 .map(|response| response.encoded_len() + size_of::<Queued>())
                 .sum();
             let Some(mut room) = reserved.take().or_else(|| self.window.try_reserve(bytes)) else {
                 drop((batch, watch));
+                batcher = before;
                 self.window.drained().await;
                 reserved = Some(self.window.reserve(bytes).await);
                 watch = self.watch(WatchFrom::Position(position)).await?;
@@ -132,30 +157,61 @@ impl Relay {
     }
 }
 
-/// Updates that are ready together share one resume token, whose size grows with the number of shards.
-async fn next_batch(watch: &mut Watch) -> Result<Vec<WatchResponse>, CallError> {
-    let (mut events, mut bytes) = (Vec::new(), 0);
-    let mut ready = Some(watch.next().await?);
-    while let Some(update) = ready.take() {
-        for event in update.events.into_iter().map(Event::from) {
-            bytes += event.encoded_len();
-            events.push(event);
+impl Batcher {
+    /// The responses for the items that are ready together; none if they would say nothing.
+    async fn next(&mut self, watch: &mut Watch) -> Result<Vec<WatchResponse>, CallError> {
+        let first = match self.token_due() {
+            Some(due) => timeout_at(due, watch.next_item()).await.ok().transpose()?,
+            None => Some(watch.next_item().await?),
+        };
+        let was_consistent = self.is_consistent;
+        let events = self.gather(watch, first);
+        let has_token = self.token_due().is_some_and(|due| due <= Instant::now());
+        if events.is_empty() && !has_token && self.is_consistent == was_consistent {
+            return Ok(Vec::new());
         }
-        if bytes < PAGE_BYTES_MAX / 3 {
-            // The next call repeats an error.
-            ready = watch.next().now_or_never().and_then(Result::ok);
+        let fragment = |events| WatchResponse {
+            events,
+            fragment: true,
+            ..WatchResponse::default()
+        };
+        let mut responses: Vec<_> = paginate(events).into_iter().map(fragment).collect();
+        if let Some(last) = responses.last_mut() {
+            (last.fragment, last.consistent) = (false, self.is_consistent == Some(true));
+            if has_token {
+                last.resume_token = watch.position().to_bytes();
+                self.tokens.note_token(&last.resume_token);
+            }
         }
+        Ok(responses)
     }
-    let fragment = |events| WatchResponse {
-        events,
-        fragment: true,
-        ..WatchResponse::default()
-    };
-    let mut responses: Vec<_> = paginate(events).into_iter().map(fragment).collect();
-    if let Some(last) = responses.last_mut() {
-        (last.fragment, last.resume_token) = (false, watch.position().to_bytes());
+
+    /// The events of the items that are ready, up to a consistent point.
+    fn gather(&mut self, watch: &mut Watch, mut ready: Option<WatchItem>) -> Vec<Event> {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        while let Some(item) = ready.take() {
+            let WatchItem::Update(update) = item else {
+                self.is_consistent = Some(true);
+                break;
+            };
+            for event in update.events.into_iter().map(Event::from) {
+                self.is_consistent = self.is_consistent.and(Some(false));
+                bytes += event.encoded_len();
+                events.push(event);
+            }
+            if bytes < PAGE_BYTES_MAX / 3 {
+                // The next call repeats an error.
+                ready = watch.next_item().now_or_never().and_then(Result::ok);
+            }
+        }
+        self.tokens.note_progress(bytes);
+        events
     }
-    Ok(responses)
+
+    /// None is due between points, so a caller may discard the events that it has not applied.
+    fn token_due(&self) -> Option<Instant> {
+        self.tokens.due().filter(|_| self.is_consistent != Some(false))
+    }
 }
 
 impl From<client::Event> for Event {

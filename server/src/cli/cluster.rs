@@ -53,6 +53,9 @@ pub enum Command {
     Kv(KvArgs),
     /// Run a command while holding a cluster-wide lock
     Lock(super::LockArgs),
+    /// Elect a leader, or follow an election
+    #[command(subcommand)]
+    Elect(super::ElectVerb),
     /// Manage keyspaces: independent stores for etcd's clients
     Keyspace(super::KeyspaceArgs),
     /// Inspect a cluster and move shards

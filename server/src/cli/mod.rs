@@ -8,6 +8,7 @@ mod backup;
 mod cluster;
 mod demo;
 mod dev;
+mod elect;
 mod encoding;
 mod etcd_flags;
 mod hints;
@@ -35,14 +36,15 @@ pub use backup::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, Ba
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
 pub use demo::DemoArgs;
 pub use dev::DevArgs;
+pub use elect::{ElectVerb, LeaderArgs, TermArgs};
 pub(crate) use encoding::from_hex;
 pub use encoding::{Encoding, EncodingError};
 pub(crate) use hints::with_hint;
 pub(crate) use host_names::HostNames;
 pub use keyspace::{KeyspaceArgs, KeyspaceImportArgs, KeyspaceSettings, KeyspaceVerb};
 pub use kv::{
-    CasArgs, CasExpect, CompactArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs, LeaseOf,
-    LeaseVerb, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
+    AddArgs, CasArgs, CasExpect, CompactArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs,
+    LeaseOf, LeaseVerb, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
 };
 pub use model::{
     ClusterModelVerb, ModelActivateArgs, ModelArgs, ModelEvalArgs, ModelKeepArgs, ModelListArgs,

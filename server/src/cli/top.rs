@@ -6,8 +6,8 @@ use clap::Args;
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "Press Ctrl-C to exit. Rates and latencies cover the interval between two samples, on the \
-                  hosts that answered both. Latency runs from reading a request to having its response \
-                  ready. The p99 is an upper bound, from the buckets of godwit_request_duration_seconds."
+                  hosts that answered both. A request counts at the host that the client called, and its latency \
+                  includes forwarding. The p99 is an upper bound, from the buckets of godwit_request_duration_seconds."
 )]
 pub struct TopArgs {
     /// Milliseconds between samples

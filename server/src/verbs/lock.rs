@@ -1,18 +1,18 @@
-//! `godwit lock`: mutual exclusion through one key that is attached to a lease.
+//! `godwit lock`: runs a command under a [`client::Lock`].
 //!
-//! A lock is one key, so no split can divide it. Waiters race when it is deleted; there is no queue.
 //! The holder stops its command when no renewal has been confirmed for a whole time to live.
 
 use std::io::{self, IsTerminal, Write};
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::os::unix::process::ExitStatusExt;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
-use client::{Client, Expect, KeyRange, Lease, WatchFrom, WatchOptions};
+use client::{Client, LockError, LockGuard};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::process::Command;
 use tokio::signal::unix::{self, SignalKind};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::kv::{unread, unwritten};
 use super::text::{abridged, escaped};
@@ -20,9 +20,9 @@ use super::{VerbError, connect};
 use crate::cli::{ConnectArgs, LockArgs};
 use crate::output::notice;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The key is read this often even without an event, in case the watch has failed.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a waiter that gives up tries to leave the queue. Otherwise its place expires.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Takes the lock, runs the command, releases the lock, and returns the exit code.
 pub(crate) async fn lock(
@@ -38,20 +38,34 @@ pub(crate) async fn lock(
     };
     let mut signals = Signals::listen().map_err(VerbError::Process)?;
     let acquired = tokio::select! {
-        acquired = lock.acquire() => acquired?,
-        signal = signals.next() => return Ok(signal_code(signal.as_raw())),
+        acquired = lock.acquire() => acquired,
+        signal = signals.next() => Ok(Break(signal_code(signal.as_raw()))),
     };
-    let Some((lease, revision)) = acquired else {
-        notice(format!("timed out: the lock {} is held", abridged(&lock.key)));
-        return Ok(2);
+    if !matches!(acquired, Ok(Continue(_))) {
+        let _ = timeout(LEAVE_TIMEOUT, lock.client.flush()).await;
+    }
+    let held = match acquired? {
+        Continue(held) => held,
+        Break(code) => return Ok(code),
     };
-    let code = lock.hold(&lease, revision, &mut signals, out).await;
-    if let Err(error) = lease.revoke().await {
+    let code = lock.hold(&held, &mut signals, out).await;
+    if let Err(error) = held.release().await {
         notice(format!(
             "cannot release the lock, which will expire by itself: {error}"
         ));
     }
     code
+}
+
+pub(super) fn failed(key: &[u8], error: LockError) -> VerbError {
+    match error {
+        LockError::NotALock => VerbError::NotALock(abridged(key)),
+        LockError::NotHeld => VerbError::LockRemoved,
+        LockError::Expired(error) => VerbError::LockExpired(error),
+        LockError::Read(error) => unread(abridged(key), error),
+        LockError::Write(error) => unwritten(key, error),
+        other => VerbError::Lock(other),
+    }
 }
 
 struct Lock {
@@ -62,113 +76,55 @@ struct Lock {
 }
 
 impl Lock {
-    /// The lease and the revision at which the lock was taken; `None` after the timeout.
-    async fn acquire(&self) -> Result<Option<(Lease, u64)>, VerbError> {
-        let (started, mut announced) = (Instant::now(), false);
-        loop {
-            let found = self.client.get(self.key.clone()).await;
-            let found = found.map_err(|error| unread(abridged(&self.key), error))?;
-            match found.pair {
-                Some(pair) if pair.lease == 0 => return Err(VerbError::NotALock(abridged(&self.key))),
-                Some(_) => {}
-                None => match self
-                    .try_acquire()
-                    .await
-                    .map_err(|error| unwritten(&self.key, error))?
-                {
-                    None => continue,
-                    acquired => return Ok(acquired),
-                },
-            }
-            if self
-                .args
-                .timeout
-                .is_some_and(|seconds| started.elapsed().as_secs() >= seconds)
-            {
-                return Ok(None);
-            }
-            if !std::mem::replace(&mut announced, true) {
-                notice(format!("waiting for the lock {}", abridged(&self.key)));
-            }
-            self.wait_for_change(found.revision).await;
-        }
-    }
-
-    async fn try_acquire(&self) -> Result<Option<(Lease, u64)>, client::MutationError> {
-        let lease = self.client.lease(self.ttl);
-        let holder = format!("process {}", std::process::id());
-        let swapped = lease
-            .compare_and_set(self.key.clone(), Expect::Absent, holder)
-            .await?;
-        if !swapped.applied {
-            return lease.revoke().await.map(|()| None);
-        }
-        // A slow write may have used up the lease.
-        lease.keep().await?;
-        Ok(Some((lease, swapped.revision)))
-    }
-
-    async fn wait_for_change(&self, revision: u64) {
-        let changed = async {
-            let options = WatchOptions {
-                from: WatchFrom::After(revision),
-                previous: false,
+    /// Breaks with the exit code after the timeout.
+    async fn acquire(&self) -> Result<ControlFlow<u8, LockGuard>, VerbError> {
+        let value = match &self.args.value {
+            Some(value) => self.args.encoding.decode(value)?,
+            None => format!("process {}", std::process::id()).into(),
+        };
+        let lock = self
+            .client
+            .lock(self.key.clone())
+            .with_ttl(self.ttl)
+            .with_value(value);
+        let mut held = lock.try_acquire(Duration::ZERO).await;
+        if matches!(held, Ok(None)) && self.args.timeout != Some(0) {
+            notice(format!("waiting for the lock {}", abridged(&self.key)));
+            held = match self.args.timeout {
+                Some(seconds) => lock.try_acquire(Duration::from_secs(seconds)).await,
+                None => lock.acquire().await.map(Some),
             };
-            let mut watch = self
-                .client
-                .watch(KeyRange::of(self.key.clone()..=self.key.clone()), options)
-                .await
-                .ok()?;
-            while watch.next().await.ok()?.events.is_empty() {}
-            Some(())
-        };
-        tokio::select! {
-            Some(()) = changed => {}
-            () = sleep(POLL_INTERVAL) => {}
         }
-    }
-
-    /// Renews the lease until the lock is lost.
-    async fn lost(&self, lease: &Lease) -> VerbError {
-        let removed = async {
-            loop {
-                match self.client.get(self.key.clone()).await {
-                    Ok(found) if found.pair.as_ref().is_none_or(|pair| pair.lease != lease.id()) => return,
-                    Ok(found) => self.wait_for_change(found.revision).await,
-                    Err(_) => sleep(POLL_INTERVAL).await,
-                }
-            }
+        let Some(held) = held.map_err(|error| failed(&self.key, error))? else {
+            notice(format!("timed out: the lock {} is held", abridged(&self.key)));
+            return Ok(Break(2));
         };
-        tokio::select! {
-            error = lease.keep_alive() => VerbError::LockExpired(error),
-            () = removed => VerbError::LockRemoved,
-        }
+        Ok(Continue(held))
     }
 
     async fn hold(
         &self,
-        lease: &Lease,
-        revision: u64,
+        held: &LockGuard,
         signals: &mut Signals,
         out: &mut dyn Write,
     ) -> Result<u8, VerbError> {
         let Some((program, arguments)) = self.args.command.split_first() else {
             writeln!(out, "{}", escaped(&self.key))?;
             return tokio::select! {
-                error = self.lost(lease) => Err(error),
+                error = held.lost() => Err(failed(&self.key, error)),
                 _ = signals.next() => Ok(0),
             };
         };
         let mut command = Command::new(program);
         command.args(arguments).env("GODWIT_LOCK_KEY", &self.args.name);
-        command.env("GODWIT_LOCK_REVISION", revision.to_string());
-        self.supervise(command, lease, signals).await
+        command.env("GODWIT_LOCK_REVISION", held.token().to_string());
+        self.supervise(command, held, signals).await
     }
 
     async fn supervise(
         &self,
         mut command: Command,
-        lease: &Lease,
+        held: &LockGuard,
         signals: &mut Signals,
     ) -> Result<u8, VerbError> {
         // In a process group of its own, signals reach the command's children, but it cannot read a terminal.
@@ -200,11 +156,11 @@ impl Lock {
         let send = |signal| {
             let _ = pid.map(|pid| kill(pid, signal));
         };
-        let mut lost = Box::pin(self.lost(lease));
+        let mut lost = Box::pin(held.lost());
         let error = loop {
             tokio::select! {
                 biased;
-                error = &mut lost => break error,
+                error = &mut lost => break failed(&self.key, error),
                 signal = signals.next() => send(signal),
                 status = child.wait() => {
                     let status = status.map_err(VerbError::Process)?;

@@ -271,6 +271,9 @@ pub enum VerbError {
     /// A held lock's key is gone.
     #[error("lost the lock: its key was deleted or overwritten")]
     LockRemoved,
+    /// Another failure of a lock.
+    #[error(transparent)]
+    Lock(client::LockError),
     /// The system refused a signal handler, or a wait for a child.
     #[error("cannot supervise the process: {0}")]
     Process(io::Error),

@@ -6,7 +6,7 @@
 use std::io::{self, Write};
 use std::time::Duration;
 
-use client::{Client, Event, KeyRange, WatchFrom, WatchOptions, WatchUpdate};
+use client::{Client, Event, KeyRange, WatchFrom, WatchItem, WatchOptions, WatchUpdate};
 use serde_json::{Value, json};
 
 use super::{
@@ -39,28 +39,43 @@ pub(super) async fn print(
         source,
     };
     let options = WatchOptions {
-        from: watch.after.map_or(WatchFrom::Now, WatchFrom::After),
+        from: match &watch.snapshot {
+            Some(token) => client.after_snapshot(token).map_err(failed)?,
+            None => watch.after.map_or(WatchFrom::Now, WatchFrom::After),
+        },
         previous: watch.previous,
     };
     let mut left = watch.count.unwrap_or(u64::MAX);
-    let mut watch = client.watch(range.clone(), options).await.map_err(failed)?;
+    let watch = match watch.consistent {
+        true => client.watch_consistent(range.clone(), options).await,
+        false => client.watch(range.clone(), options).await,
+    };
+    let mut watch = watch.map_err(failed)?;
     let mut was_interrupted = false;
     while left > 0 {
-        let next = tokio::time::timeout(INTERRUPTION_POLL, watch.next()).await;
+        let next = tokio::time::timeout(INTERRUPTION_POLL, watch.next_item()).await;
         if let Some(cause) = watch.interruption().filter(|_| !was_interrupted) {
             notice(format!("the watch is interrupted, retrying: {cause}"));
         }
         was_interrupted = watch.interruption().is_some();
-        let Ok(update) = next else { continue };
-        let update = update.map_err(failed)?;
-        let shown = usize::try_from(left)
-            .unwrap_or(usize::MAX)
-            .min(update.events.len());
-        left -= shown as u64;
-        match out
-            .write_all(form.text(&update, shown).as_bytes())
-            .and_then(|()| out.flush())
-        {
+        let Ok(item) = next else { continue };
+        let text = match item.map_err(failed)? {
+            WatchItem::Update(update) => {
+                let shown = usize::try_from(left)
+                    .unwrap_or(usize::MAX)
+                    .min(update.events.len());
+                left -= shown as u64;
+                form.text(&update, shown)
+            }
+            WatchItem::Consistent(token) if form.json => {
+                format!(
+                    "{}\n",
+                    json!({"event": "consistent", "snapshot": token.to_string()})
+                )
+            }
+            WatchItem::Consistent(token) => format!("consistent\t{token}\n"),
+        };
+        match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
             Err(error) if error.kind() == io::ErrorKind::BrokenPipe => break,
             written => written?,
         }
@@ -140,6 +155,7 @@ mod tests {
             mod_revision: revision,
             version,
             lease: 0,
+            expires_at_ms: 0,
         }
     }
 

@@ -57,7 +57,7 @@ pub(super) fn record(
 }
 
 /// The kind and the first key of a client's request.
-fn describe(call: &Call) -> Option<(RequestKind, &[u8])> {
+pub(crate) fn describe(call: &Call) -> Option<(RequestKind, &[u8])> {
     let kind = match call {
         Call::Read(op) => return describe_op(op),
         Call::StaleRead(read) => return describe_op(read.op.as_ref()?),

@@ -8,6 +8,7 @@ mod queues;
 mod responses;
 mod snapshot;
 
+pub(crate) use accesses::describe;
 pub(crate) use execute::execute;
 pub(crate) use maintenance::{ETCD_VERSION, alarms, defragment, hash, status};
 pub(crate) use queues::Queues;

@@ -17,6 +17,7 @@ const DURATION_BUCKETS: [f64; 16] = [
 pub(crate) struct Metrics {
     pub(crate) registry: Registry,
     pub(crate) requests: std::sync::Arc<RequestMetrics>,
+    pub(crate) proxied_requests: std::sync::Arc<RequestMetrics>,
     /// Entries that the replicas of data shards have applied.
     pub(crate) applied_entries: IntCounter,
     /// Terms in which this host has begun to lead a data shard.
@@ -44,6 +45,7 @@ impl Metrics {
             "Reads that may use leases: at the home (with or without one), at a holder, or refused.",
             &["served"],
         );
+        let [requests, proxied_requests] = RequestMetrics::direct_and_proxied(&registry).map(Into::into);
         Self {
             local_reads: ["home", "holder", "refused"].map(|served| local_reads.with_label_values(&[served])),
             applied_entries: counter(
@@ -58,7 +60,8 @@ impl Metrics {
                 "godwit_watches_refused_total",
                 "Watches refused because of watch.host_watches_max.",
             ),
-            requests: std::sync::Arc::new(RequestMetrics::new(&registry)),
+            requests,
+            proxied_requests,
             transactions: TransactionMetrics::new(&registry),
             peer_traffic: Traffic::default(),
             disk: DiskMetrics::new(&registry),

@@ -1,4 +1,6 @@
-//! How many requests of each kind ended how, and how long they took on this host.
+//! How many requests of each kind ended how, and how long they took.
+//!
+//! A request is counted where it is executed, and timed where it enters the cluster, so its latency includes forwarding.
 
 use std::sync::OnceLock;
 use std::time::Duration;
@@ -6,6 +8,7 @@ use std::time::Duration;
 use client::proto::{Reply, Request};
 use prometheus::core::Metric;
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, Registry};
+use tokio::time::Instant;
 
 use super::kinds::{Kind, outcome_of, outcomes};
 use super::registry::{counters, durations};
@@ -59,21 +62,30 @@ impl RequestMetrics {
         loads.filter(|load| load.requests > 0).collect()
     }
 
-    pub(super) fn new(registry: &Registry) -> Self {
+    /// For the requests of clients, and for those that a front end has passed on and times itself.
+    pub(super) fn direct_and_proxied(registry: &Registry) -> [Self; 2] {
         let answered = counters(
             registry,
             "godwit_requests_total",
             "Requests of clients that this host answered, by kind and outcome.",
             &["kind", "outcome"],
         );
-        let duration = durations(
-            registry,
-            "godwit_request_duration_seconds",
-            "Time from reading a request to having its response ready, by kind.",
-            &["kind"],
-        );
+        [
+            (
+                "godwit_request_duration_seconds",
+                "Latency of requests at the host that the client called, including forwarding, by kind.",
+            ),
+            (
+                "godwit_proxied_request_duration_seconds",
+                "Time to execute the requests behind gRPC, JSON and etcd calls, without forwarding, by kind.",
+            ),
+        ]
+        .map(|(name, help)| Self::new(answered.clone(), &durations(registry, name, help, &["kind"])))
+    }
+
+    fn new(answered: IntCounterVec, duration: &HistogramVec) -> Self {
         let outcomes: Vec<String> = outcomes().collect();
-        let kinds = Kind::ALL.map(|kind| OfKind::new(kind, &duration, outcomes.len()));
+        let kinds = Kind::ALL.map(|kind| OfKind::new(kind, duration, outcomes.len()));
         let measured = Self {
             answered,
             outcomes,
@@ -84,6 +96,10 @@ impl RequestMetrics {
             measured.count(kind, 0, 0);
         }
         measured
+    }
+
+    pub(crate) fn start_timer(&self, kind: Kind) -> RequestTimer {
+        RequestTimer(self.kinds[kind as usize].duration.clone(), Instant::now())
     }
 
     /// Counts an answer, which took so long.
@@ -105,6 +121,15 @@ impl RequestMetrics {
             self.answered.with_label_values(&labels)
         };
         counter.get_or_init(series).inc_by(by);
+    }
+}
+
+/// Records a latency when it is dropped, so a call that its client gives up counts too.
+pub(crate) struct RequestTimer(Histogram, Instant);
+
+impl Drop for RequestTimer {
+    fn drop(&mut self) {
+        self.0.observe(self.1.elapsed().as_secs_f64());
     }
 }
 

@@ -51,8 +51,9 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.Kv", Need::User, &["Call", "ShardMap"]),
     ("godwit.v1.Watch", Need::User, &["Watch"]),
     ("godwit.store.v1.Store", Need::User, &[
-        "Get", "Put", "Delete", "Scan", "Txn", "Watch",
+        "Get", "Put", "Add", "Features", "Delete", "Scan", "Txn", "Watch",
         "LeaseGrant", "LeaseKeepAlive", "LeaseRevoke", "LeaseTimeToLive",
+        "Lock", "LockKeepAlive", "Unlock", "Campaign", "Proclaim", "Resign", "Leader", "Observe",
     ]),
     ("godwit.v1.Admin", Need::AdminUser, &["Init"]),
     ("godwit.v1.Admin", Need::JoiningHost, &["Join"]),

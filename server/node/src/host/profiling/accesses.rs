@@ -68,7 +68,14 @@ impl AccessSamples {
 impl Host {
     /// Counts a request to a keyspace among the host's requests.
     pub fn count_request(&self, kind: RequestKind, outcome: Code, took: Duration) {
-        self.metrics().requests.observe(kind, outcome as usize, took);
+        self.metrics()
+            .proxied_requests
+            .observe(kind, outcome as usize, took);
+    }
+
+    /// Times a call that this host may forward, until the result is dropped.
+    pub fn time_request(&self, kind: RequestKind) -> impl Send + use<> {
+        self.metrics().requests.start_timer(kind)
     }
 
     /// Counts one served request. `workload_ms` 0 means now.

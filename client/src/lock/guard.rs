@@ -1,0 +1,96 @@
+//! A held lock.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use super::contend::Contender;
+use super::{Leader, LockError};
+use crate::{Compare, MutationError};
+
+/// The pause after the lock's key could not be read.
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// A held lock, which a task renews. Dropping it releases the lock in the background, for which
+/// [`Client::flush`](crate::Client::flush) waits.
+///
+/// A process that pauses can lose the lock without noticing in time, so guard writes with [`fence`](Self::fence).
+#[derive(Debug)]
+#[must_use = "dropping it releases the lock"]
+pub struct LockGuard {
+    _renewal: JoinSet<()>,
+    contender: Contender,
+    token: u64,
+    expiry: watch::Receiver<Option<MutationError>>,
+}
+
+impl LockGuard {
+    pub(super) fn new(contender: Contender, token: u64) -> Self {
+        let (expired, expiry) = watch::channel(None);
+        let (mut renewal, lease) = (JoinSet::new(), Arc::clone(&contender.lease));
+        renewal.spawn(async move {
+            expired.send_replace(Some(lease.keep_alive().await));
+        });
+        Self {
+            _renewal: renewal,
+            contender,
+            token,
+            expiry,
+        }
+    }
+
+    /// The fencing token, which is higher than that of every earlier holder of this lock.
+    #[must_use]
+    pub fn token(&self) -> u64 {
+        self.token
+    }
+
+    /// A comparison that holds until the lock is released or lost.
+    #[must_use]
+    pub fn fence(&self) -> Compare {
+        Compare::holds_lock(self.contender.lock.name.clone(), self.token)
+    }
+
+    /// Changes the value that observers see. The token stays the same.
+    pub async fn proclaim(&self, value: impl Into<Bytes>) -> Result<(), LockError> {
+        self.contender
+            .lock
+            .proclaim(self.token, value.into(), Bytes::new())
+            .await
+    }
+
+    /// Completes with [`LockError::Expired`] once no renewal was confirmed for the time to live, or with
+    /// [`LockError::NotHeld`] once the key is deleted or overwritten. Cancel safe.
+    pub async fn lost(&self) -> LockError {
+        let mut expiry = self.expiry.clone();
+        let expired = async { expiry.wait_for(Option::is_some).await.ok()?.clone() };
+        tokio::select! {
+            biased;
+            Some(error) = expired => LockError::Expired(error),
+            () = self.removed() => LockError::NotHeld,
+        }
+    }
+
+    /// Releases the lock. That it was lost before is no error.
+    pub async fn release(mut self) -> Result<(), LockError> {
+        let revoked = self.contender.lease.revoke_parts().await;
+        self.contender.revokes_on_drop = false;
+        Ok(revoked?)
+    }
+
+    /// Gives up the leadership: the same as [`release`](Self::release).
+    pub async fn resign(self) -> Result<(), LockError> {
+        self.release().await
+    }
+
+    async fn removed(&self) {
+        let Contender { lock, lease, .. } = &self.contender;
+        let is_own = |holder: &Leader| holder.token == self.token && holder.lease == lease.id();
+        while lock.observe().wait_while(is_own).await.is_err() {
+            lock.client.config().clock.sleep(RETRY_PAUSE).await;
+        }
+    }
+}

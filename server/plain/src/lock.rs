@@ -1,0 +1,87 @@
+//! Locks and elections. A holder is named by its token, and a waiter by its request id, so any host can continue.
+
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use bytes::Bytes;
+use client::Lock;
+use futures_util::StreamExt;
+use godwit_http::grpc::Messages;
+use prost::Message;
+use tokio::time::timeout;
+
+use crate::backend::Call;
+use crate::error::{CallError, InvalidRequest};
+use crate::proto::{
+    HeldLock, Leader, LeaderRequest, LeaderResponse, LockKeepAliveResponse, LockRequest, LockResponse,
+    ProclaimRequest, ProclaimResponse, UnlockResponse,
+};
+use crate::request_id;
+
+pub(crate) async fn acquire(call: Call, request: LockRequest) -> Result<LockResponse, CallError> {
+    let mut lock = named(&call, &request.name)?.with_value(request.value);
+    if request.ttl_ms > 0 {
+        lock = lock.with_ttl(Duration::from_millis(request.ttl_ms));
+    }
+    let id = request_id::for_lock(&request.request_id, &request.name, call.user_name.as_deref())?;
+    let claim = lock.claim(id, request.wait_ms.map(Duration::from_millis));
+    let token = timeout(call.time_left(), claim)
+        .await
+        .map_err(|_| CallError::StillWaiting)??;
+    Ok(LockResponse {
+        acquired: token.is_some(),
+        token: token.unwrap_or(0),
+    })
+}
+
+pub(crate) async fn keep_alive(call: Call, held: HeldLock) -> Result<LockKeepAliveResponse, CallError> {
+    named(&call, &held.name)?.renew(token(held.token)?).await?;
+    Ok(LockKeepAliveResponse {})
+}
+
+pub(crate) async fn release(call: Call, held: HeldLock) -> Result<UnlockResponse, CallError> {
+    let released = named(&call, &held.name)?.resign(token(held.token)?).await?;
+    Ok(UnlockResponse { released })
+}
+
+pub(crate) async fn proclaim(call: Call, request: ProclaimRequest) -> Result<ProclaimResponse, CallError> {
+    let id = request_id::of(&call, &request.request_id, &request).await?;
+    named(&call, &request.name)?
+        .proclaim(token(request.token)?, request.value, id)
+        .await?;
+    Ok(ProclaimResponse {})
+}
+
+pub(crate) async fn leader(call: Call, request: LeaderRequest) -> Result<LeaderResponse, CallError> {
+    let read = || async { Ok(response(named(&call, &request.name)?.leader().await?)) };
+    Ok(call.read(read, Message::encoded_len).await?.0)
+}
+
+/// The encoded responses. The first is read here, so that a refusal fails the call itself.
+pub(crate) async fn observe(call: Call, request: LeaderRequest) -> Result<Messages, CallError> {
+    let mut observer = named(&call, &request.name)?.observe();
+    let first = futures_util::stream::iter([Ok(observer.next().await?)]);
+    let responses = first.chain(observer.into_stream()).map(|leader| match leader {
+        Ok(leader) => Ok(response(leader).encode_to_vec().into()),
+        Err(error) => Err(CallError::from(error).into_stream_status()),
+    });
+    Ok(responses.boxed())
+}
+
+fn named(call: &Call, name: &Bytes) -> Result<Lock, InvalidRequest> {
+    match name.is_empty() {
+        true => Err(InvalidRequest::Missing("name")),
+        false => Ok(call.client().lock(name.clone())),
+    }
+}
+
+fn token(token: u64) -> Result<u64, InvalidRequest> {
+    NonZeroU64::new(token)
+        .map(u64::from)
+        .ok_or(InvalidRequest::Missing("token"))
+}
+
+fn response(leader: Option<client::Leader>) -> LeaderResponse {
+    let leader = leader.map(|client::Leader { token, value, .. }| Leader { token, value });
+    LeaderResponse { leader }
+}
