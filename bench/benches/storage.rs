@@ -50,6 +50,7 @@ fn put(sequence: u64) -> Bytes {
         value: vec![sequence as u8; VALUE_BYTES].into(),
         return_previous: false,
         lease: 0,
+        ..Default::default()
     };
     mutation(sequence, Operation::Put(put))
 }

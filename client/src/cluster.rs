@@ -9,6 +9,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use crate::{
     config::ClientConfig,
     error::ConnectError,
+    features::ReportedVersions,
     grpc::MAP_SINCE_HEADER,
     origin::zone_of_sender,
     pool::Pool,
@@ -40,6 +41,7 @@ pub(crate) struct Cluster {
     pub(crate) sessions: Sessions,
     pub(crate) coordinator: Coordinator,
     pub(crate) watches: WatchStreams,
+    pub(crate) versions: ReportedVersions,
     /// Held by the operation that fetches the map.
     refreshing: tokio::sync::Mutex<()>,
 }
@@ -59,6 +61,7 @@ impl Cluster {
             sessions: Sessions::default(),
             coordinator: Coordinator::default(),
             watches: WatchStreams::default(),
+            versions: ReportedVersions::default(),
             refreshing: tokio::sync::Mutex::default(),
             shared,
         };
@@ -233,7 +236,14 @@ impl Cluster {
             request.metadata_mut().insert(MAP_SINCE_HEADER, version.into());
         }
         let asking = host.shard_map(request);
-        match unless_stalled(&config.clock, config.retry.attempt_timeout, asking).await {
+        let answer = unless_stalled(&config.clock, config.retry.attempt_timeout, asking).await;
+        if let Ok(Ok(response)) = &answer
+            && !response.get_ref().cluster_id.is_empty()
+            && self.shared.belongs_to(&response.get_ref().cluster_id).is_ok()
+        {
+            self.versions.record(response.metadata());
+        }
+        match answer {
             Ok(Ok(response)) if response.metadata().contains_key(MAP_SINCE_HEADER) => {
                 Ok(Fetched::Changes(response.into_inner()))
             }

@@ -184,7 +184,7 @@ pub enum MutationError {
     },
     /// A host with a voter of the shard has no space left (alarm NOSPACE): what adds data is refused, and trying again
     /// is no use until somebody has made room. The mutation did not take effect. Reads, deletions and revocations are
-    /// served all the same.
+    /// served all the same. Also a grant in a shard that has reached its limit of leases.
     #[error("no space: {message}")]
     NoSpace {
         /// Which host.
@@ -206,6 +206,18 @@ pub enum MutationError {
     #[error("incompatible host: {message}")]
     Incompatible {
         /// What was not understood.
+        message: String,
+    },
+    /// An add met a value that is not a decimal `i64`. The mutation did not take effect.
+    #[error("not a number: {message}")]
+    NotANumber {
+        /// What an add needs.
+        message: String,
+    },
+    /// The result of an add does not fit an `i64`. The mutation did not take effect.
+    #[error("overflow: {message}")]
+    Overflow {
+        /// The limit.
         message: String,
     },
 }
@@ -293,8 +305,10 @@ impl From<Failure> for ReadError {
             End::Refused(Refusal::Incompatible) => Self::Incompatible { message: cause },
             End::Refused(Refusal::Compacted) => Self::Compacted { message: cause },
             End::Refused(Refusal::FutureRevision) => Self::FutureRevision { message: cause },
-            // No read hangs on a lease.
-            End::Refused(Refusal::NoLease) => Self::Invalid { message: cause },
+            // Only writes meet these.
+            End::Refused(Refusal::NoLease | Refusal::NotANumber | Refusal::Overflow) => {
+                Self::Invalid { message: cause }
+            }
             // No read adds anything.
             End::Refused(Refusal::NoSpace) => Self::Unavailable { attempts, cause },
         }
@@ -318,6 +332,8 @@ impl From<Failure> for MutationError {
             // No mutation reads the past.
             End::Refused(Refusal::Compacted) => Self::Invalid { message: cause },
             End::Refused(Refusal::NoLease) => Self::NoLease { message: cause },
+            End::Refused(Refusal::NotANumber) => Self::NotANumber { message: cause },
+            End::Refused(Refusal::Overflow) => Self::Overflow { message: cause },
             End::Refused(Refusal::NoSpace) => Self::NoSpace { message: cause },
             End::Refused(Refusal::FutureRevision) => Self::FutureRevision { message: cause },
         }

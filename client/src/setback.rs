@@ -48,6 +48,8 @@ pub(crate) enum Refusal {
     FutureRevision,
     NoLease,
     NoSpace,
+    NotANumber,
+    Overflow,
     Denied,
 }
 
@@ -105,6 +107,8 @@ fn kind_of(code: Code, home: Option<HostAddress>, routes: Bytes) -> Kind {
         Code::Compacted => Kind::Refused(Refusal::Compacted),
         Code::FutureRevision => Kind::Refused(Refusal::FutureRevision),
         Code::NoLease => Kind::Refused(Refusal::NoLease),
+        Code::NotANumber => Kind::Refused(Refusal::NotANumber),
+        Code::Overflow => Kind::Refused(Refusal::Overflow),
         Code::NoSpace => Kind::Refused(Refusal::NoSpace),
         Code::PermissionDenied => Kind::Refused(Refusal::Denied),
         Code::Unimplemented => Kind::Refused(Refusal::Incompatible),

@@ -224,6 +224,7 @@ fn batch(stamped_ms: u64, numbers: Range<u64>, key_of: impl Fn(u64) -> u64, valu
             value: vec![number as u8; value_bytes as usize].into(),
             return_previous: false,
             lease: 0,
+            ..Default::default()
         };
         mutation(number + 1, Operation::Put(put))
     });

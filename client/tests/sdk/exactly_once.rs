@@ -24,6 +24,7 @@ async fn raw_put(host: &FakeHost, session: u64, sequence: u64, low_water: u64) -
         value: "raw".into(),
         return_previous: false,
         lease: 0,
+        ..Default::default()
     }));
     let mutation = Mutation {
         session,

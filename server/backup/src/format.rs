@@ -96,6 +96,7 @@ pub(super) struct Written {
     pub(super) versions: u64,
     /// How many of the versions are deletions.
     pub(super) deletions: u64,
+    pub(super) has_ttls: bool,
     /// Bytes of keys and values.
     pub(super) data_bytes: u64,
     pub(super) runs: Vec<Run>,
@@ -154,6 +155,7 @@ impl FrameWriter {
         run.versions += 1;
         let bytes = version.key.len() + version.value.len();
         self.written.versions += 1;
+        self.written.has_ttls |= version.expires_at_ms > 0;
         self.written.deletions += u64::from(version.version == 0);
         self.written.data_bytes += bytes as u64;
         self.pending_bytes += bytes + PAIR_BYTES;
@@ -370,6 +372,7 @@ mod tests {
             mod_revision: 7,
             version,
             lease: 3,
+            expires_at_ms: 0,
         }
     }
 

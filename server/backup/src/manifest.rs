@@ -107,6 +107,9 @@ pub struct Shard {
     /// How the file relates to the base.
     #[serde(default, skip_serializing_if = "Content::is_changes")]
     pub content: Content,
+    /// Keys in the file expire. Release 0.3 would make them permanent, and refuses a manifest with this field.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_ttls: bool,
 }
 
 /// What a shard's file holds.
@@ -326,6 +329,7 @@ impl Shard {
             deletions: written.deletions,
             data_bytes: written.data_bytes,
             runs: written.runs,
+            has_ttls: written.has_ttls,
             content: Content::Changes,
         }
     }

@@ -48,7 +48,7 @@ pub struct Restored {
     pub keys: u64,
     /// Bytes of their keys and values.
     pub data_bytes: u64,
-    /// Keys of the backup that were left out.
+    /// Keys of the backup that were left out, or have expired.
     pub skipped: u64,
     /// Keys of the cluster that the backup does not have.
     pub others: u64,
@@ -196,7 +196,11 @@ impl Restore<'_> {
     async fn put_all(&self, batch: Vec<KeyValue>) -> Result<(), RestoreError> {
         let count = batch.len() as u64;
         let transaction = batch.iter().fold(Transaction::new(), |transaction, pair| {
-            transaction.then(Action::put(pair.key.clone(), pair.value.clone()))
+            transaction.then(Action::put_with_ttl(
+                pair.key.clone(),
+                pair.value.clone(),
+                pair.expiry(),
+            ))
         });
         // The cluster may allow only smaller transactions. Single puts also name the key that fails.
         if count == 1 || self.client.transact(transaction).await.is_err() {
@@ -215,7 +219,11 @@ impl Restore<'_> {
     async fn put(&self, pair: KeyValue) -> Result<(), RestoreError> {
         let mut attempt = 1;
         loop {
-            match self.client.put(pair.key.clone(), pair.value.clone()).await {
+            match self
+                .client
+                .put_with_ttl(pair.key.clone(), pair.value.clone(), pair.expiry())
+                .await
+            {
                 Ok(_) => return Ok(()),
                 // The same once more, or twice, is the same.
                 Err(error) if error.is_outcome_unknown() && attempt < ATTEMPTS_MAX => attempt += 1,
@@ -272,12 +280,16 @@ struct Compared {
 impl Compared {
     fn add_pair(&mut self, pair: &KeyValue, found: Option<&KeyValue>) {
         match found {
-            Some(found) if found.value == pair.value => {
+            Some(found) if found.value == pair.value && found.expires_at_ms == pair.expires_at_ms => {
                 self.keys += 1;
                 self.data_bytes += (pair.key.len() + pair.value.len()) as u64;
                 return;
             }
             Some(_) => self.different += 1,
+            None if pair.expires_at_ms > 0 => {
+                self.skipped += 1;
+                return;
+            }
             None => self.missing += 1,
         }
         let key = || pair.key.escape_ascii().to_string();

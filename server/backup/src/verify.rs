@@ -283,6 +283,7 @@ mod tests {
             mod_revision,
             version: 1,
             lease: 0,
+            expires_at_ms: 0,
         }
     }
 

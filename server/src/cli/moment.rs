@@ -37,6 +37,13 @@ pub(super) fn parse_moment(text: &str) -> Result<Moment, String> {
         .map_err(|_| "the time is before 1970".to_owned())
 }
 
+/// Reads `500ms`, `90s`, `30m`, `2h` or `7d`.
+pub(super) fn parse_ttl(text: &str) -> Result<Duration, &'static str> {
+    ago(text)
+        .filter(|ttl| !ttl.is_zero())
+        .ok_or("expected a positive duration with a unit, such as 500ms, 90s, 2h or 7d")
+}
+
 fn ago(text: &str) -> Option<Duration> {
     // A bare number could be an age or a time.
     let ms = Unit::MILLIS.parse(text).ok()?;

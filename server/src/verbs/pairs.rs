@@ -102,24 +102,31 @@ pub(super) fn versions_document(key: &[u8], found: &Versions) -> Value {
 }
 
 /// `results` is null where a repetition was answered from memory.
-pub(super) fn transacted_document(transacted: &Transacted) -> Value {
+pub(super) fn transacted_document(transacted: &Transacted, revisions: &[Option<u64>]) -> Value {
     let result = |result: &ActionResult| match result {
         ActionResult::Changed { existed, previous } => json!({
             "existed": existed,
             "previous": previous.as_ref().map(pair_document),
         }),
         ActionResult::RangeDeleted { keys } => json!({ "deleted": keys }),
+        // The result of an add has no key.
+        ActionResult::Read(Some(pair)) if pair.key.is_empty() => json!({ "value": pair.number() }),
         ActionResult::Read(pair) => json!({ "pair": pair.as_ref().map(pair_document) }),
         ActionResult::Scanned { pairs, next } => json!({
             "pairs": pairs.iter().map(pair_document).collect::<Vec<Value>>(),
             "next": next.as_ref().map(|next| octets(next)),
         }),
     };
+    let with_revision = |(acted, revision)| {
+        let mut document = result(acted);
+        document["revision"] = json!(revision);
+        document
+    };
     let results = transacted.results.as_ref();
     json!({
         "succeeded": transacted.succeeded,
         "revision": transacted.revision,
-        "results": results.map(|results| results.iter().map(result).collect::<Vec<Value>>()),
+        "results": results.map(|results| results.iter().zip(revisions).map(with_revision).collect::<Vec<Value>>()),
     })
 }
 
@@ -137,6 +144,9 @@ pub(super) fn pair_document(pair: &KeyValue) -> Value {
         "mod_revision": pair.mod_revision,
         "version": pair.version,
     });
+    if pair.expires_at_ms > 0 {
+        document["expires_at_ms"] = json!(pair.expires_at_ms);
+    }
     if pair.lease > 0 {
         document["lease"] = json!(pair.lease);
     }
@@ -173,6 +183,7 @@ mod tests {
             mod_revision,
             version,
             lease: 0,
+            expires_at_ms: 0,
         };
         let found = Versions {
             revision: 9,
@@ -204,6 +215,7 @@ mod tests {
             mod_revision: 5,
             version: 2,
             lease: 0,
+            expires_at_ms: 0,
         }
     }
 

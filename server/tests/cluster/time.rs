@@ -50,10 +50,19 @@ async fn garbage_collection_and_the_clusters_time_recover_from_a_clock_a_year_ah
     cluster.init(1).await;
     cluster.wait_until_settled(1).await;
 
+    let early = cluster.client().await;
+    early
+        .put_with_ttl("hour", "", Duration::from_secs(3_600))
+        .await
+        .unwrap();
     clock.0.store(365 * 24 * 3_600_000, Ordering::Relaxed);
     cluster.client().await.put("k", "ahead").await.unwrap();
     assert_eq!(split(&cluster, 1, "x").await, "");
     assert!(is_ahead());
+    early
+        .put_with_ttl("brief", "", Duration::from_millis(500))
+        .await
+        .unwrap();
     clock.0.store(0, Ordering::Relaxed);
     until("the cluster's time is set back", || !is_ahead()).await;
     assert_eq!(split(&cluster, 1, "m").await, "");
@@ -68,6 +77,8 @@ async fn garbage_collection_and_the_clusters_time_recover_from_a_clock_a_year_ah
         }
     })
     .await;
+    super::ttls_and_adds::expires(&client, "brief").await;
+    assert!(client.get("hour").await.unwrap().pair.is_some());
     stop.cancel();
     running.join().unwrap().unwrap();
 }

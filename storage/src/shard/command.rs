@@ -21,6 +21,7 @@ use super::record::{
 use super::reshard::merge::MergeStep;
 use super::reshard::split::Split;
 use super::rules::Rules;
+use super::ttl::Stamp;
 use super::upkeep::Upkeep;
 
 /// A change to a shard's data. Applied at most once for each (session, sequence).
@@ -108,6 +109,15 @@ pub struct Put {
     /// The lease that the key is to hang on, instead of what it hung on; 0: on none.
     #[prost(uint64, tag = "4")]
     pub lease: u64,
+    /// The key expires after so long; 0: no TTL.
+    #[prost(uint64, tag = "5")]
+    pub ttl_ms: u64,
+    /// The same as a Unix time.
+    #[prost(uint64, tag = "6")]
+    pub expires_at_ms: u64,
+    /// The value is the key's number plus this. An existing key keeps its lease and expiry.
+    #[prost(sint64, optional, tag = "7")]
+    pub add: Option<i64>,
 }
 
 /// Removes a key.
@@ -377,6 +387,8 @@ pub struct Batch {
     pub enables_steps: bool,
     /// The rules that the entry turns on.
     pub rules: Rules,
+    /// Absent before [`Rules::V7`].
+    pub stamp: Option<Stamp>,
 }
 
 /// The first entry of a group that was begun anew from what one replica had.
@@ -439,6 +451,7 @@ pub(super) fn seal_batch(kind: Kind, rules: Rules, stamped_ms: u64, mutations: V
         stamped_ms,
         mutations,
         rules: rules.into(),
+        stamp: None,
     };
     seal(kind, b"", &body)
 }
@@ -522,11 +535,18 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
     }
     let kind = batch_kind(&payload).unwrap_or(Kind::Batch);
     let body: BatchBody = unseal(kind, b"", payload)?;
-    let decode = |encoded: Bytes| Mutation::decode(encoded).ok();
+    let decode = |encoded: Bytes| {
+        let mut mutation = Mutation::decode(encoded).ok()?;
+        if let (None, Some(operation)) = (&body.stamp, &mut mutation.operation) {
+            operation.clear_ttls_and_adds();
+        }
+        Some(mutation)
+    };
     Ok(Batch {
         mutations: body.mutations.into_iter().map(decode).collect(),
         enables_steps: kind == Kind::StepBatch,
         rules: Rules::decode(body.rules)?,
+        stamp: body.stamp,
         ..Batch::empty(body.stamped_ms)
     })
 }
@@ -555,6 +575,7 @@ impl Batch {
             upkeep: None,
             enables_steps: false,
             rules: Rules::V5,
+            stamp: None,
         }
     }
 }
@@ -592,6 +613,7 @@ mod tests {
             value: value.clone(),
             return_previous: true,
             lease: 5,
+            ..Default::default()
         };
         assert_eq!(
             golden(Operation::Put(put)),

@@ -32,6 +32,7 @@ use super::record::{
 };
 use super::reshard::split::Born;
 use super::snapshot::arrivals::Arrivals;
+use super::ttl::Expiries;
 use crate::bulk::Bulk;
 use crate::engine::{
     Durability, Engine, OpenEngineError, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx,
@@ -194,6 +195,8 @@ pub(crate) fn checkpoint_body(state: &State, mark: Option<Bytes>) -> CheckpointB
         lease_count_floor: state.leases.count_floor(),
         is_frozen: state.is_frozen,
         rules: state.rules.into(),
+        ttl_clock: Some(state.ttl_clock).filter(|clock| *clock != Default::default()),
+        ttl_segments: state.expiries.bodies(),
         compacted: state.compacted,
         intents: state.intents.body(),
         strains: state.retention.strains(),
@@ -289,6 +292,8 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
         ),
         is_frozen: checkpoint.is_frozen,
         rules: checkpoint.rules(),
+        ttl_clock: checkpoint.ttl_clock.unwrap_or_default(),
+        expiries: Expiries::restore(&checkpoint.ttl_segments),
         compacted: checkpoint.compacted,
         intents: checkpoint
             .intents

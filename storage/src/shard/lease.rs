@@ -16,6 +16,7 @@ use super::bounds;
 use super::command::{GrantLease, KeepLease};
 use super::extent::{Extent, Span};
 use super::fingerprint::Fingerprint;
+use super::lease_limits::bytes as extent_bytes;
 use super::limits::Limits;
 use super::machine::{Refusal, ShardRange};
 use super::mvcc::key::Key;
@@ -61,6 +62,8 @@ pub(crate) struct Leases {
     of_key: BTreeMap<Key, u64>,
     /// The highest renewal count of any ended lease, from which new leases count; 0 while they count from 0.
     count_floor: u64,
+    /// The size of all extents.
+    range_bytes: usize,
 }
 
 impl Leases {
@@ -126,7 +129,9 @@ impl Leases {
             lease.ttl_ms = lease.ttl_ms.max(grant.ttl_ms);
             lease.renewals = lease.renewals.max(self.count_floor);
             lease.renew();
+            self.range_bytes -= extent_bytes(&lease.extent);
             lease.extent = std::mem::take(&mut lease.extent).with(extent).simplified(range);
+            self.range_bytes += extent_bytes(&lease.extent);
         }
         !lives
     }
@@ -198,6 +203,7 @@ impl Leases {
         }
         let lease = self.by_id.remove(&id)?;
         self.retire_count(lease.renewals);
+        self.range_bytes -= extent_bytes(&lease.extent);
         for key in &lease.keys {
             self.of_key.remove(key);
         }
@@ -268,8 +274,8 @@ impl Leases {
         self.by_id.get(&id).map(|lease| &lease.extent)
     }
 
-    pub(crate) fn extents(&self) -> impl Iterator<Item = &Extent> {
-        self.by_id.values().map(|lease| &lease.extent)
+    pub(crate) fn range_bytes(&self) -> usize {
+        self.range_bytes
     }
 
     pub(crate) fn renewals(&self, id: u64) -> Option<u64> {
@@ -303,6 +309,7 @@ impl Leases {
             keys: BTreeSet::new(),
             extent: Extent::restore(&body.extent),
         };
+        self.range_bytes += extent_bytes(&lease.extent);
         self.by_id.insert(body.id, lease);
     }
 
@@ -323,7 +330,9 @@ impl Leases {
         };
         let by_id = self.by_id.iter_mut().filter_map(split).collect();
         self.by_id.retain(|_, lease| !lease.extent.is_empty());
+        self.range_bytes = range_bytes(&self.by_id);
         Leases {
+            range_bytes: range_bytes(&by_id),
             // Seeded bug B33: the new shard of a split gets no leases, so their keys never expire.
             by_id: if seeded_bug::is_on("B33") {
                 BTreeMap::new()
@@ -372,6 +381,7 @@ impl Leases {
             }
         }
         self.of_key.extend(other.of_key);
+        self.range_bytes = range_bytes(&self.by_id);
     }
 
     pub(crate) fn bodies(&self) -> Vec<LeaseBody> {
@@ -407,6 +417,10 @@ impl Leases {
                 })
             })
     }
+}
+
+fn range_bytes(leases: &BTreeMap<u64, Lease>) -> usize {
+    leases.values().map(|lease| extent_bytes(&lease.extent)).sum()
 }
 
 impl Lease {

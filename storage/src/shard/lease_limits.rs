@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::command::GrantLease;
 use super::extent::{Extent, Span};
+use super::limits::Limits;
 use super::machine::{Refusal, ShardRange, State};
 use super::rules::Rules;
 use super::store::ShardStore;
@@ -19,6 +20,19 @@ const GUARANTEED_RANGE_BYTES: usize = 512;
 /// Memory of a range beside its bounds, roughly.
 const RANGE_BYTES: usize = 128;
 
+/// The value of [`Limits::leases_max`] that leaves the limit to the leader's memory.
+pub const LEASES_UNLIMITED: u64 = u32::MAX as u64;
+/// What shards have stored as their limit by default, up to release 0.3.
+pub const LEASES_FORMER_DEFAULT: u64 = 10_000;
+
+impl Limits {
+    pub(super) fn lift_default_of_leases(&mut self) {
+        if self.leases_max == LEASES_FORMER_DEFAULT {
+            self.leases_max = LEASES_UNLIMITED;
+        }
+    }
+}
+
 impl GrantLease {
     /// The keys that it names, unless those are the whole shard.
     pub(super) fn partial_span(&self, range: &ShardRange) -> Option<Span> {
@@ -28,6 +42,17 @@ impl GrantLease {
 }
 
 impl ShardStore {
+    /// Whether a grant would be refused if `leases_max` were the limit. False if the shard has a limit of its own.
+    pub fn exceeds_leases(&self, grant: &GrantLease, owner: &[u8], leases_max: u64) -> bool {
+        let state = &self.shared.read().state;
+        let limits = Limits {
+            leases_max,
+            ..state.limits
+        };
+        state.limits.leases_max == LEASES_UNLIMITED
+            && state.leases.check_grant(grant, owner, &limits) == Err(Refusal::TooManyLeases)
+    }
+
     /// A lease that has no room for the keys that these puts would attach to it.
     pub fn overfull_lease<'a>(&self, puts: impl Iterator<Item = (u64, &'a [u8])>) -> Option<u64> {
         self.shared.read().state.overfull_lease(puts)
@@ -75,12 +100,12 @@ impl State {
         let fits = growth == 0
             || bytes(&after) <= GUARANTEED_RANGE_BYTES
             || after.parts().len() <= LEASE_RANGES_MAX
-                && self.leases.extents().map(bytes).sum::<usize>() + growth <= LEASE_RANGE_BYTES_MAX;
+                && self.leases.range_bytes() + growth <= LEASE_RANGE_BYTES_MAX;
         fits.then_some(()).ok_or(Refusal::TooLarge)
     }
 }
 
-fn bytes(extent: &Extent) -> usize {
+pub(super) fn bytes(extent: &Extent) -> usize {
     let bytes = |span: &Span| RANGE_BYTES + span.start.len() + span.end.as_ref().map_or(0, Bytes::len);
     extent.parts().iter().map(bytes).sum()
 }

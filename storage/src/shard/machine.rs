@@ -37,6 +37,7 @@ use super::rules::Rules;
 use super::session::{Effect, Remembered, Sessions, Standing, TooManySessions};
 use super::session_order::Owner;
 use super::transaction::Acted;
+use super::ttl::{Clock, Expiries, Expiry};
 use crate::counter::COUNTER_MAX;
 use crate::seeded_bug;
 
@@ -90,6 +91,8 @@ pub struct KeyValue {
     pub version: u64,
     /// The lease that the key hangs on; 0: on none.
     pub lease: u64,
+    /// The Unix time at which it expires; 0: never.
+    pub expires_at_ms: u64,
 }
 
 /// What became of a mutation.
@@ -128,6 +131,8 @@ pub enum OutcomeKind {
         /// What the actions of the list that was taken did, if this is no replay.
         acted: Option<Vec<Acted>>,
     },
+    /// The add was executed, with this result.
+    Added(i64),
     /// The session is open.
     SessionOpened,
     /// The shard was split.
@@ -169,6 +174,10 @@ pub enum Refusal {
     Forbidden,
     /// There are as many leases as there may be.
     TooManyLeases,
+    /// An add met a value that is not a decimal `i64`.
+    NotANumber,
+    /// The result of an add does not fit an `i64`.
+    Overflow,
     /// A prepared transaction has locked one of the keys. Propose it again after the release.
     Locked,
     /// The mutation makes no sense: undecodable, no operation known here, no key, no expectation,
@@ -186,6 +195,8 @@ pub(crate) struct State {
     pub(crate) sessions: Sessions,
     pub(crate) request_ids: RequestIds,
     pub(crate) leases: Leases,
+    pub(crate) expiries: Expiries,
+    pub(crate) ttl_clock: Clock,
     pub(crate) intents: Intents,
     pub(crate) retention: Retention,
     /// Rows since the last checkpoint was captured.
@@ -261,6 +272,9 @@ pub(crate) fn apply_batch(
     if let Some(upkeep) = &batch.upkeep {
         state.apply_upkeep(upkeep);
     }
+    if let Some(stamp) = &batch.stamp {
+        state.apply_stamp(stamp, at.term);
+    }
     state.request_ids.expire(state.clock_ms);
     state.intents.is_enabled |= batch.enables_steps;
     let apply = |mutation: &Option<Mutation>| match mutation {
@@ -274,6 +288,10 @@ pub(crate) fn apply_batch(
     let mut outcomes: Vec<Outcome> = batch.mutations.iter().map(apply).collect();
     if !batch.ended_leases.is_empty() {
         outcomes.push(state.end_leases(&batch.ended_leases));
+    }
+    if batch.stamp.is_some_and(|stamp| stamp.expires_keys) {
+        let any = state.expire_keys();
+        outcomes.push(state.executed(done(any)));
     }
     if let Some(split) = &batch.split {
         outcomes.push(match state.check_split(split) {
@@ -302,6 +320,8 @@ impl State {
             sessions: Sessions::default(),
             request_ids: RequestIds::default(),
             leases: Leases::default(),
+            expiries: Expiries::default(),
+            ttl_clock: Clock::default(),
             intents: Intents::default(),
             retention: Retention::new(limits.retention_ms),
             fresh: FreshRows::default(),
@@ -331,7 +351,7 @@ impl State {
         // Scrubs must agree with older builds while those can be members.
         let print = match self.rules {
             Rules::V5 => print,
-            Rules::V6 => print.number(self.rules as u64),
+            Rules::V6 | Rules::V7 => print.number(self.rules as u64),
         };
         let print = self.retention.fingerprint(print);
         let limits = LimitsBody::from(self.limits);
@@ -339,6 +359,7 @@ impl State {
         let print = self.sessions.fingerprint(self.keys.fingerprint(print));
         let print = self.request_ids.fingerprint(print);
         let print = self.intents.fingerprint(print);
+        let print = self.expiries.fingerprint(print);
         self.leases.fingerprint(print).finish()
     }
 
@@ -507,9 +528,14 @@ impl State {
     fn execute(&mut self, change: &Change<'_>, stored: &StoredValues, results: Results) -> OutcomeKind {
         match change {
             Change::Put(put) => {
+                let put = match self.with_sum(put, stored) {
+                    Ok(put) => put,
+                    Err(refusal) => return OutcomeKind::Refused(refusal),
+                };
                 let previous = self.pair_if(put.return_previous, &put.key);
-                let existed = self.set(&put.key, put.value.clone(), put.lease);
-                OutcomeKind::Applied { existed, previous }
+                let existed = self.put_at(self.revision + 1, &put);
+                put.sum()
+                    .map_or(OutcomeKind::Applied { existed, previous }, OutcomeKind::Added)
             }
             Change::Delete(delete) => {
                 let previous = self.pair_if(delete.return_previous, &delete.key);
@@ -517,7 +543,7 @@ impl State {
                 OutcomeKind::Applied { existed, previous }
             }
             Change::Transaction(transaction) => self.transact(transaction, stored, results),
-            Change::Step(step) => self.apply_step(step).unwrap_or_else(OutcomeKind::Refused),
+            Change::Step(step) => self.apply_step(step, stored).unwrap_or_else(OutcomeKind::Refused),
             Change::GrantLease(grant, owner) => match self.leases.grant(grant, owner, &self.range) {
                 true => done(false),
                 false => OutcomeKind::CasFailed {
@@ -553,17 +579,25 @@ impl State {
 
     /// Sets a key's value at the next revision; true if the key existed.
     fn set(&mut self, key: &[u8], value: Bytes, lease: u64) -> bool {
-        self.set_at(self.revision + 1, key, value, lease)
+        self.set_at(self.revision + 1, key, value, lease, None)
     }
 
     /// Sets a key's value at this revision, which the key has not yet; true if the key existed.
-    pub(super) fn set_at(&mut self, revision: u64, key: &[u8], value: Bytes, lease: u64) -> bool {
+    pub(super) fn set_at(
+        &mut self,
+        revision: u64,
+        key: &[u8],
+        value: Bytes,
+        lease: u64,
+        expiry: Option<Expiry>,
+    ) -> bool {
         self.revision = revision;
         let mut row = Row {
             create_revision: revision,
             version: 1,
             value: unpinned(value),
             lease,
+            expiry,
             ordinal: 0,
         };
         let (key, before) = self.keys.succeed(key, |before| {
@@ -597,6 +631,7 @@ impl State {
     /// Keeps the row of a version that was recorded just now.
     fn keep(&mut self, key: Key, row: Row) {
         self.leases.attach(&key, row.lease);
+        self.expiries.set(&key, row.expiry);
         self.fresh.insert(self.revision, FreshRow { key, row });
     }
 
@@ -637,6 +672,7 @@ impl State {
             mod_revision: head.mod_revision,
             version: head.version,
             lease: self.leases.of(key),
+            expires_at_ms: self.expiries.of(key).map_or(0, |expiry| expiry.unix_ms),
         })
     }
 
@@ -689,6 +725,9 @@ impl State {
 
     fn remember(&mut self, mutation: &Mutation, outcome: &OutcomeKind) {
         let effect = match outcome {
+            // Seeded bug B91: an add is not remembered, so its retry adds again.
+            OutcomeKind::Added(_) if seeded_bug::is_on("B91") => return,
+            OutcomeKind::Added(sum) => Effect::Added(*sum),
             OutcomeKind::Applied { existed, .. } => Effect::Applied { existed: *existed },
             OutcomeKind::CasFailed { existed, .. } => Effect::CasFailed { existed: *existed },
             OutcomeKind::Transacted { succeeded, .. } => Effect::Transacted {
@@ -739,6 +778,7 @@ fn done(existed: bool) -> OutcomeKind {
 
 fn replay(remembered: Remembered) -> Outcome {
     let kind = match remembered.effect {
+        Effect::Added(sum) => OutcomeKind::Added(sum),
         Effect::Conflict => OutcomeKind::Step(StepOutcome::Conflict { fence: 0 }),
         Effect::Applied { existed } => OutcomeKind::Applied {
             existed,

@@ -18,6 +18,7 @@ use super::intents::IntentsBody;
 use super::reshard::merge::MergeStep;
 use super::reshard::split::Split;
 use super::rules::Rules;
+use super::ttl::{Clock, Expiry, SegmentBody, Stamp};
 use crate::seeded_bug;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
@@ -163,6 +164,8 @@ pub(crate) struct BatchBody {
     pub(crate) mutations: Vec<Bytes>,
     #[prost(enumeration = "Rules", tag = "3")]
     pub(crate) rules: i32,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) stamp: Option<Stamp>,
 }
 
 /// Leases that came to their end, as a log entry carries them.
@@ -265,6 +268,10 @@ pub(crate) struct CheckpointBody {
     pub(crate) lease_count_floor: u64,
     #[prost(enumeration = "Rules", tag = "18")]
     pub(crate) rules: i32,
+    #[prost(message, optional, tag = "19")]
+    pub(crate) ttl_clock: Option<Clock>,
+    #[prost(message, repeated, tag = "20")]
+    pub(crate) ttl_segments: Vec<SegmentBody>,
     /// The revision of a keyspace's last compaction or load.
     #[prost(uint64, tag = "40")]
     pub(crate) compacted: u64,
@@ -365,6 +372,8 @@ pub(crate) struct Row {
     /// The lease that the key hangs on from here; 0: on none.
     #[prost(uint64, tag = "4")]
     pub(crate) lease: u64,
+    #[prost(message, optional, tag = "5")]
+    pub(crate) expiry: Option<Expiry>,
     /// In a keyspace, the place of its operation in the transaction: events come in that order.
     #[prost(uint32, tag = "40")]
     pub(crate) ordinal: u32,
@@ -395,6 +404,9 @@ pub(crate) struct OutcomeBody {
     pub(crate) kind: u32,
     #[prost(uint64, tag = "3")]
     pub(crate) revision: u64,
+    /// The result of an add.
+    #[prost(sint64, tag = "4")]
+    pub(crate) sum: i64,
 }
 
 #[cfg(test)]
@@ -408,6 +420,7 @@ mod tests {
             value: Bytes::from_static(b"value"),
             lease: 0,
             ordinal: 0,
+            expiry: None,
         }
     }
 

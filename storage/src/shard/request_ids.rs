@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::fingerprint::Fingerprint;
 use super::machine::Refusal;
-use super::record::{OutcomeBody, SessionBody};
+use super::record::SessionBody;
 use super::session::{Remembered, effect, effect_code};
 
 /// How long a shard remembers a request id, at least.
@@ -133,7 +133,7 @@ impl RequestIds {
             return false;
         };
         let revision = outcome.revision;
-        effect(outcome.kind).is_some_and(|effect| self.insert(key, Remembered { effect, revision }))
+        effect(outcome).is_some_and(|effect| self.insert(key, Remembered { effect, revision }))
     }
 
     /// An empty table adds nothing, so that scrubs agree with builds that have none.
@@ -157,14 +157,8 @@ impl RequestIds {
     }
 
     fn body(&self, key: &RequestKey) -> SessionBody {
-        let Remembered { effect, revision } = self.outcomes[&key.id];
-        let outcome = OutcomeBody {
-            kind: effect_code(effect),
-            revision,
-            ..OutcomeBody::default()
-        };
         SessionBody {
-            outcomes: vec![outcome],
+            outcomes: vec![self.outcomes[&key.id].body(0)],
             ..SessionBody::default()
         }
     }

@@ -18,6 +18,8 @@ pub enum Rules {
     V5 = 0,
     /// Those of cluster version 6. Propose them only once it is active.
     V6 = 6,
+    /// Those of cluster version 7: TTLs and adds.
+    V7 = 7,
 }
 
 impl Rules {

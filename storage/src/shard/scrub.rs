@@ -159,6 +159,7 @@ impl ShardStore {
             value: [&pair.value[..], b"?"].concat().into(),
             lease: pair.lease,
             ordinal: 0,
+            expiry: None,
         };
         inner.state.fresh.remove(pair.mod_revision, key);
         let spoilt = super::mvcc::fresh::FreshRow { key: own, row };

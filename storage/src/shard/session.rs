@@ -1,6 +1,6 @@
 //! Sessions: what makes a retried mutation apply once.
 //!
-//! A session remembers, for each sequence it executed, the outcome and its revision (never values).
+//! A session remembers, for each sequence it executed, the outcome and its revision (of values, only sums).
 //! A sequence found there is answered from memory. The client's low-water mark says which outcomes
 //! it will not ask for again; past `outcomes_max` the lowest are forgotten unasked. A sequence below
 //! the mark that was forgotten is refused, because nobody can tell any more whether it was executed.
@@ -48,6 +48,8 @@ pub(crate) enum Effect {
     Transacted { succeeded: bool },
     /// A step of a transaction over shards conflicted.
     Conflict,
+    /// An add had this result.
+    Added(i64),
 }
 
 /// What a sequence means to its session.
@@ -262,7 +264,7 @@ impl Sessions {
             return true;
         }
         let outcomes = body.outcomes.iter().map(|outcome| {
-            let effect = effect(outcome.kind)?;
+            let effect = effect(outcome)?;
             let revision = outcome.revision;
             Some((outcome.sequence, Remembered { effect, revision }))
         });
@@ -331,6 +333,21 @@ impl Sessions {
     }
 }
 
+impl Remembered {
+    pub(super) fn body(self, sequence: u64) -> OutcomeBody {
+        OutcomeBody {
+            sequence,
+            kind: effect_code(self.effect),
+            revision: self.revision,
+            sum: if let Effect::Added(sum) = self.effect {
+                sum
+            } else {
+                0
+            },
+        }
+    }
+}
+
 impl Session {
     fn forget_below(&mut self, low_water: u64) {
         if low_water > self.forgotten_below {
@@ -349,11 +366,7 @@ impl Session {
     }
 
     fn body(&self) -> SessionBody {
-        let outcome = |(sequence, remembered): (&u64, &Remembered)| OutcomeBody {
-            sequence: *sequence,
-            kind: effect_code(remembered.effect),
-            revision: remembered.revision,
-        };
+        let outcome = |(sequence, remembered): (&u64, &Remembered)| remembered.body(*sequence);
         SessionBody {
             last_active_ms: self.last_active_ms,
             forgotten_below: self.forgotten_below,
@@ -398,11 +411,12 @@ pub(super) fn effect_code(effect: Effect) -> u32 {
         Effect::Transacted { succeeded: true } => 5,
         Effect::Transacted { succeeded: false } => 6,
         Effect::Conflict => 7,
+        Effect::Added(_) => 8,
     }
 }
 
-pub(super) fn effect(code: u32) -> Option<Effect> {
-    match code {
+pub(super) fn effect(outcome: &OutcomeBody) -> Option<Effect> {
+    match outcome.kind {
         1 => Some(Effect::Applied { existed: false }),
         2 => Some(Effect::Applied { existed: true }),
         3 => Some(Effect::CasFailed { existed: true }),
@@ -410,6 +424,7 @@ pub(super) fn effect(code: u32) -> Option<Effect> {
         5 => Some(Effect::Transacted { succeeded: true }),
         6 => Some(Effect::Transacted { succeeded: false }),
         7 => Some(Effect::Conflict),
+        8 => Some(Effect::Added(outcome.sum)),
         _ => None,
     }
 }

@@ -39,6 +39,8 @@ pub enum Acted {
         /// How many there were.
         keys: u64,
     },
+    /// The result of an add.
+    Added(i64),
     /// What a key held.
     Read(Option<KeyValue>),
     /// What keys held.
@@ -192,8 +194,9 @@ impl State {
             true => &transaction.then,
             false => &transaction.otherwise,
         };
-        let mut scan_bytes = match self.scan_budget(actions) {
-            Ok(bytes) => bytes,
+        let computed = self.with_sums(actions, stored);
+        let (mut scan_bytes, actions) = match computed.and_then(|list| Ok((self.scan_budget(&list)?, list))) {
+            Ok(checked) => checked,
             Err(refusal) => return OutcomeKind::Refused(refusal),
         };
         // Of all its changes: none of them knows whether it is the first.
@@ -267,8 +270,9 @@ impl State {
         match act {
             Act::Put(put) => {
                 let previous = self.pair_if(put.return_previous, &put.key);
-                let existed = self.set_at(revision, &put.key, put.value.clone(), put.lease);
-                Acted::Changed { existed, previous }
+                let existed = self.put_at(revision, put);
+                put.sum()
+                    .map_or(Acted::Changed { existed, previous }, Acted::Added)
             }
             Act::Delete(delete) => {
                 let previous = self.pair_if(delete.return_previous, &delete.key);

@@ -137,7 +137,7 @@ pub struct Limits {
     pub transaction_pairs_max: u64,
     /// Maximum size of the keys and values that a transaction returns.
     pub transaction_bytes_max: u64,
-    /// Maximum leases per shard.
+    /// Maximum leases per shard. With the default, only memory limits them.
     pub leases_max: u64,
     /// Maximum keys attached to one lease.
     pub lease_keys_max: u64,
@@ -166,7 +166,7 @@ impl Default for Limits {
             transaction_actions_max: 128,
             transaction_pairs_max: 1_000,
             transaction_bytes_max: 4 * MIB,
-            leases_max: 10_000,
+            leases_max: storage::shard::LEASES_UNLIMITED,
             lease_keys_max: 10_000,
             retention_ms: 300_000,
             in_flight_bytes_max: 64 * MIB,
@@ -185,8 +185,8 @@ pub struct ShardsConfig {
     /// Automatic splits stop at this number of shards; those by affinity or for the model at seven eighths of it.
     /// 0: derived from the number and the capacity of the hosts.
     pub count_max: u64,
-    /// Split a shard by load when it exceeds this rate over a profiler window, unless one key has most of the
-    /// load. 0: never.
+    /// Split a shard that serves more than this rate. Hot shards are also split and moved off a host that serves
+    /// over 2,500 a second (at least a twentieth of this rate, at most all of it). 0: neither.
     pub accesses_max_per_s: u64,
     /// Split between keys that are used from different regions, if a home of its own makes at least this share
     /// of one side's accesses local. In one region, or with `admin rules affinity off`, the share is of the whole

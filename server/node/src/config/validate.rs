@@ -152,7 +152,11 @@ impl HostConfig {
                 limits.transaction_bytes_max,
                 pair..=256 * MIB,
             ),
-            ("limits.leases_max", limits.leases_max, 0..=100_000),
+            (
+                "limits.leases_max",
+                limits.leases_max,
+                0..=storage::shard::LEASES_UNLIMITED,
+            ),
             ("limits.lease_keys_max", limits.lease_keys_max, 1..=100_000),
         ];
         for (field, value, range) in of_shards {

@@ -1,7 +1,7 @@
 //! The life of a host, from its configuration to its end.
 //!
 //! Order matters at both ends. At the start the folder is locked before anything is read, the log is open before any
-//! group, and replicas run before the host announces itself. At the stop homes are handed over while the groups still
+//! group, and the placement replica before any other. At the stop homes are handed over while the groups still
 //! run, then the groups stop, then the log, whose writer ends by syncing what is queued.
 
 use std::sync::Arc;
@@ -187,7 +187,7 @@ fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Host, 
         folder,
         log,
         metrics,
-        auth: Box::new(security),
+        auth: security,
     };
     Ok((Host::new(config, address, identity, machinery)?, log_outcome))
 }
@@ -279,8 +279,10 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
         host.keep_promised_lease().await?;
         host.adopt(identity);
         host.set_map((*host.map()).clone());
-        host.open_replicas().await?;
+        let opening = host.begin_opening().await?;
         host.finish_init().await?;
+        start_upkeep(host);
+        opening.finish().await?;
     } else {
         host.keep_promised_lease().await?;
         if host.config().join.is_empty() {
@@ -293,16 +295,30 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
         let mut identity = host.identities();
         let made = |identity: &Identity| identity.cluster_id.is_some() && identity.bootstrap.is_none();
         drop(identity.wait_for(made).await);
+        start_upkeep(host);
     }
     host.set_member(true);
     tracing::info!(host = %host.id(), cluster = host.cluster_id(), "member of a cluster");
+    host.spawn(host.clone().make_successors());
+    host.spawn(host.clone().keep_files_dense());
+    host.spawn(host.clone().scrub_by_the_clock());
+    host.spawn(host.clone().ping_while_cut_off());
+    host.spawn(host.clone().log_alarms());
+    host.spawn(host.clone().discover_members());
+    host.spawn(host.clone().watch_for_removal());
+    host.spawn(host.clone().fence_unadopted());
+    host.spawn(controller::run(host.clone(), controller));
+    std::future::pending().await
+}
+
+/// Starts what an open replica needs. These tasks run while other replicas are still opening, so none of them may take
+/// a replica that it does not find for lost.
+fn start_upkeep(host: &Host) {
     host.spawn(host.clone().follow_map());
     host.spawn(host.clone().follow_read_leases());
     host.spawn(security::follow_auth(host.clone()));
-    host.spawn(host.clone().make_successors());
     host.spawn(host.clone().keep_frozen());
     host.spawn(host.clone().keep_checkpoints());
-    host.spawn(host.clone().keep_files_dense());
     host.spawn(host.clone().keep_caches_in_use());
     host.spawn(host.clone().keep_log_short());
     host.spawn(host.clone().trim_wal());
@@ -312,25 +328,24 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(host.clone().resign_while_disk_is_slow());
     host.spawn(host.clone().watch_for_corruption());
     host.spawn(host.clone().run_scrubs());
-    host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().announce_homes());
     host.spawn(host.clone().end_leases());
+    host.spawn(host.clone().expire_keys());
     host.spawn(host.clone().recover_transactions());
     host.spawn(host.clone().resign_where_unfit());
     host.spawn(host.clone().watch_memory());
     host.spawn(host.clone().watch_quorums());
-    host.spawn(host.clone().ping_while_cut_off());
-    host.spawn(host.clone().log_alarms());
     host.spawn(host.clone().watch_placement_replay());
-    host.spawn(host.clone().discover_members());
-    host.spawn(host.clone().watch_for_removal());
-    host.spawn(host.clone().fence_unadopted());
     host.spawn(host.clone().measure_round_trips());
     host.start_access_log();
     if host.keeps_windows() {
         host.spawn(host.clone().follow_windows());
     }
-    host.spawn(controller::run(host.clone(), controller));
+    host.spawn(stay_announced(host.clone()));
+}
+
+/// Until a host has announced a new address, the controller counts it as down.
+async fn stay_announced(host: Host) {
     loop {
         host.announce().await;
         host.called_back().notified().await;

@@ -299,7 +299,7 @@ fn restored(restored: &Restored) -> (Value, String) {
         counted(*keys, "key")
     );
     if *skipped > 0 {
-        text.push_str(&format!("; skipped {skipped} with a lease"));
+        text.push_str(&format!("; skipped {skipped} with a lease or an expired TTL"));
     }
     if *others > 0 {
         text.push_str(&format!("; the cluster has {others} more"));

@@ -228,7 +228,18 @@ fn warn_of_differences(saved: &SavedPolicy, now: &SavedPolicy) {
         ));
     }
     for (name, was) in &saved.shard_limits {
-        if let Some(is) = now.shard_limits.get(name).filter(|is| *is != was) {
+        let is_lifted = |is: u64| {
+            (*was, is)
+                == (
+                    storage::shard::LEASES_FORMER_DEFAULT,
+                    storage::shard::LEASES_UNLIMITED,
+                )
+        };
+        if let Some(is) = now
+            .shard_limits
+            .get(name)
+            .filter(|is| *is != was && !is_lifted(**is))
+        {
             warn(&format!(
                 "limits.{name} was {was} and stays {is}; it can be set only before `godwit init`"
             ));

@@ -40,6 +40,8 @@ async fn every_part_of_a_request_is_checked() {
     );
     refused(ann.get("w").await, "no read access to key \"w\"");
     refused(ann.put("r", "v").await, "no write access");
+    refused(ann.add("r", 1).await, "no write access");
+    refused(ann.add("w", 1).await, "no read access");
     refused(ann.delete("a0").await, "no write access");
     refused(ann.put_with("w", "v", Previous::Value).await, "no read access");
     refused(
@@ -50,6 +52,7 @@ async fn every_part_of_a_request_is_checked() {
     secure.fails("kv --user ann history w", "no read access");
     for action in [
         Action::get("w"),
+        Action::add("w", 1),
         Action::put("r", "v"),
         Action::delete_with("w", Previous::Value),
         Action::scan(KeyRange::prefix("r"), 1),

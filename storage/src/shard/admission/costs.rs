@@ -8,7 +8,7 @@ use godwit_etcdpb::{Command, RequestOp};
 
 use super::workload::Pending;
 use crate::shard::bounds;
-use crate::shard::command::{Act, Action, GrantLease, Mutation, Operand, Operation, Put};
+use crate::shard::command::{Act, Action, Mutation, Operand, Operation, Put};
 use crate::shard::intents::{Step, StepKind};
 use crate::shard::keyspace::{Interval, leases_of, versions_needed};
 use crate::shard::machine::State;
@@ -77,7 +77,7 @@ impl Estimate<'_> {
             }
             Operation::Step(step) => self.step(step),
             Operation::RevokeLease(revoke) => self.end_lease(revoke.lease),
-            Operation::GrantLease(grant) => self.grant(grant),
+            Operation::GrantLease(_) => self.grant(),
             Operation::KeepLease(_)
             | Operation::OpenSession(_)
             | Operation::Compact(_)
@@ -108,11 +108,11 @@ impl Estimate<'_> {
         self.check_locks(keys);
     }
 
-    /// A grant on part of the shard, or in a full one, goes through all leases.
-    fn grant(&mut self, grant: &GrantLease) {
+    /// A grant in a full shard goes through all leases.
+    fn grant(&mut self) {
         self.cost.grants += 1;
         let leases = self.state.leases.count() + self.cost.grants;
-        if leases > self.state.limits.leases_max || grant.partial_span(&self.state.range).is_some() {
+        if leases > self.state.limits.leases_max {
             self.cost.visits += leases;
         }
     }
@@ -218,7 +218,7 @@ impl Estimate<'_> {
     }
 
     fn put(&mut self, put: &Put) {
-        self.change(put.return_previous.then_some(&put.key));
+        self.change(put.reads().then_some(&put.key));
         self.write(&put.key, &put.value);
     }
 

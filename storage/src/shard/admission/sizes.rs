@@ -10,9 +10,12 @@ use godwit_etcdpb::{Command, RequestOp};
 use prost::Message;
 
 use crate::shard::Limits;
-use crate::shard::command::{Act, Action, Expectation, KeyRun, Mutation, Operand, Operation, Transaction};
+use crate::shard::command::{
+    Act, Action, Expectation, KeyRun, Mutation, Operand, Operation, Put, Transaction,
+};
 use crate::shard::intents::{Step, StepKind};
 use crate::shard::keyspace::Error;
+use crate::shard::ttl::TTL_MS_MAX;
 
 /// The shards that a commit record may name.
 pub const SHARDS_MAX: usize = 1_024;
@@ -37,6 +40,12 @@ pub enum Rejection {
     /// It does not decode.
     #[error("the mutation has a missing or invalid field")]
     Malformed,
+    /// A put has more than one lifetime.
+    #[error("a put takes only one of a lease, a TTL and an expiry time")]
+    Lifetimes,
+    /// A TTL is too long.
+    #[error("the TTL is {0} ms; the limit is {TTL_MS_MAX} ms (100 years)")]
+    Ttl(u64),
     /// A field, its size and its limit.
     #[error("{}", .0.describe(*.1, *.2))]
     TooLarge(Field, u64, u64),
@@ -94,6 +103,11 @@ impl Limits {
     /// Checks the sizes in an encoded mutation, in the branches that will not be taken too.
     pub fn check(&self, encoded: &Bytes) -> Result<(), Rejection> {
         let mutation = Mutation::decode(encoded.clone()).map_err(|_| Rejection::Malformed)?;
+        self.check_decoded(&mutation, encoded.len())
+    }
+
+    /// The same for a mutation that was decoded from `encoded_bytes` bytes.
+    pub fn check_decoded(&self, mutation: &Mutation, encoded_bytes: usize) -> Result<(), Rejection> {
         let mut check = Check {
             limits: self,
             accounted_bytes: 0,
@@ -103,7 +117,7 @@ impl Limits {
             .operation
             .iter()
             .try_for_each(|operation| check.operation(operation))?;
-        check.size(Field::Other, encoded.len().saturating_sub(check.accounted_bytes))
+        check.size(Field::Other, encoded_bytes.saturating_sub(check.accounted_bytes))
     }
 }
 
@@ -148,7 +162,7 @@ struct Check<'a> {
 impl Check<'_> {
     fn operation(&mut self, operation: &Operation) -> Result<(), Rejection> {
         match operation {
-            Operation::Put(put) => self.pair(&put.key, &put.value),
+            Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => self.bytes(Field::Key, &delete.key),
             Operation::CompareAndSet(swap) => {
                 if let Some(Expectation::Value(value)) = &swap.expect {
@@ -205,7 +219,7 @@ impl Check<'_> {
             .iter()
             .flat_map(|action| &action.act)
             .try_for_each(|act| match act {
-                Act::Put(put) => self.pair(&put.key, &put.value),
+                Act::Put(put) => self.put(put),
                 Act::Delete(delete) => self.bytes(Field::Key, &delete.key),
                 Act::Get(get) => self.bytes(Field::Key, &get.key),
                 Act::Scan(scan) => self.range(&scan.start, &scan.end),
@@ -223,6 +237,14 @@ impl Check<'_> {
     fn range(&mut self, start: &[u8], end: &[u8]) -> Result<(), Rejection> {
         self.bytes(Field::Bound, start)?;
         self.bytes(Field::Bound, end)
+    }
+
+    fn put(&mut self, put: &Put) -> Result<(), Rejection> {
+        match (put.lease, put.ttl_ms, put.expires_at_ms) {
+            (_, 0, 0) | (0, ..=TTL_MS_MAX, 0) | (0, 0, _) => self.pair(&put.key, &put.value),
+            (0, ttl_ms, 0) => Err(Rejection::Ttl(ttl_ms)),
+            _ => Err(Rejection::Lifetimes),
+        }
     }
 
     fn pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), Rejection> {

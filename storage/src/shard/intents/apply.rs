@@ -5,15 +5,20 @@ use prost::Message;
 use super::read::Validity;
 use super::step::{Commit, Part, Step, StepKind, StepOutcome, TxnId};
 use crate::seeded_bug;
-use crate::shard::command::{Act, Operation};
+use crate::shard::command::{Act, Action, KeyRun, Operation};
 use crate::shard::machine::{OutcomeKind, Refusal, State};
+use crate::shard::mvcc::values::StoredValues;
 use crate::shard::store::ShardStore;
 use crate::shard::transaction::Acted;
 
 const NONCE_BYTES: usize = 16;
 
 impl State {
-    pub(in crate::shard) fn apply_step(&mut self, step: &Step) -> Result<OutcomeKind, Refusal> {
+    pub(in crate::shard) fn apply_step(
+        &mut self,
+        step: &Step,
+        stored: &StoredValues,
+    ) -> Result<OutcomeKind, Refusal> {
         let (id, kind) = (&step.id, step.kind.as_ref().ok_or(Refusal::Invalid)?);
         if !self.range.contains(&step.key) {
             return Err(Refusal::OutOfRange);
@@ -22,17 +27,24 @@ impl State {
             StepKind::Commit(_) | StepKind::Decide(()) | StepKind::Forget(()) if step.key != id.anchor => {
                 return Err(Refusal::Invalid);
             }
-            StepKind::Prepare(part) => self.prepare(id, part)?,
-            StepKind::Commit(commit) => self.commit(id, commit)?,
+            StepKind::Prepare(part) => self.prepare(id, part, stored)?,
+            StepKind::Commit(commit) => self.commit(id, commit, stored)?,
             StepKind::Cancel(()) => self.conflict(),
             StepKind::Resolve(is_committed) => {
-                if let Some(part) = self.intents.take_part(id).filter(|_| *is_committed) {
-                    self.write_part(&part);
-                }
+                let part = self.intents.take_part(id).filter(|_| *is_committed);
+                let written_at = part.map(|part| {
+                    self.write_part(&part.writes);
+                    self.revision
+                });
                 for (lease, renewals) in std::mem::take(&mut self.intents.ending) {
                     self.expire_lease(lease, renewals);
                 }
-                OutcomeKind::Step(StepOutcome::Done)
+                // The end of a lease takes a revision of its own.
+                OutcomeKind::Step(if written_at == Some(self.revision) {
+                    StepOutcome::Written
+                } else {
+                    StepOutcome::Done
+                })
             }
             StepKind::Decide(()) if self.intents.records().contains_key(id) => {
                 OutcomeKind::Step(StepOutcome::Committed)
@@ -56,6 +68,12 @@ impl State {
         })
     }
 
+    pub(in crate::shard) fn blocks_write(&self, key: &[u8]) -> bool {
+        self.intents
+            .locks()
+            .is_some_and(|locks| locks.block_write(&KeyRun::single(key)))
+    }
+
     /// Ends a lease that was not renewed, at once or when its locks are released. True if it has ended now.
     pub(in crate::shard) fn expire_lease(&mut self, lease: u64, renewals: u64) -> bool {
         if !self.is_lease_locked(lease) {
@@ -75,13 +93,18 @@ impl State {
         })
     }
 
-    fn prepare(&mut self, id: &TxnId, part: &Part) -> Result<OutcomeKind, Refusal> {
+    fn prepare(&mut self, id: &TxnId, part: &Part, stored: &StoredValues) -> Result<OutcomeKind, Refusal> {
         if !self.accepts(id, part)?
             || self.intents.is_full_for(id, self.rules)
             || self.touches_ending_lease(part)
+            || self.touches_starved_key(part)
         {
             return Ok(self.conflict());
         }
+        let part = &Part {
+            reads: part.reads.clone(),
+            writes: self.with_sums(&part.writes, stored)?.into_owned(),
+        };
         self.intents.add_part(copied(id), copied(part));
         let acted = Some(part.acts().map(|act| self.foresee(act)).collect());
         Ok(OutcomeKind::Transacted {
@@ -90,10 +113,11 @@ impl State {
         })
     }
 
-    fn commit(&mut self, id: &TxnId, commit: &Commit) -> Result<OutcomeKind, Refusal> {
+    fn commit(&mut self, id: &TxnId, commit: &Commit, stored: &StoredValues) -> Result<OutcomeKind, Refusal> {
         if !self.accepts(id, &commit.part)? {
             return Ok(self.conflict());
         }
+        let writes = self.with_sums(&commit.part.writes, stored)?;
         if !commit.others.is_empty() {
             if !self.intents.fences.admit(id) || self.intents.is_full_for(id, self.rules) {
                 return Ok(self.conflict());
@@ -101,7 +125,7 @@ impl State {
             self.intents
                 .add_record(copied(id), commit.others.iter().map(copied).collect());
         }
-        let acted = Some(self.write_part(&commit.part));
+        let acted = Some(self.write_part(&writes));
         Ok(OutcomeKind::Transacted {
             succeeded: commit.succeeded,
             acted,
@@ -156,7 +180,10 @@ impl State {
         let span = act.keys();
         let keys = self.keys.live_range(&span.start, span.limit()).count() as u64;
         let previous = match act {
-            Act::Put(put) => self.pair_if(put.return_previous, &put.key),
+            Act::Put(put) => match put.sum() {
+                Some(sum) => return Acted::Added(sum),
+                None => self.pair_if(put.return_previous, &put.key),
+            },
             Act::Delete(delete) => self.pair_if(delete.return_previous, &delete.key),
             _ => return Acted::RangeDeleted { keys },
         };
@@ -166,9 +193,13 @@ impl State {
         }
     }
 
-    fn write_part(&mut self, part: &Part) -> Vec<Acted> {
+    fn write_part(&mut self, writes: &[Action]) -> Vec<Acted> {
         let revision = self.revision + 1;
-        part.acts().map(|act| self.act(act, revision, &mut 0)).collect()
+        writes
+            .iter()
+            .flat_map(|action| &action.act)
+            .map(|act| self.act(act, revision, &mut 0))
+            .collect()
     }
 
     fn conflict(&self) -> OutcomeKind {
@@ -183,7 +214,7 @@ impl ShardStore {
     pub fn apply_prepared(&self, id: &TxnId) {
         let state = &mut self.shared.write().state;
         if let Some(part) = state.intents.take_part(id) {
-            state.write_part(&part);
+            state.write_part(&part.writes);
         }
     }
 }

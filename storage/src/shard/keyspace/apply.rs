@@ -197,6 +197,7 @@ impl Writer<'_> {
                     value: unpinned(value),
                     lease,
                     ordinal: self.next_ordinal(),
+                    expiry: None,
                 };
                 let replaced = self.inner.state.insert(self.revision, &request.key, row);
                 let previous = replaced
@@ -336,6 +337,7 @@ impl State {
                 value: pair.value,
                 lease: pair.lease.cast_unsigned(),
                 ordinal: 0,
+                expiry: None,
             };
             if self.keys.live(&pair.key).is_none() {
                 self.insert(pair.mod_revision.cast_unsigned(), &pair.key, row);

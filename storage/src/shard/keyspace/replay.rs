@@ -66,6 +66,7 @@ impl State {
                 value: unpinned(pair.value),
                 lease: pair.lease.cast_unsigned(),
                 ordinal,
+                expiry: None,
             },
         };
         if row.lease != 0 && !self.has_lease(pair.lease) {

@@ -199,6 +199,7 @@ impl<'a> Page<'a> {
             mod_revision: revision,
             version: row.version,
             lease: row.lease,
+            expires_at_ms: row.expiry.map_or(0, |expiry| expiry.unix_ms),
         };
         self.changes.push((row.ordinal, change));
     }

@@ -180,6 +180,7 @@ mod tests {
                 value: bytes::Bytes::from_static(b"v"),
                 lease: 0,
                 ordinal: 0,
+                expiry: None,
             },
         }
     }

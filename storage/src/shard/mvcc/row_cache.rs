@@ -221,6 +221,7 @@ mod tests {
             value: Bytes::from(vec![7; 1000]),
             lease: 0,
             ordinal: 0,
+            expiry: None,
         }
     }
 
@@ -257,6 +258,7 @@ mod tests {
                 value: received.slice(..100),
                 lease: 0,
                 ordinal: 0,
+                expiry: None,
             };
             let key = Key::from(key.as_bytes());
             rows.insert(revision, FreshRow { key, row });

@@ -13,6 +13,7 @@ use super::key::Key;
 use super::read::{Located, ReadError};
 use crate::shard::command::{Batch, Expectation, Operand, Operation};
 use crate::shard::machine::{KeyValue, Outcome, OutcomeKind, State};
+use crate::shard::put::NUMBER_BYTES_MAX;
 use crate::shard::results::Results;
 use crate::shard::store::{Inner, ShardStore};
 use crate::shard::transaction::Acted;
@@ -82,6 +83,7 @@ impl Outcome {
             }
             OutcomeKind::SessionOpened
             | OutcomeKind::Split
+            | OutcomeKind::Added(_)
             | OutcomeKind::MergeStep
             | OutcomeKind::Step(_)
             | OutcomeKind::Refused(_) => Vec::new(),
@@ -94,22 +96,29 @@ impl Acted {
         match self {
             Acted::Changed { previous: pair, .. } | Acted::Read(pair) => pair.as_mut_slice(),
             Acted::Scanned { pairs, .. } => pairs,
-            Acted::RangeDeleted { .. } => &mut [],
+            Acted::RangeDeleted { .. } | Acted::Added(_) => &mut [],
         }
     }
 }
 
-/// The versions that a batch compares by their values, as far as they exist before it, and how many bytes decide: one more than
+/// The versions that a batch adds to or compares by their values, as far as they exist before it, and how many bytes decide: one more than
 /// they are compared with.
 fn versions_compared(state: &State, batch: &Batch) -> BTreeMap<(Key, u64), usize> {
     let mutations = batch.mutations.iter().flatten();
     let operations = mutations.filter_map(|mutation| mutation.operation.as_ref());
     let mut compared = BTreeMap::new();
-    for (key, operand) in operations.flat_map(comparisons) {
+    let adds = operations
+        .clone()
+        .flat_map(Operation::puts)
+        .filter(|put| put.add.is_some());
+    let operands = operations
+        .flat_map(comparisons)
+        .map(|(key, operand)| (key, operand.len()));
+    for (key, length) in operands.chain(adds.map(|put| (&put.key, NUMBER_BYTES_MAX))) {
         if let Some(head) = state.keys.live(key) {
             let version = (Key::from(&key[..]), head.mod_revision);
             let bytes = compared.entry(version).or_insert(0);
-            *bytes = (operand.len() + 1).max(*bytes);
+            *bytes = (length + 1).max(*bytes);
         }
     }
     compared

@@ -303,6 +303,8 @@ impl State {
         self.keys.absorb(other.keys);
         self.request_ids.absorb(&other.request_ids);
         self.sessions.absorb(other.sessions);
+        self.expiries.absorb(other.expiries, &other.range.start);
+        self.ttl_clock.absorb(&other.ttl_clock);
         self.intents.absorb(other.intents);
         self.leases.absorb(&self.range, other.leases, &other.range);
         // Seeded bug B34: the merged shard goes on from its own revision, even if the other's was higher.

@@ -75,10 +75,12 @@ pub struct Heir {
     pub shard_id: u64,
     /// Its replica on this host.
     pub replica_id: u64,
+    /// The new shard's range.
+    pub range: ShardRange,
     mark: Bytes,
     estate: Mutex<Option<Estate>>,
     /// Rows of it that were copied ahead.
-    staged: Mutex<Option<Staged>>,
+    staged: Mutex<Option<Arc<Staged>>>,
     /// Of the bytes that the parent's file held, the part of the rows that go; about.
     live_bytes: u64,
     /// What was written, for whoever opens the file now: reading it back from there takes as long as there are rows.
@@ -110,7 +112,7 @@ impl Heir {
         self.settled.store(true, Ordering::Release);
     }
 
-    fn take_staged(&self) -> Option<Staged> {
+    fn take_staged(&self) -> Option<Arc<Staged>> {
         self.staged.lock().expect("no panic under this lock").take()
     }
 
@@ -243,6 +245,7 @@ impl Inner {
         let heir = Heir {
             shard_id: split.shard,
             replica_id: successor.replica,
+            range: state.range.clone(),
             mark: split.mark.clone(),
             estate: Mutex::new(Some(Estate {
                 state,
@@ -295,6 +298,8 @@ impl State {
             sessions: self.sessions.clone(),
             request_ids: self.request_ids.clone(),
             leases: self.leases.split_off(&split.key),
+            expiries: self.expiries.split_off(&split.key),
+            ttl_clock: self.ttl_clock,
             intents: self.intents.split_off(&split.key),
             retention: self.retention.clone(),
             fresh: self.fresh.split_off(&split.key),

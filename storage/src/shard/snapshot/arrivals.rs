@@ -12,8 +12,9 @@ use crate::shard::mvcc::key::Key;
 use crate::shard::record::{CheckpointBody, Row, SessionBody};
 use crate::shard::request_ids::RequestIds;
 use crate::shard::session::Sessions;
+use crate::shard::ttl::Expiry;
 
-/// Rows that wait for the index, 56 bytes each. Of fewer, few would pass the same nodes of a large tree.
+/// Rows that wait for the index, 72 bytes each. Of fewer, few would pass the same nodes of a large tree.
 const UNRECORDED_MAX: usize = 32_768;
 
 /// What is known of the records that have arrived.
@@ -24,6 +25,8 @@ pub(in crate::shard) struct Arrivals {
     unrecorded: Vec<(Key, Head)>,
     /// The keys whose newest row names a lease.
     leased: BTreeMap<Key, u64>,
+    /// The keys whose newest row expires.
+    expiring: BTreeMap<Key, Expiry>,
     sessions: Sessions,
     request_ids: RequestIds,
 }
@@ -32,6 +35,10 @@ impl Arrivals {
     /// Takes note of a row. No row of a higher revision may have arrived.
     pub(in crate::shard) fn add_row(&mut self, revision: u64, key: &[u8], row: &Row) {
         let key = Key::from(key);
+        match row.expiry {
+            None => self.expiring.remove(&key),
+            Some(expiry) => self.expiring.insert(key.clone(), expiry),
+        };
         match row.lease {
             0 => self.leased.remove(&key),
             lease => self.leased.insert(key.clone(), lease),
@@ -85,6 +92,9 @@ impl Arrivals {
             request_ids: self.request_ids,
             ..restore(checkpoint)
         };
+        for (key, expiry) in self.expiring {
+            state.expiries.set(&key, Some(expiry));
+        }
         for (key, lease) in &self.leased {
             state.leases.attach(key, *lease);
         }

@@ -28,6 +28,7 @@ fn put_on(key: &'static str, value: &'static str, lease: u64) -> Put {
         value: Bytes::from(value),
         return_previous: true,
         lease,
+        ..Default::default()
     }
 }
 

@@ -189,6 +189,7 @@ fn put_of(key: usize) -> Put {
         value: Bytes::from_static(b"value"),
         return_previous: false,
         lease: 0,
+        ..Default::default()
     }
 }
 

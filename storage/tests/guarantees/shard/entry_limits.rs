@@ -93,7 +93,7 @@ fn result_bytes(outcomes: &[Outcome]) -> u64 {
     let pairs = acted.flat_map(|acted| match acted {
         Acted::Changed { previous: pair, .. } | Acted::Read(pair) => pair.as_slice(),
         Acted::Scanned { pairs, .. } => pairs,
-        Acted::RangeDeleted { .. } => &[],
+        Acted::RangeDeleted { .. } | Acted::Added(_) => &[],
     });
     pairs
         .map(|pair| (size_of::<KeyValue>() + pair.key.len() + pair.value.len()) as u64)
@@ -110,6 +110,7 @@ fn put(number: u32, value_bytes: usize, lease: u64) -> Act {
         value: vec![7; value_bytes].into(),
         return_previous: true,
         lease,
+        ..Default::default()
     })
 }
 

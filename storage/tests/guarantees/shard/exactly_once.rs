@@ -85,6 +85,7 @@ fn transaction() -> impl Strategy<Value = Mutation> {
             value,
             return_previous: true,
             lease: 0,
+            ..Default::default()
         })
     });
     let delete = key().prop_map(|key| {
@@ -528,6 +529,7 @@ impl Model {
                     mod_revision,
                     version: before.map_or(1, |pair| pair.version + 1),
                     lease: 0,
+                    expires_at_ms: 0,
                 };
                 next.insert(key.as_ref().to_owned(), pair);
             }
@@ -751,6 +753,7 @@ fn kind_name(outcome: &Outcome) -> String {
             format!("transacted, succeeded {succeeded}, replayed {}", outcome.replayed)
         }
         OutcomeKind::SessionOpened => "session opened".to_owned(),
+        OutcomeKind::Added(sum) => format!("sum {sum}"),
         OutcomeKind::Split => "split".to_owned(),
         OutcomeKind::Step(step) => format!("{step:?}"),
         OutcomeKind::MergeStep => "merge step".to_owned(),

@@ -124,6 +124,7 @@ fn any_operation(chance: &mut SplitMix64) -> Operation {
             lease,
             value: chance.next_u64().to_string().into(),
             return_previous: false,
+            ..Default::default()
         }),
     }
 }

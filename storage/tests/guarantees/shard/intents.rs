@@ -59,6 +59,7 @@ fn part(key: &'static str, lease: u64) -> Part {
         value: "ten bytes.".into(),
         return_previous: false,
         lease,
+        ..Default::default()
     };
     Part {
         reads: Vec::new(),

@@ -275,6 +275,7 @@ fn put_on(key: &'static str, lease: u64) -> Put {
         value: Bytes::from_static(b"v"),
         return_previous: false,
         lease,
+        ..Default::default()
     }
 }
 

@@ -291,6 +291,7 @@ fn leased(key: &'static str) -> Operation {
         value: Bytes::from_static(b"v"),
         return_previous: false,
         lease: 5,
+        ..Default::default()
     })
 }
 

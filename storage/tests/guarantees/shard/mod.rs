@@ -24,4 +24,5 @@ mod store;
 pub(crate) mod support;
 mod survivor;
 mod sweep;
+mod ttls_and_adds;
 mod upkeep;

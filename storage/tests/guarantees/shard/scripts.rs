@@ -237,6 +237,7 @@ fn parse_act(text: &str) -> Result<Action, Box<dyn Error>> {
             value: value.to_owned().into(),
             return_previous: kind == "Put",
             lease: 0,
+            ..Default::default()
         }),
         [kind @ ("delete" | "Delete"), key] => Act::Delete(Delete {
             key: key.to_owned().into(),

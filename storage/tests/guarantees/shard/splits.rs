@@ -104,6 +104,7 @@ fn the_halves_go_on_where_the_whole_was() {
         value: Bytes::from_static(b"leased"),
         return_previous: false,
         lease: 5,
+        ..Default::default()
     };
     apply(
         &parent,
@@ -275,6 +276,59 @@ fn what_was_copied_ahead_is_brought_up_to_date() {
     drop((parent, child));
     disk.crash();
     assert_eq!(open_child(&disk).stats().versions, 4);
+}
+
+/// Requests for the upper keys wait for whatever is copied after the split's entry.
+#[test]
+fn a_stage_follows_writes_and_garbage_collection_so_that_the_split_copies_nothing() {
+    let disk = Arc::new(SimDisk::new(1));
+    let parent = create(disk.clone(), Path::new(PARENT));
+    apply(&parent, 1, &[open_session(9)]);
+    let mut sequences = 1..;
+    let mut enter = |mutation: Mutation| {
+        let sequence = sequences.next().unwrap();
+        let outcomes = apply(
+            &parent,
+            1,
+            &[Mutation {
+                sequence,
+                low_water: sequence,
+                ..mutation
+            }],
+        );
+        assert!(
+            !matches!(outcomes[0].kind, OutcomeKind::Refused(_)),
+            "{outcomes:?}"
+        );
+    };
+    for round in 0..3 {
+        (0..40).for_each(|key| enter(put(9, 0, &format!("n{key}"), &[round; 10])));
+        if round == 1 {
+            checkpoint(&parent);
+        }
+        if round != 1 {
+            assert!(parent.stage_split(3, &Bytes::from("m")).unwrap());
+        }
+    }
+    enter(compact(9, 0, "m", parent.revision()));
+    checkpoint(&parent);
+    apply_split(&parent, split_at("m"));
+
+    let registry = Failpoints::new(1);
+    registry.when_fired(|_| panic!("rows were copied after the split"));
+    registry.arm(0, "shard.rewrite.piece", Action::Continue, Firing::Nth(1));
+    parent.heirs()[0]
+        .write(
+            &*disk,
+            Path::new(CHILD),
+            &child_identity(),
+            1 << 20,
+            &registry.host(0),
+        )
+        .unwrap();
+    let child = open_child(&disk);
+    assert_eq!(child.stats().versions, 40);
+    assert_eq!(value(&child, "n39").unwrap()[..], [2; 10]);
 }
 
 /// A stage is of one split; without a fitting one, or after an error, everything is copied.

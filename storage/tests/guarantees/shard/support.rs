@@ -92,6 +92,7 @@ pub(crate) fn put(session: u64, sequence: u64, key: &str, value: &[u8]) -> Mutat
         value: Bytes::copy_from_slice(value),
         return_previous: true,
         lease: 0,
+        ..Default::default()
     };
     mutation(session, sequence, Operation::Put(put))
 }
@@ -193,6 +194,7 @@ pub(crate) fn describe(outcome: &Outcome) -> String {
                     format!("\n  changed, existed {existed}, previous {}", pair(previous))
                 }
                 Acted::RangeDeleted { keys } => format!("\n  range deleted, {keys} keys"),
+                Acted::Added(sum) => format!("\n  sum {sum}"),
                 Acted::Read(found) => format!("\n  read {}", pair(found)),
                 Acted::Scanned { pairs, next } => {
                     let pairs = pairs.iter().map(|found| pair(&Some(found.clone())));
@@ -208,6 +210,7 @@ pub(crate) fn describe(outcome: &Outcome) -> String {
         OutcomeKind::SessionOpened => "session open".to_owned(),
         OutcomeKind::Step(step) => format!("{step:?}"),
         OutcomeKind::MergeStep => "merge step".to_owned(),
+        OutcomeKind::Added(sum) => format!("sum {sum}"),
         OutcomeKind::Split => "split".to_owned(),
         OutcomeKind::Refused(refusal) => format!("refused: {}", describe_refusal(*refusal)),
     };
@@ -229,6 +232,8 @@ fn describe_refusal(refusal: Refusal) -> &'static str {
         Refusal::Forbidden => "forbidden",
         Refusal::NoLease => "no such lease",
         Refusal::TooManyLeases => "too many leases",
+        Refusal::NotANumber => "not a number",
+        Refusal::Overflow => "overflow",
         Refusal::Locked => "locked",
         Refusal::Invalid => "makes no sense",
     }

@@ -9,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use placement::{Era, KeyRange, ReplicaId, Roster, ShardId};
+use placement::{KeyRange, ReplicaId, ShardId};
 use raft::{Group, Machine, MachineFault, OpenGroupError, StartGroup, Urgency};
 use storage::engine::Draft;
 use storage::log::LogGroup;
@@ -18,7 +18,7 @@ use storage::shard::{
     UnknownLimit,
 };
 
-use crate::host::folder::{FolderError, Orders};
+use crate::host::folder::FolderError;
 use crate::host::upkeep::leases::LeaseClock;
 use crate::host::{Host, LocalPlacement};
 use crate::machine::feed::Feed;
@@ -107,13 +107,14 @@ pub struct LocalShard {
     pub group: Group,
     /// Its state.
     pub store: ShardStore,
-    /// The service layer's request queues, which end with the replica. The host does not know their type.
-    pub(crate) queues: Arc<std::sync::OnceLock<Box<dyn std::any::Any + Send + Sync>>>,
+    /// The service layer's request queues, which end with the replica.
+    pub(crate) queues: Arc<std::sync::OnceLock<Box<<Self as crate::host::Extended>::Extension>>>,
     pub(crate) timestamps: Arc<super::sessions::Timestamps>,
     /// Who watches it.
     pub(crate) feed: Feed,
     /// How old its leases are.
     pub(crate) lease_clock: Arc<LeaseClock>,
+    pub(crate) ttl_timer: Arc<crate::host::upkeep::expiry::TtlTimer>,
 }
 
 impl LocalShard {
@@ -129,53 +130,6 @@ impl LocalShard {
 }
 
 impl Host {
-    /// Opens every replica of the data folder. Orders are served meanwhile; those that change replicas wait.
-    pub(crate) async fn open_replicas(&self) -> Result<(), ReplicaError> {
-        let _changing = self.shared.changing.lock().await;
-        let Orders {
-            tombstones, fenced, ..
-        } = sync::lock(&self.shared.replicas.orders).clone();
-        let raft = self.raft().ok_or(ReplicaError::NoCluster)?;
-        tombstones
-            .iter()
-            .for_each(|replica| raft.bury(ReplicaId(*replica)));
-        let replicas = self.folder().replicas()?;
-        let era = replicas.iter().map(|(_, replica)| Era::of(*replica)).max();
-        let (roster, quarantined) = (self.take_roster_at_start(), self.log().quarantined());
-        for (shard, replica) in replicas {
-            if tombstones.contains(&replica.0) {
-                // A crash came between the tombstone and the deletion.
-                self.delete_replica(shard, replica).await?;
-            } else if fenced.contains_key(&replica.0) {
-                // It never votes again; its data waits for a recovery.
-            } else if shard == ShardId::PLACEMENT && Some(Era::of(replica)) < era {
-                // A crash came between the rebuild of its group and its tombstone.
-            } else if quarantined.contains(&LogGroup(replica.0)) {
-                self.tolerate_damage(shard, replica, ReplicaError::DamagedLog)?;
-            } else if let Err(error) = self.open_if_current(shard, replica, &roster).await {
-                self.tolerate_damage(shard, replica, error)?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn open_if_current(
-        &self,
-        shard: ShardId,
-        replica: ReplicaId,
-        roster: &Roster,
-    ) -> Result<(), ReplicaError> {
-        if shard.is_placement() {
-            return self.open_placement(replica).await;
-        }
-        let store = self.open_store(shard, replica).await?;
-        self.check_covers_log(replica, &store)?;
-        match self.retire_unstarted(roster, replica, &store)? {
-            true => Ok(()),
-            false => self.start_shard(shard, replica, store).await,
-        }
-    }
-
     /// Makes a replica, or finds it made already.
     pub(crate) async fn create_replica(
         &self,
@@ -363,13 +317,19 @@ impl Host {
         self.start_shard(shard, replica, store).await
     }
 
-    async fn open_store(&self, shard: ShardId, replica: ReplicaId) -> Result<ShardStore, ReplicaError> {
+    pub(super) async fn open_store(
+        &self,
+        shard: ShardId,
+        replica: ReplicaId,
+    ) -> Result<ShardStore, ReplicaError> {
         let identity = self.shard_identity(shard, replica)?;
         let (disk, path) = (self.disk(), self.replica_file(shard, replica));
         let options = self.shard_options();
-        Ok(self
-            .blocking(move || ShardStore::open(disk, &path, &identity, options))
-            .await?)
+        let open = move || {
+            storage::failpoint!(options.failpoints, "replica.open.begin").map_err(OpenShardError::Io)?;
+            ShardStore::open(disk, &path, &identity, options)
+        };
+        Ok(self.blocking(open).await?)
     }
 
     /// Opens a replica that was just made by a split, from what the old replica handed over.
@@ -387,7 +347,7 @@ impl Host {
         self.start_shard(shard, replica, store).await
     }
 
-    async fn start_shard(
+    pub(super) async fn start_shard(
         &self,
         shard: ShardId,
         replica: ReplicaId,
@@ -404,6 +364,7 @@ impl Host {
             timestamps: Arc::default(),
             feed,
             lease_clock: Arc::default(),
+            ttl_timer: Arc::default(),
         };
         sync::write(&self.shared.replicas.shards).insert(shard, local);
         // Its file may hold unfinished transactions.

@@ -15,7 +15,6 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::proto::{Request, request};
 use placement::{ClusterVersion, ShardId};
 use prost::Message;
 use storage::shard::command::{Mutation, OpenSession, Operation};
@@ -68,17 +67,21 @@ impl Timestamps {
     }
 
     /// The `OpenSession` mutations that may precede `requests` in an entry stamped `stamp_ms`. The ceilings
-    /// must be held until that entry is in the log or abandoned.
-    pub(crate) fn openings<'r>(
+    /// must be held until that entry is in the log or abandoned. Each request comes with its `open_session_ms`.
+    pub(crate) fn openings(
         &self,
         store: &ShardStore,
         stamp_ms: u64,
-        requests: impl Iterator<Item = &'r Request>,
+        requests: &[(&Mutation, u64)],
     ) -> (Vec<Bytes>, Vec<Ceiling<'_>>) {
         let limits = store.limits();
         let life_ms = limits.evictable_idle_ms.min(limits.session_idle_ms);
         let clock_ms = store.clock_ms().max(stamp_ms);
-        let wanted: BTreeMap<_, _> = requests.filter_map(session_to_open).collect();
+        let wanted: BTreeMap<_, _> = requests
+            .iter()
+            .filter(|(_, from_ms)| *from_ms != 0)
+            .map(|(first, from_ms)| ((first.session, first.r#gen, first.user.clone()), *from_ms))
+            .collect();
         let admitted = wanted
             .into_iter()
             .filter_map(|((session, generation, user), from_ms)| {
@@ -136,6 +139,7 @@ impl LocalShard {
     /// The rules for a new batch. A restarted host may know them from the shard alone.
     pub fn rules(&self, host: &Host) -> Rules {
         match self.store.rules() {
+            Rules::V5 | Rules::V6 if host.cluster_version() >= ClusterVersion::ADOPTION => Rules::V7,
             Rules::V5 if host.cluster_version() >= ClusterVersion::LOCALITY => Rules::V6,
             rules => rules,
         }
@@ -149,18 +153,6 @@ impl Host {
         self.shard(shard)
             .map_or(now_ms, |local| local.next_timestamp_ms(self))
     }
-}
-
-/// The session that a request asks to open, with its range version and its owner, and from when.
-fn session_to_open(request: &Request) -> Option<((u64, u64, Bytes), u64)> {
-    let (Some(request::Op::Mutation(encoded)), 1..) = (&request.op, request.open_session_ms) else {
-        return None;
-    };
-    let mutation = Mutation::decode(encoded.clone()).ok()?;
-    Some((
-        (mutation.session, mutation.r#gen, mutation.user),
-        request.open_session_ms,
-    ))
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use storage::seeded_bug;
 use storage::shard::{EndedLease, LeaseAge, LeaseTimer};
 
 /// Leases that one entry ends, at most.
-const ENDED_MAX: usize = 256;
+const ENDED_MAX: usize = 8_192;
 /// Ages that one entry records, at most.
 const LOGGED_MAX: usize = 65_536;
 /// The most time that a restart of all replicas adds to a lease.

@@ -21,6 +21,8 @@ use crate::sync;
 
 /// How often leases are looked at.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
+/// Each pass goes through all leases of a shard, so the next one waits this long for each.
+const PAUSE_PER_LEASE: Duration = Duration::from_micros(2);
 /// For this long, a new leader spares leases whose holders may have been waiting for the election.
 const NEW_LEADER: Duration = Duration::from_secs(1);
 /// It spares only those that are overdue by less, so frequent changes of leader cannot keep a lease alive.
@@ -47,6 +49,7 @@ struct State {
     term: Option<u64>,
     term_began: Duration,
     spared_until: Duration,
+    next_pass: Duration,
     /// An entry is on its way into the log.
     is_proposing: bool,
     /// Until then, an expiry would spoil a backup's cut.
@@ -82,6 +85,17 @@ impl Host {
             };
             for local in worklist.select(&self, has_work) {
                 let mut state = sync::lock(&local.lease_clock.0);
+                let now = self.uptime();
+                if !self.has_quorum(local.group.id()) {
+                    state.spared_until = now + OUTAGE_GRACE;
+                }
+                match local.group.is_in_contact() {
+                    true => state.clock.run(now),
+                    false => state.clock.stop(now),
+                }
+                if now < state.next_pass {
+                    continue;
+                }
                 self.time_leases(&local, &mut state);
                 if let (Some(term), false) = (state.term, state.is_proposing)
                     && let Some(entry) = self.next_entry(&local, &state, may_upgrade)
@@ -95,6 +109,7 @@ impl Host {
 
     /// Logs the ages that are known here, before a replica that has not measured them takes over.
     pub(crate) async fn log_lease_ages(&self, local: &LocalShard) {
+        self.log_ttl_time(local).await;
         let ages = {
             let state = sync::lock(&local.lease_clock.0);
             state
@@ -122,14 +137,8 @@ impl Host {
             };
             (state.term, state.term_began, state.is_proposing) = (term, began, false);
         }
-        if !self.has_quorum(local.group.id()) {
-            state.spared_until = now + OUTAGE_GRACE;
-        }
         state.is_upgraded = is_upgraded;
-        match local.group.is_in_contact() {
-            true => state.clock.run(now),
-            false => state.clock.stop(now),
-        }
+        state.next_pass = now + PAUSE_PER_LEASE * timers.len() as u32;
         state.ages.update(timers, state.clock.now(now));
     }
 

@@ -1,6 +1,7 @@
 //! Periodic tasks over the running replicas.
 
 pub(super) mod checkpoints;
+pub(super) mod expiry;
 pub(super) mod homes;
 pub(super) mod lease_ages;
 pub(super) mod leases;

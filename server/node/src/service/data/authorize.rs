@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::proto::request::Op;
-use client::proto::{Code, Enqueue, Error, Reply, Request, Validate, reply::Result as Answer};
+use client::proto::{Code, Enqueue, Error, Reply, Validate, reply::Result as Answer};
 use placement::auth::{ClusterRole, KeySet, Mode, Permissions};
 use placement::{KeyRange, ShardId};
-use prost::Message;
 use ring::digest::{Context, Digest, SHA256};
 use storage::shard::LeaseUse;
 use storage::shard::command::{Act, Action, KeyRun, Mutation, Operation, Transaction};
 use storage::shard::intents::{Step, StepKind};
 
-use super::allowance::Reader;
+use super::contention::Reader;
+use super::decoded::Decoded;
 use super::reply;
 use crate::host::Host;
 use crate::security::Verb::{self, Read, Write};
@@ -47,11 +47,11 @@ impl<'a> Guard<'a> {
     }
 
     /// The refusal of a request, if any. A permitted mutation is bound to its user.
-    pub(super) fn refusal(&self, request: &mut Request) -> Option<Reply> {
+    pub(super) fn refusal(&self, request: &mut Decoded) -> Option<Reply> {
         if self.actor.is_host() || self.mode < Mode::Observe && self.actor.user().is_none() {
             return None;
         }
-        let (action, checked) = match &mut request.op {
+        let (action, checked) = match &request.op {
             Some(Op::Get(get)) => ("get", self.key(Read, &get.key)),
             Some(Op::History(history)) => ("history", self.key(Read, &history.key)),
             Some(Op::Scan(scan)) => ("scan", self.range(Read, &scan.start, &scan.end)),
@@ -59,10 +59,7 @@ impl<'a> Guard<'a> {
             Some(Op::Enqueue(enqueue)) => ("transaction", self.enqueue(enqueue)),
             // Its keys are checked in the reply.
             Some(Op::LeaseStatus(_)) => ("lease status", self.lease(Read)),
-            Some(Op::Mutation(encoded)) => (
-                "write",
-                self.mutation(ShardId(request.shard_id), request.open_session_ms, encoded),
-            ),
+            Some(Op::Mutation(_)) => ("write", self.mutation(request)),
             None => ("unknown", Err(Denied::Unknown)),
         };
         Some(reply::failure(request.id, self.enforce(action, checked).err()?))
@@ -170,8 +167,8 @@ impl<'a> Guard<'a> {
         }
     }
 
-    fn mutation(&self, shard: ShardId, open_session_ms: u64, encoded: &mut Bytes) -> Result<(), Denied> {
-        let mutation = Mutation::decode(encoded.clone()).map_err(|_| Denied::Unknown)?;
+    fn mutation(&self, request: &mut Decoded) -> Result<(), Denied> {
+        let mutation = request.mutation().ok_or(Denied::Unknown)?;
         let operation = mutation.operation.as_ref().ok_or(Denied::Unknown)?;
         // In every mode, since a retry must name the same session after the mode has changed.
         if let Some(user) = self.actor.user() {
@@ -180,17 +177,14 @@ impl<'a> Guard<'a> {
                 is_within_share: (!mutation.request_id.is_empty()).then(|| {
                     crate::sync::lock(&self.security.request_ids).count(&user.name, self.host.now_ms())
                 }),
-                ..bound_ids(&user.name, &mutation, open_session_ms)
+                ..bound_ids(&user.name, mutation, request.open_session_ms)
             };
-            let mut amended = Vec::with_capacity(encoded.len() + overrides.encoded_len());
-            amended.extend_from_slice(encoded);
-            // In protobuf, the last value of a field wins.
-            overrides.encode(&mut amended).map_err(|_| Denied::Unknown)?;
-            *encoded = amended.into();
+            request.amend(&overrides);
         }
-        self.lease_owners(shard, operation)?;
+        let operation = request.operation().ok_or(Denied::Unknown)?;
+        self.lease_owners(ShardId(request.shard_id), operation)?;
         match operation {
-            Operation::Put(put) => self.change(&put.key, put.return_previous),
+            Operation::Put(put) => self.change(&put.key, put.reads()),
             Operation::Delete(delete) => self.change(&delete.key, delete.return_previous),
             Operation::CompareAndSet(swap) => self.change(&swap.key, true),
             Operation::Transaction(transaction) => self.transaction(transaction),
@@ -286,7 +280,7 @@ impl<'a> Guard<'a> {
 
     fn actions(&self, actions: &[Action]) -> Result<(), Denied> {
         actions.iter().try_for_each(|action| match &action.act {
-            Some(Act::Put(put)) => self.change(&put.key, put.return_previous),
+            Some(Act::Put(put)) => self.change(&put.key, put.reads()),
             Some(Act::Delete(delete)) => self.change(&delete.key, delete.return_previous),
             Some(Act::Get(get)) => self.key(Read, &get.key),
             Some(Act::Scan(scan)) => self.range(Read, &scan.start, &scan.end),

@@ -1,37 +1,26 @@
 //! Keeps a shard's entries within the limits of [`storage::shard::admission`].
 
-use client::proto::request::Op;
-use client::proto::{Code, Reply, Request};
+use client::proto::{Code, Reply};
 use godwit_http::budget::{NEGLIGIBLE_BYTES, Reservation, Stage};
 use storage::shard::admission::{Field, Rejection, Workload};
-use storage::shard::command::Operation;
 use storage::shard::intents::{StepOutcome, Validity};
 
 use super::admission::{home_in_map, queue_mutations};
+use super::decoded::Decoded;
 use super::spread::Part;
-use super::{reply, results, steps, waits};
+use super::{reply, results, steps};
 use crate::host::{Host, LocalShard};
 
 /// Answers and takes out the mutations that must not be proposed.
-pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &Part, mutations: &mut Vec<Request>) {
-    if mutations.is_empty() {
-        return;
-    }
-    let (limits, mut rejections) = (local.store.limits(), Vec::new());
-    let rejected = Vec::from_iter(mutations.extract_if(.., |request| {
-        match &request.op {
-            Some(Op::Mutation(encoded)) => limits
-                .check(encoded)
-                .inspect_err(|why| rejections.push(*why))
-                .is_err(),
-            _ => false,
-        }
-    }));
-    if !rejected.is_empty() {
-        let mut rejections = rejections.into_iter();
-        part.of(rejected)
-            .answer_some(|request| Some(refusal(host, local, request, rejections.next()?)));
-    }
+pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part) {
+    let limits = local.store.limits();
+    part.refuse(|request| {
+        let rejection = match request.mutation() {
+            Some(mutation) => limits.check_decoded(mutation, request.encoded()?.len()).err()?,
+            None => Rejection::Malformed,
+        };
+        Some(refusal(host, local, request, rejection))
+    });
 }
 
 /// Leaves in `parts` what one entry has room for, and queues the rest again. The part that fills the entry goes
@@ -76,15 +65,15 @@ pub(super) fn fill_entry(
 }
 
 /// Returns the estimated size of the request's results.
-fn add(workload: &mut Workload, request: &Request) -> usize {
+fn add(workload: &mut Workload, request: &Decoded) -> usize {
     let before = workload.result_bytes();
-    if let Some(Op::Mutation(encoded)) = &request.op {
-        workload.add_mutation(encoded);
+    if let Some(mutation) = request.mutation() {
+        workload.add_decoded(mutation);
     }
     (workload.result_bytes() - before) as usize
 }
 
-fn refusal(host: &Host, local: &LocalShard, request: &Request, rejection: Rejection) -> Reply {
+fn refusal(host: &Host, local: &LocalShard, request: &Decoded, rejection: Rejection) -> Reply {
     match rejection {
         // Writes that were computed from outdated reads deserve a retry, not an error.
         Rejection::TooLarge(Field::Key | Field::Value, ..) if has_outdated_reads(local, request) => {
@@ -95,15 +84,14 @@ fn refusal(host: &Host, local: &LocalShard, request: &Request, rejection: Reject
             }
         }
         Rejection::TooLarge(..) => reply::error(request.id, Code::TooLarge, rejection.to_string()),
-        Rejection::Malformed => reply::error(request.id, Code::Invalid, rejection.to_string()),
+        Rejection::Malformed | Rejection::Lifetimes | Rejection::Ttl(_) => {
+            reply::error(request.id, Code::Invalid, rejection.to_string())
+        }
     }
 }
 
-fn has_outdated_reads(local: &LocalShard, request: &Request) -> bool {
-    let Some(Operation::Step(step)) = waits::operation_of(request) else {
-        return false;
-    };
-    step.part().is_some_and(|part| {
+fn has_outdated_reads(local: &LocalShard, request: &Decoded) -> bool {
+    request.step().and_then(|step| step.part()).is_some_and(|part| {
         matches!(
             local.store.validate(&part.reads).0,
             Validity::Changed | Validity::Locked

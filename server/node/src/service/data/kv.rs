@@ -1,6 +1,9 @@
 //! The key-value service: the unary call and the shard map. The SDK's stream is served by [`exchange`](super::exchange).
 
-use client::grpc::{HOST_ID_HEADER, MAP_SINCE_HEADER, TIMEOUT_HEADER, fit_message, parse_timeout};
+use client::grpc::{
+    ACTIVE_VERSION_HEADER, ANNOUNCED_VERSION_HEADER, HOST_ID_HEADER, MAP_SINCE_HEADER, TIMEOUT_HEADER,
+    fit_message, parse_timeout,
+};
 use client::proto::kv_server::{Kv, KvServer};
 use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
 use godwit_http::budget::{Account, Stage};
@@ -11,6 +14,7 @@ use super::reply;
 use super::spread::{Caller, deadline_of};
 use super::unary;
 use crate::host::Host;
+use crate::metrics::RequestKind;
 use crate::security::Actor;
 
 /// Serves keys and values.
@@ -42,6 +46,14 @@ impl KvService {
             .saturating_add(64 << 10)
     }
 
+    fn with_versions(&self, map: ShardMapReply) -> Response<ShardMapReply> {
+        let mut response = Response::new(map);
+        let metadata = response.metadata_mut();
+        metadata.insert(ACTIVE_VERSION_HEADER, self.host.cluster_version().0.into());
+        metadata.insert(ANNOUNCED_VERSION_HEADER, self.host.prepared_version().0.into());
+        response
+    }
+
     /// Who calls, if this is the cluster that is meant.
     pub(in crate::service) fn admit(
         &self,
@@ -60,6 +72,7 @@ impl KvService {
             origin_id: self.host.profiler().map(|profiler| profiler.origin(&origin)),
             origin,
             user: hello.user_id,
+            is_proxied: hello.proxied,
         })
     }
 }
@@ -84,10 +97,12 @@ impl Kv for KvService {
         let account = Account::of(request.extensions())?;
         let actor = Actor::of(request.extensions());
         let request = request.into_inner();
-        let hello = request.hello.unwrap_or_default();
+        let mut hello = request.hello.unwrap_or_default();
         let Some(mut request) = request.request else {
             return Ok(Response::new(reply::error(0, Code::Invalid, "no request")));
         };
+        let _timer = (!hello.proxied).then(|| self.host.time_request(RequestKind::of(&request)));
+        hello.proxied = true;
         let caller = match self.admit(hello, actor, &account) {
             Err(refused) if refused.code() == tonic::Code::PermissionDenied => {
                 let reply = reply::error(request.id, Code::WrongCluster, refused.message());
@@ -109,11 +124,11 @@ impl Kv for KvService {
         check_cluster(&self.host, &Hello::default())?;
         let since = request.metadata().get(MAP_SINCE_HEADER);
         if let Some(version) = since.and_then(|since| since.to_str().ok()?.parse::<u64>().ok()) {
-            let mut response = Response::new(self.host.map().changes_since(version));
+            let mut response = self.with_versions(self.host.map().changes_since(version));
             response.metadata_mut().insert(MAP_SINCE_HEADER, version.into());
             return Ok(response);
         }
-        let mut response = Response::new(self.host.map().reply(request.into_inner().known_version));
+        let mut response = self.with_versions(self.host.map().reply(request.into_inner().known_version));
         response
             .metadata_mut()
             .insert(HOST_ID_HEADER, self.host.id().0.into());

@@ -1,34 +1,30 @@
 //! The data path: client streams, unary calls and watches, batched and executed per shard.
 
 pub(super) mod admission;
-mod allowance;
 mod authorize;
-mod cleanups;
+pub(super) mod commit;
 mod contention;
+mod decoded;
 mod entry_limits;
 pub(super) mod exchange;
 pub(super) mod frames;
 pub(super) mod fresh;
-mod gates;
 mod gets;
 mod holder_reads;
 pub(super) mod kv;
 pub(super) mod lane;
-mod queue;
-mod read_locks;
+mod preconditions;
 mod reads;
 pub(super) mod record;
 mod refusal;
 pub(super) mod replies;
 pub(super) mod reply;
-mod request_ids;
 mod results;
 mod span;
 pub(super) mod spread;
 mod stale;
 mod steps;
 pub(super) mod unary;
-mod waits;
 pub(super) mod watch;
 mod watch_frames;
 mod watch_rights;

@@ -5,13 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use client::proto::{
-    Action, Code, Mutation, Reply, Request, Transaction, action::Act, mutation::Op, request,
-};
-use prost::Message;
+use client::proto::{Code, Reply};
+use storage::shard::command::{Act, Action, Mutation, Operation as Op, Transaction};
 use storage::shard::{LEASE_RANGE_BYTES_MAX, LEASE_RANGES_MAX, Outcome, OutcomeKind, Refusal, ShardStore};
 
-use super::reply;
+use super::{decoded::Decoded, reply};
 
 #[derive(Debug, thiserror::Error)]
 enum Cause {
@@ -23,7 +21,7 @@ enum Cause {
     LeaseKeys(u64, u64),
     #[error("in one shard, a lease can have {0} ranges, and the ranges of all leases {1} bytes")]
     LeaseRanges(usize, usize),
-    #[error("the shard has reached the limit of {0} leases")]
+    #[error("the shard has reached the limit of {0} leases (limits.leases_max)")]
     Leases(u64),
     #[error("a key must not be empty")]
     EmptyKey,
@@ -42,19 +40,15 @@ enum Cause {
 }
 
 /// The reply to a mutation, with a specific message if it was refused.
-pub(super) fn explained(request: &Request, outcome: Outcome, store: &ShardStore) -> Reply {
-    let mutation = || match &request.op {
-        Some(request::Op::Mutation(encoded)) => Mutation::decode(encoded.clone()).ok(),
-        _ => None,
-    };
+pub(super) fn explained(request: &Decoded, outcome: Outcome, store: &ShardStore) -> Reply {
     let (code, cause) = match outcome.kind {
         OutcomeKind::Refused(Refusal::TooLarge) => (
             Code::TooLarge,
-            mutation().and_then(|mutation| too_large(&mutation.op?, store)),
+            request.operation().and_then(|op| too_large(op, store)),
         ),
-        OutcomeKind::Refused(Refusal::Invalid) => (Code::Invalid, mutation().as_ref().and_then(invalid)),
+        OutcomeKind::Refused(Refusal::Invalid) => (Code::Invalid, request.mutation().and_then(invalid)),
         OutcomeKind::Refused(Refusal::TooManyLeases) => {
-            (Code::Overloaded, Some(Cause::Leases(store.limits().leases_max)))
+            (Code::NoSpace, Some(Cause::Leases(store.limits().leases_max)))
         }
         _ => return reply::mutation(request.id, outcome),
     };
@@ -84,7 +78,7 @@ fn too_large(op: &Op, store: &ShardStore) -> Option<Cause> {
 }
 
 fn invalid(mutation: &Mutation) -> Option<Cause> {
-    match mutation.op.as_ref()? {
+    match mutation.operation.as_ref()? {
         _ if mutation.session == 0 => Some(Cause::NoSession),
         Op::OpenSession(_) => None,
         _ if mutation.sequence < mutation.low_water.max(1) => {
@@ -127,7 +121,7 @@ fn operands(op: &Op) -> Vec<(&[u8], u64)> {
             compared.chain(acts(transaction).filter_map(operand)).collect()
         }
         Op::Step(step) => {
-            let anchor = step.id.iter().map(|id| (&id.anchor[..], 0));
+            let anchor = std::iter::once((&step.id.anchor[..], 0));
             let writes = step.part().into_iter().flat_map(|part| &part.writes);
             anchor
                 .chain(writes.filter_map(|action| operand(action.act.as_ref()?)))

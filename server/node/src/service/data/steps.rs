@@ -1,14 +1,10 @@
 //! The requests of transactions over shards: the version that they need, validation, and replies.
 
-use client::proto::{
-    Code, Hold, Reply, Request, StepResult, StepStatus, Validate, ValidateResult, reply::Result,
-};
+use client::proto::{Code, Reply, Request, StepResult, StepStatus, Validate, ValidateResult, reply::Result};
 use placement::ClusterVersion;
 use storage::shard::intents::{ReadSpan, StepOutcome, Validity};
 
-use super::admission::Lanes;
-use super::allowance::Reader;
-use super::cleanups;
+use super::contention::{Contention, Reader};
 use super::reply::error;
 use crate::host::{Host, LocalShard};
 use crate::metrics::RequestKind;
@@ -63,28 +59,14 @@ pub(super) fn validate(
             "read spans must have keys, be in key order, and not overlap",
         );
     }
-    if validity == Validity::Locked {
-        cleanups::flush(host, local);
-    }
-    if request.gate != 0 {
-        // Each write is compared with every span of a gate.
-        let is_small = spans.len() as u64 <= local.store.limits().transaction_pairs_max;
-        let hold = if is_small { request.hold() } else { Hold::Nothing };
-        Lanes::of(local).gates.set(
-            reader,
-            request.gate,
-            hold,
-            spans.iter().map(ReadSpan::keys).collect(),
-        );
-        let backup_ends = Lanes::of(local).gates.backup_ends(&local.store.range());
-        local.lease_clock.defer_for_backup(backup_ends);
-        if backup_ends.is_some() && validity == Validity::Locked {
-            host.transactions().end_renewals(local.group.id());
-        }
+    Contention::hold(host, local, reader, request, &spans, validity);
+    if request.gate != 0 && request.hold() != client::proto::Hold::Nothing {
+        local.ttl_timer.note_gate(host);
     }
     let result = ValidateResult {
         current: validity == Validity::Current,
         locked: validity == Validity::Locked,
+        changed: validity == Validity::Locked && request.gate == 0 && local.store.has_changed(&spans),
     };
     Reply {
         id,
@@ -97,7 +79,7 @@ pub(super) fn reply(id: u64, revision: u64, outcome: StepOutcome) -> Reply {
     let (status, fence, succeeded) = match outcome {
         StepOutcome::Conflict { fence } => (StepStatus::Conflict, fence, false),
         StepOutcome::Duplicate { succeeded } => (StepStatus::Duplicate, 0, succeeded),
-        StepOutcome::Committed => (StepStatus::Committed, 0, false),
+        StepOutcome::Committed | StepOutcome::Written => (StepStatus::Committed, 0, false),
         StepOutcome::Aborted => (StepStatus::Aborted, 0, false),
         StepOutcome::Done => (StepStatus::Done, 0, false),
     };

@@ -1,17 +1,19 @@
 //! Writes: a batch of mutations becomes one Raft entry.
 
 use bytes::Bytes;
-use client::proto::request::Op;
 use client::proto::{Code, ReadMode, Reply, Request};
-use raft::{Position, ProposeError, ReadError, Response};
-use storage::shard::{Outcome, OutcomeKind, Refusal, encode_batch};
+use placement::ClusterVersion;
+use raft::{ProposeError, ReadError};
+use storage::shard::{Outcome, OutcomeKind, Refusal, Upkeep, encode_batch};
 
-use super::admission::{ELECTION_WAIT, home, in_time};
+use super::admission::{home, in_time};
+use super::commit::commit_batch;
+use super::decoded::Decoded;
 use super::lane::Turn;
 use super::reads::confirm_leading;
 use super::record::record_mutation;
 use super::spread::Part;
-use super::{contention, entry_limits, reply, request_ids, stale, steps, waits};
+use super::{contention, entry_limits, reply, stale, steps};
 use crate::host::{Host, LocalShard};
 
 pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
@@ -39,89 +41,88 @@ async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
         .await;
     // The replies are charged by their real size, and must not count twice.
     drop(in_flight);
-    let outcomes = match proposed {
-        Ok(Ok(outcomes)) => outcomes,
-        Ok(Err(e)) => {
-            let refusal = |request: &Request| refused(host, request, &e);
-            return parts.iter().for_each(|part| part.answer(refusal));
-        }
-        Err(_) => None,
+    let unknown = |_| {
+        Err(ProposeError::Unknown(
+            "proposed, and not answered in time".to_owned(),
+        ))
     };
-    let Some(outcomes) = outcomes else {
-        let message = "proposed, and not answered in time";
-        let unknown = |request: &Request| reply::error(request.id, Code::UnknownOutcome, message);
-        return parts.iter().for_each(|part| part.answer(unknown));
-    };
-    let mut outcomes = outcomes.into_iter();
+    let mut outcomes = proposed.unwrap_or_else(unknown).map(Vec::into_iter);
     for part in parts {
-        let mut refusals = Vec::new();
-        let deferred = part.answer_some(|request| match outcomes.next() {
-            Some(Outcome {
-                kind: OutcomeKind::Refused(Refusal::Locked),
-                ..
-            }) => {
-                refusals.push(Refusal::Locked);
-                None
+        match &mut outcomes {
+            Ok(outcomes) => answer(host, local, &part, outcomes),
+            Err(error) => part.answer(|request| refused(host, request, error)),
+        }
+    }
+}
+
+/// Takes one outcome for each request.
+fn answer(host: &Host, local: &LocalShard, part: &Part, mut outcomes: impl Iterator<Item = Outcome>) {
+    let mut outdated = Vec::new();
+    part.answer_some(|request| {
+        let Some(outcome) = outcomes.next() else {
+            let message = "proposed, and without an outcome";
+            return Some(reply::error(request.id, Code::UnknownOutcome, message));
+        };
+        match outcome.kind {
+            OutcomeKind::Refused(Refusal::StaleRange) => outdated.push(request.clone()),
+            OutcomeKind::Refused(Refusal::Locked) => {
+                let part = part.detached(request);
+                host.spawn(contention::mutate_later(host.clone(), local.clone(), part));
             }
-            Some(outcome) => {
-                contention::note_outcome(local, &part, request, &outcome);
+            _ => {
+                contention::note_outcome(local, part, request, &outcome);
                 record_mutation(host, local, &part.caller, request, &outcome);
-                if outcome.kind == OutcomeKind::Refused(Refusal::StaleRange) {
-                    refusals.push(Refusal::StaleRange);
-                    return None;
-                }
-                Some(super::refusal::explained(request, outcome, &local.store))
-            }
-            None => Some(reply::error(
-                request.id,
-                Code::UnknownOutcome,
-                "proposed, and without an outcome",
-            )),
-        });
-        for (part, refusal) in deferred.into_iter().zip(refusals) {
-            match refusal {
-                Refusal::StaleRange => stale::refuse(host, local, part),
-                _ => host.spawn(waits::mutate_later(host.clone(), local.clone(), part)),
+                return Some(super::refusal::explained(request, outcome, &local.store));
             }
         }
+        None
+    });
+    if !outdated.is_empty() {
+        stale::refuse(host, local, part.of(outdated));
     }
 }
 
 /// Commits the mutations of some parts, behind the sessions that they open, and returns their outcomes.
-async fn commit(
-    host: &Host,
-    local: &LocalShard,
-    parts: &[Part],
-) -> Result<Option<Vec<Outcome>>, ProposeError> {
-    if !local.store.is_upgraded() && requests(parts).any(request_ids::has_id) {
-        Box::pin(request_ids::enable(host, local)).await?;
+async fn commit(host: &Host, local: &LocalShard, parts: &[Part]) -> Result<Vec<Outcome>, ProposeError> {
+    let has_id = |request: &Decoded| request.mutation().is_some_and(|it| !it.request_id.is_empty());
+    if !local.store.is_upgraded() && requests(parts).any(has_id) {
+        Box::pin(enable_request_ids(host, local)).await?;
     }
-    let timestamps = &local.timestamps;
     if requests(parts).all(|request| request.open_session_ms == 0) {
         let batch = batch(host, local, local.next_timestamp_ms(host), Vec::new(), parts);
-        return Ok(propose(local, batch).await?.1.take());
+        return commit_batch(host, &local.group, batch, None).await;
     }
     let term = Box::pin(established_term(host, local)).await?;
     let stamp_ms = local.next_timestamp_ms(host);
-    let (openings, ceilings) = timestamps.openings(&local.store, stamp_ms, requests(parts));
+    let opens = Vec::from_iter(requests(parts).filter_map(|it| Some((it.mutation()?, it.open_session_ms))));
+    let (openings, ceilings) = local.timestamps.openings(&local.store, stamp_ms, &opens);
     let batch = batch(host, local, stamp_ms, openings, parts);
-    let (_, answer) = Box::pin(local.group.propose_data(batch, Some(term))).await?;
-    let outcomes = answer.take::<Vec<Outcome>>();
-    Ok(outcomes.map(|outcomes| outcomes.into_iter().skip(ceilings.len()).collect()))
+    let mut outcomes: Vec<Outcome> = commit_batch(host, &local.group, batch, Some(term)).await?;
+    Ok(outcomes.split_off(ceilings.len().min(outcomes.len())))
 }
 
-fn requests(parts: &[Part]) -> impl Iterator<Item = &Request> {
+/// A shard ignores request ids before its first upkeep entry, as older builds do, so this proposes one.
+async fn enable_request_ids(host: &Host, local: &LocalShard) -> Result<(), ProposeError> {
+    if host.cluster_version() >= ClusterVersion::SHARD_RULES {
+        let upkeep = Upkeep {
+            stamped_ms: local.next_timestamp_ms(host),
+            ages: Vec::new(),
+        };
+        local.group.propose(upkeep.payload()).await?;
+    }
+    let refusal = || ProposeError::Stopped("the shard does not accept request ids yet".to_owned());
+    local.store.is_upgraded().then_some(()).ok_or_else(refusal)
+}
+
+fn requests(parts: &[Part]) -> impl Iterator<Item = &Decoded> {
     parts.iter().flat_map(|part| &part.requests)
 }
 
 fn batch(host: &Host, local: &LocalShard, stamp_ms: u64, openings: Vec<Bytes>, parts: &[Part]) -> Bytes {
-    let mutations = requests(parts).filter_map(|request| match &request.op {
-        Some(Op::Mutation(mutation)) => Some(mutation.clone()),
-        _ => None,
-    });
+    let mutations = requests(parts).filter_map(Decoded::encoded).cloned();
     let mutations = openings.into_iter().chain(mutations);
     match steps::are_enabled(host, local) {
-        true => local.rules(host).encode_batch(stamp_ms, mutations),
+        true => local.encode_batch(host, stamp_ms, mutations),
         false => encode_batch(stamp_ms, mutations),
     }
 }
@@ -144,18 +145,6 @@ async fn established_term(host: &Host, local: &LocalShard) -> Result<u64, Propos
             .ok_or(ProposeError::NotLeader { leader: None }),
         Err(ReadError::NotLeader { leader }) => Err(ProposeError::NotLeader { leader }),
         Err(error) => Err(ProposeError::Stopped(error.to_string())),
-    }
-}
-
-/// Proposes a batch; without a leader once more after the election, which this replica may have won: a client that was
-/// sent here during a transfer comes before the target leads.
-async fn propose(local: &LocalShard, batch: Bytes) -> Result<(Position, Response), ProposeError> {
-    match local.group.propose_data(batch.clone(), None).await {
-        Err(ProposeError::NotLeader { leader: None }) => {
-            Box::pin(local.group.wait_for_leader(ELECTION_WAIT)).await;
-            local.group.propose_data(batch, None).await
-        }
-        proposed => proposed,
     }
 }
 

@@ -1,0 +1,185 @@
+//! The check that all hosts understand a request.
+//!
+//! An older host ignores a field that it does not know, so a put with a TTL would store a key for ever. Such a
+//! request is sent only once the cluster version that introduced the field is active: it never falls, and no
+//! older host can be a member. Hosts report it with every shard map, so the check usually costs no request.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use tonic::metadata::MetadataMap;
+
+use crate::{
+    client::Client,
+    cluster::Cluster,
+    error::{End, Failure, ReadError},
+    grpc::{ACTIVE_VERSION_HEADER, ANNOUNCED_VERSION_HEADER},
+    proto::{Action, Put, action::Act, mutation},
+    retry::Backoff,
+    seam::within,
+    setback::Refusal,
+};
+
+/// A part of the API that older releases lack.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Feature {
+    /// Puts with a TTL or an expiry time.
+    Ttl,
+    /// Atomic add.
+    Add,
+    /// Scans in descending order.
+    ReverseScan,
+    /// Counts of a range.
+    Count,
+    /// Snapshot tokens.
+    SnapshotToken,
+    /// Watches with consistent points.
+    ConsistentWatch,
+    /// Comparisons of a range.
+    RangeCompare,
+}
+
+impl Feature {
+    /// Every feature that this build knows, the oldest first.
+    pub const ALL: &[Self] = &[
+        Self::Ttl,
+        Self::Add,
+        Self::ReverseScan,
+        Self::Count,
+        Self::SnapshotToken,
+        Self::ConsistentWatch,
+        Self::RangeCompare,
+    ];
+
+    /// Its name in errors and in the `Features` call of plain gRPC.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Ttl => "ttl",
+            Self::Add => "add",
+            Self::ReverseScan => "reverse_scan",
+            Self::Count => "count",
+            Self::SnapshotToken => "snapshot_token",
+            Self::ConsistentWatch => "consistent_watch",
+            Self::RangeCompare => "range_compare",
+        }
+    }
+
+    /// A feature that a mutation rests on. The SDK checks it before sending, and a host before proposing.
+    #[must_use]
+    pub fn needed_by(op: &mutation::Op) -> Option<Self> {
+        match op {
+            mutation::Op::Put(put) => Self::of_put(put),
+            mutation::Op::Transaction(transaction) => transaction.feature(),
+            mutation::Op::Step(step) => Self::of_actions(&step.part()?.writes),
+            _ => None,
+        }
+    }
+
+    fn of_actions(actions: &[Action]) -> Option<Self> {
+        actions.iter().find_map(|action| match &action.act {
+            Some(Act::Put(put)) => Self::of_put(put),
+            _ => None,
+        })
+    }
+
+    fn of_put(put: &Put) -> Option<Self> {
+        let expires = put.ttl_ms > 0 || put.expires_at_ms > 0;
+        put.add.map(|_| Self::Add).or(expires.then_some(Self::Ttl))
+    }
+
+    /// The cluster version that introduced it.
+    #[must_use]
+    pub fn cluster_version(self) -> u32 {
+        7
+    }
+}
+
+impl crate::proto::Transaction {
+    /// See [`Feature::needed_by`].
+    #[must_use]
+    pub fn feature(&self) -> Option<Feature> {
+        Feature::of_actions(&self.then).or_else(|| Feature::of_actions(&self.otherwise))
+    }
+}
+
+/// The highest cluster versions that any host has reported. Hosts before release 0.4 report none.
+#[derive(Default)]
+pub(crate) struct ReportedVersions {
+    active: AtomicU32,
+    announced: AtomicU32,
+}
+
+impl ReportedVersions {
+    /// Reads the metadata of a shard map from this client's own cluster.
+    pub(crate) fn record(&self, metadata: &MetadataMap) {
+        for (name, highest) in [
+            (ACTIVE_VERSION_HEADER, &self.active),
+            (ANNOUNCED_VERSION_HEADER, &self.announced),
+        ] {
+            let version = metadata
+                .get(name)
+                .and_then(|text| text.to_str().ok()?.parse().ok());
+            highest.fetch_max(version.unwrap_or(0), Ordering::Relaxed);
+        }
+    }
+}
+
+impl Cluster {
+    /// Whether the feature is known to be active. Sends no request, so it suits a choice between two protocols.
+    pub(crate) fn has(&self, feature: Feature) -> bool {
+        self.versions.active.load(Ordering::Relaxed) >= feature.cluster_version()
+    }
+
+    /// Fails as incompatible unless all hosts understand the feature.
+    pub(crate) async fn require(
+        &self,
+        feature: Feature,
+        timeout: std::time::Duration,
+    ) -> Result<(), Failure> {
+        if self.has(feature) {
+            return Ok(());
+        }
+        let asking = Box::pin(self.ask_for(feature));
+        let (end, advice) = match within(&self.shared.config.clock, timeout, asking).await {
+            Ok(true) => return Ok(()),
+            Ok(false) => (End::Refused(Refusal::Incompatible), "finish the upgrade"),
+            Err(_) => (End::Deadline, "no host has confirmed it"),
+        };
+        let (name, version) = (feature.name(), feature.cluster_version());
+        Err(Failure {
+            end,
+            attempts: 1,
+            cause: format!("`{name}` needs cluster version {version}: {advice}"),
+        })
+    }
+
+    /// Waits while the version is only announced, which is also all that a host knows just after a restart.
+    async fn ask_for(&self, feature: Feature) -> bool {
+        let mut backoff = Backoff::new(&self.shared);
+        loop {
+            let is_answered = self.refresh(self.routes.table().fetched).await.is_ok();
+            let is_announced = self.versions.announced.load(Ordering::Relaxed) >= feature.cluster_version();
+            if self.has(feature) || (is_answered && !is_announced) {
+                return self.has(feature);
+            }
+            self.shared.config.clock.sleep(backoff.next()).await;
+        }
+    }
+}
+
+impl Client {
+    /// Whether all hosts understand a feature. Until they do, calls that need it fail as incompatible.
+    pub async fn supports(&self, feature: Feature) -> Result<bool, ReadError> {
+        match self.require(feature).await {
+            Ok(()) => Ok(true),
+            Err(failure) if failure.end == End::Refused(Refusal::Incompatible) => Ok(false),
+            Err(failure) => Err(failure.into()),
+        }
+    }
+
+    /// Must precede every request whose meaning rests on the feature.
+    pub(crate) async fn require(&self, feature: Feature) -> Result<(), Failure> {
+        self.cluster.require(feature, self.deadline()).await
+    }
+}

@@ -1,0 +1,29 @@
+//! Add.
+
+use client::proto::{self as wire, mutation, reply};
+
+use crate::backend::Call;
+use crate::error::{CallError, InvalidRequest};
+use crate::proto::{AddRequest, AddResponse};
+use crate::{range, request_id};
+
+pub(crate) async fn add(call: Call, request: AddRequest) -> Result<AddResponse, CallError> {
+    let op = mutation::Op::Put(request.to_wire()?);
+    let id = request_id::of(&call, &request.request_id, &request).await?;
+    let (revision, reply::Result::Mutation(result)) = call.client().execute(op, id).await? else {
+        return Err(CallError::UnexpectedResult);
+    };
+    let value = result.sum.ok_or(CallError::UnexpectedResult)?;
+    Ok(AddResponse { value, revision })
+}
+
+impl AddRequest {
+    pub(crate) fn to_wire(&self) -> Result<wire::Put, InvalidRequest> {
+        Ok(wire::Put {
+            key: range::key(&self.key)?,
+            add: Some(self.delta),
+            ttl_ms: self.ttl_ms,
+            ..wire::Put::default()
+        })
+    }
+}

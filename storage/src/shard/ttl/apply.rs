@@ -1,0 +1,82 @@
+//! How entries set deadlines and delete overdue keys.
+
+use super::{Expiry, Stamp};
+use crate::shard::command::Put;
+use crate::shard::intents::Part;
+use crate::shard::machine::State;
+use crate::shard::store::ShardStore;
+
+/// The longest TTL: a hundred years.
+pub const TTL_MS_MAX: u64 = 36_525 * 24 * 60 * 60 * 1_000;
+/// Keys that one entry deletes. They share a revision, which a watch receives whole.
+const EXPIRED_MAX: usize = 1_000;
+/// Overdue keys that one entry examines, locked ones included.
+const EXAMINED_MAX: usize = 8 * EXPIRED_MAX;
+/// A key that is overdue by more takes no new locks, or overlapping transactions could keep it for ever.
+const STARVED_MS: u64 = 5_000;
+/// Such keys that a prepare is compared with. Each of the others becomes one of the oldest in turn.
+const STARVED_MAX: usize = 16;
+
+/// What a replica needs to time a shard's expiring keys.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ExpiryStatus {
+    /// Changes with every entry that sets the clock.
+    pub ticks: u64,
+    /// The time from the last such entry until a key is overdue.
+    pub due_in_ms: u64,
+}
+
+impl ShardStore {
+    /// `None` if no key expires.
+    pub fn expiry_status(&self) -> Option<ExpiryStatus> {
+        let state = &self.shared.read().state;
+        Some(ExpiryStatus {
+            ticks: state.ttl_clock.ticks,
+            due_in_ms: state.expiries.due_in_ms()?,
+        })
+    }
+}
+
+impl State {
+    pub(in crate::shard) fn apply_stamp(&mut self, stamp: &Stamp, term: u64) {
+        self.expiries.advance(self.ttl_clock.tick(stamp, term));
+        if stamp.lifts_lease_limit {
+            self.limits.lift_default_of_leases();
+        }
+    }
+
+    pub(in crate::shard) fn expiry_of(&self, put: &Put) -> Option<Expiry> {
+        let now_ms = self.ttl_clock.unix_ms;
+        let (ttl_ms, unix_ms) = match (put.ttl_ms, put.expires_at_ms) {
+            (0, 0) => return None,
+            (0, unix_ms) => (unix_ms.saturating_sub(now_ms), unix_ms),
+            (ttl_ms, _) => (ttl_ms, now_ms.saturating_add(ttl_ms)),
+        };
+        Some(Expiry {
+            deadline_ms: self.expiries.now_ms(&put.key).saturating_add(ttl_ms),
+            unix_ms,
+        })
+    }
+
+    /// Deletes overdue keys that no transaction has locked. False if there were none.
+    pub(in crate::shard) fn expire_keys(&mut self) -> bool {
+        let overdue = self.expiries.overdue(0).take(EXAMINED_MAX);
+        let keys = Vec::from_iter(
+            overdue
+                .filter(|key| !self.blocks_write(key))
+                .take(EXPIRED_MAX)
+                .cloned(),
+        );
+        let revision = self.revision + 1;
+        for key in &keys {
+            self.remove_at(revision, key);
+        }
+        !keys.is_empty()
+    }
+
+    pub(in crate::shard) fn touches_starved_key(&self, part: &Part) -> bool {
+        let footprint = std::cell::LazyCell::new(|| part.footprint());
+        let mut starved = self.expiries.overdue(STARVED_MS).take(STARVED_MAX);
+        starved.any(|key| footprint.spans().any(|span| span.contains(key)))
+    }
+}
