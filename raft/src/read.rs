@@ -68,6 +68,11 @@ impl Group {
         self.confirm(age.min(self.env().context.awake_for())).await
     }
 
+    /// Whether this replica believes that it leads, and has applied the entries of all earlier leaders.
+    pub fn is_established_leader(&self) -> bool {
+        !self.is_withdrawn() && Claim::of(self.id().0, self.registered()).is_some()
+    }
+
     /// Seeded bug B3: the lease outlives the election timeout by far, so that another leader may stand beside it.
     async fn trusts_an_old_lease(&self) -> bool {
         let age = self.raft_host().options().election_max * 8;

@@ -7,9 +7,11 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
+use tokio::sync::oneshot;
 
 use super::budget::Budget;
 use super::commit::step;
+use super::revisions::{Applied, Wait};
 use super::spans::rest_from;
 use crate::client::{Client, misread};
 use crate::error::{Failure, MutationError};
@@ -44,40 +46,52 @@ impl<'a> Prepared<'a> {
         }
     }
 
-    /// The transaction has committed.
-    pub(super) fn finish(self) {
-        self.start(StepStatus::Committed);
+    /// The transaction has committed. The receiver fails if the resolves are left to the hosts.
+    pub(super) fn finish(mut self, wait: Wait) -> oneshot::Receiver<Applied> {
+        let (sender, applied) = oneshot::channel();
+        let job = self.take().map(|(budget, id, ranges)| -> Job {
+            Box::pin(async move {
+                drop(sender.send(apply_all(&budget, &id, ranges, wait).await?));
+                forget(&budget, &id).await
+            })
+        });
+        self.start(job);
+        applied
     }
 
-    pub(super) fn abort(self) {
-        self.start(StepStatus::Aborted);
+    pub(super) fn abort(mut self) {
+        let job = self.abort_job();
+        self.start(job);
     }
 
     /// The first poll queues the resolves ahead of the caller's next request, which would meet their locks.
-    fn start(mut self, outcome: StepStatus) {
-        if let Some(mut job) = self.job(outcome)
+    fn start(self, job: Option<Job>) {
+        if let Some(mut job) = job
             && (&mut job).now_or_never().is_none()
         {
             self.client.detach(job);
         }
     }
 
-    fn job(&mut self, outcome: StepStatus) -> Option<Job> {
-        let ranges = Some(std::mem::take(&mut self.ranges)).filter(|ranges| !ranges.is_empty())?;
-        let (budget, id) = (self.client.cleanup_budget(), self.id.clone());
+    fn abort_job(&mut self) -> Option<Job> {
+        let (budget, id, ranges) = self.take()?;
         Some(Box::pin(async move {
-            match outcome {
-                StepStatus::Committed => finish(&budget, &id, ranges).await,
-                _ => resolve_all(&budget, &id, ranges, outcome).await,
-            }
+            resolve_all(&budget, &id, ranges, StepStatus::Aborted, Wait::Commit)
+                .await
+                .map(drop)
         }))
+    }
+
+    fn take(&mut self) -> Option<(Budget, TxnId, Vec<KeyRange>)> {
+        let ranges = Some(std::mem::take(&mut self.ranges)).filter(|ranges| !ranges.is_empty())?;
+        Some((self.client.cleanup_budget(), self.id.clone(), ranges))
     }
 }
 
 impl Drop for Prepared<'_> {
     fn drop(&mut self) {
         if self.may_abort
-            && let Some(job) = self.job(StepStatus::Aborted)
+            && let Some(job) = self.abort_job()
         {
             self.client.detach(job);
         }
@@ -100,7 +114,10 @@ impl Client {
                 .await?
                 .result
             {
-                reply::Result::Step(decided) => Ok(resolve(&budget, &id, range, decided.status()).await?),
+                reply::Result::Step(decided) => {
+                    resolve(&budget, &id, range, decided.status(), Wait::Commit).await?;
+                    Ok(())
+                }
                 _ => Err(misread().into()),
             }
         })
@@ -112,14 +129,18 @@ impl Client {
         id: TxnId,
         others: Vec<KeyRange>,
     ) -> BoxFuture<'_, Result<(), MutationError>> {
-        Box::pin(async move { Ok(finish(&Budget::new(self), &id, others).await?) })
+        Box::pin(async move {
+            let budget = Budget::new(self);
+            apply_all(&budget, &id, others, Wait::Commit).await?;
+            Ok(forget(&budget, &id).await?)
+        })
     }
 
     pub(super) fn cleanup_budget(&self) -> Budget {
         Budget::new(&self.with_deadline(CLEANUP_DEADLINE))
     }
 
-    pub(super) fn detach(&self, job: Job) {
+    pub(crate) fn detach(&self, job: Job) {
         let running = self.cluster.coordinator.cleanups.subscribe();
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move {
@@ -135,12 +156,20 @@ impl Client {
     }
 }
 
-async fn finish(budget: &Budget, id: &TxnId, mut others: Vec<KeyRange>) -> Result<(), Failure> {
+async fn apply_all(
+    budget: &Budget,
+    id: &TxnId,
+    mut others: Vec<KeyRange>,
+    wait: Wait,
+) -> Result<Applied, Failure> {
     // Seeded bug B55: the record is forgotten after the first resolve.
     if seeded_bug::is_on("B55") {
         others.truncate(1);
     }
-    resolve_all(budget, id, others, StepStatus::Committed).await?;
+    resolve_all(budget, id, others, StepStatus::Committed, wait).await
+}
+
+async fn forget(budget: &Budget, id: &TxnId) -> Result<(), Failure> {
     let now = budget.client.config().clock.now();
     let now_ms = budget.client.shared().hints.latest_clock_ms(now).unwrap_or(0);
     budget
@@ -159,28 +188,39 @@ async fn resolve_all(
     id: &TxnId,
     ranges: Vec<KeyRange>,
     outcome: StepStatus,
-) -> Result<(), Failure> {
+    wait: Wait,
+) -> Result<Applied, Failure> {
     let calls = Vec::from_iter(
         ranges
             .into_iter()
-            .map(|range| resolve(budget, id, range, outcome)),
+            .map(|range| resolve(budget, id, range, outcome, wait)),
     );
-    join_all(calls).await.into_iter().collect()
+    let applied: Result<Vec<_>, _> = join_all(calls).await.into_iter().collect();
+    Ok(applied?.into_iter().flatten().collect())
 }
 
 /// Resolves at every shard that holds a piece of the range by now.
-async fn resolve(budget: &Budget, id: &TxnId, range: KeyRange, outcome: StepStatus) -> Result<(), Failure> {
-    let mut rest = Some(range);
+async fn resolve(
+    budget: &Budget,
+    id: &TxnId,
+    range: KeyRange,
+    outcome: StepStatus,
+    wait: Wait,
+) -> Result<Applied, Failure> {
+    let (mut rest, mut applied) = (Some(range), Applied::new());
     while let Some(range) = rest {
         let answer = budget
             .send(step(
                 id,
                 &range.start,
-                0,
+                u64::from(wait == Wait::Revisions),
                 Kind::Resolve(outcome == StepStatus::Committed),
             ))
             .await?;
+        if matches!(answer.result, reply::Result::Step(done) if done.status() == StepStatus::Committed) {
+            applied.insert((answer.shard.id, answer.shard.generation), answer.revision);
+        }
         rest = rest_from(&range, &answer.shard.end);
     }
-    Ok(())
+    Ok(applied)
 }

@@ -15,9 +15,9 @@ use super::cleanup::Prepared;
 use super::cut::pass;
 use super::predict::Predictor;
 use super::renewal::Renewal;
+use super::revisions::{Revisions, Wait};
 use super::spans::{RangeMap, between, pieces, reads_by_shard, single, written_by};
 use super::tx::Attempt;
-use crate::dispatch::Answer;
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
 use crate::proto::action::Act;
@@ -46,16 +46,17 @@ pub(crate) struct Coordinator {
     pub(super) cleanups: watch::Sender<()>,
 }
 
-/// What the anchor's shard remembers of a transaction.
+/// What the anchor's shard remembers of a transaction, and what its caller waits for.
 #[derive(Default)]
 pub(super) struct Terms {
     /// A request id, and the anchor that all attempts with that id use.
     pub(super) request: Option<(Bytes, Bytes)>,
     pub(super) succeeded: bool,
+    pub(super) wait: Wait,
 }
 
 pub(super) struct Committed {
-    pub(super) revision: u64,
+    pub(super) revisions: Revisions,
     pub(super) succeeded: bool,
     /// The result of each write, by its first key; `None` if a shard answered from memory.
     pub(super) results: Option<BTreeMap<Bytes, ActionResult>>,
@@ -65,7 +66,7 @@ pub(super) struct Committed {
 pub(super) async fn commit(attempt: &Attempt, terms: Terms, gate: u64) -> Result<Option<Committed>, Failure> {
     let (budget, reads, writes) = (&attempt.budget, attempt.reads(), attempt.writes());
     let mut done = Committed {
-        revision: reads.iter().next().map_or(0, |(_, revision)| *revision),
+        revisions: Revisions::of_reads(&reads),
         succeeded: terms.succeeded,
         results: Some(BTreeMap::new()),
     };
@@ -116,10 +117,10 @@ pub(super) async fn commit(attempt: &Attempt, terms: Terms, gate: u64) -> Result
             return Err(explain(budget, &id.anchor, failure).await);
         }
     };
-    done.revision = answer.revision;
     match answer.result {
         reply::Result::Transaction(result) => {
-            prepared.finish();
+            done.revisions.applied = Some(prepared.finish(terms.wait));
+            done.revisions.note_commit(&id.anchor, &own, answer.revision);
             done.add(&own, result);
             Ok(Some(done))
         }
@@ -127,13 +128,10 @@ pub(super) async fn commit(attempt: &Attempt, terms: Terms, gate: u64) -> Result
             prepared.abort();
             cluster.coordinator.learn(&answer.shard, result.fence);
             (done.succeeded, done.results) = (result.succeeded, None);
+            done.revisions = Revisions::of_duplicate(&id.anchor, answer.revision);
             Ok((result.status() == StepStatus::Duplicate).then_some(done))
         }
-        _ => Err(Failure {
-            end: End::UnknownOutcome,
-            attempts: 1,
-            cause: "a commit was answered with another operation's result".to_owned(),
-        }),
+        _ => Err(Failure::misanswered()),
     }
 }
 
@@ -150,11 +148,11 @@ async fn prepare(
         .map(|part| budget.send(step(id, &hull(part).start, gate, Kind::Prepare(part.clone()))));
     let calls = Vec::from_iter(calls);
     for (answer, part) in join_all(calls).await.into_iter().zip(parts) {
-        match answer {
-            Ok(Answer {
-                result: reply::Result::Transaction(result),
-                ..
-            }) => done.add(&part, result),
+        if let Ok(answer) = &answer {
+            done.revisions.note_prepare(&part, answer);
+        }
+        match answer.map(|answer| answer.result) {
+            Ok(reply::Result::Transaction(result)) => done.add(&part, result),
             Err(failure) if !failure.is_outcome_unknown() => {
                 return Err(explain(budget, &hull(&part).start, failure).await);
             }

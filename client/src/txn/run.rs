@@ -16,9 +16,11 @@ use super::error::TxError;
 use super::predict::Prediction;
 use super::queue::{Footprint, Place};
 use super::tx::{Attempt, Tx};
+use super::unchanged::are_unchanged;
 use crate::client::Client;
 use crate::error::{End, Failure};
 use crate::proto::Hold;
+use crate::setback::Refusal;
 
 /// A reader's attempts without a cut.
 const OPTIMISTIC_READS: u32 = 2;
@@ -56,7 +58,7 @@ impl Client {
     /// Runs `body` as a strictly serializable transaction over any keys, and commits its writes exactly once.
     ///
     /// After a conflict a clone of `body` runs again, until the deadline, so it should have no other effects.
-    /// An attempt that is going to conflict may read values of different moments; neither its result nor its
+    /// An attempt that is going to conflict may read outdated or inconsistent values; neither its result nor its
     /// [`TxError::abort`] is returned. Needs cluster version 5.
     ///
     /// ```no_run
@@ -86,6 +88,10 @@ impl Client {
                 Either::Right((failure, _)) => Err(failure.into()),
             };
             retries.end_prediction(&attempt);
+            if outcome.is_ok() {
+                let granted = self.grant_own(attempt.lease_uses()).await;
+                granted.map_err(TxError::Failed)?;
+            }
             let (is_final, result) = match outcome {
                 Ok(value) => (
                     retries
@@ -107,6 +113,16 @@ impl Client {
             }
         }
     }
+}
+
+/// A shard validates only its own reads before it refuses a write that the reads of other shards led to.
+async fn rests_on_outdated_reads(attempt: &Attempt, failure: &Failure) -> bool {
+    use Refusal::{NoLease, NotANumber, Overflow};
+    matches!(failure.end, End::Refused(NoLease | NotANumber | Overflow))
+        && matches!(
+            are_unchanged(attempt, &attempt.budget, &attempt.reads()).await,
+            Ok(false)
+        )
 }
 
 impl Retries {
@@ -162,6 +178,11 @@ impl Retries {
     /// The first attempt, or the next after a conflict.
     pub(super) fn begin(&mut self) -> BoxFuture<'_, Result<Arc<Attempt>, Failure>> {
         Box::pin(async move {
+            // A reader that has conflicted needs no validation after one confirmed read, or at a cut.
+            let is_reader = self
+                .latest
+                .as_ref()
+                .is_some_and(|(failed, _)| !failed.has_writes());
             let cut = match self.latest.take() {
                 Some((failed, left)) if !self.is_admitted => {
                     self.escalate(&failed, left.saturating_sub(self.budget.left()))
@@ -171,8 +192,8 @@ impl Retries {
             };
             self.attempts += 1;
             self.queued_attempts += u32::from(self.is_admitted);
-            let attempt = match std::mem::take(&mut self.is_admitted) || self.prediction.is_some() {
-                true => Attempt::queued(self.budget.clone(), cut, self.prediction.take()),
+            let attempt = match std::mem::take(&mut self.is_admitted) || !is_reader {
+                true => Attempt::unconfirmed(self.budget.clone(), cut, self.prediction.take()),
                 false => Attempt::new(self.budget.clone(), cut),
             };
             self.latest = Some((Arc::clone(&attempt), self.budget.left()));
@@ -193,7 +214,10 @@ impl Retries {
                 return Ok(None);
             }
             self.is_admitted = false;
-            let done = commit(attempt, terms, self.place.ticket()).await?;
+            let done = match commit(attempt, terms, self.place.ticket()).await {
+                Err(failure) if rests_on_outdated_reads(attempt, &failure).await => None,
+                done => done?,
+            };
             if attempt.has_writes() && done.as_ref().is_some_and(|done| done.results.is_some()) {
                 self.place.note_commit(|| attempt.footprint());
             }

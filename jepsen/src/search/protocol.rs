@@ -201,7 +201,7 @@ impl World {
             (Some(Commit(_) | Decide(())), OutcomeKind::Step(_)) => {
                 self.resolve(&id, Resolve(false), unresolved, covers_all)
             }
-            (Some(resolve @ Resolve(_)), OutcomeKind::Step(StepOutcome::Done)) => {
+            (Some(resolve @ Resolve(_)), OutcomeKind::Step(StepOutcome::Done | StepOutcome::Written)) => {
                 let end = self.shards.of(&key).range().end;
                 let rest = unresolved
                     .pop()

@@ -1,7 +1,10 @@
 //! Transactions and snapshots over shards. With eight shards, digits, capitals and small letters lie apart.
 
 mod contention;
+mod differential;
 mod equivalence;
 mod locks;
 mod requests;
+mod revisions;
+mod rounds;
 pub(crate) mod support;

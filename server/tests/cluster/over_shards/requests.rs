@@ -60,6 +60,21 @@ async fn a_transaction_sees_its_writes_and_no_phantom() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_that_outdated_reads_led_to_is_retried_and_not_refused() {
+    let cluster = Cluster::start(1, 8).await;
+    let client = cluster.client().await;
+    let guarded = client.run(async |tx| {
+        if tx.get("A").await?.is_none() {
+            client.put("A", "the lease has ended").await.unwrap();
+            tx.put_leased("a", "", 9);
+        }
+        tx.put("B", "");
+        Ok(())
+    });
+    guarded.await.unwrap();
+}
+
 /// The error of a transaction that also writes "0", which it must leave alone.
 async fn refusal(client: &Client, write: fn(&Tx)) -> String {
     let refused = client.run(async |tx| {

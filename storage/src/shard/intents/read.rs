@@ -91,6 +91,12 @@ impl ShardStore {
         (state.validity(reads), state.revision)
     }
 
+    /// Whether well-formed reads are outdated, whatever becomes of the locks.
+    pub fn has_changed(&self, reads: &[ReadSpan]) -> bool {
+        let state = &self.shared.read().state;
+        !reads.iter().all(|read| state.is_unchanged(read))
+    }
+
     /// Whether a read of the key has to wait. Ask before reading it: if a lock is taken in between, the value
     /// is still the one that the key had at that moment.
     pub fn is_write_locked(&self, key: &Bytes) -> bool {

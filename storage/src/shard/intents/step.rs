@@ -120,6 +120,8 @@ pub enum StepOutcome {
     Aborted,
     /// The part is resolved, or the record forgotten.
     Done,
+    /// This resolve applied a part, at the outcome's revision. Only the reply depends on that.
+    Written,
 }
 
 impl Step {
