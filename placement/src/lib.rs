@@ -28,6 +28,7 @@ mod aborts;
 mod adoption;
 mod apply;
 pub mod auth;
+mod backlog;
 mod check;
 mod codec;
 mod command;
@@ -66,6 +67,7 @@ mod version;
 
 pub use adoption::{FoundShard, Members, Unconfirmed};
 pub use apply::rebuild::{Era, Rebuild};
+pub use backlog::{Work, backlog};
 pub use check::{Invariant, Violation};
 pub use codec::{DecodeError, FORMAT_VERSION, decode, decode_state, encode, encode_state};
 pub use command::{Advance, Bootstrap, Command, NewHost, Partition, SHARDS_MAX};
@@ -105,7 +107,7 @@ pub use slots::MoveQueue;
 pub use splitting::{Boundary, SplitCause, Splitting, SplittingChange};
 pub use state::{Controller, ENDED_MAX, Placement, Route};
 pub use trust::{
-    GainTotals, Layout, MeasuredGain, POLICIES_MAX, REACTIVE_POLICY, Standing, TRIALS_MAX, TRUST_MOVES_MAX,
-    TrackRecord, Trial, Trust, TrustLimits, VERDICTS_MAX, Verdict,
+    GainTotals, Layout, MeasuredGain, POLICIES_MAX, REACTIVE_POLICY, SPREAD_POLICY, Standing, TRIALS_MAX,
+    TRUST_MOVES_MAX, TrackRecord, Trial, Trust, TrustLimits, VERDICTS_MAX, Verdict,
 };
 pub use version::{ClusterVersion, Versions};

@@ -633,10 +633,18 @@ impl Migration {
         self.kind.moves_home() && self.state != MigrationState::Proposed && !self.state.is_terminal()
     }
 
-    /// How long the new replica must keep up. One sample does for a standby, on which no quorum depends.
+    /// How long the new replica must keep up. One sample does for a standby, on which no quorum depends. For a
+    /// small copy the wait is most of the move, and would set the pace of a drain.
     pub(crate) fn catch_up_gap_ms(&self, limits: &Limits) -> u64 {
         match self.kind {
             MigrationKind::AddStandby => 0,
+            _ if self
+                .reasons
+                .copy_bytes
+                .is_some_and(|bytes| bytes <= crate::slots::SHARE_BYTES) =>
+            {
+                limits.catch_up_gap_ms / 4
+            }
             _ => limits.catch_up_gap_ms,
         }
     }

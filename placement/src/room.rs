@@ -12,12 +12,15 @@ use crate::migration::{AbortReason, Migration, MigrationState, Proposal, Proposa
 use crate::model::{Admission, Host, Shard};
 use crate::planner::PlacementView;
 use crate::rules::Origin;
+use crate::slots::MoveQueue;
 use crate::state::Placement;
 
 /// What the hosts can still take, after the copies that are planned or in progress.
 pub struct Room<'a> {
     placement: &'a Placement,
     readings: &'a Readings,
+    /// One accepting host for each pair of a zone and a region.
+    places: Vec<&'a Host>,
     replica_counts: BTreeMap<HostId, u32>,
     incoming_bytes: BTreeMap<HostId, u64>,
     incoming_index_bytes: BTreeMap<HostId, u64>,
@@ -50,7 +53,10 @@ impl<'a> Room<'a> {
         let overflowed = placement.migrations().values().filter(|migration| {
             migration.state == MigrationState::Aborted && migration.abort_reason == Some(AbortReason::NoRoom)
         });
+        let open = placement.hosts().values().filter(|host| host.accepts());
+        let places = BTreeMap::from_iter(open.map(|host| ((&host.zone, &host.region), host)));
         let mut room = Self {
+            places: places.into_values().collect(),
             placement,
             readings,
             replica_counts: placement.replica_counts(),
@@ -106,6 +112,15 @@ impl<'a> Room<'a> {
             proposal.reasons.copy_bytes = self.readings.shard_bytes.get(&proposal.shard).copied();
         }
         proposal
+    }
+
+    /// Sizes the proposals, and drops those for balance that cannot soon start.
+    pub fn startable(&self, proposals: impl IntoIterator<Item = Proposal>) -> Vec<Proposal> {
+        let mut queue = MoveQueue::of(self.placement);
+        let sized = proposals.into_iter().map(|proposal| self.sized(proposal));
+        sized
+            .filter(|proposal| proposal.origin != Origin::Balance || queue.admit(proposal))
+            .collect()
     }
 
     /// Whether an automatic move may bring a home to `host`.
@@ -178,6 +193,10 @@ impl<'a> Room<'a> {
     pub(crate) fn condition(&self, host: HostId) -> Condition {
         let logged = self.placement.host(host).map(|host| host.condition);
         self.reading(host).condition.max(logged.unwrap_or_default())
+    }
+
+    pub(crate) fn places(&self) -> &[&'a Host] {
+        &self.places
     }
 
     pub(crate) fn replica_counts(&self) -> &BTreeMap<HostId, u32> {

@@ -12,7 +12,7 @@ use crate::version::ClusterVersion;
 
 /// Outcomes of entries depend on these three, so a change needs a cluster version.
 pub(crate) const SHARES: u64 = 8;
-const SHARE_BYTES: u64 = 8 << 20;
+pub(crate) const SHARE_BYTES: u64 = 8 << 20;
 pub(crate) const DEFAULT_SLOTS: u32 = 2;
 
 /// The proposals that wait for slots. It admits as many as would fill the slots once more.

@@ -49,6 +49,9 @@ const FORECASTERS_MAX: usize = 8;
 /// The policy of moves that follow observed accesses. They are measured, but never suspended: they are what
 /// remains when forecasts fail. The log's dwell limits do not apply to them.
 pub const REACTIVE_POLICY: &str = "reactive";
+/// The policy of moves that even out hosts between windows. From cluster version 7 on, dwell does not apply to them:
+/// a cluster that triples must move two replicas of every shard.
+pub const SPREAD_POLICY: &str = "spread";
 
 /// By which rule an origin's policies keep their right to propose.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -18,6 +18,8 @@ use crate::model::{HostState, Shard};
 use crate::response::{Accepted, Refusal, Slot};
 use crate::rules::Origin;
 use crate::state::{About, Placement, Stamp};
+use crate::trust::SPREAD_POLICY;
+use crate::version::ClusterVersion;
 
 /// What a proposal comes to on the shard as it is.
 #[derive(Clone)]
@@ -51,7 +53,8 @@ impl Placement {
             self.check_shard_open(shard, proposal.origin)?;
         }
         self.check_target(shard, &target, proposal.basis, proposal.origin, &proposal.reasons)?;
-        if !self.is_reaction(&proposal.reasons.policy) {
+        let spreads = proposal.reasons.policy == SPREAD_POLICY && self.supports(ClusterVersion::ADOPTION);
+        if !spreads && !self.is_reaction(&proposal.reasons.policy) {
             self.check_dwell(shard, target.kind, proposal.origin)?;
         }
         if proposal.origin.is_speculative()
@@ -362,7 +365,12 @@ impl Placement {
     }
 
     /// Workload time: a shard that moved on a forecast stays for some windows before it moves on another.
-    fn check_dwell(&self, shard: &Shard, kind: MigrationKind, origin: Origin) -> Result<(), Refusal> {
+    pub(crate) fn check_dwell(
+        &self,
+        shard: &Shard,
+        kind: MigrationKind,
+        origin: Origin,
+    ) -> Result<(), Refusal> {
         let (last, dwell) = match kind {
             MigrationKind::Split | MigrationKind::Merge => return Ok(()),
             MigrationKind::Home | MigrationKind::Shift => (shard.home_window, self.limits.home_dwell_windows),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use crate::ids::HostId;
 use crate::model::HostAffinityScores;
 
+use super::affinities::SCORED_HOSTS_MAX;
 use super::forecast::ShardForecast;
 use super::input::PlanInput;
 use super::output::{MoveCause, MoveKind};
@@ -15,7 +16,13 @@ use super::topology::Topology;
 pub(super) fn host_scores(topology: &Topology, forecast: &ShardForecast) -> HostAffinityScores {
     let mut scores = BTreeMap::new();
     for (origin, share) in topology.numbered(forecast.shares.iter()) {
-        divide(&mut scores, share, topology.nearest_hosts(origin));
+        let hosts = topology.nearest_hosts(origin);
+        let scored = if topology.hosts.len() > SCORED_HOSTS_MAX {
+            &hosts[..1]
+        } else {
+            hosts
+        };
+        divide(&mut scores, share, scored);
     }
     HostAffinityScores(scores)
 }

@@ -5,6 +5,7 @@
 //! maximum; one that has more already keeps it until a move takes some away.
 
 use super::forecast::PPM;
+use super::ranking::Ranking;
 use super::topology::{HostIx, Problem};
 
 /// The load of every host, by number.
@@ -13,6 +14,7 @@ pub(super) struct Loads {
     bytes: Vec<u64>,
     accesses_max_milli: u64,
     bytes_max: Vec<u64>,
+    pub(super) ranking: Ranking,
 }
 
 impl Loads {
@@ -45,12 +47,17 @@ impl Loads {
                 host.capacity_bytes.min(share_bytes).min(measured)
             });
         let bytes_max = capacities.collect();
-        Self {
+        let mut loads = Self {
             accesses_milli,
             bytes,
             accesses_max_milli,
             bytes_max,
+            ranking: Ranking::of(&problem.topology),
+        };
+        for host in 0..hosts {
+            loads.ranking.update(host, loads.fullness_ppm(host));
         }
+        loads
     }
 
     /// Accesses that one host may serve in the window, in thousandths.
@@ -88,6 +95,7 @@ impl Loads {
     /// Stores `bytes` more at a host.
     pub(super) fn add_bytes(&mut self, host: HostIx, bytes: u64) {
         self.bytes[host] = self.bytes[host].saturating_add(bytes);
+        self.ranking.update(host, self.fullness_ppm(host));
     }
 }
 

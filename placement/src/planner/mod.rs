@@ -21,6 +21,7 @@
 //! mode reports them yet), and bytes still to be written by the shards.
 
 mod account;
+mod affinities;
 mod alternatives;
 mod cost;
 mod explain;
@@ -34,6 +35,7 @@ mod memory;
 mod output;
 mod prices;
 pub mod quorum;
+mod ranking;
 mod replicas;
 mod rtt;
 mod search;
@@ -42,6 +44,7 @@ mod solve;
 mod topology;
 
 pub use account::{Account, Place, account};
+pub use affinities::affinity_entries;
 pub use forecast::{Forecast, ForecastError, PPM, ShardForecast};
 pub use input::{
     HostView, Hysteresis, Mode, Objective, PlacementView, PlanCosts, PlanInput, PlanOptions, ReplicaView,

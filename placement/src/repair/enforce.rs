@@ -167,11 +167,15 @@ fn improve_fit(placement: &Placement, shard: &Shard, room: &Room) -> Option<Prop
         placement.misfit(shard, &shard.voter_hosts()),
     );
     let spreads =
-        rule.survive.is_none() && before != Misfit::default() && has_emptier_region(placement, shard);
+        rule.survive.is_none() && before != Misfit::default() && has_emptier_region(placement, shard, room);
     if !spreads && !rule.demands(before, Misfit::default()) {
         return None;
     }
     let steps = shard.voters().filter_map(|(from, _)| {
+        // With too few zones no shard fits, and each would search all hosts in every round.
+        let fits_better =
+            |host: HostId| placement.misfit(shard, &hosts_after(shard, Some(from), Some(host))) < before;
+        room.places().iter().find(|host| fits_better(host.id))?;
         let to = best_host(placement, shard, Some(from), room, Origin::Rule)?;
         let after = placement.misfit(shard, &hosts_after(shard, Some(from), Some(to)));
         (rule.demands(before, after) || spreads && after < before && after.is_within(before)).then_some((
@@ -189,7 +193,7 @@ fn improve_fit(placement: &Placement, shard: &Shard, room: &Room) -> Option<Prop
 }
 
 /// Whether a voter could move to a region that has fewer. Without a goal that is optional, and waits for all voters.
-fn has_emptier_region(placement: &Placement, shard: &Shard) -> bool {
+fn has_emptier_region(placement: &Placement, shard: &Shard, room: &Room) -> bool {
     let voters = shard.voter_hosts();
     let regions = Vec::from_iter(
         voters
@@ -198,8 +202,8 @@ fn has_emptier_region(placement: &Placement, shard: &Shard) -> bool {
     );
     let count = |region: &Region| regions.iter().filter(|other| **other == region).count();
     let most = regions.iter().copied().map(count).max().unwrap_or(0);
-    let mut hosts = placement.hosts().values();
-    placement.are_all_up(&voters) && hosts.any(|host| host.accepts() && count(&host.region) + 1 < most)
+    let mut hosts = room.places().iter();
+    placement.are_all_up(&voters) && hosts.any(|host| count(&host.region) + 1 < most)
 }
 
 fn bring_home(placement: &Placement, shard: &Shard, room: &Room) -> Option<ProposalKind> {

@@ -23,8 +23,14 @@ export function trialGain({ predicted_micros, measured_micros, windows }) {
 
 export function showBalancer(overview, topology) {
   const rows = overview.migrations.map((progress) => migration(progress, topology));
-  show("migrations", rows.length ? rows : note("No migrations yet."));
+  show("migrations", (overview.status.balancer?.backlog ?? []).map(backlog),
+    rows.length ? rows : note("No migrations yet."));
   show("model", forecaster(overview.status.balancer), trackRecord(overview.records), models(overview.models));
+}
+
+function backlog({ origin, moves, bytes: size, left_ms }) {
+  return el("p", badge("active", origin), ` ${count(moves, "move")} and ${bytes(size)} left`,
+    left_ms > 0 && `, about ${duration(left_ms * 1000)}`);
 }
 
 function migration({ status, reason, steps, trial, predicted_gain_micros }, topology) {

@@ -1,9 +1,49 @@
 //! The balancer's part of `admin status`.
 
-use client::proto::BalancerStatus;
+use std::time::Duration;
+
+use client::proto::{Backlog, BalancerStatus};
 use serde_json::{Value, json};
 
-use super::text::escaped;
+use super::admin::Operator;
+use super::text::{self, escaped};
+
+/// Other commands only add remarks from the status, and do not wait long for it.
+const REMARK_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl Operator<'_> {
+    /// Empty if it is not known.
+    pub(super) async fn balancer_status(&self) -> BalancerStatus {
+        let reply = tokio::time::timeout(REMARK_TIMEOUT, self.calls.status()).await;
+        reply
+            .ok()
+            .and_then(|reply| reply.ok()?.balancer)
+            .unwrap_or_default()
+    }
+
+    /// What is left of all repairs and drains, as a line of progress.
+    pub(super) async fn departure_backlog(&self) -> Option<String> {
+        let mut status = self.balancer_status().await;
+        status.backlog.retain(|left| left.origin != "balance");
+        (!status.backlog.is_empty()).then(|| backlog_text(Some(&status)))
+    }
+}
+
+/// What is left of repair, drain and balance.
+pub(super) fn backlog_text(status: Option<&BalancerStatus>) -> String {
+    let part = |left: &Backlog| {
+        let time = left.left_ms.map_or("no estimate yet".to_owned(), |ms| {
+            format!("about {}", text::length(Duration::from_millis(ms)))
+        });
+        let (origin, moves) = (escaped(left.origin.as_bytes()), text::counted(left.moves, "move"));
+        format!("{origin}: {moves}, {}, {time}", text::bytes(left.bytes))
+    };
+    match status.map(|status| &status.backlog[..]) {
+        None => "not known to this host".to_owned(),
+        Some([]) => "none".to_owned(),
+        Some(backlog) => Vec::from_iter(backlog.iter().map(part)).join("; "),
+    }
+}
 
 /// The policy, its forecaster, and why that one is in charge.
 pub(super) fn balancer_text(status: Option<&BalancerStatus>) -> String {
@@ -24,11 +64,15 @@ pub(super) fn balancer_text(status: Option<&BalancerStatus>) -> String {
     escaped(text.as_bytes())
 }
 
-/// The same with the measured round trips.
+/// The same with the measured round trips and the backlog.
 pub(super) fn balancer_document(status: &BalancerStatus) -> Value {
     let pairs = status.round_trips.iter();
     let pairs = pairs.map(|pair| json!({ "from": pair.from, "to": pair.to, "micros": pair.micros }));
+    let backlog = status.backlog.iter().map(
+        |it| json!({ "origin": it.origin, "moves": it.moves, "bytes": it.bytes, "left_ms": it.left_ms }),
+    );
     json!({
+        "backlog": backlog.collect::<Vec<_>>(),
         "policy": (!status.policy.is_empty()).then_some(&status.policy),
         "forecaster": (!status.forecaster.is_empty()).then_some(&status.forecaster),
         "reason": status.reason,

@@ -138,6 +138,9 @@ impl Operator<'_> {
                         && let Some(line) = followed.news(&reply)
                     {
                         writeln!(progress, "{line}")?;
+                        if let Some(backlog) = self.departure_backlog().await {
+                            writeln!(progress, "  {backlog}")?;
+                        }
                         progress.flush()?;
                     }
                     followed.last = Some(reply);

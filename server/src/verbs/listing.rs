@@ -13,7 +13,7 @@ use client::proto::{
 use serde_json::{Value, json};
 
 use super::{
-    balancer::{balancer_document, balancer_text},
+    balancer::{backlog_text, balancer_document, balancer_text},
     departure::{counts, host_state},
     documents,
     explain::{explained_document, explained_text, planned_document, planned_text},
@@ -221,6 +221,7 @@ fn status_text(status: &StatusReply, limits: Option<&PlacementLimits>) -> String
         ),
         ("policy", balancer_text(status.balancer.as_ref())),
         ("active migrations", status.migrations_active.to_string()),
+        ("moves left", backlog_text(status.balancer.as_ref())),
         ("paused", paused),
     ])
 }
@@ -468,6 +469,7 @@ mod tests {
             r" shards             8, 3 led by this host",
             r" policy             not known to this host",
             r" active migrations  0",
+            r" moves left         not known to this host",
             r" paused             not known to this host",
         ]
         .join("\n");

@@ -4,22 +4,30 @@
 //! bytes, and the two cannot pull in opposite directions. Homes are weighed the same way, by accesses. A move must
 //! leave its destination clearly lighter than its source was.
 
+use std::collections::BTreeSet;
+
+use super::goals::Goals;
 use super::layout::{Layouts, replaced};
+use crate::backlog::Work;
+use crate::ids::Zone;
 use crate::planner::homes::standing;
 use crate::planner::loads::Loads;
+use crate::planner::ranking::Ranking;
 use crate::planner::solve::Move;
 use crate::planner::topology::{HostIx, Problem};
 use crate::planner::{MoveCause, MoveKind};
 
 /// Below this size, shards are balanced by number alone.
 const SHARD_BYTES_MIN: u128 = 1 << 20;
-/// The same for accesses over the horizon, in thousandths.
+/// The same for accesses, per second or else over the horizon, in thousandths.
 const ACCESSES_MILLI_MIN: u128 = 100_000;
 const STORAGE_SLACK_PERCENT: u128 = 5;
 /// Wider, since accesses fluctuate.
 const ACCESS_SLACK_PERCENT: u128 = 20;
+/// For measured rates. It keeps a host with seven homes within one home of the others.
+const RATE_SLACK_PERCENT: u128 = 10;
 /// A quorum may become this much slower for balance: about the difference between zones of one region.
-const QUORUM_SLACK_MICROS: u32 = 2_000;
+pub(super) const QUORUM_SLACK_MICROS: u32 = 2_000;
 
 /// The weight on each host, and the part of a shard's weight that is the same for all.
 struct Scale {
@@ -31,10 +39,23 @@ struct Scale {
 pub(super) struct Balance {
     storage: Scale,
     accesses: Scale,
+    capacities: Vec<u128>,
+    /// Each host's part of the storage, by its capacity.
+    fair: Vec<u128>,
+    ranking: Ranking,
+}
+
+/// The hosts between which replicas may move.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pairs {
+    /// From above the fair part to below it, so that nothing is copied twice.
+    AcrossMean,
+    /// Rules and latency can keep whole zones on one side of the mean.
+    Any,
 }
 
 impl Balance {
-    pub(super) fn of(problem: &Problem, shards: &[Layouts]) -> Self {
+    pub(super) fn of(problem: &Problem, shards: &[Layouts], goals: &Goals) -> Self {
         let scale = |size: fn(&Layouts) -> u128, min: u128| Scale {
             hosts: vec![0; problem.topology.hosts.len()],
             base: (shards.iter().map(size).sum::<u128>() / shards.len().max(1) as u128).max(min),
@@ -44,12 +65,67 @@ impl Balance {
             scale(accesses_milli, ACCESSES_MILLI_MIN),
         );
         for layouts in shards {
-            accesses.hosts[layouts.shard.home] += accesses.base + accesses_milli(layouts);
+            let next_home = goals
+                .homes
+                .get(&layouts.shard.id)
+                .and_then(|host| problem.topology.host(*host));
+            accesses.hosts[next_home.unwrap_or(layouts.shard.home)] +=
+                accesses.base + accesses_milli(layouts);
             for host in &layouts.shard.occupied {
                 storage.hosts[*host] += storage.base + bytes(layouts);
             }
         }
-        Self { storage, accesses }
+        let capacities = problem
+            .topology
+            .hosts
+            .iter()
+            .map(|(_, host)| host.capacity_bytes.max(1).into());
+        let (capacities, ranking) = (capacities.collect(), Ranking::of(&problem.topology));
+        Self {
+            storage,
+            accesses,
+            capacities,
+            fair: Vec::new(),
+            ranking,
+        }
+    }
+
+    /// Must follow [`Balance::anticipate`], and precede [`Balance::move_replica`].
+    pub(super) fn rank_hosts(&mut self, problem: &Problem) {
+        let open = (0..self.capacities.len()).filter(|host| problem.topology.hosts[*host].1.accepts());
+        let stored: u128 = open.clone().map(|host| self.storage.hosts[host]).sum();
+        let capacity: u128 = open.clone().map(|host| self.capacities[host]).sum();
+        self.fair = self
+            .capacities
+            .iter()
+            .map(|own| stored.saturating_mul(*own) / capacity.max(1))
+            .collect();
+        open.for_each(|host| self.rank(host));
+    }
+
+    fn rank(&mut self, host: HostIx) {
+        self.ranking.update(host, self.fullness(host, self.storage.base));
+    }
+
+    fn fullness(&self, host: HostIx, more: u128) -> u128 {
+        ((self.storage.hosts[host] + more) << 40) / self.capacities[host]
+    }
+
+    /// Estimates the copies that will follow these, until their sources or their destinations have a fair part.
+    pub(super) fn further_copies(&self, copies: &[[HostIx; 2]], mean_bytes: u64) -> Work {
+        let ends = |end: usize| BTreeSet::from_iter(copies.iter().map(|copy| copy[end])).into_iter();
+        let (held, weight) = (&self.storage.hosts, self.storage.base + u128::from(mean_bytes));
+        let excess: u128 = ends(0)
+            .map(|host| held[host].saturating_sub(self.fair[host]) / weight)
+            .sum();
+        let lack: u128 = ends(1)
+            .map(|host| self.fair[host].saturating_sub(held[host]) / weight)
+            .sum();
+        let moves = excess.min(lack) as u64;
+        Work {
+            moves,
+            bytes: moves.saturating_mul(mean_bytes),
+        }
     }
 
     /// Moves a voter from a full host to an emptier one, relative to their capacities.
@@ -57,30 +133,32 @@ impl Balance {
         &self,
         layouts: &Layouts,
         loads: &Loads,
+        pairs: Pairs,
+        slower: &BTreeSet<Zone>,
         has_slot: impl Fn(HostIx) -> bool,
     ) -> Option<Move> {
         if layouts.copy_gate().is_some() {
             return None;
         }
         let (shard, weight) = (layouts.shard, self.storage.base + bytes(layouts));
-        let fullness = |host: HostIx, more: u128| {
-            ((self.storage.hosts[host] + more) << 40) / u128::from(layouts.host(host).capacity_bytes.max(1))
-        };
+        let fullness = |host: HostIx, more: u128| self.fullness(host, more);
+        let is_above_mean = |host: HostIx| self.storage.hosts[host] > self.fair[host];
         let mut sources = layouts.voters.clone();
         // A cordoned host keeps what it has.
-        sources.retain(|host| layouts.host(*host).accepts());
+        sources.retain(|host| layouts.host(*host).accepts() && (pairs == Pairs::Any || is_above_mean(*host)));
         sources.sort_by_key(|host| (*host == shard.home, std::cmp::Reverse(fullness(*host, 0))));
-        let is_free = |host: &HostIx| {
-            !shard.occupied.contains(host) && has_slot(*host) && layouts.exclusion(loads, *host).is_none()
+        let is_free = |host: HostIx| {
+            !shard.occupied.contains(&host) && has_slot(host) && layouts.exclusion(loads, host).is_none()
         };
-        let mut targets = Vec::from_iter((0..self.storage.hosts.len()).filter(is_free));
-        targets.sort_by_key(|host| fullness(*host, weight));
+        let mut targets = self.ranking.emptiest(0, is_free);
+        targets.retain(|host| pairs == Pairs::Any || !is_above_mean(*host));
+        targets.sort_by_key(|host| (fullness(*host, weight), *host));
         let mut pairs = sources
             .iter()
             .flat_map(|from| targets.iter().map(|to| (*from, *to)));
         let (from, to) = pairs.find(|&(from, to)| {
             is_clearly_less(fullness(to, weight), fullness(from, 0), STORAGE_SLACK_PERCENT)
-                && is_harmless_copy(layouts, from, to)
+                && is_harmless_copy(layouts, from, to, slower)
         })?;
         let kind = MoveKind::Replica {
             from: layouts.replica_on(from),
@@ -100,8 +178,9 @@ impl Balance {
             return None;
         }
         let served = &self.accesses.hosts;
+        let slack_percent = layouts.rate.map_or(ACCESS_SLACK_PERCENT, |_| RATE_SLACK_PERCENT);
         let relieves = |to: &HostIx| {
-            is_clearly_less(served[*to] + weight, served[from], ACCESS_SLACK_PERCENT)
+            is_clearly_less(served[*to] + weight, served[from], slack_percent)
                 && layouts.host(*to).region == layouts.host(from).region
                 && standing(layouts.problem, layouts.shard, layouts.host(*to), false).is_none()
                 && is_as_fast(layouts, *to, &layouts.voters)
@@ -147,33 +226,38 @@ impl Balance {
         if !matches!(planned.kind, MoveKind::RemoveStandby { .. }) {
             scale.hosts[planned.to] += scale.base + size;
         }
+        self.rank(planned.from);
+        self.rank(planned.to);
     }
 }
 
-fn is_clearly_less(after: u128, before: u128, slack_percent: u128) -> bool {
+pub(super) fn is_clearly_less(after: u128, before: u128, slack_percent: u128) -> bool {
     after * (100 + slack_percent) < before * 100
 }
 
-fn is_harmless_copy(layouts: &Layouts, from: HostIx, to: HostIx) -> bool {
+fn is_harmless_copy(layouts: &Layouts, from: HostIx, to: HostIx, slower: &BTreeSet<Zone>) -> bool {
     let (hosts, voters) = (&layouts.shard.occupied, replaced(&layouts.voters, from, to));
     if from == layouts.shard.home {
-        return layouts.fits(&voters) && is_harmless_handover(layouts, to, &voters);
+        return layouts.fits(&voters) && is_harmless_handover(layouts, to, &voters, slower);
     }
     layouts.fits(&voters)
         && is_as_fast(layouts, layouts.shard.home, &voters)
         && layouts.horizon_cost(&replaced(hosts, from, to)) <= layouts.horizon_cost(hosts) + layouts.rent()
 }
 
-/// The leading replica moves only within its region, and only if it is the one voter there. Otherwise the home can
-/// go to another voter first, which disturbs clients less.
-fn is_harmless_handover(layouts: &Layouts, to: HostIx, voters: &[HostIx]) -> bool {
+/// The leading replica moves only within its region, and only if no other voter there is as near to its clients.
+/// Otherwise the home can go to another voter first, which disturbs clients less.
+fn is_harmless_handover(layouts: &Layouts, to: HostIx, voters: &[HostIx], slower: &BTreeSet<Zone>) -> bool {
     let (home, hosts) = (layouts.shard.home, &layouts.shard.occupied);
-    let is_in_region = |host: &&HostIx| layouts.host(**host).region == layouts.host(home).region;
+    let is_as_near = |host: &&HostIx| {
+        layouts.host(**host).region == layouts.host(home).region
+            && !slower.contains(&layouts.host(**host).zone)
+    };
     let suits_horizon = || {
         let before = layouts.horizon_cost(hosts);
         layouts.horizon_cost(&replaced(hosts, home, to)) <= before + layouts.margin(before) / 2
     };
-    voters.iter().filter(is_in_region).eq([&to])
+    voters.iter().filter(is_as_near).eq([&to])
         && standing(layouts.problem, layouts.shard, layouts.host(to), false).is_none()
         && is_as_fast(layouts, to, voters)
         && suits_every_phase(layouts, to, voters)
@@ -204,6 +288,9 @@ fn bytes(layouts: &Layouts) -> u128 {
 }
 
 fn accesses_milli(layouts: &Layouts) -> u128 {
+    if let Some(rate) = layouts.rate {
+        return u128::from(rate.mean) * 1_000;
+    }
     layouts
         .phases
         .iter()

@@ -48,15 +48,12 @@ impl Layouts<'_> {
 
     /// The emptiest host of each zone that can take a replica.
     pub(super) fn free_hosts(&self, loads: &Loads) -> Vec<HostIx> {
-        let topology = &self.problem.topology;
-        let is_free =
-            |host: &HostIx| !self.shard.occupied.contains(host) && self.exclusion(loads, *host).is_none();
-        let mut hosts = Vec::from_iter((0..topology.hosts.len()).filter(is_free));
+        let is_free = |host| !self.shard.occupied.contains(&host) && self.exclusion(loads, host).is_none();
         // Shards take turns among hosts that are equally full.
-        let rotated = |host: HostIx| (host as u64 + self.shard.id.0) % topology.hosts.len() as u64;
-        hosts.sort_by_key(|host| (topology.zone_of(*host), loads.fullness_ppm(*host), rotated(*host)));
-        hosts.dedup_by_key(|host| topology.zone_of(*host));
-        hosts
+        let hosts = self.problem.topology.hosts.len();
+        loads
+            .ranking
+            .emptiest(hosts - self.shard.id.0 as usize % hosts, is_free)
     }
 
     /// The best voters for `home` if replicas could be added on `free` hosts.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::traffic::Traffic;
 use crate::fit::ShardRule;
 use crate::ids::{HostId, ShardId};
 use crate::intent::{Intent, Survival};
@@ -15,25 +16,40 @@ use crate::version::ClusterVersion;
 #[derive(Clone, Debug)]
 pub struct Goals<'a> {
     survive: Option<Survival>,
-    rules: BTreeMap<ShardId, ShardRule<'a>>,
+    pub(super) rules: BTreeMap<ShardId, ShardRule<'a>>,
     pub(super) standbys_max: usize,
     /// Copies that are queued or in progress, with their destinations.
     pub(super) copies: Vec<(ShardId, HostId)>,
     /// The source and the destination of those that are for balance.
     pub(super) balancing: BTreeMap<ShardId, [HostId; 2]>,
+    /// Where homes are on their way to.
+    pub(super) homes: BTreeMap<ShardId, HostId>,
+    pub(super) traffic: Option<&'a Traffic>,
+    /// Each host's accesses per second once those homes have arrived.
+    pub(super) served: BTreeMap<HostId, u64>,
 }
 
 impl<'a> Goals<'a> {
     /// The goals of a cluster.
     pub fn of(placement: &'a Placement) -> Self {
+        let rules = placement
+            .data_shards()
+            .map(|shard| (shard.id, placement.rule_of(shard)));
+        Self {
+            rules: rules.collect(),
+            ..Self::without_shard_rules(placement)
+        }
+    }
+
+    pub(super) fn without_shard_rules(placement: &Placement) -> Self {
         let copying = placement
             .active_migrations()
             .filter(|migration| migration.kind.copies());
         Self {
-            survive: placement.intent().survive(),
-            rules: placement
-                .data_shards()
-                .map(|shard| (shard.id, placement.rule_of(shard)))
+            homes: placement
+                .active_migrations()
+                .filter(|m| m.kind.moves_home() || m.take_home)
+                .filter_map(|m| Some((m.shard, m.dst?.host)))
                 .collect(),
             standbys_max: match placement.supports(ClusterVersion::STANDBYS) {
                 true => placement.intent().standbys_max() as usize,
@@ -47,6 +63,7 @@ impl<'a> Goals<'a> {
             copies: copying
                 .filter_map(|migration| Some((migration.shard, migration.dst?.host)))
                 .collect(),
+            ..Self::surviving(placement.intent().survive())
         }
     }
 
@@ -58,6 +75,9 @@ impl<'a> Goals<'a> {
             standbys_max: Intent::default().standbys_max() as usize,
             balancing: BTreeMap::new(),
             copies: Vec::new(),
+            homes: BTreeMap::new(),
+            traffic: None,
+            served: BTreeMap::new(),
         }
     }
 

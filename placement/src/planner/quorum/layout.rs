@@ -1,6 +1,7 @@
 //! The layouts that one shard can have under its rule, and what they cost.
 
 use super::solve::QuorumInput;
+use super::traffic::Rate;
 use crate::fit::{Misfit, ShardRule};
 use crate::ids::{HostId, ReplicaId};
 use crate::model::HostState;
@@ -24,6 +25,8 @@ pub(super) struct Layouts<'a> {
     pub(super) rule: ShardRule<'a>,
     pub(super) voters: Vec<HostIx>,
     pub(super) phases: Vec<Demand>,
+    /// `None` where hosts are not polled.
+    pub(super) rate: Option<Rate>,
     number: usize,
     writes_milli: Nanos,
     /// Of the present voters; no layout may be worse.
@@ -43,6 +46,7 @@ impl<'a> Layouts<'a> {
                 .iter()
                 .map(|phase| Demand::of(&problem.topology, input.plan.options, Some(phase)))
                 .collect(),
+            rate: input.goals.traffic.map(|traffic| traffic.of(shard.id)),
             number,
             writes_milli: phases.iter().map(|phase| Nanos::from(phase.writes_milli)).sum(),
             misfit: Misfit::default(),
@@ -59,6 +63,10 @@ impl<'a> Layouts<'a> {
 
     pub(super) fn host(&self, host: HostIx) -> &'a HostView {
         self.problem.topology.hosts[host].1
+    }
+
+    pub(super) fn per_s(&self) -> u64 {
+        self.rate.map_or(0, |rate| rate.latest)
     }
 
     pub(super) fn id_of(&self, host: HostIx) -> HostId {

@@ -9,7 +9,8 @@
 //! Each level needs a larger gain to make a move than another may give up to undo it, so a steady workload
 //! comes to rest. Repair, drain and enforcing rules are left to [`crate::repairs`].
 //!
-//! Between plans, [`react()`] follows the accesses that were observed.
+//! Between plans, [`react()`] follows the accesses that were observed, [`rebalance`] continues level 3, and
+//! [`relieve`] takes hot homes off busy hosts.
 
 mod balance;
 mod budget;
@@ -22,8 +23,11 @@ mod layout;
 mod nearest;
 mod phases;
 mod react;
+mod relief;
 mod solve;
+mod state_copy;
 mod targets;
+mod traffic;
 
 pub(super) use budget::MoveBudget;
 pub(super) use evidence::Evidence;
@@ -32,4 +36,7 @@ pub use goals::Goals;
 pub use nearest::nearest_voters;
 pub use phases::Phases;
 pub use react::{Observed, REACTION_INTERVAL_MS, pending_reactions, react, take_obstacles};
-pub use solve::{QuorumInput, plan, settle};
+pub use relief::relieve;
+pub use solve::{QuorumInput, plan, rebalance, settle};
+pub use state_copy::{Conditions, PlacementCopy};
+pub use traffic::Traffic;

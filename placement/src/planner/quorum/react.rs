@@ -185,7 +185,9 @@ impl Reaction<'_> {
         }
         let mut due = self.weigh(layouts.targets(&draft.loads));
         self.evidence.is_due = !due.is_empty();
-        due.retain(|(target, tally)| self.has_waited(target, tally));
+        due.retain(|(target, tally)| {
+            self.has_waited(target, tally) && draft.overload(layouts, target.home).is_none()
+        });
         if layouts.shard.view.busy {
             let is_far = |(target, _): &(Target, Tally)| layouts.is_far(layouts.shard.home, target.home);
             self.evidence.is_held_up =

@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::balance::Balance;
+use super::balance::{Balance, Pairs};
 use super::goals::Goals;
 use super::layout::Layouts;
 use super::phases::Phases;
+use crate::backlog::Work;
 use crate::planner::cost::{Nanos, micros};
 use crate::planner::loads::Loads;
 use crate::planner::memory::Regret;
@@ -14,6 +15,7 @@ use crate::planner::solve::{Move, keep_one_each};
 use crate::planner::topology::{HostIx, Problem};
 use crate::planner::{
     Blocked, Constraint, Hysteresis, Mode, MoveKind, PlacementView, Plan, PlanInput, PlanMemory, PlanOptions,
+    PlannedMove,
 };
 use crate::rules::{Limits, Origin};
 
@@ -21,6 +23,8 @@ use crate::rules::{Limits, Origin};
 const QUEUED_PER_SLOT: u32 = 16;
 /// The first window is partial, and an idle shard cannot be told from a busy one before a whole one has passed.
 const WINDOWS_BEFORE_BALANCE: u64 = 2;
+/// A cluster with this much data does not wait for them, and relies on the polls alone.
+const EARLY_BALANCE_BYTES: u64 = 64 << 20;
 
 /// All that a plan depends on beside the planner's memory.
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +51,39 @@ pub fn plan(input: &QuorumInput, previous: &PlanMemory) -> Plan {
         draft.balance();
     }
     draft.finish()
+}
+
+/// The next moves for balance alone, to be proposed as [`crate::SPREAD_POLICY`], and an estimate of all that are
+/// not yet proposed.
+pub fn rebalance(input: &QuorumInput, memory: &PlanMemory) -> (Vec<PlannedMove>, Work) {
+    let shards = &input.plan.placement.shards;
+    let bytes: u64 = shards.values().map(|shard| shard.bytes).sum();
+    let is_early = input.phases.windows() < WINDOWS_BEFORE_BALANCE && bytes < EARLY_BALANCE_BYTES;
+    if is_early || input.plan.options.mode == Mode::Homes {
+        return Default::default();
+    }
+    let problem = Problem::of(input.plan);
+    let mut draft = Draft::new(&problem, input, memory);
+    let memory = &mut draft.plan.memory;
+    draft.open.retain(|number| {
+        !memory
+            .shard(problem.shards[*number].id)
+            .evidence
+            .overrules_forecasts()
+    });
+    // A new controller does not know yet which shards are hot, or where their clients are.
+    draft
+        .open
+        .retain(|number| draft.shards[*number].rate.is_none_or(|rate| rate.is_settled));
+    let copies = draft.balance();
+    let mut left = draft
+        .balance
+        .further_copies(&copies, bytes / shards.len().max(1) as u64);
+    for planned in &draft.plan.proposals {
+        let is_copy = matches!(planned.kind, MoveKind::Replica { .. });
+        left.add(1, if is_copy { shards[&planned.shard].bytes } else { 0 });
+    }
+    (draft.plan.proposals, left)
 }
 
 /// One round towards the steady state of a forecast, without hysteresis. A shard gets all of its replicas before
@@ -79,6 +116,8 @@ pub(super) struct Draft<'a> {
     /// Shards that have no move yet, and wait for none.
     open: BTreeSet<usize>,
     pub(super) loads: Loads,
+    /// Accesses per second by host, with the moves so far.
+    pub(super) served: Vec<u64>,
     homes_left: u32,
     copies_left: u32,
     inbound: BTreeMap<HostIx, u32>,
@@ -101,10 +140,16 @@ impl<'a> Draft<'a> {
             goals: input.goals,
             open: (0..shards.len()).collect(),
             loads: Loads::of(problem),
+            served: problem
+                .topology
+                .hosts
+                .iter()
+                .map(|(id, _)| input.goals.served.get(id).copied().unwrap_or(0))
+                .collect(),
             homes_left: input.plan.options.home_moves_max,
             copies_left: input.plan.options.replica_moves_max,
             inbound: BTreeMap::new(),
-            balance: Balance::of(problem, &shards),
+            balance: Balance::of(problem, &shards, input.goals),
             shards,
             cost,
             plan: Plan {
@@ -129,7 +174,7 @@ impl<'a> Draft<'a> {
     pub(super) fn count_omitted(&mut self, all: &PlacementView) {
         let (problem, goals) = (self.problem, self.goals);
         let is_omitted = |id| !problem.input.placement.shards.contains_key(id);
-        for (id, shard) in all.shards.iter().filter(|(id, _)| is_omitted(*id)) {
+        for (_, shard) in all.shards.iter().filter(|(id, _)| is_omitted(*id)) {
             for host in shard
                 .replicas
                 .values()
@@ -137,8 +182,9 @@ impl<'a> Draft<'a> {
             {
                 self.loads.add_bytes(host, shard.bytes);
             }
-            let copy = goals.copies.iter().find(|(of, _)| of == id);
-            if let Some(host) = copy.and_then(|(_, host)| problem.topology.host(*host)) {
+        }
+        for (id, host) in goals.copies.iter().filter(|(id, _)| is_omitted(id)) {
+            if let Some((shard, host)) = all.shards.get(id).zip(problem.topology.host(*host)) {
                 self.reserve(host, shard.bytes);
             }
         }
@@ -167,12 +213,12 @@ impl<'a> Draft<'a> {
         self.homes_left = u32::try_from(budget).unwrap_or(u32::MAX);
         for planned in wanted {
             let layouts = &self.shards[planned.shard];
-            if self.homes_left == 0 {
+            if let Some(constraint) = self.shortage(&planned).or(self.overload(layouts, planned.to)) {
                 self.plan.blocked.push(Blocked {
                     shard: layouts.shard.id,
                     to: Some(layouts.id_of(planned.to)),
                     gain_micros: planned.gain_micros,
-                    constraint: Constraint::MovesLimit,
+                    constraint,
                 });
                 continue;
             }
@@ -208,7 +254,7 @@ impl<'a> Draft<'a> {
             if let Some(step) = expansion.step.filter(|_| expansion.place.constraint.is_none()) {
                 // Even if it must wait: the first replica of a group saves nothing, and would be removed again.
                 self.open.remove(&number);
-                expansion.place.constraint = self.shortage(&step);
+                expansion.place.constraint = self.shortage(&step).or(self.overload_by(&step));
                 if expansion.place.constraint.is_none() {
                     self.add(step);
                 }
@@ -227,10 +273,11 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn balance(&mut self) {
+    /// Returns the source and the destination of each copy that it adds.
+    fn balance(&mut self) -> Vec<[HostIx; 2]> {
         // Other copies are more urgent, and may be the first of several steps.
         if self.goals.copies.len() > self.goals.balancing.len() {
-            return;
+            return Vec::new();
         }
         for layouts in &self.shards {
             if let Some(hosts) = self.goals.balancing.get(&layouts.shard.id)
@@ -239,24 +286,60 @@ impl<'a> Draft<'a> {
                 self.balance.anticipate(layouts, from, to);
             }
         }
+        self.balance.rank_hosts(self.problem);
+        // Without polls there is one plan in a window, which must do all that it can.
+        let direct = self
+            .goals
+            .traffic
+            .map(|_| self.balance_between(Pairs::AcrossMean));
+        direct
+            .filter(|copies| !copies.is_empty())
+            .unwrap_or_else(|| self.balance_between(Pairs::Any))
+    }
+
+    fn balance_between(&mut self, pairs: Pairs) -> Vec<[HostIx; 2]> {
+        let mut copies = Vec::new();
         for number in self.open.clone() {
             let layouts = &self.shards[number];
-            if self.plan.memory.shard(layouts.shard.id).evidence.is_moving {
+            let evidence = &self.plan.memory.shard(layouts.shard.id).evidence;
+            if evidence.is_moving {
                 continue;
             }
-            let replica = self
-                .balance
-                .move_replica(layouts, &self.loads, |host| self.has_slot(host));
+            let slower = evidence.slower.clone();
+            let would_last = |step: &Move| {
+                (step.from != layouts.shard.home || !slower.contains(&layouts.host(step.to).zone))
+                    && self.overload_by(step).is_none()
+            };
+            let replica = || {
+                self.balance
+                    .move_replica(layouts, &self.loads, pairs, &slower, |host| self.has_slot(host))
+            };
             // Homes send the copies, so spreading them first adds senders.
             let home = self.balance.move_home(layouts).filter(|_| self.homes_left > 0);
-            let slower = &self.plan.memory.shard(layouts.shard.id).evidence.slower;
-            let would_last = |step: &Move| {
-                step.from != layouts.shard.home || !slower.contains(&layouts.host(step.to).zone)
-            };
-            if let Some(planned) = home.filter(would_last).or(replica.filter(would_last)) {
+            if let Some(planned) = home.filter(would_last).or_else(|| replica().filter(would_last)) {
+                copies.extend(is_copy(&planned).then_some([planned.from, planned.to]));
                 self.add(planned);
             }
         }
+        copies
+    }
+
+    /// Keeps a home from going to a nearby host that [`super::relieve`] would take it from again.
+    pub(super) fn overload(&self, layouts: &Layouts, to: HostIx) -> Option<Constraint> {
+        let (traffic, from, per_s) = (self.goals.traffic?, layouts.shard.home, layouts.per_s());
+        let overloads = per_s > 0
+            && from != to
+            && !layouts.is_far(from, to)
+            && traffic.is_nearly_lopsided(self.served[to] + per_s, self.served[from].saturating_sub(per_s))
+            // Relief leaves a shard that has a host nearly to itself.
+            && self.served[to] > per_s / 8;
+        let max_milli = (traffic.busy_per_s / 2).saturating_mul(self.problem.input.costs.window_ms);
+        overloads.then_some(Constraint::Accesses { max_milli })
+    }
+
+    fn overload_by(&self, step: &Move) -> Option<Constraint> {
+        self.overload(&self.shards[step.shard], step.to)
+            .filter(|_| takes_home(step))
     }
 
     /// The space or the limit that a step would exceed.
@@ -286,6 +369,14 @@ impl<'a> Draft<'a> {
             self.copies_left -= 1;
         }
         self.homes_left -= u32::from(moves_home(step));
+        if takes_home(step) {
+            let (from, per_s) = (
+                self.problem.shards[step.shard].home,
+                self.shards[step.shard].per_s(),
+            );
+            self.served[from] = self.served[from].saturating_sub(per_s);
+            self.served[step.to] += per_s;
+        }
     }
 
     fn add(&mut self, planned: Move) {
@@ -309,6 +400,10 @@ impl<'a> Draft<'a> {
 
 fn is_copy(planned: &Move) -> bool {
     matches!(planned.kind, MoveKind::Replica { .. } | MoveKind::AddStandby)
+}
+
+fn takes_home(planned: &Move) -> bool {
+    moves_home(planned) || matches!(planned.kind, MoveKind::Replica { take_home: true, .. })
 }
 
 fn moves_home(planned: &Move) -> bool {

@@ -5,21 +5,22 @@
 //! proposed through the placement log with its reasons, where limits, rules and epochs are checked again. A new
 //! controller starts its forecaster from the configured history and from the windows that were collected before.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::MutexGuard;
+use std::collections::BTreeSet;
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use client::proto::{CloseWindowReply, PlanOutcome};
 use futures_util::future::join_all;
 use ml::{Forecaster, WindowLength};
-use placement::planner::quorum::{self, Goals, Phases, QuorumInput};
+use placement::planner::quorum::{self, Conditions, Phases, PlacementCopy, QuorumInput};
 use placement::planner::{
-    Forecast, Mode, MoveKind, PlacementView, Plan, PlanCosts, PlanInput, PlanMemory, PlanOptions, PlannedMove,
+    Forecast, Mode, MoveKind, Plan, PlanCosts, PlanMemory, PlanOptions, PlannedMove, affinity_entries,
 };
 use placement::{
-    ClusterVersion, Command, Host, HostAffinityScores, HostId, HostState, MigrationState, Proposal,
-    ProposalKind, Reasons, Room, ShardId, WindowId, Zone,
+    ClusterVersion, Command, HostId, HostState, MigrationState, Proposal, ProposalKind, Reasons, Room,
+    WindowId, Work, Zone,
 };
+use tokio::sync::OwnedMutexGuard;
 
 use super::forecast::{self, PolicyError};
 use super::learning::{PolicyForecaster, Sources};
@@ -67,15 +68,18 @@ pub(crate) struct Balancer {
 pub(super) struct Planning {
     /// The policy in force, or the configured one while that is starting.
     pub(super) policy: Option<PolicyName>,
-    pub(super) memory: PlanMemory,
+    /// The moves that balance will still propose.
+    pub(super) unproposed: Work,
     /// The share of reads by lease in the last window that had reads.
     lease_reads_ppm: Option<u32>,
 }
 
-impl Planning {
-    fn restart(&mut self, policy: Option<PolicyName>) {
-        (self.policy, self.memory) = (policy, PlanMemory::default());
-    }
+/// What the end of a window leads to.
+struct WindowPlan {
+    policy: PolicyName,
+    model: String,
+    proposals: Vec<Proposal>,
+    affinities: Vec<Command>,
 }
 
 impl Controller {
@@ -122,16 +126,16 @@ impl Controller {
         open: WindowId,
         replicas: bool,
     ) -> Result<PlanOutcome, BalanceError> {
-        let mut balancer = self.balancer.lock().await;
+        let mut balancer = self.balancer.clone().lock_owned().await;
         let Some(policy) = policy else {
             *balancer = Balancer::default();
-            self.planning().restart(None);
+            self.restart_planning(None).await;
             return Ok(PlanOutcome::default());
         };
         let (sources, forecaster) = self.load_forecaster(policy, open).await?;
         // The first forecast must not undo the reactions that were made while it was loading.
         if balancer.policy.is_some() || self.planning().policy != Some(policy) {
-            self.planning().restart(Some(policy));
+            self.restart_planning(Some(policy)).await;
         }
         *balancer = Balancer {
             policy: Some(policy),
@@ -151,16 +155,27 @@ impl Controller {
             model,
             ..PlanOutcome::default()
         };
+        let balancer = Arc::new(balancer);
         let proposals = match forecast {
             Some(forecast) if replicas => {
                 self.settle(&balancer, policy, &forecast, &mut outcome).await?;
                 return Ok(outcome);
             }
-            Some(forecast) => self.plan(&balancer, policy, &forecast, open, Mode::Homes)?,
+            Some(forecast) => {
+                let balancer = balancer.clone();
+                self.off_runtime(move |this| this.plan(&balancer, policy, &forecast, open, Mode::Homes))
+                    .await?
+            }
             None => self.spread_by_number(self.logged_window(open)),
         };
         self.carry_through(&mut outcome, proposals, HOMES_SETTLE).await;
         Ok(outcome)
+    }
+
+    async fn restart_planning(&self, policy: Option<PolicyName>) {
+        self.off_runtime(|this| *lock(&this.memory) = PlanMemory::default())
+            .await;
+        self.planning().policy = policy;
     }
 
     /// Ends a window and places the next one.
@@ -169,7 +184,7 @@ impl Controller {
         window: WindowId,
         settle: Duration,
     ) -> Result<CloseWindowReply, BalanceError> {
-        let mut balancer = self.balancer.lock().await;
+        let mut balancer = self.balancer.clone().lock_owned().await;
         let logged = self.logged_window(window);
         let open = self.local.machine.state().window();
         if logged < open {
@@ -198,31 +213,26 @@ impl Controller {
         if let Err(error) = self.renew_forecaster(&mut balancer, window).await {
             tracing::warn!(%error, "what forecasts stays as it is, and is renewed once that can be read");
         }
-        let next = WindowId(window.0 + 1);
-        let mut outcome = PlanOutcome::default();
-        if let (Some(policy), Some(forecaster)) = (balancer.policy, balancer.forecaster.as_mut()) {
-            if !self.host.keeps_windows() {
-                self.inherit_histories(forecaster.as_mut());
-            }
-            forecaster.observe(&counts);
-            let (model, forecast) = (forecaster.name().to_owned(), forecaster.forecast(next));
+        let (next, mut outcome) = (WindowId(window.0 + 1), PlanOutcome::default());
+        let planning =
+            move |this: &Self| (this.plan_window(&mut balancer, next, &counts, &counted), balancer);
+        // The balancer stays locked until the plan is carried out.
+        let (planned, _balancer) = self.off_runtime(planning).await;
+        if let Some(WindowPlan {
+            policy,
+            model,
+            mut proposals,
+            affinities,
+        }) = planned?
+        {
             self.retrain_if_due(policy, &model, windows);
-            let is_shadowed = self
-                .local
-                .machine
-                .state()
-                .is_shadowed(placement::Origin::Model, policy.as_str());
-            if !is_shadowed && !self.only_reacts(policy, &model) {
-                self.anticipate_reads(&forecast);
-            }
-            let mut proposals = match forecast::follows_windows(policy) {
-                true => self.plan(&balancer, policy, &forecast, next, self.mode())?,
-                false => Vec::new(),
-            };
-            proposals.extend(self.react_to_window(&counted, next)?);
-            let recording = self.record_affinities(&forecast, next, &counted);
             self.defer_upkeep(&mut proposals);
             outcome.model = model;
+            let recording = async {
+                for entry in &affinities {
+                    self.write(entry).await;
+                }
+            };
             tokio::join!(recording, self.carry_through(&mut outcome, proposals, settle));
         }
         Ok(CloseWindowReply {
@@ -230,6 +240,57 @@ impl Controller {
             local_accesses,
             outcome: Some(outcome),
         })
+    }
+
+    /// Learns from the window that has ended and plans the `next`; `None` without a forecaster.
+    fn plan_window(
+        &self,
+        balancer: &mut Balancer,
+        next: WindowId,
+        counts: &ml::WindowCounts,
+        counted: &ClusterWindow,
+    ) -> Result<Option<WindowPlan>, BalanceError> {
+        let (Some(policy), Some(forecaster)) = (balancer.policy, balancer.forecaster.as_mut()) else {
+            return Ok(None);
+        };
+        if !self.host.keeps_windows() {
+            self.inherit_histories(forecaster.as_mut());
+        }
+        forecaster.observe(counts);
+        let (model, forecast) = (forecaster.name().to_owned(), forecaster.forecast(next));
+        let is_shadowed = self
+            .local
+            .machine
+            .state()
+            .is_shadowed(placement::Origin::Model, policy.as_str());
+        if !is_shadowed && !self.only_reacts(policy, &model) {
+            self.anticipate_reads(&forecast);
+        }
+        let mut proposals = match forecast::follows_windows(policy) {
+            true => self.plan(balancer, policy, &forecast, next, self.mode())?,
+            false => Vec::new(),
+        };
+        match self.host.config().balancer.external_windows {
+            true => proposals.extend(self.react_to_window(counted, next)?),
+            false => proposals = self.startable(proposals),
+        }
+        let (view, accessed) = (
+            self.copy_placement().view,
+            Vec::from_iter(counted.shards.keys().copied()),
+        );
+        let affinities = affinity_entries(
+            &view,
+            &forecast,
+            &accessed,
+            self.logged_window(next),
+            self.clock.now_ms(),
+        );
+        Ok(Some(WindowPlan {
+            policy,
+            model,
+            proposals,
+            affinities,
+        }))
     }
 
     /// Without archived windows to recount, a new shard begins with its parent's history, and a shard that had
@@ -341,20 +402,21 @@ impl Controller {
     /// Plans and moves, round after round, until replicas and homes are where the forecast wants them.
     async fn settle(
         &self,
-        balancer: &Balancer,
+        balancer: &Arc<OwnedMutexGuard<Balancer>>,
         policy: PolicyName,
         forecast: &Forecast,
         outcome: &mut PlanOutcome,
     ) -> Result<(), BalanceError> {
         let started = tokio::time::Instant::now();
         while let Some(left) = REPLICAS_SETTLE.checked_sub(started.elapsed()) {
-            let planned = self.judge(
-                balancer,
-                policy,
-                forecast,
-                Mode::HomesAndReplicas,
-                |input, memory| quorum::settle(input, memory),
-            )?;
+            let (balancer, expected) = (balancer.clone(), forecast.clone());
+            let planning = move |this: &Self| {
+                let (copy, mode) = (this.copy_placement(), Mode::HomesAndReplicas);
+                this.judge(&copy, &balancer, policy, &expected, mode, |input, memory| {
+                    quorum::settle(input, memory)
+                })
+            };
+            let planned = self.off_runtime(planning).await?;
             let done = outcome.done;
             self.carry_through(outcome, self.proposals(&planned, policy, forecast.window), left)
                 .await;
@@ -374,7 +436,8 @@ impl Controller {
         window: WindowId,
         mode: Mode,
     ) -> Result<Vec<Proposal>, BalanceError> {
-        let planned = self.judge(balancer, policy, forecast, mode, |input, memory| {
+        let copy = self.copy_placement();
+        let planned = self.judge(&copy, balancer, policy, forecast, mode, |input, memory| {
             let mut planned = quorum::plan(input, memory);
             *memory = std::mem::take(&mut planned.memory);
             planned
@@ -382,9 +445,10 @@ impl Controller {
         Ok(self.proposals(&planned, policy, window))
     }
 
-    /// Judges the placement as it stands, under a forecast and with the policy's options and memory.
+    /// Judges a copy of the placement, under a forecast and with the policy's options and memory.
     pub(super) fn judge<T>(
         &self,
+        copy: &PlacementCopy,
         balancer: &Balancer,
         policy: PolicyName,
         forecast: &Forecast,
@@ -401,9 +465,9 @@ impl Controller {
             mode
         };
         let options = forecast::plan_options(policy, mode, self.lease_reads_ppm());
-        let mut planning = self.planning();
-        self.judge_with(&options, forecast, phases, |input| {
-            judge(input, &mut planning.memory)
+        let mut memory = lock(&self.memory);
+        self.judge_with(copy, &options, forecast, phases, |input| {
+            judge(input, &mut memory)
         })
     }
 
@@ -414,42 +478,41 @@ impl Controller {
             && self.reacts_by_default()
     }
 
-    /// Calls the planner on the placement as it stands.
+    /// Calls the planner. Only within [`Controller::off_runtime`].
     pub(super) fn judge_with<T>(
         &self,
+        copy: &PlacementCopy,
         options: &PlanOptions,
         forecast: &Forecast,
         phases: &Phases,
         judge: impl FnOnce(&QuorumInput<'_>) -> T,
     ) -> Result<T, BalanceError> {
-        let rtt = self.rtt()?;
-        let state = self.local.machine.state();
-        let mut view = PlacementView::of(
-            state.hosts(),
-            state.shards(),
-            state.active_migrations(),
-            &self.observer.shard_bytes(),
-        );
-        for shard in self.merging().into_iter().chain(self.splitting(&state)) {
-            view.shards.entry(shard).and_modify(|shard| shard.busy = true);
-        }
-        crate::host::Host::level_capacities(&state, &mut view);
-        Room::of(&state, &self.observer.readings()).restrict(&mut view);
-        let plan = PlanInput {
-            placement: &view,
+        let traffic = (!self.host.config().balancer.external_windows).then(|| self.traffic());
+        let conditions = Conditions {
             forecast,
-            replica_forecast: None,
-            rtt: &rtt,
-            rules: state.rules(),
-            limits: state.limits(),
+            phases,
+            traffic: traffic.as_deref(),
+            rtt: &self.rtt()?,
             costs: &PlanCosts::for_window(self.window_length().as_ms()),
             options,
         };
-        Ok(judge(&QuorumInput {
-            plan,
-            goals: &Goals::of(&state),
-            phases,
-        }))
+        Ok(copy.judge(conditions, judge))
+    }
+
+    /// The placement as it stands, limited to what may move and to the room that hosts have.
+    pub(super) fn copy_placement(&self) -> PlacementCopy {
+        let (bytes, readings) = (self.observer.shard_bytes(), self.observer.readings());
+        let state = self.local.machine.state();
+        let mut copy = PlacementCopy::of(&state, &bytes);
+        for shard in self.merging().into_iter().chain(self.splitting(&state)) {
+            copy.view
+                .shards
+                .entry(shard)
+                .and_modify(|shard| shard.busy = true);
+        }
+        crate::host::Host::level_capacities(&state, &mut copy.view);
+        Room::of(&state, &readings).restrict(&mut copy.view);
+        copy
     }
 
     pub(super) fn planning(&self) -> MutexGuard<'_, Planning> {
@@ -491,24 +554,6 @@ impl Controller {
         picked.collect()
     }
 
-    /// Keeps the host affinity scores of the shards that were accessed, for operators to see.
-    async fn record_affinities(&self, forecast: &Forecast, window: WindowId, counted: &ClusterWindow) {
-        let scores = {
-            let state = self.local.machine.state();
-            host_scores(forecast, state.hosts().values(), counted.shards.keys())
-        };
-        if !scores.is_empty() {
-            let window = self.logged_window(window);
-            let command = Command::RecordAffinities {
-                window,
-                model: forecast.model.clone(),
-                scores,
-                now_ms: self.clock.now_ms(),
-            };
-            write(&self.local, self.raft_term, &command).await;
-        }
-    }
-
     /// The number of a window in the placement log, where windows only rise. By the clock it is the window's own; a
     /// replay that is driven from outside may begin again at an earlier hour, so there its windows are counted.
     pub(super) fn logged_window(&self, window: WindowId) -> WindowId {
@@ -526,28 +571,4 @@ impl Controller {
 fn accesses_from(report: &WindowReport, zone: &Zone) -> u64 {
     let origins = report.shards.values().filter_map(|shard| shard.origins.get(zone));
     origins.map(|used| used.reads() + used.writes()).sum()
-}
-
-/// A zone's share goes to its hosts in equal parts; what comes from zones without a host goes to nobody.
-fn host_scores<'a>(
-    forecast: &Forecast,
-    hosts: impl Iterator<Item = &'a Host>,
-    shards: impl Iterator<Item = &'a ShardId>,
-) -> BTreeMap<ShardId, HostAffinityScores> {
-    let mut by_zone: BTreeMap<&Zone, Vec<HostId>> = BTreeMap::new();
-    for host in hosts.filter(|host| host.state != HostState::Removed) {
-        by_zone.entry(&host.zone).or_default().push(host.id);
-    }
-    let score = |shard: &ShardId| {
-        let shares = &forecast.shards.get(shard)?.shares;
-        let part = |host: &HostId| {
-            let (zone, hosts) = by_zone.iter().find(|(_, hosts)| hosts.contains(host))?;
-            Some(shares.of(zone) as f32 / hosts.len() as f32)
-        };
-        let hosts: Vec<HostId> = by_zone.values().flatten().copied().collect();
-        let parts: Vec<f32> = hosts.iter().map(|host| part(host).unwrap_or(0.0)).collect();
-        let whole = ml::shares_ppm(&parts)?;
-        Some((*shard, HostAffinityScores(hosts.into_iter().zip(whole).collect())))
-    };
-    shards.filter_map(score).collect()
 }

@@ -13,13 +13,14 @@ use ml::partition::{
 use placement::planner::RttMatrix;
 use placement::{KeyRange, Placement, Region, Shard, SplitCause, Splitting, Zone};
 
+use super::hot::part_min_per_s;
 use super::loads::{RangeLoad, RecentAccesses};
 use super::{Controller, lock};
 use crate::config::{HostConfig, ShardsConfig};
 use crate::profiler::{ClusterWindow, KeySample};
 
 /// Sampled accesses below which a shard is not halved. They must be from two windows or more.
-const SAMPLED_MIN: usize = 96;
+pub(super) const SAMPLED_MIN: usize = 96;
 /// The fewest windows that a boundary is judged by. The first of them may be incomplete.
 const WINDOWS_MIN: u64 = 2;
 
@@ -65,7 +66,7 @@ impl Controller {
         if self.host.config().balancer.external_windows {
             return;
         }
-        // A file that cannot be read has its own alarm. Splits by load go on without it.
+        // A file that cannot be read has its own alarm.
         let rtt = self.rtt().unwrap_or_default();
         let (reviewer, samples) = {
             let state = self.local.machine.state();
@@ -198,23 +199,12 @@ impl Reviewer {
         (cuts.collect(), saved_micros)
     }
 
-    /// One cut for load, or between zones where no cuts by region are made, at `scale` times the thresholds.
+    /// One cut between zones where no cuts by region are made, at `scale` times the threshold.
     fn halve(&self, load: &RangeLoad<'_>, scale: f64) -> Option<Cut> {
         let mut windows = load.sample.iter().map(|access| access.slot / SLOTS_PER_WINDOW);
         let first = windows.next()?;
         if load.sample.len() < SAMPLED_MIN || windows.all(|window| window == first) {
             return None;
-        }
-        let per_second = load.last_window * 1_000.0 / self.real_window_ms as f64;
-        let most = self.config.accesses_max_per_s;
-        if most > 0 && per_second > most as f64 * scale {
-            return by_load(&by_key(load)).map(|halves| Cut {
-                at: halves.at,
-                cause: SplitCause::Load,
-                reason: format!(
-                    "it is accessed {per_second:.0} times a second, and should be {most} times at most"
-                ),
-            });
         }
         let is_regional = self.by_affinity && self.zones.len() > 1;
         let gain_min = self
@@ -242,7 +232,9 @@ impl Reviewer {
             cut_pays(&load.sample, &upper.start, &costs, gain_min)
                 || cut_pays(&load.last_windows(WINDOWS_MIN), &upper.start, &costs, gain_min)
         };
-        self.gain_min().is_some_and(by_region) || self.halve(&load, 0.5).is_some()
+        let per_second = load.last_window * 1_000.0 / self.real_window_ms as f64;
+        let is_hot = per_second > part_min_per_s(&self.config) as f64 && by_load(&by_key(&load)).is_some();
+        is_hot || self.gain_min().is_some_and(by_region) || self.halve(&load, 0.5).is_some()
     }
 
     /// An origin's round trip to a region is that to its nearest zone.
@@ -312,7 +304,7 @@ mod tests {
                 splitting: Splitting::default(),
                 by_affinity: true,
                 config: ShardsConfig {
-                    accesses_max_per_s: 5_000,
+                    accesses_max_per_s: 200_000,
                     ..ShardsConfig::default()
                 },
                 window_ms: WINDOW_MS,
@@ -406,13 +398,9 @@ mod tests {
     }
 
     #[test]
-    fn load_splits_a_shard_once_and_keeps_it_apart_down_to_half_the_threshold() {
-        let (mut cluster, tenants) = (Cluster::new(), ["us1", "us1"]);
-        assert_eq!(cuts(cluster.run(1, 4_000, &tenants)), "");
-        assert_eq!(cuts(cluster.run(1, 6_000, &tenants)), "load 1/0");
-        assert_eq!(cuts(cluster.run(1, 0, &tenants)), "");
-        let mut cluster = cluster.with_starts(&["", "1/0"]);
-        assert_eq!(cuts(cluster.run(1, 6_000, &tenants)), "");
+    fn a_hot_range_stays_apart_down_to_half_the_load_that_splits_it() {
+        let (mut cluster, tenants) = (Cluster::new().with_starts(&["", "1/0"]), ["us1", "us1"]);
+        assert_eq!(cuts(cluster.run(2, 6_000, &tenants)), "");
         assert_eq!(cluster.run(1, 3_000, &tenants).needless.len(), 0);
         assert_eq!(cluster.run(1, 2_000, &tenants).needless.len(), 1);
     }

@@ -10,8 +10,8 @@ use placement::planner::quorum::{
 use placement::planner::{Account, Forecast, Mode, Plan, PlanMemory, PlanOptions};
 use placement::{ShardId, WindowId};
 
-use super::Controller;
 use super::balance::{BalanceError, Balancer};
+use super::{Controller, lock};
 use crate::config::PolicyName;
 
 /// What was judged, and by which policy; `None`: by none, so that no accesses are expected.
@@ -24,16 +24,12 @@ pub(crate) struct Outlook<T> {
 impl Controller {
     /// What would be proposed for the window that is open.
     pub(crate) async fn dry_run(&self, replicas: bool) -> Result<Outlook<Plan>, BalanceError> {
-        let balancer = self.balancer.lock().await;
         let mode = match replicas {
             true => Mode::HomesAndReplicas,
             false => self.mode(),
         };
-        self.look_ahead(&balancer, |policy, forecast| {
-            self.judge(&balancer, policy, forecast, mode, |input, memory| {
-                self.preview(input, memory)
-            })
-        })
+        self.look_ahead(mode, |this, input, memory| this.preview(input, memory))
+            .await
     }
 
     /// What a shard's places are worth, and what would be proposed; `None` for a shard that is not known, or whose home is
@@ -42,23 +38,25 @@ impl Controller {
         &self,
         shard: ShardId,
     ) -> Result<Outlook<Option<(Account, Plan)>>, BalanceError> {
-        let balancer = self.balancer.lock().await;
-        self.look_ahead(&balancer, |policy, forecast| {
-            // As the balancer plans; what replicas are worth elsewhere is told with the places.
-            self.judge(&balancer, policy, forecast, self.mode(), |input, memory| {
-                Some((account(input, memory, shard)?, self.preview(input, memory)))
-            })
+        // As the balancer plans; what replicas are worth elsewhere is told with the places.
+        self.look_ahead(self.mode(), move |this, input, memory| {
+            Some((account(input, memory, shard)?, this.preview(input, memory)))
         })
+        .await
     }
 
     /// What writes wait for their quorums, and what they would wait under the survival goal `zone`.
-    pub(crate) fn quorum_rounds(&self) -> Result<QuorumRounds, BalanceError> {
-        self.judge_with(
-            &PlanOptions::default(),
-            &Forecast::default(),
-            &Phases::default(),
-            quorum_rounds,
-        )
+    pub(crate) async fn quorum_rounds(&self) -> Result<QuorumRounds, BalanceError> {
+        self.off_runtime(|this| {
+            this.judge_with(
+                &this.copy_placement(),
+                &PlanOptions::default(),
+                &Forecast::default(),
+                &Phases::default(),
+                quorum_rounds,
+            )
+        })
+        .await
     }
 
     /// The next plan, and the reactions that a pause or a limit holds back.
@@ -72,10 +70,23 @@ impl Controller {
         planned
     }
 
-    fn look_ahead<T>(
+    async fn look_ahead<T: Send + 'static>(
+        &self,
+        mode: Mode,
+        judge: impl FnOnce(&Self, &QuorumInput<'_>, &PlanMemory) -> T + Send + 'static,
+    ) -> Result<Outlook<T>, BalanceError> {
+        let balancer = self.balancer.clone().lock_owned().await;
+        self.off_runtime(move |this| {
+            this.outlook(&balancer, mode, |input, memory| judge(this, input, memory))
+        })
+        .await
+    }
+
+    fn outlook<T>(
         &self,
         balancer: &Balancer,
-        judge: impl FnOnce(PolicyName, &Forecast) -> Result<T, BalanceError>,
+        mode: Mode,
+        judge: impl FnOnce(&QuorumInput<'_>, &mut PlanMemory) -> T,
     ) -> Result<Outlook<T>, BalanceError> {
         let window = self.next_window();
         let forecaster = balancer.forecaster.as_ref();
@@ -89,7 +100,7 @@ impl Controller {
         let by = policy.unwrap_or(PolicyName::StaticMajority);
         Ok(Outlook {
             policy,
-            judged: judge(by, &forecast)?,
+            judged: self.judge(&self.copy_placement(), balancer, by, &forecast, mode, judge)?,
             model: forecast.model,
         })
     }
@@ -97,6 +108,6 @@ impl Controller {
     /// The window that was planned last: until it ends, that is the one that a new plan would be for.
     fn next_window(&self) -> WindowId {
         let by_clock = WindowId(self.clock.now_ms() / self.host.config().profiler.real_window_ms());
-        self.planning().memory.window().unwrap_or(by_clock)
+        lock(&self.memory).window().unwrap_or(by_clock)
     }
 }

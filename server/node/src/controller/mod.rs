@@ -12,6 +12,7 @@
 mod act;
 mod adopt;
 mod audit;
+mod backlog;
 mod balance;
 mod batch;
 mod clock;
@@ -23,6 +24,8 @@ mod forecast;
 mod gains;
 mod geography;
 mod holders;
+mod hot;
+mod hot_cuts;
 mod keyspaces;
 mod learning;
 mod loads;
@@ -45,13 +48,16 @@ mod tend;
 mod upgrade;
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use placement::planner::PlanMemory;
+use placement::planner::quorum::Traffic;
 use placement::{Accepted, Command, ControllerTerm, MigrationId, Pacer, Response};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::host::{Host, LocalPlacement};
+use crate::sync::lock_unpoisoned as lock;
 pub(crate) use balance::{BalanceError, Balancer};
 use clock::LogClock;
 pub(crate) use explain::Outlook;
@@ -114,10 +120,6 @@ async fn write(local: &LocalPlacement, raft_term: u64, command: &Command) -> Opt
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// One term of control.
 #[derive(Clone)]
 pub(crate) struct Controller {
@@ -131,6 +133,10 @@ pub(crate) struct Controller {
     observer: Observer,
     balancer: Arc<tokio::sync::Mutex<Balancer>>,
     planning: Arc<Mutex<balance::Planning>>,
+    /// Held for a whole plan, so only within [`Controller::off_runtime`]. Take it before any other lock but the balancer's.
+    memory: Arc<Mutex<PlanMemory>>,
+    traffic: Arc<Mutex<Arc<Traffic>>>,
+    published: Arc<Mutex<status::Published>>,
     /// Take it before the placement state.
     leases: Arc<Mutex<placement::planner::leases::LeasePlanner>>,
     loads: Arc<Mutex<loads::RecentAccesses>>,
@@ -151,6 +157,7 @@ impl Controller {
     ) -> Self {
         let clock = LogClock::new(host.clock(), local.machine.state().now_ms());
         let observer = Observer::new(host.clone(), slot, clock.clone());
+        let traffic = Traffic::new(hot::busy_per_s(&host.config().shards));
         Self {
             host,
             local,
@@ -162,6 +169,9 @@ impl Controller {
             observer,
             balancer: Arc::default(),
             planning: Arc::default(),
+            memory: Arc::default(),
+            traffic: Arc::new(Mutex::new(Arc::new(traffic))),
+            published: Arc::default(),
             leases: Arc::default(),
             loads: Arc::default(),
             splits: Arc::default(),
@@ -170,6 +180,16 @@ impl Controller {
             models: Arc::default(),
             distances: Arc::default(),
         }
+    }
+
+    /// Runs a computation on the host's executor, where it delays no heartbeat.
+    async fn off_runtime<T: Send + 'static>(&self, job: impl FnOnce(&Self) -> T + Send + 'static) -> T {
+        let this = self.clone();
+        self.host.blocking(move || job(&this)).await
+    }
+
+    fn traffic(&self) -> Arc<Traffic> {
+        lock(&self.traffic).clone()
     }
 
     fn in_control(&self) -> bool {

@@ -221,6 +221,33 @@ impl Observer {
         }
     }
 
+    /// The shards whose reported replicas are not exactly those in the log. It takes one pass over the replicas,
+    /// where an observation of every shard would visit every host.
+    pub(super) fn differing(&self, state: &Placement) -> BTreeSet<ShardId> {
+        let (seen, mut shards) = (self.lock(), BTreeSet::new());
+        for host in seen.hosts.values() {
+            shards.extend(host.fenced.iter().map(|fenced| ShardId(fenced.shard_id)));
+            for (id, (_, view)) in &host.groups {
+                let Some(shard) = state.shard(*id) else { continue };
+                let mut reported = view.learners.iter().chain([&view.replica_id]);
+                shards.extend(
+                    reported
+                        .any(|it| !shard.replicas.contains_key(&ReplicaId(*it)))
+                        .then_some(*id),
+                );
+            }
+        }
+        for (id, shard) in state.shards() {
+            let running = |host| Some(ReplicaId(seen.hosts.get(&host)?.groups.get(id)?.1.replica_id));
+            let lacks = shard
+                .replicas
+                .iter()
+                .any(|(replica, at)| running(at.host) != Some(*replica));
+            shards.extend(lacks.then_some(*id));
+        }
+        shards
+    }
+
     pub(super) fn presence(&self, shard: ShardId, replica: ReplicaId, host: HostId) -> Presence {
         let seen = self.lock();
         let Some(known) = seen.hosts.get(&host).filter(|known| known.is_current()) else {

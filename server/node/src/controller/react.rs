@@ -4,22 +4,24 @@
 //! The rule always runs under the default policy. Under the others it stands in while their own moves are only recorded.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use placement::planner::leases::Served;
-use placement::planner::quorum::{self, Observed, Phases, REACTION_INTERVAL_MS};
+use placement::planner::quorum::{self, Observed, Phases, PlacementCopy, QuorumInput, REACTION_INTERVAL_MS};
 use placement::planner::{Counted, Forecast, PlannedMove};
 use placement::{
-    ClusterVersion, Command, HostId, HostState, Origin, Proposal, REACTIVE_POLICY, ReadRule, Shard, ShardId,
-    WindowId, Zone,
+    ClusterVersion, Command, HostId, HostState, MigrationId, Origin, Proposal, REACTIVE_POLICY, ReadRule,
+    Shard, ShardId, WindowId, Zone,
 };
 
 use super::balance::BalanceError;
-use super::{Controller, forecast, gains};
+use super::hot::HotShards;
+use super::{Controller, forecast, gains, lock};
 use crate::config::PolicyName;
-use crate::control::{AccessTotal, AccessTotalsRequest};
-use crate::profiler::ClusterWindow;
+use crate::control::{AccessTotal, AccessTotalsReply, AccessTotalsRequest};
+use crate::profiler::{ClusterWindow, KeySample};
 
 /// A host that takes longer has its accesses counted in a later round.
 const POLL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -88,6 +90,24 @@ impl Baseline {
     }
 }
 
+/// What one poll leaves for the next.
+#[derive(Default)]
+struct PollMemory {
+    baselines: BTreeMap<HostId, Baseline>,
+    /// This host's uptime at each host's last reply.
+    replied: BTreeMap<HostId, Duration>,
+    hot: HotShards,
+}
+
+/// The replies to one poll.
+#[derive(Default)]
+struct Poll {
+    served: Vec<Polled>,
+    /// The real time that each host's counts cover. It is longer after a missed poll.
+    spans_ms: BTreeMap<HostId, u64>,
+    samples: BTreeMap<ShardId, KeySample>,
+}
+
 impl Controller {
     /// Reacts by the clock, unless windows are driven from outside. Read leases are placed from the same polls.
     pub(super) async fn react(self) {
@@ -97,25 +117,42 @@ impl Controller {
         }
         let interval_ms = REACTION_INTERVAL_MS.min(profiler.real_window_ms() / ROUNDS_PER_WINDOW_MIN);
         let interval = Duration::from_millis(interval_ms).max(INTERVAL_MIN);
-        let (mut baselines, mut since_ms) = (BTreeMap::new(), self.workload_ms());
+        let (mut memory, mut since_ms) = (PollMemory::default(), self.workload_ms());
         let mut polled = self.host.uptime();
         loop {
-            let (served, now_ms) = (self.poll_accesses(&mut baselines).await, self.workload_ms());
+            let (poll, now_ms) = (self.poll_accesses(&mut memory).await, self.workload_ms());
             let observed = Observed {
                 now_ms,
                 span_ms: now_ms.saturating_sub(std::mem::replace(&mut since_ms, now_ms)),
-                shards: self.served_at_home(&served),
-            };
-            // An unusable file of distances has its own alarm.
-            let proposals = match config.external_windows {
-                true => Vec::new(),
-                false => self.reactions(&observed).unwrap_or_default(),
+                shards: self.served_at_home(&poll.served),
             };
             let span = self.host.uptime().saturating_sub(polled);
             polled += span;
-            let has_cancelled = self.cancel_obstacles().await;
+            let (
+                Poll {
+                    served,
+                    spans_ms,
+                    samples,
+                },
+                span_ms,
+            ) = (poll, span.as_millis() as u64);
+            let planning = move |this: &Self| {
+                let mut proposals = Vec::new();
+                if !this.host.config().balancer.external_windows {
+                    this.measure_traffic(&observed, &spans_ms, span_ms);
+                    this.split_hot(&mut memory.hot, samples);
+                    // An unusable file of distances has its own alarm.
+                    proposals = this.react_and_relieve(&observed).unwrap_or_default();
+                }
+                let mut planner = lock(&this.memory);
+                let obstacles = quorum::take_obstacles(&this.local.machine.state(), &mut planner);
+                (memory, proposals, obstacles)
+            };
+            let (proposals, obstacles);
+            (memory, proposals, obstacles) = self.off_runtime(planning).await;
+            let has_cancelled = self.cancel_obstacles(obstacles).await;
             let has_stepped = !self.propose_all(proposals).await.is_empty() || has_cancelled;
-            self.place_leases(&served, span.as_millis() as u64).await;
+            self.place_leases(&served, span_ms).await;
             tokio::time::sleep(if has_stepped {
                 interval.min(STEP_INTERVAL)
             } else {
@@ -125,15 +162,58 @@ impl Controller {
         }
     }
 
+    fn measure_traffic(&self, observed: &Observed, spans_ms: &BTreeMap<HostId, u64>, span_ms: u64) {
+        let traffic = self
+            .traffic()
+            .after(&self.local.machine.state(), span_ms, |shard| {
+                let accesses = observed
+                    .shards
+                    .get(&shard.id)
+                    .map_or(0, |it| it.reads + it.writes);
+                (accesses * 1_000).checked_div(*spans_ms.get(&shard.home_host()?)?)
+            });
+        *lock(&self.traffic) = Arc::new(traffic);
+    }
+
+    fn react_and_relieve(&self, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {
+        let mut copy = self.copy_placement();
+        let mut proposals = self.reactions(&copy, observed)?;
+        if self.may_spread() {
+            for proposal in &proposals {
+                copy.view
+                    .shards
+                    .entry(proposal.shard)
+                    .and_modify(|shard| shard.busy = true);
+            }
+            let (moves, window) = self.judge_observed(&copy.for_spreading(), quorum::relieve)?;
+            proposals.extend(self.spreading(&moves, window));
+        }
+        Ok(proposals)
+    }
+
+    /// Calls the planner without a forecast. Returns its moves and the open window.
+    fn judge_observed(
+        &self,
+        copy: &PlacementCopy,
+        judge: impl FnOnce(&QuorumInput<'_>) -> Vec<PlannedMove>,
+    ) -> Result<(Vec<PlannedMove>, WindowId), BalanceError> {
+        let window = self.local.machine.state().window();
+        let open = Forecast {
+            window,
+            ..Forecast::default()
+        };
+        let options = forecast::plan_options(PolicyName::BurnModel, self.mode(), self.lease_reads_ppm());
+        Ok((
+            self.judge_with(copy, &options, &open, &Phases::default(), judge)?,
+            window,
+        ))
+    }
+
     /// Cancels the copies for balance that reactions wait for. Returns whether there were any.
-    async fn cancel_obstacles(&self) -> bool {
+    async fn cancel_obstacles(&self, obstacles: Vec<MigrationId>) -> bool {
         let may_react = self
             .reacting_origin()
             .is_some_and(|origin| self.may_propose(origin));
-        let obstacles = {
-            let mut planning = self.planning();
-            quorum::take_obstacles(&self.local.machine.state(), &mut planning.memory)
-        };
         if !may_react || obstacles.is_empty() {
             return false;
         }
@@ -151,9 +231,6 @@ impl Controller {
         counted: &ClusterWindow,
         next: WindowId,
     ) -> Result<Vec<Proposal>, BalanceError> {
-        if !self.host.config().balancer.external_windows {
-            return Ok(Vec::new());
-        }
         let shards = counted.shards.keys();
         let observed = Observed {
             now_ms: self.window_length().start_ms(next),
@@ -162,23 +239,16 @@ impl Controller {
                 .map(|shard| (*shard, gains::accesses(counted, *shard)))
                 .collect(),
         };
-        self.reactions(&observed)
+        self.reactions(&self.copy_placement(), &observed)
     }
 
-    fn reactions(&self, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {
+    fn reactions(&self, copy: &PlacementCopy, observed: &Observed) -> Result<Vec<Proposal>, BalanceError> {
         let Some(origin) = self.reacting_origin() else {
-            self.planning().memory.forget_evidence();
+            lock(&self.memory).forget_evidence();
             return Ok(Vec::new());
         };
-        let window = self.local.machine.state().window();
-        let open = Forecast {
-            window,
-            ..Forecast::default()
-        };
-        let options = forecast::plan_options(PolicyName::BurnModel, self.mode(), self.lease_reads_ppm());
-        let mut planning = self.planning();
-        let moves = self.judge_with(&options, &open, &Phases::default(), |input| {
-            quorum::react(input, &mut planning.memory, observed)
+        let (moves, window) = self.judge_observed(copy, |input| {
+            quorum::react(input, &mut lock(&self.memory), observed)
         })?;
         if !self.may_propose(origin) {
             return Ok(Vec::new());
@@ -220,37 +290,57 @@ impl Controller {
         config.enabled && !config.external_windows && self.supports(ClusterVersion::LOCALITY)
     }
 
-    async fn poll_accesses(&self, baselines: &mut BTreeMap<HostId, Baseline>) -> Vec<Polled> {
+    async fn poll_accesses(&self, memory: &mut PollMemory) -> Poll {
+        let PollMemory {
+            baselines,
+            replied,
+            hot,
+        } = memory;
         let hosts: BTreeMap<HostId, String> = {
             let state = self.local.machine.state();
             let up = state.hosts().values().filter(|host| host.state == HostState::Up);
             up.map(|host| (host.id, host.address.clone())).collect()
         };
         baselines.retain(|host, _| hosts.contains_key(host));
+        replied.retain(|host, _| hosts.contains_key(host));
+        let now = self.host.uptime();
         let replies = join_all(
             hosts
                 .iter()
-                .map(|(host, address)| self.access_totals(*host, address)),
+                .map(|(host, address)| self.access_totals(*host, address, hot.on(*host))),
         )
         .await;
-        let mut served = Vec::new();
-        for (host, totals) in hosts.into_keys().zip(replies) {
-            if let Some(totals) = totals {
-                served.extend(baselines.entry(host).or_default().advance(host, totals));
+        let mut poll = Poll::default();
+        for (host, reply) in hosts.into_keys().zip(replies) {
+            let Some(reply) = reply else { continue };
+            poll.served
+                .extend(baselines.entry(host).or_default().advance(host, reply.totals));
+            if let Some(before) = replied.insert(host, now) {
+                poll.spans_ms
+                    .insert(host, now.saturating_sub(before).as_millis() as u64);
             }
+            // Release 0.3 sends none.
+            let samples = serde_json::from_slice::<Vec<(ShardId, KeySample)>>(&reply.samples);
+            poll.samples.extend(samples.unwrap_or_default());
         }
-        served
+        poll
     }
 
     /// `None` for a host that does not answer, or runs a release without this call.
-    async fn access_totals(&self, host: HostId, address: &str) -> Option<Vec<AccessTotal>> {
+    async fn access_totals(
+        &self,
+        host: HostId,
+        address: &str,
+        sample_shards: Vec<u64>,
+    ) -> Option<AccessTotalsReply> {
         let request = AccessTotalsRequest {
             cluster_id: self.host.cluster_id()?,
             to_host: host.0,
+            sample_shards,
         };
         let mut control = self.host.channels().control(address).ok()?;
         let reply = wire::stall_timeout(POLL_TIMEOUT, control.access_totals(request)).await;
-        Some(reply.ok()?.ok()?.into_inner().totals)
+        Some(reply.ok()?.ok()?.into_inner())
     }
 
     /// What an earlier home or a follower served is no evidence against the present home.

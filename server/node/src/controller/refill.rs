@@ -1,74 +1,123 @@
 //! Balance between the ends of windows: refills the slots until the hosts are even, and again when a host joins.
 //!
-//! It repeats the open window's plan and keeps only the moves for balance. The planner's memory is not changed.
+//! The planner's memory is not changed.
 
 use std::time::Duration;
 
 use ml::Forecaster;
-use placement::planner::{MoveKind, quorum};
-use placement::{Accepted, HostId, MoveQueue, Origin, Proposal, Response, Room, WindowId};
+use placement::planner::{PlannedMove, quorum};
+use placement::{Accepted, HostId, Origin, Proposal, Response, Room, SPREAD_POLICY, WindowId, Work};
 use tokio::time::Instant;
 
-use super::{Controller, forecast};
+use super::{Balancer, Controller, forecast};
 
 const INTERVAL: Duration = Duration::from_secs(2);
+/// Sizes, rates and probations change without an entry in the log.
+const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Controller {
     /// Returns when the `rest` of the open window has passed.
     pub(super) async fn refill_for(&self, window: WindowId, rest: Duration) {
         let end = Instant::now() + rest;
-        let mut in_vain = None;
+        let (mut in_vain, mut planned_at) = (None, Instant::now());
         // The last moves get time to end: the next plan leaves busy shards alone.
         while Instant::now() + 2 * INTERVAL < end {
             tokio::time::sleep(INTERVAL).await;
-            let active = Vec::from_iter(self.local.machine.state().active_migrations().map(|it| it.id));
-            let situation = Some((self.accepting_hosts(), active));
-            if situation == in_vain || self.pending_splits() > 0 || !self.may_propose(Origin::Balance) {
-                continue;
+            let situation = Some(self.situation());
+            if !self.may_spread() || self.is_repairing() {
+                (self.planning().unproposed, in_vain) = (Work::default(), None);
+            } else if situation != in_vain || planned_at.elapsed() >= IDLE_INTERVAL {
+                in_vain = if self.refill(window).await {
+                    None
+                } else {
+                    situation
+                };
+                planned_at = Instant::now();
             }
-            let responses = self
-                .propose_all(self.balancing(window).await.unwrap_or_default())
-                .await;
-            let is_queued = |response| matches!(response, Some(Response::Accepted(Accepted::Proposed(_))));
-            in_vain = situation.filter(|_| !responses.into_iter().any(is_queued));
         }
         tokio::time::sleep_until(end).await;
     }
 
-    fn accepting_hosts(&self) -> Vec<HostId> {
-        let state = self.local.machine.state();
-        state
-            .hosts()
-            .values()
-            .filter(|host| host.accepts())
-            .map(|host| host.id)
-            .collect()
+    /// Whether the policy and the operator allow moves of [`SPREAD_POLICY`].
+    pub(super) fn may_spread(&self) -> bool {
+        let follows = self.planning().policy.is_some_and(forecast::follows_windows);
+        let is_shadowed = self
+            .local
+            .machine
+            .state()
+            .is_shadowed(Origin::Balance, SPREAD_POLICY);
+        follows && !is_shadowed && self.may_propose(Origin::Balance)
     }
 
-    /// The moves for balance that can soon start.
-    async fn balancing(&self, window: WindowId) -> Option<Vec<Proposal>> {
-        let balancer = self.balancer.lock().await;
-        let policy = balancer
-            .policy
-            .filter(|policy| forecast::follows_windows(*policy))?;
-        let forecast = balancer.forecaster.as_ref()?.forecast(window);
-        let plan = self.judge(&balancer, policy, &forecast, self.mode(), |input, memory| {
-            quorum::plan(input, memory)
-        });
-        // An unusable file of distances has its own alarm.
-        let mut plan = plan.ok()?;
-        plan.proposals.retain(|planned| {
-            planned.cause.origin() == Origin::Balance
-                && !matches!(planned.kind, MoveKind::RemoveStandby { .. })
-        });
-        let proposals = self.proposals(&plan, policy, window).into_iter();
-        let (readings, state) = (self.observer.readings(), self.local.machine.state());
-        let (room, mut queue) = (Room::of(&state, &readings), MoveQueue::of(&state));
-        Some(
-            proposals
-                .map(|proposal| room.sized(proposal))
-                .filter(|proposal| queue.admit(proposal))
+    /// The proposals for those of the moves that can soon start.
+    pub(super) fn spreading(&self, moves: &[PlannedMove], window: WindowId) -> Vec<Proposal> {
+        self.startable(
+            moves
+                .iter()
+                .map(|planned| self.proposal(planned, SPREAD_POLICY, window))
                 .collect(),
         )
+    }
+
+    pub(super) fn startable(&self, proposals: Vec<Proposal>) -> Vec<Proposal> {
+        if proposals.is_empty() {
+            return proposals;
+        }
+        let (readings, state) = (self.observer.readings(), self.local.machine.state());
+        Room::of(&state, &readings).startable(proposals)
+    }
+
+    /// The planner would wait for these copies anyway.
+    fn is_repairing(&self) -> bool {
+        let state = self.local.machine.state();
+        state
+            .active_migrations()
+            .any(|active| active.origin <= Origin::Drain && active.kind.copies())
+    }
+
+    /// The accepting hosts, the version of the map and the number of migrations.
+    fn situation(&self) -> (Vec<HostId>, u64, usize) {
+        let state = self.local.machine.state();
+        let accepting = state.hosts().values().filter(|host| host.accepts());
+        (
+            accepting.map(|host| host.id).collect(),
+            state.version(),
+            state.active_migrations().count(),
+        )
+    }
+
+    /// Returns whether any move was queued.
+    async fn refill(&self, window: WindowId) -> bool {
+        let balancer = self.balancer.clone().lock_owned().await;
+        let planned = self
+            .off_runtime(move |this| this.balancing(&balancer, window))
+            .await;
+        let (mut proposals, mut left) = planned.unwrap_or_default();
+        self.defer_upkeep(&mut proposals);
+        let sizes = Vec::from_iter(proposals.iter().map(|it| it.reasons.copy_bytes.unwrap_or(0)));
+        let wanted = left.moves;
+        for (response, bytes) in self.propose_all(proposals).await.into_iter().zip(sizes) {
+            if matches!(response, Some(Response::Accepted(Accepted::Proposed(_)))) {
+                (left.moves, left.bytes) = (left.moves - 1, left.bytes.saturating_sub(bytes));
+            }
+        }
+        self.planning().unproposed = left;
+        left.moves < wanted
+    }
+
+    fn balancing(&self, balancer: &Balancer, window: WindowId) -> Option<(Vec<Proposal>, Work)> {
+        let forecast = balancer.forecaster.as_ref()?.forecast(window);
+        let copy = self.copy_placement().for_spreading();
+        let planned = self.judge(
+            &copy,
+            balancer,
+            balancer.policy?,
+            &forecast,
+            self.mode(),
+            |input, memory| quorum::rebalance(input, memory),
+        );
+        // An unusable file of distances has its own alarm.
+        let (moves, left) = planned.ok()?;
+        Some((self.spreading(&moves, window), left))
     }
 }

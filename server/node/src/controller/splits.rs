@@ -164,7 +164,7 @@ impl Controller {
         }
     }
 
-    fn has_room(&self, state: &Placement, shards: usize, cause: SplitCause) -> bool {
+    pub(super) fn has_room(&self, state: &Placement, shards: usize, cause: SplitCause) -> bool {
         let count_max = self.host.shards_max(state);
         let reserved = match cause {
             SplitCause::Affinity | SplitCause::Model => count_max / RESERVED_PART,

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::proto::BalancerStatus;
+use client::proto::{Backlog, BalancerStatus, HotShard};
 use ml::Forecaster;
 use placement::Origin;
 use prost::Message;
@@ -30,6 +30,13 @@ impl ControllerSlot {
     pub(crate) fn current(&self) -> Option<Controller> {
         self.running.borrow().clone()
     }
+}
+
+/// The parts of the status that the controller's tasks compute at their own pace.
+#[derive(Clone, Default)]
+pub(super) struct Published {
+    pub(super) backlog: Vec<Backlog>,
+    pub(super) hot_shards: Vec<HotShard>,
 }
 
 /// The status that a host last received.
@@ -75,7 +82,10 @@ impl Controller {
         } else if is_shadowed {
             reason.push_str("; its moves are only recorded (see `admin trust`)");
         }
+        let Published { backlog, hot_shards } = lock(&self.published).clone();
         let status = BalancerStatus {
+            backlog,
+            hot_shards,
             policy: keeper.policy.map_or("", PolicyName::as_str).to_owned(),
             forecaster: keeper.serving,
             reason,

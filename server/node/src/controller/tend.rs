@@ -1,11 +1,10 @@
 //! What needs no migration under way: starting new shards, noticing hosts that come and go, proposing repairs, letting go
 //! of emptied hosts, clearing debris, making replicas that are missing, and keeping the placement group itself at its size.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use placement::{Command, HostId, HostState, Origin, Shard, ShardId};
+use placement::{Command, HostId, HostState, Origin, Shard};
 
 use super::{Controller, write};
 use crate::control::{InitializeGroupOrder, PlacementMember};
@@ -42,6 +41,7 @@ impl Controller {
             self.tend_shards(),
             self.adopt_shards(),
             self.audit_replicas(),
+            self.publish_backlog(),
             self.make_splits(),
             self.make_merges()
         );
@@ -259,7 +259,7 @@ impl Controller {
 
     /// Removes what no migration owns, and has made what a host lacks.
     async fn clear_strays(&self) {
-        let shards: BTreeSet<ShardId> = self.local.machine.state().shards().keys().copied().collect();
+        let shards = self.observer.differing(&self.local.machine.state());
         let mut failed = Vec::new();
         for shard in shards {
             let observation = self.observer.observation(shard);

@@ -30,6 +30,7 @@ pub use access_log::{
 pub(crate) use key_sample::spaced;
 pub use key_sample::{KEY_SAMPLE_MAX, KeySample, KeySpan, MERGED_SAMPLE_MAX, SampledAccess};
 pub use origins::{ORIGINS_MAX, OTHER_ORIGIN, OriginId};
+pub(crate) use profile::HOT_SHARDS_MAX;
 pub use profile::{Profiler, SHARDS_MAX};
 pub use report::{
     ClusterWindow, HotKey, HotUser, MergeError, OpUse, OriginUse, ShardWindow, Touch, WindowReport,

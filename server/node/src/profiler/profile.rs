@@ -10,15 +10,18 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use placement::{HostId, ShardId, WindowId, Zone};
 
-use super::key_sample::mix;
+use super::key_sample::{KeySample, Reservoir, mix};
 use super::origins::Origins;
 use super::report::{Touch, WindowReport};
 use super::shard_profile::ShardProfile;
 use super::trail::{Step, TRAIL_MAX, Trail};
 use super::{Access, OriginId, RuleRead, Totals};
+use crate::sync::lock_unpoisoned as lock;
 
 /// Most shards told apart on one host; accesses of others are counted as untracked.
 pub const SHARDS_MAX: usize = 1_024;
+/// Most shards whose keys are sampled between two polls. Each gets this part of a window's sample.
+pub(crate) const HOT_SHARDS_MAX: usize = 16;
 
 /// Takes the totals of destroyed replicas and recycled origins, so that the host's sum never falls.
 const RETIRED: ShardId = ShardId(u64::MAX);
@@ -48,6 +51,8 @@ struct Stripe {
     untracked: u64,
     /// Outlives the window.
     totals: BTreeMap<(ShardId, OriginId), Totals>,
+    /// Samples of hot shards since the last poll. They outlive the window too.
+    hot: BTreeMap<ShardId, Reservoir>,
 }
 
 impl Profiler {
@@ -95,6 +100,9 @@ impl Profiler {
         if access.rule_read == Some(RuleRead::AtHolder) {
             return;
         }
+        if let Some(sample) = stripe.hot.get_mut(&access.shard) {
+            sample.add(&access, HOT_SHARDS_MAX);
+        }
         if access.by_lease {
             self.lease_reads.fetch_add(1, Ordering::Relaxed);
         }
@@ -130,6 +138,22 @@ impl Profiler {
     fn all_totals(&self) -> impl Iterator<Item = (ShardId, Zone, Totals)> {
         let rows = self.stripes.iter().flat_map(|stripe| lock(stripe).totals.clone());
         rows.map(|((shard, origin), totals)| (shard, self.origins.name(origin), totals))
+    }
+
+    /// Returns the samples that the last call began, and begins one for each of `shards`.
+    pub(crate) fn resample(&self, shards: &[ShardId]) -> Vec<(ShardId, KeySample)> {
+        let taken = self
+            .stripes
+            .iter()
+            .flat_map(|stripe| std::mem::take(&mut lock(stripe).hot));
+        let samples = taken
+            .map(|(shard, kept)| (shard, kept.into_sample(&self.origins, HOT_SHARDS_MAX)))
+            .collect();
+        let seed = mix(self.seed ^ self.touches.load(Ordering::Relaxed));
+        for shard in shards.iter().take(HOT_SHARDS_MAX) {
+            self.stripe(*shard).hot.insert(*shard, Reservoir::new(seed));
+        }
+        samples
     }
 
     /// Drops the rows of a replica that was destroyed.
@@ -211,6 +235,7 @@ impl Stripe {
     fn take_window(&mut self) -> Self {
         let mut taken = std::mem::take(self);
         std::mem::swap(&mut self.totals, &mut taken.totals);
+        std::mem::swap(&mut self.hot, &mut taken.hot);
         taken
     }
 
@@ -240,11 +265,6 @@ impl Stripe {
         self.shards.insert(access.shard, profile);
         true
     }
-}
-
-/// Counts stay usable after a panic elsewhere: at worst one access is half counted.
-fn lock(stripe: &Mutex<Stripe>) -> MutexGuard<'_, Stripe> {
-    stripe.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

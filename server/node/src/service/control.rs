@@ -566,7 +566,11 @@ impl Control for ControlService {
             rule_reads: totals.rule_reads,
             writes: totals.writes,
         });
+        let shards = Vec::from_iter(request.sample_shards.into_iter().map(placement::ShardId));
+        let samples = self.host.profiler().map(|profiler| profiler.resample(&shards));
+        let samples = serde_json::to_vec(&samples.unwrap_or_default()).unwrap_or_default();
         Ok(Response::new(AccessTotalsReply {
+            samples: samples.into(),
             totals: totals.collect(),
         }))
     }

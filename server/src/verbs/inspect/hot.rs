@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::proto::{ShardLoadsReply, ShardStatus, ShardsReply, ShardsRequest};
+use client::proto::{HotShard, ShardLoadsReply, ShardStatus, ShardsReply, ShardsRequest};
 use serde_json::json;
 
 use crate::cli::HotArgs;
@@ -51,7 +51,8 @@ impl Operator<'_> {
         hot.retain(|(_, rates, _)| rates.accesses() > 0.0);
         hot.sort_by(|a, b| b.1.accesses().total_cmp(&a.1.accesses()));
         hot.truncate(args.limit as usize);
-        Ok(report(&hot, &silent, args.interval))
+        let verdicts = self.balancer_status().await.hot_shards;
+        Ok(report(&hot, &verdicts, &silent, args.interval))
     }
 }
 
@@ -75,7 +76,12 @@ fn add_rates(rates: &mut BTreeMap<u64, Rates>, before: &ShardLoadsReply, after: 
     }
 }
 
-fn report(hot: &[(&ShardStatus, Rates, Option<&str>)], silent: &[SilentHost], interval_ms: u64) -> Report {
+fn report(
+    hot: &[(&ShardStatus, Rates, Option<&str>)],
+    verdicts: &[HotShard],
+    silent: &[SilentHost],
+    interval_ms: u64,
+) -> Report {
     let columns = [
         numbers("shard"),
         numbers("home"),
@@ -94,13 +100,23 @@ fn report(hot: &[(&ShardStatus, Rates, Option<&str>)], silent: &[SilentHost], in
             text::contents(shard, *keyspace),
         ]
     });
-    let table = match hot {
+    let mut table = match hot {
         [] => format!("no accesses in {interval_ms} ms"),
         _ => text::table(columns, rows),
     };
+    let verdict = |shard: &ShardStatus| verdicts.iter().find(|it| it.shard_id == shard.shard_id);
+    for it in hot.iter().filter_map(|(shard, ..)| verdict(shard)) {
+        table.push_str(&format!(
+            "\nshard {}: {}",
+            it.shard_id,
+            text::escaped(it.reason.as_bytes())
+        ));
+    }
     let shards = documents::each(hot, |(shard, rates, keyspace)| {
         let mut document = documents::shard(shard);
         document["keyspace"] = json!(keyspace);
+        document["verdict"] = json!(verdict(shard).map(|it| &it.verdict));
+        document["verdict_reason"] = json!(verdict(shard).map(|it| &it.reason));
         document["reads_per_s"] = json!(rates.reads);
         document["writes_per_s"] = json!(rates.writes);
         document["bytes_per_s"] = json!(rates.bytes);

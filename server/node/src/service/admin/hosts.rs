@@ -1,7 +1,9 @@
 //! Hosts as operators see them: their state, what they take on, and what one that leaves still holds.
 
+use std::collections::BTreeMap;
+
 use client::proto::{Affinity, DepartureReply, HostStatus, Remnant};
-use placement::{Admission, Host, HostId, HostState, Placement, Refusal, ShardId};
+use placement::{Admission, Host, HostId, HostState, Placement, Refusal};
 use tonic::Status;
 
 use crate::host::DECOMMISSIONED;
@@ -30,10 +32,10 @@ fn name_of(admission: Admission) -> &'static str {
 
 /// The hosts, but those that have left for good unless they are asked for.
 pub(in crate::service) fn hosts(state: &Placement, decommissioned: bool) -> Vec<HostStatus> {
-    let hosts = state.hosts().values();
+    let (hosts, mut held) = (state.hosts().values(), holdings(state));
     hosts
         .filter(|host| decommissioned || host.state != HostState::Removed)
-        .map(|host| host_status(state, host))
+        .map(|host| host_status(host, &mut held))
         .collect()
 }
 
@@ -55,7 +57,9 @@ pub(in crate::service) fn departure(state: &Placement, host: HostId, now_ms: u64
         waits_for: remnant.holdup.to_string(),
     };
     DepartureReply {
-        host: state.host(host).map(|known| host_status(state, known)),
+        host: state
+            .host(host)
+            .map(|known| host_status(known, &mut holdings(state))),
         remnants: placement::remnants(state, host, now_ms)
             .into_iter()
             .map(remnant)
@@ -63,17 +67,38 @@ pub(in crate::service) fn departure(state: &Placement, host: HostId, now_ms: u64
     }
 }
 
-fn host_status(state: &Placement, host: &Host) -> HostStatus {
-    let shards = || state.data_shards();
-    let score = |shard: ShardId| Some(*state.affinity(shard)?.scores.0.get(&host.id)?);
-    let mut affinities: Vec<Affinity> = shards()
-        .filter_map(|shard| {
-            Some(Affinity {
+/// What the shards say of one host.
+#[derive(Default)]
+struct Holdings {
+    replicas: u64,
+    homes: u64,
+    affinities: Vec<Affinity>,
+}
+
+fn holdings(state: &Placement) -> BTreeMap<HostId, Holdings> {
+    let mut held = BTreeMap::<HostId, Holdings>::new();
+    for shard in state.data_shards() {
+        for replica in shard.replicas.values() {
+            let own = held.entry(replica.host).or_default();
+            own.replicas += 1;
+            own.homes += u64::from(shard.home_host() == Some(replica.host));
+        }
+        for (host, &score_ppm) in state.affinity(shard.id).into_iter().flat_map(|it| &it.scores.0) {
+            held.entry(*host).or_default().affinities.push(Affinity {
                 shard_id: shard.id.0,
-                score_ppm: score(shard.id)?,
-            })
-        })
-        .collect();
+                score_ppm,
+            });
+        }
+    }
+    held
+}
+
+fn host_status(host: &Host, held: &mut BTreeMap<HostId, Holdings>) -> HostStatus {
+    let Holdings {
+        replicas,
+        homes,
+        mut affinities,
+    } = held.remove(&host.id).unwrap_or_default();
     affinities.sort_by_key(|affinity| (std::cmp::Reverse(affinity.score_ppm), affinity.shard_id));
     affinities.truncate(AFFINITIES_MAX);
     HostStatus {
@@ -82,12 +107,8 @@ fn host_status(state: &Placement, host: &Host) -> HostStatus {
         zone: host.zone.0.clone(),
         region: host.region.0.clone(),
         state: state_of(host).to_owned(),
-        replicas: shards()
-            .filter(|shard| shard.replica_on(host.id).is_some())
-            .count() as u64,
-        homes: shards()
-            .filter(|shard| shard.home_host() == Some(host.id))
-            .count() as u64,
+        replicas,
+        homes,
         capacity_bytes: host.capacity_bytes,
         affinities,
         admission: name_of(host.admission).to_owned(),

@@ -43,7 +43,7 @@ impl PlacementAdmin for AdminService {
                 _ => self.look(rules).map(Response::new),
             };
         };
-        let rounds = controller.quorum_rounds().ok();
+        let rounds = controller.quorum_rounds().await.ok();
         Ok(Response::new(RulesReply {
             upgrade_waits_for: controller.upgrade_blockers().iter().map(|host| host.0).collect(),
             quorum_micros: rounds.map(|rounds| rounds.now_micros),
