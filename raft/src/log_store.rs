@@ -65,6 +65,26 @@ impl Told {
         self.last.lock().expect("no panic under this lock")
     }
 
+    /// Panics, in release builds too, rather than let a deposed leader be followed again.
+    fn note_vote(&self, vote: Vote) {
+        let before = self.lock().vote.replace(vote);
+        assert!(
+            before.is_none_or(|before| before.leader_id().term <= vote.leader_id().term),
+            "the vote goes back from {before:?} to {vote}"
+        );
+    }
+
+    /// Panics, in release builds too, rather than delete what this replica has announced as committed.
+    fn note_truncation(&self, last_kept: Option<u64>) {
+        let committed = self.committed();
+        assert!(
+            last_kept.unwrap_or(0) >= committed,
+            "a truncation after {last_kept:?} deletes the committed entry {committed}"
+        );
+        let mut last = self.lock();
+        last.membership = last.membership.min(last_kept);
+    }
+
     /// Whether the highest vote that was granted is this leader's.
     pub(crate) fn follows(&self, leader: LeaderId) -> bool {
         let vote = self.lock().vote;
@@ -256,7 +276,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        self.told.lock().vote = Some(*vote);
+        self.told.note_vote(*vote);
         self.fence.admit_vote(vote).await;
         let encoded: Bytes = convert::vote_to_proto(vote).encode_to_vec().into();
         #[cfg(feature = "seeded-bugs")]
@@ -334,10 +354,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> Result<(), io::Error> {
         let last_kept = last_log_id.map(|id| id.index());
-        {
-            let mut told = self.told.lock();
-            told.membership = told.membership.min(last_kept);
-        }
+        self.told.note_truncation(last_kept);
         durable(|done| self.log.truncate_after(last_kept, done)).await?;
         self.flushed.send_replace(last_kept);
         Ok(())
@@ -429,5 +446,22 @@ mod tests {
             assert_eq!(executor.0.load(Ordering::Relaxed), waits, "{tail_bytes}");
             hub.close();
         }
+    }
+
+    #[test]
+    #[should_panic(expected = "the vote goes back")]
+    fn a_vote_never_goes_back() {
+        let told = Told::default();
+        told.note_vote(Vote::new(2, 1));
+        told.note_vote(Vote::new(1, 2));
+    }
+
+    #[test]
+    #[should_panic(expected = "after Some(4) deletes the committed entry 5")]
+    fn a_committed_entry_is_never_truncated() {
+        let told = Told::default();
+        told.note_committed(5);
+        told.note_truncation(Some(5));
+        told.note_truncation(Some(4));
     }
 }
