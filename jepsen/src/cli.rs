@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use jepsen::simulate::FaultClass;
+use jepsen::simulate::{FaultClass, Plan};
+use jepsen::swarm::{Part, Parts};
 use jepsen::workload::WorkloadName;
 
 /// What `--soak` stands for.
@@ -53,6 +54,15 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 #[command(group = clap::ArgGroup::new("links").args(["round_trips_ms", "mbit", "loss_percent"]).multiple(true).requires("wan"))]
 pub(crate) struct RunArgs {
+    /// Let each seed draw its own workloads, rules, settings and faults
+    #[arg(long, conflicts_with_all = ["workload", "etcd", "secure", "wan", "transactions", "tenants", "local_reads"])]
+    pub(crate) swarm: bool,
+    /// Parts, with commas between, instead of the drawn ones
+    #[arg(long, value_delimiter = ',', requires = "swarm")]
+    pub(crate) parts: Vec<Part>,
+    /// The previous release's godwit, for the part previous-release
+    #[arg(long, value_name = "PATH", requires = "swarm")]
+    pub(crate) previous: Option<String>,
     /// Workloads, with commas between: register, append, set, counter, scan, bank, lease [default: all]
     #[arg(long, value_delimiter = ',', value_parser = str::parse::<WorkloadName>)]
     pub(crate) workload: Vec<WorkloadName>,
@@ -69,7 +79,7 @@ pub(crate) struct RunArgs {
     #[arg(long, conflicts_with = "etcd")]
     pub(crate) tenants: bool,
     /// Make every voter hold a read lease, and read there; fails if no holder served a read
-    #[arg(long, conflicts_with = "tenants")]
+    #[arg(long)]
     pub(crate) local_reads: bool,
     /// Nemeses, with commas between; `none` alone for a run without faults [default: the default mix]
     #[arg(long, value_delimiter = ',')]
@@ -115,6 +125,24 @@ pub(crate) struct RunArgs {
 }
 
 impl RunArgs {
+    /// The parts that the flags stand for.
+    pub(crate) fn preset(&self) -> Parts {
+        let flags = [
+            (!self.etcd && !self.transactions, Part::Keys),
+            (self.etcd, Part::Keyspace),
+            (self.transactions, Part::Transactions),
+            (self.secure, Part::Tls),
+            (self.tenants, Part::Tenants),
+            (self.local_reads, Part::ReadsEverywhere),
+            (self.wan, Part::SlowLinks),
+            (self.wan, Part::LargeValues),
+        ];
+        flags
+            .into_iter()
+            .filter_map(|(is_set, part)| is_set.then_some(part))
+            .collect()
+    }
+
     pub(crate) fn rounds(&self) -> u64 {
         if self.soak { SOAK_ROUNDS } else { self.rounds }
     }
@@ -126,6 +154,15 @@ impl RunArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct SimulateArgs {
+    /// Let each seed draw its own workloads, rules, settings and faults
+    #[arg(long, conflicts_with_all = ["transactions", "tenants", "local_reads"])]
+    pub(crate) swarm: bool,
+    /// Parts, with commas between, instead of the drawn ones
+    #[arg(long, value_delimiter = ',', requires = "swarm")]
+    pub(crate) parts: Vec<Part>,
+    /// Follow a script, such as those in jepsen/schedules
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["swarm", "nemesis", "transactions", "tenants", "local_reads"])]
+    pub(crate) script: Option<PathBuf>,
     /// The one schedule to run, in this process
     #[arg(long, conflicts_with_all = ["schedules", "from", "seeds_file"])]
     pub(crate) seed: Option<u64>,
@@ -136,7 +173,7 @@ pub(crate) struct SimulateArgs {
     #[arg(long)]
     pub(crate) tenants: bool,
     /// Make every voter hold a read lease, and read there, in shorter schedules; fails if no holder served a read
-    #[arg(long, conflicts_with = "tenants")]
+    #[arg(long)]
     pub(crate) local_reads: bool,
     /// Classes of fault, with commas between [default: those that the seed draws]
     #[arg(long, value_delimiter = ',', value_parser = FaultClass::named)]
@@ -168,6 +205,37 @@ pub(crate) struct SimulateArgs {
 }
 
 impl SimulateArgs {
+    pub(crate) fn plan(&self, seed: u64) -> anyhow::Result<Plan> {
+        let plan = match &self.script {
+            Some(file) => Plan::of_script(seed, file)?,
+            None if self.swarm => Plan::of_swarm(seed, &self.parts)?,
+            None if self.transactions => Plan::of_transactions(seed),
+            None => Plan::of(seed),
+        };
+        let plan = if self.tenants { plan.with_tenants() } else { plan };
+        let plan = if self.local_reads {
+            plan.with_local_reads()
+        } else {
+            plan
+        };
+        Ok(plan.with_faults(&self.nemesis))
+    }
+
+    /// The flags of a swarm or a script, to pass on.
+    pub(crate) fn flags(&self) -> Vec<String> {
+        let parts = self.parts.iter().map(|part| format!("--parts={part}"));
+        let script = self
+            .script
+            .iter()
+            .map(|file| format!("--script={}", file.display()));
+        self.swarm
+            .then(|| "--swarm".to_owned())
+            .into_iter()
+            .chain(parts)
+            .chain(script)
+            .collect()
+    }
+
     pub(crate) fn schedules(&self) -> u64 {
         if self.soak { SOAK_SCHEDULES } else { self.schedules }
     }

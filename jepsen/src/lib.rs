@@ -36,6 +36,7 @@ pub mod run;
 pub mod search;
 pub mod set;
 pub mod simulate;
+pub mod swarm;
 mod tenants;
 pub mod timeline;
 pub mod transactions;

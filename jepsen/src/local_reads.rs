@@ -1,4 +1,4 @@
-//! Reads at the holders of read leases: the rule that makes every voter one, and the proof that they served.
+//! Reads at the holders of read leases: the rule that appoints them, and the proof that they served.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ const ATTEMPTS_MAX: u32 = 300;
 const COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sets the rule. If that fails, no holder serves, which is a [`shortfall`].
-pub(crate) async fn prepare(admin: &AdminClient) {
+pub(crate) async fn prepare(admin: &AdminClient, rule: ReadRule) {
     for _ in 0..ATTEMPTS_MAX {
         let request = ChangeReadsRequest {
-            rule: ReadRule::Everywhere.into(),
+            rule: rule.into(),
             ..ChangeReadsRequest::default()
         };
         if admin

@@ -12,7 +12,8 @@ use jepsen::judge::{Demands, Judgement, judge_files};
 use jepsen::mutants::Hunting;
 use jepsen::process::{Entry, NetworkKind, enter_client_namespace};
 use jepsen::run::{RunOptions, soak};
-use jepsen::simulate::{Campaign, Plan, Summary};
+use jepsen::simulate::{Campaign, Summary};
+use jepsen::swarm::Parts;
 use jepsen::workload::WorkloadName;
 
 use cli::{Cli, Command, MutantsArgs, Network, RunArgs, SimulateArgs};
@@ -27,7 +28,7 @@ fn main() -> ExitCode {
         return server::program::main(arguments);
     }
     let ended = match server::cli::parse_with_units::<Cli>(std::env::args_os()).command {
-        Command::Run(args) => match enter(args.network) {
+        Command::Run(mut args) => match enter(&mut args.network) {
             Ok(Some(code)) => return code,
             Ok(None) => run(&args),
             Err(e) => Err(e),
@@ -50,16 +51,17 @@ fn main() -> ExitCode {
 
 /// Goes into namespaces of its own, where they are wanted and can be: then the run takes place in another process, and
 /// this is how it ended.
-fn enter(network: Network) -> anyhow::Result<Option<ExitCode>> {
-    if network == Network::Proxy {
+fn enter(network: &mut Network) -> anyhow::Result<Option<ExitCode>> {
+    if *network == Network::Proxy {
         return Ok(None);
     }
     match enter_client_namespace(std::env::args_os().skip(1))? {
         Entry::Ended(code) => Ok(Some(code)),
         Entry::Inside => Ok(None),
-        Entry::Refused(reason) if network == Network::Netns => anyhow::bail!("no namespaces: {reason}"),
+        Entry::Refused(reason) if *network == Network::Netns => anyhow::bail!("no namespaces: {reason}"),
         Entry::Refused(reason) => {
             say!("no namespaces ({reason}): proxies stand in");
+            *network = Network::Proxy;
             Ok(None)
         }
     }
@@ -108,18 +110,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
             .without_time()
             .init();
         end_if_it_hangs();
-        let plan = if args.transactions {
-            Plan::of_transactions(seed)
-        } else {
-            Plan::of(seed)
-        };
-        let plan = if args.tenants { plan.with_tenants() } else { plan };
-        let plan = if args.local_reads {
-            plan.with_local_reads()
-        } else {
-            plan
-        };
-        let plan = plan.with_faults(&args.nemesis);
+        let plan = args.plan(seed)?;
         let report = jepsen::simulate::simulate(&plan, args.out.as_deref())?;
         match args.json {
             true => say!("{}", serde_json::to_string(&report)?),
@@ -128,6 +119,8 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         return Ok(report.verdict == "ok");
     }
     let from = args.from.unwrap_or_else(random_seed);
+    // Bad input is refused here, or every schedule would count it as a violation.
+    args.plan(from)?;
     say!("from seed {from}");
     let mut seeds = match &args.seeds_file {
         Some(file) => Campaign::seeds_of(file)?,
@@ -141,6 +134,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         transactions: args.transactions,
         tenants: args.tenants,
         local_reads: args.local_reads,
+        flags: args.flags(),
         jobs: args.jobs,
         environment: Vec::new(),
     };
@@ -149,6 +143,11 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         None => Summary::default(),
     };
     before.check_nemesis(&args.nemesis)?;
+    anyhow::ensure!(
+        before.schedules == 0 || before.flags == campaign.flags,
+        "the totals are of schedules with the flags {:?}",
+        before.flags
+    );
     let write = |summary: &Summary| match &args.totals {
         Some(file) => {
             let all = serde_json::to_string_pretty(&before.clone().and(summary))?;
@@ -211,7 +210,7 @@ fn random_seed() -> u64 {
 fn run(args: &RunArgs) -> anyhow::Result<bool> {
     let options = options(args)?;
     say!("seed {}", options.seed);
-    if let Some(wan) = options.wan {
+    if let Some(wan) = options.wan.filter(|_| args.wan) {
         say!("three regions: {wan}");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
@@ -233,7 +232,12 @@ fn run(args: &RunArgs) -> anyhow::Result<bool> {
     if let Some(reads) = totals.holder_reads {
         say!("{reads} reads served by holders");
     }
-    say!("faults: {:?}\nverdicts: {:?}", totals.faults, totals.verdicts);
+    say!(
+        "faults: {:?}\n{}verdicts: {:?}",
+        totals.faults,
+        totals.coverage,
+        totals.verdicts
+    );
     Ok(totals.is_ok())
 }
 
@@ -259,6 +263,8 @@ fn command_line(args: &RunArgs, seed: u64) -> String {
         args.rate
     );
     let flags = [
+        (args.swarm, " --swarm"),
+        (args.network == Network::Proxy, " --network proxy"),
         (args.transactions, " --transactions"),
         (args.tenants, " --tenants"),
         (args.local_reads, " --local-reads"),
@@ -278,6 +284,11 @@ fn command_line(args: &RunArgs, seed: u64) -> String {
     let names: Vec<&str> = args.workload.iter().map(|workload| workload.name()).collect();
     for (option, value) in [
         ("--workload", names.join(",")),
+        (
+            "--parts",
+            Parts::from_iter(args.parts.iter().copied()).to_string(),
+        ),
+        ("--previous", args.previous.clone().unwrap_or_default()),
         ("--nemesis", args.nemesis.join(",")),
         ("--godwit", args.godwit.clone().unwrap_or_default()),
     ] {
@@ -302,18 +313,12 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         ],
     };
     let workloads = match args.workload.as_slice() {
-        [] if args.transactions => vec![WorkloadName::Append],
         [] => WorkloadName::ALL.to_vec(),
         named => named.to_vec(),
     };
     anyhow::ensure!(
         !(args.etcd && args.workload.contains(&WorkloadName::Bank)),
         "the bank workload needs the SDK"
-    );
-    let workloads = Vec::from_iter(
-        workloads
-            .into_iter()
-            .filter(|name| !args.etcd || *name != WorkloadName::Bank),
     );
     let nemeses = (args.nemesis != ["none"]).then(|| args.nemesis.clone());
     Ok(RunOptions {
@@ -325,11 +330,9 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
         hosts: args.hosts,
         // Faults pick among the shards, and should often pick the keyspace.
         shards: if args.etcd { 1 } else { args.shards },
-        etcd: args.etcd,
-        secure: args.secure,
-        transactions: args.transactions,
-        tenants: args.tenants,
-        local_reads: args.local_reads,
+        parts: args.preset(),
+        swarm: args.swarm.then(|| args.parts.clone()),
+        previous: args.previous.clone(),
         clients: args.clients,
         operations_per_s: args.rate,
         program,
@@ -339,7 +342,7 @@ fn options(args: &RunArgs) -> anyhow::Result<RunOptions> {
             Network::Netns => Some(NetworkKind::Namespaces),
             Network::Proxy => Some(NetworkKind::Proxy),
         },
-        wan: args.wan.then_some(args.links),
+        wan: (args.wan || args.swarm && args.network != Network::Proxy).then_some(args.links),
         demands: Demands::default(),
     })
 }

@@ -16,11 +16,12 @@ use crate::simulate::{Campaign, FaultClass};
 
 /// The variable that turns a bug on.
 const VARIABLE: &str = "GODWIT_BUG";
-/// The profile of the build with bugs: release, with debug assertions.
+/// The profile of the build with bugs: release, with debug assertions except openraft's.
 const PROFILE: &str = "mutant";
 
 /// Short schedules, of transactions or of reads at holders, in which a bug must show.
 const SHORT_SCHEDULES: u64 = 100;
+const SCRIPT_SCHEDULES: u64 = 10;
 
 /// A way to look for a bug.
 #[derive(Clone, Copy, Debug)]
@@ -35,6 +36,8 @@ enum Recipe {
     Transactions,
     /// Simulated schedules with reads at holders, under these classes of fault.
     LocalReads(&'static [FaultClass]),
+    /// A script of `jepsen/schedules`, with several seeds.
+    Script(&'static str),
     /// The search of the commit protocol.
     Search,
     /// A run against real processes.
@@ -99,7 +102,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 58] = [
+const MUTANTS: [Mutant; 62] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -228,6 +231,10 @@ const MUTANTS: [Mutant; 58] = [
     ),
     of("B80", &[only(&[FaultClass::RepeatedWipe])]),
     of("B81", &[only(&[FaultClass::Partition])]),
+    of("B82", &[Recipe::Script("decommissioned-hosts-wake")]),
+    of("B83", &[Recipe::Script("backup-after-a-missed-split")]),
+    of("B84", &[Recipe::Script("intact-shards-are-adopted")]),
+    of("B85", &[Recipe::Script("intact-shards-are-adopted")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {
@@ -331,6 +338,20 @@ impl Hunting {
                     };
                     self.simulate(&mut hunt, SHORT_SCHEDULES, campaign)?;
                 }
+                Recipe::Script(name) => {
+                    let flags = vec![format!(
+                        "--script={}/schedules/{name}.json",
+                        env!("CARGO_MANIFEST_DIR")
+                    )];
+                    self.simulate(
+                        &mut hunt,
+                        SCRIPT_SCHEDULES,
+                        Campaign {
+                            flags,
+                            ..self.campaign(&[])
+                        },
+                    )?;
+                }
                 Recipe::Search => self.search(&mut hunt)?,
                 Recipe::Run { .. } => self.run(&mut hunt, *recipe)?,
             }
@@ -411,6 +432,7 @@ impl Hunting {
             transactions: false,
             tenants: false,
             local_reads: false,
+            flags: Vec::new(),
             environment: Vec::new(),
         }
     }

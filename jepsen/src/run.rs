@@ -26,8 +26,11 @@ use crate::native;
 use crate::nemesis;
 use crate::process::{Cluster, ClusterOptions, Interruption, NetworkKind};
 use crate::record::{MonotonicClock, Recorder};
+use crate::swarm::{
+    Coverage, Disaster, Load, Observations, Operator, Part, Parts, PartsError, load_shortfalls, mechanisms,
+};
+use crate::tenants;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
-use crate::{tenants, transactions};
 
 /// How long clients work before the first fault, and after the last.
 const CALM: Duration = Duration::from_secs(3);
@@ -59,16 +62,12 @@ pub struct RunOptions {
     pub hosts: usize,
     /// How many shards.
     pub shards: u32,
-    /// Whether clients use a keyspace through etcd's API.
-    pub etcd: bool,
-    /// Whether the cluster requires TLS and enforces rights.
-    pub secure: bool,
-    /// Whether clients run the workloads of [`transactions`] instead.
-    pub transactions: bool,
-    /// Whether tenants make the cluster split, move and merge shards by itself.
-    pub tenants: bool,
-    /// Whether every voter holds a read lease, and clients read there.
-    pub local_reads: bool,
+    /// The parts of a preset.
+    pub parts: Parts,
+    /// Makes it a swarm run, with these parts; empty: those that the seed draws.
+    pub swarm: Option<Vec<Part>>,
+    /// The previous release's `godwit`, for the part that runs it.
+    pub previous: Option<String>,
     /// Logical clients.
     pub clients: usize,
     /// Operations a second of all clients together.
@@ -79,13 +78,44 @@ pub struct RunOptions {
     pub environment: Vec<(String, String)>,
     /// What lies between the hosts; `None`: what this process finds itself in.
     pub network: Option<NetworkKind>,
-    /// The links between the hosts' regions. With them, some values are large.
+    /// The links between the hosts' regions. A swarm run has them only with their part.
     pub wan: Option<godwit_testnet::Wan>,
     /// What is asked of the run.
     pub demands: Demands,
 }
 
 impl RunOptions {
+    /// With what the seed draws, in a swarm run.
+    fn drawn(&self) -> Result<Self, PartsError> {
+        let Some(named) = &self.swarm else {
+            return Ok(self.clone());
+        };
+        let parts = Parts::of_swarm(self.seed, named, |part| match part {
+            Part::SlowLinks => self.wan.is_some(),
+            Part::PreviousRelease => self.previous.is_some(),
+            _ => true,
+        })?;
+        Ok(Self {
+            workloads: Parts::draw_workloads(self.seed),
+            hosts: self.hosts.max(parts.hosts_min()),
+            wan: self.wan.filter(|_| parts.has(Part::SlowLinks)),
+            parts,
+            ..self.clone()
+        })
+    }
+
+    fn workload_plan(&self, cluster: &Cluster) -> WorkloadPlan {
+        WorkloadPlan {
+            names: self.workloads.clone(),
+            seed: self.seed,
+            clients: self.clients,
+            etcd: cluster.etcd_addresses(),
+            etcd_tls: cluster.root_tls(),
+            operations_per_s: self.operations_per_s,
+            ..WorkloadPlan::of(&self.parts)
+        }
+    }
+
     fn deadline(&self) -> Duration {
         self.wan.map_or(DEADLINE, |_| WAN_DEADLINE)
     }
@@ -104,10 +134,12 @@ pub async fn run(options: &RunOptions) -> anyhow::Result<Judgement> {
 /// Refuses what no cluster could do before there is one, and listens for signals from then on.
 fn begin(options: &RunOptions) -> anyhow::Result<Interruption> {
     nemesis::check_names(options.nemeses.as_deref().unwrap_or_default())?;
+    options.drawn()?;
     Interruption::listen().context("signals cannot be listened for")
 }
 
 async fn run_once(options: &RunOptions, interruption: &Interruption) -> anyhow::Result<Judgement> {
+    let options = &options.drawn()?;
     let recorder = Recorder::new(Arc::new(MonotonicClock::new()));
     let mut facts = gather(options, &recorder, interruption).await?;
     if interruption.asked.is_cancelled() {
@@ -150,7 +182,7 @@ async fn gather(
         () = interruption.asked.cancelled() => bail!("interrupted before the cluster had started"),
     };
     let attended = tokio::select! {
-        facts = attend(options, &cluster, recorder, interruption) => Some(facts),
+        facts = Box::pin(attend(options, &cluster, recorder, interruption)) => Some(facts),
         () = interruption.at_once.cancelled() => None,
     };
     let (complaints, untouched) = (cluster.complaints(), cluster.untouched());
@@ -169,9 +201,8 @@ fn cluster_options(options: &RunOptions, preload: Option<PathBuf>) -> ClusterOpt
     ClusterOptions {
         hosts: options.hosts,
         shards: options.shards,
-        etcd: options.etcd,
-        secure: options.secure,
-        tenants: options.tenants,
+        parts: options.parts.clone(),
+        previous: options.previous.clone(),
         split_at: cuts(options.shards),
         seed: options.seed,
         environment: options.environment.clone(),
@@ -196,18 +227,11 @@ async fn attend(
     recorder: &Recorder,
     interruption: &Interruption,
 ) -> Facts {
-    let plan = WorkloadPlan {
-        names: options.workloads.clone(),
-        seed: options.seed,
-        clients: options.clients,
-        etcd: cluster.etcd_addresses(),
-        etcd_tls: cluster.workload_tls(),
-        operations_per_s: options.operations_per_s,
-        local_reads: options.local_reads,
-        large_values: options.wan.is_some(),
-        ..WorkloadPlan::default()
-    };
-    let origins = match (options.local_reads, options.tenants) {
+    let (parts, plan) = (&options.parts, options.workload_plan(cluster));
+    let origins = match (
+        options.parts.read_rule().is_some(),
+        options.parts.has(Part::Tenants),
+    ) {
         (true, _) => (1..=options.hosts).map(|host| format!("z{host}")).collect(),
         (false, true) => vec![tenants::NO_ZONE.to_owned()],
         (false, false) => vec![String::new()],
@@ -218,7 +242,7 @@ async fn attend(
         origins,
         options.deadline(),
     );
-    if options.tenants
+    if options.parts.has(Part::Tenants)
         && let Ok(admin) = cluster.admin()
     {
         interruption
@@ -227,14 +251,16 @@ async fn attend(
             .await;
     }
     let stop = CancellationToken::new();
-    let clients = async {
-        if options.transactions {
-            return Box::pin(transactions::work(&plan, recorder, &connect, &stop)).await;
-        }
-        let running = workload::start(plan.clone(), recorder.clone(), connect.clone(), stop.clone());
-        stop.cancelled().await;
-        running.finish().await
+    let load = Load {
+        parts,
+        plan: &plan,
+        recorder,
+        connect: &connect,
+        root: cluster.client_config(),
+        stop: &stop,
     };
+    let clients = Box::pin(load.run(async |used| look(used, &connect, recorder, options.deadline()).await));
+    let operator = Operator::new(parts, &plan, cluster.client_config());
     let faults = async {
         let healed = CancellationToken::new();
         let tormenting = async {
@@ -242,44 +268,33 @@ async fn attend(
             tokio::time::sleep(CALM).await;
             torment(options, cluster, recorder, interruption).await
         };
-        let (tormented, automatic) = tokio::join!(tormenting, run_tenants(cluster, &healed));
+        let draining = healed.run_until_cancelled(operator.keep_draining());
+        let (tormented, automatic, _) = tokio::join!(tormenting, run_tenants(cluster, &healed), draining);
         let recovery = recover(options, cluster, recorder).await;
         tokio::time::sleep(CALM).await;
         stop.cancel();
         (tormented, recovery, automatic)
     };
     let counting = Box::pin(run_holders(options, cluster, &stop));
-    let (mut used, ((tally, refusal), recovery, automatic), holder_reads) =
-        tokio::join!(clients, Box::pin(faults), counting);
+    let ((used, read_all), ((tally, refusal), recovery, automatic), holder_reads) =
+        tokio::join!(clients, operator.monitoring(Box::pin(faults)), counting);
     let mut shortfalls = Vec::from_iter(refusal);
-    shortfalls.extend(local_reads::shortfall(holder_reads));
+    shortfalls.extend(load_shortfalls(parts, &used, holder_reads));
+    let history = recorder.recorded().operations;
+    let workloads = parts.recorded_workloads(&plan.names);
     if plan.large_values
-        && plan.names.contains(&WorkloadName::Register)
-        && !recorder.recorded().operations.iter().any(workload::is_large_put)
+        && workloads.contains(&WorkloadName::Register)
+        && !history.iter().any(workload::is_large_put)
     {
         shortfalls.push("no put of a large value was acknowledged".to_owned());
     }
-    if options.etcd && used.serializable_reads == 0 {
-        shortfalls.push("no serializable read was answered".to_owned());
-    }
-    if options.transactions {
-        match cluster.admin() {
-            Ok(admin) => {
-                transactions::check_hosts(&admin, &cluster.addresses(), &mut used.transactions).await
-            }
-            Err(e) => shortfalls.push(format!("open transactions cannot be listed: {e:#}")),
-        }
-        shortfalls.extend(used.transactions.shortfalls());
-    }
-    let read_all = match options.etcd {
-        true => workload::read_all_etcd(&used, &plan, recorder).await,
-        false => look(&used, &connect, recorder, options.deadline()).await,
-    };
     let replica_differences = match cluster.compare_replicas().await {
         Ok(differences) => differences,
         Err(e) => vec![format!("replicas cannot be compared: {e:#}")],
     };
-    Facts {
+    let mut facts = Facts {
+        parts: parts.clone(),
+        operator: conclude(options, cluster, operator.found.take()).await,
         nemeses: options.nemeses.clone().unwrap_or_default(),
         faults_wanted: options.nemeses.is_some(),
         tally,
@@ -289,16 +304,34 @@ async fn attend(
         replica_differences,
         // The machine or the request is to blame, not a host.
         shortfalls,
-        ..Facts::new(options.seed, &options.workloads, &used, &read_all)
-    }
+        ..Facts::new(options.seed, &workloads, &used, &read_all)
+    };
+    facts.mechanisms = mechanisms(&facts, &used, &history, |_| true, swarm_mix());
+    facts
 }
 
-/// Makes every voter a holder, if the run asks for it, and counts the reads that they serve.
+/// The health check and the drills, which include the hosts that have joined since the start.
+async fn conclude(options: &RunOptions, cluster: &Cluster, so_far: Observations) -> Observations {
+    let operator = Operator::new(
+        &options.parts,
+        &options.workload_plan(cluster),
+        cluster.client_config(),
+    );
+    operator.found.replace(so_far);
+    if options.parts.has(Part::Health) {
+        operator
+            .monitoring(Box::pin(operator.conclude(cluster, Disaster::of(options.seed))))
+            .await;
+    }
+    operator.found.take()
+}
+
+/// Sets the read rule, if the run has one, and counts the reads that holders serve.
 async fn run_holders(options: &RunOptions, cluster: &Cluster, stop: &CancellationToken) -> Option<u64> {
-    let admin = cluster.admin().ok().filter(|_| options.local_reads)?;
+    let (admin, rule) = (cluster.admin().ok()?, options.parts.read_rule()?);
     let mut reads = HolderReads::default();
     let counting = async {
-        local_reads::prepare(&admin).await;
+        local_reads::prepare(&admin, rule).await;
         reads.poll(&admin, &cluster.addresses()).await;
     };
     stop.run_until_cancelled(counting).await;
@@ -307,7 +340,11 @@ async fn run_holders(options: &RunOptions, cluster: &Cluster, stop: &Cancellatio
 
 /// What the cluster did by itself, if it is to have tenants.
 async fn run_tenants(cluster: &Cluster, healed: &CancellationToken) -> BTreeMap<String, u64> {
-    let Some(admin) = cluster.admin().ok().filter(|_| cluster.options().tenants) else {
+    let Some(admin) = cluster
+        .admin()
+        .ok()
+        .filter(|_| cluster.options().parts.has(Part::Tenants))
+    else {
         return BTreeMap::new();
     };
     let regions = [1, 2, 3].map(|host| ClientConfig {
@@ -354,7 +391,7 @@ async fn torment(
             () = interruption.asked.cancelled() => {}
         }
     };
-    let names = match &options.nemeses {
+    let mut names = match &options.nemeses {
         None => {
             limit.await;
             return (BTreeMap::new(), None);
@@ -362,6 +399,12 @@ async fn torment(
         Some(named) if named.is_empty() => default_mix(cluster),
         Some(named) => named.clone(),
     };
+    names.extend(
+        options
+            .parts
+            .has(Part::Decommission)
+            .then(|| Part::Decommission.to_string()),
+    );
     let names = &names;
     let faults = nemesis::torment(cluster, recorder, names, options.seed, stop.clone());
     tokio::pin!(faults);
@@ -378,9 +421,15 @@ async fn torment(
     }
 }
 
-/// The default mix, as far as this machine and build can do it.
+fn swarm_mix() -> impl Iterator<Item = &'static str> {
+    nemesis::default_mix().chain(["decommission"])
+}
+
+/// The default mix, or a swarm run's share of it, as far as this machine and build can do it.
 fn default_mix(cluster: &Cluster) -> Vec<String> {
+    let options = cluster.options();
     nemesis::default_mix()
+        .filter(|name| !options.parts.has(Part::Health) || Parts::draws(options.seed, name, 400))
         .filter(|name| nemesis::available(cluster, name).is_none())
         .map(str::to_owned)
         .collect()
@@ -452,6 +501,9 @@ pub struct Totals {
     /// Reads that holders of read leases served; `None` without `--local-reads`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holder_reads: Option<u64>,
+    /// What ran with `--swarm`.
+    #[serde(default, skip_serializing_if = "Coverage::is_empty")]
+    pub coverage: Coverage,
     /// How many rounds had each verdict.
     pub verdicts: BTreeMap<String, u64>,
     /// Whether somebody interrupted them: some may be missing.
@@ -483,6 +535,9 @@ impl Totals {
                 }
                 if let Some(reads) = judgement.facts.as_ref().and_then(|facts| facts.holder_reads) {
                     *self.holder_reads.get_or_insert(0) += reads;
+                }
+                if let Some(facts) = &judgement.facts {
+                    self.coverage.add(&Coverage::of(&facts.mechanisms));
                 }
                 judgement.verdict.to_string()
             }

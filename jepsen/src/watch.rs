@@ -40,6 +40,8 @@ pub enum WatchStep {
     Made,
     /// It began again where it had come to.
     Resumed,
+    /// Its position was compacted away, and it was made anew.
+    Compacted,
     /// A change was told.
     Event(Change),
     /// The store promised that no event up to a revision is still to come.
@@ -199,6 +201,13 @@ impl Watcher {
         match &line.step {
             WatchStep::Made => self.made_ns = Some(line.at_ns),
             WatchStep::Resumed => {}
+            WatchStep::Compacted => {
+                *self = Self {
+                    made_ns: Some(line.at_ns),
+                    found: std::mem::take(&mut self.found),
+                    ..Self::new(line.watcher)
+                }
+            }
             WatchStep::Progress { version } => self.progress = self.progress.max(Some(*version)),
             WatchStep::Event(change) => self.event(change, line.at_ns, writes),
             WatchStep::Broken { why } => self.find(Anomaly::WatchGap, format!("it broke: {why}"), line.at_ns),

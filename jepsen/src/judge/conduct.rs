@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use super::evidence::Facts;
 use super::judgement::{Check, Finding};
+use crate::swarm::Part;
 use crate::watch::{WatchLine, WatchStep};
 
 /// The checks of what is told beside the history.
 pub(super) fn checks(facts: &Facts, watches: &[WatchLine]) -> Vec<Check> {
     let violation = |name, reasons: &[String]| Check::unless(name, Finding::Violation, reasons.to_vec());
-    vec![
+    let mut checks = vec![
         violation("scan_order", &facts.disorder),
         violation("past", &facts.changed_past),
         violation("monotonic_reads", &facts.reads_gone_back),
@@ -23,7 +24,14 @@ pub(super) fn checks(facts: &Facts, watches: &[WatchLine]) -> Vec<Check> {
         Check::unless("watchers", Finding::Invalid, did_not_watch(facts, watches)),
         Check::unless("coverage", Finding::Invalid, facts.shortfalls.clone()),
         Check::unless("leaks", Finding::Invalid, facts.leaks.clone()),
-    ]
+    ];
+    if facts.parts.has(Part::Health) {
+        checks.push(violation("health", &facts.operator.unhealthy));
+    }
+    if facts.parts.has_drills() {
+        checks.push(violation("drills", &facts.operator.failed_drills));
+    }
+    checks
 }
 
 /// Faults that were asked for, or meant to happen, and did not.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::demands::Demands;
 use crate::placement::PlacementLine;
 use crate::record::Recorded;
+use crate::swarm::{Observations, Parts};
 use crate::workload::{ReadAll, Used, WorkloadName};
 
 /// How the cluster came back after the last fault.
@@ -27,6 +28,15 @@ pub struct Facts {
     pub seed: u64,
     /// The workloads that were asked for.
     pub workloads: Vec<WorkloadName>,
+    /// The parts of the run.
+    #[serde(default)]
+    pub parts: Parts,
+    /// What the operator of a swarm run did and found.
+    #[serde(default)]
+    pub operator: Observations,
+    /// How often each mechanism ran in a swarm run.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mechanisms: BTreeMap<String, u64>,
     /// The nemeses that were asked for by name.
     pub nemeses: Vec<String>,
     /// Whether faults were to happen at all.

@@ -192,6 +192,9 @@ impl fmt::Display for Finding {
 impl fmt::Display for Judgement {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "verdict: {}", self.verdict)?;
+        if let Some(facts) = self.facts.as_ref().filter(|facts| !facts.mechanisms.is_empty()) {
+            writeln!(f, "parts: {}", facts.parts)?;
+        }
         for check in &self.checks {
             writeln!(f, "  {:<16} {}", check.name, check.verdict)?;
             for detail in &check.details {

@@ -4,6 +4,7 @@ use super::evidence::Evidence;
 use super::judgement::Check;
 use super::{counters, lists, sets};
 use crate::events::Happening;
+use crate::swarm::{KEYSPACE_PREFIX, KEYSPACE_WATCHERS, Part};
 use crate::verdict::{Verdict, Violation};
 use crate::workload::WorkloadName;
 use crate::{linearizability, migration, placement, revisions, watch};
@@ -35,7 +36,7 @@ pub(super) fn checks(evidence: &Evidence) -> (Vec<Check>, Vec<Violation>) {
         verdicts.push(("migration", migration::check(history, events)));
     }
     if !evidence.recorded.watches.is_empty() {
-        verdicts.push(("watches", watch::check(&evidence.recorded.watches, history)));
+        verdicts.push(("watches", check_watches(evidence)));
     }
     if !evidence.placement.is_empty() {
         verdicts.push(("placement", placement::check(&evidence.placement)));
@@ -49,6 +50,27 @@ pub(super) fn checks(evidence: &Evidence) -> (Vec<Check>, Vec<Violation>) {
         _ => Vec::new(),
     });
     (checks, violations.collect())
+}
+
+/// A watcher sees either the keyspace or the native keys.
+fn check_watches(evidence: &Evidence) -> Verdict {
+    let (lines, history) = (&evidence.recorded.watches, &evidence.recorded.operations);
+    if !evidence
+        .facts
+        .as_ref()
+        .is_some_and(|facts| facts.parts.has(Part::Keyspace))
+    {
+        return watch::check(lines, history);
+    }
+    let lines: (Vec<_>, Vec<_>) = lines
+        .iter()
+        .cloned()
+        .partition(|line| line.watcher >= KEYSPACE_WATCHERS);
+    let history: (Vec<_>, Vec<_>) = history
+        .iter()
+        .cloned()
+        .partition(|it| it.key().starts_with(KEYSPACE_PREFIX));
+    watch::check(&lines.0, &history.0).and(watch::check(&lines.1, &history.1))
 }
 
 /// Whether clients of `workload` made some of the history: in one that others made, the names of keys mean nothing.

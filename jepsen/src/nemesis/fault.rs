@@ -5,7 +5,9 @@ use std::time::Duration;
 use anyhow::bail;
 
 use super::field::Field;
-use super::{clocks, controllers, disk_errors, disks, floods, network, power, processes, proof, shards};
+use super::{
+    clocks, controllers, departures, disk_errors, disks, floods, network, power, processes, proof, shards,
+};
 use crate::process::{Cluster, Condition, Signal};
 
 /// A fault that holds.
@@ -63,10 +65,11 @@ pub(super) enum Class {
     Power,
     Clocks,
     Floods,
+    Departures,
 }
 
 /// Classes by the names that stand for all of their faults.
-const CLASSES: [(Class, &str, &[&str]); 11] = [
+const CLASSES: [(Class, &str, &[&str]); 12] = [
     (Class::Processes, "process", &processes::NAMES),
     (Class::Network, "network", &network::NAMES),
     (Class::Shards, "shards", &shards::NAMES),
@@ -75,6 +78,7 @@ const CLASSES: [(Class, &str, &[&str]); 11] = [
     (Class::DiskErrors, "disk", &disk_errors::NAMES),
     (Class::Power, "disk", &power::NAMES),
     (Class::Disks, "replacement", &disks::REPEATED),
+    (Class::Departures, "operator", &departures::NAMES),
     (Class::Floods, "flood", &floods::NAMES),
     (Class::Clocks, "clock", &clocks::NAMES),
     (Class::Clocks, "clock-wild", &clocks::WILD),
@@ -126,7 +130,7 @@ pub fn available(cluster: &Cluster, name: &str) -> Option<String> {
         Class::Controllers => controllers::unavailable(name),
         Class::Shards => shards::unavailable(cluster, name),
         Class::DiskErrors | Class::Power | Class::Clocks => proof::unavailable(cluster),
-        Class::Processes | Class::Disks | Class::Floods => None,
+        Class::Processes | Class::Disks | Class::Floods | Class::Departures => None,
     }
 }
 
@@ -140,6 +144,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
         Some(Class::Disks) => disks::strike(name, field).await,
         Some(Class::DiskErrors) => disk_errors::strike(name, field).await,
         Some(Class::Power) => power::strike(name, field).await,
+        Some(Class::Departures) => departures::strike(name, field).await,
         Some(Class::Floods) => floods::strike(name, field).await,
         Some(Class::Clocks) => clocks::strike(name, field).await,
         None => bail!("there is no fault {name}"),
@@ -231,7 +236,7 @@ mod tests {
 
     #[test]
     fn no_name_has_two_classes_and_the_mix_leaves_out_only_what_is_named() {
-        assert_eq!(super::super::default_mix().count(), names().count() - 3);
+        assert_eq!(super::super::default_mix().count(), names().count() - 4);
         let mut all: Vec<&str> = names().collect();
         all.sort_unstable();
         let before = all.len();

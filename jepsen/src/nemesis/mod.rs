@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 mod clocks;
 mod controllers;
+mod departures;
 mod disk_errors;
 mod disks;
 mod fault;
@@ -34,8 +35,8 @@ pub use fault::{available, check_names, names};
 pub use torment::torment;
 
 /// Faults that only those who ask for them get: clocks that lease reads do not allow, links too narrow to recover in
-/// time, and disk faults that last long.
-const NOT_BY_DEFAULT: [&str; 3] = ["clock-rate-wild", "narrow", "repeated-wipe"];
+/// time, and replacements that last long.
+const NOT_BY_DEFAULT: [&str; 4] = ["decommission", "clock-rate-wild", "narrow", "repeated-wipe"];
 
 /// What a run injects when it is not told otherwise. Narrow it with [`available`].
 pub fn default_mix() -> impl Iterator<Item = &'static str> {

@@ -9,6 +9,7 @@ use crate::generate::Chance;
 use crate::placement_change::PlacementChange;
 use crate::process::{Cluster, Layout};
 use crate::ranges::{first_bytes_within, mergeable};
+use crate::swarm::Part;
 
 pub(super) const NAMES: [&str; 10] = [
     "move-replica",
@@ -27,20 +28,22 @@ pub(super) const NAMES: [&str; 10] = [
 const JOINS_MAX: usize = 2;
 /// Shards at most, those that splits made included.
 const SHARDS_MAX: usize = 24;
-/// Replicas of a shard: with no more hosts than that, there is nowhere to move one.
-const REPLICAS: usize = 3;
 /// Home moves in one storm, asked for at a time.
 const BURSTS: usize = 4;
 const BURST: usize = 6;
 
 pub(super) fn unavailable(cluster: &Cluster, name: &str) -> Option<String> {
     let hosts = cluster.numbers().len();
+    let parts = &cluster.options().parts;
+    let has_native_keys = parts.has(Part::Keys) || parts.has(Part::Transactions);
     match name {
-        "move-replica" | "standby" | "shift" if hosts <= REPLICAS => {
-            Some(format!("every one of {REPLICAS} hosts holds every shard"))
+        "move-replica" | "standby" | "shift" if hosts <= parts.voters() => {
+            Some(format!("every one of {hosts} hosts holds every shard"))
         }
-        "split" | "merge" if cluster.options().etcd => Some("a keyspace is never split or merged".to_owned()),
-        "auto-move" if cluster.options().tenants => {
+        "split" | "merge" if parts.has(Part::Keyspace) && !has_native_keys => {
+            Some("a keyspace is never split or merged".to_owned())
+        }
+        "auto-move" if parts.has(Part::Tenants) => {
             Some("with tenants, the clock ends the windows".to_owned())
         }
         "join" if !cluster.network().has_place_for(hosts + 1) => {

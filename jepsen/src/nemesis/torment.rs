@@ -14,6 +14,7 @@ use super::migrations;
 use crate::generate::Chance;
 use crate::process::Cluster;
 use crate::record::Recorder;
+use crate::swarm::Part;
 
 /// Between two changes of shards: at least, and so much more.
 const SHARD_PAUSE_MS: (u64, u64) = (1_000, 2_000);
@@ -123,7 +124,7 @@ async fn move_shards(field: &Field<'_>, turns: &Turns) -> anyhow::Result<()> {
 async fn strike_in_turn(field: &Field<'_>, turns: &Turns, quiet_ms: (u64, u64)) -> anyhow::Result<()> {
     loop {
         field.pause(quiet_ms).await;
-        if field.cluster.options().tenants {
+        if field.cluster.options().parts.has(Part::Tenants) {
             field.pause(TENANTS_QUIET_MS).await;
         }
         field.revive_doubted()?;

@@ -23,6 +23,7 @@ use super::options::ClusterOptions;
 use super::recovery::until;
 use super::shell;
 use crate::native::FaultControl;
+use crate::swarm::Part;
 
 /// How long a cluster may take to be made.
 const START_LIMIT: Duration = Duration::from_secs(60);
@@ -79,7 +80,7 @@ dead_after_ms = 8000
 "#;
 
 fn host_config(options: &ClusterOptions) -> String {
-    match options.tenants {
+    match options.parts.has(Part::Tenants) {
         true => format!("{HOST_CONFIG}{}", crate::tenants::settings()),
         false => format!("{HOST_CONFIG}enabled = false\nexternal_windows = true\n"),
     }
@@ -116,7 +117,7 @@ impl Cluster {
         if let Some(certificates) = &cluster.certificates {
             cluster.worker = Some(certificates.add_worker(&cluster.addresses()).await?);
         }
-        if cluster.options.etcd {
+        if cluster.options.parts.has(Part::Keyspace) {
             let admin = godwit_etcd::admin::Admin::connect_with(
                 &cluster.addresses(),
                 cluster.client_config().connector,
@@ -138,12 +139,22 @@ impl Cluster {
         std::fs::write(&config, host_config(&options))?;
         let launch = Launch {
             program: options.program.clone(),
+            previous: options
+                .previous
+                .clone()
+                .filter(|_| options.parts.has(Part::PreviousRelease)),
+            flags: options
+                .parts
+                .settings()
+                .map(|(name, value)| format!("--set={name}={value}"))
+                .collect(),
             config,
             environment: options.environment.clone(),
             preload: options.preload.clone(),
         };
         let certificates = options
-            .secure
+            .parts
+            .has(Part::Tls)
             .then(|| Certificates::create(&folder.join("certs")))
             .transpose()?;
         Ok(Self {
@@ -172,7 +183,7 @@ impl Cluster {
                 .iter()
                 .map(|key| key.clone().into())
                 .collect(),
-            replication_factor: hosts.min(3),
+            replication_factor: hosts.min(self.options.parts.voters() as u32),
             hosts,
         };
         let first = self.admin_of(&self.addresses()[..1])?;
@@ -204,7 +215,7 @@ impl Cluster {
             None => None,
         };
         let etcd = match self.network.kind() {
-            _ if !self.options.etcd => None,
+            _ if !self.options.parts.has(Part::Keyspace) => None,
             NetworkKind::Namespaces => place.address.rsplit_once(':').map(|(ip, _)| format!("{ip}:2379")),
             NetworkKind::Proxy => Some(godwit_localcluster::free_address()?),
         };
@@ -293,10 +304,11 @@ impl Cluster {
 
     /// The credentials of workloads, if the cluster is secure.
     pub fn workload_tls(&self) -> Option<TlsConnector> {
-        match self.options.etcd {
-            true => self.root.clone(),
-            false => self.worker.clone(),
-        }
+        self.worker.clone()
+    }
+
+    pub(crate) fn root_tls(&self) -> Option<TlsConnector> {
+        self.root.clone()
     }
 
     /// An operator's client, which asks hosts that can answer before others.

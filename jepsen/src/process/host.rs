@@ -74,6 +74,9 @@ pub(super) struct Host {
 #[derive(Clone, Debug)]
 pub(super) struct Launch {
     pub(super) program: Vec<String>,
+    /// Runs the hosts with odd numbers instead.
+    pub(super) previous: Option<String>,
+    pub(super) flags: Vec<String>,
     pub(super) config: PathBuf,
     pub(super) environment: Vec<(String, String)>,
     pub(super) preload: Option<PathBuf>,
@@ -130,7 +133,10 @@ impl Host {
             let variables = control.environment(library, &self.data());
             line.extend(variables.map(|(name, value)| format!("{name}={}", value.display())));
         }
-        line.extend(launch.program.iter().cloned());
+        match &launch.previous {
+            Some(previous) if self.number % 2 == 1 => line.push(previous.clone()),
+            _ => line.extend(launch.program.iter().cloned()),
+        }
         line.extend([
             "serve".to_owned(),
             format!("--config={}", launch.config.display()),
@@ -141,7 +147,7 @@ impl Host {
             format!("--region={}", self.region),
         ]);
         line.extend(self.etcd.iter().map(|address| format!("--listen-etcd={address}")));
-        line.extend(self.tls_flags.iter().cloned());
+        line.extend(self.tls_flags.iter().chain(&launch.flags).cloned());
         if !self.join.is_empty() {
             line.push(format!("--join={}", self.join.join(",")));
         }

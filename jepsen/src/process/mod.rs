@@ -18,6 +18,7 @@ mod faults;
 mod host;
 mod interruption;
 mod layout;
+mod machines;
 mod namespaces;
 mod network;
 mod options;

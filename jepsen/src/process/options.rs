@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use super::network::NetworkKind;
+use crate::swarm::Parts;
 
 /// What cluster to start.
 #[derive(Clone, Debug)]
@@ -11,12 +12,10 @@ pub struct ClusterOptions {
     pub hosts: usize,
     /// How many shards, equal slices of the key space.
     pub shards: u32,
-    /// Whether there is a keyspace too, which every host serves through etcd's API.
-    pub etcd: bool,
-    /// Whether the cluster requires TLS and enforces rights.
-    pub secure: bool,
-    /// Whether tenants make the cluster split, move and merge shards by itself.
-    pub tenants: bool,
+    /// They decide on settings, TLS, the keyspace and the replication factor.
+    pub parts: Parts,
+    /// The previous release's `godwit`, for the part that runs it.
+    pub previous: Option<String>,
     /// The first keys of the 2nd, 3rd, ... shard; when there are any, they say how many shards there are.
     pub split_at: Vec<Vec<u8>>,
     /// The program that runs a host, with the arguments that come before `serve`.
@@ -44,9 +43,8 @@ impl ClusterOptions {
         Self {
             hosts: 5,
             shards: 8,
-            etcd: false,
-            secure: false,
-            tenants: false,
+            parts: Parts::default(),
+            previous: None,
             split_at: Vec::new(),
             program,
             folder,

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::plan::FaultClass;
 use super::schedule::Report;
+use crate::swarm::Coverage;
 
 /// Lines of a broken process that are kept.
 const LAST_LINES: usize = 12;
@@ -30,6 +31,8 @@ pub struct Campaign {
     pub tenants: bool,
     /// Whether every voter holds a read lease, and clients read there.
     pub local_reads: bool,
+    /// `--swarm` with any `--parts`, or `--script`.
+    pub flags: Vec<String>,
     /// Processes at a time.
     pub jobs: usize,
     /// More environment for each, as `GODWIT_BUG`.
@@ -48,6 +51,12 @@ pub struct Summary {
     /// The classes of fault that all schedules had; empty: those that their seeds drew.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nemesis: Vec<String>,
+    /// The [`Campaign::flags`] of all schedules.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub flags: Vec<String>,
+    /// What ran with `--swarm`.
+    #[serde(default, skip_serializing_if = "Coverage::is_empty")]
+    pub coverage: Coverage,
     /// Simulated time, in milliseconds.
     pub simulated_ms: u64,
     /// Operations recorded.
@@ -118,6 +127,10 @@ impl Summary {
         if self.nemesis.is_empty() {
             self.nemesis.clone_from(&other.nemesis);
         }
+        if self.flags.is_empty() {
+            self.flags.clone_from(&other.flags);
+        }
+        self.coverage.add(&other.coverage);
         self.schedules += other.schedules;
         add_counts(&mut self.verdicts, &other.verdicts);
         self.failed.extend(
@@ -159,6 +172,8 @@ impl Summary {
             verdicts: BTreeMap::from([(report.verdict.clone(), 1)]),
             failed: broken.into_iter().collect(),
             nemesis: Vec::new(),
+            flags: Vec::new(),
+            coverage: Coverage::of(&report.mechanisms),
             simulated_ms: report.simulated_ms,
             operations: report.operations,
             checked: report.checked,
@@ -219,6 +234,10 @@ impl fmt::Display for Summary {
             writeln!(f, "{reads} reads served by holders")?;
             flag += " --local-reads";
         }
+        write!(f, "{}", self.coverage)?;
+        if !self.flags.is_empty() {
+            flag = format!(" {}", self.flags.join(" "));
+        }
         for (seed, verdict) in &self.failed {
             write!(
                 f,
@@ -261,6 +280,7 @@ impl Campaign {
         let (done, reports) = mpsc::channel();
         let mut summary = Summary {
             nemesis: names_of(&self.faults),
+            flags: self.flags.clone(),
             ..Summary::default()
         };
         std::thread::scope(|scope| {
@@ -297,6 +317,7 @@ impl Campaign {
         let output = Command::new(&self.program)
             .args(["simulate", "--json", "--seed", &seed.to_string()])
             .args(nemesis)
+            .args(&self.flags)
             .args(self.transactions.then_some("--transactions"))
             .args(self.tenants.then_some("--tenants"))
             .args(self.local_reads.then_some("--local-reads"))

@@ -47,7 +47,7 @@ pub(super) struct Chronicle {
     /// Migrations that have not ended.
     open: BTreeSet<MigrationId>,
     /// Migrations that ended as wanted.
-    pub(super) done: BTreeSet<MigrationId>,
+    pub(super) done: BTreeMap<MigrationId, placement::MigrationKind>,
     /// Whether an automatic split, merge or move was proposed since this was last reset.
     pub(super) has_new_automatic: bool,
     /// Why a state was refused by its own check.
@@ -269,7 +269,7 @@ impl Chronicle {
                     false => self.open.insert(migration.id),
                 };
                 if state == MigrationState::Done {
-                    self.done.insert(migration.id);
+                    self.done.insert(migration.id, migration.kind);
                 }
                 if self.told == Telling::History {
                     recorder.event(Happening::MigrationStep {

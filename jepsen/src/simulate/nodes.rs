@@ -10,17 +10,22 @@ use client::proto::{
     MoveReplicaRequest, ShardStatus, ShardsRequest, SplitShardRequest, Survive,
 };
 use client::{AdminClient, Client, ClientConfig};
+use placement::Keyspace;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use super::machines::{MONITOR, SimMachines};
 use super::plan::{FaultClass, Plan, pick};
+use super::script::Request;
+use super::seams::{ETCD_PORT, SimConnector};
 use super::world::{CLIENTS, STRANGER, World, addresses, client_config, endpoint};
 use crate::generate::Chance;
 use crate::placement_change::{PlacementChange, lift_prefix_rules};
 use crate::ranges::{first_bytes_within, first_gap, mergeable};
 use crate::record::Recorder;
-use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
-use crate::{local_reads, tenants, transactions};
+use crate::swarm::{self, Disaster, Load, Observations, Order, Part};
+use crate::workload::{self, Connect, ReadAll, Used, WorkloadPlan};
+use crate::{local_reads, tenants};
 
 const PAUSE: Duration = Duration::from_millis(100);
 /// Shards that splits may add.
@@ -29,6 +34,7 @@ const SPLITS_MAX: usize = 4;
 const READER: u64 = 1 << 32;
 const OPERATOR: u64 = 1 << 33;
 const TENANTS: u64 = 1 << 34;
+const SWARM_OPERATOR: u64 = 1 << 35;
 
 /// How far a schedule has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +47,8 @@ pub(super) enum Stage {
     Healed,
     /// Clients have stopped; every key is read.
     Reading,
+    /// The history is complete; health is checked, and the drills run.
+    Concluding,
 }
 
 /// What the nodes tell the driver.
@@ -60,6 +68,9 @@ pub(super) struct Told {
     pub(super) automatic: BTreeMap<String, u64>,
     /// What the clients used, and what was read in the end.
     pub(super) closed: Option<(Used, ReadAll)>,
+    /// What a drill waits for the driver to do to machines.
+    pub(super) order: Option<(Order, Vec<usize>)>,
+    pub(super) concluded: Option<Observations>,
     /// What could not be done at all.
     pub(super) failure: Option<String>,
 }
@@ -103,10 +114,19 @@ pub(super) fn join(world: &mut World<'_>, plan: &Plan, line: &Line, recorder: &R
         run_clients(plan_of_clients, &clients, recorder).await;
         Ok(())
     });
-    if plan.tenants {
+    if plan.parts.has(Part::Tenants) {
         world
             .sim
             .client("tenants", run_tenants(plan.clone(), line.clone()));
+    }
+    if plan.parts.has(Part::Health) {
+        let machines = SimMachines {
+            line: line.clone(),
+            disks: world.hosts.iter().map(|host| host.disk.clone()).collect(),
+        };
+        world
+            .sim
+            .client(MONITOR, run_swarm_operator(plan.clone(), machines));
     }
     world.sim.client("operator", async move {
         operate(plan_of_operator, &operator).await;
@@ -120,9 +140,10 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
     let (hosts, seed) = (plan.hosts, plan.seed);
     // Named, or a client that begins with a stranger would stay with it.
     let cluster_id = line.told().cluster_id.clone();
+    let spread = (plan.parts.read_rule().is_some(), plan.parts.has(Part::Tenants));
     let config_of = move |number: u64| ClientConfig {
         cluster_id: cluster_id.clone(),
-        origin: match (plan.local_reads, plan.tenants) {
+        origin: match spread {
             (true, _) => format!("zone of h{}", number % hosts as u64),
             (false, true) => tenants::NO_ZONE.to_owned(),
             (false, false) => String::new(),
@@ -131,42 +152,80 @@ async fn run_clients(plan: Plan, line: &Line, recorder: Recorder) {
     };
     let reader = config_of(READER);
     let connect_one: Connect = Arc::new(move |number| Box::pin(Client::connect(config_of(number))));
-    let load = WorkloadPlan {
-        names: WorkloadName::ALL.to_vec(),
-        seed,
-        clients: plan.clients,
-        watchers: 1,
-        operations_per_s: plan.operations_per_s,
-        keys_live: 3,
-        read_mode: plan.read_mode,
-        local_reads: plan.local_reads,
-        ..WorkloadPlan::default()
+    let load = Load {
+        parts: &plan.parts,
+        plan: &workload_plan(&plan),
+        recorder: &recorder,
+        connect: &connect_one,
+        root: reader.clone(),
+        stop: &stop,
     };
     let stopping = async {
         line.reached(Stage::Reading).await;
         stop.cancel();
     };
-    let used = if plan.transactions {
-        let (mut used, ()) = tokio::join!(
-            Box::pin(transactions::work(&load, &recorder, &connect_one, &stop)),
-            stopping
-        );
-        let admin = AdminClient::new(reader.clone()).expect("there are endpoints");
-        transactions::check_hosts(&admin, &addresses(hosts), &mut used.transactions).await;
-        used
-    } else {
-        let running = workload::start(load, recorder.clone(), connect_one, stop.clone());
-        stopping.await;
-        running.finish().await
+    let working = load.run(async |used| {
+        let reader = loop {
+            match Client::connect(reader.clone()).await {
+                Ok(reader) => break reader.with_deadline(Duration::from_secs(10)),
+                Err(_) => tokio::time::sleep(PAUSE).await,
+            }
+        };
+        workload::read_all(used, &reader, &recorder).await
+    });
+    let (closed, ()) = tokio::join!(Box::pin(working), stopping);
+    line.told().closed = Some(closed);
+}
+
+fn workload_plan(plan: &Plan) -> WorkloadPlan {
+    WorkloadPlan {
+        names: plan.workloads.clone(),
+        seed: plan.seed,
+        clients: plan.clients,
+        watchers: 1,
+        operations_per_s: plan.operations_per_s,
+        keys_live: 3,
+        read_mode: plan.read_mode,
+        etcd: (0..plan.hosts)
+            .map(|host| format!("h{host}:{ETCD_PORT}"))
+            .collect(),
+        network: || Arc::new(SimConnector),
+        ..WorkloadPlan::of(&plan.parts)
+    }
+}
+
+async fn run_swarm_operator(plan: Plan, machines: SimMachines) -> turmoil::Result {
+    let line = &machines.line;
+    line.reached(Stage::Faults).await;
+    let root = ClientConfig {
+        cluster_id: line.told().cluster_id.clone(),
+        ..client_config(plan.hosts, plan.seed, SWARM_OPERATOR)
     };
-    let reader = loop {
-        match Client::connect(reader.clone()).await {
-            Ok(reader) => break reader.with_deadline(Duration::from_secs(10)),
-            Err(_) => tokio::time::sleep(PAUSE).await,
+    let mut operator = swarm::Operator::new(&plan.parts, &workload_plan(&plan), root);
+    // Healing leaves clock rates and flipped bits as they are.
+    operator
+        .lasting_alarms
+        .extend(plan.faults.iter().filter_map(|class| match class {
+            FaultClass::ClockRates | FaultClass::WildClockRates => Some("CLOCK"),
+            FaultClass::BitRot => Some("CORRUPT"),
+            _ => None,
+        }));
+    let disaster = plan
+        .script
+        .as_ref()
+        .map_or(Disaster::of(plan.seed), |script| script.disaster);
+    let work = async {
+        tokio::select! {
+            biased;
+            () = line.reached(Stage::Healed) => {}
+            _ = futures_util::future::join(operator.keep_draining(), operator.decommission_one()) => {}
         }
+        line.reached(Stage::Concluding).await;
+        operator.conclude(&machines, disaster).await;
     };
-    let read = workload::read_all(&used, &reader, &recorder).await;
-    line.told().closed = Some((used, read));
+    operator.monitoring(Box::pin(work)).await;
+    line.told().concluded = Some(operator.found.take());
+    Ok(())
 }
 
 async fn run_tenants(plan: Plan, line: Line) -> turmoil::Result {
@@ -187,6 +246,8 @@ struct Operator {
     admin: AdminClient,
     chance: Chance,
     hosts: Vec<u64>,
+    /// The keyspace's shard.
+    keyspace: Option<u64>,
 }
 
 async fn operate(plan: Plan, line: &Line) {
@@ -205,12 +266,17 @@ async fn operate(plan: Plan, line: &Line) {
         admin,
         chance: Chance::new(plan.seed ^ 0x0be7_a704),
         hosts: Vec::new(),
+        keyspace: None,
     };
     let cluster_id = operator.form(&plan).await;
-    if plan.local_reads {
-        local_reads::prepare(&operator.admin).await;
+    while plan.parts.has(Part::Keyspace) && operator.keyspace.is_none() {
+        tokio::time::sleep(PAUSE).await;
+        operator.keyspace = create_keyspace().await;
     }
-    if plan.tenants {
+    if let Some(rule) = plan.parts.read_rule() {
+        local_reads::prepare(&operator.admin, rule).await;
+    }
+    if plan.parts.has(Part::Tenants) {
         tenants::prepare(&operator.admin).await;
     }
     {
@@ -224,10 +290,14 @@ async fn operate(plan: Plan, line: &Line) {
             admin: operator.admin.clone(),
             chance: Chance::new(operator.chance.draw()),
             hosts: operator.hosts.clone(),
+            keyspace: operator.keyspace,
         };
         tokio::spawn(second.change_placement(plan.clone(), line.clone()))
     });
     let asking = async {
+        if let Some(script) = &plan.script {
+            return operator.follow(&script.requests, &plan, line).await;
+        }
         while line.now() == Stage::Faults {
             let pause = plan.move_pause.as_millis() as u64;
             tokio::time::sleep(Duration::from_millis(pause / 2 + operator.chance.below(pause))).await;
@@ -238,10 +308,19 @@ async fn operate(plan: Plan, line: &Line) {
         biased;
         () = asking => {}
         // With tenants a pause lasts seconds, which must not count toward the cluster's recovery.
-        () = line.reached(Stage::Healed), if plan.tenants => {}
+        () = line.reached(Stage::Healed), if plan.parts.has(Part::Tenants) => {}
     }
     changing.iter().for_each(tokio::task::JoinHandle::abort);
     operator.watch_recovery(&plan, line).await;
+}
+
+/// Returns its shard. A new cluster refuses until it has raised its version.
+async fn create_keyspace() -> Option<u64> {
+    let admin = godwit_etcd::admin::Admin::connect_with(&addresses(1), Arc::new(SimConnector))
+        .await
+        .ok()?;
+    drop(admin.create(&Keyspace::named(Keyspace::DEFAULT)).await);
+    Some(admin.find(Keyspace::DEFAULT).await.ok()??.shard.0)
 }
 
 /// Makes a cluster of which the host at one of `endpoints` is the first; its id.
@@ -262,27 +341,28 @@ async fn init(plan: &Plan, endpoints: Vec<String>, request: InitRequest) -> Opti
 impl Operator {
     /// The id of the cluster that was made.
     async fn form(&mut self, plan: &Plan) -> Option<String> {
-        let (shards, split_at) = match plan.transactions {
-            true => (
-                0,
-                crate::run::cuts(plan.shards)
-                    .into_iter()
-                    .map(Into::into)
-                    .collect(),
-            ),
-            // No key reaches the last shard, so it hibernates with its leases.
-            false if plan.local_reads => {
-                let cuts = crate::run::cuts(plan.shards - 1)
-                    .into_iter()
-                    .chain([vec![u8::MAX]]);
-                (0, cuts.map(Into::into).collect())
-            }
-            false => (plan.shards, Vec::new()),
-        };
+        let (shards, split_at) =
+            match plan.parts.has(Part::Transactions) || plan.parts.has(Part::Health) && plan.shards > 1 {
+                true => (
+                    0,
+                    crate::run::cuts(plan.shards)
+                        .into_iter()
+                        .map(Into::into)
+                        .collect(),
+                ),
+                // No key reaches the last shard, so it hibernates with its leases.
+                false if plan.parts.read_rule().is_some() => {
+                    let cuts = crate::run::cuts(plan.shards - 1)
+                        .into_iter()
+                        .chain([vec![u8::MAX]]);
+                    (0, cuts.map(Into::into).collect())
+                }
+                false => (plan.shards, Vec::new()),
+            };
         let request = InitRequest {
             shards,
             split_at,
-            replication_factor: 3,
+            replication_factor: plan.parts.voters() as u32,
             hosts: plan.hosts as u32,
         };
         let cluster_id = init(plan, addresses(1), request.clone()).await;
@@ -328,11 +408,45 @@ impl Operator {
         first_gap(&shards).is_none() && shards.iter().all(|shard| shard.home != 0)
     }
 
+    async fn keyspace_shard(&self) -> Option<ShardStatus> {
+        let request = ShardsRequest {
+            shard_id: self.keyspace?,
+            placement_group: false,
+        };
+        self.admin.shards(request).await.ok()?.shards.pop()
+    }
+
+    /// Makes a script's requests, and waits for the heal.
+    async fn follow(&mut self, requests: &[(u64, Request)], plan: &Plan, line: &Line) {
+        let began = tokio::time::Instant::now();
+        for (at_ms, request) in requests {
+            tokio::time::sleep_until(began + Duration::from_millis(*at_ms).min(plan.faults_for)).await;
+            while line.now() == Stage::Faults && !self.request(*request, plan).await {
+                tokio::time::sleep(PAUSE).await;
+            }
+        }
+        line.reached(Stage::Healed).await;
+    }
+
+    /// Whether it was accepted, for the first shard, or any pair that can merge.
+    async fn request(&mut self, request: Request, plan: &Plan) -> bool {
+        let shards = self.shards().await.unwrap_or_default();
+        let Some(first) = shards.first() else { return false };
+        match request {
+            Request::Split => self.split(plan, first).await,
+            Request::Merge => self.merge(&shards).await,
+            Request::MoveHome => self.move_home(first).await,
+            Request::MoveReplica => self.move_replica(first).await,
+        }
+    }
+
     /// Asks for a migration, or for a burst of home moves.
     async fn ask(&mut self, plan: &Plan, line: &Line) {
-        let Some(shards) = self.shards().await.filter(|shards| !shards.is_empty()) else {
+        let Some(mut shards) = self.shards().await.filter(|shards| !shards.is_empty()) else {
             return;
         };
+        let mostly_reshapes = plan.parts.has(Part::Transactions) && plan.is_brief();
+        shards.extend(self.keyspace_shard().await);
         let storm = plan.faults.contains(&FaultClass::TransferStorm) && self.chance.permille(200);
         if storm {
             *line.told().asked.entry("transfer-storm".to_owned()).or_default() += 1;
@@ -340,14 +454,14 @@ impl Operator {
         for _ in 0..if storm { 6 } else { 1 } {
             let shard = &shards[pick(&mut self.chance, shards.len())];
             let may_split = !storm && shards.len() < plan.shards as usize + SPLITS_MAX;
-            let kind = if plan.transactions && !storm && self.chance.permille(700) {
+            let kind = if mostly_reshapes && !storm && self.chance.permille(700) {
                 match shards.len() > plan.shards as usize - pick(&mut self.chance, 2) {
                     true => self.merge(&shards).await.then_some("merge"),
                     false => self.split(plan, shard).await.then_some("split"),
                 }
             } else if may_split && self.chance.permille(150) {
                 self.split(plan, shard).await.then_some("split")
-            } else if !storm && !plan.transactions && self.chance.permille(150) {
+            } else if !storm && !mostly_reshapes && self.chance.permille(150) {
                 self.merge(&shards).await.then_some("merge")
             } else if storm || self.chance.permille(400) {
                 self.move_home(shard).await.then_some("move-home")
@@ -367,7 +481,7 @@ impl Operator {
         while line.now() == Stage::Faults {
             let change = MIX[pick(&mut self.chance, MIX.len())];
             // With tenants, the clock ends the windows.
-            if !(plan.tenants && change == AutoMove)
+            if !(plan.parts.has(Part::Tenants) && change == AutoMove)
                 && let Some(shards) = self.shards().await
                 && let Some(made) = change
                     .request(&self.admin, &shards, &self.hosts, &mut self.chance)
@@ -384,7 +498,7 @@ impl Operator {
     /// Whether the split was accepted. Keys that a transaction takes together begin with the same byte and stay together.
     async fn split(&mut self, plan: &Plan, shard: &ShardStatus) -> bool {
         let keys: Vec<u8> = first_bytes_within(shard)
-            .filter(|byte| !(plan.transactions || plan.local_reads) || byte.is_ascii_graphic())
+            .filter(|byte| !(plan.is_brief() || plan.parts.has(Part::Health)) || byte.is_ascii_graphic())
             .collect();
         if keys.is_empty() {
             return false;
@@ -471,7 +585,7 @@ impl Operator {
         }
         line.told().homes_at = Some(now());
         while lift_prefix_rules(&self.admin).await.is_err()
-            || plan.tenants && line.told().automatic.is_empty()
+            || plan.parts.has(Part::Tenants) && line.told().automatic.is_empty()
         {
             tokio::time::sleep(PAUSE).await;
         }

@@ -7,11 +7,18 @@ use std::time::Duration;
 
 use client::ReadMode;
 
+use super::script::Script;
 use crate::generate::Chance;
 use crate::placement_change::region_of;
+use crate::swarm::{Part, Parts, PartsError};
+use crate::workload::WorkloadName;
+
+/// The least delay of a slow link, one way.
+const SLOW_LINK: Duration = Duration::from_millis(40);
 
 /// A class of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub enum FaultClass {
     /// A host dies, with the usual fate of what it had not synced, and comes back.
     Crash,
@@ -89,21 +96,25 @@ impl FaultClass {
     /// Also drawn apart, so that a seed keeps its other classes.
     pub const LOCAL: [Self; 2] = [Self::ProcessKill, Self::ClockJump];
 
-    /// Never drawn by a seed: they strike only where they are named.
+    /// Never drawn for a preset.
     pub const ON_REQUEST: [Self; 3] = [Self::WildClockRates, Self::RepeatedWipe, Self::StalledDisk];
+
+    /// All that a cluster must bear.
+    pub(super) fn of_swarm() -> impl Iterator<Item = Self> {
+        let all = Self::ALL
+            .into_iter()
+            .chain(Self::ON_REQUEST)
+            .chain(Self::REGIONAL)
+            .chain(Self::LOCAL);
+        all.filter(|class| *class != Self::WildClockRates)
+    }
 
     /// The class of this name.
     ///
     /// # Errors
     /// When there is none; says which there are.
     pub fn named(name: &str) -> Result<Self, String> {
-        let all = || {
-            Self::ALL
-                .into_iter()
-                .chain(Self::ON_REQUEST)
-                .chain(Self::REGIONAL)
-                .chain(Self::LOCAL)
-        };
+        let all = || Self::of_swarm().chain([Self::WildClockRates]);
         all().find(|class| class.name() == name).ok_or_else(|| {
             let known: Vec<&str> = all().map(Self::name).collect();
             format!("no such class of fault; there are {}", known.join(", "))
@@ -183,12 +194,11 @@ pub struct Plan {
     pub faults_for: Duration,
     /// How long after its last write a shard hibernates.
     pub hibernate_after_ms: u64,
-    /// Whether clients run the workloads of [`crate::transactions`] instead.
-    pub transactions: bool,
-    /// Whether tenants make the cluster split, move and merge shards by itself.
-    pub tenants: bool,
-    /// Whether every voter holds a read lease, and clients read there.
-    pub local_reads: bool,
+    /// Workloads, rules, settings and actions of the operator.
+    pub parts: Parts,
+    /// What the single-key clients do.
+    pub workloads: Vec<WorkloadName>,
+    pub(super) script: Option<Script>,
     /// How long clients work before the first fault; part of `faults_for`.
     pub calm_for: Duration,
 }
@@ -252,11 +262,57 @@ impl Plan {
             faults_for: Duration::from_secs(20 + chance.below(6)),
             // Often between two writes, or only while nothing comes through.
             hibernate_after_ms: 10 << chance.below(8),
-            transactions: false,
-            tenants: false,
-            local_reads: false,
+            parts: Parts::from_iter([Part::Keys]),
+            workloads: WorkloadName::ALL.to_vec(),
+            script: None,
             calm_for: Duration::ZERO,
         }
+    }
+
+    /// A swarm plan, with the parts that are `named`, or else those that the seed draws.
+    ///
+    /// # Errors
+    /// When the named parts cannot run.
+    pub fn of_swarm(seed: u64, named: &[Part]) -> Result<Self, PartsError> {
+        let parts = Parts::of_swarm(seed, named, Part::is_simulated)?;
+        let (mut plan, mut chance) = (Self::of(seed), Chance::new(seed ^ 0x0073_776d));
+        plan.faults.extend(
+            [FaultClass::RepeatedWipe, FaultClass::StalledDisk]
+                .into_iter()
+                .filter(|_| chance.permille(250)),
+        );
+        plan.faults.sort_by_cached_key(|_| chance.draw());
+        plan.calm_for = Duration::from_secs(3);
+        if parts.has(Part::Tenants) {
+            plan = plan.with_tenants();
+        }
+        if parts.has(Part::SlowLinks) {
+            plan.latency_max += SLOW_LINK;
+            // No less than a host's default.
+            plan.election_min_ms += 700;
+        }
+        Ok(Self {
+            hosts: plan.hosts.max(parts.hosts_min()),
+            shards: plan.shards.max(3),
+            workloads: Parts::draw_workloads(seed),
+            parts,
+            ..plan
+        })
+    }
+
+    /// The fastest message.
+    pub(super) fn latency_min(&self) -> Duration {
+        if self.parts.has(Part::SlowLinks) {
+            SLOW_LINK
+        } else {
+            Duration::from_millis(1)
+        }
+    }
+
+    /// Whether it is a preset of transactions or of reads at holders, which do less and must show less.
+    pub(super) fn is_brief(&self) -> bool {
+        !self.parts.has(Part::Health)
+            && (self.parts.has(Part::Transactions) || self.parts.has(Part::ReadsEverywhere))
     }
 
     /// A short plan for the transaction workloads, with frequent splits and merges.
@@ -265,7 +321,7 @@ impl Plan {
         // Classes strike in this order, and there is no time for all.
         plan.faults.sort_by_cached_key(|_| chance.draw());
         Self {
-            transactions: true,
+            parts: Parts::from_iter([Part::Transactions]),
             hosts: [3, 3, 3, 4][pick(&mut chance, 4)],
             shards: 3,
             clients: 4,
@@ -286,7 +342,7 @@ impl Plan {
         let mut chance = Chance::new(self.seed ^ 0x0074_656e);
         self.faults.sort_by_cached_key(|_| chance.draw());
         Self {
-            tenants: true,
+            parts: self.parts.with(Part::Tenants),
             fault_pause: Duration::from_secs(8),
             move_pause: Duration::from_secs(4),
             faults_for: Duration::from_secs(32),
@@ -299,11 +355,11 @@ impl Plan {
     #[must_use]
     pub fn with_local_reads(mut self) -> Self {
         let mut chance = Chance::new(self.seed ^ 0x006c_6f63);
-        self.local_reads = true;
+        self.parts = self.parts.with(Part::ReadsEverywhere);
         if !self.faults.contains(&FaultClass::ClockRates) {
             self.faults.push(FaultClass::ClockRates);
         }
-        if self.transactions {
+        if self.parts.has(Part::Transactions) || self.parts.has(Part::Tenants) {
             return self;
         }
         self.faults.sort_by_cached_key(|_| chance.draw());
@@ -320,7 +376,7 @@ impl Plan {
 
     /// The region of a host, by its number.
     pub(super) fn region_of(&self, host: usize) -> String {
-        match self.tenants
+        match self.parts.has(Part::Tenants)
             || FaultClass::REGIONAL
                 .iter()
                 .any(|class| self.faults.contains(class))

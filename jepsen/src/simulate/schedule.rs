@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::chronicle::{Chronicle, Telling};
 use super::invariants::Invariants;
 use super::leases::LeaseObserver;
+use super::machines::carry_out;
 use super::nodes::{Line, Stage, join};
 use super::plan::{FaultClass, Plan};
 use super::survival;
@@ -16,11 +17,11 @@ use super::weather::Weather;
 use super::world::World;
 use crate::events::Happening;
 use crate::judge::{Demands, Evidence, Facts, Finding, Judgement, Recovery, judge};
-use crate::local_reads;
 use crate::placement::PlacementLine;
 use crate::record::{Recorded, Recorder};
-use crate::workload::{ReadAll, Used, WorkloadName};
-use placement::Survival;
+use crate::swarm::{Observations, Order, Part, load_shortfalls, mechanisms};
+use crate::workload::{ReadAll, Used};
+use placement::{MigrationKind, Survival};
 
 /// How long hosts may take to make a cluster.
 const FORMING_MAX: Duration = Duration::from_secs(60);
@@ -34,6 +35,16 @@ const WORK_ON: Duration = Duration::from_secs(2);
 const CLOSING_MAX: Duration = Duration::from_secs(120);
 /// How long replicas may take to be equal once nobody writes.
 const AGREE_MAX: Duration = Duration::from_secs(20);
+/// Beyond the timeouts of the health check and the drills together.
+const CONCLUDING_MAX: Duration = Duration::from_secs(1_800);
+/// The kinds of migration that a swarm counts when they complete.
+const COMPLETED: [(MigrationKind, &str); 5] = [
+    (MigrationKind::Move, "move-done"),
+    (MigrationKind::Home, "home-done"),
+    (MigrationKind::Split, "split-done"),
+    (MigrationKind::Merge, "merge-done"),
+    (MigrationKind::Shift, "shift-done"),
+];
 
 /// Acknowledged operations that a schedule must have.
 const ACKNOWLEDGED_MIN: u64 = 200;
@@ -46,9 +57,8 @@ const CLASSES_MIN: usize = 2;
 
 /// What a schedule came to, before it is judged.
 pub(super) struct Ended {
-    /// The classes of fault that were on.
-    pub(super) planned: Vec<FaultClass>,
-    pub(super) transactions: bool,
+    plan: Plan,
+    operator: Observations,
     pub(super) recorded: Recorded,
     pub(super) placement: Vec<PlacementLine>,
     pub(super) closed: Option<(Used, ReadAll)>,
@@ -66,6 +76,12 @@ pub struct Report {
     pub verdict: String,
     /// What is wrong, in words; empty when all is well.
     pub broken: Vec<String>,
+    /// The parts, as `--parts` takes them.
+    #[serde(default)]
+    pub parts: String,
+    /// How often each mechanism ran, with `--swarm`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub mechanisms: BTreeMap<String, u64>,
     /// Hosts and shards.
     pub hosts: usize,
     /// Shards.
@@ -112,18 +128,15 @@ pub(super) fn run(plan: &Plan) -> Ended {
         recorder,
         line,
         checks: Invariants::default(),
-        leases: plan.local_reads.then(LeaseObserver::default),
+        leases: plan.parts.read_rule().map(|_| LeaseObserver::default()),
         chronicle: Chronicle::default(),
         broken: Vec::new(),
+        is_drilling: false,
     };
     let mut weather = None;
-    if course.form(plan.shards as usize) {
+    if course.form(plan.shards as usize + usize::from(plan.parts.has(Part::Keyspace))) {
         course.storm(plan, &mut weather);
-        course.recover(if plan.transactions || plan.local_reads {
-            WORK_ON / 2
-        } else {
-            WORK_ON
-        });
+        course.recover(if plan.is_brief() { WORK_ON / 2 } else { WORK_ON });
         course.close();
     }
     course.end(plan, weather)
@@ -136,6 +149,8 @@ struct Course<'a> {
     checks: Invariants,
     leases: Option<LeaseObserver>,
     chronicle: Chronicle,
+    /// A forced recovery breaks Raft's invariants on purpose, so the observers stop at a drill's first order.
+    is_drilling: bool,
     broken: Vec<String>,
 }
 
@@ -146,12 +161,50 @@ impl Course<'_> {
 
     fn step(&mut self) {
         self.world.step();
+        if let Some((order, machines)) = self.line.told().order.take() {
+            self.is_drilling = true;
+            for machine in machines {
+                carry_out(order, machine, &mut self.world);
+            }
+        }
+        if self.is_drilling {
+            return;
+        }
         let now_ms = self.now().as_millis() as u64;
         self.checks.step(now_ms, &self.world.hosts);
         if let Some(leases) = &mut self.leases {
             leases.step(now_ms, &self.world.hosts);
         }
         self.chronicle.step(&self.world.hosts, &self.recorder);
+        self.replace_decommissioned();
+    }
+
+    fn replace_decommissioned(&mut self) {
+        for machine in 0..self.world.hosts.len() {
+            if self.world.hosts[machine]
+                .ended()
+                .is_some_and(|reason| reason.contains("decommissioned"))
+            {
+                carry_out(Order::Replace, machine, &mut self.world);
+                self.checks.host_died(machine);
+                self.checks.disk_lost(machine);
+                *self
+                    .line
+                    .told()
+                    .asked
+                    .entry(Part::Decommission.to_string())
+                    .or_default() += 1;
+            }
+        }
+    }
+
+    fn conclude(&mut self, plan: &Plan) {
+        if plan.parts.has(Part::Health) && self.broken.is_empty() {
+            self.enter(Stage::Concluding);
+            self.until("the health check and the drills end", CONCLUDING_MAX, |course| {
+                course.line.told().concluded.is_some()
+            });
+        }
     }
 
     /// Steps until `done`, or says that it took too long.
@@ -200,7 +253,7 @@ impl Course<'_> {
         let end = self.now() + plan.faults_for;
         while self.now() < end {
             let now = self.now();
-            if std::mem::take(&mut self.chronicle.has_new_automatic) && plan.tenants {
+            if std::mem::take(&mut self.chronicle.has_new_automatic) && plan.parts.has(Part::Tenants) {
                 weather.aim(now);
             }
             weather.step(now, &mut self.world, &mut self.checks, &self.recorder);
@@ -247,10 +300,8 @@ impl Course<'_> {
 
     /// Kills a whole zone or region, as the survival goal allows. Every group must stay available.
     fn lose_domain(&mut self, plan: &Plan) {
-        let is_due = plan.faults.contains(&FaultClass::Placement)
-            && !plan.transactions
-            && !plan.local_reads
-            && self.broken.is_empty();
+        let is_due =
+            plan.faults.contains(&FaultClass::Placement) && !plan.is_brief() && self.broken.is_empty();
         if !is_due
             || !self.until("placement comes to rest", MIGRATIONS_MAX, |course| {
                 survival::is_at_rest(&course.world)
@@ -301,6 +352,7 @@ impl Course<'_> {
         });
         let since = |at: Option<Duration>| Some(at?.saturating_sub(healed_at?).as_millis() as u64);
         let differences = self.differences();
+        self.conclude(plan);
         self.lose_domain(plan);
         let simulated_ms = self.now().as_millis() as u64;
         let mut told = self.line.told();
@@ -321,6 +373,10 @@ impl Course<'_> {
         for (kind, count) in &told.asked {
             faults.insert(kind.clone(), *count);
         }
+        for (kind, name) in COMPLETED.into_iter().filter(|_| plan.parts.has(Part::Health)) {
+            let count = self.chronicle.done.values().filter(|done| **done == kind).count() as u64;
+            faults.extend((count > 0).then(|| (name.to_owned(), count)));
+        }
         let mut broken = std::mem::take(&mut self.checks.broken);
         broken.extend(self.leases.as_mut().and_then(|leases| leases.broken.take()));
         broken.append(&mut self.chronicle.broken);
@@ -328,6 +384,8 @@ impl Course<'_> {
         let report = Report {
             seed: plan.seed,
             verdict: String::new(),
+            parts: plan.parts.to_string(),
+            mechanisms: BTreeMap::new(),
             broken,
             hosts: plan.hosts,
             shards: plan.shards,
@@ -346,8 +404,8 @@ impl Course<'_> {
             print: format!("{:016x}", self.checks.print),
         };
         Ended {
-            planned: plan.faults.clone(),
-            transactions: plan.transactions,
+            plan: plan.clone(),
+            operator: told.concluded.take().unwrap_or_default(),
             recorded: self.recorder.recorded(),
             placement: std::mem::take(&mut self.chronicle.lines),
             closed: told.closed.take(),
@@ -366,25 +424,20 @@ impl Ended {
     /// Judges the schedule like a run against real processes, and by what the observer saw.
     pub(super) fn judge(mut self) -> (Report, Evidence, Judgement) {
         let (used, read) = self.closed.take().unwrap_or_default();
-        let (workloads, ok_min, mut shortfalls) = match self.transactions {
-            true => (
-                &[WorkloadName::Append][..],
-                ACKNOWLEDGED_OF_LISTS_MIN,
-                used.transactions.shortfalls(),
-            ),
-            false if self.report.holder_reads.is_some() => {
-                (&WorkloadName::ALL[..], ACKNOWLEDGED_WITH_HOLDERS_MIN, Vec::new())
-            }
-            false => (
-                &WorkloadName::ALL[..],
-                ACKNOWLEDGED_MIN,
-                shortfalls(&self.report, &self.planned),
-            ),
+        let (plan, parts) = (&self.plan, &self.plan.parts);
+        let (ok_min, mut shortfalls) = if !parts.has(Part::Keys) && !parts.has(Part::Keyspace) {
+            (ACKNOWLEDGED_OF_LISTS_MIN, Vec::new())
+        } else if plan.is_brief() || plan.script.is_some() {
+            (ACKNOWLEDGED_WITH_HOLDERS_MIN, Vec::new())
+        } else {
+            (ACKNOWLEDGED_MIN, shortfalls(&self.report, &plan.faults))
         };
-        shortfalls.extend(local_reads::shortfall(self.report.holder_reads));
+        shortfalls.extend(load_shortfalls(parts, &used, self.report.holder_reads));
         self.report.transactions.clone_from(&used.transactions.counts);
         let mut facts = Facts {
-            faults_wanted: true,
+            parts: parts.clone(),
+            operator: self.operator,
+            faults_wanted: plan.script.is_none(),
             tally: self.report.faults.clone(),
             automatic: self.report.automatic.clone(),
             holder_reads: self.report.holder_reads,
@@ -392,8 +445,30 @@ impl Ended {
             replica_differences: self.differences,
             invariants: std::mem::take(&mut self.report.broken),
             shortfalls,
-            ..Facts::new(self.report.seed, workloads, &used, &read)
+            ..Facts::new(
+                self.report.seed,
+                &parts.recorded_workloads(&plan.workloads),
+                &used,
+                &read,
+            )
         };
+        let counted = FaultClass::of_swarm()
+            .map(FaultClass::name)
+            .chain(COMPLETED.map(|(_, name)| name))
+            .chain([super::broken_copies::NAME, "decommission"]);
+        facts.mechanisms = mechanisms(
+            &facts,
+            &used,
+            &self.recorded.operations,
+            Part::is_simulated,
+            counted,
+        );
+        facts.shortfalls.extend(
+            plan.script
+                .iter()
+                .flat_map(|script| script.shortfalls(&facts.mechanisms)),
+        );
+        self.report.mechanisms.clone_from(&facts.mechanisms);
         if used.keys.is_empty() && facts.invariants.is_empty() {
             facts.invariants.push("the clients never stopped".to_owned());
         }

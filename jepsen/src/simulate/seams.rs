@@ -21,6 +21,7 @@ use crate::record::RunClock;
 
 /// The port that every host listens on.
 pub(super) const PORT: u16 = 7420;
+pub(super) const ETCD_PORT: u16 = 2379;
 
 /// Connections over the simulated network.
 #[derive(Clone, Copy, Debug)]
@@ -40,8 +41,8 @@ impl client::Connector for SimConnector {
 pub(super) struct SimListener(TcpListener);
 
 impl SimListener {
-    pub(super) async fn bind() -> io::Result<Self> {
-        Ok(Self(TcpListener::bind(("0.0.0.0", PORT)).await?))
+    pub(super) async fn bind(port: u16) -> io::Result<Self> {
+        Ok(Self(TcpListener::bind(("0.0.0.0", port)).await?))
     }
 }
 

@@ -1,6 +1,6 @@
 //! The faults of a schedule: drawn one after another from the plan's classes, each for a while, then undone.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use raft::Role;
@@ -9,6 +9,7 @@ use storage::failpoint::{Action, Firing};
 use super::invariants::Invariants;
 use super::links::{self, Link, name};
 use super::plan::{FaultClass, Plan, pick};
+use super::script::Strike;
 use super::spoil;
 use super::world::{World, YEAR_MS};
 use crate::events::Happening;
@@ -46,6 +47,8 @@ pub(super) struct Weather {
     /// How often each class struck.
     pub(super) tally: BTreeMap<String, u64>,
     turn: usize,
+    /// A script's remaining faults, which replace the draws. Their times count from `next`.
+    scripted: Option<VecDeque<Strike>>,
     /// The host whose disk was spoilt.
     spoilt: Option<usize>,
     /// The host that may find bits flipped on its disk.
@@ -120,6 +123,7 @@ impl Weather {
             active: Vec::new(),
             tally: BTreeMap::new(),
             turn: 0,
+            scripted: plan.script.as_ref().map(|script| script.faults.clone().into()),
             spoilt: None,
             rotten: None,
         }
@@ -142,14 +146,31 @@ impl Weather {
         }
         self.count_fired(world);
         self.revive(now, world);
-        if now >= self.next && !self.classes.is_empty() {
+        if let Some(strikes) = &mut self.scripted {
+            if let Some(&strike) = strikes
+                .front()
+                .filter(|it| now >= self.next + Duration::from_millis(it.at_ms))
+            {
+                strikes.pop_front();
+                let fault = Active::new(strike.fault, now, now + Duration::from_millis(strike.for_ms));
+                self.strike(fault, strike.host, world, checks, recorder);
+            }
+        } else if now >= self.next && !self.classes.is_empty() {
             let pause = self.pause.as_millis() as u64;
             self.next = now + Duration::from_millis(pause / 2 + self.chance.below(pause));
             if self.active.len() < ACTIVE_MAX {
                 // Each class in turn, so that each happens.
                 let class = self.classes[self.turn % self.classes.len()];
                 self.turn += 1;
-                self.strike(class, now, world, checks, recorder);
+                let lasts = Duration::from_millis(200 + self.chance.below(4_000));
+                let victim = pick(&mut self.chance, world.hosts.len());
+                self.strike(
+                    Active::new(class, now, now + lasts),
+                    victim,
+                    world,
+                    checks,
+                    recorder,
+                );
             }
         }
         checks.alone = self.cut_off(now);
@@ -202,16 +223,14 @@ impl Weather {
 
     fn strike(
         &mut self,
-        class: FaultClass,
-        now: Duration,
+        mut fault: Active,
+        victim: usize,
         world: &mut World<'_>,
         checks: &mut Invariants,
         recorder: &Recorder,
     ) {
-        let lasts = Duration::from_millis(200 + self.chance.below(4_000));
-        let mut fault = Active::new(class, now, now + lasts);
+        let (class, now, lasts) = (fault.class, fault.since, fault.until - fault.since);
         let count = world.hosts.len();
-        let victim = pick(&mut self.chance, count);
         let down = self.is_down(victim);
         match class {
             FaultClass::PowerCut | FaultClass::SyncError | FaultClass::DiskFull | FaultClass::ProcessKill

@@ -16,8 +16,9 @@ use turmoil::{Builder, Sim};
 
 use super::broken_copies::Breaker;
 use super::plan::{FaultClass, Plan};
-use super::seams::{PORT, SimConnector, SimExecutor, SimListener, SimTime, SimWallClock, Stall};
+use super::seams::{ETCD_PORT, PORT, SimConnector, SimExecutor, SimListener, SimTime, SimWallClock, Stall};
 use crate::generate::Chance;
+use crate::swarm::Part;
 
 /// Longer than any schedule: the driver decides when it is over.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
@@ -147,7 +148,7 @@ impl<'a> World<'a> {
             .epoch(SystemTime::UNIX_EPOCH)
             .tick_duration(Duration::from_millis(1))
             .simulation_duration(DURATION_MAX)
-            .min_message_latency(Duration::from_millis(1))
+            .min_message_latency(plan.latency_min())
             .max_message_latency(plan.latency_max)
             .tcp_capacity(65_536)
             .build();
@@ -159,6 +160,7 @@ impl<'a> World<'a> {
             let host = SimHost::new(name, chance.draw());
             let start = Start {
                 config: config(plan, &host.name, join),
+                has_keyspace: plan.parts.has(Part::Keyspace),
                 skew,
                 seed: chance.draw(),
                 sync_max: plan.sync_max,
@@ -304,15 +306,20 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
     config.balancer.dwell_windows = 0;
     config.balancer.replica_dwell_windows = 0;
     config.balancer.dead_after_ms = 6_000;
-    if plan.tenants {
+    if plan.parts.has(Part::Tenants) {
         crate::tenants::configure(&mut config);
     }
-    config
+    let mut settings = serde_json::to_value(config).expect("settings are plain data");
+    for (name, value) in plan.parts.settings() {
+        *name.split('.').fold(&mut settings, |table, key| &mut table[key]) = value.into();
+    }
+    serde_json::from_value(settings).expect("parts name settings that exist")
 }
 
 /// All that a start of a host needs.
 #[derive(Clone)]
 struct Start {
+    has_keyspace: bool,
     config: HostConfig,
     skew: ClockSkew,
     seed: u64,
@@ -344,7 +351,11 @@ impl Start {
             self.disk = disk;
             self.config.join.clear();
         }
-        let listener = SimListener::bind().await?;
+        let listener = SimListener::bind(PORT).await?;
+        let etcd = match self.has_keyspace && !is_guest {
+            true => Some(SimListener::bind(ETCD_PORT).await?),
+            false => None,
+        };
         let seed = self.seed.wrapping_add(starts);
         let connector: Arc<dyn client::Connector> = Arc::new(SimConnector);
         let mut to_peers: Arc<dyn raft::Connector> = Arc::new(PeerConnector(connector.clone()));
@@ -374,13 +385,14 @@ impl Start {
         let shared = self.shared.clone();
         let ready = move |host: &Host| {
             // A stranger is none of the cluster's hosts, and is not looked at.
-            if is_guest {
-                return;
+            if !is_guest {
+                shared.lock().expect("no panic under this lock").host = Some(host.clone());
             }
-            shared.lock().expect("no panic under this lock").host = Some(host.clone());
+            etcd.map(|socket| godwit_etcd::Listeners::start_on(host, socket, ETCD_PORT))
+                .unwrap_or_default()
         };
         let address = self.config.listen.clone();
-        let outcome = host::run(
+        let outcome = host::run_with(
             self.config,
             address,
             listener,

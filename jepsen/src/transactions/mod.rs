@@ -14,3 +14,4 @@ mod views;
 
 pub use clients::Findings;
 pub(crate) use clients::{check_hosts, work};
+pub(crate) use views::restored;

@@ -99,7 +99,7 @@ impl Actor<'_> {
 }
 
 /// The pairs that a restore writes.
-fn restored(folders: &[PathBuf]) -> anyhow::Result<Vec<KeyValue>> {
+pub(crate) fn restored(folders: &[PathBuf]) -> anyhow::Result<Vec<KeyValue>> {
     let (chain, mut pairs) = (backup::verify(folders)?.chain, Vec::new());
     for shard in 0..chain.shards().len() {
         for pair in Merged::open(&chain, shard)? {

@@ -11,6 +11,8 @@ use godwit_etcd::pb::compare::{CompareTarget, TargetUnion};
 use godwit_etcd::pb::{self, request_op::Request, response_op::Response};
 use godwit_etcd::{Client, Code, Endpoint, Rpc, Status};
 
+use crate::swarm::KEYSPACE_PREFIX;
+
 pub(super) const DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
@@ -188,11 +190,14 @@ impl EtcdClient {
 }
 
 pub(super) fn connect(plan: &super::WorkloadPlan, address: &str) -> Client {
-    let client = match plan.etcd_tls.clone() {
-        Some(tls) => Client::with_connector(address, Arc::new(tls.for_grpc())),
-        None => Client::new(address),
-    };
-    client.expect("a host's address")
+    Client::with_connector(address, plan.grpc_connector()).expect("a host's address")
+}
+
+/// All keys of the workloads, read at the host with this number.
+pub(crate) async fn scan_keyspace(plan: &super::WorkloadPlan, host: u64) -> Result<Vec<KeyValue>, ReadError> {
+    EtcdClient::new(plan, host)
+        .scan(KeyRange::prefix(KEYSPACE_PREFIX))
+        .await
 }
 
 fn get(key: String) -> pb::RangeRequest {
@@ -232,5 +237,6 @@ fn pair(pair: pb::KeyValue) -> KeyValue {
         mod_revision: pair.mod_revision.cast_unsigned(),
         version: pair.version.cast_unsigned(),
         lease: pair.lease.cast_unsigned(),
+        expires_at_ms: 0,
     }
 }

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use super::etcd::{DEADLINE, EtcdClient, revision_in};
 use super::recording::text;
 use super::worker::Shared;
+use crate::swarm::KEYSPACE_WATCHERS;
 use crate::watch::{Change, WatchLine, WatchStep};
 
 const PAUSE: Duration = Duration::from_millis(50);
@@ -132,7 +133,7 @@ impl Watcher {
     fn note(&self, step: WatchStep) {
         let recorder = &self.shared.recorder;
         recorder.watched(WatchLine {
-            watcher: self.number,
+            watcher: KEYSPACE_WATCHERS + self.number,
             at_ns: recorder.now_ns(),
             step,
         });

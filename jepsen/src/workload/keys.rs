@@ -13,6 +13,7 @@ use super::name::WorkloadName;
 use super::plan::WorkloadPlan;
 use super::used::{Used, UsedRange};
 use crate::generate::Chance;
+use crate::swarm::KEYSPACE_PREFIX;
 
 const LETTER_MIN: u8 = b'!';
 const LETTERS: u64 = 94;
@@ -50,6 +51,7 @@ pub(super) struct Keys {
     live_max: usize,
     live: BTreeMap<WorkloadName, Vec<Place>>,
     made: u64,
+    prefix: &'static str,
     used: Used,
 }
 
@@ -60,7 +62,8 @@ impl Keys {
             unknown_max: plan.key_unknown_max.max(1),
             live_max: plan.keys_live.max(1),
             live: BTreeMap::new(),
-            made: 0,
+            made: plan.first_key,
+            prefix: if plan.etcd.is_empty() { "" } else { KEYSPACE_PREFIX },
             used: Used::default(),
         }
     }
@@ -164,10 +167,10 @@ impl Keys {
     fn fresh(&mut self, workload: WorkloadName, end_of: impl Fn(&str) -> Option<String>) -> Place {
         let number = self.made;
         self.made += 1;
-        let letter = letter(number);
+        let start = format!("{}{}", self.prefix, letter(number));
         let mut place = Place {
             workload,
-            name: format!("{letter}/{workload}-{number}"),
+            name: format!("{start}/{workload}-{number}"),
             range: None,
             members: Vec::new(),
             operations: 0,
@@ -179,8 +182,7 @@ impl Keys {
                 place.range = Some(KeyRange::prefix(place.name.clone()));
             }
             WorkloadName::Scan => {
-                let key = letter.to_string();
-                let end = end_of(&key).filter(|end| can_surround(end)).unwrap_or(key);
+                let end = end_of(&start).filter(|end| can_surround(end)).unwrap_or(start);
                 (place.members, place.range) = surround(&end, number);
             }
             // The accounts' keys begin with it.

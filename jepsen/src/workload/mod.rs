@@ -33,6 +33,7 @@ mod used;
 mod watcher;
 mod worker;
 
+pub(crate) use etcd::scan_keyspace;
 pub(crate) use large::is_large_put;
 pub use name::{UnknownWorkload, WorkloadName};
 pub use plan::{Connect, WorkloadPlan};

@@ -63,6 +63,11 @@ impl WorkloadName {
         }
     }
 
+    /// Whether etcd's API has its operations.
+    pub fn runs_in_keyspace(self) -> bool {
+        self != Self::Bank
+    }
+
     /// The workload that made `key`: its name follows the last slash, up to a dash.
     pub fn of_key(key: &str) -> Option<Self> {
         let (_, tail) = key.rsplit_once('/')?;

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{BoxFuture, Client, ConnectError, ReadMode};
+use client::{BoxFuture, Client, ConnectError, Connector, ReadMode, TcpConnector};
 
 use super::name::WorkloadName;
+use crate::swarm::{Part, Parts};
 
 /// Connects logical client number so-and-so. Decides on deadlines, retries and page sizes.
 pub type Connect = Arc<dyn Fn(u64) -> BoxFuture<Result<Client, ConnectError>> + Send + Sync>;
@@ -39,6 +40,12 @@ pub struct WorkloadPlan {
     pub etcd: Vec<String>,
     /// The credentials for those addresses, if they need TLS.
     pub etcd_tls: Option<client::tls::TlsConnector>,
+    /// Connects to them otherwise.
+    pub network: fn() -> Arc<dyn Connector>,
+    /// The number in the first key.
+    pub first_key: u64,
+    /// Whether retention is so short that a fault can rightly cost a watcher its position.
+    pub short_retention: bool,
 }
 
 impl Default for WorkloadPlan {
@@ -57,11 +64,31 @@ impl Default for WorkloadPlan {
             large_values: false,
             etcd: Vec::new(),
             etcd_tls: None,
+            network: || Arc::new(TcpConnector),
+            first_key: 0,
+            short_retention: false,
         }
     }
 }
 
 impl WorkloadPlan {
+    /// The defaults, as the parts change them.
+    pub(crate) fn of(parts: &Parts) -> Self {
+        Self {
+            local_reads: parts.read_rule().is_some(),
+            large_values: parts.has(Part::LargeValues),
+            short_retention: parts.has(Part::ShortRetention),
+            ..Self::default()
+        }
+    }
+
+    pub(crate) fn grpc_connector(&self) -> Arc<dyn Connector> {
+        match self.etcd_tls.clone() {
+            Some(tls) => Arc::new(tls.for_grpc()),
+            None => (self.network)(),
+        }
+    }
+
     /// Sets how the client of this number reads.
     pub(crate) fn reader(&self, client: Client, number: u64) -> Client {
         match self.local_reads && number % 4 != 3 {

@@ -133,6 +133,21 @@ async fn reads(client: &mut RecordingClient, look: &Look) -> bool {
 }
 
 impl ReadAll {
+    pub(crate) fn absorb(&mut self, other: Self) {
+        let Self {
+            read,
+            unread,
+            disorder,
+            unbalanced,
+            lingering,
+        } = other;
+        self.read += read;
+        self.unread.extend(unread);
+        self.disorder.extend(disorder);
+        self.unbalanced.extend(unbalanced);
+        self.lingering.extend(lingering);
+    }
+
     fn count(&mut self, look: Look, was_read: bool) {
         let keys = match look {
             Look::Key(key) | Look::Lock(key) => vec![key],

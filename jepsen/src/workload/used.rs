@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::name::WorkloadName;
 use crate::history::{Action, OperationKind, Outcome};
+use crate::swarm::Part;
 
 /// How operations ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -81,4 +82,43 @@ pub struct Used {
     pub watchers: usize,
     /// Of the transaction workloads.
     pub transactions: crate::transactions::Findings,
+    /// Acknowledged operations of the parts that count their own.
+    pub acknowledged: BTreeMap<Part, u64>,
+}
+
+impl Used {
+    /// Adds what the clients of another part have used.
+    pub(crate) fn absorb(&mut self, other: Self) {
+        let Self {
+            keys,
+            banks,
+            ranges,
+            outcomes,
+            disorder,
+            changed_past,
+            serializable_reads,
+            reads_gone_back,
+            unbalanced,
+            watchers,
+            transactions,
+            acknowledged,
+        } = other;
+        for (workload, keys) in keys {
+            self.keys.entry(workload).or_default().extend(keys);
+        }
+        for (kind, outcomes) in outcomes {
+            *self.outcomes.entry(kind).or_default() += outcomes;
+        }
+        self.banks.extend(banks);
+        self.ranges.extend(ranges);
+        self.disorder.extend(disorder);
+        self.changed_past.extend(changed_past);
+        self.reads_gone_back.extend(reads_gone_back);
+        self.unbalanced.extend(unbalanced);
+        self.transactions.counts.extend(transactions.counts);
+        self.transactions.violations.extend(transactions.violations);
+        self.acknowledged.extend(acknowledged);
+        self.serializable_reads += serializable_reads;
+        self.watchers += watchers;
+    }
 }

@@ -17,6 +17,7 @@ use super::recording::text;
 use super::store::Store;
 use super::worker::{Shared, connected};
 use crate::generate::Chance;
+use crate::swarm::is_unrecorded;
 use crate::watch::{Change, WatchLine, WatchStep};
 
 /// After what did not work: so as not to spin where nothing answers.
@@ -90,14 +91,23 @@ impl Watcher {
         true
     }
 
-    async fn begin(&self, from: WatchFrom) -> Watch {
+    async fn begin(&self, mut from: WatchFrom) -> Watch {
+        let mut is_compacted = false;
         loop {
             let options = WatchOptions {
                 from: from.clone(),
                 previous: true,
             };
             match self.client.watch(KeyRange::all(), options).await {
-                Ok(watch) => return watch,
+                Ok(watch) => {
+                    if is_compacted {
+                        self.note(WatchStep::Compacted);
+                    }
+                    return watch;
+                }
+                Err(WatchError::Compacted { .. }) if self.shared.plan.short_retention => {
+                    (from, is_compacted) = (WatchFrom::Now, true)
+                }
                 Err(e) => tracing::debug!("watcher {} does not watch: {e}", self.number),
             }
             tokio::time::sleep(REST).await;
@@ -116,8 +126,16 @@ impl Watcher {
         match update {
             Ok(update) => {
                 let (part, shard) = (update.part, update.shard_id);
-                let events = update.events.into_iter();
+                let events = update
+                    .events
+                    .into_iter()
+                    .filter(|event| !is_unrecorded(&text(&event.pair.key)));
                 events.for_each(|event| self.note(WatchStep::Event(change(&part, shard, event))));
+                true
+            }
+            Err(WatchError::Compacted { .. }) if self.shared.plan.short_retention => {
+                *watch = self.begin(WatchFrom::Now).await;
+                self.note(WatchStep::Compacted);
                 true
             }
             // A lost quorum, or a stranger at an endpoint. Nothing may be missed after resuming.

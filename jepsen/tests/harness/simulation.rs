@@ -23,6 +23,7 @@ fn schedules(seeds: Vec<u64>) -> Campaign {
         transactions: false,
         tenants: false,
         local_reads: false,
+        flags: Vec::new(),
         program: env!("CARGO_BIN_EXE_jepsen").into(),
         seeds,
         faults: Vec::new(),
@@ -113,6 +114,22 @@ fn schedules_with_reads_at_holders_hold() {
             ..schedules(seeds)
         });
         assert!(summary.holder_reads > Some(0), "{summary}");
+    }
+}
+
+/// A script is `invalid` unless all that it requires has happened.
+#[test]
+fn scripted_swarm_schedules_hold() {
+    for name in ["leases-across-splits-and-merges", "backup-after-a-missed-split"] {
+        let flags = vec![format!(
+            "--script={}/schedules/{name}.json",
+            env!("CARGO_MANIFEST_DIR")
+        )];
+        let summary = all_hold(&Campaign {
+            flags,
+            ..schedules(vec![1])
+        });
+        assert_eq!(summary.coverage.runs["health"], 1, "{summary}");
     }
 }
 

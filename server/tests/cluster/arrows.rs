@@ -15,7 +15,8 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ("server/http", BTreeSet::new()),
         ("client/wire", BTreeSet::new()),
         ("client/tls", BTreeSet::new()),
-        ("client", BTreeSet::from(["wire", "tls"])),
+        ("client/sdk", BTreeSet::from(["wire", "tls"])),
+        ("client", BTreeSet::from(["client"])),
         ("server/certs", BTreeSet::from(["tls"])),
         ("raft", BTreeSet::from(["storage", "placement", "wire"])),
         ("ml/table", BTreeSet::new()),
@@ -97,6 +98,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "server",
                 "localcluster",
                 "etcd",
+                "plain",
             ]),
         ),
         (

@@ -14,7 +14,7 @@ use godwit_http::meter::{self, Encoding, Meter};
 use godwit_node::config::EtcdConfig;
 use godwit_node::host::{Host, RunError};
 use godwit_node::keyspace::FrontEnd;
-use godwit_node::net::{AcceptOptions, incoming};
+use godwit_node::net::{self, AcceptOptions, incoming};
 use godwit_node::security::{ListenerTls, Port, Secured};
 use godwit_node::serve::{ServeError, listen};
 use hyper::body::Incoming;
@@ -115,12 +115,16 @@ impl Listeners {
                 Arc::new(Binding::new(front.clone(), keyspace)),
             ));
         }
-        FrontEnd {
-            routes: admin::add_to(routes, front.clone()),
-            monitored: Some(Arc::new(probed)),
-            schemas: vec![&ADMIN_SCHEMA],
-            accept: Box::new(move |stream| front.host.spawn(link::serve(front.clone(), stream))),
-        }
+        front_end(front, routes, probed)
+    }
+
+    /// Starts the front end with one listener on another network, such as a simulated one, for the default keyspace.
+    pub fn start_on(host: &Host, socket: impl net::Listener, port: u16) -> FrontEnd {
+        let front = Front::start(host, BTreeMap::new());
+        let binding = || Binding::new(front.clone(), Keyspace::DEFAULT.to_owned());
+        let bound = SocketAddr::from(([0; 4], port));
+        host.spawn(accept(host.clone(), socket, bound, None, Arc::new(binding())));
+        front_end(front.clone(), Routes::default(), binding())
     }
 
     fn urls(&self, host: &Host) -> BTreeMap<String, Vec<String>> {
@@ -148,10 +152,19 @@ impl Listeners {
     }
 }
 
+fn front_end(front: Arc<Front>, routes: Routes, probed: Binding) -> FrontEnd {
+    FrontEnd {
+        routes: admin::add_to(routes, front.clone()),
+        monitored: Some(Arc::new(probed)),
+        schemas: vec![&ADMIN_SCHEMA],
+        accept: Box::new(move |stream| front.host.spawn(link::serve(front.clone(), stream))),
+    }
+}
+
 /// The connections count against the limit that all of the host's listeners share.
 async fn accept(
     host: Host,
-    socket: TcpListener,
+    socket: impl net::Listener,
     bound: SocketAddr,
     tls: Option<Arc<ListenerTls>>,
     binding: Arc<Binding>,

@@ -13,6 +13,10 @@ const ROUND_PAUSE: Duration = Duration::from_millis(250);
 
 impl Controller {
     pub(super) async fn adopt_shards(&self) {
+        // Seeded bug B84: a rebuilt placement group adopts nothing.
+        if storage::seeded_bug::is_on("B84") {
+            return;
+        }
         // Only a rebuild makes shards unconfirmed, and it starts a new controller.
         while let Some(found) = self.find_shards().await {
             join_all(Vec::from_iter(found.iter().map(|found| self.adopt(found)))).await;

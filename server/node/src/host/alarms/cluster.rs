@@ -127,6 +127,8 @@ fn group(shard: ShardId, voters: &[u64], wanted: usize, liveness: &Liveness) -> 
     let kind = match liveness.has_majority(shard, voters) {
         true if missing.is_empty() && voters.len() >= wanted => return None,
         true => AlarmKind::UnderReplicated,
+        // Seeded bug B85: a lost quorum raises no alarm.
+        false if storage::seeded_bug::is_on("B85") => return None,
         false => AlarmKind::Unavailable,
     };
     let (down, cut_off): (Vec<_>, Vec<_>) =

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use client::proto::ShardRoute;
 use placement::{Era, HostId, ReplicaId, Roster};
+use storage::seeded_bug;
 use tonic::Status;
 
 use super::discovery::{PROBE_TIMEOUT, Survey};
@@ -86,7 +87,8 @@ impl Host {
 
     /// Acts on the answer to a probe at once, since the rest of a survey may take seconds.
     pub(super) fn note_member(&self, member: &IdentifyReply) {
-        if Some(&member.cluster_id) == self.cluster_id().as_ref() {
+        // Seeded bug B82: a host that wakes ignores what its probes find.
+        if Some(&member.cluster_id) == self.cluster_id().as_ref() && !seeded_bug::is_on("B82") {
             member
                 .departures
                 .iter()

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use client::KeyRange;
 use placement::{Keyspace, Lineage, Placement, SavedPolicy, SavedRights, Settings, ShardId};
+use storage::seeded_bug;
 use storage::shard::intents::Stage;
 use storage::shard::{ShardRange, ShardStore};
 
@@ -199,7 +200,16 @@ fn cover(held: &[(ShardId, ShardRange)], fenced: &BTreeSet<ShardId>) -> Vec<(Key
     for start in BTreeSet::from_iter(bounds.chain([Bytes::new()])) {
         let holders = held.iter().filter(|(_, range)| range.contains(&start));
         let owner = holders
-            .max_by_key(|(shard, range)| (Lineage::of(range.r#gen), !fenced.contains(shard), range.r#gen))
+            .max_by_key(|(shard, range)| {
+                // Seeded bug B83: a backup prefers a split's new shard, even if a recovery has superseded it.
+                let newest = seeded_bug::is_on("B83").then_some(*shard);
+                (
+                    newest,
+                    Lineage::of(range.r#gen),
+                    !fenced.contains(shard),
+                    range.r#gen,
+                )
+            })
             .map(|(shard, _)| *shard);
         match pieces.last_mut() {
             Some((_, before)) if *before == owner => continue,

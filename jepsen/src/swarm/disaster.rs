@@ -1,0 +1,313 @@
+//! The drill of a forced recovery.
+//!
+//! A recovery may lose a write only if its shard has lost a majority of its voters, and the write followed the last moment
+//! at which all replicas were seen to have caught up. Everything else must stay: earlier writes, those of other shards,
+//! later ones, and those that a returned host acknowledges after [`FENCED_WITHIN`]. A lost write must not come back.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use client::proto::{
+    RecoverPlacementRequest, RecoverShardRequest, ShardStatus, ShardsRequest, SplitShardRequest,
+};
+use client::{AdminClient, Client, ClientConfig};
+use futures_util::future::{join_all, try_join_all};
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use super::drills::{DEADLINE, Drill, Machines, Order, keys_of};
+use super::health::SILENT_OUTAGE_MAX;
+use super::operator::retry;
+use super::{Part, Parts, set_admission};
+use crate::ranges::first_bytes_within;
+
+/// The harness's hosts count as dead after this.
+const DEAD_WITHIN: Duration = Duration::from_secs(14);
+/// How long a returned host may take to its first contact with a current one.
+const FENCED_WITHIN: Duration = Duration::from_secs(5);
+/// A follower applies an entry before its own fsync ends.
+const SYNCED_WITHIN: Duration = Duration::from_secs(1);
+
+/// How a majority is lost.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct Disaster {
+    /// It is the placement group's majority, not a shard's. Other groups may lose theirs with it.
+    of_placement: bool,
+    /// A survivor misses the last writes, and also a split if it is the only one.
+    survivor_lags: bool,
+    /// The hosts hang and wake instead of dying and restarting.
+    hosts_hang: bool,
+    /// The operator waits until an alarm is overdue.
+    is_long: bool,
+    /// The lost hosts are decommissioned before they return, if enough others remain.
+    decommissions: bool,
+}
+
+struct Victims {
+    ids: Vec<u64>,
+    lost: Vec<usize>,
+    survivors: Vec<usize>,
+    /// A surviving voter of the group.
+    laggard: usize,
+    /// The native shards that lose their majority.
+    shards: Vec<ShardStatus>,
+}
+
+impl Disaster {
+    pub(crate) fn of(seed: u64) -> Self {
+        Self {
+            of_placement: Parts::draws(seed, "of-placement", 400),
+            survivor_lags: Parts::draws(seed, "survivor-lags", 600),
+            hosts_hang: Parts::draws(seed, "hosts-hang", 500),
+            is_long: Parts::draws(seed, "is-long", 250),
+            decommissions: Parts::draws(seed, "decommissions", 500),
+        }
+    }
+}
+
+impl<M: Machines> Drill<'_, M> {
+    pub(super) async fn suffer(&mut self, disaster: Disaster) -> anyhow::Result<()> {
+        let operator = self.operator;
+        let all_groups = self.wait_for_replicas().await?;
+        let victims = retry(async || self.choose_victims(disaster, &all_groups).await).await?;
+        tracing::info!(?disaster, hosts = ?victims.ids, laggard = victims.laggard, "a majority is lost");
+        self.lose(&victims, disaster).await?;
+        let admin = AdminClient::new(ClientConfig {
+            deadline: DEADLINE,
+            ..operator.config_at(&victims.survivors)
+        })?;
+        recover(&admin).await.context("no recovery")?;
+        self.check().await.context("after the recovery")?;
+        self.write("recovered", |_| false).await?;
+        if operator.parts.has(Part::OfflineBackup) && !disaster.hosts_hang {
+            self.back_up(&victims.survivors, tempfile::tempdir()?.path())
+                .await?;
+        }
+        let decommissions = disaster.decommissions && victims.survivors.len() >= operator.parts.voters();
+        if decommissions {
+            retry(async || decommission(&admin, &victims.ids).await).await?;
+        }
+        let back = if disaster.hosts_hang {
+            Order::Wake
+        } else {
+            Order::Start
+        };
+        self.machines.order(back, &victims.lost).await?;
+        sleep(FENCED_WITHIN).await;
+        self.write_at(&victims.lost).await;
+        if decommissions {
+            self.machines.order(Order::Replace, &victims.lost).await?;
+        }
+        operator.settle().await.context("after the lost hosts returned")?;
+        self.check().await.context("after the lost hosts returned")?;
+        operator.count(Part::ForcedRecovery);
+        Ok(())
+    }
+
+    /// Waits until every replica has applied what any replica of its group has now. Returns the groups' ids.
+    async fn wait_for_replicas(&self) -> anyhow::Result<Vec<u64>> {
+        let (operator, mut targets) = (self.operator, BTreeMap::new());
+        retry(async || {
+            let calls = operator
+                .root
+                .endpoints
+                .iter()
+                .map(|address| operator.admin.replica_states_of(address));
+            let mut replicas = Vec::from_iter(
+                try_join_all(calls)
+                    .await?
+                    .into_iter()
+                    .flat_map(|reply| reply.replicas),
+            );
+            replicas.sort_by_key(|replica| std::cmp::Reverse(replica.applied_index));
+            replicas.retain(|it| it.applied_index < *targets.entry(it.shard_id).or_insert(it.applied_index));
+            ensure!(replicas.is_empty(), "these stay behind: {replicas:?}");
+            Ok(())
+        })
+        .await?;
+        sleep(SYNCED_WITHIN).await;
+        Ok(targets.into_keys().collect())
+    }
+
+    /// A bare majority of one group. Every group keeps a voter.
+    async fn choose_victims(&self, disaster: Disaster, all_groups: &[u64]) -> anyhow::Result<Victims> {
+        let operator = self.operator;
+        let (hosts, mut shards) = (operator.admin.hosts().await?.hosts, operator.shards().await?);
+        let placement = operator
+            .admin
+            .shards(ShardsRequest {
+                shard_id: 0,
+                placement_group: true,
+            })
+            .await?
+            .shards;
+        let machine_of = |id: &u64| operator.machine_of(hosts.iter().find(|host| host.host_id == *id)?);
+        let groups = if disaster.of_placement {
+            &placement
+        } else {
+            &shards
+        };
+        let mut ids = voters(
+            groups
+                .get(operator.below(groups.len() as u64) as usize)
+                .context("no group")?,
+        );
+        // The first machine has nobody to join after a replacement.
+        ids.sort_by_cached_key(|id| {
+            (
+                disaster.decommissions && machine_of(id) == Some(0),
+                operator.below(u64::MAX),
+            )
+        });
+        let laggard = ids
+            .last()
+            .and_then(machine_of)
+            .context("a voter has no machine")?;
+        ids.truncate(ids.len() / 2 + 1);
+        let left = |group: &ShardStatus| voters(group).iter().filter(|id| !ids.contains(id)).count();
+        // By id, since the list of shards leaves out the keyspace.
+        for &shard_id in all_groups {
+            let group = operator
+                .admin
+                .shards(ShardsRequest {
+                    shard_id,
+                    placement_group: shard_id == 0,
+                })
+                .await?
+                .shards;
+            ensure!(
+                group.iter().all(|group| left(group) > 0),
+                "group {shard_id} would lose all voters"
+            );
+        }
+        shards.retain(|shard| 2 * left(shard) <= voters(shard).len());
+        let lost = Vec::from_iter(ids.iter().filter_map(machine_of));
+        let survivors = operator
+            .all_machines()
+            .into_iter()
+            .filter(|it| !lost.contains(it))
+            .collect();
+        Ok(Victims {
+            ids,
+            lost,
+            survivors,
+            laggard,
+            shards,
+        })
+    }
+
+    async fn lose(&mut self, victims: &Victims, disaster: Disaster) -> anyhow::Result<()> {
+        let laggard = Vec::from_iter(disaster.survivor_lags.then_some(victims.laggard));
+        self.machines.order(Order::Kill, &laggard).await?;
+        let holds = |shard: &ShardStatus, key: &Bytes| {
+            shard.start <= *key && (shard.end.is_empty() || *key < shard.end)
+        };
+        self.write("last", |key| victims.shards.iter().any(|shard| holds(shard, key)))
+            .await?;
+        // Another survivor would know of the new shard, which cannot be recovered without a replica.
+        if victims.survivors == laggard {
+            retry(async || self.split(victims).await).await?;
+        }
+        let stop = if disaster.hosts_hang {
+            Order::Hang
+        } else {
+            Order::Kill
+        };
+        self.machines.order(stop, &victims.lost).await?;
+        self.machines.order(Order::Start, &laggard).await?;
+        sleep(DEAD_WITHIN + SILENT_OUTAGE_MAX * u32::from(disaster.is_long)).await;
+        Ok(())
+    }
+
+    /// Asks for a split, and fails until the map has one.
+    async fn split(&self, victims: &Victims) -> anyhow::Result<()> {
+        let admin = AdminClient::new(self.operator.config_at(&victims.lost))?;
+        let mut cuts = victims
+            .shards
+            .iter()
+            .flat_map(|shard| first_bytes_within(shard).map(|at| (shard.shard_id, at)));
+        let (shard_id, at) = cuts
+            .find(|(_, at)| at.is_ascii_graphic())
+            .context("no key to split at")?;
+        let reply = admin
+            .split_shard(SplitShardRequest {
+                shard_id,
+                at: vec![at].into(),
+                reason: "jepsen".to_owned(),
+            })
+            .await?;
+        let shards = admin.shards(ShardsRequest::default()).await?.shards;
+        ensure!(
+            shards.iter().any(|shard| shard.start[..] == [at]),
+            "no split: {}",
+            reply.refused
+        );
+        Ok(())
+    }
+
+    /// Writes as a new client that knows only the returned hosts. They may refuse it.
+    async fn write_at(&mut self, returned: &[usize]) {
+        const STAGE: &str = "returned";
+        let Ok(client) = Client::connect(self.operator.config_at(returned)).await else {
+            return;
+        };
+        let outcomes = join_all(keys_of(STAGE).map(|key| client.put(key, STAGE))).await;
+        for (key, outcome) in keys_of(STAGE).zip(outcomes) {
+            match outcome {
+                Ok(_) => self.expected.require(key, STAGE.into()),
+                Err(error) if error.is_outcome_unknown() => self.expected.allow(key, STAGE.into()),
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+/// Repeats the calls of `godwit admin recover --all --unsafe` until nothing is lost.
+async fn recover(admin: &AdminClient) -> anyhow::Result<()> {
+    let (reason, mut accept_loss) = (|| "jepsen".to_owned(), true);
+    retry(async || {
+        let found = admin
+            .recover_placement(RecoverPlacementRequest {
+                accept_loss,
+                reason: reason(),
+            })
+            .await?;
+        accept_loss = false;
+        ensure!(found.from_host == 0, "the placement group has no majority");
+        for shard in found.shards.iter().filter(|shard| shard.migration_id == 0) {
+            admin
+                .recover_shard(RecoverShardRequest {
+                    shard_id: shard.shard_id,
+                    accept_loss: true,
+                    reason: reason(),
+                })
+                .await?;
+        }
+        ensure!(found.shards.is_empty(), "still lost: {:?}", found.shards);
+        Ok(())
+    })
+    .await
+}
+
+/// Fails until the hosts have left.
+async fn decommission(admin: &AdminClient, ids: &[u64]) -> anyhow::Result<()> {
+    let mut hosts = admin.hosts().await?.hosts;
+    hosts.retain(|host| ids.contains(&host.host_id));
+    for host in hosts.iter().filter(|host| host.admission == "open") {
+        set_admission(admin, host.host_id, "decommissioning").await?;
+    }
+    ensure!(hosts.is_empty(), "these do not leave: {hosts:?}");
+    Ok(())
+}
+
+fn voters(group: &ShardStatus) -> Vec<u64> {
+    group
+        .replicas
+        .iter()
+        .filter(|replica| replica.role == "voter")
+        .map(|replica| replica.host_id)
+        .collect()
+}

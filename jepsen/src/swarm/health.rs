@@ -1,0 +1,260 @@
+//! Health checks: an outage raises an alarm, and after healing every move ends and every alarm clears.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use bytes::Bytes;
+use client::proto::{Alarm, ChangeRulesRequest, MigrationsRequest, Survive};
+use client::{KeyRange, ReadError, ReadMode};
+use futures_util::future::{join, join_all, try_join_all};
+use tokio::time::{Instant, sleep};
+
+use super::{Operator, Part, set_admission};
+use crate::placement_change::lift_prefix_rules;
+
+pub(super) const SILENT_OUTAGE_MAX: Duration = Duration::from_secs(30);
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
+/// `MOVES` outlasts its cause by this much.
+const MOVES_LINGER: Duration = Duration::from_secs(300);
+/// One move may follow another.
+const QUIET_PROBES: usize = 2;
+
+/// Since when each range, by its first key, has been unserved without an alarm.
+#[derive(Default)]
+struct SilentOutages(BTreeMap<Bytes, Duration>);
+
+impl SilentOutages {
+    /// Returns a range that has been so for too long.
+    fn observe(&mut self, now: Duration, unserved: Vec<Bytes>, alarms: &[Alarm]) -> Option<&Bytes> {
+        let silent = unserved
+            .into_iter()
+            .filter(|key| !alarms.iter().any(|alarm| explains(alarm, key)));
+        self.0 = silent
+            .map(|key| (key.clone(), self.0.get(&key).copied().unwrap_or(now)))
+            .collect();
+        self.0
+            .iter()
+            .find_map(|(key, since)| (now >= *since + SILENT_OUTAGE_MAX).then_some(key))
+    }
+}
+
+/// Only a critical alarm that names the range does. A host can be down while all ranges are served.
+fn explains(alarm: &Alarm, key: &Bytes) -> bool {
+    let shard = alarm
+        .shard
+        .as_ref()
+        .filter(|shard| alarm.critical && shard.keyspace.is_empty());
+    shard.is_some_and(|shard| shard.start <= *key && (shard.end.is_empty() || *key < shard.end))
+}
+
+impl Operator {
+    /// Runs `work`, and probes every native range meanwhile if the run checks health.
+    pub(crate) async fn monitoring<T>(&self, work: impl Future<Output = T>) -> T {
+        let probing = async {
+            let Err(error) = Box::pin(self.probe()).await;
+            self.found.borrow_mut().unhealthy.push(format!("{error:#}"));
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            done = work => done,
+            never = probing, if self.parts.has(Part::Health) => never,
+        }
+    }
+
+    async fn probe(&self) -> anyhow::Result<Infallible> {
+        let client = &self.connect().await?.with_read_mode(ReadMode::Index);
+        let (began, mut outages) = (Instant::now(), SilentOutages::default());
+        loop {
+            let reads = client
+                .parts_of(&KeyRange::all())
+                .into_iter()
+                .map(|range| async move {
+                    let key = range.start.max(Bytes::from_static(b"\0"));
+                    client.get(key.clone()).await.is_err().then_some(key)
+                });
+            let reports = self
+                .root
+                .endpoints
+                .iter()
+                .map(|address| self.admin.usage_of(address));
+            let (mut unserved, reports) = join(join_all(reads), join_all(reports)).await;
+            // Hosts that are all down can raise nothing.
+            if reports.iter().all(Result::is_err) {
+                unserved.clear();
+            }
+            let alarms = Vec::from_iter(reports.into_iter().flatten().flat_map(|report| report.alarms));
+            if let Some(key) =
+                outages.observe(began.elapsed(), unserved.into_iter().flatten().collect(), &alarms)
+            {
+                bail!(
+                    "the range at {key:?} was unserved for {SILENT_OUTAGE_MAX:?} without an alarm: {}",
+                    list(&alarms)
+                );
+            }
+            self.count(Part::Health);
+            sleep(PROBE_PAUSE).await;
+        }
+    }
+
+    /// Waits until all hosts answer, nothing moves and no alarm is raised.
+    pub(super) async fn settle(&self) -> anyhow::Result<()> {
+        let (began, mut timeout, mut quiet) = (Instant::now(), SETTLE_TIMEOUT, 0);
+        while quiet < QUIET_PROBES {
+            let outcome = self.remaining_alarms().await.and_then(|alarms| {
+                if !alarms.is_empty() && alarms.iter().all(|alarm| alarm.kind == "MOVES") {
+                    timeout = SETTLE_TIMEOUT + MOVES_LINGER;
+                }
+                ensure!(alarms.is_empty(), "{}", list(&alarms));
+                Ok(())
+            });
+            match outcome {
+                Ok(()) => quiet += 1,
+                Err(error) if began.elapsed() >= timeout => {
+                    bail!("not healthy within {timeout:?}: {error:#}")
+                }
+                Err(_) => quiet = 0,
+            }
+            sleep(PROBE_PAUSE).await;
+        }
+        Ok(())
+    }
+
+    /// Does what the manual asks of an operator, and fails while hosts or replicas are on their way.
+    async fn remaining_alarms(&self) -> anyhow::Result<Vec<Alarm>> {
+        let hosts = self.admin.hosts().await?.hosts;
+        for host in &hosts {
+            let is_replaced = hosts
+                .iter()
+                .any(|other| other.address == host.address && other.host_id > host.host_id);
+            // A refusal can depend on another host, and shows below if it lasts.
+            match host.admission.as_str() {
+                "draining" => drop(set_admission(&self.admin, host.host_id, "open").await),
+                "open" if is_replaced => {
+                    drop(set_admission(&self.admin, host.host_id, "decommissioning").await)
+                }
+                _ => {}
+            }
+        }
+        lift_prefix_rules(&self.admin).await?;
+        let reports = try_join_all(
+            self.root
+                .endpoints
+                .iter()
+                .map(|address| self.admin.usage_of(address)),
+        )
+        .await?;
+        ensure!(
+            reports.iter().any(|report| report.is_controller),
+            "there is no controller"
+        );
+        let mut alarms = Vec::from_iter(reports.into_iter().flat_map(|report| report.alarms));
+        alarms.retain(|alarm| !self.lasting_alarms.contains(&alarm.kind.as_str()));
+        if alarms.iter().any(|alarm| alarm.kind == "RULE") {
+            // Each host has its own zone, so this goal can always be met.
+            let request = ChangeRulesRequest {
+                survive: Survive::Zone.into(),
+                ..Default::default()
+            };
+            self.admin.change_rules(request).await?;
+        }
+        let active = self
+            .admin
+            .migrations(MigrationsRequest {
+                include_ended: false,
+                limit: 3,
+            })
+            .await?
+            .migrations;
+        ensure!(
+            active.is_empty(),
+            "these have not ended: {active:?}; {}",
+            list(&alarms)
+        );
+        if let Some(host) = hosts.iter().find(|host| host.state != "up") {
+            bail!(
+                "host {} is {} and {}; {}",
+                host.host_id,
+                host.state,
+                host.admission,
+                list(&alarms)
+            );
+        }
+        ensure!(
+            hosts.len() >= self.root.endpoints.len(),
+            "a machine has not joined again"
+        );
+        Ok(alarms)
+    }
+
+    /// Counts the settings whose effect shows in the healed cluster.
+    pub(super) async fn count_effects(&self) -> anyhow::Result<()> {
+        let client = self.connect().await?;
+        for shard in self.shards().await? {
+            if shard
+                .replicas
+                .iter()
+                .filter(|replica| replica.role == "voter")
+                .count()
+                == 5
+            {
+                self.count(Part::FiveVoters);
+            }
+            let oldest = client.get_at(shard.start.max(Bytes::from_static(b"\0")), 1).await;
+            if matches!(oldest, Err(ReadError::Compacted { .. })) {
+                self.count(Part::ShortRetention);
+            }
+        }
+        if !self.admin.models("").await?.active.is_empty() {
+            self.count(Part::Model);
+        }
+        Ok(())
+    }
+}
+
+fn list(alarms: &[Alarm]) -> String {
+    let line = |it: &Alarm| {
+        format!(
+            "{} (host {}, shard {}): {}",
+            it.kind, it.host_id, it.shard_id, it.detail
+        )
+    };
+    format!("alarms {:?}", Vec::from_iter(alarms.iter().map(line)))
+}
+
+#[cfg(test)]
+mod tests {
+    use client::proto::AlarmShard;
+
+    use super::*;
+
+    #[test]
+    fn only_service_or_a_critical_alarm_on_the_range_ends_a_silent_outage() {
+        let alarm = |start: &'static str, critical| Alarm {
+            critical,
+            shard: Some(AlarmShard {
+                start: start.into(),
+                ..Default::default()
+            }),
+            ..Default::default()
+        };
+        let unserved = || vec![Bytes::from("k")];
+        for (midway, alarms, is_violation) in [
+            (unserved(), vec![], true),
+            (unserved(), vec![alarm("m", true), alarm("a", false)], true),
+            (unserved(), vec![alarm("a", true)], false),
+            (vec![], vec![], false),
+        ] {
+            let mut outages = SilentOutages::default();
+            assert_eq!(outages.observe(Duration::ZERO, unserved(), &[]), None);
+            assert_eq!(outages.observe(SILENT_OUTAGE_MAX / 2, midway, &alarms), None);
+            assert_eq!(
+                outages.observe(SILENT_OUTAGE_MAX, unserved(), &[]).is_some(),
+                is_violation
+            );
+        }
+    }
+}

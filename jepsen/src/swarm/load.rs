@@ -1,0 +1,137 @@
+//! Runs the workloads of all parts side by side, into one history. Each has keys of its own.
+
+use client::{AdminClient, ClientConfig};
+use futures_util::FutureExt;
+use futures_util::future::{LocalBoxFuture, join_all};
+use tokio_util::sync::CancellationToken;
+
+use super::plain::{self, Encoding};
+use super::{Part, Parts};
+use crate::record::Recorder;
+use crate::workload::{self, Connect, ReadAll, Used, WorkloadPlan};
+use crate::{local_reads, transactions};
+
+/// Tells the keyspace's keys from native ones in a history.
+pub(crate) const KEYSPACE_PREFIX: &str = "etcd/";
+/// Added to the numbers of the keyspace's watchers.
+pub(crate) const KEYSPACE_WATCHERS: u64 = 1 << 20;
+/// Above the numbers in the keys of the transactions' lists.
+const FIRST_KEY_BESIDE_LISTS: u64 = 1_000_000;
+
+/// Whether writes of a key are left out of the history, because their workload checks them itself.
+pub(crate) fn is_unrecorded(key: &str) -> bool {
+    key.contains("/ledger/")
+}
+
+/// What the workloads must show and did not.
+pub(crate) fn load_shortfalls(parts: &Parts, used: &Used, holder_reads: Option<u64>) -> Vec<String> {
+    let of_part = |part| match part {
+        Part::Transactions => used.transactions.shortfalls(),
+        Part::ReadsEverywhere => Vec::from_iter(local_reads::shortfall(holder_reads)),
+        Part::Keyspace if used.serializable_reads == 0 => {
+            vec!["no serializable read was answered".to_owned()]
+        }
+        _ if used.acknowledged.get(&part) == Some(&0) => {
+            vec![format!("no operation of {part} was acknowledged")]
+        }
+        _ => Vec::new(),
+    };
+    parts.iter().flat_map(of_part).collect()
+}
+
+/// What the workloads are given.
+pub(crate) struct Load<'a> {
+    pub(crate) parts: &'a Parts,
+    pub(crate) plan: &'a WorkloadPlan,
+    pub(crate) recorder: &'a Recorder,
+    pub(crate) connect: &'a Connect,
+    /// Reaches all hosts, with all rights.
+    pub(crate) root: ClientConfig,
+    pub(crate) stop: &'a CancellationToken,
+}
+
+impl Load<'_> {
+    /// The clients of a part, which end after `stop`. The keys that they return are read once more at the end.
+    fn clients_of(&self, part: Part) -> Option<LocalBoxFuture<'_, Used>> {
+        let connect = self.connect_for(part);
+        Some(match part {
+            Part::Transactions => {
+                async move { transactions::work(self.plan, self.recorder, &connect, self.stop).await }
+                    .boxed_local()
+            }
+            Part::PlainGrpc => plain::work(self, Encoding::Grpc).boxed_local(),
+            Part::Json => plain::work(self, Encoding::Json).boxed_local(),
+            _ => return None,
+        })
+    }
+
+    /// Works until `stop`, and then reads every key: the native ones with `read`.
+    pub(crate) async fn run(&self, read: impl AsyncFnOnce(&Used) -> ReadAll) -> (Used, ReadAll) {
+        let start = |plan| {
+            workload::start(
+                plan,
+                self.recorder.clone(),
+                self.connect.clone(),
+                self.stop.clone(),
+            )
+        };
+        let keys = self.parts.has(Part::Keys).then(|| start(self.native_plan()));
+        let keyspace = self
+            .parts
+            .has(Part::Keyspace)
+            .then(|| start(self.keyspace_plan()));
+        let mut used = Used::default();
+        for other in join_all(Vec::from_iter(
+            self.parts.iter().filter_map(|part| self.clients_of(part)),
+        ))
+        .await
+        {
+            used.absorb(other);
+        }
+        self.stop.cancelled().await;
+        // After the others, since its watchers wait for their writes too.
+        if let Some(keys) = keys {
+            used.absorb(keys.finish().await);
+        }
+        if self.parts.has(Part::Transactions) {
+            let admin = AdminClient::new(self.root.clone()).expect("there are endpoints");
+            transactions::check_hosts(&admin, &self.root.endpoints, &mut used.transactions).await;
+        }
+        let mut read = read(&used).await;
+        if let Some(keyspace) = keyspace {
+            let in_keyspace = keyspace.finish().await;
+            read.absorb(workload::read_all_etcd(&in_keyspace, self.plan, self.recorder).await);
+            used.absorb(in_keyspace);
+        }
+        (used, read)
+    }
+
+    fn native_plan(&self) -> WorkloadPlan {
+        WorkloadPlan {
+            etcd: Vec::new(),
+            first_key: if self.parts.has(Part::Transactions) {
+                FIRST_KEY_BESIDE_LISTS
+            } else {
+                0
+            },
+            ..self.plan.clone()
+        }
+    }
+
+    fn keyspace_plan(&self) -> WorkloadPlan {
+        let mut plan = self.plan.clone();
+        plan.names.retain(|name| name.runs_in_keyspace());
+        plan
+    }
+
+    /// A simulated client's number seeds its session ids, so two parts must not share one. A preset has one workload.
+    fn connect_for(&self, part: Part) -> Connect {
+        let first = if self.parts.has(Part::Health) {
+            (part as u64) << 16
+        } else {
+            0
+        };
+        let connect = self.connect.clone();
+        std::sync::Arc::new(move |number| connect(first + number))
+    }
+}

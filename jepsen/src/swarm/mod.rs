@@ -1,0 +1,26 @@
+//! The parts that runs and schedules are made of, shared by processes and the simulator.
+//!
+//! Swarm testing gives each seed its own subset of the parts, since one feature can hide the bugs of another.
+//! The flags `--transactions`, `--tenants` and the like select fixed subsets.
+//!
+//! To add a workload, add a [`Part`] and its arm in `Load::clients_of`. One that fits the single-key clients needs only a
+//! [`WorkloadName`](crate::workload::WorkloadName).
+
+mod contents;
+mod coverage;
+mod disaster;
+mod drills;
+mod health;
+mod load;
+mod operator;
+mod parts;
+mod plain;
+
+pub use coverage::Coverage;
+pub(crate) use coverage::mechanisms;
+pub(crate) use disaster::Disaster;
+pub(crate) use drills::{Machines, Order};
+pub(crate) use load::{KEYSPACE_PREFIX, KEYSPACE_WATCHERS, Load, is_unrecorded, load_shortfalls};
+pub use operator::Observations;
+pub(crate) use operator::{Operator, set_admission};
+pub use parts::{Part, Parts, PartsError};

@@ -1,0 +1,151 @@
+//! The operator of a swarm run, who uses only the public API. `health`, `drills` and `disaster` add to it.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use client::proto::{ChangeAdmissionRequest, HostStatus, ShardStatus, ShardsRequest};
+use client::{AdminClient, Client, ClientConfig};
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+
+use super::{Part, Parts};
+use crate::generate::Chance;
+use crate::workload::WorkloadPlan;
+
+/// How long a cluster without faults may take over one step.
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+
+/// What the operator did and found.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Observations {
+    /// How often a part was seen to take effect.
+    pub counts: BTreeMap<Part, u64>,
+    /// Outages without an alarm, and alarms or moves that did not end.
+    pub unhealthy: Vec<String>,
+    /// Recoveries, backups and restores that failed, or lost what they must keep.
+    pub failed_drills: Vec<String>,
+}
+
+pub(crate) struct Operator {
+    pub(super) parts: Parts,
+    pub(super) plan: WorkloadPlan,
+    /// Reaches all hosts, with all rights. A machine's number is its place in the endpoints.
+    pub(super) root: ClientConfig,
+    pub(super) admin: AdminClient,
+    /// Alarms whose cause the harness never removes.
+    pub(crate) lasting_alarms: Vec<&'static str>,
+    pub(crate) found: RefCell<Observations>,
+    chance: RefCell<Chance>,
+}
+
+impl Operator {
+    pub(crate) fn new(parts: &Parts, plan: &WorkloadPlan, root: ClientConfig) -> Self {
+        Self {
+            parts: parts.clone(),
+            plan: plan.clone(),
+            admin: AdminClient::new(root.clone()).expect("there are endpoints"),
+            root,
+            lasting_alarms: Vec::new(),
+            found: RefCell::default(),
+            chance: RefCell::new(Chance::new(plan.seed ^ 0x6f70_6572)),
+        }
+    }
+
+    /// Drains one host after another for some seconds, until it is dropped. `settle` reopens the last one.
+    pub(crate) async fn keep_draining(&self) {
+        while self.parts.has(Part::Drain) {
+            sleep(Duration::from_millis(1_000 + self.below(4_000))).await;
+            if let Some(host) = self.pick_open_host().await
+                && set_admission(&self.admin, host, "draining").await.is_ok()
+            {
+                self.count(Part::Drain);
+                sleep(Duration::from_millis(1_000 + self.below(6_000))).await;
+                drop(set_admission(&self.admin, host, "open").await);
+            }
+        }
+    }
+
+    /// Decommissions one host. The caller replaces its machine once it has exited.
+    pub(crate) async fn decommission_one(&self) {
+        if self.parts.has(Part::Decommission) {
+            sleep(Duration::from_millis(2_000 + self.below(8_000))).await;
+            if let Ok(host) = retry(async || self.pick_open_host().await.context("no host")).await {
+                drop(retry(async || set_admission(&self.admin, host, "decommissioning").await).await);
+            }
+        }
+    }
+
+    /// Never the first machine, which the others join.
+    async fn pick_open_host(&self) -> Option<u64> {
+        let mut hosts = self.admin.hosts().await.ok()?.hosts;
+        hosts.retain(|host| host.admission == "open" && self.machine_of(host) > Some(0));
+        Some(hosts.get(self.below(hosts.len().max(1) as u64) as usize)?.host_id)
+    }
+
+    pub(super) fn machine_of(&self, host: &HostStatus) -> Option<usize> {
+        self.root
+            .endpoints
+            .iter()
+            .position(|address| *address == host.address)
+    }
+
+    pub(super) async fn shards(&self) -> anyhow::Result<Vec<ShardStatus>> {
+        Ok(self.admin.shards(ShardsRequest::default()).await?.shards)
+    }
+
+    /// For a client with a session of its own, which begins at these machines.
+    pub(super) fn config_at(&self, machines: &[usize]) -> ClientConfig {
+        ClientConfig {
+            endpoints: machines
+                .iter()
+                .map(|machine| self.root.endpoints[*machine].clone())
+                .collect(),
+            seed: self.root.seed.map(|_| self.below(u64::MAX)),
+            ..self.root.clone()
+        }
+    }
+
+    pub(super) fn all_machines(&self) -> Vec<usize> {
+        (0..self.root.endpoints.len()).collect()
+    }
+
+    pub(super) async fn connect(&self) -> anyhow::Result<Client> {
+        retry(async || Ok(Client::connect(self.config_at(&self.all_machines())).await?)).await
+    }
+
+    pub(super) fn count(&self, part: Part) {
+        *self.found.borrow_mut().counts.entry(part).or_default() += 1;
+    }
+
+    pub(super) fn below(&self, bound: u64) -> u64 {
+        self.chance.borrow_mut().below(bound)
+    }
+}
+
+pub(crate) async fn set_admission(admin: &AdminClient, host_id: u64, admission: &str) -> anyhow::Result<()> {
+    let request = ChangeAdmissionRequest {
+        host_id,
+        admission: admission.to_owned(),
+        reason: "jepsen".to_owned(),
+    };
+    let refused = admin.change_admission(request).await?.refused;
+    ensure!(
+        refused.is_empty(),
+        "host {host_id} cannot become {admission}: {refused}"
+    );
+    Ok(())
+}
+
+/// Repeats a step until it succeeds, or returns its last error.
+pub(super) async fn retry<T>(mut step: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    let deadline = Instant::now() + STEP_TIMEOUT;
+    loop {
+        match Box::pin(step()).await {
+            Err(_) if Instant::now() < deadline => sleep(RETRY_PAUSE).await,
+            outcome => return outcome,
+        }
+    }
+}
