@@ -40,8 +40,58 @@ pub(in crate::shard) struct DyingQueue {
 
 #[derive(Debug, Clone)]
 struct Piece {
-    versions: VecDeque<Dying>,
+    versions: VecDeque<Queued>,
     amount: Amount,
+}
+
+/// A [`Dying`] version, and the deletion that ended it, if any. The fields are repeated so that the flag fits their padding.
+#[derive(Debug, Clone)]
+struct Queued {
+    revision: u64,
+    died_at: u64,
+    key: Key,
+    value_len: u32,
+    has_deletion: bool,
+}
+
+impl Queued {
+    fn new(dying: Dying) -> Self {
+        Self {
+            revision: dying.revision,
+            died_at: dying.died_at,
+            key: dying.key,
+            value_len: dying.value_len,
+            has_deletion: false,
+        }
+    }
+
+    fn is_deleted_by(&self, next: &Dying) -> bool {
+        next.is_deletion()
+            && next.value_len == 0
+            && next.died_at == self.died_at
+            && next.key == self.key
+            && !self.has_deletion
+    }
+
+    fn amount(&self) -> Amount {
+        let rows = 1 + u64::from(self.has_deletion);
+        Amount::of(rows, rows * self.key.len() as u64 + u64::from(self.value_len))
+    }
+
+    fn into_versions(self) -> impl Iterator<Item = Dying> {
+        let version = Dying {
+            revision: self.revision,
+            died_at: self.died_at,
+            key: self.key,
+            value_len: self.value_len,
+        };
+        let deletion = self.has_deletion.then(|| Dying {
+            revision: version.died_at,
+            value_len: 0,
+            ..version.clone()
+        });
+        std::iter::once(version).chain(deletion)
+    }
 }
 
 impl Piece {
@@ -54,7 +104,7 @@ impl Piece {
             return self.amount;
         }
         let dead = self.versions.iter().take_while(|dying| dying.died_at <= floor);
-        dead.map(Dying::amount).sum()
+        dead.map(Queued::amount).sum()
     }
 }
 
@@ -64,11 +114,14 @@ impl DyingQueue {
         self.amount += amount;
         match self.pieces.back_mut() {
             Some(piece) if piece.versions.len() < PIECE => {
-                piece.versions.push_back(dying);
+                match piece.versions.back_mut() {
+                    Some(last) if last.is_deleted_by(&dying) => last.has_deletion = true,
+                    _ => piece.versions.push_back(Queued::new(dying)),
+                }
                 piece.amount += amount;
             }
             _ => self.pieces.push_back(Piece {
-                versions: VecDeque::from([dying]),
+                versions: VecDeque::from([Queued::new(dying)]),
                 amount,
             }),
         }
@@ -77,7 +130,12 @@ impl DyingQueue {
     /// The next one that is dead at `floor`.
     pub(in crate::shard) fn pop_dead(&mut self, floor: u64) -> Option<Dying> {
         let piece = self.pieces.front_mut()?;
-        let dead = piece.versions.pop_front_if(|dying| dying.died_at <= floor)?;
+        let mut versions = piece
+            .versions
+            .pop_front_if(|dying| dying.died_at <= floor)?
+            .into_versions();
+        let dead = versions.next()?;
+        versions.for_each(|deletion| piece.versions.push_front(Queued::new(deletion)));
         piece.amount -= dead.amount();
         self.amount -= dead.amount();
         if piece.versions.is_empty() {
@@ -111,7 +169,10 @@ impl DyingQueue {
     }
 
     fn into_versions(self) -> impl Iterator<Item = Dying> {
-        self.pieces.into_iter().flat_map(|piece| piece.versions)
+        self.pieces
+            .into_iter()
+            .flat_map(|piece| piece.versions)
+            .flat_map(Queued::into_versions)
     }
 
     /// Those of the keys from `key` on, which are taken out.
@@ -185,6 +246,22 @@ mod tests {
         assert!(queue.pop_dead(early).is_none() && !queue.has_dead(early));
         queue.push(dying(count + 1));
         assert!(drained(queue).into_iter().eq(early + 1..=count + 1));
+    }
+
+    #[test]
+    fn a_deletion_shares_the_entry_of_the_version_that_it_ends() {
+        let mut queue = DyingQueue::default();
+        for revision in [2, 5] {
+            queue.push(Dying { revision, ..dying(5) });
+        }
+        assert_eq!((queue.pieces[0].versions.len(), size_of::<Queued>()), (1, 64));
+        queue.push(dying(7));
+        assert_eq!(queue.dead_at(5), Amount::of(2, 2));
+        assert!(
+            std::iter::from_fn(|| queue.pop_dead(5))
+                .map(|dead| dead.revision)
+                .eq([2, 5])
+        );
     }
 
     #[test]

@@ -10,9 +10,8 @@ use std::hash::{Hash, Hasher};
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// The longest key that lies in the tree: with its length and the mark of its kind it takes the room of a shared one,
-/// rounded up.
-const INLINE_BYTES: usize = 22;
+/// The longest key that lies in the tree, enough for a SHA-256 hash or a UUID as text.
+const INLINE_BYTES: usize = 38;
 
 /// A key: cheap to clone, equal to and ordered as its bytes.
 #[derive(Clone)]
@@ -24,6 +23,11 @@ pub(crate) enum Key {
 }
 
 impl Key {
+    pub(crate) const EMPTY: Key = Key::Inline {
+        len: 0,
+        bytes: [0; INLINE_BYTES],
+    };
+
     /// A copy of a key that is short enough to lie in the tree.
     pub(crate) fn inline(key: &[u8]) -> Option<Key> {
         let mut bytes = [0; INLINE_BYTES];
@@ -32,15 +36,11 @@ impl Key {
         Some(Key::Inline { len, bytes })
     }
 
-    /// Of a key that lies in the tree, numbers that are ordered as it is, and are compared without a call. The last two bytes of the
-    /// first are the first two of the second; where only zeros tell two keys apart, the shorter comes first.
-    #[inline]
-    fn words(&self) -> Option<(u128, u64, u8)> {
-        let Key::Inline { len, bytes } = self else {
-            return None;
-        };
-        let (front, back) = (bytes.first_chunk()?, bytes.last_chunk()?);
-        Some((u128::from_be_bytes(*front), u64::from_be_bytes(*back), *len))
+    /// The size of its allocation, with the reference counts and the allocator's rounding to a quarter of a power of two.
+    pub(crate) fn heap_bytes(&self) -> u64 {
+        let Key::Shared(bytes) = self else { return 0 };
+        let size = bytes.len() + 2 * size_of::<usize>();
+        size.next_multiple_of((size.next_power_of_two() / 8).max(16)) as u64
     }
 }
 
@@ -85,10 +85,25 @@ impl PartialOrd for Key {
 impl Ord for Key {
     #[inline]
     fn cmp(&self, other: &Key) -> Ordering {
-        match (self.words(), other.words()) {
-            (Some(own), Some(others)) => own.cmp(&others),
-            _ => (**self).cmp(&**other),
+        let (
+            Key::Inline { len, bytes },
+            Key::Inline {
+                len: other_len,
+                bytes: others,
+            },
+        ) = (self, other)
+        else {
+            return (**self).cmp(&**other);
+        };
+        // Big-endian words are ordered as their bytes, and are compared without a call. The last two overlap.
+        let word = |bytes: &[u8]| bytes.first_chunk().map(|word| u64::from_be_bytes(*word));
+        for at in [0, 8, 16, 24, INLINE_BYTES - 8] {
+            let (own, other) = (word(&bytes[at..]), word(&others[at..]));
+            if own != other {
+                return own.cmp(&other);
+            }
         }
+        len.cmp(other_len)
     }
 }
 
@@ -130,7 +145,7 @@ mod tests {
             );
             assert_eq!(key, key.clone());
         }
-        assert_eq!(size_of::<Key>(), 24);
+        assert_eq!(size_of::<Key>(), 40);
     }
 
     #[test]

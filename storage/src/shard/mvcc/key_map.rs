@@ -1,34 +1,84 @@
-//! An ordered map that is joined to the next one without visiting its keys.
+//! An ordered map with densely filled leaves, as in a B*-tree.
 //!
-//! Requests wait while a merge joins two indexes, and [`BTreeMap::append`] moves every entry. So each side keeps its tree,
-//! and a lookup first chooses the tree. A shard that is opened or installed has one tree again.
+//! The nodes of a [`BTreeMap`] are a third to a half empty, so here it only finds the leaf, a sorted array. A full leaf
+//! passes entries to a neighbor, and splits only if both are full. A sparse leaf is dissolved into its neighbors. All
+//! leaves have one size, so the allocator can reuse any that is freed.
 
+use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::ops::Bound;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::key::Key;
 
-/// Trees of consecutive ranges of keys.
+/// The index's entries then fill 2,560 bytes, one of the allocator's size classes.
+const LEAF_ENTRIES: usize = 32;
+/// A leaf with at most this many entries is dissolved if its neighbors have room.
+const SPARSE_ENTRIES: usize = 20;
+/// The room that they must have left, or the next inserts would split them again.
+const SPARE_ENTRIES: usize = 4;
+/// A search compares every so many entries first. Unlike those of a binary search, its cache misses overlap.
+const STRIDE: usize = 4;
+const COVERED: &str = "the first leaf starts at the empty key";
+
+type Leaf<V> = Vec<(Key, V)>;
+
+/// A map from keys to `V`.
 #[derive(Debug, Clone)]
 pub(super) struct KeyMap<V> {
-    /// At least one, in the order of their keys.
-    trees: Vec<BTreeMap<Key, V>>,
-    /// Where each tree but the first begins.
-    starts: Vec<Key>,
+    /// By the start of their ranges. The first starts at the empty key, and only it may be empty.
+    leaves: BTreeMap<Key, Leaf<V>>,
 }
 
 impl<V> KeyMap<V> {
-    /// The tree in which a key belongs.
-    #[inline]
-    pub(super) fn tree(&self, key: &[u8]) -> &BTreeMap<Key, V> {
-        &self.trees[self.position(key)]
+    /// The map's own copy of a key, and its value.
+    pub(super) fn get(&self, key: &[u8]) -> Option<&(Key, V)> {
+        // A short key is compared faster as a `Key` than as bytes.
+        match Key::inline(key) {
+            Some(short) => self.find(&short),
+            None => self.find(key),
+        }
     }
 
-    /// The same, in which no other key may be inserted.
-    #[inline]
-    pub(super) fn tree_mut(&mut self, key: &[u8]) -> &mut BTreeMap<Key, V> {
-        let at = self.position(key);
-        &mut self.trees[at]
+    pub(super) fn get_mut(&mut self, key: &Key) -> Option<&mut V> {
+        let leaf = self.leaf_mut(key);
+        search(leaf, key).ok().map(|at| &mut leaf[at].1)
+    }
+
+    /// Calls `change` with the map's own copy of the key and its value. If there is no value, inserts the one that `change`
+    /// returns.
+    pub(super) fn upsert<R>(
+        &mut self,
+        key: Key,
+        change: impl FnOnce(&Key, Option<&mut V>) -> (Option<V>, R),
+    ) -> R {
+        let leaf = self.leaf_mut(&key);
+        let at = match search(leaf, &key) {
+            Ok(at) => {
+                let (own, value) = &mut leaf[at];
+                return change(own, Some(value)).1;
+            }
+            Err(at) => at,
+        };
+        let (value, result) = change(&key, None);
+        match value {
+            Some(value) if leaf.len() < LEAF_ENTRIES => reserved(leaf).insert(at, (key, value)),
+            Some(value) => {
+                self.make_room(&key);
+                let leaf = reserved(self.leaf_mut(&key));
+                leaf.insert(count_below(leaf, &key), (key, value));
+            }
+            None => {}
+        }
+        result
+    }
+
+    pub(super) fn remove(&mut self, key: &Key) -> Option<V> {
+        let leaf = self.leaf_mut(key);
+        let (_, value) = leaf.remove(search(leaf, key).ok()?);
+        if leaf.len() <= SPARSE_ENTRIES {
+            self.dissolve(key);
+        }
+        Some(value)
     }
 
     /// The entries of `[start, end)`.
@@ -39,50 +89,171 @@ impl<V> KeyMap<V> {
     ) -> impl DoubleEndedIterator<Item = (&'a Key, &'a V)> {
         // BTreeMap refuses a range that runs backwards.
         let end = end.map(|end| end.max(start));
-        let last = end.map_or(self.starts.len(), |end| self.position(end));
-        let end = end.map_or(Bound::Unbounded, Bound::Excluded);
-        let trees = self.trees[self.position(start)..=last].iter();
-        trees.flat_map(move |tree| tree.range::<[u8], _>((Bound::Included(start), end)))
+        let bounds = (Included(&**self.leaf(start).0), end.map_or(Unbounded, Excluded));
+        let parts = self.leaves.range::<[u8], _>(bounds).flat_map(move |(_, leaf)| {
+            let end = end.filter(|end| leaf.last().is_some_and(|(last, _)| **last >= **end));
+            &leaf[count_below(leaf, start)..end.map_or(leaf.len(), |end| count_below(leaf, end))]
+        });
+        parts.map(|(key, value)| (key, value))
     }
 
     /// Takes out the keys from `key` on.
     pub(super) fn split_off(&mut self, key: &[u8]) -> Self {
-        let mut lower = std::mem::take(&mut self.trees);
-        let upper = lower.iter_mut().map(|tree| tree.split_off(key)).collect();
-        *self = Self::of(lower);
-        Self::of(upper)
-    }
-
-    /// Takes in a map whose keys all lie above these.
-    pub(super) fn append(&mut self, upper: Self) {
-        let mut trees = std::mem::take(&mut self.trees);
-        trees.extend(upper.trees);
-        *self = Self::of(trees);
-    }
-
-    fn of(mut trees: Vec<BTreeMap<Key, V>>) -> Self {
-        trees.retain(|tree| !tree.is_empty());
-        assert!(
-            trees.is_sorted_by(|lower, upper| lower.keys().next_back() < upper.keys().next()),
-            "the ranges of two indexes overlap"
-        );
-        if trees.is_empty() {
-            trees.push(BTreeMap::new());
+        if key.is_empty() {
+            return std::mem::take(self);
         }
-        let starts = trees[1..].iter().filter_map(|tree| tree.keys().next());
-        let starts = starts.cloned().collect();
-        Self { trees, starts }
+        let (mut leaves, key) = (self.leaves.split_off(key), Key::from(key));
+        let last = self.leaf_mut(&key);
+        leaves.insert(Key::EMPTY, last.split_off(count_below(last, &key)));
+        self.dissolve(&key);
+        Self { leaves }
     }
 
-    #[inline]
-    fn position(&self, key: &[u8]) -> usize {
-        self.starts.partition_point(|start| **start <= *key)
+    /// Takes in a map whose keys all lie above these. Requests wait meanwhile, so it moves leaves and no entries.
+    pub(super) fn append(&mut self, mut upper: Self) {
+        while let Some((_, leaf)) = upper.leaves.pop_first() {
+            if let Some((first, _)) = leaf.first() {
+                let is_above = self.range(first, None).next().is_none();
+                assert!(is_above, "the ranges of two indexes overlap");
+                upper.leaves.insert(first.clone(), leaf);
+                return self.leaves.append(&mut upper.leaves);
+            }
+        }
+    }
+
+    fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&(Key, V)>
+    where
+        Key: Borrow<Q>,
+    {
+        let (_, leaf) = self.leaf(key);
+        search(leaf, key).ok().map(|at| &leaf[at])
+    }
+
+    /// The leaf in which a key belongs, and its start.
+    fn leaf<Q: Ord + ?Sized>(&self, key: &Q) -> (&Key, &Leaf<V>)
+    where
+        Key: Borrow<Q>,
+    {
+        let mut below = self.leaves.range::<Q, _>((Unbounded, Included(key)));
+        below.next_back().expect(COVERED)
+    }
+
+    fn leaf_mut(&mut self, key: &Key) -> &mut Leaf<V> {
+        self.leaves
+            .range_mut::<Key, _>(..=key)
+            .next_back()
+            .expect(COVERED)
+            .1
+    }
+
+    /// The starts and free entries of the leaf before that of `key`, of that leaf, and of the one after it. A missing
+    /// neighbor has no room.
+    fn neighborhood(&self, key: &Key) -> [(Key, usize); 3] {
+        let mut below = self.leaves.range::<Key, _>(..=key);
+        let (own, lower) = (below.next_back(), below.next_back());
+        let upper = self.leaves.range::<Key, _>((Excluded(key), Unbounded)).next();
+        [lower, own, upper].map(|found| {
+            found.map_or((Key::EMPTY, 0), |(start, leaf)| {
+                (start.clone(), LEAF_ENTRIES - leaf.len())
+            })
+        })
+    }
+
+    /// Makes room for `key`, whose leaf is full.
+    fn make_room(&mut self, key: &Key) {
+        let [(_, lower_room), (own, _), (upper, upper_room)] = self.neighborhood(key);
+        match lower_room.max(upper_room) / 2 {
+            0 => self.split_leaf(key),
+            count if lower_room >= upper_room => self.shift_down(&own, count),
+            count => self.shift_up(&upper, count),
+        }
+    }
+
+    /// A key above all in its leaf starts a new one, so that ascending keys leave full leaves behind.
+    fn split_leaf(&mut self, key: &Key) {
+        let (leaf, mut upper) = (self.leaf_mut(key), Vec::with_capacity(LEAF_ENTRIES));
+        if leaf.last().is_some_and(|(last, _)| key < last) {
+            upper.extend(leaf.drain(LEAF_ENTRIES / 2..));
+        }
+        let start = upper.first().map_or(key, |(first, _)| first).clone();
+        self.leaves.insert(start, upper);
+    }
+
+    /// Removes the leaf of `key` if it is empty, or if its neighbors can take its entries.
+    fn dissolve(&mut self, key: &Key) {
+        let [(_, lower_room), (own, room), (upper, upper_room)] = self.neighborhood(key);
+        let count = LEAF_ENTRIES - room;
+        if !own.is_empty() && (count == 0 || count + SPARE_ENTRIES <= lower_room + upper_room) {
+            if count > lower_room {
+                self.shift_up(&upper, count - lower_room);
+            }
+            // If all entries moved up, the upper leaf may have taken this one's place.
+            if self.leaves[&own].len() <= lower_room {
+                self.shift_down(&own, count.min(lower_room));
+            }
+        }
+    }
+
+    /// Moves `count` entries from the leaf at `start` to the one before it.
+    fn shift_down(&mut self, start: &Key, count: usize) {
+        self.move_boundary(start, |lower, upper| reserved(lower).extend(upper.drain(..count)));
+    }
+
+    /// Moves `count` entries into the leaf at `start` from the one before it.
+    fn shift_up(&mut self, start: &Key, count: usize) {
+        self.move_boundary(start, |lower, upper| {
+            reserved(upper).splice(..0, lower.drain(lower.len() - count..));
+        });
+    }
+
+    fn move_boundary(&mut self, start: &Key, shift: impl FnOnce(&mut Leaf<V>, &mut Leaf<V>)) {
+        let mut upper = self.leaves.remove(start).expect("a leaf starts there");
+        shift(self.leaf_mut(start), &mut upper);
+        if let Some((first, _)) = upper.first() {
+            self.leaves.insert(first.clone(), upper);
+        }
     }
 }
 
 impl<V> Default for KeyMap<V> {
     fn default() -> Self {
-        Self::of(Vec::new())
+        Self {
+            leaves: BTreeMap::from([(Key::EMPTY, Vec::new())]),
+        }
+    }
+}
+
+/// A leaf that is new, cloned or split off lacks its full capacity, and doubling would exceed it.
+fn reserved<V>(leaf: &mut Leaf<V>) -> &mut Leaf<V> {
+    leaf.reserve_exact(LEAF_ENTRIES - leaf.len());
+    leaf
+}
+
+fn count_below<V, Q: Ord + ?Sized>(leaf: &[(Key, V)], key: &Q) -> usize
+where
+    Key: Borrow<Q>,
+{
+    let mut at = 0;
+    for step in [STRIDE, 1] {
+        while leaf
+            .get(at + step - 1)
+            .is_some_and(|(own, _)| own.borrow().cmp(key).is_lt())
+        {
+            at += step;
+        }
+    }
+    at
+}
+
+/// The position of a key, or else where it belongs.
+fn search<V, Q: Ord + ?Sized>(leaf: &[(Key, V)], key: &Q) -> Result<usize, usize>
+where
+    Key: Borrow<Q>,
+{
+    let at = count_below(leaf, key);
+    match leaf.get(at) {
+        Some((own, _)) if own.borrow().cmp(key).is_eq() => Ok(at),
+        _ => Err(at),
     }
 }
 
@@ -91,30 +262,79 @@ mod tests {
     use super::*;
     use crate::seed::SplitMix64;
 
+    /// Empty, inline or shared, and ordered as the numbers are.
+    fn key(number: u64) -> Key {
+        let copies = number.min(1 + number % 6) as usize;
+        Key::from(&number.to_be_bytes().repeat(copies)[..])
+    }
+
+    impl KeyMap<u64> {
+        fn insert(&mut self, key: Key, value: u64) -> Option<u64> {
+            self.upsert(key, |_, old| {
+                (Some(value), old.map(|old| std::mem::replace(old, value)))
+            })
+        }
+
+        fn fill_percent(&self) -> usize {
+            self.range(&[], None).count() * 100 / self.leaves.values().map(Vec::capacity).sum::<usize>()
+        }
+    }
+
     #[test]
-    fn many_trees_behave_as_one() {
-        const SEED: u64 = 7;
-        println!("seed {SEED}");
-        let mut chance = SplitMix64::new(SEED);
-        let (mut map, mut model) = (KeyMap::<u64>::default(), BTreeMap::<Key, u64>::new());
-        for step in 0..5_000 {
-            let [key, end] = [(); 2].map(|()| Key::from(&[chance.below(40) as u8][..]));
-            match chance.below(5) {
-                0 => {
-                    let upper = map.split_off(&key);
-                    assert!(upper.range(&[], None).eq(model.range(key.clone()..)));
+    fn leaves_behave_as_one_map() {
+        for (seed, keys) in [3, 40, 150, 600].into_iter().enumerate() {
+            println!("seed {seed}");
+            let mut chance = SplitMix64::new(seed as u64);
+            let (mut map, mut model) = (KeyMap::<u64>::default(), BTreeMap::<Key, u64>::new());
+            for step in 0..12_000 {
+                let is_sequential = step / 3_000 % 2 == 1;
+                let number = if is_sequential {
+                    step % keys
+                } else {
+                    chance.below(keys)
+                };
+                let [key, end] = [number, chance.below(keys)].map(key);
+                if chance.one_in(100) {
+                    let upper = map.split_off(&end);
+                    assert!(upper.range(&[], None).eq(model.range(end.clone()..)));
                     map.append(upper);
+                } else if chance.below(100) < [5, 50, 97][step as usize / 1_000 % 3] {
+                    assert_eq!(map.remove(&key), model.remove(&key));
+                } else {
+                    assert_eq!(map.insert(key.clone(), step), model.insert(key.clone(), step));
                 }
-                1 | 2 => assert_eq!(map.tree_mut(&key).remove(&key), model.remove(&key)),
-                _ => assert_eq!(
-                    map.tree_mut(&key).insert(key.clone(), step),
-                    model.insert(key.clone(), step)
-                ),
+                assert_eq!(map.get(&end).map(|(_, value)| value), model.get(&end));
+                assert!(map.range(&[], None).eq(model.iter()));
+                let within = model.iter().filter(|(own, _)| key <= **own && **own < end);
+                assert!(map.range(&key, Some(&end[..])).rev().eq(within.rev()));
+                assert!(map.leaves.values().skip(1).all(|leaf| !leaf.is_empty()));
             }
-            assert_eq!(map.tree(&end).get(&end), model.get(&end));
-            assert!(map.range(&[], None).eq(model.iter()));
-            let within = model.iter().filter(|(own, _)| key <= **own && **own < end);
-            assert!(map.range(&key, Some(&end[..])).rev().eq(within.rev()));
+        }
+    }
+
+    #[test]
+    fn leaves_are_dense_in_any_order_of_inserts_and_after_removals() {
+        const KEYS: u64 = 20_000;
+        let mut chance = SplitMix64::new(1);
+        let random = Vec::from_iter((0..KEYS).map(|_| chance.below(1 << 60)));
+        let mut batched = random.clone();
+        batched.chunks_mut(2_000).for_each(<[u64]>::sort);
+        for (order, numbers) in [
+            ("ascending", (0..KEYS).collect()),
+            ("descending", (0..KEYS).rev().collect()),
+            ("interleaved", (0..KEYS).map(|at| at % 16 * KEYS + at).collect()),
+            ("random", random),
+            ("sorted batches", batched),
+        ] {
+            let mut map = KeyMap::default();
+            for number in &numbers {
+                map.insert(key(*number), 0);
+            }
+            assert!(map.fill_percent() >= 80, "{order}: {} %", map.fill_percent());
+            for number in numbers.iter().filter(|_| !chance.one_in(4)) {
+                map.remove(&key(*number));
+            }
+            assert!(map.fill_percent() >= 60, "{order}: {} %", map.fill_percent());
         }
     }
 }
