@@ -19,6 +19,7 @@ pub mod disk;
 pub mod engine;
 pub mod failpoint;
 mod gather;
+mod holes;
 pub mod log;
 mod pieces;
 mod reclaim;

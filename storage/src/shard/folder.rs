@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use super::file::OpenShardError;
 use crate::disk::{Disk, OpenMode};
 use crate::engine::{Draft, Engine, EngineOptions};
+use crate::holes::SparseFile;
 use crate::seeded_bug;
 
 /// The path of a temporary file for `path`.
@@ -40,6 +41,19 @@ pub(crate) fn create_engine(
 ) -> Result<Engine, OpenShardError> {
     let file = disk.open(path, OpenMode::CreateNew).map_err(OpenShardError::Io)?;
     Ok(Engine::open(file, engine_options(cache_bytes))?)
+}
+
+/// An engine whose file takes no space for the unused parts of large pages.
+pub(crate) fn create_sparse(
+    disk: &dyn Disk,
+    path: &Path,
+    cache_bytes: usize,
+) -> Result<Engine, OpenShardError> {
+    let file = disk.open(path, OpenMode::CreateNew).map_err(OpenShardError::Io)?;
+    Ok(Engine::open(
+        Box::new(SparseFile::new(file)),
+        engine_options(cache_bytes),
+    )?)
 }
 
 /// An engine for [`move_into_place`]. Without this the file of an empty shard is synced seven times, and hundreds of new

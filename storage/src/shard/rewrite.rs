@@ -21,7 +21,7 @@ use std::sync::Arc;
 use super::checkpoint::CaptureError;
 use super::copy::copy_records;
 use super::file::{OpenShardError, SESSIONS, read_checkpoint, read_identity, write_meta};
-use super::folder::{beside, create_engine, remove_leftover};
+use super::folder::{beside, create_sparse, remove_leftover};
 use super::mvcc::rows::{RowTable, StoredRow};
 use super::record::{CheckpointBody, Kind, verify};
 use super::store::{Activity, Inner, ShardStore, Shared};
@@ -30,6 +30,8 @@ use crate::failpoint;
 
 /// A file is also rewritten once splits have taken this share of it.
 const DEPARTED_PERCENT: u64 = 10;
+/// About what [`FileSize::live_bytes`] counts for a row beside its key and value.
+const FRAMING_BYTES: u64 = 24;
 
 /// When a shard's file is rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,6 +58,25 @@ pub struct FileSize {
     pub taken_bytes: u64,
     /// Bytes of the rows and sessions in it, and of their keys.
     pub live_bytes: u64,
+}
+
+impl FileSize {
+    /// To keep a file within twice its keys and values, the framing of rows does not count. Of tiny rows at most a third
+    /// is left out, since no rewrite would bring them within that bound.
+    fn is_sparse(self, rows: u64, live_percent_min: u64) -> bool {
+        let is_below =
+            |bytes: u64, percent| bytes.saturating_mul(100) < self.taken_bytes.saturating_mul(percent);
+        let pair_bytes = self.live_bytes - (rows * FRAMING_BYTES).min(self.live_bytes / 3);
+        is_below(self.live_bytes, live_percent_min) || is_below(pair_bytes, live_percent_min.min(50))
+    }
+
+    /// Whether it takes over a quarter more for each live byte.
+    fn is_sparser_than(self, other: FileSize) -> bool {
+        let product = |one: FileSize, other: FileSize| {
+            u128::from(one.taken_bytes) * u128::from(other.live_bytes.max(1))
+        };
+        4 * product(self, other) > 5 * product(other, self)
+    }
 }
 
 /// What a rewrite did.
@@ -123,9 +144,7 @@ impl ShardStore {
     /// Rewrites the file if it is sparse; `None`: it is not. Takes as long as copying what is live;
     /// entries are applied meanwhile, checkpoints and imports wait.
     ///
-    /// A file that stays sparse although it was rewritten, since its rows do not fill the engine's
-    /// pages (a value just above a power of two takes twice its bytes), is rewritten again only when it
-    /// has doubled, when half of what was live is gone, or after it was opened anew.
+    /// A file is rewritten again only when it has doubled or become a quarter sparser, or after it was opened anew.
     pub fn rewrite_if_sparse(&self) -> Result<Option<RewriteReport>, RewriteError> {
         self.rewrite_if_sparser(self.shared.rewrite)
     }
@@ -162,17 +181,14 @@ impl ShardStore {
     }
 
     fn is_sparse(&self, size: FileSize, limits: RewriteLimits) -> bool {
-        let RewriteLimits {
-            file_bytes_min,
-            live_percent_min,
-        } = limits;
-        let sparse = size.live_bytes.saturating_mul(100) < size.taken_bytes.saturating_mul(live_percent_min);
         let inner = self.shared.read();
         let was_split = inner.departed_bytes * 100 > size.taken_bytes * DEPARTED_PERCENT;
-        let pays = inner.rewritten.is_none_or(|last| {
-            size.taken_bytes >= last.taken_bytes.saturating_mul(2) || size.live_bytes <= last.live_bytes / 2
-        });
-        size.taken_bytes >= file_bytes_min && !inner.has_unsaved_split && (was_split || sparse && pays)
+        let sparse = size.is_sparse(inner.state.keys.versions(), limits.live_percent_min);
+        // A small file's fixed costs say nothing about what a rewrite gains once it has grown.
+        let pays = inner
+            .rewritten
+            .is_none_or(|last| size.is_sparser_than(last) || size.taken_bytes / 2 >= last.taken_bytes);
+        size.taken_bytes >= limits.file_bytes_min && !inner.has_unsaved_split && (was_split || sparse && pays)
     }
 
     /// Copies the newest checkpoint of `engine` into a file beside it.
@@ -282,7 +298,7 @@ impl Target {
             disk, cache_bytes, ..
         } = &*self.shared;
         remove_leftover(&**disk, &self.path).map_err(OpenShardError::Io)?;
-        create_engine(&**disk, &self.path, *cache_bytes)
+        create_sparse(&**disk, &self.path, *cache_bytes)
     }
 }
 
@@ -309,4 +325,28 @@ fn read_back(
         bytes += (key.len() + record.len()) as u64;
     }
     Ok((count, bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_of_over_twice_its_pairs_is_rewritten_and_a_full_one_is_not() {
+        for pair_bytes in [50, 132, 1_000, 8_200, 65_568] {
+            let live_bytes = 1_000 * (pair_bytes + 22);
+            let [full, sparse] = [live_bytes * 11 / 10, 2_001 * pair_bytes].map(|taken_bytes| FileSize {
+                taken_bytes,
+                live_bytes,
+            });
+            assert!(
+                !full.is_sparse(1_000, 50) && !full.is_sparse(1_000, 75),
+                "{pair_bytes}"
+            );
+            assert!(
+                sparse.is_sparse(1_000, 50) && sparse.is_sparser_than(full),
+                "{pair_bytes}"
+            );
+        }
+    }
 }
