@@ -50,7 +50,7 @@ pub(crate) async fn follow(store: Arc<Store>) {
             }
             None => has_voter(&store) || is_awaited || is_served && asked.elapsed() >= IDLE_INTERVAL,
         };
-        if front.host.is_member() && (is_urgent || is_due) {
+        if front.host.raft().is_some() && (is_urgent || is_due) {
             asked = Instant::now();
             Box::pin(ask_home(&store)).await;
         }

@@ -56,8 +56,7 @@ impl Host {
     }
 
     async fn outlive(&self, by: Absorber) -> Result<(), ReplicaError> {
-        // Whatever is on the disk has been opened, then.
-        drop(self.shared.changing.lock().await);
+        self.wait_until_opened().await;
         if self.has_tombstone(by.replica) || self.is_set_aside(by.replica) {
             return Ok(());
         }

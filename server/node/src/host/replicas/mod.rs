@@ -5,6 +5,7 @@ mod intakes;
 pub(super) mod inventory;
 pub(super) mod local;
 pub(super) mod merges;
+mod opening;
 pub(super) mod orders;
 mod rebuild;
 pub(super) mod recovery;

@@ -17,6 +17,8 @@ impl Host {
     /// Destroys the replicas, and says so to the placement group. Frozen ones go later, beside the caller.
     pub(crate) async fn pay_tombstones(&self, owed: Vec<Tombstone>) {
         for tombstone in owed {
+            // Only an open replica shows whether it is frozen.
+            self.wait_until_opened().await;
             match self.frozen_start(&tombstone) {
                 Some(_) => self.spawn(self.clone().pay_once_absorbed(tombstone)),
                 None => self.pay(tombstone).await,

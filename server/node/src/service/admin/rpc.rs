@@ -366,6 +366,10 @@ impl Admin for AdminService {
         request: Request<ReplicaStatesRequest>,
     ) -> Result<Response<ReplicaStatesReply>, Status> {
         let request = request.into_inner();
+        // `admin recover` would show the replicas that this list lacks as lost.
+        if request.brief && self.host.cluster_id().is_some() && !self.host.is_member() {
+            return Err(Status::unavailable("this host is still opening its replicas"));
+        }
         let host = self.host.clone();
         let replicas = self
             .host
