@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use client::proto::InitRequest;
 use serde_json::Value;
 
-use super::harness::{Cluster, admin, eventually, godwit, until};
+use super::harness::{Cluster, admin, eventually, godwit, until, wait_for_no_alarms};
 use super::monitoring::{get, samples};
 
 fn listed(cluster: &Cluster, kind: &str) -> Vec<Value> {
@@ -66,6 +66,8 @@ async fn lost_shards_are_named_and_the_last_host_stays_ready() {
     for series in seen.keys().filter(|series| series.starts_with("godwit_alarms")) {
         assert!(rules.contains(series.as_str()), "no alert watches {series}");
     }
+    cluster.hosts[1..].iter_mut().for_each(|host| host.start(""));
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

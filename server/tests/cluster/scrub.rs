@@ -63,9 +63,9 @@ fn follower(hosts: &[Powered]) -> Option<(usize, ShardId)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_differs_is_found_and_named() {
-    let addresses: Vec<String> = (0..HOSTS).map(|_| free_address()).collect();
+    let addresses: Vec<String> = (0..=HOSTS).map(|_| free_address()).collect();
     let disk = Arc::new(SimDisk::new(1));
-    let hosts: Vec<Powered> = (0..HOSTS)
+    let mut hosts: Vec<Powered> = (0..HOSTS)
         .map(|number| power_on(&disk, number, &addresses, number as u64))
         .collect();
     let admin = AdminClient::new(ClientConfig::new([addresses[0].clone()])).unwrap();
@@ -76,7 +76,7 @@ async fn a_replica_that_differs_is_found_and_named() {
         ..InitRequest::default()
     };
     init_through(&admin, request).await;
-    let client = connect(&addresses).await;
+    let client = connect(&addresses[..HOSTS]).await;
     for number in 0..40 {
         client.put(format!("key{number}"), "value").await.unwrap();
     }
@@ -119,6 +119,29 @@ async fn a_replica_that_differs_is_found_and_named() {
         "{mended:?}"
     );
     assert_eq!(alarms(&addresses[0]), Vec::<Value>::new());
+
+    // The home's own replica is moved, so the host that raised the alarm leads no further scrub.
+    let leads = |host: &Powered| {
+        host.host
+            .get()?
+            .shard(shard)
+            .filter(|local| local.group.is_leader())
+    };
+    let (home, local) = (0..HOSTS).find_map(|at| Some((at, leads(&hosts[at])?))).unwrap();
+    assert!(local.store.spoil(b"key8"));
+    whole_scrub(&addresses[0]).await;
+    assert_eq!(alarms(&addresses[0])[0]["kind"], "CORRUPT");
+    hosts.push(power_on(&disk, HOSTS, &addresses, HOSTS as u64));
+    let (from, to) = (&addresses[home], &addresses[HOSTS]);
+    eventually("the replica is moved", || async {
+        let line = format!("--connect {from} admin move 1 --from {from} --to {to} --wait");
+        let (code, _, err) = godwit(&Vec::from_iter(line.split(' ')));
+        (code == Some(0)).then_some(()).ok_or(err)
+    })
+    .await;
+    let moved = whole_scrub(&addresses[0]).await;
+    assert!(moved.iter().all(|replica| replica["verdict"] == "sound"));
+    wait_for_no_alarms(&addresses[0]).await;
     for host in hosts {
         host.runtime.shutdown_background();
     }

@@ -94,6 +94,8 @@ async fn a_full_keyspace_refuses_puts_until_it_is_compacted_or_enlarged() {
     served.run("keyspace update other --quota-bytes 140000").unwrap();
     assert_eq!(listed()["kind"], "NEARQUOTA");
     fill(1).await;
+    served.run("keyspace update other --quota-bytes 1000000").unwrap();
+    assert!(listed().is_null());
 }
 
 #[tokio::test]

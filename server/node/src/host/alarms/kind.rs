@@ -164,8 +164,8 @@ impl AlarmKind {
                  `godwit admin drain HOST` moves the rest."
             }
             Self::NoMemory => {
-                "Writes that add data are refused. Give the host more memory, add a host, or delete keys \
-                 and compact."
+                "Writes that add data are refused. Restart the host with more memory, add a host, or delete \
+                 keys and compact."
             }
             Self::SlowDisk => {
                 "Check the host's volume. If it does not recover, add another host and run `godwit admin \
@@ -175,19 +175,24 @@ impl AlarmKind {
                 "Reads at this host use no lease, and are slower. Check its time source and its hypervisor."
             }
             Self::Corrupt => {
-                "Replace the replica with `godwit admin move`, check the host's disk and memory, and run \
-                 `godwit admin scrub --shard SHARD`."
+                "Replace the replica with `godwit admin move`, after adding a host if all have the shard. \
+                 Check the host's disk and memory, and run `godwit admin scrub --shard SHARD`."
             }
             Self::Moves => {
                 "The shard stays where it is. See `godwit admin migrations --all`, and check the target's log, its \
                  disk and the link to it."
             }
-            Self::Capacity => "A full host gets no planned copies. Add a host, or raise `capacity_bytes`.",
-            Self::ShardCap => {
-                "Shards are no longer split automatically. Raise `shards.count_max`, or add a host if it \
-                 is not set."
+            Self::Capacity => {
+                "A full host gets no planned copies. Add a host, or restart it with a higher `capacity_bytes`."
             }
-            Self::Stuck => "Move the replica to another host with `godwit admin move`.",
+            Self::ShardCap => {
+                "Shards are no longer split automatically. Restart the hosts with a higher `shards.count_max`, or \
+                 add a host if it is not set. At its maximum, raise `shards.bytes_max` and merge shards."
+            }
+            Self::Stuck => {
+                "The shard cannot move before its merge ends. Add another host, stop this one, and run `godwit \
+                 admin decommission HOST`."
+            }
             Self::Rtt => "Correct the file of round trips on this host. It is read again in each window.",
         }
     }

@@ -93,6 +93,8 @@ fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {
     host.neighbours()
         .stuck()
         .into_iter()
+        // Otherwise the other shard may still be opening.
+        .filter(|_| host.is_member())
         .map(move |(shard, waited)| Alarm {
             shard_id: shard.0,
             replica_id: host.shard(shard).map_or(0, |local| local.group.replica().0),
@@ -102,8 +104,7 @@ fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {
 }
 
 fn corrupt(host: &Host) -> impl Iterator<Item = Alarm> {
-    host.scrubs()
-        .alarms()
+    host.scrub_alarms()
         .into_iter()
         .map(|((shard, replica), corrupt)| Alarm {
             shard_id: shard.0,

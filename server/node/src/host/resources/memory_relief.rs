@@ -1,7 +1,8 @@
 //! Relief from memory pressure: the row cache shrinks, and memory that the key indexes have freed counts as free.
 //!
 //! Keys of all shards share the allocator's pages, so the process hardly shrinks when some are deleted or a replica
-//! leaves. New keys reuse that memory. The alarm's threshold therefore rises by what the indexes have lost.
+//! leaves. New keys reuse that memory. The alarm's threshold therefore rises by what the indexes have lost, less what
+//! the process has shrunk by, which its usage already shows.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -29,7 +30,7 @@ impl Host {
     pub(super) async fn relieve_memory(self) {
         let limit = self.config().limits.memory_bytes_max;
         let configured = self.config().checkpoint.row_cache_bytes;
-        let (mut capacity, mut peak) = (configured, 0);
+        let (mut capacity, mut peak) = (configured, Peak::default());
         loop {
             tokio::time::sleep(INTERVAL).await;
             let uncached = self.uncached_memory_bytes();
@@ -46,7 +47,7 @@ impl Host {
                         .await,
                 );
             }
-            let reusable = reusable_bytes(&mut peak, index_bytes, limit);
+            let reusable = peak.reusable_bytes(index_bytes, uncached, limit);
             self.shared
                 .resources
                 .reusable_bytes
@@ -61,10 +62,33 @@ fn cache_bytes(configured: u64, limit: u64, uncached: u64) -> u64 {
     ((room / step).max(1) * step).min(configured)
 }
 
-/// `index_bytes` is `None` while memory is plentiful: then the allocator has returned what was freed.
-fn reusable_bytes(peak: &mut u64, index_bytes: Option<u64>, limit: u64) -> u64 {
-    *peak = index_bytes.map_or(0, |bytes| bytes.max(*peak));
-    (*peak - index_bytes.unwrap_or(0)).min(limit / 100 * REUSABLE_PERCENT_MAX)
+/// The last sample at which the allocator held no freed index memory.
+#[derive(Default)]
+struct Peak {
+    index_bytes: u64,
+    used_bytes: u64,
+    /// The most that the process has shrunk since. What it takes again is in use.
+    returned_bytes: u64,
+}
+
+impl Peak {
+    /// `index_bytes` is `None` while memory is plentiful: then the allocator has returned what was freed.
+    fn reusable_bytes(&mut self, index_bytes: Option<u64>, used_bytes: u64, limit: u64) -> u64 {
+        self.returned_bytes = self
+            .returned_bytes
+            .max(self.used_bytes.saturating_sub(used_bytes));
+        let reusable = index_bytes.map_or(0, |bytes| {
+            self.index_bytes.saturating_sub(bytes + self.returned_bytes)
+        });
+        if reusable == 0 {
+            *self = Peak {
+                index_bytes: index_bytes.unwrap_or(0),
+                used_bytes,
+                returned_bytes: 0,
+            };
+        }
+        reusable.min(limit / 100 * REUSABLE_PERCENT_MAX)
+    }
 }
 
 #[cfg(test)]
@@ -81,11 +105,28 @@ mod tests {
     }
 
     #[test]
+    fn memory_that_the_process_has_returned_does_not_count_twice() {
+        let mut peak = Peak::default();
+        let samples = [
+            (500, 750),
+            (400, 750),
+            (400, 690),
+            (400, 740),
+            (400, 650),
+            (380, 650),
+        ];
+        assert_eq!(
+            samples.map(|(index, used)| peak.reusable_bytes(Some(index), used, 1_000)),
+            [0, 100, 40, 40, 0, 20]
+        );
+    }
+
+    #[test]
     fn freed_memory_counts_until_it_is_reused_or_returned() {
-        let mut peak = 0;
+        let mut peak = Peak::default();
         let samples = [Some(500), Some(400), Some(100), Some(480), None, Some(100)];
         assert_eq!(
-            samples.map(|bytes| reusable_bytes(&mut peak, bytes, 1_000)),
+            samples.map(|bytes| peak.reusable_bytes(bytes, 750, 1_000)),
             [0, 100, 150, 20, 0, 0]
         );
     }

@@ -3,8 +3,8 @@
 //! The home proposes an entry, at which each replica takes the fingerprint of its state and then reads all its rows beside
 //! its other work ([`storage::shard::scrub`]). The home asks every member's host for the outcome until it has it, and
 //! compares. A replica that differs from most of the others, or whose rows do not agree with its own index, raises the
-//! alarm CORRUPT on the home's host. The alarm ends with the next scrub that finds the replica sound, or with the process:
-//! whoever rebuilt the replica scrubs once more.
+//! alarm CORRUPT on the home's host. The alarm ends with the next scrub that finds the replica sound, when the replica
+//! leaves its group, or with the process.
 //!
 //! What decides nothing is no finding: a replica that was overtaken, was brought to a later state by a snapshot, or did not
 //! answer. Replicas scrub one after another on a host, and a shard has one scrub at a time.
@@ -192,6 +192,18 @@ fn verdicts(findings: &[Finding]) -> Vec<Verdict> {
 }
 
 impl Host {
+    /// The alarms of replicas that are still members. The scrub after a move may be led by another host.
+    pub(in crate::host) fn scrub_alarms(&self) -> Vec<((ShardId, ReplicaId), Corrupt)> {
+        let map = self.map();
+        sync::lock(&self.scrubs().corrupt).retain(|(shard, replica), corrupt| match self.shard(*shard) {
+            Some(local) => local.group.status().hosts.contains_key(replica),
+            None => map
+                .route(*shard)
+                .is_some_and(|route| route.hosts.contains(&corrupt.host.0)),
+        });
+        self.scrubs().alarms()
+    }
+
     /// The hosts whose replicas of a shard failed a scrub that this host led.
     pub fn corrupt_hosts(&self, local: &LocalShard) -> Vec<HostId> {
         let hosts = local.group.status().hosts;

@@ -1,0 +1,143 @@
+//! An alarm clears when its advice is followed. The other alarms are tested with their causes.
+
+use std::time::Duration;
+
+use client::{Action, KeyRange, Transaction};
+
+use super::harness::{Cluster, admin, check_all, eventually, godwit, keys, wait_for_no_alarms, write_all};
+
+async fn wait_for_alarm(cluster: &Cluster, kind: &str) {
+    eventually("the alarm is raised", || async {
+        let (_, alarms, _) = godwit(&["--connect", &cluster.hosts[0].address, "admin", "alarms"]);
+        alarms.contains(kind).then_some(()).ok_or(alarms)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn raising_the_capacity_and_the_cap_on_shards_resumes_splits() {
+    let settings = [
+        "shards.bytes_max=700000",
+        "shards.count_max=1",
+        "capacity_bytes=1MiB",
+    ];
+    let mut cluster = Cluster::start_with(1, 1, &settings).await;
+    write_all(&cluster.client().await, &keys(16), &"v".repeat(65_536)).await;
+    wait_for_alarm(&cluster, "CAPACITY").await;
+    wait_for_alarm(&cluster, "SHARDCAP").await;
+    cluster.hosts[0].kill();
+    cluster.hosts[0].settings = [settings[0], "shards.count_max=9", "capacity_bytes=1GiB"]
+        .map(String::from)
+        .into();
+    cluster.hosts[0].start("");
+    cluster.wait_until_settled(2).await;
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+    assert_eq!(
+        cluster.admin().hosts().await.unwrap().hosts[0].capacity_bytes,
+        1 << 30
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_host_relieves_hosts_that_are_at_their_capacity() {
+    let mut cluster = Cluster::start_with(3, 8, &["capacity_bytes=1MiB", "profiler.window_ms=1000"]).await;
+    let client = cluster.client().await;
+    for shard in 0..8_u8 {
+        client.put(vec![shard * 32 + 1], vec![7; 128_000]).await.unwrap();
+    }
+    wait_for_alarm(&cluster, "CAPACITY").await;
+    let new = cluster.add_host();
+    cluster.hosts[new].settings = cluster.hosts[0].settings.clone();
+    cluster.hosts[new].start("");
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrected_file_of_round_trips_is_read_again() {
+    const MATRIX: &str = "from,to,micros\nz1,z1,500\n";
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, MATRIX).unwrap();
+    let setting = format!("balancer.rtt_matrix={}", file.path().display());
+    let cluster = Cluster::start_with(1, 1, &[&setting, "profiler.window_ms=1000"]).await;
+    std::fs::write(&file, "").unwrap();
+    wait_for_alarm(&cluster, "RTT").await;
+    std::fs::write(&file, MATRIX).unwrap();
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_and_compacting_makes_room_in_a_full_memory() {
+    let cluster = Cluster::start_with(1, 1, &["limits.memory_bytes_max=160MiB", "shards.bytes_max=0"]).await;
+    let client = cluster.client().await;
+    let puts = |batch: u32| {
+        let puts = (0..100).map(|key| Action::put(format!("{batch}/{key:x<4000}"), "v"));
+        puts.fold(Transaction::new(), Transaction::then)
+    };
+    // A refusal that outlasts a checkpoint is not due to a burst.
+    let (writer, mut batches) = (client.with_deadline(Duration::from_secs(4)), 0);
+    while !format!("{:?}", writer.transact(puts(batches)).await.err()).contains("memory limit") {
+        batches += 1;
+        assert!(batches < 500, "the memory never filled");
+    }
+    for batch in (0..batches).step_by(2) {
+        let range = KeyRange {
+            start: format!("{batch}/").into(),
+            end: format!("{batch}0").into(),
+        };
+        client
+            .transact(Transaction::new().then(Action::delete_range(range)))
+            .await
+            .unwrap();
+    }
+    client
+        .compact("k", client.delete("k").await.unwrap().revision)
+        .await
+        .unwrap();
+    for batch in batches..batches + batches / 10 {
+        eventually("new keys are accepted", || async {
+            writer.transact(puts(batch)).await.map_err(|e| e.to_string())
+        })
+        .await;
+    }
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacing_a_host_that_is_stuck_in_a_merge_ends_the_merge() {
+    let mut cluster = Cluster::start(3, 2).await;
+    let client = cluster.client().await;
+    let written = write_all(&client, &keys(10), "v").await;
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+    cluster.hosts[2].kill();
+    cluster.hosts[2].start("shard.absorb.before_copy");
+    cluster.wait_until_settled(2).await;
+    let absorbed = cluster.shards().await.remove(1);
+    admin(&cluster, &["merge", "1"]);
+    let host = &mut cluster.hosts[2];
+    host.wait_for_end();
+    let files = absorbed.replicas.iter().map(|replica| {
+        host.folder
+            .join(format!("data/replicas/s2-r{}", replica.replica_id))
+    });
+    assert_eq!(files.filter(|file| std::fs::remove_file(file).is_ok()).count(), 1);
+    host.start("");
+    wait_for_alarm(&cluster, "STUCK").await;
+
+    let new = cluster.add_host();
+    cluster.hosts[new].start("");
+    cluster.hosts[2].kill();
+    wait_for_alarm(&cluster, "HOSTDOWN").await;
+    admin(
+        &cluster,
+        &[
+            "decommission",
+            &cluster.hosts[2].address,
+            "--wait",
+            "--timeout",
+            "90",
+        ],
+    );
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+    assert_eq!(cluster.shards().await.len(), 1);
+    check_all(&client, &written).await;
+}
