@@ -52,6 +52,13 @@ pub(crate) enum Measurement {
     Failover(FailoverArgs),
     /// Measures clusters of more and more shards and keys, and what an idle replica takes.
     Scale(ScaleArgs),
+    /// Grows and shrinks a cluster under load, drains a host of many replicas, and measures the memory of a key.
+    Grow {
+        #[command(flatten)]
+        options: bench::grow::GrowOptions,
+        #[command(flatten)]
+        measurement: MeasurementArgs,
+    },
     /// Restarts a host that holds many keys, and measures how long it takes and what a key takes of its memory.
     Restart(RestartArgs),
     /// Moves a replica, splits a shard or merges two under load, and measures what clients notice.
@@ -520,6 +527,7 @@ mod tests {
             "geo",
             "wan --etcd",
             "scale",
+            "grow",
             "restart",
             "migrate",
             "watch",
@@ -546,7 +554,9 @@ mod tests {
                 Measurement::Migrate(args) => args.measurement,
                 Measurement::Watch(args) => args.measurement,
                 Measurement::Profile(args) => args.measurement,
-                Measurement::Secure { measurement, .. } => measurement,
+                Measurement::Secure { measurement, .. } | Measurement::Grow { measurement, .. } => {
+                    measurement
+                }
                 Measurement::Transactions(args) => args.measurement,
                 Measurement::Soak(args) => args.measurement,
                 Measurement::Tenants(args) => args.measurement,

@@ -48,7 +48,7 @@ impl Elections {
         .await?;
         let request = MigrationsRequest {
             include_ended: true,
-            limit: 0,
+            limit: u32::MAX,
         };
         let mut migrations = admin.migrations(request).await?.migrations;
         migrations.sort_by_key(|migration| migration.migration_id);

@@ -9,6 +9,7 @@ pub mod counts;
 mod elections;
 pub mod failover;
 pub mod geo;
+pub mod grow;
 pub mod keyspaces;
 pub mod layout_change;
 pub mod load;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use bench::compare::{Options, Report, compare, compare_builds, render_page};
 use bench::failover::{Trials, failover};
 use bench::geo::{GeoOptions, geo, geo_without_model};
+use bench::grow::{GrowOptions, GrowReport, grow};
 use bench::keyspaces::{self, Figures, Setup};
 use bench::migrate::{MigrateOptions, Rounds, migrate};
 use bench::peer::{Etcd, Godwit, Peer, Route};
@@ -99,6 +100,7 @@ async fn measure(measurement: Measurement) -> anyhow::Result<()> {
         Measurement::Wan(args) => Box::pin(run_wan(args)).await,
         Measurement::Failover(args) => failed_over(&args).await,
         Measurement::Scale(args) => scaled(&args).await,
+        Measurement::Grow { options, measurement } => Box::pin(run_grow(options, measurement)).await,
         Measurement::Restart(args) => restarted(&args).await,
         Measurement::Migrate(args) => migrated(&args).await,
         Measurement::Watch(args) => watched(&args).await,
@@ -138,6 +140,20 @@ async fn run_wan(args: cli::WanArgs) -> anyhow::Result<()> {
     write_json(json.as_deref(), &report)?;
     output::write(&args.svg, &report.plot())?;
     println!("Latency over time: {}", args.svg.display());
+    report.check()
+}
+
+async fn run_grow(options: GrowOptions, measurement: cli::MeasurementArgs) -> anyhow::Result<()> {
+    let json = measurement.json.as_deref();
+    json.map(output::check).transpose()?;
+    let progress = |report: &GrowReport| {
+        if let Err(e) = output::keep_json(json, report) {
+            eprintln!("bench: {e:#}");
+        }
+    };
+    let report = grow(&options, &measurement.data, &measurement.settings, progress).await?;
+    print!("\n{report}");
+    write_json(json, &report)?;
     report.check()
 }
 

@@ -13,7 +13,7 @@ use crate::peer::etcd::put_request;
 const DEADLINE: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
-pub(super) enum Connection {
+pub(crate) enum Connection {
     Godwit(client::Client),
     Etcd(godwit_etcd::Client),
 }

@@ -4,13 +4,13 @@
 //! store. `godwit` and `etcd` each take a cluster through its phases, and `report` compares the results with the targets.
 
 mod cluster;
-mod connection;
+pub(crate) mod connection;
 mod etcd;
 mod godwit;
 mod network;
 mod report;
 mod run;
-mod tenant;
+pub(crate) mod tenant;
 mod traffic;
 
 pub use report::WanReport;

@@ -14,11 +14,15 @@ use super::connection::Connection;
 use crate::workload::random_bytes;
 
 pub(super) const VALUE_BYTES: usize = 1_000;
+pub(crate) const SPREAD_KEY_BYTES: usize = 32;
 const PAGE_KEYS: usize = 1_000;
 
-pub(super) struct Tenant {
+pub(crate) struct Tenant {
     pub(super) name: &'static str,
     pub(super) key_count: usize,
+    /// The distance between keys that are spread over the key space. `None`: keys begin with the name.
+    stride: Option<u64>,
+    value_bytes: usize,
     padding: Bytes,
     ledger: Mutex<Ledger>,
 }
@@ -43,22 +47,42 @@ impl Tenant {
         Self {
             name,
             key_count,
+            stride: None,
+            value_bytes: VALUE_BYTES,
             padding: random_bytes(seed),
             ledger: Mutex::new(ledger),
         }
     }
 
+    /// A tenant whose keys cover the key space evenly. Values have at least 32 bytes.
+    pub(crate) fn spread(key_count: usize, value_bytes: usize, seed: u64) -> Self {
+        Self {
+            stride: Some(u64::MAX / key_count as u64),
+            value_bytes,
+            ..Self::new("", key_count, seed)
+        }
+    }
+
+    pub(crate) fn count_in(&self, shard: &ShardStatus) -> usize {
+        let end = if shard.end.is_empty() {
+            self.key_count
+        } else {
+            self.count_below(&shard.end)
+        };
+        end - self.count_below(&shard.start)
+    }
+
     pub(super) fn has_keys_in(&self, shard: &ShardStatus) -> bool {
-        shard.start <= self.key(self.key_count - 1) && (shard.end.is_empty() || shard.end > self.key(0))
+        self.count_in(shard) > 0
     }
 
     /// Reads that returned an outdated or damaged value, or none.
-    pub(super) fn lost_writes(&self) -> u64 {
+    pub(crate) fn lost_writes(&self) -> u64 {
         self.ledger().lost_writes
     }
 
     /// Writes the first key from `wanted` on that has no put in flight.
-    pub(super) async fn put(&self, connection: &Connection, wanted: usize) -> anyhow::Result<()> {
+    pub(crate) async fn put(&self, connection: &Connection, wanted: usize) -> anyhow::Result<()> {
         let (key, version) = self
             .begin_put(wanted)
             .context("every key has an unanswered put")?;
@@ -67,14 +91,14 @@ impl Tenant {
         Ok(())
     }
 
-    pub(super) async fn get(&self, connection: &Connection, key: usize) -> anyhow::Result<()> {
+    pub(crate) async fn get(&self, connection: &Connection, key: usize) -> anyhow::Result<()> {
         let oldest = self.ledger().keys[key].acknowledged;
         self.check(key, oldest, connection.get(self.key(key)).await?);
         Ok(())
     }
 
     /// Checks every key. No put may be in flight.
-    pub(super) async fn read_back(&self, connection: &Connection) -> anyhow::Result<()> {
+    pub(crate) async fn read_back(&self, connection: &Connection) -> anyhow::Result<()> {
         for first in (0..self.key_count).step_by(PAGE_KEYS) {
             let end = self.key_count.min(first + PAGE_KEYS);
             let mut page = BTreeMap::from_iter(connection.scan(self.key(first), self.key(end)).await?);
@@ -84,6 +108,17 @@ impl Tenant {
             }
         }
         Ok(())
+    }
+
+    fn count_below(&self, bound: &Bytes) -> usize {
+        let (mut low, mut high) = (0, self.key_count);
+        while low < high {
+            match low.midpoint(high) {
+                middle if self.key(middle) < *bound => low = middle + 1,
+                middle => high = middle,
+            }
+        }
+        low
     }
 
     fn begin_put(&self, wanted: usize) -> Option<(usize, u32)> {
@@ -103,13 +138,19 @@ impl Tenant {
     }
 
     fn key(&self, key: usize) -> Bytes {
-        format!("{}/{key:09}", self.name).into()
+        match self.stride {
+            Some(stride) => (key as u64 * stride)
+                .to_be_bytes()
+                .repeat(SPREAD_KEY_BYTES / 8)
+                .into(),
+            None => format!("{}/{key:09}", self.name).into(),
+        }
     }
 
     fn value(&self, key: usize, version: u32) -> Bytes {
         let mut value = format!("{}/{key}/{version}/", self.name).into_bytes();
-        let from = (key + version as usize) * VALUE_BYTES % (self.padding.len() - VALUE_BYTES);
-        value.extend_from_slice(&self.padding[from..][value.len()..VALUE_BYTES]);
+        let from = (key + version as usize) * self.value_bytes % (self.padding.len() - self.value_bytes);
+        value.extend_from_slice(&self.padding[from..][value.len()..self.value_bytes]);
         value.into()
     }
 

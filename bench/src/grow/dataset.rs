@@ -1,0 +1,164 @@
+//! The keys of a part: loading them in random order, a steady load on them, and reading them back.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use anyhow::Context;
+use client::proto::ShardStatus;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
+use rand::{RngExt, SeedableRng};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use super::cluster::Cluster;
+use super::report::PartReport;
+use crate::load::due;
+use crate::wan::connection::Connection;
+use crate::wan::tenant::{SPREAD_KEY_BYTES, Tenant};
+
+const FILL_PUTS_MAX: usize = 4_096;
+const FILL_BYTES_MAX: usize = 4 << 20;
+/// Loading and reading back saturate the machine. The steady load has the SDK's default.
+const BULK_DEADLINE: Duration = Duration::from_secs(120);
+const FILL_STEP_BYTES: usize = 64_000_000;
+
+pub(super) struct Dataset {
+    tenant: Arc<Tenant>,
+    /// The keys in the order of loading.
+    order: Vec<u32>,
+    pair_bytes: usize,
+    failures: Arc<AtomicU64>,
+    seed: u64,
+}
+
+impl Dataset {
+    pub(super) fn new(keys: u32, value_bytes: usize, seed: u64) -> Self {
+        let mut order = Vec::from_iter(0..keys);
+        order.shuffle(&mut SmallRng::seed_from_u64(seed));
+        Self {
+            tenant: Arc::new(Tenant::spread(order.len(), value_bytes, seed)),
+            order,
+            pair_bytes: SPREAD_KEY_BYTES + value_bytes,
+            failures: Arc::default(),
+            seed,
+        }
+    }
+
+    pub(super) fn key_count(&self) -> usize {
+        self.order.len()
+    }
+
+    pub(super) fn bytes_of(&self, keys: usize) -> u64 {
+        (keys * self.pair_bytes) as u64
+    }
+
+    /// The size of a shard's keys and values, once all are loaded.
+    pub(super) fn bytes_in(&self, shard: &ShardStatus) -> u64 {
+        self.bytes_of(self.tenant.count_in(shard))
+    }
+
+    pub(super) fn failures(&self) -> u64 {
+        self.failures.load(Relaxed)
+    }
+
+    pub(super) fn lost_writes(&self) -> u64 {
+        self.tenant.lost_writes()
+    }
+
+    /// Writes a part of the keys. Pauses while the mean shard is above `shard_bytes_max`: splits that fall behind copy
+    /// the same rows several times, and take that much disk space.
+    pub(super) async fn fill(
+        &self,
+        cluster: &mut Cluster,
+        keys: Range<usize>,
+        shard_bytes_max: u64,
+    ) -> anyhow::Result<()> {
+        let connection = Connection::Godwit(cluster.connect().await?.with_deadline(BULK_DEADLINE));
+        let (in_flight, mut loaded) = (FILL_PUTS_MAX.min(FILL_BYTES_MAX / self.pair_bytes), keys.start);
+        for step in self.order[keys.clone()].chunks(FILL_STEP_BYTES / self.pair_bytes) {
+            let put = |key: &u32| self.tenant.put(&connection, *key as usize);
+            let written = stream::iter(step).map(Ok).try_for_each_concurrent(in_flight, put);
+            written.await.context("a key cannot be loaded")?;
+            loaded += step.len();
+            cluster.log(&format!("loaded {loaded} of {} keys", keys.end));
+            let shards_min = self.bytes_of(loaded).div_ceil(shard_bytes_max) as usize;
+            cluster
+                .wait("splits", |view| view.shards.len() >= shards_min)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Runs an open loop of puts and gets for as long as `phases` takes. Then reads everything back, even if they failed.
+    pub(super) async fn under_load(
+        &self,
+        rate: u32,
+        cluster: &mut Cluster,
+        report: &mut PartReport,
+        phases: impl AsyncFnOnce(&mut Cluster, &mut PartReport) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let connection = Connection::Godwit(cluster.connect().await?);
+        let (mut in_flight, mut latencies) = (JoinSet::new(), Vec::new());
+        cluster.count_elections().await?;
+        let outcome = tokio::select! {
+            outcome = self.generate(&connection, rate, &mut in_flight, &mut latencies) => outcome,
+            outcome = phases(cluster, report) => outcome,
+        };
+        latencies.extend(in_flight.join_all().await);
+        latencies.sort();
+        report.figure("Operations", latencies.len() as f64);
+        for (name, percent) in [("median", 50), ("p99", 99), ("maximum", 100)] {
+            if let Some(latency) = latencies.get(latencies.len().saturating_sub(1) * percent / 100) {
+                report.figure(&format!("Latency, {name}, ms"), latency.as_secs_f64() * 1e3);
+            }
+        }
+        outcome.and(self.read_back(cluster).await)
+    }
+
+    pub(super) async fn read_back(&self, cluster: &Cluster) -> anyhow::Result<()> {
+        cluster.log("reading all keys back");
+        let connection = Connection::Godwit(cluster.connect().await?.with_deadline(BULK_DEADLINE));
+        self.tenant
+            .read_back(&connection)
+            .await
+            .context("the keys cannot be read back")
+    }
+
+    async fn generate(
+        &self,
+        connection: &Connection,
+        rate: u32,
+        in_flight: &mut JoinSet<Duration>,
+        latencies: &mut Vec<Duration>,
+    ) -> anyhow::Result<()> {
+        let (mut random, began) = (SmallRng::seed_from_u64(self.seed), Instant::now());
+        let (mut schedule, mut started) = (due(began, rate.into())?, 0);
+        while let Some(count) = schedule.recv().await {
+            for number in std::mem::replace(&mut started, count) + 1..=count {
+                let (tenant, connection, failures) =
+                    (self.tenant.clone(), connection.clone(), self.failures.clone());
+                let key = random.random_range(0..self.key_count());
+                in_flight.spawn(async move {
+                    let outcome = match number % 2 {
+                        0 => tenant.put(&connection, key).await,
+                        _ => tenant.get(&connection, key).await,
+                    };
+                    if let Err(error) = outcome
+                        && (failures.fetch_add(1, Relaxed) + 1).is_power_of_two()
+                    {
+                        eprintln!("an operation failed: {error:#}");
+                    }
+                    (began + Duration::from_secs(number) / rate).elapsed()
+                });
+            }
+            while let Some(latency) = in_flight.try_join_next() {
+                latencies.push(latency?);
+            }
+        }
+        anyhow::bail!("the load's timer has stopped")
+    }
+}

@@ -1,0 +1,15 @@
+//! `bench grow`: whether adding hosts adds capacity, how fast a host is drained, and what a key costs.
+//!
+//! Each part (`growth`, `drain`, `index`) takes a `cluster` of its own through its phases. `dataset` writes and checks the
+//! keys, and `report` compares the results with the targets.
+
+mod cluster;
+mod dataset;
+mod drain;
+mod growth;
+mod index;
+mod report;
+mod run;
+
+pub use report::GrowReport;
+pub use run::{GrowOptions, grow};

@@ -1,0 +1,118 @@
+//! The options, and the order of the parts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::ensure;
+use clap::{Args, ValueEnum, value_parser};
+use serde::Serialize;
+
+use super::cluster::Cluster;
+use super::dataset::Dataset;
+use super::report::{GrowReport, PartReport};
+use super::{drain, growth, index};
+use crate::peer::{Godwit, Peer, Route};
+
+const KEYS_MAX: i64 = 500_000_000;
+
+/// What `bench grow` measures.
+#[derive(Clone, Debug, Args, Serialize)]
+pub struct GrowOptions {
+    /// The parts to run, each on a new cluster.
+    #[arg(long, value_delimiter = ',', default_value = "growth,drain,index")]
+    parts: Vec<Part>,
+    /// Growth: megabytes of keys and values. The disk needs about eight times as much.
+    #[arg(long, default_value_t = 2_000, value_parser = value_parser!(u32).range(1..=100_000))]
+    pub(super) data_mb: u32,
+    /// Growth: shards split above this many MiB.
+    #[arg(long, default_value_t = 32, value_parser = value_parser!(u32).range(1..))]
+    pub(super) shard_mib: u32,
+    /// Growth: three hosts grow to this many.
+    #[arg(long, default_value_t = 9, value_parser = value_parser!(u8).range(4..))]
+    pub(super) hosts: u8,
+    /// Drain: the replicas of the drained host.
+    #[arg(long, default_value_t = 2_048, value_parser = value_parser!(u32).range(1..=12_288))]
+    pub(super) replicas: u32,
+    /// Index: the numbers of keys at which to measure, ascending.
+    #[arg(long, value_delimiter = ',', default_value = "1000000,10000000", value_parser = value_parser!(u32).range(1..=KEYS_MAX))]
+    pub(super) keys: Vec<u32>,
+    /// Index: the size of a value.
+    #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(32..=524_288))]
+    pub(super) value_bytes: u32,
+    /// Operations per second while replicas move, half puts and half gets.
+    #[arg(long, default_value_t = 500, value_parser = value_parser!(u32).range(1..))]
+    pub(super) rate: u32,
+    /// A phase that takes longer fails its part.
+    #[arg(long, default_value_t = 900)]
+    patience_s: u32,
+    /// Seeds the values and the order of the keys.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Part {
+    Growth,
+    Drain,
+    Index,
+}
+
+/// Runs the parts, and calls `progress` after each. A part that fails leaves its hosts' logs in `directory`.
+///
+/// # Errors
+/// When the options or the directory are unusable. For the failure of a part, see [`GrowReport::check`].
+pub async fn grow(
+    options: &GrowOptions,
+    directory: &Path,
+    settings: &[String],
+    mut progress: impl FnMut(&GrowReport),
+) -> anyhow::Result<GrowReport> {
+    ensure!(
+        options.keys.is_sorted_by(|one, next| one < next),
+        "--keys must ascend"
+    );
+    std::fs::create_dir_all(directory)?;
+    let mut godwit = Godwit::own(1, Route::Stream)?;
+    godwit.settings = settings.to_vec();
+    let mut report = GrowReport {
+        version: godwit.version()?,
+        options: options.clone(),
+        settings: settings.to_vec(),
+        parts: Vec::new(),
+    };
+    for part in &options.parts {
+        let mut cluster = Cluster::new(&godwit, directory, Duration::from_secs(options.patience_s.into()))?;
+        let measured = measure(*part, options, &mut cluster).await;
+        if let Some(failure) = measured.failure() {
+            eprintln!("{failure}; the logs are in {}", cluster.keep_logs().display());
+        }
+        report.parts.push(measured);
+        progress(&report);
+    }
+    Ok(report)
+}
+
+async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> PartReport {
+    let (keys, value_bytes) = match part {
+        Part::Growth => (options.data_mb * 1_000, growth::VALUE_BYTES),
+        Part::Drain => (options.replicas * drain::KEYS_PER_REPLICA, drain::VALUE_BYTES),
+        Part::Index => (
+            options.keys.last().copied().unwrap_or(1),
+            options.value_bytes as usize,
+        ),
+    };
+    let (dataset, mut report) = (
+        Dataset::new(keys, value_bytes, options.seed),
+        PartReport::new(part),
+    );
+    let outcome = match part {
+        Part::Growth => Box::pin(growth::measure(options, cluster, &dataset, &mut report)).await,
+        Part::Drain => Box::pin(drain::measure(options, cluster, &dataset, &mut report)).await,
+        Part::Index => Box::pin(index::measure(options, cluster, &dataset, &mut report)).await,
+    };
+    report.error = outcome.err().map(|error| format!("{error:#}"));
+    (report.failed_operations, report.lost_writes) = (dataset.failures(), dataset.lost_writes());
+    report.unplanned_elections = cluster.unplanned_elections().len();
+    report
+}
