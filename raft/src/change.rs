@@ -127,8 +127,10 @@ impl Group {
         let Some(request) = plan(self.replica().0, effective.membership(), change)? else {
             return Ok(());
         };
-        if matches!(request, ChangeMembers::AddNodes(_)) {
-            self.leave_long_log_behind().await;
+        if matches!(request, ChangeMembers::AddNodes(_)) && !self.leave_long_log_behind().await {
+            return Err(ChangeError::Unfit(
+                "the leader is still writing its snapshot".into(),
+            ));
         }
         // A quorum of the new voters need not include anyone who has promised.
         let _recall = match request {

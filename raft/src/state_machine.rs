@@ -86,7 +86,7 @@ pub(crate) struct Cell {
     /// The mark of the last durable checkpoint: what a snapshot sent from here would bring its receiver to.
     durable: Mutex<Option<Mark>>,
     /// Only one checkpoint, snapshot or install at a time.
-    writing: tokio::sync::Mutex<()>,
+    pub(crate) writing: tokio::sync::Mutex<()>,
     /// Cancelled under the lock of the mark.
     pub(crate) closed: CancellationToken,
     gate: FlushGate,

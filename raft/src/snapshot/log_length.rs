@@ -122,16 +122,18 @@ impl Group {
     /// Lets a replica that is about to be added begin with the state, unless the log is short. openraft sends the log as long
     /// as it has all of it, and whoever goes through that writes each entry twice, applies it, and holds what a state of the
     /// same size does not have any more.
-    pub(crate) async fn leave_long_log_behind(&self) {
-        if self.log().live_bytes() > REPLAY_BYTES_MAX && !self.try_leave_log_behind().await {
-            tracing::warn!(shard = %self.id(), "a new replica goes through the whole log");
+    ///
+    /// Returns false while the first snapshot is still being written. The replica should be added later then.
+    pub(crate) async fn leave_long_log_behind(&self) -> bool {
+        let leaving = tokio::time::timeout(LEAVE_TIMEOUT, self.leave_log_behind());
+        if self.log().live_bytes() <= REPLAY_BYTES_MAX || matches!(leaving.await, Ok(Ok(()))) {
+            return true;
         }
-    }
-
-    /// Leaves the log behind, unless that takes too long; whether it has.
-    async fn try_leave_log_behind(&self) -> bool {
-        let left = tokio::time::timeout(LEAVE_TIMEOUT, self.leave_log_behind()).await;
-        matches!(left, Ok(Ok(())))
+        // Checkpoints are slow, so an earlier snapshot has to do.
+        match self.registered().core.see(|seen| seen.snapshot) {
+            Some(snapshot) => self.purge_log(snapshot.index()).await.is_ok(),
+            None => false,
+        }
     }
 
     /// Asks for a snapshot that is not put off.
@@ -195,6 +197,21 @@ mod tests {
         write(&leader).await;
         write(&leader).await;
         assert!(leader.last_unneeded(0) <= Some(shared));
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_new_replica_waits_for_a_slow_checkpoint() {
+        let cluster = Cluster::start_with(crate::test_cluster::roomy_options()).await;
+        let leader = cluster.leader().await;
+        let checkpoint = leader.registered().cell.writing.lock().await;
+        while leader.log().live_bytes() <= REPLAY_BYTES_MAX {
+            write(leader).await;
+        }
+        assert!(!leader.leave_long_log_behind().await);
+        drop(checkpoint);
+        assert!(leader.leave_long_log_behind().await);
+        until("it purges", || leader.status().purged_index).await;
         cluster.end().await;
     }
 

@@ -261,12 +261,7 @@ async fn a_shard_that_is_written_to_while_it_waits_for_its_turn_is_copied_once()
 /// Although all of its log is there, which would cost the new replica, and all that share its disk, several times the work.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_replica_gets_the_state_and_not_a_long_log() {
-    let settings = [
-        "raft.snapshot_entries=10000",
-        "raft.keep_entries=10000",
-        // The purge waits for a checkpoint in progress. If other processes starve that, the leader sends the log.
-        "background_nice=0",
-    ];
+    let settings = ["raft.snapshot_entries=10000", "raft.keep_entries=10000"];
     let cluster = start(&settings.map(str::to_owned)).await;
     let client = cluster.client().await;
     let to_host = usage(&cluster, 3).await.host_id;
