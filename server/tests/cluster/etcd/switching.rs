@@ -145,7 +145,8 @@ async fn a_host_without_a_replica_and_the_last_survivor_give_snapshots() {
 
 #[tokio::test]
 async fn a_host_without_a_replica_passes_on_no_checkpoint_of_a_restarted_voter() {
-    let mut served = Served::start(4, &[]).await;
+    let without_checkpoints = ["checkpoint.interval_ms=3600000", "raft.hibernate_after_ms=0"];
+    let mut served = Served::start(4, &without_checkpoints).await;
     let voters = eventually("it has three voters", || async {
         let voters = served.keyspaces()[0]["voters"].as_array().unwrap().clone();
         (voters.len() == 3).then_some(voters).ok_or_else(String::new)
@@ -157,16 +158,17 @@ async fn a_host_without_a_replica_passes_on_no_checkpoint_of_a_restarted_voter()
     }
     let outsider = served.client((0..4).find(|host| !places.contains(host)).unwrap());
     write(&outsider, "key", "value").await;
-    let (_, pairs) = contents(&outsider).await;
     for host in &places {
         served.cluster.hosts[*host].kill();
     }
     served.cluster.hosts[places[0]].start("");
-    // It succeeds only if a checkpoint happened to include the write.
-    if let Ok(blobs) = outsider.stream(stream::iter([pb::SnapshotRequest {}])).await {
-        let file: Vec<u8> = blobs.map_ok(|it| it.blob.to_vec()).try_concat().await.unwrap();
-        assert!(read(&file).unwrap().1 == pairs);
-    }
+    let (admin, restarted) = (served.cluster.admin(), &served.cluster.hosts[places[0]].address);
+    eventually("the voter is back", || async {
+        admin.load_of(restarted).await.map_err(|error| error.to_string())
+    })
+    .await;
+    let opened = outsider.stream(stream::iter([pb::SnapshotRequest {}])).await;
+    assert_eq!(opened.map(drop).unwrap_err().code(), tonic::Code::Unavailable);
 }
 
 #[tokio::test]
