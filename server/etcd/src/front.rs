@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use godwit_node::config::EtcdConfig;
 use godwit_node::host::{Host, ShardMap};
+pub(crate) use godwit_node::lock;
 use placement::{Command, Keyspace, KeyspaceChange, KeyspaceError, Refusal, ShardId};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -42,10 +43,6 @@ pub(crate) struct Binding {
     pub(crate) front: Arc<Front>,
     pub(crate) name: String,
     last_shard: AtomicU64,
-}
-
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("no panic under this lock")
 }
 
 /// The name under which all of a keyspace's clients share in the memory budget.

@@ -42,6 +42,7 @@ pub use machine::feed::{TooManyWatches, WatchSlot};
 /// The allocator that every binary that runs a host installs.
 pub use mimalloc::MiMalloc as Allocator;
 pub use service::{Gate, GateLayer, key_value};
+pub use sync::lock;
 
 #[allow(missing_docs, unreachable_pub, clippy::all, reason = "generated code")]
 mod control {

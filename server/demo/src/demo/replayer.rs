@@ -7,10 +7,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
+use godwit_node::lock;
 use placement::Zone;
 use placement::planner::RttMatrix;
 use tokio::time::{Instant, sleep_until};
@@ -208,10 +209,6 @@ impl<'a, S: Store> Replayer<'a, S> {
             at_ms: row.at_ms,
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

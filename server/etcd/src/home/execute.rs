@@ -102,7 +102,7 @@ impl Replica<'_> {
         {
             return Err(refusal.into());
         }
-        let Applied { revision, effect } = self.store.commit(self.payer.account, encode(command)).await?;
+        let Applied { revision, effect } = self.store.commit(self.payer.account, command).await?;
         let body = match effect? {
             Effect::Executed(selection) => self.results(selection).await?,
             // A keep-alive's response has the same fields.

@@ -1,21 +1,21 @@
 //! Batching: waiting writes share a log entry, and waiting reads a ReadIndex.
 
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use godwit_http::budget::{Account, Stage};
-use godwit_node::host::{Host, LocalShard};
-use godwit_node::keyspace::{Lane, Outcomes, Turn};
+use godwit_node::host::Host;
+use godwit_node::keyspace::{CONFIRM_TIMEOUT, ELECTION_WAIT, Lane, Outcomes, Turn, commit_batch, turns_max};
 use placement::{HostId, ReplicaId, ShardId};
-use prost::Message;
 use raft::{ProposeError, ReadError};
 use storage::shard::admission::{Workload, has_ranges};
 use storage::shard::keyspace::{self, Applied};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use crate::codec::encode;
 use crate::error::Error;
 use crate::front::lock;
 use crate::pb::{Command, command::Write};
@@ -24,10 +24,6 @@ use crate::store::{AttemptError, REQUEST_TIMEOUT, Store};
 const ENTRY_BYTES_MAX: u64 = 4 << 20;
 /// Memory of a waiting write beside its command, roughly.
 const WRITE_OVERHEAD_BYTES: usize = 1 << 10;
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-const ELECTION_WAIT: Duration = Duration::from_millis(200);
-/// Batches in progress when the quorum is in other regions. With a near one, a single batch grows instead.
-const PIPELINE_FAR: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct Queues {
@@ -35,8 +31,8 @@ pub(crate) struct Queues {
     reads: Arc<Lane<Responder<()>>>,
 }
 
-/// An encoded command, and who waits for it.
-type Queued = (Bytes, Responder<Applied>);
+/// A command, encoded and decoded, and who waits for it. The call pays for the decoded form, which ends with it.
+type Queued = (Bytes, Weak<Command>, Responder<Applied>);
 
 /// Dropped if the outcome is unknown.
 type Responder<T> = oneshot::Sender<Result<T, NotLeader>>;
@@ -45,8 +41,9 @@ type Responder<T> = oneshot::Sender<Result<T, NotLeader>>;
 struct NotLeader(Option<(ReplicaId, HostId)>);
 
 impl Store {
-    /// Commits and applies an encoded command.
-    pub(super) async fn commit(&self, account: &Account, command: Bytes) -> Result<Applied, AttemptError> {
+    /// Commits and applies a command.
+    pub(super) async fn commit(&self, account: &Account, command: &Command) -> Result<Applied, AttemptError> {
+        let (host, decoded, command) = (&self.front.host, Arc::new(command.clone()), encode(command));
         let room = account.wait_for(Stage::Request, command.len() + WRITE_OVERHEAD_BYTES);
         let room = timeout(REQUEST_TIMEOUT, room)
             .await
@@ -54,21 +51,15 @@ impl Store {
         // The command stays queued if its call is cancelled.
         let command = godwit_http::with_guard(command, room);
         let (responder, outcome) = oneshot::channel();
-        if let Some(turn) = self.queues.writes.push((command, responder), self.pipeline()) {
-            self.front
-                .host
-                .spawn(commit_batches(self.front.host.clone(), self.shard, turn));
+        let queued = (command, Arc::downgrade(&decoded), responder);
+        if let Some(turn) = self.queues.writes.push(queued, turns_max(host, self.shard)) {
+            host.spawn(commit_batches(host.clone(), self.shard, turn));
         }
-        let mut outcome = pin!(self.outcome(outcome));
+        let mut outcome = pin!(receive(outcome));
         if let Ok(outcome) = timeout(REQUEST_TIMEOUT, &mut outcome).await {
             return outcome;
         }
-        let group = self
-            .front
-            .host
-            .shard(self.shard)
-            .ok_or(AttemptError::Unknown)?
-            .group;
+        let group = host.shard(self.shard).ok_or(AttemptError::Unknown)?.group;
         let late = group.commit_timeout(Duration::ZERO, outcome, || ()).await;
         late.map_err(|_| AttemptError::Unknown)?
     }
@@ -76,37 +67,27 @@ impl Store {
     /// Waits until this replica may serve a linearizable read.
     pub(super) async fn confirm(&self) -> Result<(), AttemptError> {
         let (responder, outcome) = oneshot::channel();
-        if let Some(turn) = self.queues.reads.push(responder, self.pipeline()) {
-            self.front
-                .host
-                .spawn(confirm_batches(self.front.host.clone(), self.shard, turn));
-        }
-        self.outcome(outcome).await
-    }
-
-    fn pipeline(&self) -> usize {
         let host = &self.front.host;
-        if host.map().has_quorum_near(self.shard, host.id()) {
-            1
-        } else {
-            PIPELINE_FAR
+        if let Some(turn) = self.queues.reads.push(responder, turns_max(host, self.shard)) {
+            host.spawn(confirm_batches(host.clone(), self.shard, turn));
         }
-    }
-
-    async fn outcome<T>(&self, outcome: oneshot::Receiver<Result<T, NotLeader>>) -> Result<T, AttemptError> {
-        let leader = match outcome.await.map_err(|_| AttemptError::Unknown)? {
-            Ok(done) => return Ok(done),
-            Err(NotLeader(leader)) => leader.map(|(_, host)| host),
-        };
-        if let (None, Some(local)) = (leader, self.front.host.shard(self.shard)) {
+        let confirmed = receive(outcome).await;
+        if let Err(AttemptError::NotHome(None)) = confirmed
+            && let Some(local) = host.shard(self.shard)
+        {
             Box::pin(local.group.wait_for_leader(ELECTION_WAIT)).await;
         }
-        Err(AttemptError::NotHome(leader))
+        confirmed
     }
 }
 
+async fn receive<T>(outcome: oneshot::Receiver<Result<T, NotLeader>>) -> Result<T, AttemptError> {
+    let outcome = outcome.await.map_err(|_| AttemptError::Unknown)?;
+    outcome.map_err(|NotLeader(leader)| AttemptError::NotHome(leader.map(|(_, host)| host)))
+}
+
 async fn commit_batches(host: Host, shard: ShardId, mut turn: Turn<Queued>) {
-    while let Some(batch) = turn.take(ENTRY_BYTES_MAX, |(command, _)| command.len() as u64) {
+    while let Some(batch) = turn.take(ENTRY_BYTES_MAX, |(command, ..)| command.len() as u64) {
         let mut waiting = batch.into_iter();
         while waiting.len() > 0 {
             commit_entry(&host, shard, &mut waiting).await;
@@ -117,15 +98,18 @@ async fn commit_batches(host: Host, shard: ShardId, mut turn: Turn<Queued>) {
 /// Commits as many of the waiting commands as one entry has room for.
 async fn commit_entry(host: &Host, shard: ShardId, waiting: &mut std::vec::IntoIter<Queued>) {
     let Some(local) = host.shard(shard) else {
-        return waiting.for_each(|(_, to)| drop(to.send(Err(NotLeader(None)))));
+        return waiting.for_each(|(.., to)| drop(to.send(Err(NotLeader(None)))));
     };
     let mut workload = Workload::new(&local.store);
     let (mut commands, mut responders) = (Vec::new(), Vec::new());
     while !workload.is_full()
-        && let Some((command, responder)) = waiting.find(|(_, to)| !to.is_closed())
+        && let Some((command, decoded, responder)) = waiting.next()
     {
+        let Some(decoded) = decoded.upgrade() else {
+            continue;
+        };
         let added;
-        (workload, added) = add_command(host, workload, command.clone()).await;
+        (workload, added) = add_command(host, workload, decoded).await;
         match added {
             Ok(()) => {
                 commands.push(command);
@@ -140,12 +124,20 @@ async fn commit_entry(host: &Host, shard: ShardId, waiting: &mut std::vec::IntoI
     if commands.is_empty() {
         return;
     }
-    let responders = responders.into_iter();
-    match propose(host, &local, commands).await {
-        Ok(outcomes) => responders
-            .zip(outcomes)
-            .for_each(|(to, applied)| drop(to.send(Ok(applied)))),
-        Err(refusal) => responders.for_each(|to| drop(to.send(Err(refusal)))),
+    let (group, stamp_ms) = (&local.group, local.next_timestamp_ms(host));
+    let entry = local.rules(host).encode_entry(stamp_ms, commands);
+    let commit = pin!(commit_batch::<Outcomes>(host, group, entry, None));
+    let leader = match group.commit_timeout(REQUEST_TIMEOUT, commit, || ()).await {
+        Ok(Ok(outcomes)) => {
+            let outcomes = responders.into_iter().zip(std::mem::take(&mut *lock(&outcomes)));
+            return outcomes.for_each(|(to, applied)| drop(to.send(Ok(applied))));
+        }
+        Ok(Err(ProposeError::NotLeader { leader })) => leader,
+        Ok(Err(ProposeError::Stopped(_))) => None,
+        Ok(Err(ProposeError::Unknown(_))) | Err(_) => return,
+    };
+    for responder in responders {
+        drop(responder.send(Err(NotLeader(leader))));
     }
 }
 
@@ -153,9 +145,8 @@ async fn commit_entry(host: &Host, shard: ShardId, waiting: &mut std::vec::IntoI
 async fn add_command(
     host: &Host,
     mut workload: Workload,
-    encoded: Bytes,
+    command: Arc<Command>,
 ) -> (Workload, Result<(), keyspace::Error>) {
-    let command = Command::decode(encoded).unwrap_or_default();
     let may_take_long = matches!(&command.write, Some(Write::Op(op)) if has_ranges(op));
     let add = move || {
         let added = workload.add_command(&command);
@@ -165,31 +156,6 @@ async fn add_command(
         host.env().blocking(add).await
     } else {
         add()
-    }
-}
-
-/// The commands' outcomes; none if they are unknown.
-async fn propose(host: &Host, local: &LocalShard, commands: Vec<Bytes>) -> Result<Vec<Applied>, NotLeader> {
-    let shard = local.group.id();
-    // A leader that is cut off would append the entry, and leave its outcome unknown.
-    if local.group.is_leader() && !host.has_quorum(shard) {
-        confirm(local.group.read_index()).await?;
-    }
-    let entry = local
-        .rules(host)
-        .encode_entry(local.next_timestamp_ms(host), commands);
-    let proposing = pin!(local.group.propose(entry));
-    match local
-        .group
-        .commit_timeout(REQUEST_TIMEOUT, proposing, || ())
-        .await
-    {
-        Ok(Ok((_, response))) => Ok(std::mem::take(&mut lock(
-            &response.take::<Outcomes>().unwrap_or_default(),
-        ))),
-        Ok(Err(ProposeError::NotLeader { leader })) => Err(NotLeader(leader)),
-        Ok(Err(ProposeError::Stopped(_))) => Err(NotLeader(None)),
-        Ok(Err(ProposeError::Unknown(_))) | Err(_) => Ok(Vec::new()),
     }
 }
 

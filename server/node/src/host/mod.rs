@@ -33,7 +33,7 @@ pub(crate) use replicas::{LocalPlacement, inventory::CONFIRM_TIMEOUT, local::Beg
 pub(crate) use resources::{descriptors::open_files_max, space::adds_data};
 pub use routing::map::{KeyspaceRoute, MapHost, ShardMap};
 pub use routing::read_leases::LocalRead;
-pub(crate) use state::{AuthHooks, Machinery};
+pub(crate) use state::{AuthHooks, Extended, Machinery};
 pub use state::{Host, HostEnv, HostFailure};
 pub(crate) use upkeep::scrub;
 

@@ -1,6 +1,5 @@
 //! What the parts of a running host share.
 
-use std::any::Any;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
@@ -68,12 +67,17 @@ pub(crate) struct Machinery {
     pub(crate) folder: DataFolder,
     pub(crate) log: LogHub,
     pub(crate) metrics: Metrics,
-    pub(crate) auth: Box<dyn AuthHooks>,
+    pub(crate) auth: <Host as Extended>::Extension,
+}
+
+/// Lets a layer above name the type of the state that it keeps in a host or a replica.
+pub(crate) trait Extended {
+    type Extension;
 }
 
 /// Where membership and proposals need the security layer, which lies above the host.
 #[tonic::async_trait]
-pub(crate) trait AuthHooks: Any + Send + Sync {
+pub(crate) trait AuthHooks: Send + Sync {
     /// What a new cluster's first entry must also do.
     fn founding_command(&self, host: &Host) -> Option<Command>;
     /// Takes a cluster's rights before this host becomes its member.
@@ -155,7 +159,11 @@ impl Host {
     }
 
     pub(crate) fn auth(&self) -> &dyn AuthHooks {
-        &*self.shared.machinery.auth
+        self.extension()
+    }
+
+    pub(crate) fn extension(&self) -> &<Self as Extended>::Extension {
+        &self.shared.machinery.auth
     }
 
     pub(crate) fn started_ms(&self) -> u64 {

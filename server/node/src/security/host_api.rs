@@ -1,6 +1,5 @@
 //! How this layer attaches to a host: the hooks that the host calls, and the methods that front ends call.
 
-use std::any::Any;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +15,11 @@ use super::{
     Actor, ChangeError, Changed, Connection, Denied, HashScheme, PasswordError, Port, Secured, Security,
     User, accept, audit, dial, layer, passwords, replicate, tokens,
 };
-use crate::host::{AuthHooks, Host, ProposeFailure};
+use crate::host::{AuthHooks, Extended, Host, ProposeFailure};
+
+impl Extended for Host {
+    type Extension = Arc<Security>;
+}
 
 #[tonic::async_trait]
 impl AuthHooks for Arc<Security> {
@@ -48,10 +51,7 @@ impl AuthHooks for Arc<Security> {
 impl Host {
     /// This host's certificates, rights and audit log.
     pub fn security(&self) -> &Arc<Security> {
-        let hooks: &dyn Any = self.auth();
-        hooks
-            .downcast_ref()
-            .expect("every host is built with these hooks")
+        self.extension()
     }
 
     /// Does the TLS handshake, if the caller begins one. Plaintext is passed on in every mode, so that its

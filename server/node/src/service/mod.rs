@@ -15,6 +15,7 @@ mod usage;
 mod watch;
 
 pub(crate) use data::admission::home_in_map;
+pub use data::commit::{CONFIRM_TIMEOUT, ELECTION_WAIT, commit_batch, turns_max};
 pub(crate) use data::exchange::serve as serve_client;
 pub(crate) use data::kv::KvService;
 pub use data::lane::{Lane, Turn};

@@ -99,3 +99,36 @@ async fn a_list_of_endpoints_as_authority_is_logged() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_put_sends_no_more_raft_requests_than_a_native_one() {
+    let served = Served::start(3, &["raft.hibernate_after_ms=0"]).await;
+    let (admin, native, keyspace) = (
+        served.cluster.admin(),
+        served.cluster.client().await,
+        served.client(0),
+    );
+    let sent = async || {
+        let mut total = 0;
+        for host in &served.cluster.hosts {
+            total += admin.load_of(&host.address).await.unwrap().peer_requests;
+        }
+        total
+    };
+    // Heartbeats only add requests, so the cheapest puts show what a put needs.
+    let mut costs = [Vec::new(), Vec::new()];
+    for (api, costs) in costs.iter_mut().enumerate() {
+        for _ in 0..120 {
+            let before = sent().await;
+            match api {
+                0 => drop(native.put("key", "value").await.unwrap()),
+                _ => drop(super::support::write(&keyspace, "key", "value").await),
+            }
+            // Leaves time to announce the commit, which the next put would otherwise carry.
+            tokio::time::sleep(std::time::Duration::from_millis(15)).await;
+            costs.push(sent().await - before);
+        }
+        costs.sort_unstable();
+    }
+    assert!(costs[1][10] <= costs[0][10], "{costs:?}");
+}

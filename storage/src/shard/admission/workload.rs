@@ -68,8 +68,12 @@ impl Workload {
 
     /// Adds a mutation that has passed [`Limits::check`](crate::shard::Limits::check), which bounds its own work.
     pub fn add_mutation(&mut self, encoded: &Bytes) {
-        let mutation = Mutation::decode(encoded.clone()).unwrap_or_default();
-        self.cost = self.estimate(self.cost, ENTRY_VISITS, |estimate| estimate.mutation(&mutation));
+        self.add_decoded(&Mutation::decode(encoded.clone()).unwrap_or_default());
+    }
+
+    /// The same for a decoded mutation.
+    pub fn add_decoded(&mut self, mutation: &Mutation) {
+        self.cost = self.estimate(self.cost, ENTRY_VISITS, |estimate| estimate.mutation(mutation));
     }
 
     /// Adds the end of a lease.

@@ -17,11 +17,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
-use client::proto::mutation::Op as Change;
-use client::proto::{Action, action};
 use placement::{HostId, ShardId};
-use prost::Message;
+use storage::shard::command::{Act, Action, Operation as Change};
 
 use crate::config::StorageConfig;
 use crate::control::SpaceNotice;
@@ -168,28 +165,19 @@ impl Space {
     }
 }
 
-/// Whether a mutation adds data. What cannot be decoded is refused elsewhere.
-pub(crate) fn adds_data(encoded: &Bytes) -> bool {
-    let puts = |actions: &[Action]| {
-        let mut acts = actions.iter().map(|action| &action.act);
-        acts.any(|act| matches!(act, Some(action::Act::Put(_))))
-    };
-    let Ok(mutation) = client::proto::Mutation::decode(encoded.clone()) else {
-        return false;
-    };
-    match mutation.op {
-        Some(Change::Put(_) | Change::CompareAndSet(_) | Change::GrantLease(_)) => true,
-        Some(Change::Step(step)) => step.part().is_some_and(|part| puts(&part.writes)),
-        Some(Change::Transaction(transaction)) => puts(&transaction.then) || puts(&transaction.otherwise),
-        Some(
-            Change::Delete(_)
-            | Change::OpenSession(_)
-            | Change::Compact(_)
-            | Change::SkipRevisions(_)
-            | Change::KeepLease(_)
-            | Change::RevokeLease(_),
-        )
-        | None => false,
+/// Whether a mutation adds data.
+pub(crate) fn adds_data(operation: &Change) -> bool {
+    let puts = |actions: &[Action]| actions.iter().any(|it| matches!(it.act, Some(Act::Put(_))));
+    match operation {
+        Change::Put(_) | Change::CompareAndSet(_) | Change::GrantLease(_) => true,
+        Change::Step(step) => step.part().is_some_and(|part| puts(&part.writes)),
+        Change::Transaction(transaction) => puts(&transaction.then) || puts(&transaction.otherwise),
+        Change::Delete(_)
+        | Change::OpenSession(_)
+        | Change::Compact(_)
+        | Change::SkipRevisions(_)
+        | Change::KeepLease(_)
+        | Change::RevokeLease(_) => false,
     }
 }
 
@@ -321,7 +309,7 @@ impl Host {
 
 #[cfg(test)]
 mod tests {
-    use client::proto::{Delete, GrantLease, Mutation, Put, RevokeLease, Transaction};
+    use storage::shard::command::{Delete, GrantLease, Put, RevokeLease, Transaction};
 
     use super::*;
 
@@ -389,13 +377,7 @@ mod tests {
 
     #[test]
     fn what_removes_or_ends_is_let_through() {
-        let adds = |op: Change| {
-            let mutation = Mutation {
-                op: Some(op),
-                ..Mutation::default()
-            };
-            adds_data(&mutation.encode_to_vec().into())
-        };
+        let adds = |op: Change| adds_data(&op);
         let action = |act| Action { act: Some(act) };
         let transaction = |then, otherwise| {
             Change::Transaction(Transaction {
@@ -404,8 +386,8 @@ mod tests {
                 otherwise,
             })
         };
-        let put = || action(action::Act::Put(Put::default()));
-        let delete = || action(action::Act::Delete(Delete::default()));
+        let put = || action(Act::Put(Put::default()));
+        let delete = || action(Act::Delete(Delete::default()));
         assert!(adds(Change::Put(Put::default())));
         assert!(adds(Change::GrantLease(GrantLease::default())));
         assert!(adds(transaction(vec![delete(), put()], Vec::new())));
@@ -413,6 +395,5 @@ mod tests {
         assert!(!adds(transaction(vec![delete()], vec![delete()])));
         assert!(!adds(Change::Delete(Delete::default())));
         assert!(!adds(Change::RevokeLease(RevokeLease::default())));
-        assert!(!adds_data(&Bytes::from_static(b"\xff\xff")));
     }
 }

@@ -1,13 +1,14 @@
 //! Which local replicas have lost their quorum: for readiness, metrics, watches and stale admin answers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use placement::{ReplicaId, ShardId};
 
 use crate::host::Host;
 use crate::host::replicas::worklist::Worklist;
+use crate::sync::lock;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -26,32 +27,28 @@ struct State {
 impl Quorums {
     /// The groups whose local voter has been out of contact for longer than an election takes.
     pub(crate) fn lost(&self) -> BTreeSet<ShardId> {
-        self.lock().lost.clone()
+        lock(&self.0).lost.clone()
     }
 
     pub(crate) fn note_stale_read(&self, now: Duration) {
-        self.lock().stale_read_at = Some(now);
+        lock(&self.0).stale_read_at = Some(now);
     }
 
     pub(crate) fn was_placement_stale_since(&self, began: Duration) -> bool {
-        let state = self.lock();
+        let state = lock(&self.0);
         state.lost.contains(&ShardId::PLACEMENT) || state.stale_read_at > Some(began)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().expect("no panic under this lock")
     }
 }
 
 impl Host {
     /// False once the local voter of `shard` has been cut off for a few seconds. No guarantee rests on it.
     pub fn has_quorum(&self, shard: ShardId) -> bool {
-        !self.shared.upkeep.quorums.lock().lost.contains(&shard)
+        !lock(&self.shared.upkeep.quorums.0).lost.contains(&shard)
     }
 
     /// Whether the placement state's totals are at least what they were before a restart.
     pub(crate) fn has_replayed_placement(&self) -> bool {
-        let caught_up = self.shared.upkeep.quorums.lock().caught_up;
+        let caught_up = lock(&self.shared.upkeep.quorums.0).caught_up;
         self.placement()
             .is_some_and(|local| Some(local.group.replica()) == caught_up)
     }
@@ -87,7 +84,7 @@ impl Host {
     }
 
     fn publish_lost(&self, lost: BTreeSet<ShardId>) {
-        let mut state = self.shared.upkeep.quorums.lock();
+        let mut state = lock(&self.shared.upkeep.quorums.0);
         match (state.lost.first(), lost.first()) {
             (None, Some(first)) => tracing::error!(groups = lost.len(), %first, "lost contact with a quorum"),
             (Some(_), None) => tracing::info!("every group has a quorum again"),
@@ -103,7 +100,7 @@ impl Host {
                 && let Ok(Ok(())) =
                     tokio::time::timeout(10 * CHECK_INTERVAL, local.group.read_index_here()).await
             {
-                self.shared.upkeep.quorums.lock().caught_up = Some(local.group.replica());
+                lock(&self.shared.upkeep.quorums.0).caught_up = Some(local.group.replica());
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

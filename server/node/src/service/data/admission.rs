@@ -31,14 +31,8 @@ pub(crate) struct Lanes {
     reads_anywhere: Arc<Lane<Part>>,
     pub(super) freshness: Freshness,
     pub(super) contention: Contention,
-    turns: Mutex<Turns>,
-}
-
-/// How many turns each lane has, by a version of the map.
-#[derive(Default)]
-struct Turns {
-    map_version: u64,
-    most: usize,
+    /// A version of the map, and how many turns each lane has by it.
+    turns: Mutex<Option<(u64, usize)>>,
 }
 
 impl Extended for LocalShard {
@@ -51,13 +45,10 @@ impl Lanes {
     }
 
     pub(super) fn turns_max(&self, host: &Host, shard: ShardId) -> usize {
-        let mut turns = self.turns.lock().expect("no holder of this lock panics");
-        let map = host.map();
-        if turns.most == 0 || turns.map_version != map.version {
-            turns.map_version = map.version;
-            turns.most = commit::turns_max(host, shard);
-        }
-        turns.most
+        let (mut turns, version) = (crate::sync::lock(&self.turns), host.map().version);
+        turns.take_if(|(known, _)| *known != version);
+        let compute = || (version, commit::turns_max(host, shard));
+        turns.get_or_insert_with(compute).1
     }
 }
 

@@ -12,7 +12,8 @@ use client::proto::{ReadMode, Request};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use placement::ShardId;
 
-use super::admission::{Lanes, TURNS_NEAR, submit};
+use super::admission::{Lanes, submit};
+use super::commit::TURNS_NEAR;
 use super::lane::{Lane, Turn};
 use super::reads::read_in_turn;
 use super::spread::Part;
@@ -35,7 +36,7 @@ impl GetQueues {
 
     /// Like [`submit`], which gets every part that has other requests.
     pub(super) fn submit(&self, host: &Host, part: Part) {
-        if !part.requests.iter().all(is_index_get) {
+        if !part.requests.iter().all(|request| is_index_get(request)) {
             return submit(host, part);
         }
         let hash = (part.shard.0.wrapping_mul(GOLDEN_RATIO) >> 32) as usize;

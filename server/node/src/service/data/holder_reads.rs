@@ -11,8 +11,9 @@ use storage::shard::command::KeyRun;
 use storage::shard::intents::may_change;
 
 use super::admission::home_in_map;
+use super::decoded::Decoded;
 use super::spread::Part;
-use super::{reply, waits};
+use super::{contention, reply};
 use crate::host::{Host, LocalRead, LocalShard};
 
 /// Takes out of `by_rule` the reads that this replica serves as a holder, and moves those that may use no lease to
@@ -21,14 +22,14 @@ pub(super) fn divert(
     host: &Host,
     local: &LocalShard,
     part: &Part,
-    by_rule: &mut Vec<Request>,
-    by_index: &mut Vec<Request>,
+    by_rule: &mut Vec<Decoded>,
+    by_index: &mut Vec<Decoded>,
 ) {
     let (allows_leases, is_home) = (host.map().allows_leases(part.shard), local.group.is_leader());
     let mut ready = Vec::new();
     for mut request in std::mem::take(by_rule) {
         if !allows_leases || !matches!(request.op, Some(Op::Get(_) | Op::Scan(_) | Op::History(_))) {
-            request.set_read_mode(ReadMode::Index);
+            request.request.set_read_mode(ReadMode::Index);
             by_index.push(request);
         } else if is_home {
             host.count_local_read(LocalRead::Home);
@@ -84,5 +85,5 @@ fn serve(host: &Host, local: &LocalShard, part: &Part) {
     for _ in &part.requests {
         host.count_local_read(LocalRead::Holder);
     }
-    waits::serve_reads(host, local, part);
+    contention::serve_reads(host, local, part);
 }

@@ -6,7 +6,9 @@
 //! What must hold: while work waits, some turn is under way. A turn therefore ends under the lock under which it finds
 //! that nothing waits.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex};
+
+use crate::sync::lock;
 
 /// A queue and the turns that work it off.
 #[derive(Debug)]
@@ -30,17 +32,13 @@ impl<T> Default for Lane<T> {
 impl<T> Lane<T> {
     /// Adds work; a turn to be taken by the caller, unless `turns_max` are under way.
     pub fn push(self: &Arc<Self>, work: T, turns_max: usize) -> Option<Turn<T>> {
-        let mut state = self.lock();
+        let mut state = lock(&self.0);
         state.waiting.push(work);
         if state.turns >= turns_max {
             return None;
         }
         state.turns += 1;
         Some(Turn(Some(self.clone())))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State<T>> {
-        self.0.lock().expect("no holder of a lane's state panics")
     }
 }
 
@@ -53,7 +51,7 @@ impl<T> Turn<T> {
     /// `None` when nothing waits; the turn has ended then.
     pub fn take(&mut self, weight_max: u64, weight: impl Fn(&T) -> u64) -> Option<Vec<T>> {
         let lane = self.0.as_ref()?;
-        let mut state = lane.lock();
+        let mut state = lock(&lane.0);
         if state.waiting.is_empty() {
             state.turns -= 1;
             drop(state);
@@ -78,7 +76,7 @@ impl<T> Turn<T> {
 impl<T> Drop for Turn<T> {
     fn drop(&mut self) {
         if let Some(lane) = self.0.take() {
-            lane.lock().turns -= 1;
+            lock(&lane.0).turns -= 1;
         }
     }
 }

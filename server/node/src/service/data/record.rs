@@ -1,12 +1,12 @@
 //! What is served, as the profiler counts it.
 
 use bytes::Bytes;
-use client::proto::request::Op;
-use client::proto::{Action, ReadMode, Request, TxnStep, txn_step};
-use prost::Message;
-use storage::shard::intents::StepOutcome;
+use client::proto::{ReadMode, Request};
+use storage::shard::command::{Act, Action, Operation as Change};
+use storage::shard::intents::{Step, StepKind, StepOutcome};
 use storage::shard::{Outcome, OutcomeKind, Refusal};
 
+use super::decoded::Decoded;
 use super::span::{self, Span};
 use super::spread::Caller;
 use crate::host::{AccessOf, Host, LocalShard};
@@ -18,28 +18,26 @@ pub(in crate::service) fn record_mutation(
     host: &Host,
     local: &LocalShard,
     caller: &Caller,
-    request: &Request,
+    request: &Decoded,
     outcome: &Outcome,
 ) {
-    use client::proto::mutation::Op as Change;
     if outcome.kind == OutcomeKind::Refused(Refusal::Forbidden) {
         host.security()
             .refuse(&caller.actor, "write", Denied::Lease(Verb::Write));
     }
-    let Some(Op::Mutation(encoded)) = &request.op else {
-        return;
-    };
-    let Ok(mutation) = client::proto::Mutation::decode(encoded.clone()) else {
-        return;
-    };
-    let (op, key): (_, &Bytes) = match &mutation.op {
+    let acted = |actions: &[Action], span| record_actions(host, local, caller, request, actions, span);
+    let (op, key): (_, &Bytes) = match request.operation() {
         Some(Change::Put(put)) => (profiler::Op::Put, &put.key),
         Some(Change::Delete(delete)) => (profiler::Op::Delete, &delete.key),
         Some(Change::CompareAndSet(cas)) => (profiler::Op::CompareAndSet, &cas.key),
-        Some(Change::Transaction(transaction)) => {
-            return record_transaction(host, local, caller, request, transaction, outcome);
+        Some(Change::Transaction(it)) => {
+            let OutcomeKind::Transacted { succeeded, .. } = outcome.kind else {
+                return;
+            };
+            let taken = if succeeded { &it.then } else { &it.otherwise };
+            return acted(taken, span::of_transaction(it));
         }
-        Some(Change::Step(step)) => return record_step(host, local, caller, request, step, outcome),
+        Some(Change::Step(step)) => return record_step(host, step, outcome, acted),
         // No accesses to keys.
         Some(
             Change::OpenSession(_)
@@ -51,44 +49,12 @@ pub(in crate::service) fn record_mutation(
         )
         | None => return,
     };
-    record(host, local, caller, request, op, key, encoded.len());
-}
-
-/// Each action of the list that was taken is an access.
-fn record_transaction(
-    host: &Host,
-    local: &LocalShard,
-    caller: &Caller,
-    request: &Request,
-    transaction: &client::proto::Transaction,
-    outcome: &Outcome,
-) {
-    let OutcomeKind::Transacted { succeeded, .. } = outcome.kind else {
-        return;
-    };
-    let actions = match succeeded {
-        true => &transaction.then,
-        false => &transaction.otherwise,
-    };
-    record_actions(
-        host,
-        local,
-        caller,
-        request,
-        actions,
-        span::of_transaction(transaction),
-    );
+    let bytes = request.encoded().map_or(0, Bytes::len);
+    record(host, local, caller, request, op, key, bytes);
 }
 
 /// The reads of a transaction over shards were counted when they were served.
-fn record_step(
-    host: &Host,
-    local: &LocalShard,
-    caller: &Caller,
-    request: &Request,
-    step: &TxnStep,
-    outcome: &Outcome,
-) {
+fn record_step(host: &Host, step: &Step, outcome: &Outcome, acted: impl Fn(&[Action], Option<Span>)) {
     let Some(part) = step.part().filter(|_| !outcome.replayed) else {
         return;
     };
@@ -96,10 +62,10 @@ fn record_step(
     match outcome.kind {
         OutcomeKind::Step(StepOutcome::Conflict { .. }) => metrics.conflicts.inc(),
         OutcomeKind::Transacted { .. } => {
-            if matches!(&step.kind, Some(txn_step::Kind::Commit(commit)) if !commit.others.is_empty()) {
+            if matches!(&step.kind, Some(StepKind::Commit(commit)) if !commit.others.is_empty()) {
                 metrics.commits.inc();
             }
-            record_actions(host, local, caller, request, &part.writes, span::of_step(step));
+            acted(&part.writes, span::of_step(step));
         }
         _ => {}
     }
@@ -113,7 +79,6 @@ fn record_actions(
     actions: &[Action],
     span: Option<Span>,
 ) {
-    use client::proto::action::Act;
     let span = span.as_ref().map(|(first, last)| (&first[..], &last[..]));
     for act in actions.iter().filter_map(|action| action.act.as_ref()) {
         let (op, key, bytes) = match act {

@@ -1,8 +1,8 @@
 //! The lowest and highest key of a transaction, so that automatic splits can leave its keys together.
 
 use bytes::Bytes;
-use client::proto::action::Act;
-use client::proto::{Action, Transaction, TxnStep, txn_step};
+use storage::shard::command::{Act, Action, Transaction};
+use storage::shard::intents::{Step, StepKind};
 
 /// Both keys are included.
 pub(super) type Span = (Bytes, Bytes);
@@ -22,16 +22,16 @@ pub(super) fn of_transaction(transaction: &Transaction) -> Option<Span> {
 }
 
 /// A commit knows the ranges of all parts, and a prepare only its own and the anchor.
-pub(super) fn of_step(step: &TxnStep) -> Option<Span> {
+pub(super) fn of_step(step: &Step) -> Option<Span> {
     let part = step.part()?;
     let others = match &step.kind {
-        Some(txn_step::Kind::Commit(commit)) => &commit.others[..],
+        Some(StepKind::Commit(commit)) => &commit.others[..],
         _ => &[],
     };
     let spans = (part.writes.iter().filter_map(of_action))
         .chain(part.reads.iter().map(|read| range(&read.start, &read.end)))
         .chain(others.iter().map(|other| range(&other.start, &other.end)))
-        .chain(step.id.iter().map(|id| point(&id.anchor)));
+        .chain((!step.id.anchor.is_empty()).then(|| point(&step.id.anchor)));
     hull(spans)
 }
 
@@ -68,7 +68,7 @@ fn range(start: &Bytes, end: &Bytes) -> Span {
 
 #[cfg(test)]
 mod tests {
-    use client::proto::{ReadSpan, TxnPart};
+    use storage::shard::intents::{Part, ReadSpan};
 
     use super::*;
 
@@ -78,13 +78,13 @@ mod tests {
             end: end.into(),
             revision: 1,
         });
-        let part = TxnPart {
+        let part = Part {
             reads: reads.collect(),
             writes: Vec::new(),
         };
-        of_step(&TxnStep {
-            kind: Some(txn_step::Kind::Prepare(part)),
-            ..TxnStep::default()
+        of_step(&Step {
+            kind: Some(StepKind::Prepare(part)),
+            ..Step::default()
         })
     }
 

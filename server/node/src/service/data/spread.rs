@@ -11,6 +11,7 @@ use godwit_http::cost::Cost;
 use placement::ShardId;
 use prost::Message;
 
+use super::decoded::Decoded;
 use super::frames::SCHEMA;
 use super::replies::{Batch, Replies};
 use super::reply;
@@ -34,6 +35,8 @@ pub(crate) struct Caller {
     pub(crate) origin_id: Option<OriginId>,
     /// The application's user.
     pub(crate) user: String,
+    /// A front end of some host times its requests.
+    pub(crate) is_proxied: bool,
     /// The memory of `origin` and `user`, whose lengths the client chooses.
     pub(super) _names: Reservation,
 }
@@ -41,7 +44,7 @@ pub(crate) struct Caller {
 /// Requests of one frame for one shard, and who waits for the answers.
 pub(crate) struct Part {
     pub(in crate::service) shard: ShardId,
-    pub(in crate::service) requests: Vec<Request>,
+    pub(in crate::service) requests: Vec<Decoded>,
     pub(in crate::service) received: tokio::time::Instant,
     pub(in crate::service) caller: Arc<Caller>,
     pub(in crate::service) replies: Replies,
@@ -53,7 +56,7 @@ pub(crate) struct Part {
 
 impl Part {
     /// The same with other requests.
-    pub(in crate::service) fn of(&self, requests: Vec<Request>) -> Self {
+    pub(in crate::service) fn of(&self, requests: Vec<Decoded>) -> Self {
         Self {
             requests,
             caller: self.caller.clone(),
@@ -65,7 +68,7 @@ impl Part {
     }
 
     /// A part for one request that has to wait. A short one is copied, so that it does not keep its whole frame.
-    fn detached(&self, request: &Request) -> Self {
+    pub(super) fn detached(&self, request: &Decoded) -> Self {
         let mut part = self.of(vec![request.clone()]);
         let cost = Cost {
             bytes: request.encoded_len(),
@@ -75,37 +78,48 @@ impl Part {
             && let Ok(room) = self
                 .replies
                 .account()
-                .try_reserve(Stage::Request, cost.memory_bytes())
+                .try_reserve(Stage::Request, cost.memory_bytes() + request.list_bytes())
             && let Ok(copy) = Request::decode(&request.encode_to_vec()[..])
         {
-            (part.requests, part.room) = (vec![copy], Arc::new(room));
+            (part.requests, part.room) = (vec![Decoded::new(copy)], Arc::new(room));
         }
         part
     }
 
     /// Bytes of mutations.
     pub(in crate::service) fn bytes(&self) -> u64 {
-        let mutations = self.requests.iter().filter_map(|request| match &request.op {
-            Some(Op::Mutation(mutation)) => Some(mutation.len() as u64),
-            _ => None,
+        let mutations = self.requests.iter().filter_map(Decoded::encoded);
+        mutations.map(|encoded| encoded.len() as u64).sum()
+    }
+
+    /// Takes out the requests that match, if there are any.
+    pub(super) fn split_off(&mut self, matches: impl Fn(&Decoded) -> bool) -> Option<Self> {
+        let taken = Vec::from_iter(self.requests.extract_if(.., |request| matches(request)));
+        (!taken.is_empty()).then(|| self.of(taken))
+    }
+
+    /// Answers and takes out the requests for which there is a refusal.
+    pub(super) fn refuse(&mut self, mut refusal: impl FnMut(&Decoded) -> Option<Reply>) {
+        let mut refusals = Vec::new();
+        self.requests.retain(|request| {
+            let Some(reply) = refusal(request) else {
+                return true;
+            };
+            self.measured.note(request, &reply, self.received.elapsed());
+            crate::trace::served(request, self.received.elapsed());
+            refusals.push(reply);
+            false
         });
-        mutations.sum()
+        self.replies.send(refusals);
     }
 
     /// Answers and drops what is too late, and says how long the rest may take at most.
     pub(in crate::service) fn drop_late(&mut self) -> Duration {
         let passed = self.received.elapsed();
-        let is_late = |request: &Request| deadline_of(request) <= passed;
-        let late = self.requests.iter().filter(|request| is_late(request));
-        let late = late.map(|request| {
-            let answer = reply::error(request.id, Code::Deadline, "too late to begin");
-            self.measured.note(request, &answer, passed);
-            answer
-        });
-        self.replies.send(late.collect());
-        self.requests.retain(|request| !is_late(request));
-        let longest = self.requests.iter().map(deadline_of).max().unwrap_or_default();
-        longest.saturating_sub(passed)
+        let late = |id| reply::error(id, Code::Deadline, "too late to begin");
+        self.refuse(|request| (deadline_of(request) <= passed).then(|| late(request.id)));
+        let longest = self.requests.iter().map(|request| deadline_of(request)).max();
+        longest.unwrap_or_default().saturating_sub(passed)
     }
 
     /// Answers every request; what fills a frame leaves before the next answer is made.
@@ -113,11 +127,8 @@ impl Part {
         self.answer_some(|request| Some(answer(request)));
     }
 
-    /// The same, and returns a part of its own for each request that gets no answer now.
-    pub(in crate::service) fn answer_some(
-        &self,
-        mut answer: impl FnMut(&Request) -> Option<Reply>,
-    ) -> Vec<Self> {
+    /// The same, but the caller takes over each request that gets no answer now.
+    pub(super) fn answer_some(&self, mut answer: impl FnMut(&Decoded) -> Option<Reply>) {
         let (mut unanswered, mut deferred) = (self.requests.iter().enumerate(), Vec::new());
         let mut send = |batch: Batch, deferred: &[usize]| {
             let answered = unanswered
@@ -141,11 +152,12 @@ impl Part {
             }
         }
         send(batch, &deferred);
-        deferred
-            .into_iter()
-            .map(|at| self.detached(&self.requests[at]))
-            .collect()
     }
+}
+
+/// When a waiting part is refused, so that its client has time to retry.
+pub(super) fn give_up_at(part: &Part) -> tokio::time::Instant {
+    part.received + deadline_of(&part.requests[0]) / 2
 }
 
 pub(in crate::service) fn deadline_of(request: &Request) -> Duration {
@@ -165,8 +177,11 @@ pub(crate) fn spread(
     requests: Vec<Request>,
 ) -> Vec<Part> {
     let received = tokio::time::Instant::now();
-    let measured = &host.metrics().requests;
-    let Some(memory) = memory else {
+    let measured = match caller.is_proxied {
+        true => &host.metrics().proxied_requests,
+        false => &host.metrics().requests,
+    };
+    let Some(mut memory) = memory else {
         let refuse = |request| {
             let refusal = super::results::overloaded(request);
             measured.note(request, &refusal, Duration::ZERO);
@@ -175,16 +190,27 @@ pub(crate) fn spread(
         replies.send(requests.iter().map(refuse).collect());
         return Vec::new();
     };
-    let mut by_shard: BTreeMap<u64, Vec<Request>> = BTreeMap::new();
+    let mut by_shard: BTreeMap<u64, Vec<Decoded>> = BTreeMap::new();
     let mut refused = Vec::new();
     let guard = super::authorize::Guard::new(host, &caller.actor);
-    for mut request in requests {
-        if let Some(refusal) = refusal(host, &request).or_else(|| guard.refusal(&mut request)) {
-            measured.note(&request, &refusal, received.elapsed());
-            refused.push(refusal);
+    let mut refuse = |request: &Request, refusal| {
+        measured.note(request, &refusal, received.elapsed());
+        refused.push(refusal);
+    };
+    let assured_bytes = 2 * memory.bytes();
+    for request in requests {
+        if let Some(refusal) = refusal(host, &request) {
+            refuse(&request, refusal);
             continue;
         }
-        by_shard.entry(request.shard_id).or_default().push(request);
+        let mut request = Decoded::new(request);
+        match guard.refusal(&mut request) {
+            Some(refusal) => refuse(&request, refusal),
+            None if grow(&mut memory, request.list_bytes(), assured_bytes) => {
+                by_shard.entry(request.shard_id).or_default().push(request)
+            }
+            None => refuse(&request, super::results::overloaded(&request)),
+        }
     }
     let (mut parts, room) = (Vec::with_capacity(by_shard.len()), Arc::new(memory));
     for (shard, requests) in by_shard {
@@ -200,6 +226,16 @@ pub(crate) fn spread(
     }
     replies.send(refused);
     parts
+}
+
+/// Always succeeds up to `assured_bytes` in total, since a frame alone may fill its client's share.
+fn grow(memory: &mut Reservation, bytes: usize, assured_bytes: usize) -> bool {
+    match memory.bytes() + bytes {
+        _ if bytes == 0 => {}
+        total if total <= assured_bytes => memory.resize(total),
+        _ => return memory.try_grow(bytes).is_ok(),
+    }
+    true
 }
 
 /// The answer to what no shard would accept.

@@ -11,8 +11,7 @@ use client::proto::{Code, Reply, ShardMapReply, ShardRoute};
 use prost::Message;
 
 use super::reply;
-use super::spread::Part;
-use super::waits::give_up_at;
+use super::spread::{Part, give_up_at};
 use crate::host::{Host, LocalShard, ShardMap};
 
 /// The longest wait, beside the round trips of a merge: this host may be cut off, while others have the new map.
@@ -42,6 +41,22 @@ pub(super) fn refuse(host: &Host, local: &LocalShard, part: Part) {
         let routes = tokio::time::timeout_at(until, await_routes(&owner, &local, source)).await;
         let routes = routes.unwrap_or_default();
         part.answer(|request| stale_route(request.id, routes.clone()));
+    });
+}
+
+/// Submits requests for the upper half of a split once its replica is open.
+pub(super) fn await_successor(host: &Host, part: Part) {
+    let owner = host.clone();
+    host.spawn(async move {
+        loop {
+            let settled = owner.successions().settled.notified();
+            if !owner.expects_successor(part.shard) {
+                return super::admission::submit(&owner, part);
+            }
+            if tokio::time::timeout_at(give_up_at(&part), settled).await.is_err() {
+                return part.answer(|request| reply::not_home(request.id, None));
+            }
+        }
     });
 }
 
@@ -100,11 +115,7 @@ fn current_routes(host: &Host, local: &LocalShard, source: Source) -> Option<Byt
 
 /// False if a forced recovery has given some of the route's keys to a newer group.
 fn supersedes(route: &ShardRoute, map: &ShardMap) -> bool {
-    let first = map.shards.partition_point(|mapped| mapped.start <= route.start);
-    map.shards[first.saturating_sub(1)..]
-        .iter()
-        .take_while(|mapped| route.end.is_empty() || mapped.start < route.end)
-        .all(|mapped| mapped.r#gen < route.r#gen)
+    route.supersedes(&map.shards, |mapped| (&mapped.start, mapped.r#gen))
 }
 
 /// The route of the replica that has taken `key` over from `outdated`. Splits and merges keep the hosts.
@@ -116,11 +127,22 @@ fn local_route(host: &Host, previous: &LocalShard, key: &Bytes, outdated: &Shard
             && !local.store.is_frozen()
             && !local.store.limits().is_keyspace()
     };
-    let owner = host.shards_where(owns).pop()?;
-    let home = owner.group.leader_host().or(previous.group.leader_host());
-    let range = owner.store.range();
+    let heir = previous
+        .store
+        .heirs()
+        .into_iter()
+        .find(|heir| heir.range.contains(key));
+    let (shard_id, range, home) = match heir {
+        // Clients need both routes before they use the lower half, which must not wait for the new replica's file.
+        Some(heir) => (heir.shard_id, heir.range.clone(), None),
+        None => {
+            let owner = host.shards_where(owns).pop()?;
+            (owner.group.id().0, owner.store.range(), owner.group.leader_host())
+        }
+    };
+    let home = home.or(previous.group.leader_host());
     Some(ShardRoute {
-        shard_id: owner.group.id().0,
+        shard_id,
         start: range.start,
         end: range.end.unwrap_or_default(),
         r#gen: range.r#gen,
@@ -136,6 +158,7 @@ mod tests {
 
     use client::{Client, ClientConfig};
     use placement::{ReplicaId, ShardId};
+    use storage::failpoint::{Action, Failpoints, Firing};
     use storage::shard::{Absorb, Freeze, MergeStep, Split, Successor, encode_merge_step, encode_split};
     use storage::sim_disk::SimDisk;
 
@@ -161,7 +184,11 @@ mod tests {
     /// The entries bypass the controller, so the map never learns of them.
     #[tokio::test(flavor = "multi_thread")]
     async fn clients_follow_a_split_and_a_merge_that_the_map_lacks() {
-        let served = Served::start(&Arc::new(SimDisk::new(1)), |_, _| {}).await;
+        let (failpoints, (release, released)) = (Failpoints::new(1), std::sync::mpsc::channel::<()>());
+        let released = std::sync::Mutex::new(released);
+        failpoints.when_fired(move |_| assert!(released.lock().unwrap().recv().is_err()));
+        failpoints.arm(0, "shard.split.before_write", Action::Continue, Firing::Nth(1));
+        let served = Served::start_with(&Arc::new(SimDisk::new(1)), failpoints.host(0), |_, _| {}).await;
         served.init().await;
         let host = &served.host;
         let client = Client::connect(ClientConfig::new([host.address()]))
@@ -183,6 +210,11 @@ mod tests {
         let now_ms = || host.entry_timestamp_ms(id);
         lower.group.propose(encode_split(now_ms(), split)).await.unwrap();
         client.put("a", "split").await.unwrap();
+        assert!(
+            host.shard(ShardId(90)).is_none(),
+            "the lower half does not wait for the upper"
+        );
+        drop(release);
         assert!(client.put("z", "split").await.unwrap().existed);
         assert_eq!(client.locate(b"z").shard_id, 90);
 

@@ -7,18 +7,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::proto::Request;
 use storage::shard::command::Operation;
-use storage::shard::intents::{ReadSpan, Stage, Step, StepKind, StepOutcome};
+use storage::shard::intents::{ReadSpan, Stage, Step, StepKind};
 use tokio::time::Instant;
 
-use super::admission::Lanes;
 use super::allowance::Allowance;
-use super::authorize::Guard;
-use super::contention::{range, step_of};
-use super::spread::Part;
-use super::steps;
+use super::arbiter::{Contention, conflict};
+use super::tickets::range;
 use crate::host::{Host, LocalShard};
+use crate::security::Actor;
+use crate::service::data::{authorize::Guard, spread::Part};
 use crate::sync::lock;
 
 /// Younger locks are those of ordinary commits, also between regions.
@@ -67,7 +65,7 @@ impl ReadLocks {
 
 /// Charges the users whose read locks are in the way of the operation.
 pub(super) fn charge(host: &Host, local: &LocalShard, operation: &Operation) {
-    let (locks, now) = (&Lanes::of(local).read_locks, Instant::now());
+    let (locks, now) = (&Contention::of(local).read_locks, Instant::now());
     let met = local.store.read_locked_write(operation);
     let Some(keys) = met.filter(|_| lock(locks).begin_search(now)) else {
         return;
@@ -92,34 +90,27 @@ pub(super) fn charge(host: &Host, local: &LocalShard, operation: &Operation) {
 }
 
 /// Takes out the prepares that their user's allowance does not cover, as conflicts.
-pub(super) fn ration(host: &Host, local: &LocalShard, part: &Part, mutations: &mut Vec<Request>) {
-    if part.caller.actor.user().is_none() {
-        return;
-    }
-    mutations.retain(|request| {
-        let Some(step) = step_of(request) else {
-            return true;
-        };
-        if is_refused(host, local, part, &step) {
-            host.metrics().transactions.conflicts.inc();
-            part.of(vec![request.clone()])
-                .answer(|request| steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 }));
-            return false;
+pub(super) fn ration(host: &Host, local: &LocalShard, part: &mut Part) {
+    let caller = part.caller.clone();
+    part.refuse(|request| {
+        caller.actor.user()?;
+        if is_refused(host, local, &caller.actor, request.step()?) {
+            return Some(conflict(host, request.id));
         }
         // A step never waits for a lock, so it charges when it arrives.
-        charge(host, local, &Operation::Step(Box::new(step)));
-        true
+        charge(host, local, request.operation()?);
+        None
     });
 }
 
-fn is_refused(host: &Host, local: &LocalShard, part: &Part, step: &Step) -> bool {
+fn is_refused(host: &Host, local: &LocalShard, actor: &Actor, step: &Step) -> bool {
     let Some(StepKind::Prepare(prepared)) = &step.kind else {
         return false;
     };
-    if !lock(&Lanes::of(local).read_locks).is_used_up(step.id.owner, Instant::now()) {
+    if !lock(&Contention::of(local).read_locks).is_used_up(step.id.owner, Instant::now()) {
         return false;
     }
-    let guard = Guard::new(host, &part.caller.actor);
+    let guard = Guard::new(host, actor);
     let is_writable = |read: &ReadSpan| guard.may_write(&range(&read.start, &read.end));
     !prepared.reads.iter().all(is_writable)
 }

@@ -8,22 +8,20 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::proto::request::Op;
-use client::proto::{Enqueue, EnqueueResult, Reply, Request, reply::Result as Answer};
+use client::proto::{Enqueue, EnqueueResult, Reply, reply::Result as Answer};
 use placement::KeyRange;
 use prost::Message;
-use storage::shard::command::{KeyRun, Mutation, Operation};
-use storage::shard::intents::{Step, StepKind, StepOutcome};
+use storage::shard::command::{KeyRun, Operation};
+use storage::shard::intents::{Step, StepKind};
 use storage::shard::{Outcome, OutcomeKind};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::admission::{Lanes, queue_mutations};
-use super::authorize::Guard;
+use super::arbiter::{Contention, conflict};
 use super::queue::{Claim, Queue, Signal, Verdict};
-use super::spread::Part;
-use super::waits::{delay_at_gates, give_up_at, operation_of};
-use super::{cleanups, reply, steps};
+use super::waits::pass_gates;
 use crate::host::{Host, LocalShard};
-use crate::metrics::RequestKind;
+use crate::service::data::spread::{Part, give_up_at};
+use crate::service::data::{authorize::Guard, decoded::Decoded, reply};
 
 /// A request waits until the next multiple of this at most, so that its client can renew its places in other
 /// shards. All waiters then do so together, and share frames.
@@ -32,7 +30,7 @@ const RENEWAL_INTERVAL_MS: u64 = 1_000;
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Serves a part with one `Enqueue`.
-pub(super) fn enqueue(host: &Host, local: &LocalShard, part: Part) {
+pub(crate) fn enqueue(host: &Host, local: &LocalShard, part: Part) {
     let Some(Op::Enqueue(asked)) = &part.requests[0].op else {
         return;
     };
@@ -97,64 +95,55 @@ async fn expire(local: &LocalShard, part: &Part, ticket: u64, mut place: Signal)
 }
 
 /// Takes out or cancels the steps that may not run now. Returns the resolves, for [`note_resolves`].
-pub(super) fn order_steps(
-    host: &Host,
-    local: &LocalShard,
-    part: &Part,
-    mutations: &mut Vec<Request>,
-) -> Vec<Step> {
+pub(super) fn order_steps(host: &Host, local: &LocalShard, part: &mut Part) -> Vec<Step> {
     let mut resolves = Vec::new();
-    if mutations.is_empty() || queue(local).is_empty() {
+    if queue(local).is_empty() {
         return resolves;
     }
-    mutations.retain_mut(|request| match step_of(request) {
-        Some(step) if matches!(step.kind, Some(StepKind::Resolve(_))) => {
-            resolves.push(step);
-            true
-        }
-        Some(step) if step.gate >= Enqueue::TICKET_MIN => order_step(host, local, part, request, &step),
-        _ => true,
-    });
+    for request in std::mem::take(&mut part.requests) {
+        let resolve = request
+            .step()
+            .filter(|it| matches!(it.kind, Some(StepKind::Resolve(_))));
+        resolves.extend(resolve.cloned());
+        let next = order_step(host, local, part, request);
+        part.requests.extend(next);
+    }
     resolves
 }
 
-/// Whether the request goes on now.
-fn order_step(host: &Host, local: &LocalShard, part: &Part, request: &mut Request, step: &Step) -> bool {
+/// Returns what goes on now.
+fn order_step(host: &Host, local: &LocalShard, part: &Part, request: Decoded) -> Option<Decoded> {
+    let Some(step) = request.step().filter(|step| step.gate >= Enqueue::TICKET_MIN) else {
+        return Some(request);
+    };
     let footprint = step.part().map(|own| own.footprint()).unwrap_or_default();
     let keys = |runs: &[KeyRun]| runs.iter().map(|run| range(&run.start, &run.end)).collect();
     let claim = Claim {
         reads: keys(&footprint.reads),
         writes: keys(&footprint.writes),
     };
-    let verdict = queue(local).judge(step.gate, &claim);
+    let (ticket, verdict) = (step.gate, queue(local).judge(step.gate, &claim));
     match verdict {
-        Verdict::Proceed => return true,
-        Verdict::Yield if matches!(step.kind, Some(StepKind::Commit(_))) => {
-            cancel(request);
-            return true;
-        }
-        Verdict::Yield => {
-            host.metrics().transactions.conflicts.inc();
-            part.of(vec![request.clone()])
-                .answer(|request| steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 }));
-        }
+        Verdict::Proceed => return Some(request),
+        Verdict::Yield if matches!(step.kind, Some(StepKind::Commit(_))) => return Some(cancel(request)),
+        Verdict::Yield => part.of(vec![request]).answer(|it| conflict(host, it.id)),
         Verdict::Wait(_) => {
-            let part = part.of(vec![request.clone()]);
-            host.spawn(step_later(host.clone(), local.clone(), part, step.gate, claim));
+            let part = part.of(vec![request]);
+            host.spawn(step_later(host.clone(), local.clone(), part, ticket, claim));
         }
     }
-    false
+    None
 }
 
 /// Only the log may make a commit conflict: another copy of it may have succeeded, or still be on its way.
-fn cancel(request: &mut Request) {
-    if let Some(Op::Mutation(encoded)) = &mut request.op
-        && let Ok(mut mutation) = Mutation::decode(encoded.clone())
+fn cancel(mut commit: Decoded) -> Decoded {
+    if let Some(mut mutation) = commit.mutation().cloned()
         && let Some(Operation::Step(step)) = &mut mutation.operation
     {
         step.kind = Some(StepKind::Cancel(()));
-        *encoded = mutation.encode_to_vec().into();
+        commit.request.op = Some(Op::Mutation(mutation.encode_to_vec().into()));
     }
+    Decoded::new(commit.request)
 }
 
 async fn step_later(host: Host, local: LocalShard, part: Part, ticket: u64, claim: Claim) {
@@ -162,12 +151,7 @@ async fn step_later(host: Host, local: LocalShard, part: Part, ticket: u64, clai
     while let Verdict::Wait(mut ahead) = judge()
         && timeout_at(give_up_at(&part), ahead.changed()).await.is_ok()
     {}
-    let mut mutations = part.requests.clone();
-    cleanups::flush(&host, &local);
-    delay_at_gates(&host, &local, &part, &mut mutations);
-    if !mutations.is_empty() {
-        queue_mutations(&host, &local, part);
-    }
+    pass_gates(&host, &local, part);
 }
 
 /// Call this once the resolves are queued for the log, so that the steps which it releases follow them.
@@ -181,24 +165,15 @@ pub(super) fn note_resolves(local: &LocalShard, resolves: &[Step]) {
 }
 
 /// Admits the next transaction after a successful prepare or commit.
-pub(super) fn note_outcome(local: &LocalShard, part: &Part, request: &Request, outcome: &Outcome) {
+pub(crate) fn note_outcome(local: &LocalShard, part: &Part, request: &Decoded, outcome: &Outcome) {
     if matches!(outcome.kind, OutcomeKind::Transacted { .. })
-        && !queue(local).is_empty()
-        && let Some(step) = step_of(request)
+        && let Some(step) = request.step()
     {
         let owner = &part.caller.actor.principal;
         match step.kind {
-            Some(StepKind::Prepare(_)) => queue(local).note_prepare(step.gate, owner, step.id),
+            Some(StepKind::Prepare(_)) => queue(local).note_prepare(step.gate, owner, step.id.clone()),
             _ => queue(local).leave(step.gate, owner),
         }
-    }
-}
-
-pub(super) fn step_of(request: &Request) -> Option<Step> {
-    let is_step = RequestKind::of(request) == RequestKind::TransactionStep;
-    match is_step.then(|| operation_of(request))?? {
-        Operation::Step(step) => Some(*step),
-        _ => None,
     }
 }
 
@@ -218,5 +193,5 @@ pub(super) fn range(start: &Bytes, end: &Bytes) -> KeyRange {
 }
 
 fn queue(local: &LocalShard) -> MutexGuard<'_, Queue> {
-    Lanes::of(local).queue.lock().expect("no panic under this lock")
+    crate::sync::lock(&Contention::of(local).queue)
 }

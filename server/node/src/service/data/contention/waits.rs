@@ -8,20 +8,16 @@ use std::time::Duration;
 
 use client::proto::request::Op;
 use client::proto::{Code, Hold, Reply, Request, reply::Result as Answer};
-use prost::Message;
-use storage::shard::command::{KeyRun, Mutation, Operation};
-use storage::shard::intents::StepOutcome;
+use storage::shard::command::KeyRun;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::admission::Lanes;
-use super::admission::{home_in_map, queue_mutations};
-use super::authorize::Guard;
+use super::arbiter::{Contention, conflict, flush_cleanups};
 use super::gates::WRITER_TOKEN_MIN;
-use super::reads::serve_read;
-use super::results::answer_reads;
-use super::spread::{Part, deadline_of};
-use super::{cleanups, read_locks, reply, steps};
+use super::read_locks;
 use crate::host::{Host, LocalShard};
+use crate::service::data::admission::{home_in_map, queue_mutations};
+use crate::service::data::spread::{Part, give_up_at};
+use crate::service::data::{authorize::Guard, reads::serve_read, reply, results::answer_reads};
 
 /// From then on a waiting request goes before new prepares.
 const STARVING_AFTER: Duration = Duration::from_millis(10);
@@ -29,7 +25,7 @@ const STARVING_AFTER: Duration = Duration::from_millis(10);
 const FOLLOWER_WAIT: Duration = Duration::from_millis(250);
 
 /// Serves reads that were confirmed, at once or when their keys are released.
-pub(super) fn serve_reads(host: &Host, local: &LocalShard, part: &Part) {
+pub(crate) fn serve_reads(host: &Host, local: &LocalShard, part: &Part) {
     let serve = |request: &Request| {
         serve_read(host, local, &part.caller, request)
             .filter(|reply| !precedes_cut(request, reply) || pause(host, local, part).is_zero())
@@ -49,7 +45,7 @@ fn precedes_cut(request: &Request, reply: &Reply) -> bool {
 }
 
 fn pause(host: &Host, local: &LocalShard, part: &Part) -> Duration {
-    Lanes::of(local)
+    Contention::of(local)
         .gates
         .pause(&Guard::new(host, &part.caller.actor).reader())
 }
@@ -71,49 +67,46 @@ async fn read_later(host: Host, local: LocalShard, part: Part) {
 }
 
 /// Proposes a single mutation again once its keys are released.
-pub(super) async fn mutate_later(host: Host, local: LocalShard, part: Part) {
+pub(crate) async fn mutate_later(host: Host, local: LocalShard, part: Part) {
     let request = &part.requests[0];
-    let Some(operation) = operation_of(request) else {
+    let Some(operation) = request.operation() else {
         return part.answer(locked);
     };
     let propose = || {
-        let is_free = !local.store.serves(request.r#gen) || !local.store.is_blocked(&operation);
+        let is_free = !local.store.serves(request.r#gen) || !local.store.is_blocked(operation);
         if is_free {
             queue_mutations(&host, &local, part.of(part.requests.clone()));
         } else {
-            read_locks::charge(&host, &local, &operation);
+            read_locks::charge(&host, &local, operation);
         }
         is_free
     };
-    let spans = local.store.footprint(&operation).spans().cloned().collect();
+    let spans = local.store.footprint(operation).spans().cloned().collect();
     wait(&host, &local, &part, spans, propose).await;
 }
 
-/// Takes out the mutations that a gate delays, and queues them when it opens.
-pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutations: &mut Vec<Request>) {
-    if mutations.is_empty() || Lanes::of(local).gates.are_open() {
-        return;
+/// Queues mutations for the log behind the waiting cleanups, each once the gates that delay it have opened.
+pub(super) fn pass_gates(host: &Host, local: &LocalShard, mut part: Part) {
+    flush_cleanups(host, local);
+    let (gates, store) = (&Contention::of(local).gates, &local.store);
+    if gates.are_open() {
+        return queue_mutations(host, local, part);
     }
-    mutations.retain(|request| {
-        let Some(operation) = operation_of(request) else {
-            return true;
+    for request in std::mem::take(&mut part.requests) {
+        let operation = request.operation();
+        let Some(arrival) = operation.and_then(|it| gates.arrive(it, store.footprint(it))) else {
+            part.requests.push(request);
+            continue;
         };
-        let Some(arrival) = Lanes::of(local)
-            .gates
-            .arrive(&operation, local.store.footprint(&operation))
-        else {
-            return true;
-        };
-        let part = part.of(vec![request.clone()]);
         // It would wait for a lock while its transaction holds others.
-        if arrival.is_prepare && local.store.is_blocked(&operation) {
-            host.metrics().transactions.conflicts.inc();
-            part.answer(|request| steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 }));
-            return false;
+        if arrival.is_prepare && operation.is_some_and(|it| store.is_blocked(it)) {
+            part.of(vec![request]).answer(|it| conflict(host, it.id));
+            continue;
         }
+        let part = part.of(vec![request]);
         let (owner, local) = (host.clone(), local.clone());
         host.spawn(async move {
-            let gates = &Lanes::of(&local).gates;
+            let gates = &Contention::of(&local).gates;
             gates.pass(&arrival, give_up_at(&part)).await;
             // If writes got through, the passes of a distant backup would never agree.
             if gates.is_held_for_backup(&arrival, &local.store.range()) {
@@ -123,14 +116,14 @@ pub(super) fn delay_at_gates(host: &Host, local: &LocalShard, part: &Part, mutat
             }
             queue_mutations(&owner, &local, part);
         });
-        false
-    });
+    }
+    queue_mutations(host, local, part);
 }
 
 /// Calls `proceed` after each change of the locks until it returns true, or else answers the request.
 async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, proceed: impl Fn() -> bool) {
     let _counted = host.metrics().transactions.begin_wait();
-    cleanups::flush(host, local);
+    flush_cleanups(host, local);
     let (starving_at, give_up_at) = (part.received + STARVING_AFTER, give_up_at(part));
     let mut precedence = None;
     loop {
@@ -147,7 +140,7 @@ async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, 
             return part.answer(|request| reply::not_home(request.id, home_in_map(host, part.shard)));
         }
         if now >= starving_at {
-            precedence.get_or_insert_with(|| Lanes::of(local).gates.claim(spans.clone()));
+            precedence.get_or_insert_with(|| Contention::of(local).gates.claim(spans.clone()));
         }
         let wake_at = if now < starving_at {
             starving_at
@@ -158,17 +151,6 @@ async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, 
     }
 }
 
-pub(super) fn give_up_at(part: &Part) -> Instant {
-    part.received + deadline_of(&part.requests[0]) / 2
-}
-
 fn locked(request: &Request) -> Reply {
     reply::error(request.id, Code::Overloaded, reply::LOCKED)
-}
-
-pub(super) fn operation_of(request: &Request) -> Option<Operation> {
-    match &request.op {
-        Some(Op::Mutation(encoded)) => Mutation::decode(encoded.clone()).ok()?.operation,
-        _ => None,
-    }
 }

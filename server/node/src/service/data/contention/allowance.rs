@@ -21,7 +21,7 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 
 /// Who pays for a gate.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reader {
+pub(crate) enum Reader {
     /// All connections of a user.
     User(String),
     /// One connection of a caller who may take backups, so that no other reader can make a backup fail.

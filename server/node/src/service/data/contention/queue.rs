@@ -5,7 +5,7 @@
 //! ends with the commit or the resolve. The next transaction starts at the prepare, since from then on the
 //! locks order its reads. An abort keeps the place.
 //!
-//! No outcome depends on the queue. Nothing here measures time; `contention` does the waiting.
+//! No outcome depends on the queue. Nothing here measures time; `tickets` does the waiting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
