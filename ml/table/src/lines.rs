@@ -12,6 +12,7 @@ pub(crate) struct Lines {
     stream: BufReader<Stream>,
     read_bytes: u64,
     bytes_max: u64,
+    line_bytes_max: usize,
     /// The current line, without its end.
     pub(crate) text: Vec<u8>,
     /// Empty if the file ends within the line.
@@ -26,10 +27,18 @@ impl Lines {
             stream,
             read_bytes: 0,
             bytes_max,
+            line_bytes_max: LINE_BYTES_MAX,
             text: Vec::new(),
             end: b"",
             number: 0,
         })
+    }
+
+    pub(crate) fn with_long_lines(self, line_bytes_max: usize) -> Self {
+        Self {
+            line_bytes_max,
+            ..self
+        }
     }
 
     /// Moves to the next line, and returns whether there is one.
@@ -73,8 +82,11 @@ impl Lines {
                 None => b"",
             };
             self.stream.consume(length + self.end.len());
-            if self.text.len() > LINE_BYTES_MAX {
-                return Err(Problem::LongLine);
+            if self.text.len() > self.line_bytes_max {
+                return Err(match self.line_bytes_max {
+                    LINE_BYTES_MAX => Problem::LongLine,
+                    limit => Problem::limit(limit, "bytes in a line"),
+                });
             }
         }
         if self.end == b"\r" && self.stream.fill_buf()?.starts_with(b"\n") {

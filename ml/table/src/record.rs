@@ -6,7 +6,7 @@
 use serde_json::{Map, Value};
 
 use crate::Problem;
-use crate::lines::LINE_BYTES_MAX;
+use crate::lines::{LINE_BYTES_MAX, Lines};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Dialect {
@@ -75,6 +75,19 @@ impl Record {
 
     pub(crate) fn has_number(&self) -> bool {
         (0..self.len()).any(|index| self.value(index).first().is_some_and(u8::is_ascii_digit))
+    }
+
+    /// Reads the row that begins at the current line.
+    pub(crate) fn read(&mut self, lines: &mut Lines, dialect: Dialect) -> Result<(), Problem> {
+        while lines.text.len() <= LINE_BYTES_MAX {
+            if self.split(&lines.text, lines.end, lines.number, dialect)? {
+                return Ok(());
+            }
+            if lines.end.is_empty() || !lines.advance().map_err(|error| error.problem)? {
+                return Err(Problem::OpenQuote(self.len() + 1));
+            }
+        }
+        Err(Problem::LongLine)
     }
 
     /// Adds a line, and returns whether the row is complete. If not, a quoted value continues after `end`.

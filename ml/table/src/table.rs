@@ -10,8 +10,8 @@ use crate::record::{Dialect, Record};
 use crate::row::Row;
 use crate::{Error, Input, Problem, excerpt};
 
-const TITLE_LINES_MAX: usize = 100;
-const COLUMNS_MAX: usize = 2_048;
+pub(crate) const TITLE_LINES_MAX: usize = 100;
+pub(crate) const COLUMNS_MAX: usize = 2_048;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
@@ -267,14 +267,7 @@ impl Table {
     /// Returns whether the row holds data.
     fn read_delimited(&mut self, dialect: Dialect) -> Result<bool, Problem> {
         let first = self.lines.number;
-        while !self
-            .record
-            .split(&self.lines.text, self.lines.end, self.lines.number, dialect)?
-        {
-            if self.lines.end.is_empty() || !self.lines.advance().map_err(|error| error.problem)? {
-                return Err(Problem::OpenQuote(self.record.len() + 1));
-            }
-        }
+        self.record.read(&mut self.lines, dialect)?;
         if self.lines.number > first {
             self.context.tally(
                 first,
@@ -315,7 +308,7 @@ impl Table {
     }
 }
 
-fn split_line(text: &[u8], dialect: Dialect) -> Option<Record> {
+pub(crate) fn split_line(text: &[u8], dialect: Dialect) -> Option<Record> {
     let mut record = Record::default();
     record.split(text, b"", 0, dialect).ok()?.then_some(record)
 }

@@ -250,6 +250,29 @@ async fn etcd_clients_at_the_native_port_learn_of_the_right_one() {
 }
 
 #[tokio::test]
+async fn an_import_takes_csv_and_an_applications_own_json() {
+    let (_cluster, sh) = one_host().await;
+    let value = |key: &str| sh.json(&format!("g kv get {key} --json"))["pair"]["value"].clone();
+    sh.run(r#"printf 'Users\nName;ID\n"Doe; Jane";007\n' | gzip >users"#);
+    sh.expect(1, "--key-field", "g kv import users");
+    sh.run("g kv import users --key-field id --prefix user/; g kv import users --key-field id --value-field name");
+    assert_eq!(value("user/007"), r#"{"Name":"Doe; Jane","id":"007"}"#);
+    assert_eq!(value("007"), "Doe; Jane");
+
+    let row = r#"{"n": 18446744073709551616, "lease": 1, "key": "k", "value": {"b": 1.50}}"#;
+    sh.run(&format!(
+        "echo '{row}' >rows; g kv import rows; g kv import rows --key-field n --skip-leased"
+    ));
+    assert_eq!(value("k"), r#"{"b": 1.50}"#);
+    assert_eq!(value("18446744073709551616"), row);
+    sh.expect(
+        1,
+        "neither a string nor a number",
+        "g kv import rows --key-field value",
+    );
+}
+
+#[tokio::test]
 async fn an_import_takes_any_line_ends() {
     let (_cluster, sh) = one_host().await;
     for end in [r"\r", r"\r\n", r"\n"] {

@@ -1,0 +1,239 @@
+//! Tables with any columns, read as one JSON object for each row.
+//!
+//! These rows are an application's data, so less is guessed than for logs: there are no comments, a space separates
+//! nothing, and an incomplete last row is an error.
+
+use std::borrow::Cow;
+
+use serde_json::Value;
+
+use crate::columns::list;
+use crate::input::Context;
+use crate::lines::Lines;
+use crate::record::{Dialect, Record};
+use crate::table::{COLUMNS_MAX, TITLE_LINES_MAX, split_line};
+use crate::{Error, Input, Problem, excerpt, find_name};
+
+/// Fits the largest value of any cluster, with every byte written as `\u0000`.
+const JSON_LINE_BYTES_MAX: usize = 288 << 20;
+
+/// The rows of CSV or JSON Lines of any length.
+pub struct Objects {
+    lines: Lines,
+    context: Context,
+    /// `None` for JSON Lines.
+    header: Option<Header>,
+    /// The current line is data that has not been returned.
+    is_pending: bool,
+}
+
+/// One row.
+pub struct Object<'a> {
+    /// Its first line, from 1.
+    pub line: u64,
+    /// A line of JSON Lines as it is, not yet validated, or a row of CSV as an object of strings.
+    pub json: Cow<'a, str>,
+}
+
+struct Header {
+    dialect: Dialect,
+    record: Record,
+    names: Vec<String>,
+}
+
+impl Objects {
+    /// Reads up to the first row. The header of CSV is the first line that names all `required` columns, in any case.
+    pub fn open(input: Input, required: &[&str]) -> Result<Self, Error> {
+        let mut objects = Self {
+            lines: Lines::new(input.stream, u64::MAX)?.with_long_lines(JSON_LINE_BYTES_MAX),
+            context: input.context,
+            header: None,
+            is_pending: false,
+        };
+        if objects.lines.advance_to_content()? {
+            match objects.lines.text.trim_ascii() {
+                [b'{', ..] => objects.is_pending = true,
+                [b'['] | [b'[', b'{', ..] => return Err(Problem::JsonArray.at(objects.lines.number)),
+                _ => objects.header = Some(objects.find_header(required)?),
+            }
+        }
+        Ok(objects)
+    }
+
+    /// The next row that holds data.
+    pub fn next_object(&mut self) -> Result<Option<Object<'_>>, Error> {
+        while std::mem::take(&mut self.is_pending) || self.lines.advance_to_content()? {
+            let line = self.lines.number;
+            let Some(header) = &self.header else {
+                let json = utf8(self.lines.text.trim_ascii()).map_err(|problem| problem.at(line))?;
+                return Ok(Some(Object {
+                    line,
+                    json: json.into(),
+                }));
+            };
+            let mut record = Record::default();
+            record
+                .read(&mut self.lines, header.dialect)
+                .map_err(|problem| problem.at(line))?;
+            if record == header.record {
+                self.context.tally(line, "skipped a repeated header", "");
+            } else if record.filled() > 0 {
+                let json = header
+                    .object(&record, line, &self.context)
+                    .map_err(|problem| problem.at(line))?;
+                return Ok(Some(Object {
+                    line,
+                    json: json.into(),
+                }));
+            }
+        }
+        self.context.finish();
+        Ok(None)
+    }
+
+    fn find_header(&mut self, required: &[&str]) -> Result<Header, Error> {
+        let (mut widest, mut widest_line) = (Record::default(), self.lines.number);
+        for _ in 0..TITLE_LINES_MAX {
+            let (text, line) = (&self.lines.text, self.lines.number);
+            if text.len() > crate::lines::LINE_BYTES_MAX {
+                return Err(Problem::LongLine.at(line));
+            }
+            if let Some(header) = Header::parse(text, required) {
+                // The wide line is the real header, and this one is data that happens to hold the names.
+                if widest.filled() >= header.record.filled() {
+                    break;
+                }
+                return header.check().map_err(|problem| problem.at(line));
+            }
+            for (_, record) in readings(text) {
+                if record.filled() > widest.filled() {
+                    (widest, widest_line) = (record, line);
+                }
+            }
+            self.context.tally(line, "skipped text above the table", text);
+            if !self.lines.advance_to_content()? {
+                break;
+            }
+        }
+        let wanted = Vec::from_iter(required.iter().map(|name| excerpt(name))).join(" and ");
+        let found = list(widest.texts().iter());
+        Err(Problem::MissingFields { wanted, found }.at(widest_line))
+    }
+}
+
+impl Header {
+    /// Required columns get their names as the caller spells them.
+    fn parse(text: &[u8], required: &[&str]) -> Option<Self> {
+        readings(text).find_map(|(dialect, record)| {
+            let mut names = record.texts();
+            for wanted in required {
+                let found = find_name(names.iter().map(String::as_str), wanted)?;
+                let column = names.iter().position(|name| name == found)?;
+                names[column] = (*wanted).to_owned();
+            }
+            Some(Self {
+                dialect,
+                record,
+                names,
+            })
+        })
+    }
+
+    fn check(self) -> Result<Self, Problem> {
+        if self.names.len() > COLUMNS_MAX {
+            return Err(Problem::limit(COLUMNS_MAX, "columns"));
+        }
+        for (column, name) in self.names.iter().enumerate() {
+            utf8(self.record.value(column))?;
+            if !name.is_empty() && self.names[..column].contains(name) {
+                return Err(Problem::RepeatedColumn(excerpt(name)));
+            }
+        }
+        Ok(self)
+    }
+
+    fn object(&self, record: &Record, line: u64, context: &Context) -> Result<String, Problem> {
+        let (found, expected) = (record.len(), self.record.filled());
+        if found < expected || record.filled() > expected {
+            return Err(Problem::Width { found, expected });
+        }
+        let mut fields = Vec::new();
+        for (column, name) in self.names.iter().enumerate() {
+            match (name.as_str(), utf8(record.value(column))?) {
+                ("", "") => {}
+                ("", value) => context.tally(line, "skipped a value whose column has no name", value),
+                (name, value) => fields.push(format!("{}:{}", Value::from(name), Value::from(value))),
+            }
+        }
+        Ok(format!("{{{}}}", fields.join(",")))
+    }
+}
+
+/// A line under each separator.
+fn readings(text: &[u8]) -> impl Iterator<Item = (Dialect, Record)> {
+    let dialects = Dialect::candidates(text)
+        .into_iter()
+        .filter(|dialect| dialect.separator != b' ');
+    dialects.filter_map(|dialect| Some((dialect, split_line(text, dialect)?)))
+}
+
+fn utf8(text: &[u8]) -> Result<&str, Problem> {
+    str::from_utf8(text).map_err(|_| Problem::Encoding(excerpt(&String::from_utf8_lossy(text))))
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt, SeedableRng};
+    use serde_json::json;
+
+    use super::*;
+
+    fn read(text: &[u8]) -> Result<Vec<Value>, Error> {
+        let mut objects = Objects::open(Input::copy(text, "rows")?, &["id"])?;
+        let mut rows = Vec::new();
+        while let Some(object) = objects.next_object()? {
+            rows.push(serde_json::from_str(&object.json).unwrap());
+        }
+        Ok(rows)
+    }
+
+    #[test]
+    fn what_a_csv_writer_wrote_is_read_back() {
+        let alphabet = Vec::from_iter("a0#,;|\"'\\\r\né{=".chars());
+        for seed in 0..300 {
+            let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
+            let separator = b",;\t|"[rng.random_range(0..4)];
+            let mut writer = csv::WriterBuilder::new()
+                .delimiter(separator)
+                .from_writer(Vec::new());
+            writer.write_record(["a note", "ID"]).unwrap();
+            let mut expected = Vec::new();
+            for length in 0..6 {
+                let note =
+                    String::from_iter((0..length).map(|_| alphabet[rng.random_range(0..alphabet.len())]));
+                writer.write_record([&note, "007"]).unwrap();
+                expected.push(json!({ "id": "007", "a note": note }));
+            }
+            assert_eq!(
+                read(&writer.into_inner().unwrap()).unwrap(),
+                expected,
+                "seed {seed}"
+            );
+        }
+    }
+
+    #[test]
+    fn rows_that_could_be_misread_are_errors() {
+        for (text, message) in [
+            (&b"id,name\n1,Doe, Jane\n"[..], "line 2: 3 columns, not 2"),
+            (b"id,name\n1,a\n2", "line 3: 1 columns, not 2"),
+            (b"id,name\n1,\"a\n2,b\n", "never closed"),
+            (b"id,name\n1,Ren\xe9\n", "not valid UTF-8"),
+            (b"id,name,name\n", "two columns are named \"name\""),
+            (b"user,country\n1,us\n2,id\n3,de\n", "found \"user\", \"country\""),
+        ] {
+            let error = read(text).unwrap_err().to_string();
+            assert!(error.contains(message), "{error}");
+        }
+    }
+}
