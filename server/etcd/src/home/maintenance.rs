@@ -13,11 +13,13 @@ use storage::shard::{RewriteError, RewriteLimits};
 use tonic::Status;
 
 use crate::error::Error;
-use crate::pb::{AlarmMember, AlarmType, HashKvRequest, HashKvResponse, StatusResponse};
+use crate::pb::{AlarmMember, AlarmType, DowngradeInfo, HashKvRequest, HashKvResponse, StatusResponse};
 use crate::store::Store;
 
 /// The release that the checks compare with. kubeadm demands a recent one, and some clients accept no suffix.
 pub(crate) const ETCD_VERSION: &str = "3.5.30";
+/// The schema of the files that are exported for etcd.
+const STORAGE_VERSION: &str = "3.5.0";
 /// Time for the feeds of other hosts to fetch the events that are about to be removed.
 const FEED_GRACE: Duration = Duration::from_millis(250);
 const DEFRAGMENT: RewriteLimits = RewriteLimits {
@@ -69,6 +71,9 @@ pub(crate) fn status(store: &Store, local: &LocalShard) -> StatusResponse {
             alarm.alarm().as_str_name()
         )
     };
+    let quota = store
+        .in_map(|keyspace| keyspace.settings.quota_bytes)
+        .unwrap_or(0);
     StatusResponse {
         header: None,
         version: ETCD_VERSION.to_owned(),
@@ -84,6 +89,10 @@ pub(crate) fn status(store: &Store, local: &LocalShard) -> StatusResponse {
         raft_term: group.term,
         raft_applied_index: applied,
         errors: alarms(store, local).iter().map(describe).collect(),
+        is_learner: false,
+        storage_version: STORAGE_VERSION.to_owned(),
+        db_size_quota: i64::try_from(quota).unwrap_or(i64::MAX),
+        downgrade_info: Some(DowngradeInfo::default()),
     }
 }
 
@@ -102,6 +111,7 @@ pub(crate) async fn hash(
         header: None,
         hash: store.front.long_read(move || shard.hash_at(at)).await?,
         compact_revision: positive(revisions.compacted.cast_signed()).unwrap_or(-1),
+        hash_revision: at,
     })
 }
 

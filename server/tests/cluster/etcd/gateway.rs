@@ -85,6 +85,27 @@ async fn json_is_transcoded_as_by_etcd() {
             "/0/compact_revision",
             json!("-1"),
         ),
+        (
+            "POST /v3/maintenance/status",
+            "{}",
+            200,
+            "/0/storageVersion",
+            json!("3.5.0"),
+        ),
+        (
+            "POST /v3/maintenance/status",
+            "{}",
+            200,
+            "/0/dbSizeQuota",
+            json!("2147483648"),
+        ),
+        (
+            "POST /v3/maintenance/hashkv",
+            "{}",
+            200,
+            "/0/hash_revision",
+            json!("3"),
+        ),
         ("POST /v3/maintenance/defragment", "{}", 200, "/0", json!({})),
         (
             "POST /v3/kv/range",
