@@ -212,7 +212,7 @@ pub(crate) struct Inner {
     /// What the next entry absorbs.
     pub(super) dowry: Option<Dowry>,
     /// What was copied ahead for a split.
-    pub(super) staged: Option<Staged>,
+    pub(super) staged: Option<Arc<Staged>>,
     /// What copies the next shard into this file, which is not rewritten meanwhile.
     pub(super) intake: Weak<Intake>,
     /// What copies this shard for a merge. No version leaves the index meanwhile.

@@ -110,6 +110,8 @@ pub(crate) struct Successions {
     pub(crate) asked: Notify,
     /// One was made, or need not be.
     pub(crate) settled: Arc<Notify>,
+    /// The one that is being written and opened.
+    pub(crate) current: Mutex<Option<ShardId>>,
 }
 
 /// The local replicas that have unfinished transactions.

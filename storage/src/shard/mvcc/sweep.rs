@@ -146,6 +146,9 @@ impl Inner {
         let gone = keys.sweep(left_max, rows_max);
         let swept = stored_before - keys.stored();
         self.swept_bytes += swept.bytes;
+        if let Some(staged) = &self.staged {
+            staged.note_collected(&gone);
+        }
         self.remove_later(gone);
         has_found || swept.rows > 0
     }

@@ -16,9 +16,6 @@ use crate::shard::record::{Kind, row_key, seal, split_row_key};
 use crate::shard::rewrite::RewriteError;
 use crate::shard::store::CreateShardError;
 
-/// Rows that are removed between two looks at the file.
-const REMOVED_AT_ONCE: usize = 1_024;
-
 /// A state, and where its rows lie.
 pub(in crate::shard) struct Estate {
     pub(in crate::shard) state: State,
@@ -92,26 +89,6 @@ pub(super) fn put_rows(
         RewriteError::Read(error) => error.into(),
         other => OpenShardError::Io(io::Error::other(other)).into(),
     })
-}
-
-/// Removes rows from a file, in pieces.
-pub(in crate::shard) fn remove_rows(
-    engine: &Engine,
-    doomed: impl Fn(u64, &[u8]) -> bool,
-) -> Result<(), CreateShardError> {
-    let view = engine.read().map_err(OpenShardError::from)?;
-    let rows = RowTable::of(&view).map_err(OpenShardError::from)?;
-    let mut piece = Vec::new();
-    for stored in rows.all().map_err(OpenShardError::from)? {
-        let (row_key, _) = stored.map_err(OpenShardError::from)?;
-        if split_row_key(&row_key).is_some_and(|(revision, key)| doomed(revision, key)) {
-            piece.push(row_key.to_vec());
-        }
-        if piece.len() == REMOVED_AT_ONCE {
-            remove_row_keys(engine, piece.drain(..))?;
-        }
-    }
-    Ok(remove_row_keys(engine, piece.iter())?)
 }
 
 /// Removes the rows with these keys, which must be in ascending order.

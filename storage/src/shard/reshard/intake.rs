@@ -306,7 +306,7 @@ impl Slice {
 
 impl Inner {
     /// Whole revisions above `after` from memory, and the first one that did not fit.
-    fn unsaved_rows(&self, after: u64, bytes_max: usize) -> (Vec<(u64, FreshRow)>, Option<u64>) {
+    pub(super) fn unsaved_rows(&self, after: u64, bytes_max: usize) -> (Vec<(u64, FreshRow)>, Option<u64>) {
         let (mut rows, mut bytes, mut previous) = (Vec::new(), 0, 0);
         let frozen = self.frozen.iter().flat_map(|rows| rows.after(after));
         for (revision, fresh) in frozen.chain(self.state.fresh.after(after)) {

@@ -1,18 +1,18 @@
 //! Staging: what a split will part with is copied ahead, so that the new shard waits for little.
 //!
-//! Rows have their revision in their key and never change, so whatever a checkpoint holds of the upper part can be copied
-//! while the shard goes on. What comes later is told by its revision, and what has gone by the index; only that is left
-//! to be done once the split is applied ([`Heir::write`](crate::shard::Heir::write)).
+//! Rows have their revision in their key and never change, so the upper part can be copied in revision order while the
+//! shard goes on: first from the file, then from the memtable. Garbage collection reports the copied rows that it takes.
+//! Only the last writes and removals are left once the split is applied ([`Heir::write`](crate::shard::Heir::write)).
 //!
 //! A stage is of one version of the range and one key. It is worth nothing after a crash, and for another split: then the
 //! heir copies everything, as it does without one.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use super::estate::{Estate, copy_rows, remove_rows};
+use super::estate::{Estate, copy_rows, put_rows, remove_row_keys, sealed};
 use super::split::Split;
 use crate::disk::Disk;
 use crate::engine::{Durability, Engine};
@@ -21,8 +21,17 @@ use crate::failpoint::HostFailpoints;
 use crate::shard::file::OpenShardError;
 use crate::shard::folder::{beside, create_engine, remove_leftover};
 use crate::shard::machine::Refusal;
+use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::rows::RowTable;
-use crate::shard::store::{CreateShardError, ShardStore};
+use crate::shard::record::row_key;
+use crate::shard::store::{CreateShardError, Inner, ShardStore};
+
+/// How much of the memtable is copied in one step. Less than this is left to the split.
+const SLICE_BYTES: usize = 1 << 20;
+/// As many removals are left to the split.
+const COLLECTED_ROWS_MAX: usize = 256;
+/// Each round copies what was written during the one before. Writers may be faster than the copy.
+const ROUNDS_MAX: usize = 4;
 
 /// Why nothing was staged. The shard is as it was.
 #[derive(Debug, thiserror::Error)]
@@ -39,8 +48,24 @@ pub enum StageError {
 pub(in crate::shard) struct Staged {
     generation: u64,
     key: Bytes,
-    /// All rows up to this revision are there.
+    /// Absent until the first round is done, and after an error. Locked before the store's state.
+    copy: Mutex<Option<Copied>>,
+    /// Locked after the store's state.
+    collected: Mutex<Collected>,
+}
+
+/// Rows that may be in the copy, and that the shard has removed since.
+#[derive(Default)]
+struct Collected {
+    /// No later revision has been copied. This bounds `rows` if the split never comes.
     until: u64,
+    rows: Vec<(u64, Key)>,
+}
+
+/// The stage's file.
+pub(in crate::shard) struct Copied {
+    /// The first revision that is not copied.
+    next: u64,
     // Closed before the file is removed.
     engine: Engine,
     file: StageFile,
@@ -53,34 +78,53 @@ struct StageFile {
 }
 
 impl ShardStore {
-    /// Copies the rows of the keys from `key` on, as of the newest checkpoint, into a file of their own. Takes as long as
-    /// the disk does; entries are applied meanwhile. Nothing happens where that was done already. False: an earlier call is
-    /// still copying, and nothing was done; to wait for it would take a thread from others for as long.
+    /// Copies the rows of the keys from `key` on into a file of their own, or brings that copy up to date. Takes as long as
+    /// the disk does; entries are applied meanwhile. False: an earlier call is still making the first copy, and nothing was
+    /// done; to wait for it would take a thread from others for as long.
     ///
     /// # Errors
     /// When the range has another version than `generation`, before or after, or `key` does not part it.
     pub fn stage_split(&self, generation: u64, key: &Bytes) -> Result<bool, StageError> {
-        let Some(_stage) = self.shared.try_stage() else {
-            return Ok(false);
-        };
         let split = Split {
             r#gen: generation,
             key: key.clone(),
             ..Split::default()
         };
-        let (former, rows, source, until, range) = {
-            let mut inner = self.shared.write();
-            inner.state.check_split(&split).map_err(StageError::Refused)?;
-            if inner.staged.as_ref().is_some_and(|staged| staged.is_for(&split)) {
-                return Ok(true);
+        let exclusive = self.shared.try_stage();
+        let existing = self
+            .shared
+            .read()
+            .staged
+            .clone()
+            .filter(|staged| staged.is_for(&split));
+        if exclusive.is_none() {
+            // Only an update holds the lock for long.
+            return Ok(existing.is_some_and(|staged| !matches!(staged.copy.try_lock().as_deref(), Ok(None))));
+        }
+        if let Some(staged) = existing {
+            let mut held = lock(&staged.copy);
+            if let Some(copy) = held.as_mut() {
+                let updated = self.update_stage(&staged, copy);
+                if matches!(updated, Err(StageError::Copy(_))) {
+                    *held = None;
+                }
+                return updated.map(|()| true);
             }
-            (
-                inner.staged.take(),
-                inner.rows.clone(),
-                inner.engine.clone(),
-                inner.saved_revision(),
-                inner.state.range.clone(),
-            )
+        }
+        self.begin_stage(&split).map(|()| true)
+    }
+
+    fn begin_stage(&self, split: &Split) -> Result<(), StageError> {
+        let staged = Arc::new(Staged {
+            generation: split.r#gen,
+            key: split.key.clone(),
+            copy: Mutex::default(),
+            collected: Mutex::default(),
+        });
+        let former = {
+            let mut inner = self.shared.write();
+            inner.state.check_split(split).map_err(StageError::Refused)?;
+            inner.staged.replace(staged.clone())
         };
         // Another one's file is in the way.
         drop(former);
@@ -89,28 +133,69 @@ impl ShardStore {
             path: beside(&self.shared.path, "stage"),
         };
         let engine = file.create(self.shared.cache_bytes)?;
-        let is_upper = |_: u64, of: &[u8]| of >= key.as_ref() && range.contains(of);
-        let points = &self.shared.failpoints;
-        failpoint!(points, "shard.split.stage").map_err(|e| CreateShardError::from(OpenShardError::Io(e)))?;
-        copy_rows(&rows, 0, is_upper, std::iter::empty(), &engine, points)?;
-        // What comes after it is small then, and quickly synced.
-        engine.write::<(), CreateShardError>(Durability::Synced, |_| Ok(()))?;
-        drop(source);
-        let staged = Staged {
-            generation,
-            key: key.clone(),
-            until,
+        let mut copy = Copied {
+            next: 0,
             engine,
             file,
         };
-        let mut inner = self.shared.write();
-        if let Err(refusal) = inner.state.check_split(&split) {
-            // The split came first, and nobody would take this any more. Removing it takes a disk, so the lock goes first.
-            drop((inner, staged));
-            return Err(StageError::Refused(refusal));
+        let points = &self.shared.failpoints;
+        failpoint!(points, "shard.split.stage").map_err(|e| CreateShardError::from(OpenShardError::Io(e)))?;
+        self.update_stage(&staged, &mut copy)?;
+        *lock(&staged.copy) = Some(copy);
+        Ok(())
+    }
+
+    fn update_stage(&self, staged: &Staged, copy: &mut Copied) -> Result<(), StageError> {
+        for _ in 0..ROUNDS_MAX {
+            let Some(newest) = staged.due_revision(&self.shared.read(), copy.next)? else {
+                break;
+            };
+            while copy.next <= newest {
+                copy.next = self.stage_slice(staged, copy)?;
+            }
+            staged.remove_collected(&copy.engine)?;
+            // What comes after it is small then, and quickly synced.
+            copy.engine
+                .write::<(), CreateShardError>(Durability::Synced, |_| Ok(()))?;
         }
-        inner.staged = Some(staged);
-        Ok(true)
+        Ok(())
+    }
+
+    /// Copies the rest of the file, or else a slice of the memtable. Returns the revision to continue at.
+    fn stage_slice(&self, staged: &Staged, copy: &Copied) -> Result<u64, StageError> {
+        let is_held = |revision: u64, key: &[u8]| {
+            *key >= *staged.key && self.shared.read().state.keys.has(key, revision)
+        };
+        let (inner, points) = (self.shared.read(), &self.shared.failpoints);
+        let (saved, newest) = (inner.saved_revision(), inner.state.revision);
+        lock(&staged.collected).until = newest;
+        let next = if copy.next <= saved {
+            let (_open_file, rows) = (inner.engine.clone(), inner.rows.clone());
+            drop(inner);
+            copy_rows(
+                &rows,
+                copy.next,
+                is_held,
+                std::iter::empty(),
+                &copy.engine,
+                points,
+            )?;
+            saved + 1
+        } else {
+            let (rows, cut_at) = inner.unsaved_rows(copy.next - 1, SLICE_BYTES);
+            drop(inner);
+            let held = rows
+                .iter()
+                .filter(|(revision, fresh)| is_held(*revision, &fresh.key));
+            put_rows(
+                held.map(|(revision, fresh)| Ok(sealed(*revision, fresh))),
+                &copy.engine,
+                points,
+            )?;
+            cut_at.unwrap_or(newest + 1)
+        };
+        // A split meanwhile took the keys out of the index, and this slice may lack rows.
+        staged.check_current(&self.shared.read()).map(|()| next)
     }
 }
 
@@ -119,47 +204,80 @@ impl Staged {
         self.generation == split.r#gen && self.key == split.key
     }
 
+    /// Notes rows that have left the shard's index.
+    pub(in crate::shard) fn note_collected(&self, gone: &[(u64, Key)]) {
+        let Collected { until, rows } = &mut *lock(&self.collected);
+        let copied = gone
+            .iter()
+            .filter(|(revision, key)| *revision <= *until && **key >= *self.key);
+        rows.extend(copied.cloned());
+    }
+
     /// Brings the rows up to those of the estate. `None`: they are not the same in the end, and must be copied anew.
     pub(in crate::shard) fn complete(
-        self,
+        &self,
         estate: &Estate,
         failpoints: &HostFailpoints,
-    ) -> Result<Option<Complete>, CreateShardError> {
-        let Some(after) = self.until.checked_add(1) else {
+    ) -> Result<Option<Copied>, CreateShardError> {
+        let Some(copy) = lock(&self.copy).take() else {
             return Ok(None);
         };
-        estate.write_rows_after(after, &self.engine, failpoints)?;
-        let is_complete = || -> Result<bool, OpenShardError> {
-            let staged = RowTable::of(&self.engine.read()?)?;
-            Ok(staged.count() == estate.state.keys.versions())
-        };
-        if !is_complete()? {
-            remove_rows(&self.engine, |revision, key| {
-                !estate.state.keys.has(key, revision)
-            })?;
+        self.remove_collected(&copy.engine)?;
+        estate.write_rows_after(copy.next, &copy.engine, failpoints)?;
+        let staged = copy.engine.read().and_then(|view| RowTable::of(&view));
+        let rows = staged.map_err(OpenShardError::from)?.count();
+        if rows != estate.state.keys.versions() {
+            tracing::warn!(path = %copy.file.path.display(), "what was copied ahead is not what is held; copying anew");
+            return Ok(None);
         }
-        match is_complete()? {
-            true => Ok(Some(Complete(self))),
-            false => {
-                tracing::warn!(path = %self.file.path.display(), "what was copied ahead is not what is held; copying anew");
-                Ok(None)
-            }
+        Ok(Some(copy))
+    }
+
+    /// Fails after a split, a merge or a snapshot.
+    fn check_current(&self, inner: &Inner) -> Result<(), StageError> {
+        let is_own = inner
+            .staged
+            .as_deref()
+            .is_some_and(|staged| std::ptr::eq(staged, self));
+        match is_own && inner.state.range.r#gen == self.generation {
+            true => Ok(()),
+            false => Err(StageError::Refused(Refusal::StaleRange)),
         }
+    }
+
+    /// The shard's revision, if a copy that stops before `next` is too far behind it.
+    fn due_revision(&self, inner: &Inner, next: u64) -> Result<Option<u64>, StageError> {
+        self.check_current(inner)?;
+        let is_behind = next <= inner.saved_revision()
+            || inner.unsaved_rows(next - 1, SLICE_BYTES).1.is_some()
+            || lock(&self.collected).rows.len() > COLLECTED_ROWS_MAX;
+        Ok(is_behind.then_some(inner.state.revision))
+    }
+
+    fn remove_collected(&self, engine: &Engine) -> Result<(), CreateShardError> {
+        let mut rows = std::mem::take(&mut lock(&self.collected).rows);
+        rows.sort_unstable();
+        rows.dedup();
+        if !rows.is_empty() {
+            remove_row_keys(engine, rows.iter().map(|(revision, key)| row_key(*revision, key)))?;
+        }
+        Ok(())
     }
 }
 
-/// All rows of the estate.
-pub(in crate::shard) struct Complete(Staged);
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().expect("no panic under this lock")
+}
 
-impl Complete {
+impl Copied {
     pub(in crate::shard) fn engine(&self) -> &Engine {
-        &self.0.engine
+        &self.engine
     }
 
     /// Closes the file, and names it; it is removed unless it is moved away before the guard is dropped.
     pub(in crate::shard) fn close(self) -> impl AsRef<Path> {
-        drop(self.0.engine);
-        self.0.file
+        drop(self.engine);
+        self.file
     }
 }
 
@@ -189,7 +307,6 @@ impl std::fmt::Debug for Staged {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Staged")
             .field("generation", &self.generation)
-            .field("until", &self.until)
             .finish_non_exhaustive()
     }
 }
