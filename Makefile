@@ -1,6 +1,6 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify fix reference dist image fuzz etcd-checks semver compat
+.PHONY: verify fix reference dist image crates fuzz etcd-checks semver compat
 
 CARGO_TARGET_DIR ?= target
 
@@ -32,6 +32,10 @@ ifndef BINARY
 	cargo build --locked --profile dist -p server
 endif
 	deploy/image "$(or $(BINARY),$(CARGO_TARGET_DIR)/dist/godwit)" "$(CARGO_TARGET_DIR)/dist/godwit-image.tar"
+
+# Packs the SDK and its dependencies into target/package, and builds them from there.
+crates:
+	cargo package --locked -p godwit-tls -p godwit-wire -p godwit-client
 
 # Fuzzes each parser for ten minutes, or those in TARGETS. See jepsen/fuzz/README.md.
 fuzz:

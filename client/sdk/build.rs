@@ -17,7 +17,8 @@ fn main() -> Result<(), Box<dyn Error>> {
             "godwit/v1/placement.proto",
             "godwit/v1/security.proto",
         ],
-        ["proto"],
+        // The first is a symbolic link to the second, which a checkout on Windows may lack.
+        ["proto", "../proto"],
     )?;
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("godwit.v1.bin"), files.encode_to_vec())?;
