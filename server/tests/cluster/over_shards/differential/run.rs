@@ -56,7 +56,7 @@ async fn a_program_does_not_notice_splits_merges_or_moves() {
     }
 }
 
-/// Splits off a shard, moves its home and a replica, and merges it back.
+/// Splits off a shard, moves a replica and its home, and merges it back.
 async fn reshape(cluster: &Cluster, at: &str) {
     let parent = shard_of(cluster, at).await;
     assert_eq!(split(cluster, parent.shard_id, at).await, "");
@@ -72,12 +72,6 @@ async fn reshape(cluster: &Cluster, at: &str) {
         assert_eq!(reply.refused, "");
         assert_eq!(cluster.wait_for(reply.migration_id).await.state, "Done");
     };
-    let request = MoveHomeRequest {
-        shard_id,
-        to_host: follower,
-        reason: "test".into(),
-    };
-    finish(admin.move_home(request).await.unwrap()).await;
     for (from_host, to_host) in [(follower, spare), (spare, follower)] {
         let request = MoveReplicaRequest {
             shard_id,
@@ -87,6 +81,12 @@ async fn reshape(cluster: &Cluster, at: &str) {
         };
         finish(admin.move_replica(request).await.unwrap()).await;
     }
+    let request = MoveHomeRequest {
+        shard_id,
+        to_host: follower,
+        reason: "test".into(),
+    };
+    finish(admin.move_home(request).await.unwrap()).await;
     assert_eq!(merge(cluster, parent.shard_id).await, "");
 }
 
