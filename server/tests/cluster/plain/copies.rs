@@ -49,7 +49,7 @@ async fn write(client: &Client, value: &'static str) {
 #[tokio::test]
 async fn consistent_points_divide_no_transaction_through_splits_and_merges() {
     // Points must not depend on progress notifications.
-    let cluster = Cluster::start_with(1, 1, &["watch.progress_interval_ms=3600000"]).await;
+    let cluster = Cluster::start_with(1, 1, &["watch.progress_interval_ms=150000"]).await;
     let (mut store, client) = (store(&cluster, 0).await, cluster.client().await);
     write(&client, "first").await;
     let range = KeyRange::prefix("k/");
