@@ -47,7 +47,7 @@ impl GetQueues {
 }
 
 fn is_index_get(request: &Request) -> bool {
-    matches!(request.op, Some(Op::Get(_))) && request.read_mode() == ReadMode::Index
+    matches!(request.op, Some(Op::Get(_))) && request.read_mode() == ReadMode::Index && !request.in_snapshot
 }
 
 async fn serve_batches(host: Host, mut turn: Turn<Part>) {
