@@ -26,8 +26,7 @@ fn start(folder: &Path, nemesis: &str, more: &[&str]) -> Child {
     Command::new(env!("CARGO_BIN_EXE_jepsen"))
         .args(["run", "--network", "proxy", "--workload", "register"])
         .args(["--shards", "2", "--hosts", &HOSTS.to_string()])
-        // The default load saturates a busy machine, and the run then fails its recovery check.
-        .args(["--clients", "4", "--rate", "100", "--seed", "1"])
+        .args(["--seed", "1"])
         .args(["--nemesis", nemesis])
         .args(more)
         .arg("--out")

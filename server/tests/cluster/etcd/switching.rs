@@ -145,7 +145,7 @@ async fn a_host_without_a_replica_and_the_last_survivor_give_snapshots() {
 
 #[tokio::test]
 async fn a_host_without_a_replica_passes_on_no_checkpoint_of_a_restarted_voter() {
-    let without_checkpoints = ["checkpoint.interval_ms=3600000", "raft.hibernate_after_ms=0"];
+    let without_checkpoints = ["checkpoint.interval_ms=600000", "raft.hibernate_after_ms=0"];
     let mut served = Served::start(4, &without_checkpoints).await;
     let voters = eventually("it has three voters", || async {
         let voters = served.keyspaces()[0]["voters"].as_array().unwrap().clone();
