@@ -102,7 +102,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 62] = [
+const MUTANTS: [Mutant; 66] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -235,6 +235,10 @@ const MUTANTS: [Mutant; 62] = [
     of("B83", &[Recipe::Script("backup-after-a-missed-split")]),
     of("B84", &[Recipe::Script("intact-shards-are-adopted")]),
     of("B85", &[Recipe::Script("intact-shards-are-adopted")]),
+    of("B90", &[Recipe::Script("applications")]),
+    of("B91", &[Recipe::Script("applications")]),
+    of("B92", &[Recipe::Script("applications")]),
+    of("B93", &[Recipe::Script("applications")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

@@ -16,6 +16,7 @@ pub(super) fn checks(facts: &Facts, watches: &[WatchLine]) -> Vec<Check> {
         violation("monotonic_reads", &facts.reads_gone_back),
         violation("bank", &facts.unbalanced),
         violation("transactions", &facts.transactions.violations),
+        violation("applications", &facts.application_violations),
         violation("leases", &facts.lingering),
         violation("replicas", &facts.replica_differences),
         violation("host_logs", &facts.complaints),

@@ -76,6 +76,9 @@ pub struct Facts {
     /// Of the transaction workloads.
     #[serde(default)]
     pub transactions: crate::transactions::Findings,
+    /// What the checkers of TTLs, adds, locks and the consistent copy found.
+    #[serde(default)]
+    pub application_violations: Vec<String>,
     /// Differences between replicas of one shard.
     pub replica_differences: Vec<String>,
     /// Lines of hosts' logs that tell of a panic or a broken assertion.
@@ -113,6 +116,7 @@ impl Facts {
             lingering: read_all.lingering.clone(),
             watchers: used.watchers,
             transactions: used.transactions.clone(),
+            application_violations: used.application_violations.clone(),
             ..Self::default()
         }
     }

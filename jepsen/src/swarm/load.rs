@@ -5,6 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
+use super::applications::{self, Run, adds, copy, locks, ttls};
 use super::plain::{self, Encoding};
 use super::{Part, Parts};
 use crate::record::Recorder;
@@ -20,7 +21,7 @@ const FIRST_KEY_BESIDE_LISTS: u64 = 1_000_000;
 
 /// Whether writes of a key are left out of the history, because their workload checks them itself.
 pub(crate) fn is_unrecorded(key: &str) -> bool {
-    key.contains("/ledger/")
+    key.contains("/ledger/") || key.contains(applications::INFIX)
 }
 
 /// What the workloads must show and did not.
@@ -61,6 +62,10 @@ impl Load<'_> {
             }
             Part::PlainGrpc => plain::work(self, Encoding::Grpc).boxed_local(),
             Part::Json => plain::work(self, Encoding::Json).boxed_local(),
+            Part::Ttls => Run::complete(self, part, ttls::work).boxed_local(),
+            Part::Adds => Run::complete(self, part, adds::work).boxed_local(),
+            Part::Locks => Run::complete(self, part, locks::work).boxed_local(),
+            Part::ConsistentCopy => Run::complete(self, part, copy::work).boxed_local(),
             _ => return None,
         })
     }
@@ -125,7 +130,7 @@ impl Load<'_> {
     }
 
     /// A simulated client's number seeds its session ids, so two parts must not share one. A preset has one workload.
-    fn connect_for(&self, part: Part) -> Connect {
+    pub(super) fn connect_for(&self, part: Part) -> Connect {
         let first = if self.parts.has(Part::Health) {
             (part as u64) << 16
         } else {

@@ -6,6 +6,7 @@
 //! To add a workload, add a [`Part`] and its arm in `Load::clients_of`. One that fits the single-key clients needs only a
 //! [`WorkloadName`](crate::workload::WorkloadName).
 
+mod applications;
 mod contents;
 mod coverage;
 mod disaster;

@@ -58,6 +58,14 @@ pub enum Part {
     Restore,
     /// Outages must raise alarms, and alarms must clear; part of every swarm
     Health,
+    /// Puts with TTLs, read by reverse scans
+    Ttls,
+    /// Atomic adds
+    Adds,
+    /// Locks and fenced writes
+    Locks,
+    /// Transfers, and a copy that follows a consistent watch
+    ConsistentCopy,
 }
 
 /// The first needs the second.
@@ -67,10 +75,15 @@ const NEEDS: [(Part, Part); 3] = [
     (Part::Restore, Part::OfflineBackup),
 ];
 
-/// A draw that has both keeps the first. The previous release does not fence hosts that wake.
-pub(super) const CONFLICTS: [(Part, Part); 2] = [
+/// A draw that has both keeps the first. The previous release does not fence hosts that wake,
+/// and lacks what the last four need.
+pub(super) const CONFLICTS: [(Part, Part); 6] = [
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::ForcedRecovery),
+    (Part::PreviousRelease, Part::Ttls),
+    (Part::PreviousRelease, Part::Adds),
+    (Part::PreviousRelease, Part::Locks),
+    (Part::PreviousRelease, Part::ConsistentCopy),
 ];
 
 /// The parts of one run.

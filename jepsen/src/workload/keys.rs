@@ -13,7 +13,7 @@ use super::name::WorkloadName;
 use super::plan::WorkloadPlan;
 use super::used::{Used, UsedRange};
 use crate::generate::Chance;
-use crate::swarm::KEYSPACE_PREFIX;
+use crate::swarm::{KEYSPACE_PREFIX, is_unrecorded};
 
 const LETTER_MIN: u8 = b'!';
 const LETTERS: u64 = 94;
@@ -200,8 +200,10 @@ fn letter(number: u64) -> char {
     char::from(LETTER_MIN + step)
 }
 
+/// A range among unrecorded keys would mix two workloads.
 fn can_surround(end: &str) -> bool {
     end.bytes().all(|byte| byte.is_ascii_graphic())
+        && !is_unrecorded(end)
         && end.bytes().last().is_some_and(|last| last > LETTER_MIN)
 }
 

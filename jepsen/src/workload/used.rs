@@ -82,6 +82,8 @@ pub struct Used {
     pub watchers: usize,
     /// Of the transaction workloads.
     pub transactions: crate::transactions::Findings,
+    /// What the checkers of TTLs, adds, locks and the consistent copy found.
+    pub application_violations: Vec<String>,
     /// Acknowledged operations of the parts that count their own.
     pub acknowledged: BTreeMap<Part, u64>,
 }
@@ -101,6 +103,7 @@ impl Used {
             unbalanced,
             watchers,
             transactions,
+            application_violations,
             acknowledged,
         } = other;
         for (workload, keys) in keys {
@@ -117,6 +120,7 @@ impl Used {
         self.unbalanced.extend(unbalanced);
         self.transactions.counts.extend(transactions.counts);
         self.transactions.violations.extend(transactions.violations);
+        self.application_violations.extend(application_violations);
         self.acknowledged.extend(acknowledged);
         self.serializable_reads += serializable_reads;
         self.watchers += watchers;

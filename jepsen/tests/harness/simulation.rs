@@ -120,7 +120,11 @@ fn schedules_with_reads_at_holders_hold() {
 /// A script is `invalid` unless all that it requires has happened.
 #[test]
 fn scripted_swarm_schedules_hold() {
-    for name in ["leases-across-splits-and-merges", "backup-after-a-missed-split"] {
+    for name in [
+        "leases-across-splits-and-merges",
+        "backup-after-a-missed-split",
+        "applications",
+    ] {
         let flags = vec![format!(
             "--script={}/schedules/{name}.json",
             env!("CARGO_MANIFEST_DIR")

@@ -1,0 +1,12 @@
+//! The workloads of TTLs, atomic adds, locks and consistent watches.
+//!
+//! Each file has the clients of one part and its checker. Their operations are not in the history. When a part
+//! returns, none of its keys is left to expire, which the comparison of replicas and the drills rely on.
+
+pub(super) mod adds;
+pub(super) mod copy;
+pub(super) mod locks;
+mod run;
+pub(super) mod ttls;
+
+pub(super) use run::{INFIX, Run};

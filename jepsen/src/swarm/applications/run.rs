@@ -1,0 +1,116 @@
+//! What the clients of one part share: connections, key prefixes and findings.
+
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use client::Client;
+use tokio::time::{Instant, sleep};
+
+use crate::generate::Chance;
+use crate::swarm::{Load, Part};
+use crate::workload::Used;
+
+/// Follows the first character of every key.
+pub(in crate::swarm) const INFIX: &str = "/app/";
+/// The first characters of keys, in order, spread over the shards.
+pub(super) const PLACES: [char; 3] = ['#', 'V', 'y'];
+/// A restart of all replicas may add a minute to a TTL.
+pub(super) const SETTLING_MAX: Duration = Duration::from_secs(80);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const VIOLATIONS_MAX: usize = 10;
+
+pub(in crate::swarm) struct Run<'a> {
+    load: &'a Load<'a>,
+    part: Part,
+    chance: RefCell<Chance>,
+    acknowledged: Cell<u64>,
+    violations: RefCell<Vec<String>>,
+}
+
+impl<'a> Run<'a> {
+    /// Runs the clients of a part to their end.
+    pub(in crate::swarm) async fn complete(
+        load: &'a Load<'a>,
+        part: Part,
+        work: impl AsyncFnOnce(&Self),
+    ) -> Used {
+        let run = Self {
+            load,
+            part,
+            chance: Chance::new(Chance::new(load.plan.seed).draw() ^ part as u64).into(),
+            acknowledged: Cell::default(),
+            violations: RefCell::default(),
+        };
+        Box::pin(work(&run)).await;
+        Used {
+            acknowledged: [(part, run.acknowledged.get())].into(),
+            application_violations: run.violations.take(),
+            ..Used::default()
+        }
+    }
+
+    /// `None` if the run stops first.
+    pub(super) async fn connect<const N: usize>(&self) -> Option<[Client; N]> {
+        let (connect, mut clients) = (self.load.connect_for(self.part), Vec::new());
+        while clients.len() < N && self.is_on() {
+            let number = clients.len() as u64;
+            match connect(number).await {
+                Ok(client) => clients.push(self.load.plan.reader(client, number)),
+                Err(_) => sleep(RETRY_PAUSE).await,
+            }
+        }
+        clients.try_into().ok()
+    }
+
+    pub(super) fn is_on(&self) -> bool {
+        !self.load.stop.is_cancelled()
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        Duration::from_nanos(self.load.recorder.now_ns())
+    }
+
+    pub(super) fn below(&self, bound: usize) -> usize {
+        self.chance.borrow_mut().below(bound as u64) as usize
+    }
+
+    pub(super) async fn pause(&self, max_ms: usize) {
+        sleep(Duration::from_millis(1 + self.below(max_ms) as u64)).await;
+    }
+
+    /// `place` wraps around.
+    pub(super) fn key(&self, place: usize, name: impl std::fmt::Display) -> String {
+        format!("{}{INFIX}{}/{name}", PLACES[place % PLACES.len()], self.part)
+    }
+
+    /// Counts an event without which the part proves nothing.
+    pub(super) fn count(&self) {
+        self.acknowledged.set(self.acknowledged.get() + 1);
+    }
+
+    pub(super) fn report(&self, subject: &str, checked: anyhow::Result<()>) {
+        let mut violations = self.violations.borrow_mut();
+        if let Err(error) = checked
+            && violations.len() < VIOLATIONS_MAX
+        {
+            violations.push(format!("{} ms, {subject}: {error:#}", self.now().as_millis()));
+        }
+    }
+
+    /// Retries what must succeed in a healed cluster.
+    pub(super) async fn settle(&self, subject: &str, mut attempt: impl AsyncFnMut() -> anyhow::Result<()>) {
+        let end = Instant::now() + SETTLING_MAX;
+        while let Err(error) = attempt().await {
+            if Instant::now() >= end {
+                return self.report(subject, Err(anyhow!("{SETTLING_MAX:?} after the end, {error:#}")));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// The earliest end of a TTL that was requested at `sent`. Hosts' clocks run up to 5% fast, in whole milliseconds.
+pub(super) fn earliest_end(sent: Duration, ttl: Duration) -> Duration {
+    sent + ttl * 94 / 100
+}
