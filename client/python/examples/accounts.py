@@ -1,10 +1,13 @@
 """Accounts with unique emails, transfers, sessions, a cache and a leader. Start `godwit dev` first."""
 
+import json
 import os
 import secrets
-import uuid
+import time
 
 import godwit
+
+SESSION_TTL_S = 3_600
 
 
 class RefusedError(Exception):
@@ -12,54 +15,48 @@ class RefusedError(Exception):
 
 
 def register(db: godwit.Client, email: str, balance: int) -> str:
-    account = uuid.uuid4().hex
+    """Returns the new account's key."""
+    key = f"accounts/{secrets.token_hex(16)}"
 
     def create(tx: godwit.Transaction) -> None:
-        if tx.get(f"email/{email}") is not None:
+        if tx.get(f"emails/{email}") is not None:
             raise RefusedError("the email is taken")
-        tx.put(f"email/{email}", account)
-        tx.put(f"account/{account}/email", email)
-        tx.put(f"account/{account}/balance", str(balance))
+        tx.put(f"emails/{email}", key)
+        tx.put(key, json.dumps({"email": email, "balance": balance}))
 
     db.transact(create)
-    return account
-
-
-def balance_of(tx: godwit.Transaction, account: str) -> int:
-    balance = tx.get(f"account/{account}/balance")
-    if balance is None:
-        raise RefusedError("no such account")
-    return int(balance)
+    return key
 
 
 def transfer(db: godwit.Client, source: str, target: str, amount: int) -> None:
-    def move(tx: godwit.Transaction) -> None:
-        if not 0 < amount <= balance_of(tx, source):
-            raise RefusedError("the amount must be from 1 to the balance")
-        tx.put(f"account/{source}/balance", str(balance_of(tx, source) - amount))
-        tx.put(f"account/{target}/balance", str(balance_of(tx, target) + amount))
+    def update(tx: godwit.Transaction) -> None:
+        for key, change in (source, -amount), (target, amount):
+            if (value := tx.get(key)) is None:
+                raise RefusedError("no such account")
+            account = json.loads(value)
+            account["balance"] += change
+            if account["balance"] < 0:
+                raise RefusedError("insufficient funds")
+            tx.put(key, json.dumps(account))
 
-    db.transact(move)
-
-
-def log_in(db: godwit.Client, account: str) -> str:
-    """Returns the key of a session that expires after an hour."""
-    session = f"session/{secrets.token_hex()}"
-    db.put(session, account, lease=db.grant(3_600, prefix=session))
-    return session
+    db.transact(update)
 
 
-def audit(db: godwit.Client, accounts: list[str]) -> int:
+def balance_of(pair: godwit.KeyValue | None) -> int:
+    return int(json.loads(pair.value)["balance"]) if pair else 0
+
+
+def audit(db: godwit.Client) -> int:
     """Records the total as the leader. A leader that was replaced cannot overwrite its successor's."""
-    with db.lock("leader/audit", ttl=60) as leader:
+    with db.lock("audit/leader", value="auditor-1") as leader:
+        total = sum(map(balance_of, db.scan("accounts/", snapshot=db.snapshot("accounts/"))))
 
-        def record(tx: godwit.Transaction) -> int:
+        def record(tx: godwit.Transaction) -> None:
             tx.require(leader)
-            total = sum(balance_of(tx, account) for account in accounts)
             tx.put("audit/total", str(total))
-            return total
 
-        return db.transact(record)
+        db.transact(record)
+        return total
 
 
 def main(db: godwit.Client) -> None:
@@ -69,12 +66,19 @@ def main(db: godwit.Client) -> None:
         register(db, f"ann@{domain}", 0)
     except RefusedError as refusal:
         print("refused:", refusal)
-    transfer(db, ann, bob, 30)
-    print("balances:", db.transact(lambda tx: [balance_of(tx, ann), balance_of(tx, bob)]))
-    session = log_in(db, ann)
-    with db.cache("session/") as sessions:
-        print("logged in:", sessions.get(session) is not None)
-    print("total:", audit(db, [ann, bob]))
+
+    with db.cache("accounts/") as cache:
+        transfer(db, ann, bob, 30)
+        while balance_of(cache.get(ann)) == 100:  # The cache lags, but gets the transfer whole.
+            time.sleep(0.01)
+        print("balances:", [balance_of(cache.get(key)) for key in (ann, bob)])
+
+        session = f"sessions/{secrets.token_hex(16)}"
+        db.put(session, ann, ttl=SESSION_TTL_S)
+        if pair := db.get(session):
+            print("session's balance:", balance_of(cache.get(pair.value)))
+
+    print("total:", audit(db))
 
 
 if __name__ == "__main__":

@@ -2,16 +2,18 @@
 
 import inspect
 import tomllib
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from importlib.metadata import version
 from pathlib import Path
 
+import grpc
 import pytest
 
 import godwit
 from godwit import AsyncClient, Client, Credentials
 from godwit.store.v1 import store_pb2 as pb
-from godwit.testing import dev_cluster
+from godwit.testing import DevCluster, dev_cluster
 from support import TIMEOUT_S, Proxy, eventually
 
 
@@ -26,6 +28,66 @@ def test_a_scan_crosses_pages_and_shards(db: Client) -> None:
         db.put(key, bytes(900_000))
     scans = db.scan(), db.scan(limit=5), db.scan(limit=0), db.scan("x"), db.scan(start="c", end="y")
     assert [b"".join(pair.key for pair in scan) for scan in scans] == [b"abcxyz", b"abcxy", b"", b"x", b"cx"]
+    assert b"".join(pair.key for pair in db.scan(limit=5, reverse=True)) == b"zyxcb"
+    assert (db.count(), db.count("x"), db.count(start="c", end="y")) == (6, 1, 2)
+
+
+def test_a_snapshot_serves_reads_and_a_watch(db: Client) -> None:
+    db.put("a", "")
+    before, snapshot = db.get("a"), db.snapshot()
+    db.delete("a")
+    assert list(db.scan(snapshot=snapshot)) == [db.get("a", snapshot=snapshot)] == [before]
+    assert db.count(snapshot=snapshot) == 1
+    with db.watch("a", snapshot=snapshot) as changes:
+        assert next(changes).pair is None
+
+
+def test_ttls_and_counters(db: Client) -> None:
+    assert (db.add("b", 5), db.add("b", -7)) == (5, -2)
+    db.put("a", "", ttl=0.0001)
+    db.add("z", ttl=0.1)
+    eventually(lambda: db.count() == 1)
+    db.put("b", "text")
+    with pytest.raises(godwit.PreconditionError):
+        db.add("b")
+    with pytest.raises(ValueError, match="ttl"):
+        db.put("a", "", ttl=0)
+
+
+def test_each_result_has_its_keys_revision(db: Client) -> None:
+    puts = [pb.Operation(put=pb.PutRequest(key=key)) for key in (b"a", b"z")]
+    for _ in range(2):
+        db.put("a", "")
+        results = db.txn(pb.TxnRequest(success=puts)).results
+        assert [result.put.revision for result in results] == [pair.mod_revision for pair in db.scan()]
+
+
+def test_an_old_host_gets_no_new_field(
+    db: Client, godwit_cluster: DevCluster, proxy: Proxy, pool: ThreadPoolExecutor
+) -> None:
+    # Like release 0.3, it lacks Features and accepts any field.
+    accept: grpc.RpcMethodHandler[bytes, bytes] = grpc.unary_unary_rpc_method_handler(lambda *_: b"")
+    methods = dict.fromkeys(("Get", "Put", "Scan", "Txn"), accept)
+    host = grpc.server(pool, [grpc.method_handlers_generic_handler("godwit.store.v1.Store", methods)])
+    old = f"127.0.0.1:{host.add_insecure_port('127.0.0.1:0')}"
+    host.start()
+    with Client(old, timeout=TIMEOUT_S) as client:
+        client.put("a", "")
+        calls: dict[str, Callable[[], object]] = {
+            "ttl": lambda: client.transact(lambda tx: tx.put("a", "", ttl=1)),
+            "reverse_scan": lambda: list(client.scan(reverse=True)),
+            "count": client.count,
+            "snapshot_token": lambda: client.get("a", snapshot=db.snapshot()),
+        }
+        for feature, call in calls.items():
+            with pytest.raises(godwit.UnsupportedError, match=feature):
+                call()
+    with Client([proxy.endpoint, old, *godwit_cluster.endpoints], timeout=TIMEOUT_S) as client:
+        client.put("a", "", ttl=3_600)
+        proxy.down = True
+        client.put("b", "", ttl=3_600)
+    host.stop(None).wait()
+    assert db.count() == 2
 
 
 def test_a_lease_ends_with_its_keys(db: Client) -> None:
@@ -47,25 +109,33 @@ def test_bad_arguments_are_refused(db: Client, proxy: Proxy) -> None:
     with pytest.raises(godwit.InvalidError, match="key is required") as refused:
         db.put("", "")
     assert not refused.value.maybe_applied
+    with pytest.raises(TypeError, match="NoneType"):
+        db.put("a", None)  # type: ignore[arg-type]
+    with pytest.raises(ValueError, match="limit"):
+        list(db.scan(limit=-1))
     with pytest.raises(ValueError, match="endpoints"):
         Client("")
     with pytest.raises(ValueError, match="timeout"):
         Client(proxy.endpoint, timeout=300)
 
 
-@pytest.mark.parametrize("kind", ["put", "transaction"])
+@pytest.mark.parametrize("kind", ["put", "add", "transaction"])
 def test_a_write_whose_reply_is_lost_is_applied_once(
     db: Client, proxy: Proxy, proxied: Client, pool: ThreadPoolExecutor, kind: str
 ) -> None:
     def append(tx: godwit.Transaction) -> None:
         for key in "az":
-            tx.put(key, (tx.get(key) or b"") + b"x")
+            tx.put(key, (tx.get(key) or b"") + b"1")
         proxy.reply_bytes = 0
 
     def write() -> None:
         if kind == "put":
             proxy.reply_bytes = 0
-            proxied.put("a", "x")
+            proxied.put("a", "1")
+        elif kind == "add":
+            proxied.count()  # Asks for the features.
+            proxy.reply_bytes = 0
+            proxied.add("a")
         else:
             proxied.transact(append)
 
@@ -73,7 +143,7 @@ def test_a_write_whose_reply_is_lost_is_applied_once(
     eventually(lambda: db.get("a"))
     proxy.down = True
     writing.result()
-    assert {(pair.value, pair.version) for pair in db.scan()} == {(b"x", 1)}
+    assert {(pair.value, pair.version) for pair in db.scan()} == {(b"1", 1)}
 
 
 def test_an_unanswered_write_may_have_been_applied(proxy: Proxy) -> None:

@@ -3,10 +3,11 @@
 import asyncio
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import accounts
-from godwit import AsyncClient, AsyncTransaction, Client
+from godwit import AsyncClient, AsyncTransaction, Client, UnavailableError
 from godwit.testing import dev_cluster
 from support import TIMEOUT_S, eventually, kill, merge, split
 
@@ -21,6 +22,8 @@ def test_nothing_is_lost_or_repeated(tmp_path: Path, pool: ThreadPoolExecutor) -
         while not stop.wait(0.05):
             accounts.transfer(db, source, target, 1)
             transfers.append(source)
+            with suppress(UnavailableError):
+                assert sum(map(accounts.balance_of, cache.copy().values())) == 200_000
 
     async def increment(tx: AsyncTransaction) -> int:
         count = int(await tx.get("count") or 0) + 1
@@ -44,12 +47,12 @@ def test_nothing_is_lost_or_repeated(tmp_path: Path, pool: ThreadPoolExecutor) -
 
     with dev_cluster(tmp_path, "--hosts=3") as cluster, Client(cluster.endpoints, timeout=TIMEOUT_S) as db:
         ann, bob = sorted(accounts.register(db, email, 100_000) for email in ("ann", "bob"))
-        with db.watch("count") as changes, db.cache("account/") as cache:
+        with db.watch("count") as changes, db.cache("accounts/") as cache:
             workers = [pool.submit(transfer, ann, bob), pool.submit(transfer, bob, ann)]
             workers += [pool.submit(asyncio.run, count()) for _ in range(2)]
             try:
                 wait_for_progress()
-                split(cluster, f"account/{bob}")
+                split(cluster, bob)
                 split(cluster, "count")
                 wait_for_progress()
                 merge(cluster, "b", "count")
@@ -61,9 +64,9 @@ def test_nothing_is_lost_or_repeated(tmp_path: Path, pool: ThreadPoolExecutor) -
                 worker.result()
 
             gain = transfers.count(bob) - transfers.count(ann)
-            balances = db.transact(lambda tx: [accounts.balance_of(tx, account) for account in (ann, bob)])
+            balances = [accounts.balance_of(db.get(account)) for account in (ann, bob)]
             assert balances == [100_000 + gain, 100_000 - gain]
             assert tokens == sorted(set(tokens))
             watched = [int(pair.value) for _ in counts if (pair := next(changes).pair)]
             assert watched == sorted(counts) == list(range(1, len(counts) + 1))
-            eventually(lambda: cache.copy() == {pair.key: pair for pair in db.scan("account/")})
+            eventually(lambda: cache.copy() == {pair.key: pair for pair in db.scan("accounts/")})

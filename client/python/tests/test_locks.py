@@ -1,12 +1,22 @@
 """Exclusion, renewal and fencing."""
 
+import asyncio
 import subprocess
 import time
 from contextlib import suppress
 
 import pytest
 
-from godwit import Client, InvalidError, LeaseExpiredError, LockLostError, Transaction, UnavailableError
+from godwit import (
+    AsyncClient,
+    Client,
+    InvalidError,
+    Leader,
+    LeaseExpiredError,
+    LockLostError,
+    Transaction,
+    UnavailableError,
+)
 from godwit.testing import DevCluster
 from support import TIMEOUT_S, Proxy, eventually, merge, split
 
@@ -19,8 +29,45 @@ def test_a_lock_excludes_clients_and_the_command(db: Client, godwit_cluster: Dev
             godwit_cluster.run("lock", "--timeout=0", "a", "--", "true")
     assert not lock.held
     db.put("a", "")
-    with pytest.raises(InvalidError, match="not a lock"), db.lock("a"):
+    with pytest.raises(InvalidError, match="without a lease"), db.lock("a"):
         pass
+
+
+def test_an_election_is_observed_through_a_failover(db: Client, proxy: Proxy, proxied: Client) -> None:
+    with proxied.observe("a") as leaders:
+        assert next(leaders) is None
+        with db.lock("a", value="one", ttl=TIMEOUT_S) as lock:
+            assert next(leaders) == db.leader("a") == Leader(lock.token, b"one")
+            proxy.down = True
+            with pytest.raises(TimeoutError):
+                leaders.next(0.5)
+            db.proclaim(lock, "two")
+            assert next(leaders) == Leader(lock.token, b"two")
+        assert next(leaders) is None
+    with pytest.raises(LockLostError):
+        db.proclaim(lock, "three")
+
+
+def test_waiters_outlast_the_timeout_and_leave_when_cancelled(db: Client, godwit_cluster: DevCluster) -> None:
+    async def take(client: AsyncClient) -> int:
+        async with client.lock("a", ttl=TIMEOUT_S) as lock:
+            return lock.token
+
+    async def contend() -> None:
+        async with AsyncClient(godwit_cluster.endpoints, timeout=6) as client:
+            waiters = []
+            async with client.lock("a", ttl=TIMEOUT_S):
+                for queued in range(3):
+                    waiters.append(asyncio.create_task(take(client)))
+                    while await client.count("a\0") == queued:
+                        await asyncio.sleep(0.05)
+                await asyncio.sleep(7)
+                waiters[0].cancel()
+                await asyncio.wait(waiters[:1])
+                assert await client.count("a\0") == 2
+            assert await waiters[1] < await waiters[2]
+
+    asyncio.run(contend())
 
 
 def test_an_interrupt_releases_the_lock(db: Client) -> None:

@@ -47,7 +47,52 @@ def test_conflicts_end_at_the_timeout(db: Client, godwit_cluster: DevCluster) ->
     assert db.get("b") is None
 
 
+def test_scans_and_adds_see_own_writes(db: Client) -> None:
+    def write(tx: Transaction) -> dict[bytes, bytes]:
+        tx.delete("a")
+        tx.add("b", 3)
+        tx.add("b", -1)
+        tx.delete("y")
+        tx.add("y")
+        tx.put("z", "5", ttl=3_600)
+        tx.add("z")
+        assert list(tx.scan(limit=2).items()) == [(b"b", b"3"), (b"c", b"1")]
+        assert list(tx.scan(limit=2, reverse=True).items()) == [(b"z", b"6"), (b"y", b"1")]
+        assert tx.scan("a") == tx.scan("b", start="c") == tx.scan(limit=0) == {}
+        return tx.scan()
+
+    for key in "abcy":
+        db.add(key)
+    assert db.transact(write) == {pair.key: pair.value for pair in db.scan()}
+    assert [pair.key for pair in db.scan() if pair.expires_at] == [b"z"]
+
+
+@pytest.mark.parametrize(
+    ("limit", "reverse", "changed", "runs"),
+    [(None, False, "z", 2), (1, False, "c", 2), (1, False, "d", 1), (1, True, "x", 2), (1, True, "w", 1)],
+)
+def test_a_scan_conflicts_up_to_its_limit(
+    db: Client, limit: int | None, reverse: bool, changed: str, runs: int
+) -> None:
+    def write(tx: Transaction) -> None:
+        scans.append(tx.scan(start="b", limit=limit, reverse=reverse))
+        if len(scans) == 1:
+            db.add(changed)
+        tx.add("a")
+
+    scans: list[object] = []
+    db.add("c")
+    db.add("x")
+    db.transact(write)
+    assert len(scans) == runs
+
+
+def test_reads_after_the_commit_are_refused(db: Client) -> None:
+    with pytest.raises(TypeError, match="generator"):
+        db.transact(lambda tx: (tx.get(key) for key in "az"))
+
+
 def test_the_example(db: Client, capsys: pytest.CaptureFixture[str]) -> None:
     accounts.main(db)
-    expected = "refused: the email is taken\nbalances: [70, 80]\nlogged in: True\ntotal: 150\n"
+    expected = "refused: the email is taken\nbalances: [70, 80]\nsession's balance: 70\ntotal: 150\n"
     assert capsys.readouterr().out == expected

@@ -1,5 +1,6 @@
 """Watches and caches, over connections that fail."""
 
+import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
@@ -9,15 +10,13 @@ from godwit import (
     Cache,
     Client,
     ClosedError,
-    Event,
-    KeyValue,
     OutOfRangeError,
     Transaction,
     UnavailableError,
 )
-from godwit._cache import _apply
+from godwit._position import Position
 from godwit.testing import DevCluster
-from support import TIMEOUT_S, Proxy, eventually
+from support import TIMEOUT_S, Proxy, eventually, split
 
 
 def put_together(db: Client, keys: str, value: bytes) -> None:
@@ -39,7 +38,7 @@ def test_timeouts_and_tokens_lose_no_event(db: Client) -> None:
     assert list(changes) == []
     db.put("c", "")
     with db.watch(resume_token=within) as resumed:
-        assert [next(resumed).key for _ in range(3)] == [b"a", b"b", b"c"]
+        assert [next(resumed).key for _ in range(2)] == [b"b", b"c"]
     with db.watch(resume_token=changes.resume_token) as resumed:
         assert next(resumed).key == b"c"
 
@@ -97,12 +96,39 @@ def test_a_cache_reports_an_outage_and_recovers(db: Client, proxy: Proxy) -> Non
         eventually(lambda: caches[0].get("a"))
 
 
-def test_a_cache_ignores_events_from_before_its_scan() -> None:
-    scanned = KeyValue(b"a", b"new", 7, 7, 1, 0)
-    pairs = {b"a": scanned}
-    _apply(pairs, Event(b"a", 5, KeyValue(b"a", b"old", 5, 5, 1, 0)))
-    _apply(pairs, Event(b"a", 6, None))
-    assert pairs == {b"a": scanned}
+def test_events_without_tokens_are_not_repeated_after_a_split(
+    db: Client, godwit_cluster: DevCluster, proxy: Proxy, proxied: Client
+) -> None:
+    prefix = "p" * 2_000  # Makes the token too large to accompany a few events.
+    with proxied.watch(prefix=prefix) as changes:
+        for key in "az":
+            assert db.put(prefix + key, "") == next(changes).revision
+        saved, proxy.down = changes.resume_token, True
+        split(godwit_cluster, prefix + "m")
+        with db.watch(prefix=prefix, resume_token=saved) as resumed:
+            for key in "za":
+                assert db.put(prefix + key, "") == next(changes).revision == next(resumed).revision
+
+
+def test_any_replay_returns_each_event_once() -> None:
+    for seed in range(200):
+        rng, position = random.Random(seed), Position()
+        position.record_token(bytes(3))
+        sent = bytearray(3)  # The revision of each of three keys, which is also the token.
+        highest = [0, 0, 0]
+        for step in rng.choices(["event", "token", "resume", "restart"], [8, 1, 1, 1], k=200):
+            if step == "event":
+                key = rng.randrange(3)
+                sent[key] += 1
+                assert position.record_event(bytes([key]), sent[key]) == (sent[key] > highest[key]), seed
+                highest[key] = max(highest[key], sent[key])
+            elif step == "token":
+                position.record_token(bytes(sent))
+            else:
+                position = position if step == "resume" else Position.from_bytes(position.to_bytes())
+                position.rewind()
+                sent = bytearray(position.token)
+            assert position.is_replaying == (list(sent) != highest), seed
 
 
 def test_closing_the_client_wakes_a_reader(db: Client, pool: ThreadPoolExecutor) -> None:

@@ -9,15 +9,16 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
-from typing import Self, TypeVar
+from typing import Generic, Self, TypeVar
 
 from ._cache import Cache
 from ._client import AsyncClient
 from ._credentials import Credentials
 from ._lock import DEFAULT_TTL_S, Lock
+from ._stream import AsyncStream
 from ._transaction import AsyncTransaction
 from ._transport import DEFAULT_TIMEOUT_S, Backoff
-from ._types import Event, KeyValue, Lease
+from ._types import Event, KeyValue, Leader, Lease, scan_request
 from ._watch import AsyncWatch
 from .store.v1 import store_pb2 as pb
 
@@ -34,37 +35,55 @@ class Transaction:
     def __init__(self, tx: AsyncTransaction) -> None:
         self._tx = tx
         self.put = tx.put
+        self.add = tx.add
         self.delete = tx.delete
 
     def get(self, key: str | bytes) -> bytes | None:
         return _run(self._tx.get(key))
 
+    def scan(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> dict[bytes, bytes]:
+        return _run(self._tx.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
+
     def require(self, lock: Lock) -> None:
         _run(self._tx.require(lock))
 
 
-class Watch:
-    """The blocking form of `AsyncWatch`."""
+class Stream(Generic[T]):
+    """The blocking form of `AsyncStream`."""
 
-    def __init__(self, watch: AsyncWatch) -> None:
-        self._watch = watch
-
-    @property
-    def resume_token(self) -> bytes:
-        return self._watch.resume_token
+    def __init__(self, stream: AsyncStream[T]) -> None:
+        self._stream = stream
 
     def __iter__(self) -> Self:
         return self
 
-    def __next__(self) -> Event:
+    def __next__(self) -> T:
         return self.next()
 
-    def next(self, timeout: float | None = None) -> Event:
-        """Waits for an event. After a `TimeoutError`, the watch can be read again."""
+    def next(self, timeout: float | None = None) -> T:
+        """Waits for an item. After a `TimeoutError`, the stream can be read again."""
         try:
-            return _run(anext(self._watch), timeout)
+            return _run(anext(self._stream), timeout)
         except StopAsyncIteration:
             raise StopIteration from None
+
+
+class Watch(Stream[Event]):
+    """The blocking form of `AsyncWatch`."""
+
+    _stream: AsyncWatch
+
+    @property
+    def resume_token(self) -> bytes:
+        return self._stream.resume_token
 
 
 class Client:
@@ -88,11 +107,16 @@ class Client:
     def close(self) -> None:
         _run(self._client.close())
 
-    def get(self, key: str | bytes) -> KeyValue | None:
-        return _run(self._client.get(key))
+    def get(self, key: str | bytes, *, snapshot: bytes | None = None) -> KeyValue | None:
+        return _run(self._client.get(key, snapshot=snapshot))
 
-    def put(self, key: str | bytes, value: str | bytes, *, lease: Lease | None = None) -> int:
-        return _run(self._client.put(key, value, lease=lease))
+    def put(
+        self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
+    ) -> int:
+        return _run(self._client.put(key, value, ttl=ttl, lease=lease))
+
+    def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
+        return _run(self._client.add(key, delta, ttl=ttl))
 
     def delete(self, key: str | bytes) -> bool:
         return _run(self._client.delete(key))
@@ -104,14 +128,31 @@ class Client:
         start: str | bytes = b"",
         end: str | bytes = b"",
         limit: int | None = None,
+        reverse: bool = False,
+        snapshot: bytes | None = None,
     ) -> Iterator[KeyValue]:
-        pages = self._client._pages(prefix, start, end, limit)
+        pages = self._client._pages(
+            scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot), limit
+        )
         while (page := _run(anext(pages, None))) is not None:
             yield from page
 
+    def count(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        snapshot: bytes | None = None,
+    ) -> int:
+        return _run(self._client.count(prefix, start=start, end=end, snapshot=snapshot))
+
+    def snapshot(
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+    ) -> bytes:
+        return _run(self._client.snapshot(prefix, start=start, end=end))
+
     def transact(self, function: Callable[[Transaction], T]) -> T:
-        if inspect.iscoroutinefunction(function):
-            raise TypeError("an async transaction function needs an AsyncClient")
         backoff = Backoff(self._client._transport.timeout)
         while True:
             tx = AsyncTransaction(self._client)
@@ -121,6 +162,11 @@ class Client:
                 if _run(tx._abort(backoff)):
                     raise
             else:
+                if inspect.iscoroutine(result) or inspect.isgenerator(result):
+                    result.close()
+                    raise TypeError(
+                        "the function returned a coroutine or generator, which would run after the commit"
+                    )
                 if _run(tx._commit(backoff)):
                     return result
 
@@ -138,18 +184,41 @@ class Client:
 
     @contextmanager
     def watch(
-        self, key: str | bytes = b"", *, prefix: str | bytes = b"", resume_token: bytes | None = None
+        self,
+        key: str | bytes = b"",
+        *,
+        prefix: str | bytes = b"",
+        snapshot: bytes | None = None,
+        resume_token: bytes | None = None,
     ) -> Iterator[Watch]:
-        with _enter(self._client.watch(key, prefix=prefix, resume_token=resume_token)) as watch:
+        with _enter(
+            self._client.watch(key, prefix=prefix, snapshot=snapshot, resume_token=resume_token)
+        ) as watch:
             yield Watch(watch)
 
     def cache(self, prefix: str | bytes) -> AbstractContextManager[Cache]:
         return _enter(self._client.cache(prefix))
 
     def lock(
-        self, key: str | bytes, *, ttl: float = DEFAULT_TTL_S, wait: float | None = None
+        self,
+        key: str | bytes,
+        *,
+        value: str | bytes = b"",
+        ttl: float = DEFAULT_TTL_S,
+        wait: float | None = None,
     ) -> AbstractContextManager[Lock]:
-        return _enter(self._client.lock(key, ttl=ttl, wait=wait))
+        return _enter(self._client.lock(key, value=value, ttl=ttl, wait=wait))
+
+    def proclaim(self, lock: Lock, value: str | bytes) -> None:
+        _run(self._client.proclaim(lock, value))
+
+    def leader(self, key: str | bytes) -> Leader | None:
+        return _run(self._client.leader(key))
+
+    @contextmanager
+    def observe(self, key: str | bytes) -> Iterator[Stream[Leader | None]]:
+        with _enter(self._client.observe(key)) as leaders:
+            yield Stream(leaders)
 
 
 @functools.cache

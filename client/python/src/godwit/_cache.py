@@ -1,15 +1,17 @@
-"""A copy of a prefix in memory: watch, then scan, and keep each key's version with the higher revision."""
+"""A copy of a prefix in memory: a snapshot, then its changes from one consistent point to the next."""
 
 from __future__ import annotations
 
 import asyncio
 import copy
+import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from ._errors import ClosedError, GodwitError, OutOfRangeError, UnavailableError
 from ._types import Event, KeyValue, encode
+from ._watch import ConsistentWatch
 
 if TYPE_CHECKING:
     from ._client import AsyncClient
@@ -18,21 +20,24 @@ RELOAD_DELAY_S = 1
 
 
 class Cache:
-    """Eventually consistent. If its watch fails, reads raise an error until the prefix is loaded again."""
+    """Lags, but never holds part of a transaction. If its watch fails, reads raise until it has reloaded."""
 
     def __init__(self, prefix: bytes) -> None:
         self._prefix = prefix
         self._state: dict[bytes, KeyValue] | GodwitError = {}
+        self._updating = threading.Lock()
 
     def get(self, key: str | bytes) -> KeyValue | None:
         """Reads from memory. `key` includes the prefix."""
         if not encode(key).startswith(self._prefix):
             raise ValueError(f"{key!r} is outside the cached prefix {self._prefix!r}")
-        return self._pairs().get(encode(key))
+        with self._updating:
+            return self._pairs().get(encode(key))
 
     def copy(self) -> dict[bytes, KeyValue]:
-        """All pairs, by key."""
-        return self._pairs().copy()
+        """All pairs of one instant, by key."""
+        with self._updating:
+            return self._pairs().copy()
 
     def _pairs(self) -> dict[bytes, KeyValue]:
         if isinstance(state := self._state, GodwitError):
@@ -42,11 +47,14 @@ class Cache:
     async def _follow(self, client: AsyncClient, attempted: asyncio.Event) -> None:
         while True:
             try:
-                async with client.watch(prefix=self._prefix) as changes:
-                    self._state = pairs = {pair.key: pair async for pair in client.scan(self._prefix)}
+                snapshot = await client.snapshot(self._prefix)
+                pairs = {pair.key: pair async for pair in client.scan(self._prefix, snapshot=snapshot)}
+                async with ConsistentWatch(client._transport, self._prefix, snapshot) as points:
+                    self._state = pairs
                     attempted.set()
-                    async for event in changes:
-                        _apply(pairs, event)
+                    async for events in points:
+                        with self._updating:
+                            _apply(pairs, events)
             except OutOfRangeError:
                 self._state = UnavailableError("the cache missed changes, and is loading again")
             except GodwitError as error:
@@ -71,10 +79,9 @@ async def mirror(client: AsyncClient, prefix: bytes) -> AsyncIterator[Cache]:
         await asyncio.wait([following])
 
 
-def _apply(pairs: dict[bytes, KeyValue], event: Event) -> None:
-    if (known := pairs.get(event.key)) and known.mod_revision >= event.revision:
-        return
-    if event.pair:
-        pairs[event.key] = event.pair
-    else:
-        pairs.pop(event.key, None)
+def _apply(pairs: dict[bytes, KeyValue], events: list[Event]) -> None:
+    for event in events:
+        if event.pair:
+            pairs[event.key] = event.pair
+        else:
+            pairs.pop(event.key, None)

@@ -8,10 +8,22 @@ from typing import Self, TypeVar
 
 from ._cache import Cache, mirror
 from ._credentials import Credentials
-from ._lock import DEFAULT_TTL_S, Lock, hold
+from ._lock import DEFAULT_TTL_S, Lock, Observer, hold
+from ._position import Position
+from ._stream import AsyncStream
 from ._transaction import AsyncTransaction
 from ._transport import DEFAULT_TIMEOUT_S, Backoff, Transport
-from ._types import KeyValue, Lease, decode_pair, encode, put_request
+from ._types import (
+    KeyValue,
+    Leader,
+    Lease,
+    decode_leader,
+    decode_pair,
+    encode,
+    put_request,
+    scan_request,
+    ttl_ms,
+)
 from ._watch import AsyncWatch
 from .store.v1 import store_pb2 as pb
 
@@ -45,14 +57,23 @@ class AsyncClient:
         """Disconnects. Calls in progress raise `ClosedError`."""
         self._transport.close()
 
-    async def get(self, key: str | bytes) -> KeyValue | None:
-        """Reads a key, linearizably."""
-        found = await self._transport.call(lambda stub: stub.Get, pb.GetRequest(key=encode(key)))
+    async def get(self, key: str | bytes, *, snapshot: bytes | None = None) -> KeyValue | None:
+        """Reads a key, linearizably or in a snapshot."""
+        request = pb.GetRequest(key=encode(key), snapshot=snapshot or b"")
+        found = await self._transport.call(lambda stub: stub.Get, request)
         return decode_pair(found.pair) if found.HasField("pair") else None
 
-    async def put(self, key: str | bytes, value: str | bytes, *, lease: Lease | None = None) -> int:
-        """Sets a key, and returns its revision."""
-        return (await self._transport.call(lambda stub: stub.Put, put_request(key, value, lease))).revision
+    async def put(
+        self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
+    ) -> int:
+        """Sets a key, and returns its revision. The key is deleted after `ttl`, or with `lease`."""
+        request = put_request(key, value, ttl, lease)
+        return (await self._transport.call(lambda stub: stub.Put, request)).revision
+
+    async def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
+        """Adds to a 64-bit decimal number, and returns the sum. `ttl` applies only to a new key."""
+        request = pb.AddRequest(key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl))
+        return (await self._transport.call(lambda stub: stub.Add, request)).value
 
     async def delete(self, key: str | bytes) -> bool:
         """Removes a key, and returns whether it existed."""
@@ -66,11 +87,36 @@ class AsyncClient:
         start: str | bytes = b"",
         end: str | bytes = b"",
         limit: int | None = None,
+        reverse: bool = False,
+        snapshot: bytes | None = None,
     ) -> AsyncIterator[KeyValue]:
-        """The pairs that begin with `prefix` and lie in [start, end), in key order. Not a snapshot."""
-        async for page in self._pages(prefix, start, end, limit):
+        """The pairs that begin with `prefix` and lie in [start, end), in key order."""
+        async for page in self._pages(
+            scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot), limit
+        ):
             for pair in page:
                 yield pair
+
+    async def count(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        snapshot: bytes | None = None,
+    ) -> int:
+        """The number of pairs that `scan` would return."""
+        request = scan_request(prefix, start, end, snapshot=snapshot)
+        request.count_only = True
+        return (await self._transport.call(lambda stub: stub.Scan, request)).count
+
+    async def snapshot(
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+    ) -> bytes:
+        """A token for these keys at one instant, for `get`, `scan`, `count` and `watch` of any client."""
+        request = scan_request(prefix, start, end)
+        request.return_snapshot, request.keys_only, request.limit = True, True, 1
+        return (await self._transport.call(lambda stub: stub.Scan, request)).snapshot
 
     async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
         """Runs `function` as a serializable transaction, and again after a conflict. An exception aborts."""
@@ -92,7 +138,7 @@ class AsyncClient:
 
     async def grant(self, ttl: float, *, prefix: str | bytes) -> Lease:
         """Creates a lease for keys with `prefix`. Each call on it writes to all shards of the prefix."""
-        request = pb.LeaseGrantRequest(ttl_ms=math.ceil(ttl * 1_000), prefix=encode(prefix))
+        request = pb.LeaseGrantRequest(ttl_ms=ttl_ms(ttl), prefix=encode(prefix))
         lease = await self._transport.call(lambda stub: stub.LeaseGrant, request)
         return Lease(lease.id, lease.prefix)
 
@@ -107,37 +153,66 @@ class AsyncClient:
         await self._transport.call(lambda stub: stub.LeaseRevoke, pb.Lease(id=lease.id, prefix=lease.prefix))
 
     def watch(
-        self, key: str | bytes = b"", *, prefix: str | bytes = b"", resume_token: bytes | None = None
+        self,
+        key: str | bytes = b"",
+        *,
+        prefix: str | bytes = b"",
+        snapshot: bytes | None = None,
+        resume_token: bytes | None = None,
     ) -> AbstractAsyncContextManager[AsyncWatch]:
-        """The changes of a key or prefix, from when the block is entered or from `resume_token`."""
+        """The changes of a key or prefix, from when the block is entered, `snapshot` or `resume_token`."""
         request = pb.WatchRequest(key=encode(key), prefix=encode(prefix))
-        if resume_token is not None:
-            request.resume_token = resume_token
-        return AsyncWatch(self._transport, request)
+        if snapshot is not None:
+            request.snapshot = snapshot
+        position = Position() if resume_token is None else Position.from_bytes(resume_token)
+        return AsyncWatch(self._transport, request, position)
 
     def cache(self, prefix: str | bytes) -> AbstractAsyncContextManager[Cache]:
         """Loads a prefix into memory, and follows its changes during the block."""
         return mirror(self, encode(prefix))
 
     def lock(
-        self, key: str | bytes, *, ttl: float = DEFAULT_TTL_S, wait: float | None = None
+        self,
+        key: str | bytes,
+        *,
+        value: str | bytes = b"",
+        ttl: float = DEFAULT_TTL_S,
+        wait: float | None = None,
     ) -> AbstractAsyncContextManager[Lock]:
-        """Holds and renews a lock during the block.
+        """Holds and renews a lock during the block. The holder is the leader, and publishes `value`.
 
         Raises `TimeoutError` if it is still taken after `wait`, and `LockLostError` at the end of the block
         unless it is still `held`.
         """
-        return hold(self, encode(key), ttl, wait)
+        return hold(self._transport, encode(key), encode(value), ttl, wait)
 
-    async def _pages(
-        self, prefix: str | bytes, start: str | bytes, end: str | bytes, limit: int | None
-    ) -> AsyncIterator[list[KeyValue]]:
-        request = pb.ScanRequest(prefix=encode(prefix), start=encode(start), end=encode(end))
+    async def proclaim(self, lock: Lock, value: str | bytes) -> None:
+        """Changes the leader's value, or raises `LockLostError`."""
+        request = pb.ProclaimRequest(name=lock.key, token=lock.token, value=encode(value))
+        await self._transport.call(lambda stub: stub.Proclaim, request)
+
+    async def leader(self, key: str | bytes) -> Leader | None:
+        """Reads the holder of a lock, linearizably."""
+        request = pb.LeaderRequest(name=encode(key))
+        return decode_leader(await self._transport.call(lambda stub: stub.Leader, request))
+
+    def observe(self, key: str | bytes) -> AbstractAsyncContextManager[AsyncStream[Leader | None]]:
+        """The holder of a lock, then its changes. After a reconnection it skips to the current holder."""
+        return Observer(self._transport, pb.LeaderRequest(name=encode(key)))
+
+    async def _pages(self, request: pb.ScanRequest, limit: int | None) -> AsyncIterator[list[KeyValue]]:
+        """Advances `request`, and leaves the token of the snapshot in it."""
+        if limit is not None and limit < 0:
+            raise ValueError(f"limit must be at least 0, not {limit}")
         wanted = math.inf if limit is None else limit
         while wanted > 0:
             request.limit = int(min(wanted, PAGE_PAIRS_MAX))
             page = await self._transport.call(lambda stub: stub.Scan, request)
+            request.snapshot, wanted = page.snapshot, wanted - len(page.pairs)
             yield [decode_pair(pair) for pair in page.pairs]
             if not page.next:
                 return
-            request.start, wanted = page.next, wanted - len(page.pairs)
+            if request.reverse:
+                request.end = page.next
+            else:
+                request.start = page.next

@@ -24,12 +24,20 @@ class InvalidError(GodwitError):
     """A request is malformed or exceeds a limit."""
 
 
+class PreconditionError(GodwitError):
+    """The stored state does not allow the call, as when adding to a value that is not a number."""
+
+
+class UnsupportedError(GodwitError):
+    """The call needs a newer release on all hosts."""
+
+
 class AccessError(GodwitError):
     """The login failed, or the user lacks a grant."""
 
 
 class OutOfRangeError(GodwitError):
-    """The changes that a watch needs are compacted, or a request is too large to be received."""
+    """A snapshot or the changes for a watch are compacted, a sum overflows, or a request exceeds 4 MiB."""
 
 
 class LeaseExpiredError(GodwitError):
@@ -53,6 +61,8 @@ _BY_CODE: dict[StatusCode, type[GodwitError]] = {
     StatusCode.INTERNAL: UnavailableError,
     StatusCode.ABORTED: ConflictError,
     StatusCode.INVALID_ARGUMENT: InvalidError,
+    StatusCode.FAILED_PRECONDITION: PreconditionError,
+    StatusCode.UNIMPLEMENTED: UnsupportedError,
     StatusCode.UNAUTHENTICATED: AccessError,
     StatusCode.PERMISSION_DENIED: AccessError,
     StatusCode.OUT_OF_RANGE: OutOfRangeError,
@@ -61,6 +71,8 @@ _BY_CODE: dict[StatusCode, type[GodwitError]] = {
 
 
 def from_status(status: RpcError) -> GodwitError:
-    error = _BY_CODE.get(status.code(), GodwitError)(status.details())
+    error = _BY_CODE.get(status.code(), GodwitError)(
+        status.details() or f"the host answered {status.code().name}"
+    )
     error.code = status.code()
     return error

@@ -1,25 +1,20 @@
-"""Locks, in the protocol of `godwit lock`: one key on a lease, for which waiters race.
-
-The fencing token is the key's creation revision. A key's revisions only rise: both sides of a split continue
-from the parent's revision, and a merged shard from the greater of the two.
-"""
-
-from __future__ import annotations
+"""Locks and elections. The hosts keep the queue, and the client renews what it holds."""
 
 import asyncio
 import math
-import os
 import time
-from collections.abc import AsyncIterator
+import uuid
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, suppress
-from typing import TYPE_CHECKING
 
-from ._errors import GodwitError, InvalidError, LeaseExpiredError, LockLostError, OutOfRangeError
-from ._types import Lease, put_request
+from grpc import StatusCode
+
+from ._errors import GodwitError, LockLostError, UnavailableError
+from ._stream import AsyncStream
+from ._transport import TIMEOUT_MAX_S, Transport
+from ._types import Leader, decode_leader, ttl_ms
 from .store.v1 import store_pb2 as pb
-
-if TYPE_CHECKING:
-    from ._client import AsyncClient
+from .store.v1.store_pb2_grpc import StoreStub
 
 DEFAULT_TTL_S = 15.0
 
@@ -27,10 +22,9 @@ DEFAULT_TTL_S = 15.0
 class Lock:
     """An acquired lock. `token` is greater than that of every earlier holder of `key`."""
 
-    def __init__(self, key: bytes, token: int, lease: Lease) -> None:
+    def __init__(self, key: bytes, token: int) -> None:
         self.key = key
         self.token = token
-        self._lease = lease
         self._held_until = -math.inf
 
     @property
@@ -38,77 +32,83 @@ class Lock:
         """Whether the last confirmed renewal is still valid. A pause can outdate the answer at once."""
         return time.monotonic() < self._held_until
 
-    async def _renew(self, client: AsyncClient, ttl: float) -> None:
+    async def _renew(self, transport: Transport, ttl: float) -> None:
         sent = time.monotonic()
-        lease = pb.Lease(id=self._lease.id, prefix=self._lease.prefix)
         # The client's own timeout could spend the whole TTL on one silent host.
-        call = client._transport.call
-        await call(lambda stub: stub.LeaseKeepAlive, lease, ttl)
-        found = await call(lambda stub: stub.Get, pb.GetRequest(key=self.key), ttl)
-        if found.pair.lease != lease.id:
-            raise LockLostError(f"the lock {self.key!r} was removed")
+        await transport.call(
+            lambda stub: stub.LockKeepAlive, pb.HeldLock(name=self.key, token=self.token), ttl
+        )
         self._held_until = sent + ttl
 
-    async def _keep(self, client: AsyncClient, ttl: float) -> None:
+    async def _keep(self, transport: Transport, ttl: float) -> None:
         while True:
             await asyncio.sleep(max(self._held_until - time.monotonic() - ttl * 2 / 3, ttl / 10))
             try:
-                await self._renew(client, ttl)
-            except (LeaseExpiredError, LockLostError):
+                await self._renew(transport, ttl)
+            except LockLostError:
                 self._held_until = -math.inf
                 return
             except GodwitError:
                 continue  # `held` runs out unless a later renewal succeeds.
 
+    async def _release(self, transport: Transport) -> None:
+        self._held_until = -math.inf
+        with suppress(GodwitError):  # The lock then expires by itself.
+            await transport.call(lambda stub: stub.Unlock, pb.HeldLock(name=self.key, token=self.token))
+
+
+class Observer(AsyncStream[Leader | None]):
+    _request: pb.LeaderRequest
+    _last: pb.LeaderResponse | None = None
+
+    def _start(self, stub: StoreStub) -> Iterator[pb.LeaderResponse]:
+        return stub.Observe(self._request, metadata=self._transport.metadata)
+
+    def _decode(self, response: pb.LeaderResponse) -> Iterator[Leader | None]:
+        if response != self._last:  # Each call begins with the current leader.
+            self._last = response
+            yield decode_leader(response)
+
 
 @asynccontextmanager
-async def hold(client: AsyncClient, key: bytes, ttl: float, wait: float | None) -> AsyncIterator[Lock]:
-    deadline = None if wait is None else asyncio.get_running_loop().time() + wait
-    lock = None
-    while lock is None:
-        await _wait_until_free(client, key, deadline)
-        lock = await _try_acquire(client, key, ttl)
-    renewals = asyncio.create_task(lock._keep(client, ttl))
+async def hold(
+    transport: Transport, key: bytes, value: bytes, ttl: float, wait: float | None
+) -> AsyncIterator[Lock]:
+    request = pb.LockRequest(name=key, value=value, ttl_ms=ttl_ms(ttl), request_id=str(uuid.uuid4()))
     try:
+        lock = await _acquire(transport, request, math.inf if wait is None else wait)
+    except asyncio.CancelledError:
+        # Leaves the queue, or releases a lock that was granted meanwhile.
+        with suppress(GodwitError, TimeoutError):
+            await (await _acquire(transport, request, 0))._release(transport)
+        raise
+    renewals = asyncio.create_task(lock._keep(transport, ttl))
+    try:
+        # The time of the host's last renewal is unknown.
+        await lock._renew(transport, ttl)
         yield lock
         if not lock.held:
             raise LockLostError(f"the lock {key!r} was removed, or not renewed in time")
     finally:
         renewals.cancel()
-        lock._held_until = -math.inf
-        await _release(client, lock._lease)
+        await lock._release(transport)
 
 
-async def _wait_until_free(client: AsyncClient, key: bytes, deadline: float | None) -> None:
-    while holder := await client.get(key):
-        if not holder.lease:
-            raise InvalidError(f"{key!r} is not a lock: it exists without a lease")
-        with suppress(OutOfRangeError):
-            async with asyncio.timeout_at(deadline), client.watch(key) as changes:
-                if await client.get(key) == holder:
-                    await anext(changes)
+async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -> Lock:
+    deadline = time.monotonic() + wait
 
+    async def attempt(stub: StoreStub, timeout: float) -> pb.LockResponse | None:
+        request.wait_ms = math.ceil(1_000 * min(max(deadline - time.monotonic(), 0), TIMEOUT_MAX_S))
+        try:
+            return await transport.send(stub.Lock, request, timeout)
+        except UnavailableError as error:
+            if error.code == StatusCode.DEADLINE_EXCEEDED and request.wait_ms:
+                return None
+            raise
 
-async def _try_acquire(client: AsyncClient, key: bytes, ttl: float) -> Lock | None:
-    lease = await client.grant(ttl, prefix=key)
-    create = pb.Operation(put=put_request(key, f"process {os.getpid()}", lease))
-    try:
-        # With one key, the transaction's revision is that key's.
-        created = await client.txn(
-            pb.TxnRequest(compare=[pb.Compare(key=key, exists=False)], success=[create])
-        )
-        if created.succeeded:
-            lock = Lock(key, created.revision, lease)
-            # A slow write may have used up the lease.
-            await lock._renew(client, ttl)
-            return lock
-    except BaseException:
-        await _release(client, lease)
-        raise
-    await _release(client, lease)
-    return None
-
-
-async def _release(client: AsyncClient, lease: Lease) -> None:
-    with suppress(GodwitError):  # The lease then expires by itself.
-        await client.revoke(lease)
+    while (response := await transport.retry(attempt, request)) is None:
+        # Waiting and a silent host both end at the deadline. Only the latter makes this call fail over.
+        await transport.call(lambda stub: stub.Leader, pb.LeaderRequest(name=request.name))
+    if not response.acquired:
+        raise TimeoutError(f"the lock {request.name!r} is still taken after {wait} s")
+    return Lock(request.name, response.token)

@@ -1,13 +1,14 @@
-"""Optimistic transactions: the commit is one Txn, which compares the revision of each key that was read."""
+"""Optimistic transactions: the commit is one Txn, which compares each key and range that was read."""
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
-from ._errors import ConflictError, LockLostError
+from ._errors import ConflictError, LockLostError, OutOfRangeError, PreconditionError
 from ._lock import Lock
 from ._transport import Backoff
-from ._types import KeyValue, Lease, encode, put_request
+from ._types import KeyValue, Lease, encode, put_request, scan_request, ttl_ms
 from .store.v1 import store_pb2 as pb
 
 if TYPE_CHECKING:
@@ -20,18 +21,68 @@ class AsyncTransaction:
     def __init__(self, client: AsyncClient) -> None:
         self._client = client
         self._reads: dict[bytes, KeyValue | None] = {}
+        self._ranges: list[pb.Unchanged] = []
         self._writes: dict[bytes, pb.Operation] = {}
 
     async def get(self, key: str | bytes) -> bytes | None:
         """The key's value, with this transaction's writes applied."""
-        if write := self._writes.get(encode(key)):
+        write = self._writes.get(encode(key))
+        if write and not write.HasField("add"):
             return write.put.value if write.HasField("put") else None
         pair = await self._read(encode(key))
+        if write:
+            return _sum(pair.value if pair else b"0", write.add.delta)
         return pair.value if pair else None
 
-    def put(self, key: str | bytes, value: str | bytes, *, lease: Lease | None = None) -> None:
+    async def scan(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> dict[bytes, bytes]:
+        """Values in key order, with this transaction's writes applied. Inserts by others conflict too."""
+        request = scan_request(prefix, start, end, reverse=reverse)
+        request.return_snapshot = True
+        keys = pb.Unchanged(prefix=request.prefix, start=request.start, end=request.end)
+        if limit == 0 or not _contains(keys, max(keys.prefix, keys.start)):
+            return {}
+        written = [key for key in self._writes if _contains(keys, key)]
+        pages = self._client._pages(request, limit + len(written) if limit and limit > 0 else limit)
+        values: dict[bytes, bytes | None] = {pair.key: pair.value async for page in pages for pair in page}
+        values.update({key: await self.get(key) for key in written})
+        found = sorted(((key, value) for key, value in values.items() if value is not None), reverse=reverse)[
+            :limit
+        ]
+        # Keys beyond the limit may change.
+        if len(found) == limit and reverse:
+            keys.start = found[-1][0]
+        elif len(found) == limit:
+            keys.end = found[-1][0] + b"\0"
+        keys.snapshot = request.snapshot
+        self._ranges.append(keys)
+        return dict(found)
+
+    def put(
+        self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
+    ) -> None:
         """Sets a key at the commit."""
-        self._writes[encode(key)] = pb.Operation(put=put_request(key, value, lease))
+        self._writes[encode(key)] = pb.Operation(put=put_request(key, value, ttl, lease))
+
+    def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> None:
+        """Adds to a number at the commit. Unless the function reads the key, others may change it."""
+        request = pb.AddRequest(key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl))
+        # A Txn may write each key only once.
+        if (earlier := self._writes.get(request.key)) is None:
+            self._writes[request.key] = pb.Operation(add=request)
+        elif earlier.HasField("add"):
+            earlier.add.delta += delta
+        elif earlier.HasField("put"):
+            earlier.put.value = _sum(earlier.put.value, delta)
+        else:
+            self.put(key, str(delta), ttl=ttl)
 
     def delete(self, key: str | bytes) -> None:
         """Removes a key at the commit."""
@@ -56,13 +107,26 @@ class AsyncTransaction:
 
     async def _commit(self, backoff: Backoff) -> bool:
         """Returns False if the function has to run again."""
-        if not self._writes and len(self._reads) <= 1:
+        if not self._writes and len(self._reads) + len(self._ranges) <= 1:
             return True
         unchanged = [
             pb.Compare(key=key, mod_revision=pair.mod_revision if pair else 0)
             for key, pair in self._reads.items()
         ]
+        unchanged += [pb.Compare(unchanged=keys) for keys in self._ranges]
         response = await self._client.txn(pb.TxnRequest(compare=unchanged, success=self._writes.values()))
         if not response.succeeded and not await backoff.wait():
             raise ConflictError("the keys that the transaction read kept changing until the timeout")
         return response.succeeded
+
+
+def _contains(keys: pb.Unchanged, key: bytes) -> bool:
+    return key.startswith(keys.prefix) and keys.start <= key and (not keys.end or key < keys.end)
+
+
+def _sum(value: bytes, delta: int) -> bytes:
+    if not re.fullmatch(rb"[+-]?\d{1,19}", value):
+        raise PreconditionError("the value is not a 64-bit decimal number")
+    if not -(2**63) <= (total := int(value) + delta) < 2**63:
+        raise OutOfRangeError("the sum exceeds 64 bits")
+    return b"%d" % total

@@ -11,17 +11,29 @@ import uuid
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import TypeVar
 
 import grpc
+from google.protobuf.message import Message
 
 from ._credentials import Credentials
-from ._errors import ClosedError, ConflictError, GodwitError, UnavailableError, from_status
+from ._errors import (
+    ClosedError,
+    ConflictError,
+    GodwitError,
+    LeaseExpiredError,
+    LockLostError,
+    UnavailableError,
+    UnsupportedError,
+    from_status,
+)
+from ._features import needed_by
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
 
 T = TypeVar("T")
-Request = TypeVar("Request")
+Request = TypeVar("Request", bound=Message)
 
 DEFAULT_PORT = 7420
 DEFAULT_TIMEOUT_S = 15.0
@@ -76,6 +88,7 @@ class Transport:
         self.metadata = (("authorization", login),) if login else ()
         self._channels = [_open_channel(address, credentials) for address in addresses]
         self._stubs = deque(StoreStub(channel) for channel in self._channels)
+        self._features: dict[StoreStub, set[str]] = {stub: set() for stub in self._stubs}
         self._closed = False
 
     def close(self) -> None:
@@ -100,39 +113,65 @@ class Transport:
 
         async def attempt(stub: StoreStub, timeout: float) -> T:
             nonlocal unanswered
-            call = method(stub).future(request, timeout=timeout, metadata=self.metadata)
-            outcome: Future[T] = Future()
-            call.add_done_callback(lambda _: settle(outcome, call.result))
             try:
-                return await asyncio.wrap_future(outcome)
+                return await self.send(method(stub), request, timeout)
             except UnavailableError:
                 unanswered = True
                 raise
-            finally:
-                call.cancel()
+            except LeaseExpiredError as error:
+                if isinstance(request, pb.HeldLock | pb.ProclaimRequest):
+                    raise LockLostError(f"the lock {request.name!r} is no longer held") from error
+                raise
 
         try:
-            return await self.retry(attempt, timeout)
+            return await self.retry(attempt, request, timeout)
         except GodwitError as error:
             error.maybe_applied = is_write and unanswered
             raise
 
-    async def retry(
-        self, attempt: Callable[[StoreStub, float], Awaitable[T]], timeout: float | None = None
+    async def send(
+        self, method: "grpc.UnaryUnaryMultiCallable[Request, T]", request: Request, timeout: float
     ) -> T:
-        """Repeats `attempt`, which gets a host and its share of the time."""
+        """Makes one attempt."""
+        call = method.future(request, timeout=timeout, metadata=self.metadata)
+        outcome: Future[T] = Future()
+        call.add_done_callback(lambda _: settle(outcome, call.result))
+        try:
+            return await asyncio.wrap_future(outcome)
+        finally:
+            call.cancel()
+
+    async def retry(
+        self,
+        attempt: Callable[[StoreStub, float], Awaitable[T]],
+        request: Message,
+        timeout: float | None = None,
+    ) -> T:
+        """Repeats `attempt`, which gets a host that understands `request`, and its share of the time."""
         timeout = min(timeout or self.timeout, self.timeout)
-        backoff = Backoff(timeout)
+        backoff, needed, outdated = Backoff(timeout), needed_by(request), set()
         while not self._closed:
-            stub = self._stubs[0]
+            stub, share = self._stubs[0], min(timeout / ATTEMPTS_MIN, backoff.remaining())
             try:
-                return await attempt(stub, min(timeout / ATTEMPTS_MIN, backoff.remaining()))
-            except (UnavailableError, ConflictError) as error:
-                if isinstance(error, UnavailableError):
+                if needed <= self._features[stub]:
+                    return await attempt(stub, share)
+                await self._require(stub, needed, share)
+            except (UnavailableError, UnsupportedError, ConflictError) as error:
+                if not isinstance(error, ConflictError):
                     self.fail_over(stub)
-                if not await backoff.wait():
+                if isinstance(error, UnsupportedError):
+                    outdated.add(stub)
+                if len(outdated) == len(self._stubs) or not await backoff.wait():
                     raise
         raise ClosedError("the client is closed")
+
+    async def _require(self, stub: StoreStub, needed: set[str], timeout: float) -> None:
+        """Each endpoint answers for itself, since an old host may run on after its removal."""
+        with suppress(UnsupportedError):
+            listed = await self.send(stub.Features, pb.FeaturesRequest(), timeout)
+            self._features[stub].update(listed.features)
+        if missing := needed - self._features[stub]:
+            raise UnsupportedError(f"the cluster lacks {', '.join(sorted(missing))}: finish its upgrade")
 
 
 def settle(outcome: Future[T], receive: Callable[[], T]) -> None:
@@ -151,9 +190,17 @@ def _prepare_write(request: object) -> bool:
         kinds = {operation.WhichOneof("kind") for operation in (*request.success, *request.failure)}
         if kinds <= {"get", "scan"}:
             return False
-    if isinstance(request, pb.PutRequest | pb.DeleteRequest | pb.TxnRequest | pb.LeaseGrantRequest):
+    if isinstance(
+        request,
+        pb.PutRequest
+        | pb.AddRequest
+        | pb.ProclaimRequest
+        | pb.DeleteRequest
+        | pb.TxnRequest
+        | pb.LeaseGrantRequest,
+    ):
         request.request_id = request.request_id or str(uuid.uuid4())
-    return not isinstance(request, pb.GetRequest | pb.ScanRequest)
+    return not isinstance(request, pb.GetRequest | pb.ScanRequest | pb.LeaderRequest)
 
 
 def _open_channel(address: str, credentials: Credentials | None) -> grpc.Channel:

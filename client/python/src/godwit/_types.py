@@ -1,5 +1,6 @@
 """The values that calls take and return."""
 
+import math
 from dataclasses import dataclass
 
 from .store.v1 import store_pb2 as pb
@@ -15,6 +16,8 @@ class KeyValue:
     mod_revision: int
     version: int
     lease: int
+    expires_at: float | None = None
+    """The planned Unix time, if the key has a TTL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,12 +37,38 @@ class Lease:
     prefix: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Leader:
+    """The holder of a lock."""
+
+    token: int
+    value: bytes
+
+
 def encode(text: str | bytes) -> bytes:
+    # protobuf would take None for an empty value, or for the prefix of all keys.
+    if not isinstance(text, str | bytes):
+        raise TypeError(f"keys and values must be str or bytes, not {type(text).__name__}")
     return text.encode() if isinstance(text, str) else text
 
 
+def ttl_ms(ttl: float | None) -> int:
+    if ttl is None:
+        return 0
+    if not 0 < ttl < math.inf:  # A host takes 0 for no TTL.
+        raise ValueError(f"ttl must be a positive number of seconds, not {ttl}")
+    return math.ceil(ttl * 1_000)
+
+
 def decode_pair(pair: pb.KeyValue) -> KeyValue:
-    return KeyValue(pair.key, pair.value, pair.create_revision, pair.mod_revision, pair.version, pair.lease)
+    expires_at = pair.expires_at_ms / 1_000 or None
+    return KeyValue(
+        pair.key, pair.value, pair.create_revision, pair.mod_revision, pair.version, pair.lease, expires_at
+    )
+
+
+def decode_leader(response: pb.LeaderResponse) -> Leader | None:
+    return Leader(response.leader.token, response.leader.value) if response.HasField("leader") else None
 
 
 def decode_event(event: pb.Event) -> Event:
@@ -47,5 +76,22 @@ def decode_event(event: pb.Event) -> Event:
     return Event(event.pair.key, event.pair.mod_revision, pair)
 
 
-def put_request(key: str | bytes, value: str | bytes, lease: Lease | None) -> pb.PutRequest:
-    return pb.PutRequest(key=encode(key), value=encode(value), lease=lease.id if lease else 0)
+def put_request(
+    key: str | bytes, value: str | bytes, ttl: float | None, lease: Lease | None
+) -> pb.PutRequest:
+    return pb.PutRequest(
+        key=encode(key), value=encode(value), ttl_ms=ttl_ms(ttl), lease=lease.id if lease else 0
+    )
+
+
+def scan_request(
+    prefix: str | bytes,
+    start: str | bytes,
+    end: str | bytes,
+    *,
+    reverse: bool = False,
+    snapshot: bytes | None = None,
+) -> pb.ScanRequest:
+    return pb.ScanRequest(
+        prefix=encode(prefix), start=encode(start), end=encode(end), reverse=reverse, snapshot=snapshot or b""
+    )

@@ -1,0 +1,30 @@
+"""The features that a request needs. A host of release 0.3 would ignore their fields without an error.
+
+`periodic_tokens` needs none: a host that ignores it only sends more tokens.
+"""
+
+from google.protobuf.message import Message
+
+_BY_FIELD = {
+    "PutRequest.ttl_ms": "ttl",
+    "PutRequest.expires_at_ms": "ttl",
+    "AddRequest.key": "add",
+    "GetRequest.snapshot": "snapshot_token",
+    "ScanRequest.reverse": "reverse_scan",
+    "ScanRequest.count_only": "count",
+    "ScanRequest.return_snapshot": "snapshot_token",
+    "ScanRequest.snapshot": "snapshot_token",
+    "WatchRequest.snapshot": "snapshot_token",
+    "WatchRequest.consistent": "consistent_watch",
+    "Compare.unchanged": "range_compare",
+}
+
+
+def needed_by(request: Message) -> set[str]:
+    needed = set()
+    for field, value in request.ListFields():
+        if feature := _BY_FIELD.get(f"{request.DESCRIPTOR.name}.{field.name}"):
+            needed.add(feature)
+        if field.message_type:
+            needed.update(*map(needed_by, [value] if isinstance(value, Message) else value))
+    return needed

@@ -1,0 +1,59 @@
+"""The exact position of a watch: the host's last token, and the events that were returned beyond it.
+
+A resumed stream repeats those events, with shards in any order and new tokens in between. They are
+recognized by key and revision, since a key's revisions only rise, also through splits and merges.
+"""
+
+from typing import Self
+
+from google.protobuf.message import DecodeError
+
+from .store.v1 import store_pb2 as pb
+
+
+class Position:
+    def __init__(self) -> None:
+        self.token = b""
+        # Each key's last revision in the current stream, since `token`.
+        self._received: dict[bytes, int] = {}
+        # Each key's last revision from earlier streams, until the current one has repeated it.
+        self._expected: dict[bytes, int] = {}
+
+    @classmethod
+    def from_bytes(cls, encoded: bytes) -> Self:
+        try:
+            saved = pb.WatchResponse.FromString(encoded)
+        except DecodeError:
+            saved = pb.WatchResponse()
+        if not saved.resume_token:
+            raise ValueError("resume_token is not one that a watch of this package returned")
+        position = cls()
+        position.token = saved.resume_token
+        position._expected = {event.pair.key: event.pair.mod_revision for event in saved.events}
+        return position
+
+    def to_bytes(self) -> bytes:
+        saved = pb.WatchResponse(resume_token=self.token)
+        for key, revision in (self._received | self._expected).items():
+            saved.events.add(pair=pb.KeyValue(key=key, mod_revision=revision))
+        return saved.SerializeToString()
+
+    @property
+    def is_replaying(self) -> bool:
+        return bool(self._expected)
+
+    def rewind(self) -> None:
+        """A new stream starts at `token`."""
+        self._received, self._expected = {}, self._received | self._expected
+
+    def record_event(self, key: bytes, revision: int) -> bool:
+        """Returns whether the event is new."""
+        self._received[key] = revision
+        returned = self._expected.get(key, 0)
+        if revision >= returned:
+            self._expected.pop(key, None)
+        return revision > returned
+
+    def record_token(self, token: bytes) -> None:
+        if token:
+            self.token, self._received = token, {}
