@@ -37,6 +37,8 @@ pub(super) struct Cluster {
     // Killed before the directory is removed.
     pub(super) processes: LocalCluster,
     pub(super) view: View,
+    /// For the hosts that are started next.
+    pub(super) environment: Vec<(String, String)>,
     directory: TempDir,
     godwit: Godwit,
     admin: Option<AdminClient>,
@@ -98,6 +100,7 @@ impl Cluster {
             view: View::default(),
             directory: tempfile::tempdir_in(directory)?,
             godwit: godwit.clone(),
+            environment: Vec::new(),
             admin: None,
             elections: None,
             patience,
@@ -105,16 +108,18 @@ impl Cluster {
         })
     }
 
-    /// Starts hosts, each in a zone of its own. The user's settings override `settings`.
+    /// Starts hosts in one zone, since round trips on a busy machine would pass for distances. The user's settings
+    /// override `settings`.
     pub(super) fn add_hosts(&mut self, count: usize, settings: &[&str]) -> anyhow::Result<()> {
         for number in (self.processes.addresses().len() + 1..).take(count) {
             let settings = settings.iter().map(|setting| (*setting).to_owned());
             let host = HostSpec {
                 address: free_address()?,
                 directory: self.directory.path().join(format!("h{number}")),
-                zone: format!("z{number}"),
+                zone: "bench".to_owned(),
                 region: "bench".to_owned(),
                 settings: settings.chain(self.godwit.settings.clone()).collect(),
+                environment: self.environment.clone(),
                 ..HostSpec::default()
             };
             self.processes.add(&self.godwit.program, &host, None)?;

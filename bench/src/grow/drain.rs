@@ -1,6 +1,6 @@
-//! One of four hosts with many small replicas is drained under load.
+//! One of five hosts with many small replicas is drained under load.
 //!
-//! The controller starts on a fifth host, which is cordoned and holds no shard. The CPU time of its process is therefore
+//! The controller starts on a sixth host, which is cordoned and holds no shard. The CPU time of its process is therefore
 //! that of the controller, the placement group and the benchmark's polls.
 
 use anyhow::Context;
@@ -15,7 +15,8 @@ use super::report::PartReport;
 
 pub(super) const KEYS_PER_REPLICA: u32 = 16;
 pub(super) const VALUE_BYTES: usize = 100;
-const HOSTS: u32 = 4;
+/// With fewer, the drain would shrink the placement group, and take the cordoned host out of it.
+const HOSTS: u32 = 5;
 const REPLICAS: u32 = 3;
 const SECONDS_MAX: f64 = 300.0;
 const CORE_PERCENT_MAX: f64 = 20.0;

@@ -29,6 +29,8 @@ pub(super) async fn measure(
     dataset: &Dataset,
     report: &mut PartReport,
 ) -> anyhow::Result<()> {
+    // An idle allocator would keep some tens of megabytes of free pages, which would count as index too.
+    cluster.environment = vec![("MIMALLOC_PURGE_DELAY".to_owned(), "0".to_owned())];
     cluster.add_hosts(1, &SETTINGS)?;
     cluster.init().await?;
     let (empty_bytes, mut loaded) = (memory_bytes(&cluster.view), 0);

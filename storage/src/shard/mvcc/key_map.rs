@@ -10,10 +10,10 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use super::key::Key;
 
-/// The index's entries then fill 2,560 bytes, one of the allocator's size classes.
-const LEAF_ENTRIES: usize = 32;
+/// The index's entries then just fit mimalloc's size class of 3,072 bytes. An exact fit would take the next class.
+const LEAF_ENTRIES: usize = 38;
 /// A leaf with at most this many entries is dissolved if its neighbors have room.
-const SPARSE_ENTRIES: usize = 20;
+const SPARSE_ENTRIES: usize = 24;
 /// The room that they must have left, or the next inserts would split them again.
 const SPARE_ENTRIES: usize = 4;
 /// A search compares every so many entries first. Unlike those of a binary search, its cache misses overlap.
