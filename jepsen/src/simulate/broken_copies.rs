@@ -2,7 +2,7 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 
@@ -18,15 +18,26 @@ const PREFACE: &[u8] = b"PRI * HTTP/2";
 /// About what precedes a snapshot's first frame.
 const HEAD_BYTES: u64 = 400;
 
+/// Shared by all hosts.
+#[derive(Default)]
+pub(super) struct Breaks {
+    pub(super) count: AtomicU64,
+    /// New connections no longer break.
+    pub(super) are_over: AtomicBool,
+}
+
 /// Breaks each snapshot's connection after a random number of bytes, if it carries so many.
 pub(super) struct Breaker {
     pub(super) connector: Arc<dyn Connector>,
     pub(super) chance: Mutex<Chance>,
-    pub(super) breaks: Arc<AtomicU64>,
+    pub(super) breaks: Arc<Breaks>,
 }
 
 impl Connector for Breaker {
     fn connect(&self, address: String) -> Connecting {
+        if self.breaks.are_over.load(Ordering::Relaxed) {
+            return self.connector.connect(address);
+        }
         let mut chance = self.chance.lock().expect("no panic while drawing");
         let scale = 512 << chance.below(12);
         let left_bytes = (HEAD_BYTES + chance.below(scale)) as usize;
@@ -48,7 +59,7 @@ struct Brittle {
     is_snapshot: Option<bool>,
     left_bytes: usize,
     /// Until this break is counted.
-    breaks: Option<Arc<AtomicU64>>,
+    breaks: Option<Arc<Breaks>>,
 }
 
 impl AsyncRead for Brittle {
@@ -68,7 +79,7 @@ impl AsyncWrite for Brittle {
         }
         if self.left_bytes == 0 {
             if let Some(breaks) = self.breaks.take() {
-                breaks.fetch_add(1, Ordering::Relaxed);
+                breaks.count.fetch_add(1, Ordering::Relaxed);
             }
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }

@@ -341,24 +341,24 @@ async fn init(plan: &Plan, endpoints: Vec<String>, request: InitRequest) -> Opti
 impl Operator {
     /// The id of the cluster that was made.
     async fn form(&mut self, plan: &Plan) -> Option<String> {
-        let (shards, split_at) =
-            match plan.parts.has(Part::Transactions) || plan.parts.has(Part::Health) && plan.shards > 1 {
-                true => (
-                    0,
-                    crate::run::cuts(plan.shards)
-                        .into_iter()
-                        .map(Into::into)
-                        .collect(),
-                ),
-                // No key reaches the last shard, so it hibernates with its leases.
-                false if plan.parts.read_rule().is_some() => {
-                    let cuts = crate::run::cuts(plan.shards - 1)
-                        .into_iter()
-                        .chain([vec![u8::MAX]]);
-                    (0, cuts.map(Into::into).collect())
-                }
-                false => (plan.shards, Vec::new()),
-            };
+        let cuts_printable = plan.parts.has(Part::Transactions) || plan.parts.has(Part::Health);
+        let (shards, split_at) = match cuts_printable && plan.shards > 1 {
+            true => (
+                0,
+                crate::run::cuts(plan.shards)
+                    .into_iter()
+                    .map(Into::into)
+                    .collect(),
+            ),
+            // No key reaches the last shard, so it hibernates with its leases.
+            false if plan.is_brief() => {
+                let cuts = crate::run::cuts(plan.shards - 1)
+                    .into_iter()
+                    .chain([vec![u8::MAX]]);
+                (0, cuts.map(Into::into).collect())
+            }
+            false => (plan.shards, Vec::new()),
+        };
         let request = InitRequest {
             shards,
             split_at,

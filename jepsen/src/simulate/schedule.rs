@@ -1,6 +1,7 @@
 //! One schedule from its beginning to its verdict.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raft::{Group, Role};
@@ -260,6 +261,11 @@ impl Course<'_> {
             self.step();
         }
         weather.clear(&mut self.world, &mut self.checks, &self.recorder);
+        // A preset's copies are small enough to get through, and its seeds rest on these breaks.
+        self.world
+            .broken_copies
+            .are_over
+            .store(plan.parts.has(Part::Health), Ordering::Relaxed);
         self.recorder.event(Happening::Healed);
     }
 
@@ -363,11 +369,7 @@ impl Course<'_> {
                 faults.insert(rates.name().to_owned(), 1);
             }
         }
-        if let breaks @ 1.. = self
-            .world
-            .broken_copies
-            .load(std::sync::atomic::Ordering::Relaxed)
-        {
+        if let breaks @ 1.. = self.world.broken_copies.count.load(Ordering::Relaxed) {
             faults.insert(super::broken_copies::NAME.to_owned(), breaks);
         }
         for (kind, count) in &told.asked {

@@ -14,7 +14,7 @@ use storage::sim_disk::SimDisk;
 use tokio_util::sync::CancellationToken;
 use turmoil::{Builder, Sim};
 
-use super::broken_copies::Breaker;
+use super::broken_copies::{Breaker, Breaks};
 use super::plan::{FaultClass, Plan};
 use super::seams::{ETCD_PORT, PORT, SimConnector, SimExecutor, SimListener, SimTime, SimWallClock, Stall};
 use crate::generate::Chance;
@@ -136,7 +136,7 @@ pub(super) struct World<'a> {
     /// A cluster of its own, of one host, if the plan wants one.
     pub(super) stranger: Option<SimHost>,
     pub(super) time: SimTime,
-    pub(super) broken_copies: Arc<AtomicU64>,
+    pub(super) broken_copies: Arc<Breaks>,
 }
 
 impl<'a> World<'a> {
@@ -153,7 +153,7 @@ impl<'a> World<'a> {
             .tcp_capacity(65_536)
             .build();
         let time = SimTime::default();
-        let broken_copies = Arc::<AtomicU64>::default();
+        let broken_copies = Arc::<Breaks>::default();
         let mut chance = Chance::new(plan.seed ^ 0x0057_a7e5);
         let mut settle = |name: String, join: Vec<String>| {
             let skew = skew(plan, &mut chance);
@@ -325,7 +325,7 @@ struct Start {
     seed: u64,
     sync_max: Duration,
     /// Set if snapshots' connections are to break.
-    broken_copies: Option<Arc<AtomicU64>>,
+    broken_copies: Option<Arc<Breaks>>,
     disk: SimDisk,
     stall: Stall,
     points: Failpoints,

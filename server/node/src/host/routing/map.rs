@@ -278,6 +278,10 @@ impl ShardMap {
 impl Host {
     /// Takes a newer map; an older one is ignored. A map that says that this host was decommissioned ends it.
     pub(crate) fn set_map(&self, mut map: ShardMap) {
+        // Seeded bug B82: a host that wakes does not learn of its removal from a map either.
+        if storage::seeded_bug::is_on("B82") && map.decommissioned.contains(&self.id()) {
+            return;
+        }
         let _updating = sync::lock(&self.shared.routing.updating_map);
         if map.version >= self.map().version {
             self.apply_moves(&mut map);
