@@ -1,5 +1,7 @@
 //! The programs in `client/examples` run against real hosts.
 
+#[path = "../../../client/examples/accounts.rs"]
+mod accounts;
 #[path = "../../../client/examples/basics.rs"]
 mod basics;
 #[path = "../../../client/examples/discovery.rs"]
@@ -28,4 +30,10 @@ fn transfer_runs() {
         transfer::main,
         "checking: 40, savings: 60\n",
     );
+}
+
+#[test]
+fn accounts_runs() {
+    let expected = "refused: the email is taken\nbalances: [70, 80]\nsession's balance: 70\ntotal: 150\n";
+    programs::check("examples::accounts_runs", accounts::main, expected);
 }
