@@ -59,6 +59,9 @@ pub(in crate::planner) struct Evidence {
     pub(super) forecast_home: Option<HostId>,
     /// Zones that are clearly farther from the latest accesses than the home. A slow forecast does not know that yet.
     pub(super) slower: BTreeSet<Zone>,
+    /// The home at that time, if a nearer zone existed. `slower` is incomplete for any other home.
+    #[serde(default)]
+    pub(super) distant_home: Option<HostId>,
     pub(super) accessed_ms: u64,
     /// The last access before the home changed, whoever moved it.
     pub(super) arrived_ms: Option<u64>,

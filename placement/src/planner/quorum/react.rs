@@ -153,6 +153,7 @@ fn active_part(input: &PlanInput, memory: &mut PlanMemory, observed: &Observed) 
         }
         if idle_ms > input.costs.window_ms {
             evidence.slower.clear();
+            evidence.distant_home = None;
         }
         active.extend(evidence.is_pending().then_some(id));
     }
@@ -179,6 +180,9 @@ impl Reaction<'_> {
         if self.accesses() > 0 {
             self.evidence.accessed_ms = now_ms;
             self.evidence.slower = layouts.slower_zones();
+            self.evidence.distant_home = layouts
+                .has_nearer_zone()
+                .then(|| layouts.id_of(layouts.shard.home));
         }
         if !is_same_range {
             return None;

@@ -306,8 +306,14 @@ impl<'a> Draft<'a> {
                 continue;
             }
             let slower = evidence.slower.clone();
+            // Between windows no dwell protects a home that has just come nearer to its clients.
+            let has_arrived = layouts
+                .rate
+                .and(evidence.distant_home)
+                .is_some_and(|home| home != layouts.id_of(layouts.shard.home));
             let would_last = |step: &Move| {
-                (step.from != layouts.shard.home || !slower.contains(&layouts.host(step.to).zone))
+                (step.from != layouts.shard.home
+                    || !has_arrived && !slower.contains(&layouts.host(step.to).zone))
                     && self.overload_by(step).is_none()
             };
             let replica = || {

@@ -71,6 +71,20 @@ impl Layouts<'_> {
         slower.map(|zone| topology.zones[zone].clone()).collect()
     }
 
+    /// Whether a host in another zone would be clearly nearer to the accesses.
+    pub(super) fn has_nearer_zone(&self) -> bool {
+        let (topology, demand) = (&self.problem.topology, &self.shard.demand);
+        let limit = demand.near(topology.zone_of(self.shard.home)) - self.margin(self.cost_now()) / 2;
+        let has_hosts = |zone: usize| {
+            let nearest = topology
+                .nearest_hosts(zone)
+                .first()
+                .and_then(|host| topology.host(*host));
+            nearest.is_some_and(|host| topology.zone_of(host) == zone)
+        };
+        (0..topology.zones.len()).any(|zone| demand.near(zone) < limit && has_hosts(zone))
+    }
+
     pub(super) fn is_far(&self, one: HostIx, other: HostIx) -> bool {
         self.host(one).region != self.host(other).region || self.rtt(one, other) >= FAR_MICROS
     }
