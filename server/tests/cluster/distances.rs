@@ -65,3 +65,36 @@ async fn round_trips_are_measured_and_a_home_follows_a_client_without_an_origin(
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_whose_replies_all_come_late_is_not_down() {
+    let files = tempfile::tempdir().unwrap();
+    let (rtt, addresses) = (files.path().join("rtt.csv"), files.path().join("addresses.csv"));
+    let mut cluster = Cluster::processes(2);
+    let far = cluster.hosts.remove(1);
+    std::fs::write(
+        &addresses,
+        format!("{},z1\n{},z2\n", cluster.hosts[0].address, far.address),
+    )
+    .unwrap();
+    std::fs::write(&rtt, "z1,z2,1200000\n").unwrap();
+    cluster.hosts[0].settings = vec![
+        format!("emulation.rtt_matrix={}", rtt.display()),
+        format!("emulation.addresses={}", addresses.display()),
+    ];
+    cluster.hosts[0].start("");
+    cluster.init(1).await;
+    cluster.hosts.push(far);
+    cluster.hosts[1].start("");
+    eventually("it stays up for longer than a silent host would", || async {
+        for _ in 0..10 {
+            let hosts = cluster.admin_of(&[0]).hosts().await.unwrap().hosts;
+            if hosts.get(1).is_none_or(|host| host.state != "up") {
+                return Err(format!("{hosts:?}"));
+            }
+            tokio::time::sleep(std::time::Duration::from_millis(500)).await;
+        }
+        Ok(())
+    })
+    .await;
+}

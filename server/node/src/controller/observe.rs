@@ -24,6 +24,7 @@ use crate::host::Host;
 /// Pause between two looks at all hosts.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
 const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
+const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host with more tombstones is asked to prune them.
 const TOMBSTONES_MAX: u64 = 256;
 /// A leader's report counts as current for this long: one round of polling, with a host that times out.
@@ -386,7 +387,8 @@ impl Observer {
             ..pace.unwrap_or_default()
         };
         let era = request.era;
-        let outcome = wire::stall_timeout(LOOK_TIMEOUT, control.observe(request)).await;
+        let mut call = Box::pin(async move { control.observe(request).await });
+        let outcome = wire::stall_timeout(LOOK_TIMEOUT, &mut call).await;
         if !matches!(outcome, Ok(Ok(_))) {
             self.lock().hosts.entry(host).or_default().gauge.reading.is_silent = true;
         }
@@ -405,7 +407,26 @@ impl Observer {
                 self.host.channels().forget(&address)
             }
             Ok(Err(status)) => tracing::debug!(%host, error = status.message(), "a host did not answer"),
-            Err(_) => tracing::debug!(%host, "a host did not answer in time"),
+            Err(_) => {
+                tracing::debug!(%host, "a host did not answer in time");
+                self.host.spawn(self.clone().await_late_reply(host, era, call));
+            }
+        }
+    }
+
+    /// A host behind a congested link is not down, but the polls of the others must not wait for it. Its
+    /// late reply is too old to act on.
+    async fn await_late_reply(
+        self,
+        host: HostId,
+        era: u64,
+        call: impl Future<Output = Result<tonic::Response<ObserveReply>, tonic::Status>>,
+    ) {
+        if let Ok(Ok(reply)) = wire::stall_timeout(LATE_REPLY_TIMEOUT, call).await
+            && reply.get_ref().era == era
+            && let Some(known) = self.lock().hosts.get_mut(&host)
+        {
+            known.answered = Some(Instant::now());
         }
     }
 
