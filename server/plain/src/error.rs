@@ -126,6 +126,7 @@ impl CallError {
             | Self::Write(Write::Unavailable { .. }) => Code::Unavailable,
             Self::ClusterVersion { .. } | Self::SeveralShards { .. } => Code::FailedPrecondition,
             Self::Read(Read::Incompatible { .. })
+            | Self::Watch(WatchError::Incompatible { .. })
             | Self::Write(Write::NotANumber { .. } | Write::Incompatible { .. }) => Code::FailedPrecondition,
             Self::Write(Write::Overflow { .. }) => Code::OutOfRange,
             Self::Write(Write::Conflict { .. }) => Code::Aborted,

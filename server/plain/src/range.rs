@@ -1,7 +1,7 @@
 //! The keys that a request selects.
 
 use bytes::Bytes;
-use client::KeyRange;
+use client::{KeyRange, TokenError};
 
 use crate::error::InvalidRequest;
 
@@ -29,6 +29,29 @@ pub(crate) fn select(prefix: &Bytes, start: &Bytes, end: &Bytes) -> Result<KeyRa
     }
 }
 
+/// Like [`select`], but it may select no key, and `whole` supplies the bounds that the arguments leave open.
+pub(crate) fn select_within(
+    whole: KeyRange,
+    prefix: &Bytes,
+    start: &Bytes,
+    end: &Bytes,
+) -> Result<KeyRange, InvalidRequest> {
+    let mut range = match select(prefix, start, end) {
+        Err(InvalidRequest::EmptyRange) => return Ok(KeyRange::of("\0".."\0")),
+        selected => selected?,
+    };
+    if range.start.is_empty() {
+        range.start = whole.start;
+    }
+    if prefix.is_empty() && end.is_empty() {
+        range.end = whole.end;
+    }
+    if !range.end.is_empty() && range.start > range.end {
+        return Err(TokenError::OutOfRange.into());
+    }
+    Ok(range)
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -37,6 +60,26 @@ mod tests {
 
     fn bytes() -> impl Strategy<Value = Bytes> {
         prop::collection::vec(prop::sample::select(vec![0_u8, 1, 255]), 0..3).prop_map(Bytes::from)
+    }
+
+    #[test]
+    fn open_bounds_default_and_a_selection_may_be_empty() {
+        for (arguments, expected) in [
+            (["", "", ""], Ok("c".."f")),
+            (["", "d", ""], Ok("d".."f")),
+            (["", "", "e"], Ok("c".."e")),
+            (["d", "", ""], Ok("d".."e")),
+            (["a", "b", ""], Ok("\0".."\0")),
+            (
+                ["", "g", ""],
+                Err(InvalidRequest::Snapshot(TokenError::OutOfRange)),
+            ),
+            (["", "e", "d"], Err(InvalidRequest::ReversedRange)),
+        ] {
+            let [prefix, start, end] = arguments.map(Bytes::from);
+            let selected = select_within(KeyRange::of("c".."f"), &prefix, &start, &end);
+            assert_eq!(selected, expected.map(KeyRange::of), "{arguments:?}");
+        }
     }
 
     proptest! {

@@ -9,7 +9,7 @@ use prost::Message;
 use tokio::time::timeout;
 
 use crate::backend::Call;
-use crate::error::{CallError, InvalidRequest};
+use crate::error::CallError;
 use crate::proto::{KeyValue, ScanRequest, ScanResponse};
 use crate::range;
 
@@ -17,10 +17,7 @@ const LIMIT_DEFAULT: usize = 1_000;
 const READ_AHEAD_BYTES: usize = 2 << 20;
 
 pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanResponse, CallError> {
-    let range = match range::select(&request.prefix, &request.start, &request.end) {
-        Err(InvalidRequest::EmptyRange) => KeyRange::of("\0".."\0"),
-        selected => selected?,
-    };
+    let range = range::select_within(KeyRange::all(), &request.prefix, &request.start, &request.end)?;
     let (snapshot, token) = if !request.snapshot.is_empty() {
         (
             Some(call.snapshot_at(&request.snapshot, range.clone())?),

@@ -146,10 +146,7 @@ fn compare(compare: &Compare) -> Result<wire::Compare, InvalidRequest> {
 
 fn unchanged(keys: Unchanged) -> Result<wire::Compare, InvalidRequest> {
     let token = SnapshotToken::from_bytes(&keys.snapshot)?;
-    let KeyRange { start, end } = match range::select(&keys.prefix, &keys.start, &keys.end)? {
-        all if all == KeyRange::all() => token.range(),
-        selected => selected,
-    };
+    let KeyRange { start, end } = range::select_within(token.range(), &keys.prefix, &keys.start, &keys.end)?;
     Ok(wire::Compare {
         key: start,
         relation: wire::Relation::Equal.into(),
