@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use client::proto::request::Op;
-use client::proto::{Code, Mutation, Reply, Request, UnaryRequest};
+use client::proto::{Code, Mutation, Reply, Request, ShardRoute, UnaryRequest};
 use godwit_http::budget::{Account, Exhausted, Stage};
 use placement::ShardId;
 use prost::Message;
@@ -48,7 +48,7 @@ pub(crate) async fn call(
             map.route(ShardId(request.shard_id))
                 .map(|route| route.start.clone())
         };
-        let key = match routed_key(&request, mutation.clone()).or_else(named_shard) {
+        let key = match routed_key(&map.shards, &request, mutation.clone()).or_else(named_shard) {
             Some(key) => key,
             None => return reply::error(request.id, Code::Invalid, NO_KEY),
         };
@@ -158,10 +158,14 @@ async fn forward(
     }
 }
 
-fn routed_key(request: &Request, mutation: Option<Mutation>) -> Option<Bytes> {
+fn routed_key(shards: &[ShardRoute], request: &Request, mutation: Option<Mutation>) -> Option<Bytes> {
     use client::proto::mutation::Op as Change;
     match request.op.as_ref()? {
         Op::Get(get) => Some(get.key.clone()),
+        Op::Scan(scan) if scan.reverse => shards
+            .iter()
+            .rfind(|shard| scan.end.is_empty() || shard.start < scan.end)
+            .map(|shard| shard.start.clone()),
         Op::Scan(scan) => Some(scan.start.clone()),
         Op::History(history) => Some(history.key.clone()),
         Op::Validate(validate) => validate.spans.first().map(|span| span.start.clone()),
@@ -183,10 +187,35 @@ fn routed_key(request: &Request, mutation: Option<Mutation>) -> Option<Bytes> {
 }
 
 /// A key of a transaction that lies outside the route of its first.
-fn key_elsewhere(mutation: Option<&Mutation>, route: &client::proto::ShardRoute) -> Option<Bytes> {
+fn key_elsewhere(mutation: Option<&Mutation>, route: &ShardRoute) -> Option<Bytes> {
     let Some(client::proto::mutation::Op::Transaction(transaction)) = &mutation?.op else {
         return None;
     };
     let inside = |key: &Bytes| *key >= route.start && (route.end.is_empty() || *key < route.end);
     transaction.keys().find(|key| !inside(key)).cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_reverse_scan_goes_to_the_last_shard_of_its_range() {
+        let shards = ["", "m"].map(|start| ShardRoute {
+            start: start.into(),
+            ..Default::default()
+        });
+        for (end, expected) in [("", "m"), ("n", "m"), ("m", "")] {
+            let scan = client::proto::Scan {
+                end: end.into(),
+                reverse: true,
+                ..Default::default()
+            };
+            let request = Request {
+                op: Some(Op::Scan(scan)),
+                ..Default::default()
+            };
+            assert_eq!(routed_key(&shards, &request, None), Some(Bytes::from(expected)));
+        }
+    }
 }
