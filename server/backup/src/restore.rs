@@ -9,6 +9,7 @@
 
 use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, UNIX_EPOCH};
 
 use client::{Action, Client, KeyRange, KeyValue, MutationError, ReadError, Transaction};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -31,6 +32,8 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const ATTEMPTS_MAX: u32 = 3;
 /// A line of progress after so many pairs.
 const PAIRS_A_LINE: u64 = 100_000;
+/// How far a leader's wall clock, by which restored keys expire, may be ahead of this machine's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// How to restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -286,7 +289,7 @@ impl Compared {
                 return;
             }
             Some(_) => self.different += 1,
-            None if pair.expires_at_ms > 0 => {
+            None if may_have_expired(pair) => {
                 self.skipped += 1;
                 return;
             }
@@ -329,5 +332,28 @@ impl Compared {
             others: self.others,
             first: self.first_wrong.or(self.first_other).unwrap_or_default(),
         })
+    }
+}
+
+fn may_have_expired(pair: &KeyValue) -> bool {
+    let latest = UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_SKEW_MAX;
+    pair.expires_at_ms > 0 && Duration::from_millis(pair.expires_at_ms) <= latest
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_absent_key_is_missing_unless_it_is_due() {
+        for (expires_at_ms, missing) in [(0, 1), (1, 0), (u64::MAX, 1)] {
+            let pair = KeyValue {
+                expires_at_ms,
+                ..KeyValue::default()
+            };
+            let mut compared = Compared::default();
+            compared.add_pair(&pair, None);
+            assert_eq!(compared.missing, missing, "{expires_at_ms}");
+        }
     }
 }
