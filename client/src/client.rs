@@ -337,7 +337,10 @@ impl Client {
         let actions = transaction.then.iter().chain(&transaction.otherwise);
         let leased = Vec::from_iter(actions.filter_map(|action| lease_use(action.act.as_ref()?)));
         self.grant_own(leased).await?;
-        if let Some(feature) = transaction.feature() {
+        let of_scans = transaction
+            .has_client_scans()
+            .then_some(crate::Feature::ReverseScan);
+        if let Some(feature) = transaction.feature().or(of_scans) {
             self.require(feature).await?;
         }
         let executed = self.transact_anywhere(transaction, Bytes::new(), wait).await;

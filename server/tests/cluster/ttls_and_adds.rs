@@ -209,9 +209,11 @@ async fn new_fields_are_refused_until_the_upgrade_is_finished() {
     let mut cluster = Cluster::start_with(1, 1, &["cluster_version_max=6"]).await;
     let client = cluster.client().await;
     let adding = Transaction::new().otherwise(Action::add("k", 1));
+    let reversing = Transaction::new().then(Action::scan_reverse(KeyRange::all(), 1));
     for refused in [
         client.put_with_ttl("k", "v", HOUR).await.map(drop),
         client.transact(adding).await.map(drop),
+        client.transact(reversing).await.map(drop),
     ] {
         // A host's refusal would begin with its code.
         assert!(
