@@ -13,7 +13,10 @@ pub enum LockError {
     #[error("a lock's time to live must be from a second to a year, and is {0:?}")]
     Ttl(Duration),
     /// The name is a key with ordinary data.
-    #[error("the name is a key without a lease, so it would never be released; choose another lock name")]
+    #[error(
+        "the name is a key without a lease, so it would never be released; choose another lock name, or delete \
+         the key if a restore or an import without --skip-leased made it permanent"
+    )]
     NotALock,
     /// The lock is free, or has another holder.
     #[error("the lock is not held with this token")]
