@@ -128,6 +128,32 @@ impl ScanQuery {
 }
 
 impl ShardStore {
+    /// [`Self::scan_page`] for the present pairs, in key order.
+    pub fn scan_unlocked(
+        &self,
+        span: &KeyRun,
+        limit: usize,
+        bytes_max: usize,
+    ) -> Option<Result<ScanPage, ReadError>> {
+        let query = ScanQuery {
+            limit,
+            bytes_max,
+            ..ScanQuery::of(span.clone())
+        };
+        self.scan_page(&query).transpose()
+    }
+
+    /// The same for their keys, which come from the index and so cannot fail.
+    pub fn scan_keys(&self, span: &KeyRun, limit: usize, bytes_max: usize) -> Option<ScanPage> {
+        let query = ScanQuery {
+            content: ScanContent::Keys,
+            limit,
+            bytes_max,
+            ..ScanQuery::of(span.clone())
+        };
+        self.scan_page(&query).ok().flatten()
+    }
+
     /// One page; `None` while a write lock lies in a page of the present.
     pub fn scan_page(&self, query: &ScanQuery) -> Result<Option<ScanPage>, ReadError> {
         let inner = self.shared.read();
