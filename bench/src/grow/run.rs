@@ -31,7 +31,7 @@ pub struct GrowOptions {
     #[arg(long, default_value_t = 9, value_parser = value_parser!(u8).range(4..))]
     pub(super) hosts: u8,
     /// Drain: the replicas of the drained host.
-    #[arg(long, default_value_t = 2_048, value_parser = value_parser!(u32).range(1..=12_288))]
+    #[arg(long, default_value_t = 2_048, value_parser = value_parser!(u32).range(1..=9_830))]
     pub(super) replicas: u32,
     /// Index: the numbers of keys at which to measure, ascending.
     #[arg(long, value_delimiter = ',', default_value = "1000000,10000000", value_parser = value_parser!(u32).range(1..=KEYS_MAX))]

@@ -502,6 +502,7 @@ impl Controller {
     /// The placement as it stands, limited to what may move and to the room that hosts have.
     pub(super) fn copy_placement(&self) -> PlacementCopy {
         let (bytes, readings) = (self.observer.shard_bytes(), self.observer.readings());
+        let opening = self.observer.opening_hosts();
         let state = self.local.machine.state();
         let mut copy = PlacementCopy::of(&state, &bytes);
         for shard in self.merging().into_iter().chain(self.splitting(&state)) {
@@ -512,6 +513,12 @@ impl Controller {
         }
         crate::host::Host::level_capacities(&state, &mut copy.view);
         Room::of(&state, &readings).restrict(&mut copy.view);
+        // A host that has just restarted looks idle, but can take neither homes nor copies yet.
+        for (id, host) in &mut copy.view.hosts {
+            if opening.contains(id) && host.accepts() && state.supports(ClusterVersion::ADOPTION) {
+                host.admission = placement::Admission::Cordoned;
+            }
+        }
         copy
     }
 

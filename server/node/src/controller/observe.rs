@@ -263,6 +263,13 @@ impl Observer {
         }
     }
 
+    /// The hosts that answer, but are still opening their replicas. Those of release 0.3 always seem to be.
+    pub(super) fn opening_hosts(&self) -> BTreeSet<HostId> {
+        let seen = self.lock();
+        let opening = seen.hosts.iter().filter(|(_, it)| it.looked && !it.is_open);
+        opening.map(|(host, _)| *host).collect()
+    }
+
     /// The replicas that hosts have fenced by their rosters.
     pub(super) fn superseded(&self) -> Vec<(ShardId, Placed)> {
         let seen = self.lock();

@@ -79,8 +79,8 @@ struct StageFile {
 
 impl ShardStore {
     /// Copies the rows of the keys from `key` on into a file of their own, or brings that copy up to date. Takes as long as
-    /// the disk does; entries are applied meanwhile. False: an earlier call is still making the first copy, and nothing was
-    /// done; to wait for it would take a thread from others for as long.
+    /// the disk does; entries are applied meanwhile. False: an earlier call is still making the first copy, or the previous
+    /// split's file is not in place, and nothing was done; to wait would take a thread from others for as long.
     ///
     /// # Errors
     /// When the range has another version than `generation`, before or after, or `key` does not part it.
@@ -111,10 +111,10 @@ impl ShardStore {
                 return updated.map(|()| true);
             }
         }
-        self.begin_stage(&split).map(|()| true)
+        self.begin_stage(&split)
     }
 
-    fn begin_stage(&self, split: &Split) -> Result<(), StageError> {
+    fn begin_stage(&self, split: &Split) -> Result<bool, StageError> {
         let staged = Arc::new(Staged {
             generation: split.r#gen,
             key: split.key.clone(),
@@ -124,6 +124,10 @@ impl ShardStore {
         let former = {
             let mut inner = self.shared.write();
             inner.state.check_split(split).map_err(StageError::Refused)?;
+            // The previous split's copy has the same path, and its heir would move this one into place instead.
+            if inner.unsettled_heirs().next().is_some() {
+                return Ok(false);
+            }
             inner.staged.replace(staged.clone())
         };
         // Another one's file is in the way.
@@ -142,7 +146,7 @@ impl ShardStore {
         failpoint!(points, "shard.split.stage").map_err(|e| CreateShardError::from(OpenShardError::Io(e)))?;
         self.update_stage(&staged, &mut copy)?;
         *lock(&staged.copy) = Some(copy);
-        Ok(())
+        Ok(true)
     }
 
     fn update_stage(&self, staged: &Staged, copy: &mut Copied) -> Result<(), StageError> {

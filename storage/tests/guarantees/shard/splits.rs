@@ -398,6 +398,17 @@ fn a_stage_that_its_split_overtook_is_removed() {
     assert_eq!(value(&be_born(&disk, &parent), "m"), Some("1".into()));
 }
 
+#[test]
+fn the_next_stage_does_not_replace_the_copy_of_an_unwritten_heir() {
+    let disk = Arc::new(SimDisk::new(1));
+    let parent = staging(&disk, |_| {});
+    assert!(parent.stage_split(3, &Bytes::from("m")).unwrap());
+    apply_split(&parent, split_at("m"));
+    assert!(!parent.stage_split(4, &Bytes::from("g")).unwrap());
+    assert_eq!(value(&be_born(&disk, &parent), "m"), Some("1".into()));
+    assert!(parent.stage_split(4, &Bytes::from("g")).unwrap());
+}
+
 /// A crash leaves a stage's file behind, and the next start removes it.
 #[test]
 fn a_stage_does_not_outlive_its_store() {
