@@ -396,6 +396,8 @@ impl Host {
                 Ok(Response::Accepted(_)) => return,
                 // Its predecessor at this address is not known to be gone yet.
                 Ok(Response::Refused(refusal @ Refusal::AddressInUse(_))) => refusal.to_string(),
+                // Seeded bug B82: a host that wakes ignores this refusal too.
+                Ok(Response::Refused(Refusal::HostRemoved(_))) if storage::seeded_bug::is_on("B82") => return,
                 Ok(Response::Refused(Refusal::HostRemoved(id))) => {
                     return self.fail(HostFailure::Decommissioned(id));
                 }
