@@ -236,7 +236,10 @@ const MUTANTS: [Mutant; 66] = [
     of("B84", &[Recipe::Script("intact-shards-are-adopted")]),
     of("B85", &[Recipe::Script("intact-shards-are-adopted")]),
     of("B90", &[Recipe::Script("applications")]),
-    of("B91", &[Recipe::Script("applications")]),
+    of(
+        "B91",
+        &[Recipe::Script("adds-are-retried"), Recipe::Script("applications")],
+    ),
     of("B92", &[Recipe::Script("applications")]),
     of("B93", &[Recipe::Script("applications")]),
 ];
