@@ -17,8 +17,8 @@ use super::monitoring::samples;
 /// What each of two shards holds, roughly.
 const SHARD_BYTES: usize = 1 << 20;
 const VALUES: u32 = 30;
-/// Of one snapshot after the other: about four seconds for both.
-const BYTES_PER_S: usize = SHARD_BYTES / 2;
+/// Of one snapshot after the other: about sixteen seconds for both.
+const BYTES_PER_S: usize = SHARD_BYTES / 8;
 const MONITOR: &str = "monitoring.listen=";
 
 /// One snapshot after the other, at a small rate.
@@ -299,7 +299,7 @@ async fn two_moves_to_one_host_end_under_a_small_limit() {
         assert_eq!(ended.state, "Done", "{ended:?}");
     }
     let took = began.elapsed();
-    assert!(took > Duration::from_secs(3), "{took:?} for both snapshots");
+    assert!(took > Duration::from_secs(12), "{took:?} for both snapshots");
     check_all(&client, &acknowledged).await;
     let received = usage(&cluster, 3).await.snapshots.unwrap();
     assert!(
@@ -311,7 +311,7 @@ async fn two_moves_to_one_host_end_under_a_small_limit() {
     for host in 0..3 {
         held_back_ms += usage(&cluster, host).await.snapshots.unwrap().held_back_ms;
     }
-    assert!(held_back_ms > 2_000, "{held_back_ms} ms");
+    assert!(held_back_ms > 8_000, "{held_back_ms} ms");
 }
 
 /// Where a copy is missing, it does not wait behind what is merely to lie elsewhere.
