@@ -263,7 +263,10 @@ pub enum VerbError {
         ttl: Duration,
     },
     /// A lock's key holds ordinary data.
-    #[error("{0} is a key without a lease, so it would never be released; choose another lock name")]
+    #[error(
+        "{0} is a key without a lease, so it would never be released; choose another lock name, or delete the \
+         key if a restore or an import without --skip-leased made it permanent"
+    )]
     NotALock(String),
     /// A held lock's lease has ended, or may have.
     #[error("lost the lock: {0}")]

@@ -4,7 +4,7 @@
 //! with `--json`. A reader that goes away, as `head` does, ends the verb without an error.
 
 use std::io::{self, Write};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::{Client, Event, KeyRange, WatchFrom, WatchItem, WatchOptions, WatchUpdate};
 use serde_json::{Value, json};
@@ -51,13 +51,18 @@ pub(super) async fn print(
         false => client.watch(range.clone(), options).await,
     };
     let mut watch = watch.map_err(failed)?;
-    let mut was_interrupted = false;
+    let (mut interrupted_at, mut is_reported) = (None, false);
     while left > 0 {
         let next = tokio::time::timeout(INTERRUPTION_POLL, watch.next_item()).await;
-        if let Some(cause) = watch.interruption().filter(|_| !was_interrupted) {
-            notice(format!("the watch is interrupted, retrying: {cause}"));
+        if let Some(cause) = watch.interruption() {
+            // Every split and move interrupts it for a moment.
+            let since = interrupted_at.get_or_insert_with(Instant::now);
+            if since.elapsed() >= INTERRUPTION_POLL && !std::mem::replace(&mut is_reported, true) {
+                notice(format!("the watch is interrupted, retrying: {cause}"));
+            }
+        } else {
+            (interrupted_at, is_reported) = (None, false);
         }
-        was_interrupted = watch.interruption().is_some();
         let Ok(item) = next else { continue };
         let text = match item.map_err(failed)? {
             WatchItem::Update(update) => {
