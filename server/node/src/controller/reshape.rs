@@ -15,7 +15,7 @@ use crate::control::{
     Successor,
 };
 
-/// How long hosts may copy ahead before a split is ordered all the same: then the new shard waits for what is missing.
+/// How long a split waits for hosts that copy ahead, if the new shard can serve without them.
 const STAGE_PATIENCE_MS: u64 = 120_000;
 /// How long a host may take to say how far it has copied.
 const STAGE_TIMEOUT: Duration = Duration::from_secs(4);
@@ -34,13 +34,20 @@ impl Controller {
         migration: Option<&Migration>,
     ) -> Result<(), String> {
         let since_ms = migration.map_or(0, |migration| migration.since_ms);
-        let has_patience = self.clock.now_ms() < since_ms.saturating_add(STAGE_PATIENCE_MS);
-        if has_patience && !self.is_staged(shard, generation, plan).await {
-            return Err("what the split parts with is still being copied ahead".to_owned());
-        }
+        let staging = self.hosts_staging(shard, generation, plan).await;
         let host = self.leader_host(shard)?;
         let parent = self.local.machine.state().shard(shard).cloned();
         let parent = parent.ok_or_else(|| format!("no shard {shard}"))?;
+        let voters = plan.successors.iter().filter(|(of, _)| parent.is_voter(**of));
+        let voters = Vec::from_iter(voters.map(|(_, made)| made.host));
+        if must_wait(
+            &staging,
+            host,
+            &voters,
+            self.clock.now_ms().saturating_sub(since_ms),
+        ) {
+            return Err("what the split parts with is still being copied ahead".to_owned());
+        }
         let successors = plan.successors.iter().map(|(of, made)| Successor {
             of: of.0,
             replica_id: made.replica.0,
@@ -59,8 +66,8 @@ impl Controller {
         self.obeyed(host, reply)
     }
 
-    /// Whether no host is still copying ahead. One that is down or cannot is not waited for.
-    async fn is_staged(&self, shard: ShardId, generation: u64, plan: &SplitPlan) -> bool {
+    /// The hosts that are still copying ahead. One that is down or cannot is not waited for.
+    async fn hosts_staging(&self, shard: ShardId, generation: u64, plan: &SplitPlan) -> Vec<HostId> {
         let hosts: Vec<HostId> = {
             let state = self.local.machine.state();
             let hosts = plan.successors.values().map(|made| made.host);
@@ -72,9 +79,13 @@ impl Controller {
             hosts.filter(is_up).collect()
         };
         let staging = hosts
-            .into_iter()
-            .map(|host| self.stage(shard, generation, plan, host));
-        join_all(staging).await.into_iter().all(|is_done| is_done)
+            .iter()
+            .map(|host| self.stage(shard, generation, plan, *host));
+        let answers = join_all(staging).await.into_iter().zip(hosts);
+        answers
+            .filter(|(is_done, _)| !is_done)
+            .map(|(_, host)| host)
+            .collect()
     }
 
     async fn stage(&self, shard: ShardId, generation: u64, plan: &SplitPlan, host: HostId) -> bool {
@@ -188,6 +199,13 @@ impl Controller {
     }
 }
 
+/// A host that is still `staging` at the split copies everything anew, and the upper keys are unavailable until a quorum has.
+fn must_wait(staging: &[HostId], home: HostId, voters: &[HostId], waited_ms: u64) -> bool {
+    let ready = voters.iter().filter(|host| !staging.contains(host)).count();
+    let can_serve = 2 * ready > voters.len() && !staging.contains(&home);
+    !staging.is_empty() && (waited_ms < STAGE_PATIENCE_MS || !can_serve)
+}
+
 /// Whether a host has finished copying ahead, or will not.
 fn is_done(
     shard: ShardId,
@@ -201,4 +219,19 @@ fn is_done(
     };
     tracing::info!(%shard, %host, reason, "nothing is copied ahead");
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_split_waits_without_limit_for_its_home_and_a_quorum() {
+        let voters @ [home, second, third] = [1, 2, 3].map(HostId);
+        let waits = |staging: &[HostId]| [0, u64::MAX].map(|ms| must_wait(staging, home, &voters, ms));
+        assert_eq!(waits(&[]), [false, false]);
+        assert_eq!(waits(&[third]), [true, false]);
+        assert_eq!(waits(&[second, third]), [true, true]);
+        assert_eq!(waits(&[home]), [true, true]);
+    }
 }

@@ -70,7 +70,8 @@ impl ControlService {
         let (tell, told) = tokio::sync::oneshot::channel();
         let host = self.host.clone();
         self.host.spawn(async move {
-            let staging = host.background(move || local.store.stage_split(order.r#gen, &order.at));
+            // At normal priority: shards split when their hosts are busy, and this copy must overtake the writers.
+            let staging = host.blocking(move || local.store.stage_split(order.r#gen, &order.at));
             // Nobody may be waiting any more.
             drop(tell.send(staging.await));
         });
