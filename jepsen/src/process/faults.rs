@@ -74,6 +74,7 @@ impl Cluster {
     pub(crate) fn doubt(&self, number: usize, id: u64) {
         self.with_host(number, |host| {
             host.doubted = Some(id);
+            host.was_spoiled = true;
             host.may_end = true;
         });
     }

@@ -57,7 +57,7 @@ pub(super) struct Host {
     pub(super) must_restart: bool,
     /// Who it was when its disk was spoiled, until another has replaced that.
     pub(super) spoiled: Option<u64>,
-    /// Whether that has ever happened.
+    /// Whether a fault has ever changed its files, or what it read from them.
     pub(super) was_spoiled: bool,
     /// Whether the spoiled disk was emptied already.
     pub(super) renewed: bool,

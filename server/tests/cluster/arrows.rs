@@ -236,7 +236,9 @@ fn redb_is_named_in_one_module() {
 
 #[test]
 fn openraft_is_named_in_one_crate() {
-    for krate in allowed().into_keys().filter(|&krate| krate != "raft") {
+    // `client` has no `src`: it only re-exports `client/sdk`.
+    let is_checked = |krate: &&str| !["raft", "client"].contains(krate);
+    for krate in allowed().into_keys().filter(is_checked) {
         names_only_in(krate, "openraft", "none");
     }
 }
