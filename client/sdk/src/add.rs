@@ -61,7 +61,7 @@ impl Action {
 }
 
 impl ActionResult {
-    /// The number that an add or a get returned.
+    /// The number that an add, a count or a get returned.
     #[must_use]
     pub fn number(&self) -> Option<i64> {
         match self {

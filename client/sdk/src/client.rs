@@ -343,6 +343,7 @@ impl Client {
         if let Some(feature) = transaction.feature().or(of_scans) {
             self.require(feature).await?;
         }
+        let counts = crate::transaction::Counts::of(&transaction);
         let executed = self.transact_anywhere(transaction, Bytes::new(), wait).await;
         let executed = executed.map_err(|failure| match self.failed(failure).into() {
             MutationError::Incompatible { .. } => MutationError::Invalid {
@@ -350,7 +351,7 @@ impl Client {
             },
             other => other,
         })?;
-        let transacted = Transacted::of(executed.common_revision.unwrap_or(0), executed.result)
+        let transacted = Transacted::of(executed.common_revision.unwrap_or(0), executed.result, &counts)
             .zip(Some(executed.revisions));
         transacted.ok_or_else(|| self.misanswered("a transaction").into())
     }

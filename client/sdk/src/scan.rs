@@ -30,7 +30,7 @@ use crate::{
 pub struct Scan {
     pager: Pager,
     page: VecDeque<KeyValue>,
-    /// Pairs still to be given out, those in `page` included.
+    /// Pairs still to be given out, those in `page` included. `usize::MAX` means all.
     limit: usize,
     has_begun: bool,
     has_stream_failed: bool,
@@ -110,7 +110,7 @@ impl Scan {
             count: 0,
         };
         page.truncate(self.limit);
-        self.limit -= page.pairs.len();
+        self.consume(page.pairs.len());
         Ok(page)
     }
 
@@ -126,12 +126,11 @@ impl Scan {
     /// The number of pairs that are left. Hosts count them in their indexes.
     pub async fn count(mut self) -> Result<u64, ReadError> {
         self.pager = self.pager.with_content(Content::Count);
-        let limit = self.limit;
-        self.limit = limit.saturating_sub(self.page.len());
+        let mut count = self.consume(self.page.len());
         while let Some(page) = poll_fn(|cx| self.poll_page(cx)).await? {
-            self.limit = self.limit.saturating_sub(page.count as usize);
+            count += self.consume(page.count as usize);
         }
-        Ok((limit - self.limit) as u64)
+        Ok(count as u64)
     }
 
     /// The pairs as a stream whose `next`, `collect` and `count` are those of `StreamExt`.
@@ -139,10 +138,19 @@ impl Scan {
         self
     }
 
+    /// Returns how many of the pairs are within the limit. An unlimited scan stays so, since it reads further ahead.
+    fn consume(&mut self, pairs: usize) -> usize {
+        let pairs = pairs.min(self.limit);
+        if self.limit != usize::MAX {
+            self.limit -= pairs;
+        }
+        pairs
+    }
+
     fn poll_pair(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<KeyValue>, ReadError>> {
         while self.limit > 0 {
             if let Some(pair) = self.page.pop_front() {
-                self.limit -= 1;
+                self.consume(1);
                 return Poll::Ready(Ok(Some(pair)));
             }
             let Some(page) = ready!(self.poll_page(cx))? else {

@@ -236,6 +236,17 @@ impl Action {
             ..proto::Scan::default()
         }))
     }
+
+    /// Counts the keys of a range. [`ActionResult::number`] returns the count.
+    #[must_use]
+    pub fn count(KeyRange { start, end }: KeyRange) -> Self {
+        Self::new(action::Act::Scan(proto::Scan {
+            start,
+            end,
+            count_only: true,
+            ..proto::Scan::default()
+        }))
+    }
 }
 
 /// The answer to a transaction.
@@ -278,10 +289,41 @@ pub enum ActionResult {
     },
 }
 
+/// The positions of the counts in each branch. On the wire, a count of 0 equals an empty scan.
+pub(crate) struct Counts {
+    then: Vec<usize>,
+    otherwise: Vec<usize>,
+}
+
+impl Counts {
+    pub(crate) fn of(transaction: &proto::Transaction) -> Self {
+        let positions = |list: &[proto::Action]| {
+            let is_count =
+                |at: &usize| matches!(&list[*at].act, Some(action::Act::Scan(scan)) if scan.count_only);
+            (0..list.len()).filter(is_count).collect()
+        };
+        Self {
+            then: positions(&transaction.then),
+            otherwise: positions(&transaction.otherwise),
+        }
+    }
+}
+
 impl Transacted {
     /// `None`: a result of an unknown kind.
-    pub(crate) fn of(revision: u64, result: proto::TransactionResult) -> Option<Self> {
-        let results: Option<Vec<_>> = result.results.into_iter().map(ActionResult::of).collect();
+    pub(crate) fn of(revision: u64, result: proto::TransactionResult, counts: &Counts) -> Option<Self> {
+        let counts = if result.succeeded {
+            &counts.then
+        } else {
+            &counts.otherwise
+        };
+        let results = (0..).zip(result.results).map(|(at, acted)| match acted.result? {
+            action_result::Result::Scan(found) if counts.contains(&at) => {
+                Some(ActionResult::of_number(found.count))
+            }
+            other => Some(ActionResult::of(other)),
+        });
+        let results: Option<Vec<_>> = results.collect();
         Some(Self {
             revision,
             succeeded: result.succeeded,
@@ -291,14 +333,18 @@ impl Transacted {
 }
 
 impl ActionResult {
-    fn of(result: proto::ActionResult) -> Option<Self> {
-        Some(match result.result? {
-            // A variant of its own would break callers' matches.
+    /// A variant of its own would break callers' matches.
+    fn of_number(number: impl ToString) -> Self {
+        Self::Read(Some(KeyValue {
+            value: number.to_string().into(),
+            ..KeyValue::default()
+        }))
+    }
+
+    fn of(result: action_result::Result) -> Self {
+        match result {
             action_result::Result::Change(proto::MutationResult { sum: Some(sum), .. }) => {
-                Self::Read(Some(KeyValue {
-                    value: sum.to_string().into(),
-                    ..KeyValue::default()
-                }))
+                Self::of_number(sum)
             }
             action_result::Result::Change(change) => Self::Changed {
                 existed: change.existed,
@@ -310,7 +356,7 @@ impl ActionResult {
                 pairs: found.pairs,
                 next: Some(found.next).filter(|next| !next.is_empty()),
             },
-        })
+        }
     }
 }
 

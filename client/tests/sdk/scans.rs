@@ -115,6 +115,16 @@ async fn a_scan_of_the_past_fails_only_where_it_needs_another_shard() {
 }
 
 #[tokio::test]
+async fn a_begun_scan_counts_the_rest_within_its_limit() {
+    let (_cluster, _hosts, client) = twenty_keys().await;
+    for (limit, rest) in [(1, 0), (7, 6), (usize::MAX, 19)] {
+        let mut scan = client.scan(KeyRange::all(), limit);
+        scan.next().await.unwrap();
+        assert_eq!(scan.count().await, Ok(rest));
+    }
+}
+
+#[tokio::test]
 async fn a_scan_is_a_stream() {
     let (_cluster, _hosts, client) = twenty_keys().await;
     let stream = client.scan(KeyRange::all(), usize::MAX).into_stream();

@@ -142,6 +142,13 @@ pub async fn restore_with<E: From<RestoreError>>(
     let compared: Vec<Compared> = compared.buffered(SHARDS_AT_ONCE).try_collect().await?;
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
+    if total.leased > 0 {
+        progress(format!(
+            "warning: keys that had a lease are now permanent: {}. A lock among them cannot be acquired until its \
+             key is deleted; --skip-leased omits such keys",
+            total.leased
+        ));
+    }
     Ok(total.restored(options)?)
 }
 
@@ -272,6 +279,8 @@ impl Restore<'_> {
 struct Compared {
     keys: u64,
     data_bytes: u64,
+    /// Those of `keys` that had a lease.
+    leased: u64,
     skipped: u64,
     missing: u64,
     different: u64,
@@ -285,6 +294,7 @@ impl Compared {
         match found {
             Some(found) if found.value == pair.value && found.expires_at_ms == pair.expires_at_ms => {
                 self.keys += 1;
+                self.leased += u64::from(pair.lease > 0);
                 self.data_bytes += (pair.key.len() + pair.value.len()) as u64;
                 return;
             }
@@ -307,6 +317,7 @@ impl Compared {
 
     fn add(&mut self, next: Self) {
         self.keys += next.keys;
+        self.leased += next.leased;
         self.data_bytes += next.data_bytes;
         self.skipped += next.skipped;
         self.missing += next.missing;

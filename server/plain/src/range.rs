@@ -29,6 +29,19 @@ pub(crate) fn select(prefix: &Bytes, start: &Bytes, end: &Bytes) -> Result<KeyRa
     }
 }
 
+/// Like [`select`], but it may select no key. The empty range lies at the caller's keys, so it involves no other shard.
+pub(crate) fn select_or_empty(
+    prefix: &Bytes,
+    start: &Bytes,
+    end: &Bytes,
+) -> Result<KeyRange, InvalidRequest> {
+    let at = if prefix.is_empty() { start } else { prefix };
+    match select(prefix, start, end) {
+        Err(InvalidRequest::EmptyRange) => Ok(KeyRange::of(at.clone()..at.clone())),
+        selected => selected,
+    }
+}
+
 /// Like [`select`], but it may select no key, and `whole` supplies the bounds that the arguments leave open.
 pub(crate) fn select_within(
     whole: KeyRange,

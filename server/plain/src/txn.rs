@@ -179,7 +179,7 @@ fn action(operation: &Operation) -> Result<wire::Action, InvalidRequest> {
         Kind::Put(put) => Act::Put(put.to_wire()?),
         Kind::Delete(delete) => Act::Delete(delete.to_wire()?),
         Kind::Scan(scan) => {
-            let KeyRange { start, end } = range::select(&scan.prefix, &scan.start, &scan.end)?;
+            let KeyRange { start, end } = range::select_or_empty(&scan.prefix, &scan.start, &scan.end)?;
             Act::Scan(wire::Scan {
                 start,
                 end,

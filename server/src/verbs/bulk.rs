@@ -19,17 +19,19 @@ use crate::output::notice;
 pub(super) const IN_FLIGHT_MAX: usize = 512;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Counts keys, and reports the count while the work is long.
+/// Counts keys or rows, and reports the count while the work is long.
 pub(super) struct Progress {
     action: &'static str,
+    unit: &'static str,
     pub(super) keys: u64,
     reported: Instant,
 }
 
 impl Progress {
-    pub(super) fn new(action: &'static str) -> Self {
+    pub(super) fn new(action: &'static str, unit: &'static str) -> Self {
         Self {
             action,
+            unit,
             keys: 0,
             reported: Instant::now(),
         }
@@ -39,13 +41,18 @@ impl Progress {
         self.keys += keys;
         if self.reported.elapsed() >= PROGRESS_INTERVAL {
             self.reported = Instant::now();
-            notice(format!("{} {} so far", self.action, counted(self.keys, "key")));
+            notice(format!(
+                "{} {} so far",
+                self.action,
+                counted(self.keys, self.unit)
+            ));
         }
     }
 
     pub(super) fn interrupted(&self, error: VerbError) -> VerbError {
         VerbError::Partial {
             action: self.action,
+            unit: self.unit,
             keys: self.keys,
             source: Box::new(error),
         }
@@ -87,7 +94,11 @@ pub(super) async fn export(
         }
         Err(error) => return Err(failed(error)),
     };
-    let (mut out, mut progress, mut rest) = (BufWriter::new(out), Progress::new("exported"), range.clone());
+    let (mut out, mut progress, mut rest) = (
+        BufWriter::new(out),
+        Progress::new("exported", "key"),
+        range.clone(),
+    );
     loop {
         let pair = match scan.next().await {
             Ok(Some(pair)) => pair,
@@ -143,7 +154,7 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
         }
     });
     let mut deletions = deletions.try_buffer_unordered(IN_FLIGHT_MAX);
-    let mut progress = Progress::new("deleted");
+    let mut progress = Progress::new("deleted", "key");
     while let Some(deleted) = deletions
         .try_next()
         .await

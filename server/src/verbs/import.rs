@@ -38,7 +38,7 @@ pub(super) async fn import(client: &Client, args: &ImportArgs) -> Result<u64, Ve
         client,
         pairs: BTreeMap::new(),
         bytes: 0,
-        progress: Progress::new("imported"),
+        progress: Progress::new("imported", "row"),
     };
     let mut leased = 0;
     while let Some(record) = records

@@ -221,10 +221,10 @@ impl Verb<'_> {
 
     async fn import(&mut self, args: ImportArgs) -> Result<Exit, VerbError> {
         import::check(&args)?;
-        let keys = import::import(&self.open().await?.client.for_bulk(), &args).await?;
+        let rows = import::import(&self.open().await?.client.for_bulk(), &args).await?;
         self.print_either(
-            &json!({ "imported": keys }),
-            &format!("imported {}", text::counted(keys, "key")),
+            &json!({ "imported": rows }),
+            &format!("imported {}", text::counted(rows, "row")),
         )
     }
 

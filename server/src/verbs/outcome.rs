@@ -245,11 +245,13 @@ pub enum VerbError {
         source: io::Error,
     },
     /// A bulk operation failed partway.
-    #[error("{source} ({action} {} before the error)", counted(*keys, "key"))]
+    #[error("{source} ({action} {} before the error)", counted(*keys, unit))]
     Partial {
         /// What was done to the keys, in the past tense.
         action: &'static str,
-        /// The number of keys for which that was confirmed.
+        /// What `keys` counts. An import counts rows, which may repeat a key.
+        unit: &'static str,
+        /// The number for which that was confirmed.
         keys: u64,
         /// The cause.
         source: Box<VerbError>,
@@ -263,10 +265,7 @@ pub enum VerbError {
         ttl: Duration,
     },
     /// A lock's key holds ordinary data.
-    #[error(
-        "{0} is a key without a lease, so it would never be released; choose another lock name, or delete the \
-         key if a restore or an import without --skip-leased made it permanent"
-    )]
+    #[error("{0}: {cause}", cause = client::LockError::NotALock)]
     NotALock(String),
     /// A held lock's lease has ended, or may have.
     #[error("lost the lock: {0}")]

@@ -109,7 +109,7 @@ pub(super) fn transacted_document(transacted: &Transacted, revisions: &[Option<u
             "previous": previous.as_ref().map(pair_document),
         }),
         ActionResult::RangeDeleted { keys } => json!({ "deleted": keys }),
-        // The result of an add has no key.
+        // The result of an add or a count has no key.
         ActionResult::Read(Some(pair)) if pair.key.is_empty() => json!({ "value": pair.number() }),
         ActionResult::Read(pair) => json!({ "pair": pair.as_ref().map(pair_document) }),
         ActionResult::Scanned { pairs, next } => json!({

@@ -60,7 +60,7 @@ enum RelationDocument {
 #[serde(
     untagged,
     deny_unknown_fields,
-    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, delete, delete_range, get or scan"
+    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, delete, delete_range, get, scan or count"
 )]
 enum ActionDocument {
     Put {
@@ -98,6 +98,11 @@ enum ActionDocument {
         limit: u32,
         #[serde(default)]
         reverse: bool,
+    },
+    Count {
+        count: Octets,
+        #[serde(default)]
+        end: Octets,
     },
 }
 
@@ -143,7 +148,7 @@ struct Subject {
 
 impl Subject {
     fn of(action: &ActionDocument) -> Self {
-        use ActionDocument::{Add, Delete, DeleteRange, Get, Put, PutWithTtl, Scan};
+        use ActionDocument::{Add, Count, Delete, DeleteRange, Get, Put, PutWithTtl, Scan};
         let keys = match action {
             Put { put: key, .. }
             | PutWithTtl { put: key, .. }
@@ -154,6 +159,7 @@ impl Subject {
                 delete_range: start,
                 end,
             }
+            | Count { count: start, end }
             | Scan { scan: start, end, .. } => text::range(&start.0, &end.0),
         };
         Self {
@@ -172,6 +178,9 @@ impl Subject {
             ActionResult::RangeDeleted { keys } => &format!("deleted {} in", counted(*keys, "key")),
             ActionResult::Read(Some(sum)) if self.is_put => {
                 return format!("{} is now {}\n", self.keys, escaped(&sum.value));
+            }
+            ActionResult::Read(Some(count)) if count.key.is_empty() => {
+                return format!("counted {} in {}\n", escaped(&count.value), self.keys);
             }
             ActionResult::Read(Some(pair)) => return line(pair),
             ActionResult::Scanned { pairs, next } => {
@@ -268,6 +277,10 @@ impl From<ActionDocument> for Action {
                 end: end.into(),
             }),
             ActionDocument::Get { get } => Self::get(get),
+            ActionDocument::Count { count, end } => Self::count(KeyRange {
+                start: count.into(),
+                end: end.into(),
+            }),
             ActionDocument::Scan {
                 scan,
                 end,

@@ -292,7 +292,9 @@ async fn a_backup_is_restored_into_a_cluster_of_another_size() {
         pairs.collect()
     };
     let all = |client: &Client| client.scan(KeyRange::all(), usize::MAX).collect();
-    let restored = answer(&target, &["restore", &full, &next]);
+    let (code, out, err) = backup(&target, &["restore", &full, &next, "--json"]);
+    assert!(code == Some(0) && err.contains("now permanent: 1."), "{err}");
+    let restored: serde_json::Value = serde_json::from_str(&out).unwrap();
     assert_eq!(restored["keys"], 302);
     let client_of_target = target.client().await;
     let found = held(all(&client_of_target).await.unwrap());

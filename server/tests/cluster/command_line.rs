@@ -102,8 +102,13 @@ async fn bulk_commands_cover_all_pages_and_shards() {
     assert_eq!(sh.run("g kv count"), "0\n");
     sh.run("g kv import all; g kv export | cmp - all");
     assert_eq!(sh.json("g kv delete --prefix '' --all --json")["deleted"], 1011);
-    sh.run(r#"seq -f '{"key":"k","value":"%g"}' 9 | g kv import"#);
+    let imported = sh.run(r#"seq -f '{"key":"k","value":"%g"}' 9 | g kv import"#);
+    assert_eq!(imported, "imported 9 rows\n");
     assert_eq!(sh.run("g kv get k"), "9\n");
+    sh.run(r#"cat >counts <<<'{"if":[{"key":"k","exists":false}],"else":[{"put":"l","value":""},{"count":"a"},{"count":"x"}]}'"#);
+    let results = &sh.json("g kv txn --json counts")["results"];
+    assert!(results[1]["value"] == 2 && results[2]["value"] == 0, "{results}");
+    assert!(sh.run("g kv txn counts").contains("counted 2 in"));
 }
 
 #[tokio::test]

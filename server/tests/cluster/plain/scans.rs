@@ -58,6 +58,21 @@ async fn a_token_outlives_splits_and_merges_and_bad_ones_are_named() {
     );
 
     split(&cluster, "k3").await;
+    for (prefix, start, end) in [("k", "l", ""), ("k", "", "a"), ("", "k3", "k3")] {
+        let none = ScanRequest {
+            prefix: prefix.into(),
+            start: start.into(),
+            end: end.into(),
+            ..Default::default()
+        };
+        for scan in [counting(&none), none] {
+            let done = store.txn(txn([operation::Kind::Scan(scan)])).await.unwrap();
+            assert_eq!(
+                done.get_ref().results[0].kind,
+                Some(operation_result::Kind::Scan(Default::default()))
+            );
+        }
+    }
     assert_eq!(
         scan_keys(&mut store, present).await,
         ["k4", "k3", "k2", "k1", "k0"]

@@ -183,6 +183,7 @@ fn action(operation: &plain::Operation) -> Action {
         Kind::Add(add) => Action::add_with_ttl(add.key, add.delta, expiry(add.ttl_ms)),
         Kind::Delete(delete) => Action::delete(delete.key),
         Kind::DeleteRange(keys) => Action::delete_range(KeyRange::of(keys.start..keys.end)),
+        Kind::Scan(scan) if scan.count_only => Action::count(KeyRange::of(scan.start..scan.end)),
         Kind::Scan(scan) if scan.reverse => {
             Action::scan_reverse(KeyRange::of(scan.start..scan.end), scan.limit)
         }
@@ -196,6 +197,10 @@ fn outcome(kind: &Kind, result: ActionResult, revision: u64) -> Outcome {
         (Kind::Add(_), sum) => Outcome::Add(plain::AddResponse {
             value: sum.number().unwrap(),
             revision,
+        }),
+        (Kind::Scan(scan), count) if scan.count_only => Outcome::Scan(plain::ScanResponse {
+            count: count.number().unwrap().unsigned_abs(),
+            ..Default::default()
         }),
         (Kind::Put(_), ActionResult::Changed { existed, .. }) => Outcome::Put(plain::PutResponse {
             revision,
