@@ -5,6 +5,7 @@ import subprocess
 import time
 from contextlib import suppress
 
+import grpc
 import pytest
 
 from godwit import (
@@ -44,8 +45,9 @@ def test_an_election_is_observed_through_a_failover(db: Client, proxy: Proxy, pr
             db.proclaim(lock, "two")
             assert next(leaders) == Leader(lock.token, b"two")
         assert next(leaders) is None
-    with pytest.raises(LockLostError):
+    with pytest.raises(LockLostError) as lost:
         db.proclaim(lock, "three")
+    assert lost.value.code == grpc.StatusCode.NOT_FOUND
 
 
 def test_waiters_outlast_the_timeout_and_leave_when_cancelled(db: Client, godwit_cluster: DevCluster) -> None:

@@ -1,9 +1,12 @@
 """Transaction functions, with conflicts at chosen moments."""
 
+import asyncio
+from collections.abc import AsyncIterator, Iterator
+
 import pytest
 
 import accounts
-from godwit import Client, ConflictError, Transaction
+from godwit import AsyncClient, AsyncTransaction, Client, ConflictError, Transaction
 from godwit.testing import DevCluster
 from support import eventually
 
@@ -90,6 +93,59 @@ def test_a_scan_conflicts_up_to_its_limit(
 def test_reads_after_the_commit_are_refused(db: Client) -> None:
     with pytest.raises(TypeError, match="generator"):
         db.transact(lambda tx: (tx.get(key) for key in "az"))
+
+
+def test_writes_after_the_commit_are_refused(db: Client, godwit_cluster: DevCluster) -> None:
+    def generator(tx: Transaction | AsyncTransaction) -> Iterator[None]:
+        tx.put("a", "")
+        yield
+
+    async def async_generator(tx: Transaction) -> AsyncIterator[None]:
+        tx.put("a", "")
+        yield
+
+    async def coroutine(tx: Transaction | AsyncTransaction) -> Iterator[None]:
+        return generator(tx)
+
+    async def with_asyncio() -> None:
+        async with AsyncClient(godwit_cluster.endpoints) as client:
+            await client.transact(coroutine)
+
+    for function in generator, async_generator, coroutine:
+        with pytest.raises(TypeError, match="after the commit"):
+            db.transact(function)
+    with pytest.raises(TypeError, match="after the commit"):
+        asyncio.run(with_asyncio())
+
+
+def test_a_scan_does_not_read_for_an_add_beyond_its_limit(db: Client) -> None:
+    def write(tx: Transaction) -> dict[bytes, bytes]:
+        tx.add("z")
+        first = tx.scan(limit=1)
+        db.put("z", "5")
+        return first
+
+    db.put("a", "")
+    db.put("z", "not a number yet")
+    assert db.transact(write) == {b"a": b""}
+    assert db.add("z", 0) == 6
+
+
+def test_a_count_sees_own_writes_and_conflicts_with_inserts(db: Client) -> None:
+    def write(tx: Transaction) -> None:
+        for key in "abcd":
+            tx.add(key)
+        for key in "xy":
+            tx.delete(key)
+        counts.append((tx.count(start="b"), tx.count("a", start="b")))
+        if len(counts) == 1:
+            db.add("z")
+
+    counts: list[object] = []
+    db.add("b")
+    db.add("x")
+    db.transact(write)
+    assert counts == [(3, 0), (4, 0)]
 
 
 def test_the_example(db: Client, capsys: pytest.CaptureFixture[str]) -> None:

@@ -4,17 +4,21 @@ import random
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 
+import grpc
 import pytest
 
 from godwit import (
     Cache,
     Client,
     ClosedError,
+    InvalidError,
     OutOfRangeError,
     Transaction,
     UnavailableError,
 )
 from godwit._position import Position
+from godwit.store.v1 import store_pb2 as pb
+from godwit.store.v1.store_pb2_grpc import StoreStub
 from godwit.testing import DevCluster
 from support import TIMEOUT_S, Proxy, eventually, split
 
@@ -41,6 +45,17 @@ def test_timeouts_and_tokens_lose_no_event(db: Client) -> None:
         assert [next(resumed).key for _ in range(2)] == [b"b", b"c"]
     with db.watch(resume_token=changes.resume_token) as resumed:
         assert next(resumed).key == b"c"
+
+
+def test_a_watch_resumes_from_another_clients_token(db: Client, godwit_cluster: DevCluster) -> None:
+    with grpc.insecure_channel(godwit_cluster.endpoints[0], [("grpc.enable_http_proxy", 0)]) as channel:
+        token = next(StoreStub(channel).Watch(pb.WatchRequest())).resume_token
+    db.put("a", "")
+    with db.watch(resume_token=token) as resumed:
+        assert next(resumed).key == b"a"
+    for bad in b"", b"\0\xff", b"text":
+        with pytest.raises((ValueError, InvalidError), match="resume_token"), db.watch(resume_token=bad):
+            pass
 
 
 def test_a_watch_leaves_a_host_that_goes_silent_between_fragments(

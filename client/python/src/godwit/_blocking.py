@@ -3,7 +3,6 @@ updates caches. Transaction functions run in the caller's thread."""
 
 import asyncio
 import functools
-import inspect
 import os
 import sys
 import threading
@@ -16,7 +15,7 @@ from ._client import AsyncClient
 from ._credentials import Credentials
 from ._lock import DEFAULT_TTL_S, Lock
 from ._stream import AsyncStream
-from ._transaction import AsyncTransaction
+from ._transaction import AsyncTransaction, refuse_deferred
 from ._transport import DEFAULT_TIMEOUT_S, Backoff
 from ._types import Event, KeyValue, Leader, Lease, scan_request
 from ._watch import AsyncWatch
@@ -51,6 +50,9 @@ class Transaction:
         reverse: bool = False,
     ) -> dict[bytes, bytes]:
         return _run(self._tx.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
+
+    def count(self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b"") -> int:
+        return _run(self._tx.count(prefix, start=start, end=end))
 
     def require(self, lock: Lock) -> None:
         _run(self._tx.require(lock))
@@ -162,11 +164,7 @@ class Client:
                 if _run(tx._abort(backoff)):
                     raise
             else:
-                if inspect.iscoroutine(result) or inspect.isgenerator(result):
-                    result.close()
-                    raise TypeError(
-                        "the function returned a coroutine or generator, which would run after the commit"
-                    )
+                refuse_deferred(result)
                 if _run(tx._commit(backoff)):
                     return result
 

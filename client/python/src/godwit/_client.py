@@ -11,7 +11,7 @@ from ._credentials import Credentials
 from ._lock import DEFAULT_TTL_S, Lock, Observer, hold
 from ._position import Position
 from ._stream import AsyncStream
-from ._transaction import AsyncTransaction
+from ._transaction import AsyncTransaction, refuse_deferred
 from ._transport import DEFAULT_TIMEOUT_S, Backoff, Transport
 from ._types import (
     KeyValue,
@@ -129,6 +129,7 @@ class AsyncClient:
                 if await tx._abort(backoff):
                     raise
             else:
+                refuse_deferred(result)
                 if await tx._commit(backoff):
                     return result
 

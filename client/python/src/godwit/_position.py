@@ -10,6 +10,9 @@ from google.protobuf.message import DecodeError
 
 from .store.v1 import store_pb2 as pb
 
+# Sets a position with events apart from a host's token. No protobuf message begins with a zero byte.
+WITH_EVENTS = b"\0"
+
 
 class Position:
     def __init__(self) -> None:
@@ -21,12 +24,16 @@ class Position:
 
     @classmethod
     def from_bytes(cls, encoded: bytes) -> Self:
+        """Takes the result of `to_bytes`, or a token from any other client, which the host checks."""
         try:
-            saved = pb.WatchResponse.FromString(encoded)
+            if encoded.startswith(WITH_EVENTS):
+                saved = pb.WatchResponse.FromString(encoded.removeprefix(WITH_EVENTS))
+            else:
+                saved = pb.WatchResponse(resume_token=encoded)
         except DecodeError:
             saved = pb.WatchResponse()
         if not saved.resume_token:
-            raise ValueError("resume_token is not one that a watch of this package returned")
+            raise ValueError("resume_token is not one that a watch returned")
         position = cls()
         position.token = saved.resume_token
         position._expected = {event.pair.key: event.pair.mod_revision for event in saved.events}
@@ -36,7 +43,7 @@ class Position:
         saved = pb.WatchResponse(resume_token=self.token)
         for key, revision in (self._received | self._expected).items():
             saved.events.add(pair=pb.KeyValue(key=key, mod_revision=revision))
-        return saved.SerializeToString()
+        return WITH_EVENTS + saved.SerializeToString()
 
     @property
     def is_replaying(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 import re
 from typing import TYPE_CHECKING
 
@@ -27,12 +28,8 @@ class AsyncTransaction:
     async def get(self, key: str | bytes) -> bytes | None:
         """The key's value, with this transaction's writes applied."""
         write = self._writes.get(encode(key))
-        if write and not write.HasField("add"):
-            return write.put.value if write.HasField("put") else None
-        pair = await self._read(encode(key))
-        if write:
-            return _sum(pair.value if pair else b"0", write.add.delta)
-        return pair.value if pair else None
+        pair = None if write and not write.HasField("add") else await self._read(encode(key))
+        return self._with_write(encode(key), pair.value if pair else None)
 
     async def scan(
         self,
@@ -51,11 +48,11 @@ class AsyncTransaction:
             return {}
         written = [key for key in self._writes if _contains(keys, key)]
         pages = self._client._pages(request, limit + len(written) if limit and limit > 0 else limit)
-        values: dict[bytes, bytes | None] = {pair.key: pair.value async for page in pages for pair in page}
-        values.update({key: await self.get(key) for key in written})
-        found = sorted(((key, value) for key, value in values.items() if value is not None), reverse=reverse)[
-            :limit
-        ]
+        stored = {pair.key: pair.value async for page in pages for pair in page}
+        found: list[tuple[bytes, bytes]] = []
+        for key in sorted({*stored, *written}, reverse=reverse):
+            if len(found) != limit and (value := self._with_write(key, stored.get(key))) is not None:
+                found.append((key, value))
         # Keys beyond the limit may change.
         if len(found) == limit and reverse:
             keys.start = found[-1][0]
@@ -64,6 +61,22 @@ class AsyncTransaction:
         keys.snapshot = request.snapshot
         self._ranges.append(keys)
         return dict(found)
+
+    async def count(
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+    ) -> int:
+        """The number of values that `scan` would return, without fetching them."""
+        keys = pb.Unchanged(prefix=encode(prefix), start=encode(start), end=encode(end))
+        if not _contains(keys, max(keys.prefix, keys.start)):
+            return 0
+        keys.snapshot = await self._client.snapshot(prefix, start=start, end=end)
+        self._ranges.append(keys)
+        count = await self._client.count(prefix, start=start, end=end, snapshot=keys.snapshot)
+        for key, write in list(self._writes.items()):
+            if _contains(keys, key):
+                existed = await self._client.count(start=key, end=key + b"\0", snapshot=keys.snapshot)
+                count += (not write.HasField("delete")) - existed
+        return count
 
     def put(
         self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
@@ -94,6 +107,13 @@ class AsyncTransaction:
         if pair is None or pair.create_revision != lock.token:
             raise LockLostError(f"the lock {lock.key!r} is no longer held")
 
+    def _with_write(self, key: bytes, stored: bytes | None) -> bytes | None:
+        if (write := self._writes.get(key)) is None:
+            return stored
+        if write.HasField("add"):
+            return _sum(b"0" if stored is None else stored, write.add.delta)
+        return write.put.value if write.HasField("put") else None
+
     async def _read(self, key: bytes) -> KeyValue | None:
         if key not in self._reads:
             # Concurrent reads of a key must all return the version that is validated.
@@ -118,6 +138,14 @@ class AsyncTransaction:
         if not response.succeeded and not await backoff.wait():
             raise ConflictError("the keys that the transaction read kept changing until the timeout")
         return response.succeeded
+
+
+def refuse_deferred(result: object) -> None:
+    """Rejects a result whose reads and writes have not run yet."""
+    if inspect.iscoroutine(result):
+        result.close()
+    if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
+        raise TypeError("the function returned a coroutine or generator, which would run after the commit")
 
 
 def _contains(keys: pb.Unchanged, key: bytes) -> bool:

@@ -120,7 +120,9 @@ class Transport:
                 raise
             except LeaseExpiredError as error:
                 if isinstance(request, pb.HeldLock | pb.ProclaimRequest):
-                    raise LockLostError(f"the lock {request.name!r} is no longer held") from error
+                    lost = LockLostError(f"the lock {request.name!r} is no longer held")
+                    lost.code = error.code
+                    raise lost from error
                 raise
 
         try:
