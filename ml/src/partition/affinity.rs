@@ -2,17 +2,19 @@
 //!
 //! Cuts cannot be chosen one at a time: among tenants in the order us, eu, us, no single cut gains anything.
 //! So the Viterbi algorithm labels the sorted sample with homes. An access costs its round trip, and a change
-//! of label costs a few remote accesses. A change becomes a cut if both sides pass a significance test.
+//! of label costs a few remote accesses. A change is a candidate if both sides pass a significance test.
+//! The cuts are the candidates that give the lowest latency, with the transactions that they divide.
 //!
 //! The test counts time slots, not accesses, so that one client's burst is one observation however long it is.
 //!
-//! Must hold: equal samples give equal cuts; origins that are independent of the keys give none; no cut parts
-//! keys that transactions often use together.
+//! Must hold: equal samples give equal cuts; origins that are independent of the keys give none; the cuts
+//! save more than they cost transactions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::sample::{HomeCosts, KeyAccess, SLOTS_PER_WINDOW};
-use super::together::{Together, parted_share};
+use super::price::Pieces;
+use super::sample::{HomeCosts, KeyAccess, SLOTS_PER_WINDOW, part_of};
+use super::together::Together;
 
 /// The price of a change of label, in remote accesses.
 const CHANGE_PRICE: f64 = 8.0;
@@ -26,8 +28,8 @@ const DEVIATIONS_TO_CUT: f64 = 5.0;
 const DEVIATIONS_PER_HALF: f64 = 2.0;
 /// The same for a cut that exists. Lower, so that it is not made and undone in turns.
 const DEVIATIONS_TO_KEEP: f64 = 3.0;
-/// An existing cut stops paying when it parts the transactions of this share of a side's accesses.
-const PARTED_TO_MERGE: f64 = 0.2;
+/// The least that a cut saves the whole sample, so that rounding errors make none.
+const SAVED_MICROS_MIN: f64 = 1.0;
 /// Attempts to find cuts that avoid the transactions that the last attempt parted.
 const ATTEMPTS_MAX: usize = 8;
 
@@ -38,7 +40,7 @@ pub struct AffinityCut {
     pub at: Vec<u8>,
     /// The best homes of the lower and the upper side, as columns of the [`HomeCosts`].
     pub homes: [usize; 2],
-    /// The sampled accesses that show it, on each side.
+    /// The sampled accesses on each side.
     pub accesses: [usize; 2],
 }
 
@@ -46,17 +48,50 @@ pub struct AffinityCut {
 ///
 /// A home of its own must save one side at least `gain_min` (0 to 1) of the round trip between the two homes.
 pub fn affinity_cuts(sample: &[KeyAccess<'_>], costs: &HomeCosts, gain_min: f64) -> Vec<AffinityCut> {
-    let mut together = Together::default();
-    for _ in 0..ATTEMPTS_MAX {
-        let cuts = confirm(&label(sample, costs, &together), costs, gain_min);
-        if !together.learn(sample, &Vec::from_iter(cuts.iter().map(|cut| cut.at.as_slice()))) {
-            return cuts;
-        }
-    }
-    Vec::new()
+    cuts_saving(sample, costs, gain_min, 0.0)
 }
 
-/// Whether an existing cut through a sorted sample is worth keeping, at half of `gain_min`.
+/// The same if each cut must save the mean access `saved_micros_min`.
+pub(super) fn cuts_saving(
+    sample: &[KeyAccess<'_>],
+    costs: &HomeCosts,
+    gain_min: f64,
+    saved_micros_min: f64,
+) -> Vec<AffinityCut> {
+    let candidates = candidates(sample, costs, gain_min);
+    if candidates.is_empty() {
+        return Vec::new();
+    }
+    let shard_micros = (saved_micros_min * sample.len() as f64).max(SAVED_MICROS_MIN);
+    let shards = Pieces::new(sample, &candidates, costs).cheapest(shard_micros);
+    let cuts = Vec::from_iter(shards[1..].iter().map(|shard| candidates[shard.first_piece - 1]));
+    let mut accesses = vec![0; shards.len()];
+    for access in sample {
+        accesses[part_of(access.key, &cuts)] += 1;
+    }
+    let cuts = cuts.iter().enumerate().map(|(lower, at)| AffinityCut {
+        at: at.to_vec(),
+        homes: [shards[lower].home, shards[lower + 1].home],
+        accesses: [accesses[lower], accesses[lower + 1]],
+    });
+    cuts.collect()
+}
+
+/// The significant changes of label, in key order. The labeling ignores transactions, so it is repeated around
+/// those that it divides often: the better cut may be beside them.
+fn candidates<'a>(sample: &'a [KeyAccess<'a>], costs: &HomeCosts, gain_min: f64) -> Vec<&'a [u8]> {
+    let (mut together, mut found) = (Together::default(), BTreeSet::<&[u8]>::new());
+    for _ in 0..ATTEMPTS_MAX {
+        let cuts = confirm(&label(sample, costs, &together), costs, gain_min);
+        found.extend(&cuts);
+        if !together.learn(sample, &cuts) {
+            break;
+        }
+    }
+    found.into_iter().collect()
+}
+
+/// Whether an existing cut through a sorted sample is worth keeping, at half of `gain_min` and of a commit's cost.
 pub fn cut_pays(sample: &[KeyAccess<'_>], at: &[u8], costs: &HomeCosts, gain_min: f64) -> bool {
     let (lower, upper) = sample.split_at(sample.partition_point(|access| access.key < at));
     let (Some((lower_home, _)), Some((upper_home, _))) = (costs.best(lower), costs.best(upper)) else {
@@ -68,7 +103,7 @@ pub fn cut_pays(sample: &[KeyAccess<'_>], at: &[u8], costs: &HomeCosts, gain_min
     ];
     sides.iter().all(|side| side.deviations(..) >= DEVIATIONS_TO_KEEP)
         && sides.iter().any(|side| side.gain >= gain_min / 2.0)
-        && parted_share(lower, &[at]).max(parted_share(upper, &[at])) < PARTED_TO_MERGE
+        && costs.clone().with_commits_scaled(0.5).saved_micros(sample, &[at]) > 0.0
 }
 
 /// Adjacent accesses with one label.
@@ -145,14 +180,14 @@ fn separator(key: &[u8], shared: usize) -> &[u8] {
 }
 
 /// The cuts between significant runs. Any other run stays with the one before it.
-fn confirm(runs: &[Run<'_>], costs: &HomeCosts, gain_min: f64) -> Vec<AffinityCut> {
+fn confirm<'a>(runs: &[Run<'a>], costs: &HomeCosts, gain_min: f64) -> Vec<&'a [u8]> {
     let over = |run: &Run<'_>, other: &Run<'_>| Preference::of(run.accesses, run.home, other.home, costs);
     let significant = runs.iter().enumerate().filter(|(index, run)| {
         let mut neighbors = runs[..*index].last().into_iter().chain(runs.get(index + 1));
         neighbors.any(|other| over(run, other).is_significant())
     });
     let significant = Vec::from_iter(significant.map(|(_, run)| run));
-    let cut = |lower: &Run<'_>, upper: &Run<'_>| {
+    let cut = |lower: &Run<'_>, upper: &Run<'a>| {
         let sides = [over(lower, upper), over(upper, lower)];
         // Keys that were used one after the other, such as a log's, need one home that moves.
         let middle = sides[0].median_slot().max(sides[1].median_slot());
@@ -161,11 +196,7 @@ fn confirm(runs: &[Run<'_>], costs: &HomeCosts, gain_min: f64) -> Vec<AffinityCu
         };
         let pays = sides.iter().all(|side| side.is_significant() && is_lasting(side))
             && sides.iter().any(|side| side.gain >= gain_min);
-        pays.then(|| AffinityCut {
-            at: upper.start.to_vec(),
-            homes: [lower.home, upper.home],
-            accesses: [lower.accesses.len(), upper.accesses.len()],
-        })
+        pays.then_some(upper.start)
     };
     significant
         .windows(2)

@@ -4,7 +4,7 @@
 //! cut what it holds; a [`Proposal`] is a cut with its reasons: what each range carries, from where, and how much less
 //! mixed its origins are than in ranges of equal load. [`Births`] are ranges for keys to come, as many as [`NewKeyLoads`] say.
 //! [`LocalityNames`] are what keys could be called for ranges to be of one origin. [`by_load`] and [`by_affinity`] part a single
-//! shard of a cluster that runs in two; [`affinity_cuts`] finds all its cuts by region.
+//! shard of a cluster that runs in two; [`affinity_cuts`] finds all its cuts by region, and [`cluster_cuts`] those of all shards.
 //!
 //! Must hold: shards are contiguous ranges, never hashes; the same log gives the same cut.
 
@@ -16,10 +16,13 @@ mod cut;
 mod halves;
 mod loads;
 mod names;
+mod price;
 mod proposal;
 mod ranges;
 mod refine;
 mod sample;
+mod scatter;
+mod survey;
 mod together;
 
 pub use affinity::{AffinityCut, affinity_cuts, cut_pays};
@@ -32,4 +35,6 @@ pub use proposal::{CutScore, ORIGIN_END, Proposal, ProposedRange};
 pub use ranges::KeyRanges;
 pub use refine::{RangeAdvice, RangeQuery, Refiner, choose_refinement, finer_ranges_pay};
 pub use sample::{HomeCosts, KeyAccess, SLOTS_PER_WINDOW};
+pub use scatter::Scatter;
+pub use survey::{ShardSample, cluster_cuts};
 pub use together::sparing_transactions;

@@ -3,6 +3,8 @@
 //! A transaction over shards takes up to three times the round trips. "Often" is measured against each part's
 //! own accesses, so a small tenant's transactions count as much as a large one's, and a rare transaction
 //! between tenants holds nothing together.
+//!
+//! This limits the cuts whose gain is not known as a latency. Cuts by region weigh the two instead; see `price`.
 
 use super::sample::{KeyAccess, part_of, parts};
 
@@ -52,7 +54,7 @@ impl<'a> Together<'a> {
 }
 
 /// The share of the accesses whose transactions `cuts` part.
-pub(super) fn parted_share(accesses: &[KeyAccess<'_>], cuts: &[&[u8]]) -> f64 {
+fn parted_share(accesses: &[KeyAccess<'_>], cuts: &[&[u8]]) -> f64 {
     parted(accesses, cuts).count() as f64 / accesses.len().max(1) as f64
 }
 

@@ -64,12 +64,30 @@ pub(super) fn balancer_text(status: Option<&BalancerStatus>) -> String {
     escaped(text.as_bytes())
 }
 
-/// The same with the measured round trips and the backlog.
+/// Advice for keys that ranges cannot make local, as a paragraph to append; empty if there are none.
+pub(super) fn scattered_text(status: Option<&BalancerStatus>) -> String {
+    let Some(keys) = status.and_then(|status| status.scattered_keys) else {
+        return String::new();
+    };
+    format!(
+        "\n\nSingle keys are local to a region, but their ranges are not, above all in shard {}.\n\
+         About {} of the accesses could be served nearer, saving the mean access {:.1} ms.\n\
+         Store these keys as entities, or put the region first in their names: see docs/guide/entities.md.",
+        keys.shard_id,
+        text::percent(keys.share_ppm),
+        keys.saved_micros as f64 / 1e3
+    )
+}
+
+/// The whole status, with the measured round trips.
 pub(super) fn balancer_document(status: &BalancerStatus) -> Value {
     let pairs = status.round_trips.iter();
     let pairs = pairs.map(|pair| json!({ "from": pair.from, "to": pair.to, "micros": pair.micros }));
     let backlog = status.backlog.iter().map(
         |it| json!({ "origin": it.origin, "moves": it.moves, "bytes": it.bytes, "left_ms": it.left_ms }),
+    );
+    let scattered = status.scattered_keys.map(
+        |it| json!({ "share_ppm": it.share_ppm, "saved_micros": it.saved_micros, "shard_id": it.shard_id }),
     );
     json!({
         "backlog": backlog.collect::<Vec<_>>(),
@@ -77,5 +95,6 @@ pub(super) fn balancer_document(status: &BalancerStatus) -> Value {
         "forecaster": (!status.forecaster.is_empty()).then_some(&status.forecaster),
         "reason": status.reason,
         "round_trips": pairs.collect::<Vec<_>>(),
+        "scattered_keys": scattered,
     })
 }

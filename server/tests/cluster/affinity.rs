@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use client::{Action, Client, Compare, Transaction};
+use futures_util::future::join_all;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
@@ -87,6 +88,20 @@ async fn tenants_are_split_and_merged_again_and_an_operators_split_stays() {
     let _moved = load(&cluster, &[("z1", &["b/1"]), ("z1", &["b/2"])]).await;
     wait_for_starts(&cluster, &["", "x"]).await;
     check_all(&client, &acknowledged).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_points_to_entities_when_keys_are_local_and_ranges_are_not() {
+    let cluster = start().await;
+    let clients = [cluster.client_from("z1").await, cluster.client_from("z2").await];
+    eventually("the status has the advice", || async {
+        join_all((0..1_000).map(|user| clients[user % 2].get(format!("user/{user:03}")))).await;
+        let (_, out, _) = godwit(&["--connect", &cluster.hosts[0].address, "admin", "status"]);
+        (out.contains("in shard 1.") && out.contains("docs/guide/entities.md"))
+            .then_some(())
+            .ok_or(out)
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,22 +7,28 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use client::proto::ScatteredKeys;
 use ml::partition::{
-    HomeCosts, KeyLoad, SLOTS_PER_WINDOW, affinity_cuts, by_affinity, by_load, cut_pays, sparing_transactions,
+    AffinityCut, HomeCosts, KeyAccess, KeyLoad, Scatter, ShardSample, by_affinity, by_load, cluster_cuts,
+    cut_pays, sparing_transactions,
 };
 use placement::planner::RttMatrix;
-use placement::{KeyRange, Placement, Region, Shard, SplitCause, Splitting, Zone};
+use placement::{KeyRange, Placement, Region, Shard, SplitCause, Splitting, Survival, Zone};
 
 use super::hot::part_min_per_s;
 use super::loads::{RangeLoad, RecentAccesses};
 use super::{Controller, lock};
-use crate::config::{HostConfig, ShardsConfig};
+use crate::config::ShardsConfig;
 use crate::profiler::{ClusterWindow, KeySample};
 
 /// Sampled accesses below which a shard is not halved. They must be from two windows or more.
 pub(super) const SAMPLED_MIN: usize = 96;
 /// The fewest windows that a boundary is judged by. The first of them may be incomplete.
 const WINDOWS_MIN: u64 = 2;
+/// The share of the cluster's accesses from which scattered keys are reported.
+const SCATTERED_SHARE_MIN: f64 = 0.1;
+/// In a smaller sample they may be a few tenants whose cuts are not significant yet.
+const SCATTERED_SAMPLE_MIN: usize = 1_000;
 
 /// A split that is wanted.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,6 +52,8 @@ struct Review {
     cuts: Vec<Cut>,
     needless: BTreeSet<Vec<u8>>,
     gain: Option<AffinityGain>,
+    /// The locality that cuts cannot reach, and a key of the shard that has most of it.
+    scattered: Option<(Scatter, Vec<u8>)>,
 }
 
 struct Reviewer {
@@ -55,6 +63,9 @@ struct Reviewer {
     rtt: RttMatrix,
     splitting: Splitting,
     by_affinity: bool,
+    survive: Option<Survival>,
+    /// Whether the cap on shards allows another cut by affinity.
+    has_room: bool,
     config: ShardsConfig,
     window_ms: u64,
     real_window_ms: u64,
@@ -74,7 +85,7 @@ impl Controller {
                 .native_shards()
                 .filter_map(|shard| window.shards.get(&shard.id));
             (
-                Reviewer::new(&state, self.host.config(), rtt),
+                Reviewer::new(&state, self, rtt),
                 seen.map(|seen| seen.keys.clone()).collect(),
             )
         };
@@ -86,6 +97,16 @@ impl Controller {
         self.queue_cuts(review.cuts);
         self.note_needless(review.needless);
         *lock(&self.affinity_gain) = review.gain;
+        let scattered = review.scattered.and_then(|(scatter, key)| {
+            let state = self.local.machine.state();
+            let shard = state.native_shards().find(|shard| shard.range.contains(&key))?;
+            Some(ScatteredKeys {
+                share_ppm: (scatter.share * 1e6) as u32,
+                saved_micros: scatter.saved_micros as u64,
+                shard_id: shard.id.0,
+            })
+        });
+        lock(&self.published).scattered_keys = scattered;
     }
 
     /// `None` if partitioning by affinity is on, or too little is known yet.
@@ -96,7 +117,8 @@ impl Controller {
 }
 
 impl Reviewer {
-    fn new(state: &Placement, config: &HostConfig, rtt: RttMatrix) -> Self {
+    fn new(state: &Placement, controller: &Controller, rtt: RttMatrix) -> Self {
+        let config = controller.host.config();
         let mut zones = BTreeMap::<Region, BTreeSet<Zone>>::new();
         for host in state.hosts().values().filter(|host| host.stays()) {
             zones
@@ -106,8 +128,8 @@ impl Reviewer {
         }
         let with_homes = |shard: &Shard| {
             let rule = state.rule_of(shard);
-            let may_lead =
-                |region: &&Region| rule.allows(region) && rule.home.is_none_or(|home| home == *region);
+            let is_plain = !state.collections().covers(&shard.range);
+            let may_lead = |region: &&Region| is_plain && rule.allows_home(region);
             (
                 shard.range.clone(),
                 zones.keys().filter(may_lead).cloned().collect(),
@@ -119,6 +141,8 @@ impl Reviewer {
             rtt,
             splitting: state.splitting().clone(),
             by_affinity: state.partitions_by_affinity(),
+            survive: state.intent().survive(),
+            has_room: controller.has_room(state, state.native_shards().count(), SplitCause::Affinity),
             config: config.shards.clone(),
             window_ms: config.profiler.window_ms,
             real_window_ms: config.profiler.real_window_ms(),
@@ -129,20 +153,43 @@ impl Reviewer {
         let accesses = samples.iter().map(|sample| sample.seen).sum::<u64>().max(1) as f64;
         let ranges = Vec::from_iter(self.shards.iter().map(|(range, _)| range));
         loads.observe(samples, &ranges, self.window_ms);
-        let (mut cuts, mut gain) = (Vec::new(), AffinityGain::default());
-        for (range, homes) in &self.shards {
-            let load = self.load(loads, range);
-            if load.last_window == 0.0 {
-                continue;
-            }
-            let (regional, saved_micros) = self.regional_cuts(&load, homes);
-            gain.cuts += regional.len();
-            gain.saved_micros += saved_micros * load.last_window / accesses;
+        let all = self
+            .shards
+            .iter()
+            .map(|(range, homes)| (self.load(loads, range), homes));
+        let (mixed, mut uncut): (Vec<_>, Vec<_>) =
+            all.filter(|(load, _)| load.last_window > 0.0)
+                .partition(|(load, homes)| {
+                    self.gain_min().is_some() && homes.len() > 1 && load.origins.len() > 1
+                });
+        let shards = Vec::from_iter(mixed.iter().map(|(load, homes)| ShardSample {
+            sample: load.sample.clone(),
+            recent: load.last_windows(WINDOWS_MIN),
+            costs: self.costs(load, homes),
+            share: load.last_window / accesses,
+        }));
+        let found = cluster_cuts(&shards, self.gain_min().unwrap_or_default());
+        let gain = AffinityGain {
+            cuts: found.iter().map(Vec::len).sum(),
+            saved_micros: shards
+                .iter()
+                .zip(&found)
+                .map(|(shard, cuts)| shard.saved_micros(cuts))
+                .sum(),
+        };
+        let scattered = self.scattered(&shards, &found);
+        let mut cuts = Vec::new();
+        for ((load, homes), regional) in mixed.into_iter().zip(found) {
             match self.by_affinity && !regional.is_empty() {
-                true => cuts.extend(regional),
-                false => cuts.extend(self.halve(&load, 1.0).map(|cut| (load.last_window, cut))),
+                true => cuts.extend(regional.into_iter().map(|cut| regional_cut(cut, &load, homes))),
+                false => uncut.push((load, homes)),
             }
         }
+        cuts.extend(
+            uncut
+                .iter()
+                .filter_map(|(load, _)| Some((load.last_window, self.halve(load, 1.0)?))),
+        );
         cuts.sort_by(|a, b| b.0.total_cmp(&a.0));
         let is_known = loads.windows() >= WINDOWS_MIN;
         let pairs = self.shards.iter().zip(self.shards.iter().skip(1));
@@ -152,6 +199,7 @@ impl Reviewer {
             cuts: cuts.into_iter().map(|(_, cut)| cut).collect(),
             needless: needless.map(|(_, (upper, _))| upper.start.clone()).collect(),
             gain: is_known.then_some(gain),
+            scattered,
         }
     }
 
@@ -164,44 +212,33 @@ impl Reviewer {
         load
     }
 
-    /// The cuts by region, each with the accesses of its quieter side, and what they save the mean access.
-    fn regional_cuts(&self, load: &RangeLoad<'_>, homes: &[Region]) -> (Vec<(f64, Cut)>, f64) {
-        let Some(gain_min) = self
-            .gain_min()
-            .filter(|_| homes.len() > 1 && load.origins.len() > 1)
-        else {
-            return (Vec::new(), 0.0);
+    /// The scatter that the cuts in `found` leave, if an operator should know of it.
+    fn scattered(
+        &self,
+        shards: &[ShardSample<'_>],
+        found: &[Vec<AffinityCut>],
+    ) -> Option<(Scatter, Vec<u8>)> {
+        let left = shards
+            .iter()
+            .zip(found)
+            .map(|(shard, cuts)| shard.scatter(if self.has_room { cuts } else { &[] }));
+        let left = Vec::from_iter(left);
+        let total = Scatter {
+            share: left.iter().map(|part| part.share).sum(),
+            saved_micros: left.iter().map(|part| part.saved_micros).sum(),
         };
-        let costs = self.costs(load, homes);
-        let mut found = affinity_cuts(&load.sample, &costs, gain_min);
-        if found.is_empty() {
-            // A tenant that has moved would otherwise wait for its older accesses to fade.
-            found = affinity_cuts(&load.last_windows(WINDOWS_MIN), &costs, gain_min);
-        }
-        let saved_micros =
-            costs.saved_micros(&load.sample, &Vec::from_iter(found.iter().map(|cut| &cut.at[..])));
-        let cuts = found.into_iter().map(|cut| {
-            let ([lower, upper], [below, above]) = (cut.homes.map(|home| &homes[home]), cut.accesses);
-            let reason = format!(
-                "the keys below the split are best served from {lower}, and those above from {upper} \
-                 ({below} and {above} sampled accesses)"
-            );
-            let accesses = load.last_window * below.min(above) as f64 / load.sample.len() as f64;
-            (
-                accesses,
-                Cut {
-                    at: cut.at,
-                    cause: SplitCause::Affinity,
-                    reason,
-                },
-            )
-        });
-        (cuts.collect(), saved_micros)
+        let (worst, _) = shards
+            .iter()
+            .zip(&left)
+            .max_by(|a, b| a.1.share.total_cmp(&b.1.share))?;
+        let sampled: usize = shards.iter().map(|shard| shard.sample.len()).sum();
+        let key = worst.sample.last()?.key;
+        (sampled >= SCATTERED_SAMPLE_MIN && total.share >= SCATTERED_SHARE_MIN).then(|| (total, key.to_vec()))
     }
 
     /// One cut between zones where no cuts by region are made, at `scale` times the threshold.
     fn halve(&self, load: &RangeLoad<'_>, scale: f64) -> Option<Cut> {
-        let mut windows = load.sample.iter().map(|access| access.slot / SLOTS_PER_WINDOW);
+        let mut windows = load.sample.iter().map(KeyAccess::window);
         let first = windows.next()?;
         if load.sample.len() < SAMPLED_MIN || windows.all(|window| window == first) {
             return None;
@@ -244,7 +281,12 @@ impl Reviewer {
             zones.map(|zone| self.rtt.micros(origin, zone)).min().unwrap_or(0)
         };
         let row = |origin: &&Zone| homes.iter().map(|home| micros(origin, home)).collect();
-        HomeCosts::new(load.origins.iter().map(row).collect())
+        let costs = HomeCosts::new(load.origins.iter().map(row).collect());
+        let has_zones = |home| self.zones.get(home).is_some_and(|zones| zones.len() > 1);
+        match self.survive == Some(Survival::Zone) && homes.iter().all(has_zones) {
+            true => costs.with_local_quorums(),
+            false => costs,
+        }
     }
 
     fn gain_min(&self) -> Option<f64> {
@@ -257,6 +299,24 @@ pub(super) fn in_key_order(state: &Placement) -> Vec<&Shard> {
     let mut shards = Vec::from_iter(state.native_shards());
     shards.sort_by_key(|shard| &shard.range.start);
     shards
+}
+
+/// A cut with its reason, after the accesses of its quieter side.
+fn regional_cut(cut: AffinityCut, load: &RangeLoad<'_>, homes: &[Region]) -> (f64, Cut) {
+    let ([lower, upper], [below, above]) = (cut.homes.map(|home| &homes[home]), cut.accesses);
+    let reason = format!(
+        "the keys below the split are best served from {lower}, and those above from {upper} \
+         ({below} and {above} sampled accesses)"
+    );
+    let accesses = load.last_window * below.min(above) as f64 / load.sample.len() as f64;
+    (
+        accesses,
+        Cut {
+            at: cut.at,
+            cause: SplitCause::Affinity,
+            reason,
+        },
+    )
 }
 
 fn by_key(load: &RangeLoad<'_>) -> KeyLoad {
@@ -303,6 +363,8 @@ mod tests {
                 rtt: rtt.collect(),
                 splitting: Splitting::default(),
                 by_affinity: true,
+                survive: None,
+                has_room: true,
                 config: ShardsConfig {
                     accesses_max_per_s: 200_000,
                     ..ShardsConfig::default()
@@ -376,6 +438,24 @@ mod tests {
         let mut cluster = Cluster::new();
         cluster.run(10, 400, &["us1", "us1"]);
         assert_eq!(cuts(cluster.run(2, 400, &["us1", "eu1"])), "affinity 1/");
+    }
+
+    #[test]
+    fn keys_are_reported_as_scattered_only_if_cuts_cannot_make_them_local() {
+        let share = |review: Review| {
+            review
+                .scattered
+                .map(|(scatter, _)| (scatter.share * 10.0).round() / 10.0)
+        };
+        let (mut cluster, tenants) = (Cluster::new(), ["us1", "eu1"]);
+        assert_eq!(
+            share(Cluster::new().run(2, 4_000, &tenants.repeat(1_000))),
+            Some(0.5)
+        );
+        assert_eq!(share(Cluster::new().run(2, 200, &tenants.repeat(10))), None);
+        assert_eq!(share(cluster.run(2, 1_000, &tenants)), None);
+        cluster.reviewer.has_room = false;
+        assert_eq!(share(cluster.run(1, 1_000, &tenants)), Some(0.5));
     }
 
     #[test]

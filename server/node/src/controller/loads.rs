@@ -52,12 +52,11 @@ pub(super) struct RangeLoad<'a> {
 impl<'a> RangeLoad<'a> {
     /// The sample of `count` windows, up to the last one with an access.
     pub(super) fn last_windows(&self, count: u64) -> Vec<KeyAccess<'a>> {
-        let window = |access: &KeyAccess<'_>| access.slot / SLOTS_PER_WINDOW;
-        let last = self.sample.iter().map(window).max().unwrap_or(0);
+        let last = self.sample.iter().map(KeyAccess::window).max().unwrap_or(0);
         self.sample
             .iter()
             .copied()
-            .filter(|access| window(access) + count > last)
+            .filter(|access| access.window() + count > last)
             .collect()
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::proto::{Backlog, BalancerStatus, HotShard};
+use client::proto::{Backlog, BalancerStatus, HotShard, ScatteredKeys};
 use ml::Forecaster;
 use placement::Origin;
 use prost::Message;
@@ -37,6 +37,7 @@ impl ControllerSlot {
 pub(super) struct Published {
     pub(super) backlog: Vec<Backlog>,
     pub(super) hot_shards: Vec<HotShard>,
+    pub(super) scattered_keys: Option<ScatteredKeys>,
 }
 
 /// The status that a host last received.
@@ -82,10 +83,15 @@ impl Controller {
         } else if is_shadowed {
             reason.push_str("; its moves are only recorded (see `admin trust`)");
         }
-        let Published { backlog, hot_shards } = lock(&self.published).clone();
+        let Published {
+            backlog,
+            hot_shards,
+            scattered_keys,
+        } = lock(&self.published).clone();
         let status = BalancerStatus {
             backlog,
             hot_shards,
+            scattered_keys,
             policy: keeper.policy.map_or("", PolicyName::as_str).to_owned(),
             forecaster: keeper.serving,
             reason,

@@ -8,12 +8,16 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use prometheus::{Histogram, HistogramVec, IntCounter, IntCounterVec, Registry};
 use raft::HostContext;
 use storage::disk::{BlockFile, Disk, OpenMode};
 
 use super::registry::{counters, durations};
+
+/// A sync that takes this long is a stall.
+const STALL_MIN: Duration = Duration::from_millis(100);
 
 /// What is measured of a host's disk, by what the file belongs to.
 #[derive(Debug, Clone)]
@@ -22,12 +26,14 @@ pub(super) struct DiskMetrics {
     written: IntCounterVec,
     read: IntCounterVec,
     file_syncs: Arc<SyncCounts>,
+    log_syncs: Arc<SyncCounts>,
 }
 
 #[derive(Debug, Default)]
 struct SyncCounts {
     begun: AtomicU64,
     ended: AtomicU64,
+    stall_micros: AtomicU64,
 }
 
 impl SyncCounts {
@@ -42,8 +48,13 @@ impl SyncCounts {
 impl super::Metrics {
     /// While a shard file is being synced, how many such syncs have ended. It stands still if the disk hangs.
     pub(crate) fn awaited_file_sync(&self) -> Option<u64> {
-        let SyncCounts { begun, ended } = &*self.disk.file_syncs;
+        let SyncCounts { begun, ended, .. } = &*self.disk.file_syncs;
         Some(ended.load(Relaxed)).filter(|ended| *ended < begun.load(Relaxed))
+    }
+
+    /// The total duration of the WAL's stalled syncs.
+    pub(crate) fn wal_stall_micros(&self) -> u64 {
+        self.disk.log_syncs.stall_micros.load(Relaxed)
     }
 }
 
@@ -51,6 +62,7 @@ impl DiskMetrics {
     pub(super) fn new(registry: &Registry) -> Self {
         Self {
             file_syncs: Arc::default(),
+            log_syncs: Arc::default(),
             syncs: durations(
                 registry,
                 "godwit_disk_sync_duration_seconds",
@@ -119,7 +131,10 @@ impl MeasuredDisk {
             disk,
             context,
             log,
-            of_log: metrics.disk.of("log"),
+            of_log: FileMetrics {
+                counts: metrics.disk.log_syncs.clone(),
+                ..metrics.disk.of("log")
+            },
             of_shards: FileMetrics {
                 counts: metrics.disk.file_syncs.clone(),
                 ..metrics.disk.of("shards")
@@ -229,6 +244,12 @@ impl BlockFile for MeasuredFile {
         let synced = self.metrics.counts.count(|| self.file.sync_data());
         let took = self.context.uptime().saturating_sub(began);
         self.metrics.syncs.observe(took.as_secs_f64());
+        if took >= STALL_MIN {
+            self.metrics
+                .counts
+                .stall_micros
+                .fetch_add(took.as_micros() as u64, Relaxed);
+        }
         synced
     }
 
@@ -244,7 +265,6 @@ impl BlockFile for MeasuredFile {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use raft::ClockSkew;
     use storage::sim_disk::SimDisk;
@@ -274,7 +294,7 @@ mod tests {
         }
 
         fn sync_data(&self) -> io::Result<()> {
-            std::thread::sleep(Duration::from_millis(20));
+            std::thread::sleep(STALL_MIN);
             self.0.sync_data()
         }
     }
@@ -303,9 +323,10 @@ mod tests {
         let slow = MeasuredFile {
             file: Box::new(Slow(log)),
             context,
-            metrics: of("log"),
+            metrics: disk.of_log.clone(),
         };
         slow.sync_data().unwrap();
-        assert!(of("log").syncs.get_sample_sum() >= 0.02);
+        assert!(of("log").syncs.get_sample_sum() >= 0.1);
+        assert!(metrics.wal_stall_micros() >= 100_000);
     }
 }

@@ -30,6 +30,7 @@ pub(super) fn load(host: &Host) -> LoadReply {
         task_polls: task_polls(),
         peer_requests: host.raft().map_or(0, raft::RaftHost::peer_requests),
         wal_syncs: host.log().stats().commits,
+        wal_stall_micros: host.metrics().wal_stall_micros(),
         origins: origins.into_iter().flatten().map(origin).collect(),
         kinds: kinds.into_iter().map(kind).collect(),
     }

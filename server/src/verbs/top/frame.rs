@@ -249,6 +249,7 @@ mod tests {
             task_polls: 0,
             peer_requests: 0,
             wal_syncs: 0,
+            wal_stall_micros: 0,
             host_id: 1,
             at_ms,
             origins: vec![origin("a", from_a), origin("b", from_b)],
