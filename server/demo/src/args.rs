@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
-use client::proto::Survive;
+use client::proto::{ReadRule, Survive};
 use godwit_node::config::PolicyName;
 use placement::Survival;
 
@@ -53,6 +53,44 @@ impl From<SurvivalGoal> for Survival {
     }
 }
 
+/// The read rule of the demo's clusters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Reads {
+    /// The home asks a quorum
+    Index,
+    /// By lease, at the home and in the regions where that pays
+    Local,
+    /// By lease at every voter
+    Everywhere,
+}
+
+impl Reads {
+    /// A sentence for the report.
+    pub(crate) fn note(self) -> String {
+        let rule = match self {
+            Self::Index => "index",
+            Self::Local => "local",
+            Self::Everywhere => "everywhere",
+        };
+        format!("Reads are linearizable. All policies and the fixed placement have the read rule {rule}.")
+    }
+
+    /// Hosts learn how clients read from their first window, but a fixed placement is chosen before it.
+    pub(crate) fn fixed_placement_setting(self) -> Option<String> {
+        (self != Self::Index).then(|| "balancer.lease_reads_ppm=1000000".to_owned())
+    }
+}
+
+impl From<Reads> for ReadRule {
+    fn from(reads: Reads) -> Self {
+        match reads {
+            Reads::Index => Self::Index,
+            Reads::Local => Self::Local,
+            Reads::Everywhere => Self::Everywhere,
+        }
+    }
+}
+
 /// Flags of `godwit demo`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
@@ -82,6 +120,9 @@ pub struct DemoArgs {
     /// The failure that every shard must stay available through
     #[arg(long, value_name = "GOAL", value_enum, default_value_t = SurvivalGoal::Zone)]
     pub survive: SurvivalGoal,
+    /// The read rule of every policy, the fixed placement included
+    #[arg(long, value_name = "RULE", value_enum, default_value_t = Reads::Index)]
+    pub reads: Reads,
     /// Days of the trace to replay [default: 7; with --cold 6]
     #[arg(long, value_name = "DAYS", conflicts_with = "quick", value_parser = clap::value_parser!(u32).range(1..=366))]
     pub days: Option<u32>,

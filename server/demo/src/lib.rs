@@ -7,4 +7,4 @@ pub mod demo;
 pub mod replay;
 pub mod report;
 
-pub use args::{DemoArgs, SurvivalGoal};
+pub use args::{DemoArgs, Reads, SurvivalGoal};

@@ -74,6 +74,7 @@ fn a_cold_start_is_compared_with_the_fixed_placement_day_by_day() {
         "--clock-speed=18000",
         "--window-min=60",
         "--survive=region",
+        "--reads=local",
         "--policies=last-window",
     ];
     arguments.extend(files.iter().map(String::as_str));
@@ -90,6 +91,10 @@ fn a_cold_start_is_compared_with_the_fixed_placement_day_by_day() {
     assert_eq!(
         report["policies"]["last-window"],
         report["details"]["cold"]["days"]["last-window"][0]["result"]
+    );
+    assert!(
+        out.contains("the fixed placement have the read rule local"),
+        "{out}"
     );
     assert!(
         out.contains("  1  last-window") && out.contains("ms under the best fixed placement"),

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::proto::{
-    ChangeLimitsRequest, ChangeRulesRequest, CloseWindowRequest, InitRequest, MigrationStatus,
-    MigrationsRequest, PlanOutcome, SetBalancerRequest, ShardStatus, ShardsRequest, Survive,
+    ChangeLimitsRequest, ChangeReadsRequest, ChangeRulesRequest, CloseWindowRequest, InitRequest,
+    MigrationStatus, MigrationsRequest, PlanOutcome, ReadRule, SetBalancerRequest, ShardStatus,
+    ShardsRequest, Survive,
 };
 use client::{AdminClient, AdminError, Client, ClientConfig, TcpConnector};
+use futures_util::future::try_join_all;
 use godwit_localcluster::{HostSpec, LocalCluster, free_address};
 use godwit_node::config::PolicyName;
 use godwit_node::net::{AddressZones, DelayedConnector};
@@ -34,13 +36,17 @@ pub struct Cluster {
 }
 
 /// What a cluster starts with.
-pub(super) struct Launch<'a> {
-    pub(super) sites: &'a [Site],
-    pub(super) rtt: &'a RttMatrix,
-    pub(super) ranges: &'a KeyRanges,
-    pub(super) survive: Survive,
+pub struct Launch<'a> {
+    /// Where hosts stand.
+    pub sites: &'a [Site],
+    /// Round trips between the sites.
+    pub rtt: &'a RttMatrix,
+    /// The first shards.
+    pub ranges: &'a KeyRanges,
+    /// The survival goal.
+    pub survive: Survive,
     /// As `field=value`, beside those of the emulated network.
-    pub(super) settings: Vec<String>,
+    pub settings: Vec<String>,
 }
 
 impl Cluster {
@@ -83,7 +89,7 @@ impl Cluster {
     }
 
     /// Starts hosts with default limits, and does what `godwit init --survive` does.
-    pub(super) async fn launch(
+    pub async fn launch(
         program: &[impl AsRef<OsStr>],
         launch: Launch<'_>,
         directory: &Path,
@@ -118,6 +124,42 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Sets the cluster's read rule. Clients follow it once they have fetched the shard map.
+    pub(super) async fn set_reads(&self, rule: ReadRule) -> Result<(), DemoError> {
+        let request = ChangeReadsRequest {
+            rule: rule.into(),
+            ..Default::default()
+        };
+        self.retry(|| async { accepted(self.admin.change_reads(request.clone()).await?.refused) })
+            .await
+    }
+
+    /// The hosts' disk stalls so far.
+    pub(super) async fn stalls(&self) -> Result<Stalls, DemoError> {
+        let loads = self
+            .hosts
+            .addresses()
+            .iter()
+            .map(|host| self.retry(|| self.admin.load_of(host)));
+        let loads = try_join_all(loads).await?;
+        Ok(Stalls(loads.iter().map(|load| load.wal_stall_micros).collect()))
+    }
+
+    /// The processes, in the order of the sites.
+    pub fn hosts(&self) -> &LocalCluster {
+        &self.hosts
+    }
+
+    /// An operator's client, without emulated delays.
+    pub fn admin(&self) -> &AdminClient {
+        &self.admin
+    }
+
+    /// For a new client in the zone of one of the sites.
+    pub fn client_config(&self, zone: &Zone) -> ClientConfig {
+        self.clients.configs[zone].clone()
+    }
+
     /// Stops every host gracefully.
     pub async fn stop(self) {
         drop(self.clients);
@@ -125,7 +167,7 @@ impl Cluster {
     }
 
     /// Waits until no migration is in progress.
-    pub(super) async fn wait_until_idle(&self) -> Result<(), DemoError> {
+    pub async fn wait_until_idle(&self) -> Result<(), DemoError> {
         let active = MigrationsRequest {
             include_ended: false,
             limit: 1,
@@ -166,7 +208,7 @@ impl Cluster {
     }
 
     /// Every shard, as the placement group knows it.
-    pub(super) async fn shards(&self) -> Result<Vec<ShardStatus>, DemoError> {
+    pub async fn shards(&self) -> Result<Vec<ShardStatus>, DemoError> {
         Ok(self
             .retry(|| self.admin.shards(ShardsRequest::default()))
             .await?
@@ -259,7 +301,7 @@ async fn connect(launch: &Launch<'_>, hosts: &[String]) -> Result<Clients, DemoE
     for (site, address) in launch.sites.iter().zip(hosts) {
         addresses.insert(address, site.zone.clone());
     }
-    let mut by_zone = BTreeMap::new();
+    let (mut by_zone, mut configs) = (BTreeMap::new(), BTreeMap::new());
     for zone in launch.sites.iter().map(|site| &site.zone) {
         let connector = DelayedConnector::new(
             Arc::new(TcpConnector),
@@ -274,7 +316,12 @@ async fn connect(launch: &Launch<'_>, hosts: &[String]) -> Result<Clients, DemoE
             connector: Arc::new(connector),
             ..ClientConfig::new(hosts.to_vec())
         };
+        configs.insert(zone.clone(), config.clone());
         by_zone.insert(zone.clone(), Client::connect(config).await?);
     }
-    Ok(Clients { by_zone, addresses })
+    Ok(Clients {
+        by_zone,
+        configs,
+        addresses,
+    })
 }

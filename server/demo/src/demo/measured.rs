@@ -16,6 +16,8 @@ pub struct Measured {
     /// Those whose leader was in the client's zone.
     pub(super) local: u64,
     pub(super) rtt_sum_us: u64,
+    /// How long the disk stalled meanwhile.
+    pub(super) disk_stall_us: u64,
 }
 
 impl Default for Measured {
@@ -27,6 +29,7 @@ impl Default for Measured {
             accesses: 0,
             local: 0,
             rtt_sum_us: 0,
+            disk_stall_us: 0,
         }
     }
 }
@@ -37,6 +40,7 @@ impl Measured {
         self.accesses += other.accesses;
         self.local += other.local;
         self.rtt_sum_us += other.rtt_sum_us;
+        self.disk_stall_us += other.disk_stall_us;
         self.reads += &other.reads;
         self.writes += &other.writes;
     }

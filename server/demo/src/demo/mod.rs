@@ -27,7 +27,7 @@ mod topology;
 mod trial;
 mod untrained;
 
-pub use cluster::Cluster;
+pub use cluster::{Cluster, Launch};
 pub use error::DemoError;
 use files::{file_error, temporary_directory, to_csv, write_file};
 pub use host_settings::changed_settings;

@@ -10,8 +10,8 @@ use super::{
     Cluster, DemoError, HOUR_MS, OPERATIONS_PER_S, Prepared, REPLICATION_FACTOR, Trial, Workload,
     changed_settings, closing, cold, file_error, prediction, temporary_directory, write_file,
 };
-use crate::DemoArgs;
 use crate::report::{Catalogue, DemoReport, Details, Settings, policy_table, render_page, render_picture};
+use crate::{DemoArgs, Reads};
 
 const DAYS: u32 = 7;
 const QUICK_DAYS: u32 = 2;
@@ -99,11 +99,24 @@ async fn run(args: &DemoArgs, prepared: &Prepared, directory: &Path) -> Result<D
         println!("    {}", settings.join("  "));
     }
     let program = own_command().map_err(file_error("this program".as_ref()))?;
-    let cluster = Cluster::start(&program, prepared, directory, args.survive.into(), &[]).await?;
+    let settings = args.reads.fixed_placement_setting();
+    let cluster = Cluster::start(
+        &program,
+        prepared,
+        directory,
+        args.survive.into(),
+        settings.as_slice(),
+    )
+    .await?;
+    cluster.set_reads(args.reads.into()).await?;
+    println!("{}", args.reads.note());
     let _console = start_console(&cluster).await;
     let trial = Trial::load(&cluster, prepared).await?;
-    report.details.predictions =
-        prediction::predict(&args.policies(), args.survive.into(), &cluster, prepared).await?;
+    // The simulator has no holders of read leases.
+    if args.reads == Reads::Index {
+        report.details.predictions =
+            prediction::predict(&args.policies(), args.survive.into(), &cluster, prepared).await?;
+    }
     compare(args, &trial, &mut report).await?;
     closing::measure(args, &trial, &mut report).await?;
     println!("\nReading back every acknowledged write ...");
@@ -168,10 +181,8 @@ fn notes(args: &DemoArgs, prepared: &Prepared) -> Vec<String> {
             "Hosts are processes on one machine, with real files. {}.",
             prepared.describe_network()
         ),
-        format!(
-            "Shards survive the loss of a {}. Reads are linearizable, in the default mode.",
-            args.survive.as_str()
-        ),
+        format!("Shards survive the loss of a {}.", args.survive.as_str()),
+        args.reads.note(),
         format!(
             "Time is compressed: an hour's operations run at {OPERATIONS_PER_S} a second. The replay then \
              waits until the next hour's moves have ended and clients have the new shard map."
@@ -185,7 +196,12 @@ fn notes(args: &DemoArgs, prepared: &Prepared) -> Vec<String> {
 }
 
 fn present(args: &DemoArgs, report: &DemoReport) -> Result<(), DemoError> {
-    println!("\n{}", [report.headline(), report.safety()].concat().join("\n"));
+    println!(
+        "\n{}",
+        [report.headline(), report.stalls(), report.safety()]
+            .concat()
+            .join("\n")
+    );
     if let Some(path) = &args.report {
         let json = serde_json::to_string_pretty(report).unwrap_or_default();
         write_file(path, json.as_bytes())?;

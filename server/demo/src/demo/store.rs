@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{Client, RequestOptions};
+use client::{Client, ClientConfig, RequestOptions};
 use futures_util::future::join_all;
 use godwit_node::net::AddressZones;
 use placement::Zone;
@@ -40,6 +40,7 @@ pub trait Store {
 /// One SDK client in each zone, on the default read mode.
 pub(super) struct Clients {
     pub(super) by_zone: BTreeMap<Zone, Client>,
+    pub(super) configs: BTreeMap<Zone, ClientConfig>,
     pub(super) addresses: Arc<AddressZones>,
 }
 

@@ -83,9 +83,11 @@ impl<'a> Trial<'a> {
                 .iter()
                 .map(|shard| shard.replicas.len())
                 .sum::<usize>();
+            let stalls = cluster.stalls().await?;
             let window_start = Instant::now();
-            let measured = self.replayer.replay(window).await;
+            let mut measured = self.replayer.replay(window).await;
             replaying += window_start.elapsed();
+            measured.disk_stall_us = cluster.stalls().await?.micros_since(&stalls);
             let outcome = cluster.close_window(window.window).await?;
             if outcome.proposed > 0 {
                 cluster.clients.refresh_maps().await;
@@ -164,5 +166,6 @@ fn point(starts_at_ms: u64, measured: &Measured, outcome: &PlanOutcome) -> Windo
         migrations_started: u64::from(outcome.proposed),
         migrations_done: u64::from(outcome.done),
         migrations_aborted: u64::from(outcome.aborted),
+        disk_stall_us: measured.disk_stall_us,
     }
 }

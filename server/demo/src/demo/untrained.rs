@@ -5,11 +5,11 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
-use client::proto::{ChangeReadsRequest, ReadRule, Survive};
+use client::proto::{ReadRule, Survive};
 use ml::KeyRanges;
 use placement::planner::RttMatrix;
 
-use super::cluster::{Launch, accepted};
+use super::cluster::Launch;
 use super::cold::MigrationCount;
 use super::scenario::{Scenario, describe_network};
 use super::{Cluster, DemoError, HOUR_MS, PolicyRun, Replayer, Site, Source, Store};
@@ -82,13 +82,7 @@ impl Untrained {
             settings: settings.to_vec(),
         };
         let cluster = Cluster::launch(program, launch, directory).await?;
-        let request = ChangeReadsRequest {
-            rule: reads.into(),
-            ..Default::default()
-        };
-        cluster
-            .retry(|| async { accepted(cluster.admin.change_reads(request.clone()).await?.refused) })
-            .await?;
+        cluster.set_reads(reads).await?;
         cluster.wait_until_idle().await?;
         Ok(cluster)
     }

@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use super::table::millis;
 use super::{Catalogue, PolicyResult, Price};
 
+/// The last hours of a cold start give its result.
+pub(crate) const SCORED_HOURS: usize = 48;
+
 /// How clusters fared that started with one shard and no model.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ColdStart {

@@ -175,6 +175,9 @@ pub struct WindowPoint {
     pub migrations_done: u64,
     /// Migrations that ended otherwise.
     pub migrations_aborted: u64,
+    /// The longest that one host spent in WAL syncs of 100 ms or more, in total.
+    #[serde(default)]
+    pub disk_stall_us: u64,
 }
 
 /// How long home moves held up the writes of their shard, beyond the emulated round trip.
@@ -311,6 +314,7 @@ pub(super) mod tests {
                 migrations_started: 1,
                 migrations_done: 1,
                 migrations_aborted: 0,
+                disk_stall_us: 0,
             }
         };
         let ranked = || PolicyName::ALL.into_iter().zip(0_u64..);

@@ -10,11 +10,12 @@ mod cold;
 mod figures;
 mod page;
 mod picture;
+mod stalls;
 mod table;
 mod verdict;
 
 pub use cold::{ColdStart, Day};
-pub(crate) use cold::{day_header, day_line};
+pub(crate) use cold::{SCORED_HOURS, day_header, day_line};
 pub use figures::{
     Catalogue, DemoReport, Details, HeadRoom, PolicyResult, Prediction, Price, ReplicaMoves, Settings,
     WindowPoint, WritePauses,

@@ -29,7 +29,7 @@ pub fn render_page(report: &DemoReport) -> String {
         ),
         section(
             "What came out",
-            &(list(&[report.headline(), report.findings()].concat()) + &policies(report)),
+            &(list(&[report.headline(), report.stalls(), report.findings()].concat()) + &policies(report)),
         ),
         section("The price", &prices(report)),
         section("Policies", &summary_bars(report)),

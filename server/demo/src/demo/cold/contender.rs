@@ -7,6 +7,7 @@ use godwit_node::config::PolicyName;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
+use crate::demo::cluster::Stalls;
 use crate::demo::scenario::Scenario;
 use crate::demo::store::Clients;
 use crate::demo::{Cluster, DemoError, Measured, PolicyRun, Replayer};
@@ -20,6 +21,8 @@ pub(super) struct Contender<'a> {
     cluster: &'a Cluster,
     trace: &'a Trace,
     seen: Mutex<Seen<'a>>,
+    /// At the end of the last hour.
+    stalls: Mutex<Stalls>,
 }
 
 #[derive(Default)]
@@ -54,6 +57,7 @@ impl<'a> Contender<'a> {
             cluster,
             trace: &scenario.trace,
             seen: Mutex::default(),
+            stalls: Mutex::new(cluster.stalls().await?),
         };
         // The migrations of the start belong to no hour.
         contender.observe(&[]).await?;
@@ -67,13 +71,20 @@ impl<'a> Contender<'a> {
         rows: Vec<(Instant, Row)>,
         end: Instant,
     ) -> Result<Hour, DemoError> {
-        let measured = self.replayer.replay_at(&rows).await;
+        let mut measured = self.replayer.replay_at(&rows).await;
         sleep_until(end).await;
+        measured.disk_stall_us = self.new_stall_micros().await?;
         Ok(Hour {
             starts_at_ms,
             measured,
             ..self.observe(&rows).await?
         })
+    }
+
+    async fn new_stall_micros(&self) -> Result<u64, DemoError> {
+        let mut stalls = self.stalls.lock().await;
+        let earlier = std::mem::replace(&mut *stalls, self.cluster.stalls().await?);
+        Ok(stalls.micros_since(&earlier))
     }
 
     async fn observe(&self, rows: &[(Instant, Row)]) -> Result<Hour, DemoError> {

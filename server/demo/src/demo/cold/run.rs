@@ -19,11 +19,12 @@ use crate::demo::run::start_console;
 use crate::demo::scenario::{Scenario, describe_network};
 use crate::demo::{Cluster, DemoError, HOUR_MS, REPLICATION_FACTOR, file_error, host_settings};
 use crate::replay::{PlanError, PlannedWindow, ReplayPlan};
-use crate::report::{Catalogue, ColdStart, DemoReport, Details, Settings, day_header, day_line};
+use crate::report::{
+    Catalogue, ColdStart, DemoReport, Details, SCORED_HOURS, Settings, day_header, day_line,
+};
 
 /// Two days before the first training, two to split and copy, and two to measure.
 const DAYS: u32 = 6;
-const SCORED_HOURS: usize = 48;
 /// The policy of the best fixed placement. Its cluster is the first.
 const FIXED: PolicyName = PolicyName::StaticMajority;
 /// Hours that are scheduled at once, so that a slow operation does not delay later ones.
@@ -103,6 +104,7 @@ async fn start(
         _ => (KeyRanges::default(), clock_settings(args)),
     };
     settings.push(format!("balancer.policy={policy}"));
+    settings.extend(args.reads.fixed_placement_setting().filter(|_| policy == FIXED));
     let launch = Launch {
         sites,
         rtt,
@@ -112,6 +114,7 @@ async fn start(
     };
     let program = own_command().map_err(file_error("this program".as_ref()))?;
     let cluster = Cluster::launch(&program, launch, directory).await?;
+    cluster.set_reads(args.reads.into()).await?;
     if policy == FIXED {
         cluster
             .set_policy(FIXED, WindowId(plan.slice.until_ms / HOUR_MS))
@@ -247,5 +250,6 @@ fn notes(args: &DemoArgs, scenario: &Scenario) -> Vec<String> {
         ),
         format!("Changed from the defaults: {}.", clock_settings(args).join(", ")),
         format!("The best fixed placement ({FIXED}) runs beside it, and is chosen from {basis}."),
+        args.reads.note(),
     ]
 }
