@@ -1,6 +1,6 @@
 # `make verify` never writes; `make fix` does.
 
-.PHONY: verify fix reference dist image crates fuzz etcd-checks semver compat
+.PHONY: verify simulations fix reference dist image crates fuzz etcd-checks semver compat
 
 CARGO_TARGET_DIR ?= target
 
@@ -8,8 +8,13 @@ verify:
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
 	cargo test --locked --workspace --no-fail-fast
+	$(MAKE) simulations
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	cargo deny check bans licenses sources
+
+# The long simulations and the seeded bugs. --workspace reuses the build of `cargo test --workspace`.
+simulations:
+	cargo test --locked --workspace --test harness -- --ignored
 
 fix:
 	cargo fmt --all

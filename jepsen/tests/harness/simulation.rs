@@ -46,6 +46,7 @@ fn all_hold(campaign: &Campaign) -> Summary {
 }
 
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn schedules_of_the_committed_seeds_hold() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("seeds.txt");
     let seeds = Campaign::seeds_of(&file).unwrap();
@@ -56,6 +57,7 @@ fn schedules_of_the_committed_seeds_hold() {
 }
 
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn fresh_schedules_hold() {
     let from = RandomState::new().build_hasher().finish();
     println!("from seed {from}");
@@ -64,6 +66,7 @@ fn fresh_schedules_hold() {
 }
 
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn schedules_of_transactions_hold() {
     let summary = all_hold(&Campaign {
         transactions: true,
@@ -87,6 +90,7 @@ fn schedules_with_automatic_splits_merges_and_moves_hold() {
 }
 
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn schedules_with_a_repeatedly_wiped_machine_hold() {
     let summary = all_hold(&Campaign {
         faults: vec![jepsen::simulate::FaultClass::RepeatedWipe],
@@ -96,6 +100,7 @@ fn schedules_with_a_repeatedly_wiped_machine_hold() {
 }
 
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn schedules_with_broken_copies_hold() {
     let summary = all_hold(&Campaign {
         faults: vec![jepsen::simulate::FaultClass::Partition],
@@ -105,6 +110,7 @@ fn schedules_with_broken_copies_hold() {
 }
 
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn schedules_with_reads_at_holders_hold() {
     // In seed 47, one part of a watch over merged shards receives the last write after the other part has ended.
     for (transactions, seeds) in [(false, vec![1, 47]), (true, vec![1])] {
@@ -117,8 +123,24 @@ fn schedules_with_reads_at_holders_hold() {
     }
 }
 
+#[test]
+#[ignore = "long: run by `make simulations` and in CI"]
+fn schedules_of_entities_hold() {
+    let summary = all_hold(&Campaign {
+        flags: vec!["--entities".to_owned()],
+        ..schedules(vec![1, 2])
+    });
+    for event in ["registers-cas", "transfers-commits", "retries-json-replays"] {
+        assert!(
+            summary.transactions.contains_key(&format!("entity-{event}")),
+            "{summary}"
+        );
+    }
+}
+
 /// A script is `invalid` unless all that it requires has happened.
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn scripted_swarm_schedules_hold() {
     for name in [
         "leases-across-splits-and-merges",
@@ -172,6 +194,7 @@ const LINES: usize = 2_000;
 /// h2 forgets a reset stream after one second of the machine's clock, which would make a trace depend on the machine's
 /// load. So that clock runs a thousand times slower here.
 #[test]
+#[ignore = "long: run by `make simulations` and in CI"]
 fn a_seed_gives_the_same_trace_in_two_processes() {
     let directory = tempfile::tempdir().unwrap();
     let library = compile_faults(directory.path()).unwrap();

@@ -306,8 +306,12 @@ fn percent(text: &str) -> String {
 
 /// The rules load, every rule and every query of the dashboard is evaluated, and what a host tells is well-formed.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs Prometheus: apt install prometheus"]
 async fn a_real_prometheus_takes_the_rules_and_the_metrics() {
+    for name in ["prometheus", "promtool"] {
+        if let Err(error) = program(name).arg("--version").output() {
+            return godwit_localcluster::skip_test(format!("cannot run {name}: {error}"));
+        }
+    }
     let (mut cluster, monitors) = hosts();
     cluster.init(SHARDS).await;
     cluster.wait_until_settled(SHARDS as usize).await;
