@@ -9,7 +9,8 @@ use crate::proto::{KeyValue, compare_and_set};
 /// The answer to a get.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fetched {
-    /// The shard's revision at which this was read.
+    /// The shard's revision at which this was read. Under a read lease it may precede acknowledged writes to other
+    /// keys; [`ReadMode::Index`](crate::ReadMode::Index) returns the latest.
     pub revision: u64,
     /// The key's value and history; `None`: the key does not exist.
     pub pair: Option<KeyValue>,

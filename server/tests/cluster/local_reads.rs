@@ -150,3 +150,26 @@ async fn a_holder_shows_each_acknowledged_write_and_may_be_lost() {
         assert_eq!(read, [written.as_str(); 3]);
     }
 }
+
+/// A holder does not wait for writes to other keys, so its revision can be behind.
+#[tokio::test(flavor = "multi_thread")]
+async fn index_reads_and_transactions_beside_a_holder_return_the_latest_revision() {
+    let regions = Regions::start("everywhere").await;
+    let address = &regions.cluster.hosts[1].address;
+    let client = regions.cluster.client_from("z2").await;
+    client.put("k", "v").await.unwrap();
+    regions
+        .until_held("a lease", || async { drop(value(&client).await) })
+        .await;
+    let before = regions.holder_reads(1).await;
+    let at_home = client.with_read_mode(ReadMode::Index);
+    let get = r#"{"success": [{"get": {"key": "aw=="}}]}"#;
+    for _ in 0..10 {
+        let latest = client.put("other", "v").await.unwrap().revision;
+        let (read, (_, body)) = tokio::join!(at_home.get("k"), fetch(address, "POST /v1/Txn", &[], get));
+        assert_eq!(read.unwrap().revision, latest);
+        let reply: serde_json::Value = serde_json::from_str(&body).unwrap();
+        assert_eq!(reply["revision"], latest.to_string(), "{body}");
+    }
+    assert_eq!(regions.holder_reads(1).await, before);
+}
