@@ -223,8 +223,8 @@ pub struct WatchConfig {
     pub page_rows_max: u64,
     /// Maximum size of the keys and values sent in one batch. A single revision may exceed it.
     pub page_bytes_max: u64,
-    /// Interval between progress notifications to an idle watch. Keep it below `limits.retention_ms`, or an
-    /// idle watch cannot be resumed.
+    /// Interval between progress notifications to an idle watch, which are sent only if its shard has changed.
+    /// Keep it below `limits.retention_ms`, or an idle watch cannot be resumed.
     pub progress_interval_ms: u64,
 }
 
