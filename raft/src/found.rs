@@ -117,6 +117,7 @@ mod tests {
                 low_water: 0,
                 request_id: Default::default(),
                 is_within_share: None,
+                entity: None,
                 unwritable: Vec::new(),
                 user: Default::default(),
                 r#gen: 0,

@@ -238,6 +238,7 @@ fn mutation(sequence: u64, operation: Operation) -> Bytes {
         low_water: sequence,
         request_id: Default::default(),
         is_within_share: None,
+        entity: None,
         unwritable: Vec::new(),
         user: Default::default(),
         r#gen: 0,

@@ -14,7 +14,9 @@ use crate::{
     origin::follow_nearest_zone,
     own_leases::lease_use,
     paging::At,
-    proto::{Compact, CompareAndSet, Delete, Get, History, MutationResult, Put, mutation, reply},
+    proto::{
+        Compact, CompareAndSet, Delete, EntityWrite, Get, History, MutationResult, Put, mutation, reply,
+    },
     request::{Operation, nearer},
     scan::Scan,
     setback::Refusal,
@@ -42,6 +44,8 @@ pub struct Client {
     pub(crate) timing: Timing,
     /// Its reads are validated later.
     pub(crate) is_unconfirmed: bool,
+    /// Accompanies its mutations.
+    pub(crate) entity_write: Option<Arc<EntityWrite>>,
     /// Aborted when the last handle is dropped.
     background: Arc<JoinSet<()>>,
 }
@@ -67,6 +71,7 @@ impl Client {
             follows_read_rule: true,
             timing: Timing::Strict,
             is_unconfirmed: false,
+            entity_write: None,
             background: Arc::new(background),
         })
     }
@@ -125,6 +130,7 @@ impl Client {
             follows_read_rule: false,
             timing: self.timing,
             is_unconfirmed: self.is_unconfirmed,
+            entity_write: self.entity_write.clone(),
             background: Arc::clone(&self.background),
         }
     }
@@ -500,6 +506,7 @@ impl Client {
     pub(crate) fn call(&self, operation: Operation) -> Call<'_> {
         let mut call = Call::new(&self.cluster, &self.options, operation).with_timing(self.timing);
         call.is_unconfirmed = self.is_unconfirmed;
+        call.entity_write = self.entity_write.as_deref();
         if self.follows_read_rule {
             call.by_read_rule()
         } else {

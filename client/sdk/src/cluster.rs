@@ -8,6 +8,8 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 
 use crate::{
     config::ClientConfig,
+    directory::Directory,
+    entity::SlotCache,
     error::ConnectError,
     features::ReportedVersions,
     grpc::MAP_SINCE_HEADER,
@@ -38,10 +40,12 @@ pub(crate) struct Cluster {
     pub(crate) shared: Arc<Shared>,
     pub(crate) pool: Pool,
     pub(crate) routes: Routes,
+    pub(crate) directory: Directory,
     pub(crate) sessions: Sessions,
     pub(crate) coordinator: Coordinator,
     pub(crate) watches: WatchStreams,
     pub(crate) versions: ReportedVersions,
+    pub(crate) slot_cache: SlotCache,
     /// Held by the operation that fetches the map.
     refreshing: tokio::sync::Mutex<()>,
 }
@@ -58,10 +62,12 @@ impl Cluster {
         let cluster = Self {
             pool: Pool::new(Arc::clone(&shared)),
             routes: Routes::new(&shared.config.origin),
+            directory: Directory::default(),
             sessions: Sessions::default(),
             coordinator: Coordinator::default(),
             watches: WatchStreams::default(),
             versions: ReportedVersions::default(),
+            slot_cache: SlotCache::default(),
             refreshing: tokio::sync::Mutex::default(),
             shared,
         };
@@ -242,6 +248,7 @@ impl Cluster {
             && self.shared.belongs_to(&response.get_ref().cluster_id).is_ok()
         {
             self.versions.record(response.metadata());
+            self.directory.record(response.get_ref());
         }
         match answer {
             Ok(Ok(response)) if response.metadata().contains_key(MAP_SINCE_HEADER) => {

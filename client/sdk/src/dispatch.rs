@@ -55,6 +55,9 @@ pub(crate) struct Call<'a> {
     is_in_snapshot: bool,
     /// See [`Request::unconfirmed`].
     pub(crate) is_unconfirmed: bool,
+    /// See [`Request::in_entity`].
+    pub(crate) is_in_entity: bool,
+    pub(crate) entity_write: Option<&'a proto::EntityWrite>,
     timing: Timing,
     /// On the client's clock.
     deadline: Duration,
@@ -103,6 +106,8 @@ impl<'a> Call<'a> {
             follows_read_rule: false,
             is_in_snapshot: false,
             is_unconfirmed: false,
+            is_in_entity: false,
+            entity_write: None,
             timing: Timing::Strict,
             deadline: now.saturating_add(options.deadline),
             attempts: 0,
@@ -349,9 +354,13 @@ impl<'a> Call<'a> {
         let link = self.link(route)?;
         let source = self.cluster.shared.config.trace.as_ref();
         let trace = source.and_then(|source| source.current());
-        let op = self
-            .operation
-            .encode(&route.shard, self.sequence.as_ref(), trace, &self.request_id);
+        let op = self.operation.encode(
+            &route.shard,
+            self.sequence.as_ref(),
+            trace,
+            &self.request_id,
+            self.entity_write,
+        );
         self.exchange(route, &link, op).await
     }
 
@@ -518,6 +527,7 @@ impl<'a> Call<'a> {
             takes_routes: true,
             in_snapshot: self.is_in_snapshot,
             unconfirmed: self.is_unconfirmed,
+            in_entity: self.is_in_entity,
         }
     }
 

@@ -37,6 +37,8 @@ pub enum Feature {
     ConsistentWatch,
     /// Comparisons of a range.
     RangeCompare,
+    /// Collections of entities.
+    Entities,
 }
 
 impl Feature {
@@ -49,6 +51,7 @@ impl Feature {
         Self::SnapshotToken,
         Self::ConsistentWatch,
         Self::RangeCompare,
+        Self::Entities,
     ];
 
     /// Its name in errors and in the `Features` call of plain gRPC.
@@ -62,6 +65,7 @@ impl Feature {
             Self::SnapshotToken => "snapshot_token",
             Self::ConsistentWatch => "consistent_watch",
             Self::RangeCompare => "range_compare",
+            Self::Entities => "entities",
         }
     }
 

@@ -16,6 +16,7 @@
     reason = "the overview is for those who change this crate"
 )]
 
+pub mod entity;
 pub mod grpc;
 pub mod proto;
 pub mod tls;
@@ -27,6 +28,7 @@ mod backup_admin;
 mod client;
 mod cluster;
 mod config;
+mod directory;
 mod dispatch;
 mod error;
 mod expiry;

@@ -103,6 +103,7 @@ impl Operation {
         sequence: Option<&Sequence>,
         trace: Option<TraceContext>,
         request_id: &Bytes,
+        entity: Option<&proto::EntityWrite>,
     ) -> request::Op {
         match self {
             Self::Get(get) => request::Op::Get(get.clone()),
@@ -130,6 +131,7 @@ impl Operation {
                     r#gen: shard.generation,
                     op: Some(op.clone()),
                     trace: trace.map(TraceContext::to_bytes).unwrap_or_default(),
+                    entity: entity.cloned(),
                 })
             }
         }
@@ -156,6 +158,7 @@ pub(crate) fn open_session(session: u64, range_version: u64) -> request::Op {
         r#gen: range_version,
         op,
         trace: Bytes::new(),
+        entity: None,
     })
 }
 

@@ -58,7 +58,13 @@ pub use proto::Relation;
 
 /// A comparison with the newest version of a key. Of a key that does not exist all numbers are 0, and no value compares.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Compare(proto::Compare);
+pub struct Compare(pub(crate) proto::Compare);
+
+impl From<proto::Compare> for Compare {
+    fn from(compare: proto::Compare) -> Self {
+        Self(compare)
+    }
+}
 
 /// What of a key is compared, and with what.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -143,7 +149,13 @@ impl Compare {
 
 /// One action of a transaction; it sees what those before it did.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Action(proto::Action);
+pub struct Action(pub(crate) proto::Action);
+
+impl From<proto::Action> for Action {
+    fn from(action: proto::Action) -> Self {
+        Self(action)
+    }
+}
 
 impl Action {
     pub(crate) fn new(act: action::Act) -> Self {
@@ -290,6 +302,7 @@ pub enum ActionResult {
 }
 
 /// The positions of the counts in each branch. On the wire, a count of 0 equals an empty scan.
+#[derive(Debug, Clone)]
 pub(crate) struct Counts {
     then: Vec<usize>,
     otherwise: Vec<usize>,

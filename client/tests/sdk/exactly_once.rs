@@ -34,6 +34,7 @@ async fn raw_put(host: &FakeHost, session: u64, sequence: u64, low_water: u64) -
         r#gen: 1,
         op,
         trace: Bytes::new(),
+        entity: None,
     }
     .encode_to_vec()
     .into();

@@ -17,6 +17,7 @@ fn through(op: mutation::Op) -> storage::shard::command::Mutation {
         r#gen: 4,
         op: Some(op),
         trace: Bytes::from_static(&[7; 24]),
+        entity: None,
     };
     let encoded = Bytes::from(sent.encode_to_vec());
     let payload = encode_batch(99, [encoded.clone()]);

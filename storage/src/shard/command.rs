@@ -51,6 +51,9 @@ pub struct Mutation {
     /// Added by the host: the name of the user who owns a lease or session that this creates.
     #[prost(bytes = "bytes", tag = "71")]
     pub user: Bytes,
+    /// Set for writes to entities.
+    #[prost(message, optional, boxed, tag = "90")]
+    pub entity: Option<Box<super::EntityWrite>>,
     /// What to do. `None`: an operation that this program does not know.
     #[prost(oneof = "Operation", tags = "5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 80")]
     pub operation: Option<Operation>,
@@ -539,6 +542,7 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
         let mut mutation = Mutation::decode(encoded).ok()?;
         if let (None, Some(operation)) = (&body.stamp, &mut mutation.operation) {
             operation.clear_ttls_and_adds();
+            mutation.entity = None;
         }
         Some(mutation)
     };
@@ -591,6 +595,7 @@ mod tests {
             low_water: 1,
             request_id: Default::default(),
             is_within_share: None,
+            entity: None,
             unwritable: Vec::new(),
             user: Default::default(),
             r#gen: 7,

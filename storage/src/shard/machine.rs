@@ -21,6 +21,7 @@ use super::command::{
     Batch, Compact, CompareAndSet, Delete, EndedLease, Expectation, GrantLease, KeepLease, Mutation,
     NewGroup, Operation, Put, RevokeLease, Transaction,
 };
+use super::entity::EntityWrite;
 use super::fingerprint::Fingerprint;
 use super::intents::{Intents, Step, StepOutcome};
 use super::lease::Leases;
@@ -379,7 +380,10 @@ impl State {
             }
             Ok(Admission::Open) => self.open_session(mutation.session, Owner::named(self.owner_in(mutation))),
             Ok(Admission::Execute(change)) => {
-                let kind = self.execute(&change, stored, results);
+                let kind = match &mutation.entity {
+                    Some(entity) => self.execute_in_entity(entity, &change, stored, results),
+                    None => self.execute(&change, stored, results),
+                };
                 self.remember(mutation, &kind);
                 self.executed(kind)
             }
@@ -523,6 +527,32 @@ impl State {
             true => Ok(()),
             false => Err(Refusal::OutOfRange),
         }
+    }
+
+    /// A missing marker is a conflict and not a refusal, so that the session remembers it: a late copy must not
+    /// succeed after the entity has returned.
+    fn execute_in_entity(
+        &mut self,
+        entity: &EntityWrite,
+        change: &Change<'_>,
+        stored: &StoredValues,
+        results: Results,
+    ) -> OutcomeKind {
+        if !entity
+            .markers
+            .iter()
+            .all(|marker| self.has_marker(marker, self.revision))
+        {
+            return OutcomeKind::Step(StepOutcome::Conflict { fence: 0 });
+        }
+        if !self.request_ids.has_room_for(&entity.request_ids) {
+            return OutcomeKind::Refused(Refusal::TooManyRequestIds);
+        }
+        let outcome = self.execute(change, stored, results);
+        if let OutcomeKind::Transacted { .. } = outcome {
+            self.request_ids.import(&entity.request_ids, self.clock_ms);
+        }
+        outcome
     }
 
     fn execute(&mut self, change: &Change<'_>, stored: &StoredValues, results: Results) -> OutcomeKind {

@@ -33,6 +33,7 @@ pub mod checkpoint;
 pub mod command;
 mod confine;
 mod copy;
+mod entity;
 mod evicted;
 mod extent;
 mod file;
@@ -69,6 +70,7 @@ pub use command::{
     encode_merge_step, encode_new_group, encode_scrub, encode_split, encode_step_batch, encoded_mutations,
 };
 pub use confine::LeaseUse;
+pub use entity::EntityWrite;
 pub use file::OpenShardError;
 pub use lease::LeaseState;
 pub use lease_limits::{LEASE_RANGE_BYTES_MAX, LEASE_RANGES_MAX, LEASES_FORMER_DEFAULT, LEASES_UNLIMITED};
@@ -81,7 +83,7 @@ pub use mvcc::row_cache::{RowCache, RowCacheStats};
 pub use mvcc::scan::{Overflow, ScanContent, ScanOrder, ScanPage, ScanQuery};
 pub use mvcc::sweep::SweepLimits;
 pub use record::UnsealError;
-pub use request_ids::{REQUEST_ID_LIFE_MS, REQUEST_IDS_MAX};
+pub use request_ids::{EXPORTED_ID_BYTES, EXPORTED_IDS_MAX, REQUEST_ID_LIFE_MS, REQUEST_IDS_MAX};
 pub use reshard::intake::Intake;
 pub use reshard::merge::{Absorb, AbsorbError, Freeze, MergeStep, Thaw};
 pub use reshard::split::{Heir, SPLIT_BASE, Split, Successor};

@@ -9,9 +9,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::{Buf, BufMut};
+
 use super::fingerprint::Fingerprint;
 use super::machine::Refusal;
-use super::record::SessionBody;
+use super::record::{OutcomeBody, SessionBody};
 use super::session::{Remembered, effect, effect_code};
 
 /// How long a shard remembers a request id, at least.
@@ -23,6 +25,10 @@ pub(crate) const REQUEST_IDS_RESERVE: usize = 250_000;
 /// Bounds the time that one entry spends on expiry after the shard was idle.
 const EXPIRED_PER_ENTRY_MAX: usize = 4_096;
 const NAME_BYTES: usize = 16;
+/// How many request ids move with an entity.
+pub const EXPORTED_IDS_MAX: usize = 1 << 14;
+/// The size of each: the id, its age in milliseconds, the kind of its outcome, and a sum.
+pub const EXPORTED_ID_BYTES: usize = size_of::<Id>() + 4 + 4 + 8;
 
 /// [`NAME_BYTES`] that name the request, then a digest of its content.
 type Id = [u8; 24];
@@ -51,7 +57,8 @@ impl RequestKey {
 /// The recently executed requests of a shard.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct RequestIds {
-    outcomes: BTreeMap<Id, Remembered>,
+    /// With the time of execution.
+    outcomes: BTreeMap<Id, (Remembered, u64)>,
     /// Exactly one key for each outcome.
     by_age: BTreeSet<RequestKey>,
     /// Added or removed since the last checkpoint.
@@ -65,7 +72,7 @@ impl RequestIds {
             return Ok(None);
         }
         let id = Id::try_from(id).map_err(|_| Refusal::Invalid)?;
-        if let Some(outcome) = self.outcomes.get(&id) {
+        if let Some((outcome, _)) = self.outcomes.get(&id) {
             return Ok(Some(*outcome));
         }
         let (mut first, mut last) = (id, id);
@@ -102,7 +109,48 @@ impl RequestIds {
 
     pub(crate) fn absorb(&mut self, other: &Self) {
         for key in &other.by_age {
-            self.remember(&key.id, key.executed_ms, other.outcomes[&key.id]);
+            self.remember(&key.id, key.executed_ms, other.outcomes[&key.id].0);
+        }
+    }
+
+    /// Ages replace times, since each shard has its own clock. Revisions mean nothing in another shard.
+    pub(crate) fn export(&self, prefix: [u8; 8], now_ms: u64) -> Option<Vec<u8>> {
+        let (mut first, mut exported) = (Id::default(), Vec::new());
+        first[..prefix.len()].copy_from_slice(&prefix);
+        let mut ids = self
+            .outcomes
+            .range(first..)
+            .take_while(|(id, _)| id.starts_with(&prefix));
+        for (id, (outcome, executed_ms)) in ids.by_ref().take(EXPORTED_IDS_MAX) {
+            let body = outcome.body(0);
+            exported.put_slice(id);
+            exported.put_u32(now_ms.saturating_sub(*executed_ms).try_into().unwrap_or(u32::MAX));
+            exported.put_u32(body.kind);
+            exported.put_i64(body.sum);
+        }
+        ids.next().is_none().then_some(exported)
+    }
+
+    pub(crate) fn has_room_for(&self, exported: &[u8]) -> bool {
+        exported.is_empty() || self.outcomes.len() + exported.len() / EXPORTED_ID_BYTES <= REQUEST_IDS_MAX
+    }
+
+    /// Skips malformed records.
+    pub(crate) fn import(&mut self, exported: &[u8], now_ms: u64) {
+        for record in exported.as_chunks::<EXPORTED_ID_BYTES>().0 {
+            let (id, mut rest) = record.split_at(size_of::<Id>());
+            let (age_ms, kind, sum) = (rest.get_u32(), rest.get_u32(), rest.get_i64());
+            if let Some(effect) = effect(&OutcomeBody {
+                kind,
+                sum,
+                ..OutcomeBody::default()
+            }) {
+                self.remember(
+                    id,
+                    now_ms.saturating_sub(age_ms.into()),
+                    Remembered { effect, revision: 0 },
+                );
+            }
         }
     }
 
@@ -139,7 +187,7 @@ impl RequestIds {
     /// An empty table adds nothing, so that scrubs agree with builds that have none.
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
         self.by_age.iter().fold(print, |print, key| {
-            let outcome = self.outcomes[&key.id];
+            let outcome = self.outcomes[&key.id].0;
             let print = print.number(key.executed_ms).bytes(&key.id);
             print
                 .number(effect_code(outcome.effect).into())
@@ -150,7 +198,7 @@ impl RequestIds {
     fn insert(&mut self, key: RequestKey, outcome: Remembered) -> bool {
         let is_new = !self.outcomes.contains_key(&key.id);
         if is_new {
-            self.outcomes.insert(key.id, outcome);
+            self.outcomes.insert(key.id, (outcome, key.executed_ms));
             self.by_age.insert(key);
         }
         is_new
@@ -158,7 +206,7 @@ impl RequestIds {
 
     fn body(&self, key: &RequestKey) -> SessionBody {
         SessionBody {
-            outcomes: vec![self.outcomes[&key.id].body(0)],
+            outcomes: vec![self.outcomes[&key.id].0.body(0)],
             ..SessionBody::default()
         }
     }
@@ -188,7 +236,7 @@ mod tests {
     fn a_full_table_refuses_new_ids_and_forgets_none() {
         let full = RequestIds {
             outcomes: (0..REQUEST_IDS_MAX)
-                .map(|name| (id(name, 0), outcome(1)))
+                .map(|name| (id(name, 0), (outcome(1), 0)))
                 .collect(),
             ..RequestIds::default()
         };
@@ -200,6 +248,25 @@ mod tests {
         assert_eq!(full.admit(&id(REQUEST_IDS_MAX, 0), 1), Ok(None));
         assert_eq!(full.admit(b"", 0), Ok(None));
         assert_eq!(full.admit(b"short", 0), Err(Refusal::Invalid));
+    }
+
+    #[test]
+    fn exported_ids_keep_their_outcome_and_age_under_another_clock() {
+        let (mut source, mut target) = (RequestIds::default(), RequestIds::default());
+        let sum = Remembered {
+            effect: Effect::Added(-7),
+            revision: 0,
+        };
+        source.remember(&id(0, 0), 100, sum);
+        source.remember(&[1; 24], 100, sum);
+        target.import(&source.export([0; 8], 130).unwrap(), 5_030);
+        target.expire(5_000 + REQUEST_ID_LIFE_MS);
+        assert_eq!((target.count(), target.admit(&id(0, 0), 0)), (1, Ok(Some(sum))));
+        target.expire(5_001 + REQUEST_ID_LIFE_MS);
+        target.import(&[0xff; EXPORTED_ID_BYTES + 3], 0);
+        assert_eq!(target.count(), 0);
+        (1..=EXPORTED_IDS_MAX).for_each(|name| source.remember(&id(name, 0), 100, sum));
+        assert_eq!(source.export([0; 8], 130), None);
     }
 
     proptest! {

@@ -8,17 +8,18 @@ use crate::client::Client;
 use crate::config::{ReadMode, RequestOptions};
 use crate::dispatch::{Answer, Timing};
 use crate::error::Failure;
+use crate::proto::EntityWrite;
 use crate::request::Operation;
 
 #[derive(Debug, Clone)]
-pub(super) struct Budget {
-    pub(super) client: Client,
+pub(crate) struct Budget {
+    pub(crate) client: Client,
     until: Duration,
 }
 
 impl Budget {
     /// The client's deadline, from now.
-    pub(super) fn new(client: &Client) -> Self {
+    pub(crate) fn new(client: &Client) -> Self {
         Self {
             until: client.config().clock.now().saturating_add(client.deadline()),
             client: client.clone(),
@@ -43,24 +44,31 @@ impl Budget {
         }
     }
 
-    pub(super) fn left(&self) -> Duration {
+    /// For writes to entities.
+    pub(crate) fn marked(&self, mark: EntityWrite) -> Self {
+        let mut marked = self.clone();
+        marked.client.entity_write = Some(mark.into());
+        marked
+    }
+
+    pub(crate) fn left(&self) -> Duration {
         self.until.saturating_sub(self.client.config().clock.now())
     }
 
-    pub(super) async fn sleep(&self, length: Duration) {
+    pub(crate) async fn sleep(&self, length: Duration) {
         self.client.config().clock.sleep(length).await;
     }
 
-    pub(super) async fn send(&self, operation: Operation) -> Result<Answer, Failure> {
+    pub(crate) async fn send(&self, operation: Operation) -> Result<Answer, Failure> {
         self.send_as(operation, Bytes::new()).await
     }
 
-    pub(super) async fn send_as(&self, operation: Operation, request_id: Bytes) -> Result<Answer, Failure> {
+    pub(crate) async fn send_as(&self, operation: Operation, request_id: Bytes) -> Result<Answer, Failure> {
         Box::pin(self.caller().call(operation).with_request_id(request_id).run()).await
     }
 
     /// A client with the time that is left, whose reads are neither stale nor served by a lease's holder.
-    pub(super) fn caller(&self) -> Client {
+    pub(crate) fn caller(&self) -> Client {
         let mut options = RequestOptions {
             deadline: self.left(),
             ..self.client.options.clone()

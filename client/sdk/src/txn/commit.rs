@@ -18,13 +18,14 @@ use super::renewal::Renewal;
 use super::revisions::{Revisions, Wait};
 use super::spans::{RangeMap, between, pieces, reads_by_shard, single, written_by};
 use super::tx::Attempt;
+use crate::entity::carry_request_ids;
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
 use crate::proto::action::Act;
 use crate::proto::txn_step::Kind;
 use crate::proto::{
-    Action, ActionResult, DeleteRange, Hold, KeyRun, StepStatus, TransactionResult, TxnCommit, TxnId,
-    TxnPart, TxnStep, Unit, mutation, reply,
+    Action, ActionResult, DeleteRange, EntityWrite, Hold, KeyRun, StepStatus, TransactionResult, TxnCommit,
+    TxnId, TxnPart, TxnStep, Unit, mutation, reply,
 };
 use crate::request::Operation;
 use crate::routes::{RoutingTable, Shard};
@@ -48,18 +49,36 @@ pub(crate) struct Coordinator {
 
 /// What the anchor's shard remembers of a transaction, and what its caller waits for.
 #[derive(Default)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     /// A request id, and the anchor that all attempts with that id use.
-    pub(super) request: Option<(Bytes, Bytes)>,
-    pub(super) succeeded: bool,
-    pub(super) wait: Wait,
+    pub(crate) request: Option<(Bytes, Bytes)>,
+    pub(crate) succeeded: bool,
+    pub(crate) wait: Wait,
+    /// An attempt that has visited entities gets an empty mark without this.
+    pub(crate) mark: Option<EntityWrite>,
+    /// The former keys of an entity that moves to the anchor.
+    pub(crate) moved_from: Option<KeyRange>,
 }
 
-pub(super) struct Committed {
+impl Terms {
+    /// Anchors the transaction at an entity's marker, whose shard keeps the entity's request ids.
+    pub(crate) fn owned_by(marker: &Bytes, request_id: Bytes) -> Self {
+        Self {
+            request: Some((request_id, marker.clone())),
+            mark: Some(EntityWrite {
+                owner: marker.clone(),
+                ..EntityWrite::default()
+            }),
+            ..Self::default()
+        }
+    }
+}
+
+pub(crate) struct Committed {
     pub(super) revisions: Revisions,
-    pub(super) succeeded: bool,
+    pub(crate) succeeded: bool,
     /// The result of each write, by its first key; `None` if a shard answered from memory.
-    pub(super) results: Option<BTreeMap<Bytes, ActionResult>>,
+    pub(crate) results: Option<BTreeMap<Bytes, ActionResult>>,
 }
 
 /// `None`: the attempt conflicts, and has no effect.
@@ -74,6 +93,11 @@ pub(super) async fn commit(attempt: &Attempt, terms: Terms, gate: u64) -> Result
     let Some((request_id, anchor)) = terms.request.or(first_written) else {
         return Ok(attempt.is_consistent().await?.then_some(done));
     };
+    let mark = terms
+        .mark
+        .or_else(|| (!attempt.entities.is_empty()).then(EntityWrite::default));
+    let marked = mark.map(|mark| budget.marked(mark));
+    let budget = marked.as_ref().unwrap_or(budget);
     let cluster = &budget.client.cluster;
     let table = cluster.routes.table();
     let mut parts = divide(&table, &reads, writes)?;
@@ -97,7 +121,14 @@ pub(super) async fn commit(attempt: &Attempt, terms: Terms, gate: u64) -> Result
     let mut prepared = Prepared::new(&budget.client, &id, ranges);
     let preparing = prepare(budget, &id, gate, parts.into_values().collect(), &mut done);
     let is_prepared = renewal.during(preparing).await?;
-    let budget = &budget.after_progress();
+    let budget = &match terms.moved_from.filter(|_| is_prepared) {
+        Some(source) => {
+            renewal
+                .during(Box::pin(carry_request_ids(budget, source)))
+                .await?
+        }
+        None => budget.after_progress(),
+    };
     if !is_prepared || budget.left().is_zero() {
         prepared.abort();
         return Ok(None);

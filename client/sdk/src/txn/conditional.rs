@@ -74,29 +74,7 @@ async fn over_shards(
     request_id: Bytes,
     wait: Wait,
 ) -> Result<Executed, Failure> {
-    let actions = transaction.compares.len() + transaction.then.len() + transaction.otherwise.len();
-    check_count("comparisons and actions", actions, ACTIONS_MAX)?;
-    let (then, otherwise) = (checked(&transaction.then)?, checked(&transaction.otherwise)?);
-    // A retry must find its request id whichever list it takes, and however the shards have changed.
-    let anchor = then
-        .iter()
-        .chain(&otherwise)
-        .find_map(written_by)
-        .as_ref()
-        .map(anchor_in);
-    let first_key = anchor
-        .as_ref()
-        .or(transaction.keys().next())
-        .cloned()
-        .unwrap_or_default();
-    let plan = Plan {
-        compares: &transaction.compares,
-        then,
-        otherwise,
-        first_key,
-        request: Some(request_id).filter(|id| !id.is_empty()).zip(anchor),
-        wait,
-    };
+    let plan = Plan::new(transaction, request_id, wait)?;
     let (mut done, read) = match plan.commit(budget).await {
         Ok(committed) => committed,
         Err(failure) => (
@@ -104,41 +82,95 @@ async fn over_shards(
             Vec::new(),
         ),
     };
-    let acts = if done.succeeded {
-        &plan.then
-    } else {
-        &plan.otherwise
-    };
+    let acts = plan.branch(done.succeeded);
     if wait == Wait::Revisions {
         done.revisions.complete(budget, acts).await;
     }
-    let results = done.results.map(|written| {
-        let results = acts
-            .iter()
-            .zip(read)
-            .map(|(act, read)| read.or_else(|| result_of(act, &written)));
-        Vec::from_iter(results.map(|result| ActionResult { result }))
-    });
-    let result = TransactionResult {
-        succeeded: done.succeeded,
-        replayed: results.is_none(),
-        results: results.unwrap_or_default(),
-    };
+    let result = plan.result(&mut done, read);
     Ok(done.revisions.attach(result, acts, &plan.first_key))
 }
 
 /// A transaction whose lists are checked.
-struct Plan<'a> {
+pub(crate) struct Plan<'a> {
     compares: &'a [Compare],
     then: Vec<Act>,
     otherwise: Vec<Act>,
     /// The first that it may write, or else its first.
     first_key: Bytes,
-    request: Option<(Bytes, Bytes)>,
+    pub(crate) request: Option<(Bytes, Bytes)>,
     wait: Wait,
 }
 
-impl Plan<'_> {
+impl<'a> Plan<'a> {
+    pub(crate) fn new(transaction: &'a Transaction, request_id: Bytes, wait: Wait) -> Result<Self, Failure> {
+        let actions = transaction.compares.len() + transaction.then.len() + transaction.otherwise.len();
+        check_count("comparisons and actions", actions, ACTIONS_MAX)?;
+        let (then, otherwise) = (checked(&transaction.then)?, checked(&transaction.otherwise)?);
+        // A retry must find its request id whichever list it takes, and however the shards have changed.
+        let anchor = then
+            .iter()
+            .chain(&otherwise)
+            .find_map(written_by)
+            .as_ref()
+            .map(anchor_in);
+        let first_key = anchor
+            .as_ref()
+            .or(transaction.keys().next())
+            .cloned()
+            .unwrap_or_default();
+        Ok(Self {
+            compares: &transaction.compares,
+            then,
+            otherwise,
+            first_key,
+            request: Some(request_id).filter(|id| !id.is_empty()).zip(anchor),
+            wait,
+        })
+    }
+
+    fn branch(&self, succeeded: bool) -> &[Act] {
+        if succeeded { &self.then } else { &self.otherwise }
+    }
+
+    fn keys(&self) -> Footprint {
+        footprint(self.compares, &[&self.then[..], &self.otherwise].concat())
+    }
+
+    /// As within one shard, the caller also needs the rights for what is not executed.
+    pub(crate) fn unchecked_keys(&self) -> Option<Footprint> {
+        (!self.compares.is_empty() || !self.otherwise.is_empty()).then(|| self.keys())
+    }
+
+    /// Chooses a branch, buffers its writes, and returns the results of its reads.
+    pub(crate) async fn evaluate(
+        &self,
+        attempt: &Attempt,
+        ranges_hold: bool,
+        unchecked: Option<Footprint>,
+    ) -> Result<(bool, Vec<Option<Acted>>), Failure> {
+        let permitted = check_rights(&attempt.budget, &self.first_key, unchecked.unwrap_or_default());
+        let compared = async { Ok(ranges_hold && all_hold(attempt, self.compares).await?) };
+        let (succeeded, ()) = try_join(compared, permitted).await?;
+        Ok((succeeded, evaluate(attempt, self.branch(succeeded)).await?))
+    }
+
+    /// Joins the results of the reads with those of the writes.
+    pub(crate) fn result(&self, done: &mut Committed, read: Vec<Option<Acted>>) -> TransactionResult {
+        let acts = self.branch(done.succeeded);
+        let results = done.results.take().map(|written| {
+            let results = acts
+                .iter()
+                .zip(read)
+                .map(|(act, read)| read.or_else(|| result_of(act, &written)));
+            Vec::from_iter(results.map(|result| ActionResult { result }))
+        });
+        TransactionResult {
+            succeeded: done.succeeded,
+            replayed: results.is_none(),
+            results: results.unwrap_or_default(),
+        }
+    }
+
     /// Retries until an attempt commits. Also returns the results of that attempt's reads.
     async fn commit(&self, budget: &Budget) -> Result<(Committed, Vec<Option<Acted>>), Failure> {
         let Self {
@@ -149,12 +181,10 @@ impl Plan<'_> {
         } = self;
         let (ranges, mut has_changed) = (compared_ranges(budget, compares)?, false);
         let mut retries = Retries::new(budget.clone(), contender(compares, then));
-        let keys = || footprint(compares, &[&then[..], otherwise].concat());
         let may_write = then.iter().chain(otherwise).any(|act| written_by(act).is_some());
-        let has_waited = may_write && retries.queue_if_busy(keys).await?;
-        // As within one shard, the caller also needs the rights for what is not executed. Queues check them too.
-        let has_choice = !compares.is_empty() || !otherwise.is_empty();
-        let mut unchecked = (has_choice && !has_waited).then(keys);
+        let has_waited = may_write && retries.queue_if_busy(|| self.keys()).await?;
+        // Queues check the rights too.
+        let mut unchecked = self.unchecked_keys().filter(|_| !has_waited);
         loop {
             let attempt = retries.begin().await?;
             if !has_changed && !are_unchanged(&attempt, attempt.reader(None), &ranges).await? {
@@ -164,14 +194,12 @@ impl Plan<'_> {
                     continue;
                 }
             }
-            let permitted = check_rights(budget, &self.first_key, unchecked.take().unwrap_or_default());
-            let compared = async { Ok(!has_changed && all_hold(&attempt, compares).await?) };
-            let (succeeded, ()) = try_join(compared, permitted).await?;
-            let read = evaluate(&attempt, if succeeded { then } else { otherwise }).await?;
+            let (succeeded, read) = self.evaluate(&attempt, !has_changed, unchecked.take()).await?;
             let terms = Terms {
                 request: self.request.clone(),
                 succeeded,
                 wait: self.wait,
+                ..Terms::default()
             };
             if let Some(done) = retries.commit(&attempt, terms).await? {
                 return Ok((done, read));
@@ -221,7 +249,7 @@ fn contender(compares: &[Compare], then: &[Act]) -> Contender {
 }
 
 /// Reads and prepares do not know the request id, and may refuse the retry of a request that was executed.
-async fn earlier_outcome(
+pub(crate) async fn earlier_outcome(
     budget: &Budget,
     request: Option<(Bytes, Bytes)>,
     failure: Failure,

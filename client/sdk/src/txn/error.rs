@@ -50,7 +50,7 @@ impl Failure {
         }
     }
 
-    pub(super) fn misanswered() -> Self {
+    pub(crate) fn misanswered() -> Self {
         Self {
             end: End::UnknownOutcome,
             attempts: 1,

@@ -31,7 +31,7 @@ impl Enqueue {
 
 /// The keys that a transaction may read and write.
 #[derive(Debug, Default)]
-pub(super) struct Footprint {
+pub(crate) struct Footprint {
     pub(super) reads: RangeMap<()>,
     pub(super) writes: RangeMap<()>,
 }

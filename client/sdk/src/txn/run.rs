@@ -31,14 +31,14 @@ const BACKOFFS_MAX: u32 = 5;
 
 /// What a writer gains by waiting.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Contender {
+pub(crate) enum Contender {
     /// It commits after those ahead of it.
     Queuing,
     /// A compare-and-set, of which only one can win. In a queue the losers would learn that one at a time.
     Racing,
 }
 
-pub(super) struct Retries {
+pub(crate) struct Retries {
     budget: Budget,
     contender: Contender,
     attempts: u32,
@@ -89,6 +89,7 @@ impl Client {
             };
             retries.end_prediction(&attempt);
             if outcome.is_ok() {
+                attempt.entities.check_plain_writes()?;
                 let granted = self.grant_own(attempt.lease_uses()).await;
                 granted.map_err(TxError::Failed)?;
             }
@@ -126,7 +127,7 @@ async fn rests_on_outdated_reads(attempt: &Attempt, failure: &Failure) -> bool {
 }
 
 impl Retries {
-    pub(super) fn new(budget: Budget, contender: Contender) -> Self {
+    pub(crate) fn new(budget: Budget, contender: Contender) -> Self {
         Self {
             place: Place::new(budget.clone()),
             budget,
@@ -176,7 +177,7 @@ impl Retries {
     }
 
     /// The first attempt, or the next after a conflict.
-    pub(super) fn begin(&mut self) -> BoxFuture<'_, Result<Arc<Attempt>, Failure>> {
+    pub(crate) fn begin(&mut self) -> BoxFuture<'_, Result<Arc<Attempt>, Failure>> {
         Box::pin(async move {
             // A reader that has conflicted needs no validation after one confirmed read, or at a cut.
             let is_reader = self
@@ -202,7 +203,7 @@ impl Retries {
     }
 
     /// `None`: the attempt conflicts.
-    pub(super) fn commit<'a>(
+    pub(crate) fn commit<'a>(
         &'a mut self,
         attempt: &'a Attempt,
         terms: Terms,

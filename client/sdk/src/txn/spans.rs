@@ -14,7 +14,7 @@ use crate::watch::common;
 
 /// Disjoint ranges, each with a value.
 #[derive(Debug, Clone)]
-pub(super) struct RangeMap<V>(BTreeMap<Bytes, (KeyRange, V)>);
+pub(crate) struct RangeMap<V>(BTreeMap<Bytes, (KeyRange, V)>);
 
 impl<V> Default for RangeMap<V> {
     fn default() -> Self {
@@ -62,7 +62,7 @@ impl<V: Clone> RangeMap<V> {
         entry.0.contains(key).then_some(entry)
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &(KeyRange, V)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(KeyRange, V)> {
         self.0.values()
     }
 }
@@ -84,7 +84,7 @@ pub(crate) fn between(start: &Bytes, end: &Bytes) -> KeyRange {
     }
 }
 
-pub(super) fn single(key: &[u8]) -> KeyRange {
+pub(crate) fn single(key: &[u8]) -> KeyRange {
     KeyRange::of(key..=key)
 }
 
@@ -97,7 +97,7 @@ pub(super) fn rest_from(range: &KeyRange, end: &Bytes) -> Option<KeyRange> {
     (!end.is_empty() && range.contains(end)).then(|| between(end, &range.end))
 }
 
-pub(super) fn written_by(act: &Act) -> Option<KeyRange> {
+pub(crate) fn written_by(act: &Act) -> Option<KeyRange> {
     match act {
         Act::Put(put) => Some(single(&put.key)),
         Act::Delete(delete) => Some(single(&delete.key)),

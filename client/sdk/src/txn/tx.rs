@@ -14,6 +14,7 @@ use super::predict::Prediction;
 use super::queue::Footprint;
 use super::spans::{RangeMap, single, written_by};
 use crate::add::{adding, checked_sum, sum};
+use crate::entity::Visited;
 use crate::error::{End, Failure};
 use crate::expiry::Expiry;
 use crate::operation::KeyRange;
@@ -29,16 +30,17 @@ use crate::setback::Refusal;
 /// A pair that the attempt has written has the `mod_revision` 0; if the key is new, the `create_revision`
 /// too. Its `expires_at_ms` is an estimate.
 #[derive(Debug)]
-pub struct Tx(pub(super) Arc<Attempt>);
+pub struct Tx(pub(crate) Arc<Attempt>);
 
 #[derive(Debug)]
-pub(super) struct Attempt {
-    pub(super) budget: Budget,
+pub(crate) struct Attempt {
+    pub(crate) budget: Budget,
     /// For reads that count only once they are validated.
     unconfirmed: Option<Budget>,
     /// Keys that lie in it are read there.
     cut: Cut,
     pub(super) prediction: Option<Prediction>,
+    pub(crate) entities: Visited,
     log: Mutex<Log>,
 }
 
@@ -81,7 +83,7 @@ impl Tx {
     /// Sets a key and attaches it to a [`Lease`](crate::Lease) of this client, or to a lease that was granted on
     /// the key's shard.
     pub fn put_leased(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, lease: u64) {
-        self.0.write(Act::Put(Put {
+        self.write(Act::Put(Put {
             key: key.into(),
             value: value.into(),
             return_previous: false,
@@ -92,20 +94,20 @@ impl Tx {
 
     /// Sets a key that expires. A TTL counts from the commit, so this attempt's reads show no expiry time for it.
     pub fn put_with_ttl(&self, key: impl Into<Bytes>, value: impl Into<Bytes>, ttl: impl Into<Expiry>) {
-        self.0.write(Act::Put(ttl.into().put(key.into(), value.into())));
+        self.write(Act::Put(ttl.into().put(key.into(), value.into())));
     }
 
     /// Like [`Client::add`](crate::Client::add), and returns the new value. It reads the key, so unlike
     /// [`Action::add`](crate::Action::add) it conflicts with other adds.
     pub async fn add(&self, key: impl Into<Bytes>, delta: i64) -> Result<i64, TxError> {
         let key = key.into();
-        let stored = self.0.stored(key.clone()).await?;
-        Ok(self.0.log().add(key, stored, delta)?)
+        self.0.entities.note_plain_write(&self.0.budget.client, &key);
+        Ok(self.0.add(key, delta).await?)
     }
 
     /// Removes a key.
     pub fn delete(&self, key: impl Into<Bytes>) {
-        self.0.write(Act::Delete(Delete {
+        self.write(Act::Delete(Delete {
             key: key.into(),
             return_previous: false,
         }));
@@ -113,7 +115,16 @@ impl Tx {
 
     /// Removes all keys of a range, at most 1,000 in each shard.
     pub fn delete_range(&self, KeyRange { start, end }: KeyRange) {
-        self.0.write(Act::DeleteRange(DeleteRange { start, end }));
+        self.write(Act::DeleteRange(DeleteRange { start, end }));
+    }
+
+    fn write(&self, act: Act) {
+        if let Some(range) = written_by(&act) {
+            self.0
+                .entities
+                .note_plain_write(&self.0.budget.client, &range.start);
+            self.0.log().writes.insert(range, act);
+        }
     }
 }
 
@@ -124,6 +135,7 @@ impl Attempt {
             unconfirmed: None,
             cut,
             prediction: None,
+            entities: Visited::default(),
             log: Mutex::default(),
         })
     }
@@ -135,12 +147,13 @@ impl Attempt {
             budget,
             cut,
             prediction,
+            entities: Visited::default(),
             log: Mutex::default(),
         })
     }
 
     /// Reads a key without regard to buffered writes.
-    pub(super) fn stored(&self, key: Bytes) -> BoxFuture<'_, Result<Option<KeyValue>, Failure>> {
+    pub(crate) fn stored(&self, key: Bytes) -> BoxFuture<'_, Result<Option<KeyValue>, Failure>> {
         Box::pin(async move {
             self.before_read(&key).await;
             let range = single(&key);
@@ -155,7 +168,7 @@ impl Attempt {
         })
     }
 
-    pub(super) fn visible(&self, key: &Bytes, stored: Option<KeyValue>) -> Option<KeyValue> {
+    pub(crate) fn visible(&self, key: &Bytes, stored: Option<KeyValue>) -> Option<KeyValue> {
         self.log().visible(key, stored, self.now_ms())
     }
 
@@ -169,7 +182,7 @@ impl Attempt {
     }
 
     /// Stops after the page with which the pairs exceed `bytes_max`.
-    pub(super) fn scan(
+    pub(crate) fn scan(
         &self,
         range: KeyRange,
         order: Order,
@@ -196,7 +209,7 @@ impl Attempt {
     }
 
     /// Hosts count the keys between the buffered writes.
-    pub(super) fn count(&self, range: KeyRange) -> BoxFuture<'_, Result<u64, Failure>> {
+    pub(crate) fn count(&self, range: KeyRange) -> BoxFuture<'_, Result<u64, Failure>> {
         Box::pin(async move {
             self.before_read(&range.start).await;
             let ((mut pieces, reader), mut count) = (self.pieces(&range), 0);
@@ -228,7 +241,12 @@ impl Attempt {
         )
     }
 
-    pub(super) fn write(&self, act: Act) {
+    pub(crate) async fn add(&self, key: Bytes, delta: i64) -> Result<i64, Failure> {
+        let stored = self.stored(key.clone()).await?;
+        self.log().add(key, stored, delta)
+    }
+
+    pub(crate) fn write(&self, act: Act) {
         if let Some(range) = written_by(&act) {
             self.log().writes.insert(range, act);
         }
@@ -242,7 +260,7 @@ impl Attempt {
         }
     }
 
-    pub(super) fn has_cut(&self) -> bool {
+    pub(crate) fn has_cut(&self) -> bool {
         self.cut.0.iter().next().is_some()
     }
 
@@ -293,7 +311,7 @@ impl Attempt {
         }
     }
 
-    pub(super) fn reader(&self, at_cut: Option<u64>) -> &Budget {
+    pub(crate) fn reader(&self, at_cut: Option<u64>) -> &Budget {
         self.unconfirmed
             .as_ref()
             .filter(|_| at_cut.is_none())
@@ -386,7 +404,7 @@ async fn next_page(pager: &mut Pager, reader: &Budget, wanted: usize) -> Result<
     }
 }
 
-pub(super) fn bytes_of(pair: &KeyValue) -> usize {
+pub(crate) fn bytes_of(pair: &KeyValue) -> usize {
     pair.key.len() + pair.value.len()
 }
 

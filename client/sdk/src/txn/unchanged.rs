@@ -23,12 +23,12 @@ use crate::watch::common;
 /// Between two checks of a locked range.
 const PAUSE_MAX: Duration = Duration::from_millis(50);
 
-pub(super) fn is_range(compare: &Compare) -> bool {
+pub(crate) fn is_range(compare: &Compare) -> bool {
     matches!(compare.operand, Some(Operand::Unchanged(_)))
 }
 
 /// The compared ranges with their revisions. Where they overlap, the earlier one counts.
-pub(super) fn compared_ranges(budget: &Budget, compares: &[Compare]) -> Result<RangeMap<u64>, Failure> {
+pub(crate) fn compared_ranges(budget: &Budget, compares: &[Compare]) -> Result<RangeMap<u64>, Failure> {
     let mut pieces = Vec::new();
     for compare in compares {
         if let Some(Operand::Unchanged(since)) = &compare.operand {
@@ -49,7 +49,7 @@ pub(super) fn compared_ranges(budget: &Budget, compares: &[Compare]) -> Result<R
 
 /// Whether the ranges are unchanged, in which case the attempt has read them. Waits for write locks.
 /// `reader` asks first, and may be unconfirmed.
-pub(super) async fn are_unchanged(
+pub(crate) async fn are_unchanged(
     attempt: &Attempt,
     reader: &Budget,
     ranges: &RangeMap<u64>,

@@ -9,13 +9,13 @@ use godwit_etcdpb::request_op::Request;
 use godwit_etcdpb::{Command, RequestOp};
 use prost::Message;
 
-use crate::shard::Limits;
 use crate::shard::command::{
     Act, Action, Expectation, KeyRun, Mutation, Operand, Operation, Put, Transaction,
 };
 use crate::shard::intents::{Step, StepKind};
 use crate::shard::keyspace::Error;
 use crate::shard::ttl::TTL_MS_MAX;
+use crate::shard::{EXPORTED_ID_BYTES, EXPORTED_IDS_MAX, Limits};
 
 /// The shards that a commit record may name.
 pub const SHARDS_MAX: usize = 1_024;
@@ -64,6 +64,7 @@ pub enum Field {
     Reads,
     Shards,
     Unwritable,
+    RequestIds,
     Other,
 }
 
@@ -78,6 +79,7 @@ impl Field {
             Self::Reads => limits.transaction_pairs_max,
             Self::Shards => SHARDS_MAX as u64,
             Self::Unwritable => UNWRITABLE_MAX as u64,
+            Self::RequestIds => (EXPORTED_IDS_MAX * EXPORTED_ID_BYTES) as u64,
             Self::Other => OTHER_BYTES_MAX,
         }
     }
@@ -93,6 +95,7 @@ impl Field {
             Self::Reads => ("the transaction reads", "keys and ranges in one shard", ""),
             Self::Shards => ("the commit names", "other shards", ""),
             Self::Unwritable => ("the user's write grants leave out", "ranges", ""),
+            Self::RequestIds => ("the request ids of the entity have", "bytes", ""),
             Self::Other => ("the mutation has", "bytes beside its keys and values", ""),
         };
         format!("{subject} {size} {unit}; the limit is {limit}{setting}")
@@ -117,6 +120,10 @@ impl Limits {
             .operation
             .iter()
             .try_for_each(|operation| check.operation(operation))?;
+        if let Some(entity) = &mutation.entity {
+            check.size(Field::Actions, entity.markers.len())?;
+            check.bytes(Field::RequestIds, &entity.request_ids)?;
+        }
         check.size(Field::Other, encoded_bytes.saturating_sub(check.accounted_bytes))
     }
 }

@@ -136,6 +136,7 @@ fn mutation() -> impl Strategy<Value = Mutation> {
             low_water,
             request_id: Default::default(),
             is_within_share: None,
+            entity: None,
             unwritable: Vec::new(),
             user: Default::default(),
             r#gen: range_version,

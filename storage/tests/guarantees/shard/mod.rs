@@ -4,6 +4,7 @@ mod batches;
 mod bit_flips;
 mod changes;
 mod cold_scans;
+mod entities;
 mod entry_limits;
 mod exactly_once;
 mod failed_sync;

@@ -75,6 +75,7 @@ pub(crate) fn mutation(session: u64, sequence: u64, operation: Operation) -> Mut
         low_water: 0,
         request_id: Default::default(),
         is_within_share: None,
+        entity: None,
         unwritable: Vec::new(),
         user: Default::default(),
         r#gen: 3,

@@ -56,7 +56,7 @@ impl Lanes {
 pub(crate) fn submit(host: &Host, mut part: Part) {
     let Some(local) = host.native_shard(part.shard) else {
         let home = home_in_map(host, part.shard);
-        if home.is_none() && host.expects_successor(part.shard) {
+        if home.is_none() && host.successions().is_pending(part.shard) {
             return super::stale::await_successor(host, part);
         }
         part.answer(|request| reply::not_home(request.id, home.clone()));
@@ -123,6 +123,7 @@ fn submit_reads(host: &Host, local: &LocalShard, part: &mut Part) {
 fn submit_mutations(host: &Host, local: &LocalShard, mut part: Part) {
     entry_limits::reject_oversized(host, local, &mut part);
     super::preconditions::check(host, local, &mut part);
+    super::markers::group_request_ids(&mut part);
     let adds = |request: &Decoded| request.operation().is_some_and(adds_data);
     if let Some(full) = host.short_of_space(part.shard) {
         part.refuse(|request| adds(request).then(|| reply::no_space(request.id, full)));

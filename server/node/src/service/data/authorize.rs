@@ -15,6 +15,7 @@ use storage::shard::LeaseUse;
 use storage::shard::command::{Act, Action, KeyRun, Mutation, Operation, Transaction};
 use storage::shard::intents::{Step, StepKind};
 
+use super::claims::{self, Subject};
 use super::contention::Reader;
 use super::decoded::Decoded;
 use super::reply;
@@ -99,10 +100,22 @@ impl<'a> Guard<'a> {
 
     /// Whether the caller can write these keys in the present mode.
     pub(super) fn may_write(&self, keys: &KeyRange) -> bool {
-        self.mode < Mode::Require
-            || self
-                .permissions()
-                .is_ok_and(|granted| granted.write.covers(&keys.start, keys.end.as_deref()))
+        let (start, end) = (&keys.start, keys.end.as_deref());
+        let covers = |granted: &Permissions| {
+            let map = self.host.has_collections().then(|| self.host.map());
+            match map
+                .as_ref()
+                .map(|map| claims::subject(&map.collections, start, end.unwrap_or_default()))
+            {
+                Some(Subject::Entity(name) | Subject::Bookkeeping(name)) => {
+                    granted.write.contains(name.as_bytes())
+                }
+                // Nobody writes such a range.
+                Some(Subject::Keys(collections)) if !collections.is_empty() => false,
+                Some(Subject::Keys(_)) | None => granted.write.covers(start, end),
+            }
+        };
+        self.mode < Mode::Require || self.permissions().is_ok_and(covers)
     }
 
     /// Who pays for the caller's gates.
@@ -132,19 +145,36 @@ impl<'a> Guard<'a> {
     }
 
     fn key(&self, verb: Verb, key: &[u8]) -> Result<(), Denied> {
-        self.security
-            .check_keys(self.actor, self.permissions()?, verb, key, Some(key))
+        self.stored_keys(verb, key, Some(key))
     }
 
     /// An empty end means the shard's, which a merge can move. So it needs all later keys.
     fn range(&self, verb: Verb, start: &[u8], end: &[u8]) -> Result<(), Denied> {
-        self.security.check_keys(
-            self.actor,
-            self.permissions()?,
-            verb,
-            start,
-            (!end.is_empty()).then_some(end),
-        )
+        self.stored_keys(verb, start, (!end.is_empty()).then_some(end))
+    }
+
+    /// A grant names an entity wherever that is stored.
+    fn stored_keys(&self, verb: Verb, start: &[u8], end: Option<&[u8]>) -> Result<(), Denied> {
+        let granted = self.permissions()?;
+        let check = |start: &[u8], end: Option<&[u8]>| {
+            self.security.check_keys(self.actor, granted, verb, start, end)
+        };
+        if !self.host.has_collections() {
+            return check(start, end);
+        }
+        match claims::subject(&self.host.map().collections, start, end.unwrap_or_default()) {
+            Subject::Bookkeeping(name) if verb == Read && granted.write.contains(name.as_bytes()) => Ok(()),
+            Subject::Bookkeeping(name) | Subject::Entity(name) => {
+                check(name.as_bytes(), Some(name.as_bytes()))
+            }
+            Subject::Keys(collections) => {
+                for name in collections {
+                    let whole = client::KeyRange::prefix(format!("{name}/"));
+                    check(&whole.start, Some(&whole.end))?;
+                }
+                check(start, end)
+            }
+        }
     }
 
     /// The key in a lease's request only picks the shard. What counts is the keys that are attached.
@@ -183,6 +213,15 @@ impl<'a> Guard<'a> {
         }
         let operation = request.operation().ok_or(Denied::Unknown)?;
         self.lease_owners(ShardId(request.shard_id), operation)?;
+        if let Some(entity) = request.mutation().and_then(|it| it.entity.as_ref()) {
+            entity
+                .markers
+                .iter()
+                .try_for_each(|marker| self.key(Read, marker))?;
+            if !entity.owner.is_empty() {
+                self.key(Write, &entity.owner)?;
+            }
+        }
         match operation {
             Operation::Put(put) => self.change(&put.key, put.reads()),
             Operation::Delete(delete) => self.change(&delete.key, delete.return_previous),

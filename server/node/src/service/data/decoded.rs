@@ -73,7 +73,10 @@ impl Decoded {
             },
             _ => 0,
         };
-        of_operation + self.mutation().map_or(0, |it| bytes(&it.unwritable))
+        let entity = self.mutation().and_then(|it| it.entity.as_ref());
+        of_operation
+            + entity.map_or(0, |it| bytes(&it.markers))
+            + self.mutation().map_or(0, |it| bytes(&it.unwritable))
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod admission;
 mod authorize;
+mod claims;
 pub(super) mod commit;
 mod contention;
 mod decoded;
@@ -13,6 +14,7 @@ mod gets;
 mod holder_reads;
 pub(super) mod kv;
 pub(super) mod lane;
+mod markers;
 mod preconditions;
 mod reads;
 pub(super) mod record;

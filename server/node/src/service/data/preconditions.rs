@@ -19,11 +19,19 @@ pub(super) fn check(host: &Host, local: &LocalShard, part: &mut Part) {
     if local.rules(host) < Rules::V7 {
         part.refuse(|request| missing_feature(host, request));
     }
+    if host.has_collections() {
+        let map = host.map();
+        part.refuse(|request| super::claims::plain_write(&map.collections, request));
+    }
     part.refuse(|request| no_memory_for_lease(host, local, request));
 }
 
 fn missing_feature(host: &Host, request: &Decoded) -> Option<Reply> {
-    let feature = Feature::needed_by(&Mutation::decode(request.encoded()?.clone()).ok()?.op?)?;
+    let mutation = Mutation::decode(request.encoded()?.clone()).ok()?;
+    let feature = match mutation.entity {
+        Some(entity) if entity.encoded_len() > 0 => Feature::Entities,
+        _ => Feature::needed_by(&mutation.op?)?,
+    };
     let (name, version) = (feature.name(), feature.cluster_version());
     // Once the version is announced, a retry will soon succeed.
     let code = match host.prepared_version().0 >= version {

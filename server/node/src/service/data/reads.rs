@@ -14,7 +14,7 @@ use super::commit::ELECTION_WAIT;
 use super::lane::Turn;
 use super::record::record;
 use super::spread::{Caller, Part};
-use super::{contention, reply, steps};
+use super::{contention, markers, reply, steps};
 use crate::host::{Host, LocalShard};
 use crate::profiler;
 
@@ -75,6 +75,9 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
         Some(Op::Get(get)) if get.revision == 0 && local.store.is_write_locked(&get.key) => return None,
         Some(Op::History(history)) if local.store.is_write_locked(&history.key) => return None,
         Some(Op::LeaseStatus(asked)) if local.store.is_lease_write_locked(asked.lease) => return None,
+        Some(Op::Validate(asked)) if asked.with_request_ids => {
+            markers::export_request_ids(local, request.id, asked)
+        }
         Some(Op::Validate(validate)) => steps::validate(
             host,
             local,
@@ -83,6 +86,11 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
             validate,
         ),
         Some(Op::Get(get)) => match local.store.get_in_range(&get.key, at(get.revision)) {
+            Ok(Some(found))
+                if found.pair.is_none() && markers::is_miss(local, request, &get.key, found.revision) =>
+            {
+                markers::miss(request)
+            }
             Ok(Some(found)) => {
                 let bytes = found.pair.as_ref().map_or(0, |pair| pair.value.len()) + get.key.len();
                 record(host, local, caller, request, profiler::Op::Get, &get.key, bytes);
@@ -213,6 +221,7 @@ fn serve_scan(
         .scan_page(&scan_query(host, request, scan))
         .transpose()?;
     Some(match page {
+        Ok(page) if markers::is_miss(local, request, &scan.start, page.revision) => markers::miss(request),
         Ok(page) => {
             let bytes = page
                 .pairs

@@ -1,0 +1,219 @@
+//! Execution of an [`EntityTransaction`].
+//!
+//! If the likeliest slots and the plain keys lie in one shard, it is one mutation that the markers guard. Otherwise, or
+//! after a miss, the client evaluates it like any transaction over shards, and finds the entities in each attempt.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, try_join_all};
+
+use super::layout::Marker;
+use super::tx::check_plain_write;
+use super::{Entity, EntityError, EntityTransaction, Outcome, TxEntity};
+use crate::error::Failure;
+use crate::own_leases::lease_use;
+use crate::proto::action::Act;
+use crate::proto::{EntityWrite, mutation, reply};
+use crate::request::Operation;
+use crate::transaction::Counts;
+use crate::txn::{
+    Attempt, Budget, Contender, Plan, Retries, Terms, Wait, are_unchanged, compared_ranges, earlier_outcome,
+    is_range, written_by,
+};
+use crate::{Client, KeyRange};
+
+/// Each costs a read in every attempt.
+const ENTITIES_MAX: usize = 1_000;
+
+impl Client {
+    /// Like [`Client::transact`], over up to 1,000 entities and any plain keys.
+    pub async fn transact_entities(
+        &self,
+        mut transaction: EntityTransaction,
+    ) -> Result<Outcome, EntityError> {
+        transaction.check()?;
+        let count = transaction.entities.len().max(transaction.ranges.len());
+        if count > ENTITIES_MAX {
+            let message = format!(
+                "the transaction has {count} entities or compared ranges; the limit is {ENTITIES_MAX}"
+            );
+            return Err(EntityError::invalid(message));
+        }
+        self.shared().counters.transactions.add(1);
+        let (budget, mut entities) = (Budget::new(self), Vec::new());
+        for entity in std::mem::take(&mut transaction.entities) {
+            let entity = entity.through(self);
+            let own = entity.guess().await?.own;
+            entities.push((entity, own));
+        }
+        let leased = Vec::from_iter(transaction.acts().filter_map(|(_, act)| lease_use(act)));
+        self.grant_own(leased).await?;
+        let first_write = transaction.acts().find(|(_, act)| written_by(act).is_some());
+        let owner = first_write.map(|(index, _)| index);
+        // Reads can run again, and a replay would lack their results.
+        if owner.is_none() {
+            transaction.request_id.clear();
+        }
+        let owner = owner.flatten().filter(|_| !transaction.request_id.is_empty());
+        let execution = Execution {
+            transaction,
+            budget,
+            entities,
+            owner,
+        };
+        execution
+            .run()
+            .await
+            .map_err(|failure| self.write_failed(failure))
+    }
+}
+
+struct Execution {
+    transaction: EntityTransaction,
+    budget: Budget,
+    /// Each with the client's own slot in its collection.
+    entities: Vec<(Entity, u32)>,
+    /// The entity that keeps the request id: that of the first write in either branch, unless that is a plain one.
+    owner: Option<usize>,
+}
+
+impl Execution {
+    fn run(&self) -> BoxFuture<'_, Result<Outcome, Failure>> {
+        Box::pin(async move {
+            let plain = self.transaction.acts().filter(|(index, _)| index.is_none());
+            plain
+                .filter_map(|(_, act)| written_by(act))
+                .try_for_each(|keys| check_plain_write(&self.budget.client, &keys.start))?;
+            match self.in_one_shard().await? {
+                Some(outcome) => Ok(outcome),
+                None => Box::pin(self.over_shards()).await,
+            }
+        })
+    }
+
+    /// `None`: nothing was done.
+    async fn in_one_shard(&self) -> Result<Option<Outcome>, Failure> {
+        let guesses = Vec::from_iter(
+            self.entities
+                .iter()
+                .map(|(entity, own)| (entity, entity.guess_from(*own))),
+        );
+        let markers = Vec::from_iter(guesses.iter().map(|(entity, guess)| entity.marker(guess.best())));
+        let stored = self.transaction.stored(&markers);
+        if !self.transaction.ranges.is_empty()
+            || stored.compares.iter().any(is_range)
+            || stored.has_client_scans()
+        {
+            return Ok(None);
+        }
+        let budget = self.budget.marked(EntityWrite {
+            markers: markers.iter().map(|marker| marker.key.clone()).collect(),
+            owner: self
+                .owner
+                .map_or_else(Bytes::new, |index| markers[index].key.clone()),
+            request_ids: Bytes::new(),
+        });
+        let counts = Counts::of(&stored);
+        let whole = Operation::Mutation(mutation::Op::Transaction(stored));
+        let answer = budget.send_as(whole, self.transaction.request_id.clone()).await;
+        if answer.is_err() {
+            guesses
+                .iter()
+                .for_each(|(entity, guess)| entity.remember(*guess, None));
+        }
+        match answer?.result {
+            reply::Result::Transaction(result) => {
+                Ok(Some(self.transaction.outcome(&markers, counts, result)))
+            }
+            reply::Result::Step(_) => Ok(None),
+            _ => Err(Failure::misanswered()),
+        }
+    }
+
+    async fn over_shards(&self) -> Result<Outcome, Failure> {
+        let (transaction, budget) = (&self.transaction, &self.budget);
+        let mut retries = Retries::new(budget.clone(), Contender::Racing);
+        let mut has_changed = false;
+        loop {
+            let attempt = retries.begin().await?;
+            let entities = self.open(&attempt).await?;
+            let markers = Vec::from_iter(entities.iter().map(|entity| entity.marker.clone()));
+            let stored = transaction.stored(&markers);
+            let plan = Plan::new(&stored, transaction.request_id.clone(), Wait::Commit)?;
+            let mut ranges = Vec::from_iter(compared_ranges(budget, &stored.compares)?.iter().cloned());
+            let may_hold = self.add_ranges(&attempt, &markers, &mut ranges).await?;
+            // Where ranges overlap, the earlier revision counts.
+            ranges.sort_by_key(|(_, revision)| Reverse(*revision));
+            let ranges = ranges.into_iter().collect();
+            if !has_changed && !are_unchanged(&attempt, attempt.reader(None), &ranges).await? {
+                has_changed = true;
+                // The cut may precede the change.
+                if attempt.has_cut() {
+                    continue;
+                }
+            }
+            let terms = || match self.owner {
+                Some(index) => entities[index].record(&transaction.request_id),
+                None => Terms {
+                    request: plan.request.clone(),
+                    ..Terms::default()
+                },
+            };
+            let committing = async {
+                let (succeeded, read) = plan
+                    .evaluate(&attempt, may_hold && !has_changed, plan.unchecked_keys())
+                    .await?;
+                self.create_written(&entities, succeeded);
+                let done = retries.commit(&attempt, Terms { succeeded, ..terms() }).await?;
+                Ok(done.map(|done| (done, read)))
+            };
+            let (mut done, read) = match committing.await {
+                Ok(Some(committed)) => committed,
+                Ok(None) => continue,
+                Err(failure) => {
+                    let Terms { request, mark, .. } = terms();
+                    let budget = budget.marked(mark.unwrap_or_default());
+                    (earlier_outcome(&budget, request, failure).await?, Vec::new())
+                }
+            };
+            return Ok(transaction.outcome(&markers, Counts::of(&stored), plan.result(&mut done, read)));
+        }
+    }
+
+    async fn open(&self, attempt: &Arc<Attempt>) -> Result<Vec<TxEntity>, Failure> {
+        let opening = Vec::from_iter(
+            self.entities
+                .iter()
+                .map(|(entity, own)| TxEntity::open(attempt, entity, *own)),
+        );
+        try_join_all(opening).await
+    }
+
+    /// Adds the entities' compared ranges with their revisions. False if one of those comparisons fails anyway.
+    async fn add_ranges(
+        &self,
+        attempt: &Attempt,
+        markers: &[Marker],
+        ranges: &mut Vec<(KeyRange, u64)>,
+    ) -> Result<bool, Failure> {
+        for (index, range, token) in &self.transaction.ranges {
+            let range = markers[*index].stored_range(&range.start, &range.end);
+            if token.revision > 0 && token.slot == markers[*index].slot {
+                ranges.push((range, token.revision));
+            } else if token.revision > 0 || attempt.count(range).await? > 0 {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn create_written(&self, entities: &[TxEntity], succeeded: bool) {
+        for (index, action) in self.transaction.branch(succeeded) {
+            if let (Some(index), Some(Act::Put(_))) = (index, &action.act) {
+                entities[*index].create();
+            }
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! The handle of an entity, and the slots at which an operation looks for it first.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::EntityError;
+use super::collection::check_collection;
+use super::layout::{self, ID_BYTES_MAX, Marker};
+use crate::Client;
+
+/// A small key space of its own, such as one user's data. Its first put or add creates it in the caller's region.
+///
+/// Operations have the deadline and read mode of the [`Client`] that made the handle, and the same guarantees as on
+/// plain keys, also while the entity moves. They need cluster version 7.
+#[derive(Debug, Clone)]
+pub struct Entity {
+    pub(super) client: Client,
+    name: Arc<str>,
+    /// The position of the `/` in the name.
+    slash: usize,
+}
+
+/// Where an entity is likely to be.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Guess {
+    pub(super) cached: Option<u32>,
+    /// The slot of the client's region.
+    pub(super) own: u32,
+}
+
+impl Client {
+    /// The handle of an entity, which need not exist. Sends no request.
+    ///
+    /// # Errors
+    /// An id has 1 to 256 bytes, without `/` and control characters.
+    pub fn entity(&self, collection: &str, id: &str) -> Result<Entity, EntityError> {
+        check_collection(collection)?;
+        if !layout::is_id(id) {
+            let rule =
+                format!("an entity's id has 1 to {ID_BYTES_MAX} bytes, without `/` and control characters");
+            return Err(EntityError::invalid(rule));
+        }
+        Ok(Entity {
+            client: self.clone(),
+            name: [collection, "/", id].concat().into(),
+            slash: collection.len(),
+        })
+    }
+
+    /// The same for a name such as `users/4f1c`.
+    pub fn entity_named(&self, name: &str) -> Result<Entity, EntityError> {
+        let malformed = || EntityError::invalid("an entity is named COLLECTION/ID, such as users/4f1c");
+        let (collection, id) = name.split_once('/').ok_or_else(malformed)?;
+        self.entity(collection, id)
+    }
+}
+
+impl Entity {
+    /// The collection and the id, such as `users/4f1c`.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The collection's name.
+    #[must_use]
+    pub fn collection(&self) -> &str {
+        &self.name[..self.slash]
+    }
+
+    /// The id within the collection.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.name[self.slash + 1..]
+    }
+
+    /// The same entity through the client that runs a transaction.
+    pub(super) fn through(&self, client: &Client) -> Self {
+        Self {
+            client: client.clone(),
+            name: Arc::clone(&self.name),
+            slash: self.slash,
+        }
+    }
+
+    pub(super) fn marker(&self, slot: u32) -> Marker {
+        Marker::new(self.collection(), slot, self.id())
+    }
+
+    pub(super) fn locator_key(&self) -> Bytes {
+        layout::locator_key(self.collection(), self.id())
+    }
+
+    pub(super) async fn guess(&self) -> Result<Guess, EntityError> {
+        let route = self.client.known_collection(self.collection()).await?;
+        Ok(self.guess_from(self.client.own_slot(&route)))
+    }
+
+    pub(super) fn guess_from(&self, own: u32) -> Guess {
+        let cached = self.client.cluster.slot_cache.get(&self.name);
+        Guess {
+            cached: cached.filter(|slot| *slot != own),
+            own,
+        }
+    }
+
+    /// Updates the cache. Also pass `None` after a failure: the entity may have left a slot that is down.
+    pub(super) fn remember(&self, guess: Guess, found_in: Option<u32>) {
+        let slot = found_in.filter(|slot| *slot != guess.own);
+        if slot != guess.cached {
+            self.client.cluster.slot_cache.set(&self.name, slot);
+        }
+    }
+}
+
+impl Guess {
+    pub(super) fn best(self) -> u32 {
+        self.cached.unwrap_or(self.own)
+    }
+
+    pub(super) fn slots(self) -> impl Iterator<Item = u32> {
+        self.cached.into_iter().chain([self.own])
+    }
+}
+
+pub(super) fn check_key(key: &[u8]) -> Result<(), EntityError> {
+    match key {
+        [] => Err(EntityError::invalid("a key must not be empty")),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,38 @@
+//! Entities: small key spaces that move to the region that uses them. See `docs/internals/entities.md`.
+//!
+//! ```no_run
+//! # async fn visit(client: client::Client) -> Result<(), client::entity::EntityError> {
+//! let user = client.entity("users", "4f1c")?;
+//! user.put("cart", "2 books").await?;
+//! user.add("visits", 1).await?;
+//! # Ok(())
+//! # }
+//! ```
+
+pub mod layout;
+
+mod collection;
+mod conditional;
+mod error;
+mod handle;
+mod moves;
+mod read;
+mod slot_cache;
+mod token;
+mod transaction;
+mod tx;
+mod watch;
+mod write;
+
+pub use collection::{Collection, Listing, Location};
+pub use error::EntityError;
+pub use handle::Entity;
+pub use moves::Moved;
+pub(crate) use moves::carry_request_ids;
+pub use read::{Page, Pair};
+pub(crate) use slot_cache::SlotCache;
+pub use token::Token;
+pub use transaction::{EntityTransaction, Outcome};
+pub use tx::TxEntity;
+pub(crate) use tx::Visited;
+pub use watch::{Change, EntityUpdate, EntityWatch};

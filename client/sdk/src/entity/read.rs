@@ -1,0 +1,230 @@
+//! Reads of one entity. A slot answers only if it holds the entity's marker; otherwise the locator says where to ask.
+
+use bytes::Bytes;
+
+use super::handle::{Guess, check_key};
+use super::layout::{Locator, Marker, own_key};
+use super::{Entity, EntityError, Token};
+use crate::client::misread;
+use crate::error::{End, Failure};
+use crate::paging::Order;
+use crate::proto::{Get, KeyValue, Scan, ScanResult, reply};
+use crate::request::Operation;
+use crate::retry::Backoff;
+use crate::txn::Budget;
+use crate::{Client, KeyRange, seeded_bug};
+
+/// A key of an entity.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pair {
+    /// The key within the entity.
+    pub key: Bytes,
+    /// Its value.
+    pub value: Bytes,
+    /// The Unix time at which it expires; 0: never.
+    pub expires_at_ms: u64,
+    /// For [`when_token`](super::EntityTransaction::when_token).
+    pub token: Token,
+}
+
+/// Keys of an entity, read at one instant.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page {
+    /// In the order of the scan.
+    pub pairs: Vec<Pair>,
+    /// The start of the next page, or in reverse its end; `None` after the last.
+    pub next: Option<Bytes>,
+    /// For [`when_unchanged`](super::EntityTransaction::when_unchanged).
+    pub token: Token,
+}
+
+/// A slot's answer, and the state that it was read from.
+type Found = Option<(Token, reply::Result)>;
+
+impl Pair {
+    pub(super) fn of(slot: u32, stored: KeyValue) -> Self {
+        Self {
+            key: own_key(&stored.key),
+            value: stored.value,
+            expires_at_ms: stored.expires_at_ms,
+            token: Token {
+                slot,
+                revision: stored.mod_revision,
+            },
+        }
+    }
+}
+
+impl Entity {
+    /// Reads a key; `None` if it or the entity does not exist.
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Pair>, EntityError> {
+        let key = key.into();
+        check_key(&key)?;
+        self.client.shared().counters.gets.add(1);
+        let get = |marker: Marker| {
+            Operation::Get(Get {
+                key: marker.stored(&key),
+                revision: 0,
+            })
+        };
+        match self.read(get).await? {
+            Some((at, reply::Result::Get(found))) => Ok(found.pair.map(|pair| Pair::of(at.slot, pair))),
+            Some(_) => Err(self.client.read_failed(misread())),
+            None => Ok(None),
+        }
+    }
+
+    /// Reads one page of up to `limit` pairs in key order; 0: the host's limit.
+    pub async fn scan(&self, range: KeyRange, limit: u32) -> Result<Page, EntityError> {
+        self.page(&range, limit, Order::Ascending).await
+    }
+
+    /// The same from the last key to the first.
+    pub async fn scan_reverse(&self, range: KeyRange, limit: u32) -> Result<Page, EntityError> {
+        self.page(&range, limit, Order::Descending).await
+    }
+
+    /// The number of keys in a range.
+    pub async fn count(&self, mut range: KeyRange) -> Result<u64, EntityError> {
+        let mut count = 0;
+        loop {
+            let (_, page) = self
+                .scan_like(
+                    &range,
+                    Scan {
+                        count_only: true,
+                        ..Scan::default()
+                    },
+                )
+                .await?;
+            count += page.count;
+            if page.next.is_empty() {
+                return Ok(count);
+            }
+            range.start = own_key(&page.next);
+        }
+    }
+
+    async fn page(&self, range: &KeyRange, limit: u32, order: Order) -> Result<Page, EntityError> {
+        let reverse = order == Order::Descending;
+        let (token, page) = self
+            .scan_like(
+                range,
+                Scan {
+                    limit,
+                    reverse,
+                    ..Scan::default()
+                },
+            )
+            .await?;
+        Ok(Page {
+            pairs: page
+                .pairs
+                .into_iter()
+                .map(|pair| Pair::of(token.slot, pair))
+                .collect(),
+            next: Some(own_key(&page.next)).filter(|next| !next.is_empty()),
+            token,
+        })
+    }
+
+    async fn scan_like(&self, range: &KeyRange, template: Scan) -> Result<(Token, ScanResult), EntityError> {
+        if !range.contains(&range.start) {
+            return Ok((Token::EMPTY, ScanResult::default()));
+        }
+        self.client.shared().counters.scan_pages.add(1);
+        let scan = |marker: Marker| {
+            let KeyRange { start, end } = marker.stored_range(&range.start, &range.end);
+            Operation::Scan(Scan {
+                start,
+                end,
+                ..template
+            })
+        };
+        match self.read(scan).await? {
+            Some((token, reply::Result::Scan(page))) => Ok((token, page)),
+            Some(_) => Err(self.client.read_failed(misread())),
+            None => Ok((Token::EMPTY, ScanResult::default())),
+        }
+    }
+
+    /// `None`: the entity does not exist.
+    async fn read(&self, operation: impl Fn(Marker) -> Operation) -> Result<Found, EntityError> {
+        let (budget, guess) = (Budget::new(&self.client), self.guess().await?);
+        let found = match self.read_at(&self.client, guess, guess.best(), &operation).await {
+            Ok(None) => Box::pin(self.search(&budget, guess, &operation)).await,
+            first => first,
+        };
+        self.remember(guess, found.iter().flatten().next().map(|(at, _)| at.slot));
+        found.map_err(|failure| self.client.read_failed(failure))
+    }
+
+    /// Continues after the best guess was wrong.
+    async fn search(
+        &self,
+        budget: &Budget,
+        guess: Guess,
+        operation: &impl Fn(Marker) -> Operation,
+    ) -> Result<Found, Failure> {
+        let (mut backoff, mut attempts) = (Backoff::new(self.client.shared()), 0);
+        // A replica that lags behind a move would give the same answer again, so retries avoid it.
+        let reader = |attempts| match attempts {
+            0 => self.client.with_deadline(budget.left()),
+            _ => budget.caller(),
+        };
+        if guess.cached.is_some()
+            && let Some(found) = self.read_at(&reader(0), guess, guess.own, operation).await?
+        {
+            return Ok(Some(found));
+        }
+        while !budget.left().is_zero() {
+            let get = Operation::Get(Get {
+                key: self.locator_key(),
+                revision: 0,
+            });
+            let reply::Result::Get(stored) = reader(attempts).call(get).run().await?.result else {
+                return Err(misread());
+            };
+            let Some(Locator { slot, .. }) = stored.pair.as_ref().and_then(Locator::live) else {
+                return Ok(None);
+            };
+            if let Some(found) = self.read_at(&reader(attempts), guess, slot, operation).await? {
+                return Ok(Some(found));
+            }
+            attempts += 1;
+            budget.sleep(backoff.next().min(budget.left())).await;
+        }
+        let cause = "the entity was not in the slot that its locator named".to_owned();
+        Err(Failure {
+            end: End::Deadline,
+            attempts,
+            cause,
+        })
+    }
+
+    /// `None`: the entity is not in this slot.
+    async fn read_at(
+        &self,
+        client: &Client,
+        guess: Guess,
+        slot: u32,
+        operation: &impl Fn(Marker) -> Operation,
+    ) -> Result<Found, Failure> {
+        let mut call = client.call(operation(self.marker(slot)));
+        // Seeded bug B87: a read trusts the cached slot.
+        call.is_in_entity = !(guess.cached == Some(slot) && seeded_bug::is_on("B87"));
+        let answer = call.run().await?;
+        Ok(match answer.result {
+            reply::Result::Step(_) => None,
+            result => Some((
+                Token {
+                    slot,
+                    revision: answer.revision,
+                },
+                result,
+            )),
+        })
+    }
+}

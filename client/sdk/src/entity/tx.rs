@@ -1,0 +1,276 @@
+//! Entities within one attempt of a transaction.
+//!
+//! The attempt reads an entity's marker, or its locator if it does not exist. So the commit conflicts with any move,
+//! creation or deletion since.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::handle::check_key;
+use super::layout::{self, Locator, Marker, State};
+use super::transaction::{check_act, stored_act};
+use super::{Entity, EntityError, Pair};
+use crate::error::Failure;
+use crate::paging::Order;
+use crate::proto::action::Act;
+use crate::proto::{Delete, DeleteRange};
+use crate::setback::Refusal;
+use crate::txn::{Attempt, Terms};
+use crate::{Client, Expiry, KeyRange, Tx, TxError};
+
+/// Longer than a shard remembers a request id.
+const TOMBSTONE_TTL: Duration = Duration::from_secs(6 * 60);
+
+/// An entity within a [`Tx`], whose methods these mirror. A put or add creates it.
+#[derive(Debug, Clone)]
+pub struct TxEntity {
+    attempt: Arc<Attempt>,
+    pub(super) marker: Marker,
+    locator_key: Bytes,
+}
+
+/// What an attempt knows of entities.
+#[derive(Debug, Default)]
+pub(crate) struct Visited(Mutex<Visits>);
+
+#[derive(Debug, Default)]
+struct Visits {
+    /// By locator key. All handles of an entity share this, or two could create it in different slots.
+    places: BTreeMap<Bytes, Place>,
+    /// Of a plain write into a collection.
+    refusal: Option<Failure>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Place {
+    slot: u32,
+    /// After the buffered writes.
+    exists: bool,
+}
+
+impl Tx {
+    /// Finds an entity, which need not exist, for use in this attempt.
+    pub async fn entity(&self, entity: &Entity) -> Result<TxEntity, TxError> {
+        let entity = entity.through(&self.0.budget.caller());
+        let own = entity.guess().await?.own;
+        Ok(TxEntity::open(&self.0, &entity, own).await?)
+    }
+}
+
+impl TxEntity {
+    /// Whether the entity exists, given this attempt's writes.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.attempt.entities.lock().places[&self.locator_key].exists
+    }
+
+    /// Reads a key.
+    pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Pair>, TxError> {
+        let key = self.stored(key.into())?;
+        let stored = self.attempt.stored(key.clone()).await?;
+        Ok(self
+            .attempt
+            .visible(&key, stored)
+            .map(|pair| Pair::of(self.marker.slot, pair)))
+    }
+
+    /// Reads up to `limit` pairs of a range, in key order.
+    pub async fn scan(&self, range: KeyRange, limit: usize) -> Result<Vec<Pair>, TxError> {
+        let range = self.marker.stored_range(&range.start, &range.end);
+        let pairs = self
+            .attempt
+            .scan(range, Order::Ascending, limit, usize::MAX)
+            .await?;
+        Ok(pairs
+            .into_iter()
+            .map(|pair| Pair::of(self.marker.slot, pair))
+            .collect())
+    }
+
+    /// Sets a key. Fails if it is empty.
+    pub fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), TxError> {
+        self.put_with_ttl(key, value, Expiry::Never)
+    }
+
+    /// Sets a key that expires.
+    pub fn put_with_ttl(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: impl Into<Expiry>,
+    ) -> Result<(), TxError> {
+        let act = Act::Put(ttl.into().put(key.into(), value.into()));
+        Ok(check_act(&act).map(|()| self.write(act))?)
+    }
+
+    /// Adds to a key's number, and returns the new value.
+    pub async fn add(&self, key: impl Into<Bytes>, delta: i64) -> Result<i64, TxError> {
+        let key = self.stored(key.into())?;
+        let sum = self.attempt.add(key, delta).await?;
+        self.create();
+        Ok(sum)
+    }
+
+    /// Removes a key.
+    pub fn delete(&self, key: impl Into<Bytes>) -> Result<(), TxError> {
+        let act = Act::Delete(Delete {
+            key: key.into(),
+            return_previous: false,
+        });
+        Ok(check_act(&act).map(|()| self.write(act))?)
+    }
+
+    /// Deletes the entity with its keys, of which it may have 999.
+    pub fn destroy(&self) {
+        if self.exists() {
+            let KeyRange { start, end } = self.marker.whole();
+            self.attempt.write(Act::DeleteRange(DeleteRange { start, end }));
+            self.write_locator(State::Deleted);
+        }
+    }
+
+    /// Finds the entity, at its likeliest slot first.
+    pub(super) async fn open(attempt: &Arc<Attempt>, entity: &Entity, own: u32) -> Result<Self, Failure> {
+        let known = attempt.entities.lock().places.get(&entity.locator_key()).copied();
+        if let Some(place) = known {
+            return Ok(Self::at(attempt, entity, place));
+        }
+        let guess = entity.guess_from(own);
+        let marker = attempt.stored(entity.marker(guess.best()).key).await;
+        if marker.inspect_err(|_| entity.remember(guess, None))?.is_some() {
+            return Ok(Self::at(
+                attempt,
+                entity,
+                Place {
+                    slot: guess.best(),
+                    exists: true,
+                },
+            ));
+        }
+        let found = Self::look_up(attempt, entity, own).await?;
+        entity.remember(guess, found.exists().then_some(found.marker.slot));
+        // A move relies on its lock on the marker to keep new request ids out of the slot.
+        if found.exists() {
+            attempt.stored(found.marker.key.clone()).await?;
+        }
+        Ok(found)
+    }
+
+    /// Reads only the locator. An entity with a tombstone is created again in that slot, which has its request ids.
+    pub(super) async fn look_up(attempt: &Arc<Attempt>, entity: &Entity, own: u32) -> Result<Self, Failure> {
+        let locator = attempt
+            .stored(entity.locator_key())
+            .await?
+            .as_ref()
+            .and_then(Locator::decode);
+        let place = Place {
+            slot: locator.map_or(own, |locator| locator.slot),
+            exists: locator.is_some_and(|locator| locator.state != State::Deleted),
+        };
+        Ok(Self::at(attempt, entity, place))
+    }
+
+    pub(super) fn create(&self) {
+        if !self.exists() {
+            self.attempt
+                .write(Act::Put(Expiry::Never.put(self.marker.key.clone(), Bytes::new())));
+            self.write_locator(State::Free);
+        }
+    }
+
+    pub(super) fn write(&self, act: Act) {
+        if matches!(act, Act::Put(_)) {
+            self.create();
+        }
+        if self.exists() {
+            self.attempt.write(stored_act(&self.marker, act));
+        }
+    }
+
+    /// The terms under which this entity's slot remembers the request. Call it after all writes: if the entity
+    /// does not exist then, a tombstone leads retries to the slot.
+    pub(super) fn record(&self, request_id: &Bytes) -> Terms {
+        if request_id.is_empty() {
+            return Terms::default();
+        }
+        if !self.exists() {
+            self.write_locator(State::Deleted);
+        }
+        Terms::owned_by(&self.marker.key, request_id.clone())
+    }
+
+    fn at(attempt: &Arc<Attempt>, entity: &Entity, place: Place) -> Self {
+        let locator_key = entity.locator_key();
+        let slot = attempt
+            .entities
+            .lock()
+            .places
+            .entry(locator_key.clone())
+            .or_insert(place)
+            .slot;
+        Self {
+            attempt: Arc::clone(attempt),
+            marker: entity.marker(slot),
+            locator_key,
+        }
+    }
+
+    fn stored(&self, key: Bytes) -> Result<Bytes, EntityError> {
+        check_key(&key).map(|()| self.marker.stored(&key))
+    }
+
+    fn write_locator(&self, state: State) {
+        let (key, slot, exists) = (&self.locator_key, self.marker.slot, state != State::Deleted);
+        let expiry = if exists {
+            Expiry::Never
+        } else {
+            Expiry::After(TOMBSTONE_TTL)
+        };
+        self.attempt.write(Act::Put(
+            expiry.put(key.clone(), Locator { slot, state }.encode()),
+        ));
+        self.attempt
+            .entities
+            .lock()
+            .places
+            .insert(key.clone(), Place { slot, exists });
+    }
+}
+
+impl Visited {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lock().places.is_empty()
+    }
+
+    pub(crate) fn note_plain_write(&self, client: &Client, first_key: &[u8]) {
+        if let Err(refusal) = check_plain_write(client, first_key) {
+            self.lock().refusal = Some(refusal);
+        }
+    }
+
+    /// Without entities the writes carry no mark, and the hosts judge them.
+    pub(crate) fn check_plain_writes(&self) -> Result<(), Failure> {
+        let refusal = self.lock().refusal.take();
+        refusal.filter(|_| !self.is_empty()).map_or(Ok(()), Err)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Visits> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+/// Beside an entity's writes, a host cannot recognize a plain one that has the same form.
+pub(super) fn check_plain_write(client: &Client, first_key: &[u8]) -> Result<(), Failure> {
+    let Some(route) = layout::parse(first_key).and_then(|key| client.cluster.directory.find(key.collection))
+    else {
+        return Ok(());
+    };
+    let cause = format!(
+        "keys under {}/ belong to a collection: write them through an entity",
+        route.name
+    );
+    Err(Failure::refused(Refusal::Invalid, cause))
+}

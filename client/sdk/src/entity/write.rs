@@ -1,0 +1,246 @@
+//! Single writes to one entity, its creation and its deletion.
+//!
+//! A write is one mutation that a shard executes only if it holds the entity's marker. The session remembers a miss
+//! like any outcome, so no late copy can succeed once the client has turned to another slot.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::handle::Guess;
+use super::transaction::{check_act, stored_act};
+use super::{Entity, EntityError, TxEntity};
+use crate::add::adding;
+use crate::error::{End, Failure};
+use crate::proto::action::Act;
+use crate::proto::{Delete, EntityWrite, MutationResult, mutation, reply};
+use crate::request::Operation;
+use crate::txn::{Budget, Contender, Retries, Terms};
+use crate::{Client, Expiry, seeded_bug};
+
+impl Client {
+    /// A handle that may write the stored keys of collections as they are. Anything but a restore would corrupt them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_restore(&self) -> Self {
+        let mut client = self.clone();
+        client.entity_write = Some(Arc::default());
+        client
+    }
+}
+
+impl Entity {
+    /// Sets a key.
+    pub async fn put(&self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<(), EntityError> {
+        self.put_with_ttl(key, value, Expiry::Never).await
+    }
+
+    /// See [`Client::put_with_ttl`]. The entity outlives its keys.
+    pub async fn put_with_ttl(
+        &self,
+        key: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: impl Into<Expiry>,
+    ) -> Result<(), EntityError> {
+        self.client.shared().counters.puts.add(1);
+        let put = ttl.into().put(key.into(), value.into());
+        self.execute(mutation::Op::Put(put), Bytes::new()).await.map(drop)
+    }
+
+    /// See [`Client::add`]. Returns the new value.
+    pub async fn add(&self, key: impl Into<Bytes>, delta: i64) -> Result<i64, EntityError> {
+        self.add_with_ttl(key, delta, Expiry::Never).await
+    }
+
+    /// See [`Client::add_with_ttl`].
+    pub async fn add_with_ttl(
+        &self,
+        key: impl Into<Bytes>,
+        delta: i64,
+        ttl: impl Into<Expiry>,
+    ) -> Result<i64, EntityError> {
+        self.client.shared().counters.puts.add(1);
+        let put = adding(key.into(), delta, ttl.into());
+        let result = self.execute(mutation::Op::Put(put), Bytes::new()).await?;
+        result
+            .sum
+            .ok_or_else(|| EntityError::Write(self.client.misanswered("an add").into()))
+    }
+
+    /// Removes a key; true if it existed.
+    pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, EntityError> {
+        self.client.shared().counters.deletes.add(1);
+        let delete = Delete {
+            key: key.into(),
+            return_previous: false,
+        };
+        Ok(self
+            .execute(mutation::Op::Delete(delete), Bytes::new())
+            .await?
+            .existed)
+    }
+
+    /// Like [`Client::execute`], for a put or a delete.
+    pub async fn execute(&self, op: mutation::Op, request_id: Bytes) -> Result<MutationResult, EntityError> {
+        let act = match op {
+            mutation::Op::Put(put) => Act::Put(put),
+            mutation::Op::Delete(delete) => Act::Delete(delete),
+            _ => {
+                return Err(EntityError::invalid(
+                    "a single write to an entity is a put or a delete",
+                ));
+            }
+        };
+        check_act(&act)?;
+        let (budget, guess) = (Budget::new(&self.client), self.guess().await?);
+        let write = Write {
+            entity: self,
+            budget,
+            guess,
+            act,
+            request_id,
+        };
+        let done = write.run().await;
+        self.remember(guess, done.as_ref().ok().map(|(slot, _)| *slot));
+        let (_, mut result) = done.map_err(|failure| self.client.write_failed(failure))?;
+        if let Some(previous) = &mut result.previous {
+            previous.key = super::layout::own_key(&previous.key);
+        }
+        Ok(result)
+    }
+
+    /// Creates the entity without keys; false if it exists already.
+    pub async fn create(&self) -> Result<bool, EntityError> {
+        Ok(!self.change(TxEntity::create, Bytes::new()).await?)
+    }
+
+    /// Deletes the entity with its keys, of which it may have 999; false if it did not exist.
+    pub async fn destroy(&self) -> Result<bool, EntityError> {
+        self.destroy_once(Bytes::new()).await
+    }
+
+    /// The same with a request id, as in [`Client::execute`].
+    pub async fn destroy_once(&self, request_id: Bytes) -> Result<bool, EntityError> {
+        self.change(TxEntity::destroy, request_id).await
+    }
+
+    /// Returns whether the entity existed before.
+    async fn change(&self, change: fn(&TxEntity), request_id: Bytes) -> Result<bool, EntityError> {
+        let mut retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+        let own = self.guess().await?.own;
+        let changing = async {
+            loop {
+                let attempt = retries.begin().await?;
+                let entity = TxEntity::open(&attempt, self, own).await?;
+                let succeeded = entity.exists();
+                change(&entity);
+                let terms = Terms {
+                    succeeded,
+                    ..entity.record(&request_id)
+                };
+                if let Some(done) = retries.commit(&attempt, terms).await? {
+                    return Ok(done.succeeded);
+                }
+            }
+        };
+        changing
+            .await
+            .map_err(|failure| self.client.write_failed(failure))
+    }
+}
+
+/// A put or delete under way.
+struct Write<'a> {
+    entity: &'a Entity,
+    budget: Budget,
+    guess: Guess,
+    act: Act,
+    request_id: Bytes,
+}
+
+impl Write<'_> {
+    /// Also returns the slot that answered.
+    async fn run(&self) -> Result<(u32, MutationResult), Failure> {
+        for slot in self.guess.slots() {
+            if let Some(result) = self.send_to(slot).await? {
+                return Ok((slot, result));
+            }
+        }
+        Box::pin(self.look_up_or_create()).await
+    }
+
+    async fn look_up_or_create(&self) -> Result<(u32, MutationResult), Failure> {
+        let mut retries = Retries::new(self.budget.clone(), Contender::Racing);
+        loop {
+            let attempt = retries.begin().await?;
+            let entity = TxEntity::look_up(&attempt, self.entity, self.guess.own).await?;
+            let slot = entity.marker.slot;
+            if entity.exists() {
+                match self.send_to(slot).await? {
+                    Some(result) => return Ok((slot, result)),
+                    None => continue,
+                }
+            }
+            entity.write(self.act.clone());
+            match retries.commit(&attempt, entity.record(&self.request_id)).await? {
+                Some(done) if done.results.is_none() && !self.request_id.is_empty() => {
+                    return Ok((slot, self.replay(slot).await?));
+                }
+                Some(_) => return Ok((slot, self.result_without_entity())),
+                None => {}
+            }
+        }
+    }
+
+    /// `None`: the entity is not in this slot, and nothing was done.
+    async fn send_to(&self, slot: u32) -> Result<Option<MutationResult>, Failure> {
+        let marker = self.entity.marker(slot);
+        let op = match stored_act(&marker, self.act.clone()) {
+            Act::Put(put) => mutation::Op::Put(put),
+            Act::Delete(delete) => mutation::Op::Delete(delete),
+            other => unreachable!("`execute` admits no {other:?}"),
+        };
+        let mut mark = EntityWrite::default();
+        if !self.request_id.is_empty() {
+            mark.owner = marker.key.clone();
+        }
+        // Seeded bug B86: a write trusts the cached slot.
+        if !(self.guess.cached == Some(slot) && seeded_bug::is_on("B86")) {
+            mark.markers = vec![marker.key];
+        }
+        let budget = self.budget.marked(mark);
+        match budget
+            .send_as(Operation::Mutation(op), self.request_id.clone())
+            .await?
+            .result
+        {
+            reply::Result::Mutation(result) => Ok(Some(result)),
+            reply::Result::Step(_) => Ok(None),
+            // A replay. A single write is a transaction only if it found no entity.
+            reply::Result::Transaction(_) => Ok(Some(self.result_without_entity())),
+            _ => Err(Failure::misanswered()),
+        }
+    }
+
+    /// Fetches the result of a request that the slot is known to have executed.
+    async fn replay(&self, slot: u32) -> Result<MutationResult, Failure> {
+        let replayed = self.send_to(slot).await;
+        let replayed = replayed.map_err(|failure| Failure {
+            end: End::UnknownOutcome,
+            ..failure
+        })?;
+        replayed.ok_or_else(Failure::misanswered)
+    }
+
+    fn result_without_entity(&self) -> MutationResult {
+        let sum = match &self.act {
+            Act::Put(put) => put.add,
+            _ => None,
+        };
+        MutationResult {
+            applied: true,
+            sum,
+            ..MutationResult::default()
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! The host's part in keeping entities consistent: the marker check of reads, and the grouping of request ids.
+//!
+//! An entity's request ids begin with a digest of its name, so a move finds them in the shard's table. The host
+//! sets that prefix, which keeps a user from reaching the ids of entities that the user may not write.
+
+use client::entity::layout::{self, KeyKind, StoredKey};
+use client::proto::{Code, Reply, Request, Validate, reply::Result as Answer};
+use ring::digest::{SHA256, digest};
+use storage::shard::command::Mutation;
+use storage::shard::intents::StepOutcome;
+use storage::shard::{EXPORTED_ID_BYTES, EXPORTED_IDS_MAX};
+
+use super::decoded::Decoded;
+use super::spread::Part;
+use super::{reply, steps};
+use crate::host::LocalShard;
+
+const PREFIX_BYTES: usize = 8;
+
+/// Whether a read of `key` at `revision` was meant for an entity that was not here.
+pub(super) fn is_miss(local: &LocalShard, request: &Request, key: &[u8], revision: u64) -> bool {
+    request.in_entity
+        && !(layout::parse(key).is_some() && local.store.has_marker(layout::marker_of(key), revision))
+}
+
+pub(super) fn miss(request: &Request) -> Reply {
+    steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 })
+}
+
+/// Gives request ids their entity's prefix, and refuses a move that carries those of another.
+pub(super) fn group_request_ids(part: &mut Part) {
+    part.refuse(|request| {
+        let mut carried = request
+            .mutation()?
+            .entity
+            .as_ref()?
+            .request_ids
+            .chunks(EXPORTED_ID_BYTES)
+            .peekable();
+        carried.peek()?;
+        let are_own = owner_prefix(request).is_some_and(|prefix| carried.all(|id| id.starts_with(&prefix)));
+        (!are_own).then(|| {
+            reply::error(
+                request.id,
+                Code::Invalid,
+                "the request ids belong to another entity",
+            )
+        })
+    });
+    for request in &mut part.requests {
+        if let Some(rest) = request
+            .mutation()
+            .and_then(|it| it.request_id.get(PREFIX_BYTES..))
+            && let Some(prefix) = owner_prefix(request)
+        {
+            let request_id = [&prefix[..], rest].concat().into();
+            request.amend(&Mutation {
+                request_id,
+                ..Mutation::default()
+            });
+        }
+    }
+}
+
+/// Outcomes include sums, so the span must be one that takes read access to the entity's keys.
+pub(super) fn export_request_ids(local: &LocalShard, id: u64, asked: &Validate) -> Reply {
+    let entity = asked
+        .spans
+        .first()
+        .and_then(|span| layout::parse_range(&span.start, &span.end));
+    let Some(entity) = entity.filter(|it| matches!(it.kind, KeyKind::Data { .. })) else {
+        return reply::error(id, Code::Invalid, "the span is not an entity's keys");
+    };
+    match local.store.export_request_ids(prefix_of(entity)) {
+        Some(ids) => Reply {
+            id,
+            revision: 0,
+            result: Some(Answer::RequestIds(ids)),
+        },
+        None => reply::error(
+            id,
+            Code::TooLarge,
+            format!("the entity has more than {EXPORTED_IDS_MAX} request ids"),
+        ),
+    }
+}
+
+fn owner_prefix(request: &Decoded) -> Option<[u8; PREFIX_BYTES]> {
+    layout::parse(&request.mutation()?.entity.as_ref()?.owner).map(prefix_of)
+}
+
+/// Hosts of all releases must compute the same bytes.
+fn prefix_of(entity: StoredKey<'_>) -> [u8; PREFIX_BYTES] {
+    let hash = digest(
+        &SHA256,
+        ["entity", entity.collection, entity.id].join("\0").as_bytes(),
+    );
+    *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}
