@@ -127,7 +127,7 @@ impl KvMachine {
         }
         if outcomes.iter().any(|outcome| outcome.kind == OutcomeKind::Split) {
             self.feed.look_again();
-            self.successions.asked.notify_one();
+            self.successions.ask(&self.store);
         }
         if outcomes
             .iter()

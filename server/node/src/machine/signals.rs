@@ -107,11 +107,37 @@ impl Neighbours {
 #[derive(Debug, Default)]
 pub(crate) struct Successions {
     /// A shard here was split, and a replica of the new one is to be made.
-    pub(crate) asked: Notify,
+    asked: Notify,
     /// One was made, or need not be.
     pub(crate) settled: Arc<Notify>,
-    /// The one that is being written and opened.
-    pub(crate) current: Mutex<Option<ShardId>>,
+    /// The new shards whose replicas are not open yet.
+    pending: Mutex<BTreeSet<ShardId>>,
+}
+
+impl Successions {
+    /// Asks for the replicas of the shards that `parent` has split off.
+    pub(crate) fn ask(&self, parent: &ShardStore) {
+        let heirs = parent.heirs();
+        if !heirs.is_empty() {
+            sync::lock(&self.pending).extend(heirs.iter().map(|heir| ShardId(heir.shard_id)));
+            self.asked.notify_one();
+        }
+    }
+
+    /// Waits for [`Self::ask`]. The caller must settle all the shards that this returns.
+    pub(crate) async fn asked(&self) -> BTreeSet<ShardId> {
+        self.asked.notified().await;
+        sync::lock(&self.pending).clone()
+    }
+
+    pub(crate) fn is_pending(&self, shard: ShardId) -> bool {
+        sync::lock(&self.pending).contains(&shard)
+    }
+
+    pub(crate) fn settle(&self, shard: ShardId) {
+        sync::lock(&self.pending).remove(&shard);
+        self.settled.notify_waiters();
+    }
 }
 
 /// The local replicas that have unfinished transactions.

@@ -61,7 +61,7 @@ pub(super) fn sealed(revision: u64, FreshRow { key, row }: &FreshRow) -> StoredR
 }
 
 /// Copies the wanted rows of a file, from a revision on, and then some more into another file. Each is verified.
-pub(in crate::shard) fn copy_rows(
+fn copy_rows(
     rows: &RowTable,
     from: u64,
     wanted: impl Fn(u64, &[u8]) -> bool,

@@ -13,18 +13,18 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use super::estate::{put_rows, remove_row_keys, sealed};
+use super::estate::{put_rows, remove_row_keys};
 use super::merge::AbsorbError;
+use super::slice::{Slice, version_of};
 use crate::engine::{Durability, Engine};
 use crate::failpoint;
 use crate::shard::checkpoint::CaptureError;
 use crate::shard::file::{OpenShardError, read_checkpoint};
 use crate::shard::machine::{ShardRange, State};
-use crate::shard::mvcc::fresh::FreshRow;
 use crate::shard::mvcc::index::{Head, KeyIndex};
 use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::rows::{RowTable, StoredRow};
-use crate::shard::record::{Kind, Row, row_key, split_row_key, unseal};
+use crate::shard::record::{Kind, Row, unseal};
 use crate::shard::store::{Activity, CreateShardError, Inner, ShardStore};
 
 /// A copy of one shard's rows into the file of the shard before it.
@@ -48,14 +48,6 @@ struct Progress {
     /// The index of the copied rows.
     keys: KeyIndex,
     bytes: u64,
-}
-
-/// The selected rows of some consecutive, whole revisions.
-#[derive(Default)]
-struct Slice {
-    rows: Vec<StoredRow>,
-    /// The first revision that did not fit.
-    cut_at: Option<u64>,
 }
 
 impl ShardStore {
@@ -184,24 +176,10 @@ impl Intake {
 
     fn copy(&self, progress: &mut Progress, bytes_max: usize) -> Result<bool, AbsorbError> {
         let source = self.source.shared.read();
-        let (saved, newest) = (source.saved_revision(), source.state.revision);
-        let is_held = |revision: u64, key: &[u8]| self.source_has(revision, key);
-        let (slice, last) = if progress.next <= saved {
-            let rows = source.rows.clone();
-            drop(source);
-            (
-                Slice::of_file(&rows, progress.next..=saved, bytes_max, is_held)?,
-                saved,
-            )
-        } else {
-            let (rows, cut_at) = source.unsaved_rows(progress.next - 1, bytes_max);
-            drop(source);
-            let held = rows
-                .iter()
-                .filter(|(revision, fresh)| is_held(*revision, &fresh.key));
-            let rows = held.map(|(revision, fresh)| sealed(*revision, fresh)).collect();
-            (Slice { rows, cut_at }, newest)
-        };
+        let newest = source.state.revision;
+        let (slice, next) = Slice::of_shard(source, progress.next, bytes_max, |revision, key| {
+            self.source_has(revision, key)
+        })?;
         let heads = slice.rows.iter().map(head_of).collect::<Result<Vec<_>, _>>()?;
         self.write(&slice, |engine| {
             put_rows(
@@ -216,7 +194,7 @@ impl Intake {
             .iter()
             .map(|(key, record)| (key.len() + record.len()) as u64);
         progress.bytes += sizes.sum::<u64>();
-        progress.next = slice.cut_at.unwrap_or(last + 1);
+        progress.next = next;
         Ok(progress.next > newest)
     }
 
@@ -277,58 +255,8 @@ impl Intake {
     }
 }
 
-impl Slice {
-    fn of_file(
-        table: &RowTable,
-        revisions: std::ops::RangeInclusive<u64>,
-        bytes_max: usize,
-        is_wanted: impl Fn(u64, &[u8]) -> bool,
-    ) -> Result<Slice, OpenShardError> {
-        let (mut slice, mut bytes, mut previous) = (Slice::default(), 0, 0);
-        for stored in table.starting_at(&row_key(*revisions.start(), &[]))? {
-            let (stored_key, record) = stored?;
-            let (revision, key) = version_of(&stored_key)?;
-            if !revisions.contains(&revision) {
-                break;
-            }
-            if bytes > bytes_max && revision != previous {
-                slice.cut_at = Some(revision);
-                break;
-            }
-            (bytes, previous) = (bytes + stored_key.len() + record.len(), revision);
-            if is_wanted(revision, key) {
-                slice.rows.push((stored_key, record));
-            }
-        }
-        Ok(slice)
-    }
-}
-
-impl Inner {
-    /// Whole revisions above `after` from memory, and the first one that did not fit.
-    pub(super) fn unsaved_rows(&self, after: u64, bytes_max: usize) -> (Vec<(u64, FreshRow)>, Option<u64>) {
-        let (mut rows, mut bytes, mut previous) = (Vec::new(), 0, 0);
-        let frozen = self.frozen.iter().flat_map(|rows| rows.after(after));
-        for (revision, fresh) in frozen.chain(self.state.fresh.after(after)) {
-            if bytes > bytes_max && revision != previous {
-                return (rows, Some(revision));
-            }
-            (bytes, previous) = (
-                bytes + size_of::<FreshRow>() + fresh.key.len() + fresh.row.value.len(),
-                revision,
-            );
-            rows.push((revision, fresh.clone()));
-        }
-        (rows, None)
-    }
-}
-
 fn unfrozen_generation(state: &State) -> u64 {
     state.range.r#gen.saturating_sub(u64::from(state.is_frozen))
-}
-
-fn version_of(row_key: &[u8]) -> Result<(u64, &[u8]), OpenShardError> {
-    split_row_key(row_key).ok_or_else(|| OpenShardError::Corrupt("a row's key is too short".into()))
 }
 
 fn head_of((row_key, record): &StoredRow) -> Result<(Key, Head), OpenShardError> {

@@ -3,5 +3,6 @@
 pub(super) mod estate;
 pub(super) mod intake;
 pub(super) mod merge;
+mod slice;
 pub(super) mod split;
 pub(super) mod stage;

@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
-use super::estate::{Estate, copy_rows, put_rows, remove_row_keys, sealed};
+use super::estate::{Estate, put_rows, remove_row_keys};
+use super::slice::Slice;
 use super::split::Split;
 use crate::disk::Disk;
 use crate::engine::{Durability, Engine};
@@ -26,8 +27,10 @@ use crate::shard::mvcc::rows::RowTable;
 use crate::shard::record::row_key;
 use crate::shard::store::{CreateShardError, Inner, ShardStore};
 
-/// How much of the memtable is copied in one step. Less than this is left to the split.
+/// How much is read in one step. Less than this is left to the split.
 const SLICE_BYTES: usize = 1 << 20;
+/// One long sync at the end would hold up the WAL's.
+const SLICES_PER_SYNC: u64 = 16;
 /// As many removals are left to the split.
 const COLLECTED_ROWS_MAX: usize = 256;
 /// Each round copies what was written during the one before. Writers may be faster than the copy.
@@ -154,50 +157,35 @@ impl ShardStore {
             let Some(newest) = staged.due_revision(&self.shared.read(), copy.next)? else {
                 break;
             };
+            let mut slices: u64 = 0;
             while copy.next <= newest {
                 copy.next = self.stage_slice(staged, copy)?;
+                slices += 1;
+                if slices.is_multiple_of(SLICES_PER_SYNC) {
+                    copy.sync()?;
+                }
             }
             staged.remove_collected(&copy.engine)?;
             // What comes after it is small then, and quickly synced.
-            copy.engine
-                .write::<(), CreateShardError>(Durability::Synced, |_| Ok(()))?;
+            copy.sync()?;
         }
         Ok(())
     }
 
-    /// Copies the rest of the file, or else a slice of the memtable. Returns the revision to continue at.
+    /// Returns the revision to continue at.
     fn stage_slice(&self, staged: &Staged, copy: &Copied) -> Result<u64, StageError> {
         let is_held = |revision: u64, key: &[u8]| {
             *key >= *staged.key && self.shared.read().state.keys.has(key, revision)
         };
-        let (inner, points) = (self.shared.read(), &self.shared.failpoints);
-        let (saved, newest) = (inner.saved_revision(), inner.state.revision);
-        lock(&staged.collected).until = newest;
-        let next = if copy.next <= saved {
-            let (_open_file, rows) = (inner.engine.clone(), inner.rows.clone());
-            drop(inner);
-            copy_rows(
-                &rows,
-                copy.next,
-                is_held,
-                std::iter::empty(),
-                &copy.engine,
-                points,
-            )?;
-            saved + 1
-        } else {
-            let (rows, cut_at) = inner.unsaved_rows(copy.next - 1, SLICE_BYTES);
-            drop(inner);
-            let held = rows
-                .iter()
-                .filter(|(revision, fresh)| is_held(*revision, &fresh.key));
-            put_rows(
-                held.map(|(revision, fresh)| Ok(sealed(*revision, fresh))),
-                &copy.engine,
-                points,
-            )?;
-            cut_at.unwrap_or(newest + 1)
-        };
+        let inner = self.shared.read();
+        lock(&staged.collected).until = inner.state.revision;
+        let (slice, next) =
+            Slice::of_shard(inner, copy.next, SLICE_BYTES, is_held).map_err(CreateShardError::from)?;
+        put_rows(
+            slice.rows.into_iter().map(Ok),
+            &copy.engine,
+            &self.shared.failpoints,
+        )?;
         // A split meanwhile took the keys out of the index, and this slice may lack rows.
         staged.check_current(&self.shared.read()).map(|()| next)
     }
@@ -274,6 +262,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Copied {
+    fn sync(&self) -> Result<(), CreateShardError> {
+        self.engine.write(Durability::Synced, |_| Ok(()))
+    }
+
     pub(in crate::shard) fn engine(&self) -> &Engine {
         &self.engine
     }

@@ -370,9 +370,7 @@ impl Host {
         // Its file may hold unfinished transactions.
         self.shared.replicas.transactions.signal(shard);
         // What it applied before it was listed may have split it.
-        if !store.heirs().is_empty() {
-            self.shared.replicas.successions.asked.notify_one();
-        }
+        self.successions().ask(&store);
         if store.is_frozen() {
             self.shared.replicas.neighbours.frozen();
         }

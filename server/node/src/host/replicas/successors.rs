@@ -13,7 +13,6 @@ use storage::shard::{CreateShardError, Heir, ShardIdentity};
 
 use super::local::{Beginning, LocalShard, ReplicaError};
 use crate::host::{Host, HostFailure};
-use crate::sync;
 
 /// How long the host that led the shard stands for the new one's election, again and again: the others' replicas come to be
 /// at about the same time.
@@ -25,11 +24,10 @@ impl Host {
     /// Makes the replicas of new shards, as splits ask for them.
     pub(crate) async fn make_successors(self) {
         loop {
-            self.shared.replicas.successions.asked.notified().await;
+            let mut pending = self.successions().asked().await;
             for local in self.shards() {
                 for heir in local.store.heirs() {
                     let (shard, replica) = (ShardId(heir.shard_id), ReplicaId(heir.replica_id));
-                    *sync::lock(&self.successions().current) = Some(shard);
                     if let Err(e) = self.make_successor(&local, heir).await {
                         tracing::error!(%shard, %replica, error = %e, "a new shard's replica was not made");
                         return self.fail(HostFailure::Replica {
@@ -37,18 +35,15 @@ impl Host {
                             reason: e.to_string(),
                         });
                     }
-                    *sync::lock(&self.successions().current) = None;
-                    self.shared.replicas.successions.settled.notify_waiters();
+                    pending.remove(&shard);
+                    self.successions().settle(shard);
                 }
             }
+            // Their parents are gone, or will ask again once they are open.
+            for shard in pending {
+                self.successions().settle(shard);
+            }
         }
-    }
-
-    /// Whether a split has been applied here whose new replica of `shard` is not open yet.
-    pub(crate) fn expects_successor(&self, shard: ShardId) -> bool {
-        let is_parent = |local: &LocalShard| local.store.heirs().iter().any(|heir| heir.shard_id == shard.0);
-        // In this order, since an heir is settled before its replica opens.
-        !self.shards_where(is_parent).is_empty() || *sync::lock(&self.successions().current) == Some(shard)
     }
 
     async fn make_successor(&self, parent: &LocalShard, heir: Arc<Heir>) -> Result<(), ReplicaError> {

@@ -50,7 +50,7 @@ pub(super) fn await_successor(host: &Host, part: Part) {
     host.spawn(async move {
         loop {
             let settled = owner.successions().settled.notified();
-            if !owner.expects_successor(part.shard) {
+            if !owner.successions().is_pending(part.shard) {
                 return super::admission::submit(&owner, part);
             }
             if tokio::time::timeout_at(give_up_at(&part), settled).await.is_err() {
