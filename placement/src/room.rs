@@ -5,6 +5,7 @@
 //! and before every copy starts, whoever chose the host.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use crate::condition::{Condition, DiskSpace, Memory, Reading, Readings};
 use crate::ids::{HostId, ShardId};
@@ -21,7 +22,10 @@ pub struct Room<'a> {
     readings: &'a Readings,
     /// One accepting host for each pair of a zone and a region.
     places: Vec<&'a Host>,
-    replica_counts: BTreeMap<HostId, u32>,
+    /// Counted on first use, since that visits every shard and only the choice of a host needs it.
+    replica_counts: OnceLock<BTreeMap<HostId, u32>>,
+    /// The destinations of the copies that were reserved before that.
+    uncounted: Vec<HostId>,
     incoming_bytes: BTreeMap<HostId, u64>,
     incoming_index_bytes: BTreeMap<HostId, u64>,
     outgoing: BTreeMap<HostId, u32>,
@@ -59,7 +63,8 @@ impl<'a> Room<'a> {
             places: places.into_values().collect(),
             placement,
             readings,
-            replica_counts: placement.replica_counts(),
+            replica_counts: OnceLock::new(),
+            uncounted: Vec::new(),
             incoming_bytes: BTreeMap::new(),
             incoming_index_bytes: BTreeMap::new(),
             outgoing: BTreeMap::new(),
@@ -185,7 +190,10 @@ impl<'a> Room<'a> {
             ProposalKind::Add { to } | ProposalKind::AddStandby { to } => (None, to),
             _ => return,
         };
-        *self.replica_counts.entry(to).or_default() += 1;
+        match self.replica_counts.get_mut() {
+            Some(counts) => *counts.entry(to).or_default() += 1,
+            None => self.uncounted.push(to),
+        }
         self.count(shard.id, from, Some(to));
     }
 
@@ -200,7 +208,13 @@ impl<'a> Room<'a> {
     }
 
     pub(crate) fn replica_counts(&self) -> &BTreeMap<HostId, u32> {
-        &self.replica_counts
+        self.replica_counts.get_or_init(|| {
+            let mut counts = self.placement.replica_counts();
+            for host in &self.uncounted {
+                *counts.entry(*host).or_default() += 1;
+            }
+            counts
+        })
     }
 
     /// How many replicas are leaving `host`.

@@ -234,7 +234,7 @@ fn drain(placement: &Placement, shard: &Shard, voters: &[(ReplicaId, HostId)], r
         })
     };
     // A home that could not be handed over must not keep the replica: a move tries every voter in turn.
-    let kind = match home_stayed(placement, shard) {
+    let kind = match home.is_some() && home_stayed(placement, shard) {
         true => replica().or(home),
         false => home.or_else(replica),
     }?;

@@ -27,7 +27,7 @@ impl Controller {
         loop {
             tokio::time::sleep(ROUND_PAUSE).await;
             let now = Instant::now();
-            let found = self.discrepancies().into_iter();
+            let found = self.off_runtime(Self::discrepancies).await.into_iter();
             first_seen = found
                 .map(|it| (it, first_seen.get(&it).copied().unwrap_or(now)))
                 .collect();

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use client::proto::Backlog;
-use placement::{Readings, Work};
+use placement::{Origin, Readings, Work};
 
 use super::{Controller, lock};
 
@@ -40,16 +40,23 @@ impl Pace {
 }
 
 impl Controller {
+    fn work_left(&self) -> [(Origin, Work); 3] {
+        let unproposed = self.planning().unproposed;
+        let count = |readings| placement::backlog(&self.local.machine.state(), &readings, unproposed);
+        let left = count(Readings::default());
+        if left.iter().any(|(_, work)| work.moves > 0) {
+            count(self.observer.readings())
+        } else {
+            left
+        }
+    }
+
     pub(super) async fn publish_backlog(&self) {
         let mut paces: [Pace; 3] = Default::default();
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let (unproposed, now_ms) = (self.planning().unproposed, self.clock.now_ms());
-            let count = |readings| placement::backlog(&self.local.machine.state(), &readings, unproposed);
-            let mut left = count(Readings::default());
-            if left.iter().any(|(_, work)| work.moves > 0) {
-                left = count(self.observer.readings());
-            }
+            let left = self.off_runtime(Self::work_left).await;
+            let now_ms = self.clock.now_ms();
             let rows = left
                 .into_iter()
                 .zip(&mut paces)

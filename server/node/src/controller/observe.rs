@@ -17,13 +17,13 @@ use tokio::time::Instant;
 
 use super::Controller;
 use super::clock::LogClock;
+use super::poll_timer::{self, PollTimer};
 use super::progress::Progress;
 use crate::control::{FencedReplica, GroupView, ObserveReply, ObserveRequest, ReportCursor, TombstoneFloor};
 use crate::host::Host;
 
 /// Pause between two looks at all hosts.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
-const LOOK_TIMEOUT: Duration = Duration::from_secs(1);
 const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// A host with more tombstones is asked to prune them.
 const TOMBSTONES_MAX: u64 = 256;
@@ -56,6 +56,7 @@ struct HostSeen {
     fenced: Vec<FencedReplica>,
     answered: Option<Instant>,
     asked_since: Option<Instant>,
+    timer: PollTimer,
     looked: bool,
     is_open: bool,
     gauge: super::space::Gauge,
@@ -64,6 +65,17 @@ struct HostSeen {
     tombstone_count: u64,
     cursor: Option<ReportCursor>,
 }
+
+/// A poll that has been sent.
+struct Poll {
+    host: HostId,
+    address: String,
+    only: Option<ShardId>,
+    era: u64,
+    sent: Instant,
+}
+
+type PollReply = Result<tonic::Response<ObserveReply>, tonic::Status>;
 
 /// What a host last reported of one replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -105,6 +117,14 @@ impl Observer {
         Some(self.lock().hosts.get(&host)?.answered?.elapsed())
     }
 
+    /// How long to wait for a host's reply to a call that it answers at once.
+    pub(super) fn poll_timeout(&self, host: HostId) -> Duration {
+        self.lock()
+            .hosts
+            .get(&host)
+            .map_or(poll_timer::TIMEOUT_MIN, |seen| seen.timer.timeout())
+    }
+
     /// How far a host's wall clock was behind the controller's time; 0 if it has not answered.
     pub(super) fn behind_ms(&self, host: HostId) -> u64 {
         self.lock().hosts.get(&host).map_or(0, |seen| seen.behind_ms)
@@ -121,21 +141,17 @@ impl Observer {
 
     /// The same for all hosts, with the sizes of the shards.
     pub(super) fn readings(&self) -> Readings {
-        let mut readings = Readings::default();
-        for (host, seen) in &self.lock().hosts {
-            let reading = readings.hosts.entry(*host).or_insert(seen.gauge.reading);
-            // A lost host's last report only gets older.
-            for (shard, (_, view)) in seen.groups.iter().filter(|_| !seen.gauge.reading.is_silent) {
-                let bytes = readings.shard_bytes.entry(*shard).or_default();
-                *bytes = view.bytes.max(view.retained_bytes).max(*bytes);
-                if let Some(memory) = &mut reading.memory {
-                    memory.index_bytes += view.index_bytes;
-                }
-                let bytes = readings.index_bytes.entry(*shard).or_default();
-                *bytes = view.index_bytes.max(*bytes);
-            }
-        }
-        readings
+        self.lock().readings(|host| host.groups.values())
+    }
+
+    /// The same with only the migrating shards and `others`. That is enough to admit copies, but not to shed replicas.
+    pub(super) fn readings_of_moves(
+        &self,
+        state: &Placement,
+        others: impl IntoIterator<Item = ShardId>,
+    ) -> Readings {
+        let migrating = state.active_migrations().map(|migration| migration.shard);
+        self.lock().readings_of(&migrating.chain(others).collect())
     }
 
     /// Bytes of live data in each shard, as its leader says.
@@ -393,51 +409,69 @@ impl Observer {
             only_shard: only.map(|shard| shard.0),
             ..pace.unwrap_or_default()
         };
-        let era = request.era;
+        let poll = Poll {
+            host,
+            address,
+            only,
+            era: request.era,
+            sent: Instant::now(),
+        };
         let mut call = Box::pin(async move { control.observe(request).await });
-        let outcome = wire::stall_timeout(LOOK_TIMEOUT, &mut call).await;
-        if !matches!(outcome, Ok(Ok(_))) {
-            self.lock().hosts.entry(host).or_default().gauge.reading.is_silent = true;
-        }
-        match outcome {
-            Ok(Ok(reply)) if reply.get_ref().era != era => {
-                self.host.note_era(Era(reply.get_ref().era), address)
-            }
-            Ok(Ok(reply)) if only.is_some() => reply
-                .into_inner()
-                .groups
-                .into_iter()
-                .for_each(|view| self.absorb(host, view)),
-            Ok(Ok(reply)) => self.take(host, reply.into_inner()),
-            // Another host has this name now, or had it when the channel connected.
-            Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => {
-                self.host.channels().forget(&address)
-            }
-            Ok(Err(status)) => tracing::debug!(%host, error = status.message(), "a host did not answer"),
-            Err(_) => {
-                tracing::debug!(%host, "a host did not answer in time");
-                self.host.spawn(self.clone().await_late_reply(host, era, call));
-            }
+        match wire::stall_timeout(poll_timer::TIMEOUT_MIN, &mut call).await {
+            Ok(reply) => self.conclude(&poll, reply),
+            Err(_) => self.host.spawn(self.clone().await_slow_reply(poll, call)),
         }
     }
 
-    /// A host behind a congested link is not down, but the polls of the others must not wait for it. Its
-    /// late reply is too old to act on.
-    async fn await_late_reply(
-        self,
-        host: HostId,
-        era: u64,
-        call: impl Future<Output = Result<tonic::Response<ObserveReply>, tonic::Status>>,
-    ) {
+    /// A host behind a slow link is not down, but the polls of the others must not wait for it. A reply after the
+    /// timeout is too old to act on, but lengthens the next timeout.
+    async fn await_slow_reply(self, poll: Poll, mut call: impl Future<Output = PollReply> + Unpin) {
+        let rest = self
+            .poll_timeout(poll.host)
+            .saturating_sub(poll_timer::TIMEOUT_MIN);
+        if let Ok(reply) = wire::stall_timeout(rest, &mut call).await {
+            return self.conclude(&poll, reply);
+        }
+        self.conclude(&poll, Err(tonic::Status::deadline_exceeded("timed out")));
         if let Ok(Ok(reply)) = wire::stall_timeout(LATE_REPLY_TIMEOUT, call).await
-            && reply.get_ref().era == era
-            && let Some(known) = self.lock().hosts.get_mut(&host)
+            && reply.get_ref().era == poll.era
+            && let Some(known) = self.lock().hosts.get_mut(&poll.host)
         {
             known.answered = Some(Instant::now());
+            known.timer.note_reply(poll.sent.elapsed());
         }
     }
 
-    fn take(&self, host: HostId, reply: ObserveReply) {
+    fn conclude(&self, poll: &Poll, reply: PollReply) {
+        let (host, took) = (poll.host, poll.sent.elapsed());
+        {
+            let mut seen = self.lock();
+            let Some(known) = seen.hosts.get_mut(&host) else {
+                return;
+            };
+            if poll.only.is_none() && !known.timer.end(poll.sent) {
+                return;
+            }
+            match reply {
+                Ok(_) => known.timer.note_reply(took),
+                Err(_) => known.gauge.reading.is_silent = true,
+            }
+        }
+        match reply.map(tonic::Response::into_inner) {
+            Ok(reply) if reply.era != poll.era => self.host.note_era(Era(reply.era), poll.address.clone()),
+            Ok(reply) if poll.only.is_some() => {
+                reply.groups.into_iter().for_each(|view| self.absorb(host, view))
+            }
+            Ok(reply) => self.take(host, reply, took),
+            // Another host has this name now, or had it when the channel connected.
+            Err(status) if status.code() == tonic::Code::PermissionDenied => {
+                self.host.channels().forget(&poll.address)
+            }
+            Err(status) => tracing::debug!(%host, error = status.message(), "a host did not answer"),
+        }
+    }
+
+    fn take(&self, host: HostId, reply: ObserveReply, took: Duration) {
         self.host.note_wal_records(host, reply.wal_records);
         self.host.note_cut_off(host, &reply.cut_off);
         if let Some(controller) = self.controller.current() {
@@ -452,7 +486,7 @@ impl Observer {
             let shard = ShardId(view.shard_id);
             // The reply to an order may have overtaken this one.
             let newer = before.remove(&shard).filter(|(at_ms, known)| {
-                now_ms <= at_ms + CURRENT_MS
+                now_ms <= at_ms + CURRENT_MS.max(took.as_millis() as u64)
                     && known.replica_id == view.replica_id
                     && (known.raft_term, known.membership_index) > (view.raft_term, view.membership_index)
             });
@@ -524,6 +558,32 @@ impl HostSeen {
 }
 
 impl Seen {
+    fn readings_of(&self, shards: &BTreeSet<ShardId>) -> Readings {
+        self.readings(|host| shards.iter().filter_map(|shard| host.groups.get(shard)))
+    }
+
+    fn readings<'a, I>(&'a self, groups: impl Fn(&'a HostSeen) -> I) -> Readings
+    where
+        I: Iterator<Item = &'a (u64, GroupView)>,
+    {
+        let mut readings = Readings::default();
+        for (host, seen) in &self.hosts {
+            let reading = readings.hosts.entry(*host).or_insert(seen.gauge.reading);
+            // A lost host's last report only gets older.
+            for (_, view) in groups(seen).filter(|_| !seen.gauge.reading.is_silent) {
+                let shard = ShardId(view.shard_id);
+                let bytes = readings.shard_bytes.entry(shard).or_default();
+                *bytes = view.bytes.max(view.retained_bytes).max(*bytes);
+                if let Some(memory) = &mut reading.memory {
+                    memory.index_bytes += view.index_bytes;
+                }
+                let bytes = readings.index_bytes.entry(shard).or_default();
+                *bytes = view.index_bytes.max(*bytes);
+            }
+        }
+        readings
+    }
+
     /// Who leads: of those who believe it, the one elected last.
     fn leader(&self, shard: ShardId) -> Option<(HostId, &GroupView)> {
         let views = self
@@ -623,6 +683,29 @@ mod tests {
             }],
             ..GroupView::default()
         }
+    }
+
+    #[test]
+    fn readings_of_some_shards_have_the_largest_replica_that_answers() {
+        let mut seen = Seen::default();
+        for (host, shard_id, bytes) in [(1, 3, 10), (1, 4, 50), (2, 3, 20), (3, 3, 90)] {
+            let known = seen.hosts.entry(HostId(host)).or_default();
+            known.groups.insert(
+                ShardId(shard_id),
+                (
+                    0,
+                    GroupView {
+                        shard_id,
+                        bytes,
+                        ..view(None)
+                    },
+                ),
+            );
+            known.gauge.reading.is_silent = host == 3;
+        }
+        let readings = seen.readings_of(&[ShardId(3)].into());
+        assert_eq!(readings.shard_bytes, BTreeMap::from([(ShardId(3), 20)]));
+        assert_eq!(readings.hosts.len(), 3);
     }
 
     #[test]

@@ -18,13 +18,12 @@ use placement::{
 
 use super::balance::BalanceError;
 use super::hot::HotShards;
+use super::slots::SlotTallies;
 use super::{Controller, forecast, gains, lock};
 use crate::config::PolicyName;
 use crate::control::{AccessTotal, AccessTotalsReply, AccessTotalsRequest};
 use crate::profiler::{ClusterWindow, KeySample};
 
-/// A host that takes longer has its accesses counted in a later round.
-const POLL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Short windows shorten the interval, so that a reaction falls into the window whose load caused it.
 const ROUNDS_PER_WINDOW_MIN: u64 = 4;
 const INTERVAL_MIN: Duration = Duration::from_millis(100);
@@ -97,6 +96,7 @@ struct PollMemory {
     /// This host's uptime at each host's last reply.
     replied: BTreeMap<HostId, Duration>,
     hot: HotShards,
+    slots: SlotTallies,
 }
 
 /// The replies to one poll.
@@ -128,6 +128,7 @@ impl Controller {
             };
             let span = self.host.uptime().saturating_sub(polled);
             polled += span;
+            self.rehome_slots(&mut memory.slots, &observed).await;
             let (
                 Poll {
                     served,
@@ -295,6 +296,7 @@ impl Controller {
             baselines,
             replied,
             hot,
+            ..
         } = memory;
         let hosts: BTreeMap<HostId, String> = {
             let state = self.local.machine.state();
@@ -339,7 +341,9 @@ impl Controller {
             sample_shards,
         };
         let mut control = self.host.channels().control(address).ok()?;
-        let reply = wire::stall_timeout(POLL_TIMEOUT, control.access_totals(request)).await;
+        // A host that takes longer has its accesses counted in a later round.
+        let reply =
+            wire::stall_timeout(self.observer.poll_timeout(host), control.access_totals(request)).await;
         Some(reply.ok()?.ok()?.into_inner())
     }
 

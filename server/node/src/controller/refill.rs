@@ -63,7 +63,10 @@ impl Controller {
         if proposals.is_empty() {
             return proposals;
         }
-        let (readings, state) = (self.observer.readings(), self.local.machine.state());
+        let state = self.local.machine.state();
+        let readings = self
+            .observer
+            .readings_of_moves(&state, proposals.iter().map(|proposal| proposal.shard));
         Room::of(&state, &readings).startable(proposals)
     }
 

@@ -1,5 +1,6 @@
 //! Orders that change a shard's range: rows are copied ahead, then the split or the steps of the merge are ordered.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -15,17 +16,28 @@ use crate::control::{
     Successor,
 };
 
-/// How long a split waits for hosts that copy ahead, if the new shard can serve without them.
+/// How long a split waits for hosts that copy ahead, if the new shard can serve without them, and for a quorum that
+/// cannot copy.
 const STAGE_PATIENCE_MS: u64 = 120_000;
-/// How long a host may take to say how far it has copied.
-const STAGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a host may take to say how far it has copied, beyond the timeout of a poll.
+const STAGE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the replicas of a frozen shard are polled, before that is left to the regular rounds.
 const FREEZE_WAIT: Duration = Duration::from_secs(1);
 const FREEZE_POLL_PAUSE: Duration = Duration::from_millis(4);
 const FREEZE_POLLS_MAX: usize = 8;
 
+/// How far a host is with copying ahead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Staging {
+    Done,
+    /// It is copying, or may be: the call failed.
+    Pending,
+    /// It is down, or has refused.
+    Unable,
+}
+
 impl Controller {
-    /// Orders a split, once what it parts with is copied ahead on every host that answers.
+    /// Orders a split, unless it [`must_wait`] for the hosts to copy ahead.
     pub(super) async fn split(
         &self,
         shard: ShardId,
@@ -66,31 +78,26 @@ impl Controller {
         self.obeyed(host, reply)
     }
 
-    /// The hosts that are still copying ahead. One that is down or cannot is not waited for.
-    async fn hosts_staging(&self, shard: ShardId, generation: u64, plan: &SplitPlan) -> Vec<HostId> {
-        let hosts: Vec<HostId> = {
-            let state = self.local.machine.state();
-            let hosts = plan.successors.values().map(|made| made.host);
-            let is_up = |host: &HostId| {
-                state
-                    .host(*host)
-                    .is_some_and(|known| known.state == HostState::Up)
-            };
-            hosts.filter(is_up).collect()
-        };
-        let staging = hosts
-            .iter()
-            .map(|host| self.stage(shard, generation, plan, *host));
-        let answers = join_all(staging).await.into_iter().zip(hosts);
-        answers
-            .filter(|(is_done, _)| !is_done)
-            .map(|(_, host)| host)
-            .collect()
+    async fn hosts_staging(
+        &self,
+        shard: ShardId,
+        generation: u64,
+        plan: &SplitPlan,
+    ) -> BTreeMap<HostId, Staging> {
+        let hosts = Vec::from_iter(plan.successors.values().map(|made| made.host));
+        let answers = join_all(
+            hosts
+                .iter()
+                .map(|host| self.stage(shard, generation, plan, *host)),
+        )
+        .await;
+        hosts.into_iter().zip(answers).collect()
     }
 
-    async fn stage(&self, shard: ShardId, generation: u64, plan: &SplitPlan, host: HostId) -> bool {
-        let Ok(mut control) = self.control(host) else {
-            return true;
+    async fn stage(&self, shard: ShardId, generation: u64, plan: &SplitPlan, host: HostId) -> Staging {
+        let state = self.local.machine.state().host(host).map(|known| known.state);
+        let (Some(HostState::Up), Ok(mut control)) = (state, self.control(host)) else {
+            return Staging::Unable;
         };
         let order = StageSplitOrder {
             order: self.order(host),
@@ -98,7 +105,7 @@ impl Controller {
             r#gen: generation,
             at: plan.at.clone().into(),
         };
-        is_done(shard, host, control.stage_split(order).await)
+        Staging::of(shard, host, control.stage_split(order).await)
     }
 
     /// Whether `command` would start a merge for which hosts are still copying ahead. Until it starts, a merge can be
@@ -130,10 +137,9 @@ impl Controller {
             migration: migration.id.0,
         };
         // A host that does not answer would not freeze either.
-        match tokio::time::timeout(STAGE_TIMEOUT, control.stage_merge(order)).await {
-            Ok(reply @ Ok(_)) => is_done(migration.shard, host, reply),
-            _ => false,
-        }
+        let limit = STAGE_TIMEOUT + self.observer.poll_timeout(host);
+        let reply = tokio::time::timeout(limit, control.stage_merge(order)).await;
+        reply.is_ok_and(|reply| Staging::of(migration.shard, host, reply) != Staging::Pending)
     }
 
     /// Orders a step of a merge.
@@ -199,39 +205,63 @@ impl Controller {
     }
 }
 
-/// A host that is still `staging` at the split copies everything anew, and the upper keys are unavailable until a quorum has.
-fn must_wait(staging: &[HostId], home: HostId, voters: &[HostId], waited_ms: u64) -> bool {
-    let ready = voters.iter().filter(|host| !staging.contains(host)).count();
-    let can_serve = 2 * ready > voters.len() && !staging.contains(&home);
-    !staging.is_empty() && (waited_ms < STAGE_PATIENCE_MS || !can_serve)
+/// A host that has not staged at the split copies everything anew, and the upper keys are unavailable until a quorum has.
+/// A split cannot be aborted and blocks the shard's repair, so it does proceed in the end if no copy is left to wait for.
+fn must_wait(staging: &BTreeMap<HostId, Staging>, home: HostId, voters: &[HostId], waited_ms: u64) -> bool {
+    let is_done = |host: &HostId| staging.get(host) == Some(&Staging::Done);
+    let can_serve = is_done(&home) && 2 * voters.iter().filter(|host| is_done(host)).count() > voters.len();
+    let is_pending = staging.values().any(|host| *host == Staging::Pending);
+    if waited_ms < STAGE_PATIENCE_MS {
+        is_pending || !can_serve
+    } else {
+        is_pending && !can_serve
+    }
 }
 
-/// Whether a host has finished copying ahead, or will not.
-fn is_done(
-    shard: ShardId,
-    host: HostId,
-    reply: Result<tonic::Response<StageSplitReply>, tonic::Status>,
-) -> bool {
-    let reason = match reply.map(tonic::Response::into_inner) {
-        Ok(reply) if reply.refused.is_empty() => return reply.staged,
-        Ok(reply) => reply.refused,
-        Err(status) => status.message().to_owned(),
-    };
-    tracing::info!(%shard, %host, reason, "nothing is copied ahead");
-    true
+impl Staging {
+    fn of(
+        shard: ShardId,
+        host: HostId,
+        reply: Result<tonic::Response<StageSplitReply>, tonic::Status>,
+    ) -> Self {
+        match reply.map(tonic::Response::into_inner) {
+            Ok(reply) if !reply.refused.is_empty() => {
+                tracing::info!(%shard, %host, reason = reply.refused, "nothing is copied ahead");
+                Self::Unable
+            }
+            Ok(reply) if reply.staged => Self::Done,
+            Ok(_) | Err(_) => Self::Pending,
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Staging::{Done, Pending, Unable};
     use super::*;
 
     #[test]
     fn a_split_waits_without_limit_for_its_home_and_a_quorum() {
-        let voters @ [home, second, third] = [1, 2, 3].map(HostId);
-        let waits = |staging: &[HostId]| [0, u64::MAX].map(|ms| must_wait(staging, home, &voters, ms));
-        assert_eq!(waits(&[]), [false, false]);
-        assert_eq!(waits(&[third]), [true, false]);
-        assert_eq!(waits(&[second, third]), [true, true]);
-        assert_eq!(waits(&[home]), [true, true]);
+        let voters @ [home, ..] = [1, 2, 3].map(HostId);
+        for (hosts, early_and_late) in [
+            ([Done, Done, Done], [false, false]),
+            ([Done, Done, Unable], [false, false]),
+            ([Done, Done, Pending], [true, false]),
+            ([Done, Pending, Pending], [true, true]),
+            ([Done, Unable, Pending], [true, true]),
+            ([Pending, Done, Done], [true, true]),
+            ([Done, Unable, Unable], [true, false]),
+            ([Unable, Done, Done], [true, false]),
+        ] {
+            let staging = voters.into_iter().zip(hosts).collect();
+            let waits = [0, u64::MAX].map(|ms| must_wait(&staging, home, &voters, ms));
+            assert_eq!(waits, early_and_late, "{hosts:?}");
+        }
+    }
+
+    #[test]
+    fn a_failed_call_says_nothing_about_the_copy() {
+        let reset = Err(tonic::Status::unavailable("connection reset"));
+        assert_eq!(Staging::of(ShardId(1), HostId(1), reset), Pending);
     }
 }

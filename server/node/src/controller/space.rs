@@ -93,7 +93,10 @@ impl Controller {
         {
             return proposals.into_iter().map(Some).collect();
         }
-        let (readings, state) = (self.observer.readings(), self.local.machine.state());
+        let state = self.local.machine.state();
+        let readings = self
+            .observer
+            .readings_of_moves(&state, proposals.iter().map(|proposal| proposal.shard));
         let mut room = Room::of(&state, &readings);
         proposals
             .into_iter()
@@ -120,7 +123,11 @@ impl Controller {
         if must_wait {
             *action = Action::Wait { until_ms: u64::MAX };
         } else if let Some(dst) = migration.dst.filter(|_| step.next == MigrationState::Adding)
-            && !Room::at_start(state, &self.observer.readings()).may_take(shard, dst.host, migration.origin)
+            && !Room::at_start(state, &self.observer.readings_of_moves(state, [])).may_take(
+                shard,
+                dst.host,
+                migration.origin,
+            )
         {
             let reason = match state.supports(ClusterVersion::LOCALITY) {
                 true => AbortReason::NoRoom,
@@ -146,12 +153,12 @@ impl Controller {
             return;
         }
         let wanted = placement::repairs(&state, now_ms);
+        let Some(first) = wanted.first() else { return };
         let mut readings = self.observer.readings();
         readings
             .hosts
             .retain(|_, reading| !reading.is_silent && !reading.is_on_probation);
-        if let Some(first) = wanted.first()
-            && placement::repairs_within(&state, &readings, now_ms).is_empty()
+        if placement::repairs_within(&state, &readings, now_ms).is_empty()
             && reminder.is_due(&first.reasons.text, self.host.uptime())
         {
             tracing::warn!(

@@ -37,6 +37,7 @@ impl Controller {
         // Beside each other: what waits for a silent host must not keep it, or another one, from being noticed as lost.
         tokio::join!(
             self.tend_hosts(),
+            self.tend_repairs(),
             self.tend_starts(),
             self.tend_shards(),
             self.adopt_shards(),
@@ -49,10 +50,17 @@ impl Controller {
 
     /// Asks no host anything.
     async fn tend_hosts(&self) {
-        let mut scans = ScanPacer::default();
         loop {
             self.notice_hosts().await;
             self.log_conditions().await;
+            self.refresh_slots().await;
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    async fn tend_repairs(&self) {
+        let mut scans = ScanPacer::default();
+        loop {
             if self.is_scan_due(&mut scans) {
                 self.propose_repairs().await;
                 self.remove_emptied().await;
@@ -83,7 +91,11 @@ impl Controller {
             tokio::time::sleep(SHARDS_PAUSE).await;
             self.clear_strays().await;
             self.destroy_dropped().await;
-            self.warn_of_shortage(&mut shortage);
+            let warn = move |this: &Self| {
+                this.warn_of_shortage(&mut shortage);
+                shortage
+            };
+            shortage = self.off_runtime(warn).await;
             self.split_large().await;
         }
     }
@@ -227,9 +239,11 @@ impl Controller {
     /// Proposes what the rules ask for, the placement group first.
     async fn propose_repairs(&self) {
         let now_ms = self.clock.now_ms();
-        let readings = self.observer.readings();
-        let proposals = placement::repairs_within(&self.local.machine.state(), &readings, now_ms);
-        self.propose_all(proposals).await;
+        let scan = move |this: &Self| {
+            let readings = this.observer.readings();
+            placement::repairs_within(&this.local.machine.state(), &readings, now_ms)
+        };
+        self.propose_all(self.off_runtime(scan).await).await;
         let expired = {
             let state = self.local.machine.state();
             let mut waiting = state.active_migrations();
@@ -259,7 +273,9 @@ impl Controller {
 
     /// Removes what no migration owns, and has made what a host lacks.
     async fn clear_strays(&self) {
-        let shards = self.observer.differing(&self.local.machine.state());
+        let shards = self
+            .off_runtime(|this| this.observer.differing(&this.local.machine.state()))
+            .await;
         let mut failed = Vec::new();
         for shard in shards {
             let observation = self.observer.observation(shard);

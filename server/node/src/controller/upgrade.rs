@@ -78,7 +78,8 @@ impl Controller {
             announced: announced.0,
         };
         let mut control = self.control(host).ok()?;
-        let reply = tokio::time::timeout(POLL_TIMEOUT, control.version(request)).await;
+        let limit = POLL_TIMEOUT.max(self.observer.poll_timeout(host));
+        let reply = tokio::time::timeout(limit, control.version(request)).await;
         Some(ClusterVersion(reply.ok()?.ok()?.into_inner().supported))
     }
 }
