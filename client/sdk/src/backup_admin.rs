@@ -32,7 +32,8 @@ impl AdminClient {
                 .restore_settings(RestoreSettingsRequest { settings })
                 .await
         };
-        self.call_service(TIMEOUT, Effect::Changes, settings, ask)
+        let limit = TIMEOUT.max(self.shared.config.deadline);
+        self.call_service(limit, Effect::Changes, settings, ask)
             .await
             .map(drop)
     }

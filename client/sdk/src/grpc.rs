@@ -29,6 +29,13 @@ pub const MESSAGE_BYTES_MAX: usize = 4 << 20;
 pub const PAGE_BYTES_MAX: usize = 3 << 20;
 /// The tag and length of a nested message, at most.
 const FRAMING_BYTES: usize = 6;
+const UPLOAD_BYTES_PER_S_MIN: usize = 16 << 10;
+
+/// How much longer to wait for the reply to a request of this size, in whole seconds. A sender cannot see the progress of
+/// an upload, and its keepalive pings queue behind it.
+pub fn upload_time(bytes: usize) -> Duration {
+    Duration::from_secs((bytes / UPLOAD_BYTES_PER_S_MIN) as u64)
+}
 
 /// A channel to `endpoint` that connects through `connector` when it is first used.
 pub fn lazy_channel(endpoint: &Endpoint, connector: Arc<dyn Connector>) -> Channel {

@@ -13,6 +13,8 @@ use crate::output::notice;
 
 /// The longest request of a verb, in bytes: as long as any host may be configured to take, which then says no itself.
 const REQUEST_BYTES_MAX: usize = 256 << 20;
+/// To a host, a placement replica, the leader and a quorum.
+const UPLOAD_HOPS_MAX: u32 = 4;
 
 /// As whom, from where and for how long keys are read and written.
 pub(super) struct Caller {
@@ -91,8 +93,19 @@ async fn connect_or_fail_fast(connect: &ConnectArgs, config: ClientConfig) -> Re
 
 /// A client for operators' calls, to any host that answers.
 pub(super) async fn responsive_operator(connect: &ConnectArgs) -> Result<AdminClient, VerbError> {
+    operator_for_upload(connect, 0).await
+}
+
+/// The same, with the time for a request of this size to cross slow links.
+pub(super) async fn operator_for_upload(
+    connect: &ConnectArgs,
+    bytes: usize,
+) -> Result<AdminClient, VerbError> {
     let addresses = probe::responsive_first(connect).await;
-    operator_of(&addresses.map_err(failed(connect, "godwit admin status"))?)
+    operator_with(
+        &addresses.map_err(failed(connect, "godwit admin status"))?,
+        client::grpc::upload_time(bytes),
+    )
 }
 
 /// A client for operators' calls to the first host of the list alone.
@@ -116,7 +129,14 @@ pub(super) fn failed(connect: &ConnectArgs, look: &'static str) -> impl FnOnce(A
 }
 
 pub(super) fn operator_of(addresses: &[String]) -> Result<AdminClient, VerbError> {
-    AdminClient::new(super::security::client_config(addresses))
+    operator_with(addresses, Duration::ZERO)
+}
+
+fn operator_with(addresses: &[String], upload: Duration) -> Result<AdminClient, VerbError> {
+    let mut config = super::security::client_config(addresses);
+    config.transport.keep_alive_timeout += upload;
+    config.deadline += UPLOAD_HOPS_MAX * upload;
+    AdminClient::new(config)
         .map(|calls| calls.on_stale(warn_stale))
         .map_err(|source| VerbError::Admin {
             addresses: addresses.join(", "),

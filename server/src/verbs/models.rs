@@ -33,6 +33,7 @@ pub async fn models(
         ClusterModelVerb::List(args) => *args,
         ClusterModelVerb::Keep(args) => {
             let file = read(&args.model)?;
+            let calls = connect::operator_for_upload(connect, file.len()).await?;
             let keep = Change::Keep(NewModel {
                 file: file.into(),
                 activate: args.activate,

@@ -11,6 +11,7 @@ use crate::control::control_client::ControlClient;
 use crate::sync;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// The largest control message; a shard map of ten thousand shards fits.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
@@ -81,6 +82,17 @@ impl Channels {
         Ok(channel)
     }
 
+    /// A channel for a request of this size. A large one gets its own connection: polls would wait behind it on the shared
+    /// one, and so would the pings that keep it open.
+    pub(crate) fn for_request(&self, address: &str, bytes: usize) -> Result<Channel, ControlError> {
+        let upload = client::grpc::upload_time(bytes);
+        if upload.is_zero() {
+            return self.channel(address);
+        }
+        let endpoint = endpoint(address)?.keep_alive_timeout(PING_TIMEOUT + upload);
+        Ok(client::grpc::lazy_channel(&endpoint, self.connector.clone()))
+    }
+
     /// Closes the channel to an address that nobody has any more.
     pub fn forget(&self, address: &str) {
         sync::lock(&self.open).remove(address);
@@ -105,7 +117,7 @@ fn endpoint(address: &str) -> Result<Endpoint, ControlError> {
             reason: e.to_string(),
         })?
         .http2_keep_alive_interval(Duration::from_secs(2))
-        .keep_alive_timeout(Duration::from_secs(2))
+        .keep_alive_timeout(PING_TIMEOUT)
         .keep_alive_while_idle(false);
     Ok(endpoint)
 }
@@ -120,5 +132,34 @@ impl raft::Connector for PeerConnector {
             let stream: Box<dyn client::ByteStream> = connecting.await?;
             Ok(Box::new(stream) as Box<dyn raft::IoStream>)
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::ProposeRequest;
+
+    /// A peer that reads everything, and answers no ping.
+    struct Silent;
+
+    impl Connector for Silent {
+        fn connect(&self, _: &str) -> client::BoxFuture<std::io::Result<Box<dyn client::ByteStream>>> {
+            let (near, mut far) = tokio::io::duplex(1 << 16);
+            tokio::spawn(async move { tokio::io::copy(&mut far, &mut tokio::io::sink()).await });
+            Box::pin(async move { Ok(Box::new(near) as Box<dyn client::ByteStream>) })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_outlives_the_shared_connection_but_not_a_silent_peer() {
+        let channels = Channels::new(Arc::new(Silent));
+        let call = async |bytes| {
+            let mut control = ControlClient::new(channels.for_request("peer:1", bytes).unwrap());
+            control.propose(ProposeRequest::default()).await.unwrap_err();
+            tokio::time::Instant::now()
+        };
+        let (small, large) = tokio::join!(call(100), call(1 << 20));
+        assert!(large > small + client::grpc::upload_time(1 << 19));
     }
 }

@@ -6,6 +6,7 @@ use placement::{COMMAND_BYTES_MAX, Command, FIRST_ENTRY_BYTES_MAX, HostId, Respo
 use raft::ProposeError;
 
 use crate::control::ProposeRequest;
+use crate::control::control_client::ControlClient;
 use crate::host::Host;
 
 /// How long a command may look for the placement leader.
@@ -107,11 +108,13 @@ impl Host {
             }
             Candidate::At(address) => address,
         };
-        let control = self.channels().control(&address);
-        let mut control = control.map_err(|e| not_proposed(e.to_string()))?;
+        let channel = self.channels().for_request(&address, command.len());
+        let mut control = ControlClient::new(channel.map_err(|e| not_proposed(e.to_string()))?);
+        // The command travels to the leader, and from there to a quorum.
+        let limit = PROPOSE_ATTEMPT + 2 * client::grpc::upload_time(command.len());
         let cluster_id = self.cluster_id().unwrap_or_default();
         let request = ProposeRequest { cluster_id, command };
-        let reply = wire::stall_timeout(PROPOSE_ATTEMPT, control.propose(request)).await;
+        let reply = wire::stall_timeout(limit, control.propose(request)).await;
         let reply = reply.map_err(|_| ProposeFailure::Unknown(format!("{address}: no answer")))?;
         let reply = reply
             .map_err(|status| failure_of(&address, &status))?

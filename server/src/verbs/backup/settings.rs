@@ -14,7 +14,7 @@ use super::error::{BackupError, listed};
 use crate::backup::{self, Backup, Chain};
 use crate::cli::{BackupRestoreArgs, ConnectArgs};
 use crate::output::to_stderr;
-use crate::verbs::connect::failed;
+use crate::verbs::connect::{failed, operator_for_upload};
 use crate::verbs::{VerbError, read_rules};
 
 /// The command that shows whether a change took effect.
@@ -102,7 +102,12 @@ impl Cluster<'_> {
         if let Some(saved) = saved {
             self.warn_of_kept_users(saved).await?;
         }
-        if self.id().await? == chain.latest().manifest.cluster_id {
+        let is_same_cluster = self.id().await? == chain.latest().manifest.cluster_id;
+        let policy = saved.and_then(|saved| saved.policy.as_ref());
+        if let Some(policy) = policy.filter(|_| is_same_cluster || args.into_non_empty) {
+            self.create_collections(policy).await?;
+        }
+        if is_same_cluster {
             to_stderr(
                 "the backup is of this cluster, which keeps its newer users, rules, limits and boundaries",
             );
@@ -142,6 +147,22 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// A cluster that keeps its own rules still needs the collections, or their entities would be plain keys.
+    async fn create_collections(&self, saved: &SavedPolicy) -> Result<(), VerbError> {
+        for (name, _) in saved.splitting.collections().iter() {
+            let known = self.answer(self.admin.collections().await)?.collections;
+            if known.iter().all(|collection| collection.name != name) {
+                let refused = self.answer(self.admin.create_collection(name).await)?.refused;
+                if !refused.is_empty() {
+                    warn(&format!(
+                        "the entities of {name:?} are plain keys until `godwit collection create`: {refused}"
+                    ));
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// While a keyspace's Auth is off, any of its clients can add users.
     async fn warn_of_kept_users(&self, saved: &Settings) -> Result<(), VerbError> {
         let realms = self
@@ -168,7 +189,9 @@ impl Cluster<'_> {
 
     async fn restore(&self, mut settings: Settings) -> Result<(), VerbError> {
         settings.rights.keyspaces.clear();
-        self.answer(self.admin.restore_settings(encode(&settings)?.into()).await)
+        let encoded = encode(&settings)?;
+        let admin = operator_for_upload(self.connect, encoded.len()).await?;
+        self.answer(admin.restore_settings(encoded.into()).await)
     }
 
     /// Lets the empty shards move first, so that no key is written in a region that its rule excludes.

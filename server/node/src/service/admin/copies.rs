@@ -15,7 +15,10 @@ const CONTROLLER_TIMEOUT: Duration = Duration::from_millis(750);
 
 impl AdminService {
     /// By migration id. `None` if the controller does not answer.
-    pub(super) async fn copies<T>(&self, request: Request<T>) -> Option<BTreeMap<u64, CopyProgress>> {
+    pub(super) async fn copies<T: prost::Message>(
+        &self,
+        request: Request<T>,
+    ) -> Option<BTreeMap<u64, CopyProgress>> {
         let learner = |it: &Migration| {
             (it.state == MigrationState::CatchingUp).then_some((it.id.0, it.shard, it.dst?.replica))
         };

@@ -74,7 +74,9 @@ macro_rules! answer_or_forward {
             let mut admin = $client::new($self.next_host(&$request)?)
                 .max_decoding_message_size($crate::host::MESSAGE_BYTES_MAX);
             let mut passed = passed_on($request);
-            passed.set_timeout(FORWARD_TIMEOUT);
+            // The request travels to a placement replica, to the leader and to a quorum.
+            let upload = client::grpc::upload_time(prost::Message::encoded_len(passed.get_ref()));
+            passed.set_timeout(FORWARD_TIMEOUT + 3 * upload);
             return admin.$method(passed).await;
         }
         $self.catch_up().await;
@@ -100,7 +102,7 @@ impl AdminService {
     }
 
     /// The admin service of another host with a placement replica: the one whose map is followed is known to be there.
-    pub(super) fn next_host<T>(&self, request: &Request<T>) -> Result<Channel, Status> {
+    pub(super) fn next_host<T: prost::Message>(&self, request: &Request<T>) -> Result<Channel, Status> {
         let first_other = || {
             let (here, map) = (self.host.id(), self.host.map());
             let mut others = map.placement.values().filter(|host| **host != here);
@@ -114,7 +116,7 @@ impl AdminService {
     }
 
     /// The admin service of the placement leader's host.
-    pub(super) fn leader<T>(&self, request: &Request<T>) -> Result<Channel, Status> {
+    pub(super) fn leader<T: prost::Message>(&self, request: &Request<T>) -> Result<Channel, Status> {
         let leader = self.host.placement().and_then(|local| local.group.leader_host());
         let Some(leader) = leader.filter(|leader| *leader != self.host.id()) else {
             return self.next_host(request);
@@ -131,11 +133,18 @@ impl AdminService {
     }
 
     /// The admin service at an address, for a call that may still be passed on.
-    pub(super) fn admin_at<T>(&self, address: &str, request: &Request<T>) -> Result<Channel, Status> {
+    pub(super) fn admin_at<T: prost::Message>(
+        &self,
+        address: &str,
+        request: &Request<T>,
+    ) -> Result<Channel, Status> {
         if times_forwarded(request) >= FORWARDS_MAX {
             return Err(Status::unavailable("the placement leader is changing; ask again"));
         }
-        let channel = self.host.channels().channel(address);
+        let channel = self
+            .host
+            .channels()
+            .for_request(address, request.get_ref().encoded_len());
         channel.map_err(|e| Status::unavailable(e.to_string()))
     }
 
@@ -198,10 +207,17 @@ impl AdminService {
             let home = state.shard(shard)?.home_host()?;
             Some((home, state.host(home)?.address.clone()))
         })?;
-        match home {
-            Some((home, address)) => middle_key(&self.host, shard, home, &address).await,
-            None => Ok(Bytes::new()),
-        }
+        let Some((home, address)) = home else {
+            return Ok(Bytes::new());
+        };
+        let key = middle_key(&self.host, shard, home, &address).await?;
+        let beside_entity = self.look(|state| {
+            state.collections().entity_divided_at(&key)?;
+            state
+                .splitting()
+                .split_key(&state.shard(shard)?.range, key.to_vec())
+        })?;
+        Ok(beside_entity.map_or(key, Bytes::from))
     }
 
     pub(super) async fn propose(
