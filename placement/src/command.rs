@@ -376,6 +376,13 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Creates, changes or deletes a collection of entities.
+    ChangeCollection {
+        /// What changes.
+        change: crate::CollectionChange,
+        /// Mechanism time.
+        now_ms: u64,
+    },
     /// Creates, changes or drops a keyspace.
     ChangeKeyspace {
         /// What changes.
@@ -449,6 +456,7 @@ impl Command {
             | ChangeRules { now_ms, .. }
             | ChangeSplitting { now_ms, .. }
             | ChangeReads { now_ms, .. }
+            | ChangeCollection { now_ms, .. }
             | SetHolders { now_ms, .. }
             | ChangeKeyspace { now_ms, .. }
             | JoinHost { now_ms, .. }

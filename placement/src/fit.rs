@@ -110,7 +110,10 @@ impl Placement {
                 ..ShardRule::default()
             },
             false => {
-                let rule = self.intent.rule_at(&shard.range.start);
+                let mut rule = self.intent.rule_at(&shard.range.start);
+                rule.home = rule
+                    .home
+                    .or(self.slot_home(shard).filter(|home| rule.allows(home)));
                 shard
                     .keyspace
                     .as_ref()

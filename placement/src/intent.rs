@@ -97,6 +97,8 @@ pub enum RulesError {
     UnknownPrefix,
     #[error("\"{}\" cannot be kept in one shard while a longer prefix has a rule of its own", .0.escape_ascii())]
     DividesPrefix(Vec<u8>),
+    #[error("a rule cannot apply to only a part of the collection {0}, nor keep any of it in one shard")]
+    WithinCollection(String),
 }
 
 impl Intent {

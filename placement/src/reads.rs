@@ -48,6 +48,8 @@ impl Placement {
     pub fn holders(&self, shard: &Shard) -> Vec<HostId> {
         match self.read_rule(shard) {
             ReadRule::Index => Vec::new(),
+            // A holder would make every write of a region wait for the sake of a few travellers.
+            ReadRule::Local if self.slot_home(shard).is_some() => Vec::new(),
             ReadRule::Local => {
                 let chosen = self
                     .remote_voters(shard)

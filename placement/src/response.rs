@@ -322,6 +322,9 @@ pub enum Refusal {
     /// The change of a keyspace is invalid.
     #[error("{0}")]
     Keyspace(crate::KeyspaceError),
+    /// The change of a collection is invalid, or a split would divide an entity.
+    #[error(transparent)]
+    Collection(#[from] crate::CollectionError),
     /// The change of users, roles or the security mode is invalid.
     #[error("{0}")]
     Auth(crate::auth::AuthError),
@@ -329,10 +332,10 @@ pub enum Refusal {
     #[error("a prefix rule does not allow the shard in the region of host {0}")]
     RegionForbidden(HostId),
     /// A prefix rule wants the home elsewhere.
-    #[error("a prefix rule keeps the shard's home out of the region of host {0}")]
+    #[error("a collection's slot or a prefix rule keeps the shard's home out of the region of host {0}")]
     HomeRegionForbidden(HostId),
     /// The shards of a merge have different rules.
-    #[error("a prefix rule begins or ends between the two shards")]
+    #[error("a collection's slot or a prefix rule begins or ends between the two shards")]
     RuleBound,
     /// A split would divide this prefix.
     #[error("a rule keeps the prefix \"{}\" in one shard", .0.escape_ascii())]

@@ -3,13 +3,14 @@
 //! Revisions and the order of watch events are per shard, and programs may rely on that. So a rule can keep a
 //! prefix in one shard, and an upgraded cluster partitions by affinity only once its operator asks.
 //!
-//! Must hold: no prefix rule begins or ends within a prefix that is kept together.
+//! Must hold: no prefix rule begins or ends within a prefix that is kept together, or within a collection.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::collection::Collections;
 use crate::intent::{Intent, PREFIX_BYTES_MAX, PREFIXES_MAX, RulesError, prefix_end};
 use crate::migration::Migration;
 use crate::model::KeyRange;
@@ -49,6 +50,8 @@ pub struct Boundary {
 pub struct Splitting {
     pub(crate) by_affinity: bool,
     together: BTreeSet<Vec<u8>>,
+    #[serde(default, skip_serializing_if = "Collections::is_empty")]
+    pub(crate) collections: Collections,
 }
 
 /// A change of the rules for splits.
@@ -108,15 +111,24 @@ impl Splitting {
         self.together.iter().map(Vec::as_slice)
     }
 
-    /// The shortest such prefix that a boundary at `key` would divide.
-    pub fn divided_at(&self, key: &[u8]) -> Option<&[u8]> {
-        self.together()
-            .find(|prefix| key.len() > prefix.len() && key.starts_with(prefix))
+    /// The collections, each of whose entities is kept in one shard.
+    pub fn collections(&self) -> &Collections {
+        &self.collections
     }
 
-    /// Where `range` may be split: at `key`, or else at an end of the prefix that this would divide.
+    /// The first key of the entity, or the shortest kept prefix, that a boundary at `key` would divide.
+    pub fn divided_at<'a>(&'a self, key: &'a [u8]) -> Option<&'a [u8]> {
+        self.together()
+            .find(|prefix| key.len() > prefix.len() && key.starts_with(prefix))
+            .or_else(|| self.collections.entity_divided_at(key))
+    }
+
+    /// Where `range` may be split: at `key`, or else at an end of the entity or prefix that this would divide.
     pub fn split_key(&self, range: &KeyRange, key: Vec<u8>) -> Option<Vec<u8>> {
         let choices = match self.divided_at(&key) {
+            Some(entity) if self.collections.owner_of(entity).is_some() => {
+                [Some(entity.to_vec()), Some([entity, &[1]].concat())]
+            }
             Some(prefix) => [Some(prefix.to_vec()), prefix_end(prefix)],
             None => [Some(key), None],
         };
@@ -147,6 +159,18 @@ impl Splitting {
     }
 
     pub(crate) fn check_against(&self, intent: &Intent) -> Result<(), RulesError> {
+        for (name, _) in self.collections.iter() {
+            // Entities are not stored under their names, so a rule for `users/eu-` would miss them.
+            let own = format!("{name}/").into_bytes();
+            let is_within = |prefix: &[u8]| prefix.len() > own.len() && prefix.starts_with(&own);
+            if intent.ruled_prefixes().any(is_within)
+                || self
+                    .together()
+                    .any(|prefix| is_within(prefix) || own.starts_with(prefix))
+            {
+                return Err(RulesError::WithinCollection(name.to_owned()));
+            }
+        }
         match intent.ruled_prefixes().find_map(|prefix| self.divided_at(prefix)) {
             Some(prefix) => Err(RulesError::DividesPrefix(prefix.to_vec())),
             None => Ok(()),

@@ -111,6 +111,8 @@ pub struct Placement {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) splitting: crate::Splitting,
     #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_mover_paused: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) auth: crate::auth::Auth,
     /// Those whose tombstones may still be owed.
     #[serde(default, skip_serializing_if = "is_default")]

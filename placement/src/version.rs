@@ -34,6 +34,8 @@ impl ClusterVersion {
     pub const LOCALITY: Self = Self(6);
     /// Release 0.4: adoption after a forced recovery, and the replacement of damaged replicas.
     pub const ADOPTION: Self = Self(7);
+    /// Collections of entities.
+    pub const COLLECTIONS: Self = Self(7);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::ADOPTION;
 }
@@ -65,6 +67,10 @@ impl Command {
     pub fn version_required(&self) -> ClusterVersion {
         use ProposalKind::{AddStandby, RemoveStandby, Shift};
         match self {
+            Command::ChangeCollection { .. } => ClusterVersion::COLLECTIONS,
+            Command::RestorePolicy { policy, .. } if !policy.splitting.collections.is_empty() => {
+                ClusterVersion::COLLECTIONS
+            }
             _ if self.is_restore() => ClusterVersion::LOCALITY,
             Command::Batch(_) | Command::ChangeRules { .. } => ClusterVersion::STANDBYS,
             Command::Propose(proposal) if proposal.reasons.copy_bytes.is_some() => ClusterVersion::ADOPTION,

@@ -34,7 +34,7 @@ impl Placement {
         if !other.is_established() {
             return Err(Refusal::ShardNotReady(next));
         }
-        if self.intent.is_bound(&other.range.start) {
+        if self.is_bound(&other.range.start) {
             return Err(Refusal::RuleBound);
         }
         let beside = |(replica, host): (ReplicaId, HostId)| {

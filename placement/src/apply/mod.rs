@@ -8,6 +8,7 @@ mod adopt;
 mod advance;
 mod auth;
 mod clock;
+mod collections;
 mod effects;
 mod hosts;
 mod intent;
@@ -106,6 +107,7 @@ impl Placement {
                 self.change_reads(stamp, &prefix, rule, &Cause { origin, reason })
             }
             Command::SetHolders { shard, holders, .. } => self.set_holders(stamp, shard, holders),
+            Command::ChangeCollection { change, .. } => self.change_collection(stamp, change),
             Command::ChangeKeyspace { change, .. } => self.change_keyspace(stamp, change),
             Command::ChangeAuth {
                 change, fresh_key, ..

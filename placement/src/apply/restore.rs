@@ -24,6 +24,7 @@ impl Placement {
                 next.change_reads(stamp, prefix, Some(*rule), &cause())?;
             }
         }
+        next.restore_collections(saved.splitting.collections())?;
         next.restore_factor(stamp, saved.rules)?;
         next.set_limits(stamp, saved.limits)?;
         next.restore_hours(saved.hours)?;

@@ -26,6 +26,9 @@ impl Placement {
                 "a split key lies within the shard's range, and is not its first key".to_owned(),
             ));
         }
+        if let Some(entity) = self.collections().entity_divided_at(at) {
+            return Err(crate::CollectionError::DividesEntity(entity.to_vec()).into());
+        }
         if let Some(prefix) = self.splitting.divided_at(at) {
             return Err(Refusal::KeptTogether(prefix.to_vec()));
         }

@@ -18,7 +18,7 @@ use crate::version::ClusterVersion;
 
 pub(super) fn enforce(placement: &Placement, shard: &Shard, room: &Room) -> Option<Need> {
     let (kind, text) = (split_at_bound(placement, shard)
-        .zip(Some("a prefix rule begins or ends within the shard")))
+        .zip(Some("a slot or a prefix rule begins or ends within the shard")))
     .or_else(|| improve_fit(placement, shard, room).zip(Some("the voters are not where the rules ask")))
     .or_else(|| bring_home(placement, shard, room).zip(Some("the home is not in its preferred region")))?;
     Some(Need {
@@ -157,7 +157,7 @@ pub(super) fn hosts_after(shard: &Shard, from: Option<ReplicaId>, to: Option<Hos
 }
 
 fn split_at_bound(placement: &Placement, shard: &Shard) -> Option<ProposalKind> {
-    let at = placement.intent().bound_within(&shard.range)?;
+    let at = placement.bound_within(&shard.range)?;
     (placement.shards().len() <= SHARDS_MAX).then_some(ProposalKind::Split { at })
 }
 

@@ -30,7 +30,8 @@ pub enum Unmet {
 pub fn unmet_rules(placement: &Placement) -> BTreeMap<Unmet, Vec<ShardId>> {
     let mut unmet: BTreeMap<Unmet, Vec<ShardId>> = BTreeMap::new();
     let has_rule = |shard: &&Shard| {
-        placement.intent().changed_ms().is_some() || placement.rule_of(shard) != crate::ShardRule::default()
+        placement.intent().changed_ms().is_some()
+            || shard.keyspace.is_some() && placement.rule_of(shard) != crate::ShardRule::default()
     };
     let readings = crate::Readings::default();
     let room = crate::Room::of(placement, &readings);
@@ -76,10 +77,7 @@ fn broken_rules(placement: &Placement, shard: &Shard) -> impl Iterator<Item = Un
             .filter(|goal| !placement.survives(shard, *goal))
             .map(Unmet::Survival),
         rule.home.filter(|_| is_away).cloned().map(Unmet::Home),
-        placement
-            .intent()
-            .bound_within(&shard.range)
-            .map(|_| Unmet::Bound),
+        placement.bound_within(&shard.range).map(|_| Unmet::Bound),
     ];
     broken.into_iter().flatten()
 }

@@ -11,7 +11,7 @@ use crate::geo::{S1, voters};
 
 impl Cluster {
     /// Adds a host in a zone of its own.
-    fn add_host_in(&mut self, region: &str) -> HostId {
+    pub(crate) fn add_host_in(&mut self, region: &str) -> HostId {
         let id = HostId(self.placement.hosts().len() as u64 + 1);
         let host = NewHost {
             region: region.into(),

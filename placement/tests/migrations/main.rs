@@ -8,6 +8,7 @@
 
 mod audit;
 mod cluster;
+mod collections;
 mod controller;
 mod corruption;
 mod each_state;

@@ -120,6 +120,10 @@ impl LeasePlanner {
         for (distances, mix) in self.shards(placement, rtt) {
             let (shard, held) = (distances.shard, &distances.shard.holders.regions);
             let holders = match placement.read_rule(shard) {
+                ReadRule::Local if placement.slot_home(shard).is_some() => Holders {
+                    regions: BTreeSet::new(),
+                    reason: "its entities move to their readers instead".to_owned(),
+                },
                 ReadRule::Local => self.choose(&distances, mix, growth),
                 _ if held.is_empty() => continue,
                 rule => Holders {

@@ -1,0 +1,85 @@
+//! Creating and deleting collections, and changing their slots.
+
+use super::Outcome;
+use crate::collection::{COLLECTIONS_MAX, SLOTS_MAX};
+use crate::state::{About, Stamp};
+use crate::{
+    Accepted, CollectionChange, CollectionError, Collections, EventKind, Placement, Refusal, Region,
+    RegionSlot,
+};
+
+impl Placement {
+    pub(super) fn change_collection(&mut self, stamp: Stamp, change: CollectionChange) -> Outcome {
+        let detail = match change {
+            CollectionChange::Create(name) => {
+                self.add_collection(&name, &[])?;
+                format!("collection {name} was created")
+            }
+            CollectionChange::Delete(name) => match self.splitting.collections.0.remove(&name) {
+                Some(_) => format!("collection {name} was deleted"),
+                None => return Err(CollectionError::Unknown(name).into()),
+            },
+            CollectionChange::Refresh => {
+                let refreshed =
+                    |(name, slots): (&str, _)| (name.to_owned(), self.refreshed_slots(name, slots));
+                self.splitting.collections = Collections(self.collections().iter().map(refreshed).collect());
+                "the slots of collections were matched to the regions".to_owned()
+            }
+            CollectionChange::PauseMover(is_paused) => {
+                self.is_mover_paused = is_paused;
+                format!(
+                    "moves of entities are {}",
+                    if is_paused { "paused" } else { "resumed" }
+                )
+            }
+            CollectionChange::Rehome { name, slot, home } => {
+                let RegionSlot { region, home, .. } =
+                    self.rehome(&name, slot, home).ok_or(CollectionError::NoSlot)?;
+                format!("the entities of region {region} in collection {name} are served from {home}")
+            }
+        };
+        self.map_version += 1;
+        self.record(stamp, EventKind::RulesSet, About::default(), detail);
+        Ok(Accepted::Applied)
+    }
+
+    /// Saved slots keep their numbers, and are closed if this cluster lacks their regions.
+    pub(super) fn restore_collections(&mut self, saved: &Collections) -> Result<(), Refusal> {
+        for (name, slots) in saved.iter() {
+            self.splitting.collections.0.remove(name);
+            self.add_collection(name, &slots[..slots.len().min(SLOTS_MAX)])?;
+            self.map_version += 1;
+        }
+        Ok(())
+    }
+
+    fn add_collection(&mut self, name: &str, slots: &[RegionSlot]) -> Result<(), Refusal> {
+        Collections::check_name(name)?;
+        let (mut next, slots) = (self.splitting.clone(), self.refreshed_slots(name, slots));
+        if slots.is_empty() {
+            return Err(CollectionError::NoRegion.into());
+        }
+        if next.collections.0.insert(name.to_owned(), slots).is_some() {
+            return Err(CollectionError::Exists(name.to_owned()).into());
+        }
+        if next.collections.0.len() > COLLECTIONS_MAX {
+            return Err(CollectionError::TooMany.into());
+        }
+        for shard in self.native_shards() {
+            if let Some(entity) = next.collections.entity_divided_at(&shard.range.start) {
+                return Err(CollectionError::DividesEntity(entity.to_vec()).into());
+            }
+        }
+        next.check_against(&self.intent).map_err(Refusal::InvalidRules)?;
+        self.splitting = next;
+        Ok(())
+    }
+
+    fn rehome(&mut self, name: &str, number: usize, home: Region) -> Option<&RegionSlot> {
+        let slots = self.splitting.collections.0.get_mut(name)?;
+        slots.iter().find(|slot| slot.region == home && !slot.is_closed)?;
+        let slot = slots.get_mut(number).filter(|slot| !slot.is_closed)?;
+        slot.home = home;
+        Some(slot)
+    }
+}
