@@ -1,4 +1,4 @@
-//! Admin calls for placement rules and standbys. Changes need cluster version 2.
+//! Admin calls for placement rules, standbys and collections. Changes need cluster version 2.
 
 use tonic::transport::Channel;
 
@@ -7,6 +7,7 @@ use crate::error::AdminError;
 use crate::proto::placement_admin_client::PlacementAdminClient;
 use crate::proto::{
     ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
+    CollectionRequest, CollectionsReply, CollectionsRequest, ExplainEntityReply, ExplainEntityRequest,
     MigrationReply, RecoverPlacementReply, RecoverPlacementRequest, RulesReply, RulesRequest,
 };
 
@@ -63,6 +64,49 @@ impl AdminClient {
             Stub::new(channel).change_reads(request).await
         };
         self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
+    }
+
+    /// Claims the prefix `name/`, which must hold no plain keys, for entities. Needs cluster version 7.
+    pub async fn create_collection(&self, name: &str) -> Result<ChangeRulesReply, AdminError> {
+        let request = CollectionRequest { name: name.into() };
+        let ask = |channel, request: CollectionRequest| async move {
+            Stub::new(channel).create_collection(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
+    }
+
+    /// Releases the prefix of a collection that has no entities.
+    pub async fn delete_collection(&self, name: &str) -> Result<ChangeRulesReply, AdminError> {
+        let request = CollectionRequest { name: name.into() };
+        let ask = |channel, request: CollectionRequest| async move {
+            Stub::new(channel).delete_collection(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
+    }
+
+    /// The collections, with their slots and counts.
+    pub async fn collections(&self) -> Result<CollectionsReply, AdminError> {
+        let request = CollectionsRequest {};
+        let ask = |channel, request: CollectionsRequest| async move {
+            Stub::new(channel).collections(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Looks, request, ask)
+            .await
+    }
+
+    /// Where an entity is, and why.
+    pub async fn explain_entity(&self, collection: &str, id: &str) -> Result<ExplainEntityReply, AdminError> {
+        let request = ExplainEntityRequest {
+            collection: collection.into(),
+            id: id.into(),
+        };
+        let ask = |channel, request: ExplainEntityRequest| async move {
+            Stub::new(channel).explain_entity(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Looks, request, ask)
             .await
     }
 

@@ -421,6 +421,7 @@ mod tests {
             ..HostAddress::default()
         };
         Fetched::Whole(ShardMapReply {
+            collections: Vec::new(),
             cluster_id: "c".into(),
             version,
             shards,

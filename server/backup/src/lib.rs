@@ -17,6 +17,7 @@ mod chain;
 mod changes;
 mod compare;
 mod create;
+mod entities;
 mod format;
 mod keyspace;
 mod manifest;

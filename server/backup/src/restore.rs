@@ -84,6 +84,17 @@ pub enum RestoreError {
         /// Why.
         source: MutationError,
     },
+    /// An entity cannot be located or moved. No pair was written.
+    #[error("cannot move an entity back to where it was saved: {0}")]
+    Entity(#[from] client::entity::EntityError),
+    /// An entity cannot return to the slot that it was saved in. No pair was written.
+    #[error(
+        "the entity {name:?} has moved since the backup, and is pinned, too large or in use: unpin or delete it"
+    )]
+    EntityElsewhere {
+        /// Its collection and id.
+        name: String,
+    },
     /// The cluster does not hold what was written.
     #[error(
         "the cluster does not hold what was restored: {missing} keys are missing and {different} have other values, \
@@ -124,8 +135,11 @@ pub async fn restore_with<E: From<RestoreError>>(
     }
     crate::revisions::skip_ahead(client, chain, options, progress).await?;
     prepare.await?;
+    if options.into_non_empty {
+        Box::pin(crate::entities::move_back(client, chain)).await?;
+    }
     let restore = Restore {
-        client,
+        client: &client.for_restore(),
         chain,
         options,
         progress,

@@ -1,4 +1,4 @@
-// Recent events, rules and keyspaces.
+// Recent events, rules, keyspaces and collections.
 
 import { amount, bytes, clock, count, el, link, meter, note, sentence, show, table } from "./dom.js";
 
@@ -27,6 +27,19 @@ export function showTables(overview, topology) {
   show("events", overview.events.length ? overview.events.map(event) : note("No recent events."));
   show("rules", overview.rules ? rules(overview.rules) : note("No host has reported the rules."));
   show("keyspaces", keyspaces(overview, topology));
+  show("collections", collections(overview));
+  document.getElementById("collections").parentElement.hidden = !overview.collections.length;
+}
+
+function collections({ collections }) {
+  const rows = collections.map(({ name, local, remote, moves, too_large }) => [
+    name,
+    (local + remote).toLocaleString("en"),
+    local + remote ? `${(100 * local / (local + remote)).toFixed(1)}%` : "",
+    moves.toLocaleString("en"),
+    too_large.toLocaleString("en"),
+  ]);
+  return table(["Collection", "Accesses", "Served locally", "Moves", "Refused as too large"], rows);
 }
 
 function event(entry) {

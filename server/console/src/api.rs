@@ -7,7 +7,9 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use client::Alarms;
-use client::proto::{Alarm, ExplainReply, HostStatus, RecentEvent, RulesReply, ShardStatus, TrustReply};
+use client::proto::{
+    Alarm, CollectionUsage, ExplainReply, HostStatus, RecentEvent, RulesReply, ShardStatus, TrustReply,
+};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
@@ -42,6 +44,7 @@ pub(crate) fn overview(state: &State, now: Duration) -> Value {
         "rules": view.rules.as_ref().map(rules),
         "keyspace_count": view.keyspaces.len(),
         "keyspaces": keyspaces(state),
+        "collections": collections(state),
         "flows": Value::from_iter(flows),
         "busiest": busiest(state),
         "migrations": migrations(state, &trust),
@@ -191,6 +194,22 @@ fn rules(rules: &RulesReply) -> Value {
     document["prefixes"] = prefixes.collect();
     document["kept_together"] = together.map(|prefix| key_text(prefix)).collect();
     document
+}
+
+/// Sums over the hosts that answer, since each was started.
+fn collections(state: &State) -> Value {
+    let mut rows = Vec::from_iter(state.hosts.values().flat_map(|host| &host.usage.collections));
+    rows.sort_by_key(|row| &row.name);
+    Value::from_iter(rows.chunk_by(|a, b| a.name == b.name).map(|rows| {
+        let sum = |count: fn(&CollectionUsage) -> u64| rows.iter().copied().map(count).sum::<u64>();
+        json!({
+            "name": rows[0].name,
+            "local": sum(|row| row.local_accesses),
+            "remote": sum(|row| row.remote_accesses),
+            "moves": sum(|row| row.moves),
+            "too_large": sum(|row| row.too_large),
+        })
+    }))
 }
 
 /// Those that no home reports come first, then the fullest.

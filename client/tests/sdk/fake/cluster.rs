@@ -315,6 +315,7 @@ impl FakeCluster {
         let mut shards: Vec<_> = state.shards.values().map(|shard| state.route(shard)).collect();
         shards.sort_by(|a, b| a.start.cmp(&b.start));
         ShardMapReply {
+            collections: Vec::new(),
             cluster_id: CLUSTER_ID.into(),
             version: state.version,
             shards,

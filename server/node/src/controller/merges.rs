@@ -168,8 +168,7 @@ impl Needless {
         let cause = is_due
             .then_some(MergeCause::Needless)
             .or(is_small.then_some(MergeCause::Small))?;
-        let is_held =
-            state.intent().is_bound(key) || made_by == Some(SplitCause::Model) && !self.includes_model;
+        let is_held = state.is_bound(key) || made_by == Some(SplitCause::Model) && !self.includes_model;
         (!is_held).then_some(cause)
     }
 

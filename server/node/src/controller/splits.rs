@@ -139,6 +139,11 @@ impl Controller {
         };
         let mut queue = lock(&self.splits);
         queue.prune(&state, now_ms);
+        // Entities get their locality by moving between slots.
+        cuts.retain(|cut| {
+            !matches!(cut.cause, SplitCause::Affinity | SplitCause::Model)
+                || state.collections().owner_of(&cut.at).is_none()
+        });
         // A shard that waits for its splits is judged again in every window, with slightly different keys.
         cuts.retain(|cut| {
             range_of(&cut.at).is_some_and(|range| {

@@ -5,6 +5,7 @@
 
 mod alarms;
 mod channels;
+mod entities;
 mod folder;
 mod membership;
 pub mod offline;
@@ -20,6 +21,7 @@ mod upkeep;
 pub(crate) use alarms::{AlarmKind, Discrepancy, rule_alarms};
 pub(crate) use channels::MESSAGE_BYTES_MAX;
 pub use channels::{Channels, ControlError, PeerConnector};
+pub(crate) use entities::Stored;
 pub(crate) use folder::FORMAT;
 pub use folder::{DataFolder, FolderError, Identity};
 pub(crate) use membership::join::{DECOMMISSIONED, InitError, OtherCluster};

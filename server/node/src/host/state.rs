@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
-use client::Connector;
+use client::{Client, ClientConfig, ConnectError, Connector};
 use placement::{Command, HostId, Refusal, ReplicaId, Response, ShardId};
 use storage::clock::Clock;
 use storage::disk::Disk;
@@ -30,6 +30,8 @@ pub struct HostEnv {
     pub disk: Arc<dyn Disk>,
     /// Mechanism time.
     pub clock: Arc<dyn Clock>,
+    /// The process's anonymous memory in bytes, if it is known.
+    pub used_memory: Arc<dyn Fn() -> Option<u64> + Send + Sync>,
     /// Armed by tests; without debug assertions they are nothing.
     pub failpoints: HostFailpoints,
 }
@@ -56,6 +58,7 @@ pub(super) struct Shared {
     pub(super) upkeep: upkeep::State,
     pub(super) resources: resources::State,
     pub(super) profiling: profiling::State,
+    pub(super) entities: super::entities::State,
     pub(super) alarms: super::alarms::State,
     /// Creating and destroying replicas, and changing the identity, one at a time.
     pub(super) changing: tokio::sync::Mutex<()>,
@@ -131,6 +134,7 @@ impl Host {
             upkeep: Default::default(),
             resources: resources::State::new(&config),
             profiling: Default::default(),
+            entities: Default::default(),
             alarms: Default::default(),
             changing: Default::default(),
             config,
@@ -148,6 +152,10 @@ impl Host {
     /// The disk that the data folder lies on.
     pub(crate) fn disk(&self) -> Arc<dyn Disk> {
         self.shared.machinery.env.disk.clone()
+    }
+
+    pub(crate) fn used_memory_bytes(&self) -> Option<u64> {
+        (self.shared.machinery.env.used_memory)()
     }
 
     pub(crate) fn folder(&self) -> &DataFolder {
@@ -207,6 +215,17 @@ impl Host {
     /// How this host connects to others.
     pub fn connector(&self) -> Arc<dyn Connector> {
         self.shared.machinery.env.connector.clone()
+    }
+
+    /// Connects an SDK client with this host's rights, network and randomness.
+    pub(crate) async fn connect_client(&self, deadline: std::time::Duration) -> Result<Client, ConnectError> {
+        let mut config = ClientConfig::new([self.address()]);
+        config.cluster_id = self.cluster_id();
+        config.origin.clone_from(&self.config().zone);
+        config.seed = Some(self.env().context.next_u64());
+        config.connector = self.connector();
+        config.deadline = deadline;
+        Box::pin(Client::connect(config)).await
     }
 
     /// Channels to other hosts.

@@ -6,7 +6,7 @@ use prometheus::proto::MetricFamily;
 use prometheus::{Encoder, TextEncoder};
 
 use super::families::Families;
-use super::{health, placement, raft, resources, security, shards, storage};
+use super::{entities, health, placement, raft, resources, security, shards, storage};
 use crate::host::Host;
 
 /// Everything that a host tells, in Prometheus' text format.
@@ -22,6 +22,7 @@ pub(super) fn text_with(host: &Host, mut families: Families) -> prometheus::Resu
     raft::collect(host, &mut families);
     storage::collect(host, &mut families);
     storage::transactions(host, &mut families);
+    entities::collect(host, &mut families);
     shards::collect(host, &mut families);
     placement::collect(host, &mut families);
     let mut all = host.metrics().registry.gather();

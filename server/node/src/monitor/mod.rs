@@ -6,6 +6,7 @@
 //! number, and no key, user or address ever becomes a label.
 
 mod endpoint;
+mod entities;
 mod etcd;
 mod families;
 mod health;

@@ -307,6 +307,7 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(host.clone().discover_members());
     host.spawn(host.clone().watch_for_removal());
     host.spawn(host.clone().fence_unadopted());
+    host.spawn(host.clone().move_entities());
     host.spawn(controller::run(host.clone(), controller));
     std::future::pending().await
 }

@@ -35,9 +35,10 @@ pub(super) fn usage(host: &Host) -> UsageReply {
         alarms,
         is_controller: host.leads_placement(),
         cpu_micros: crate::monitor::cpu_time().as_micros() as u64,
-        memory_bytes: crate::memory::usage().map_or(0, |usage| usage.anonymous),
+        memory_bytes: host.used_memory_bytes().unwrap_or(0),
         memory_bytes_max: host.config().limits.memory_bytes_max,
         keyspaces: host.keyspace_usage(),
+        collections: host.collection_usage(),
     }
 }
 

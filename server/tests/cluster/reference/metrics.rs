@@ -58,6 +58,7 @@ async fn scrape_all() -> String {
     }
     cluster.init(1).await;
     cluster.wait_until_settled(1).await;
+    crate::collections::create(&cluster.admin()).await;
     let created =
         crate::harness::godwit(&["keyspace", "create", "k", "--connect", &cluster.hosts[0].address]);
     assert_eq!(created.0, Some(0), "{created:?}");

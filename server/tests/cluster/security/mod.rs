@@ -2,6 +2,7 @@
 //! test guards against them.
 
 mod certificates;
+mod collections;
 mod compat;
 mod etcd;
 mod grants;

@@ -13,6 +13,7 @@ use placement::ShardId;
 use tokio::sync::mpsc;
 
 use crate::host::Host;
+use crate::host::entities::MOVER_USER;
 use crate::metrics::RequestKind;
 use crate::profiler::{Access, AccessLog, AccessLogOptions, AccessSampler, Op, OriginId, RuleRead, key_text};
 
@@ -80,6 +81,13 @@ impl Host {
 
     /// Counts one served request. `workload_ms` 0 means now.
     pub fn record_access(&self, access: AccessOf<'_>, workload_ms: u64) {
+        if self.has_collections() && !access.is_keyspace {
+            // Its writes would make the target slot look as if it were used from the source's region.
+            if access.user == MOVER_USER {
+                return;
+            }
+            self.record_entity_access(&access);
+        }
         let Some(profiler) = self.profiler() else { return };
         let at_ms = if workload_ms == 0 {
             self.config().profiler.workload_ms(self.now_ms())

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::proto::{HostAddress, ShardMapReply, ShardRoute};
+use client::proto::{CollectionRoute, HostAddress, ShardMapReply, ShardRoute, SlotRoute};
 use placement::{HostId, Placement, ReplicaId, ShardId};
 use prost::Message;
 
@@ -46,6 +46,10 @@ pub struct ShardMap {
     pub shards: Vec<ShardRoute>,
     /// The keyspaces. The SDK does not get them.
     pub keyspaces: BTreeMap<ShardId, KeyspaceRoute>,
+    /// The collections of entities.
+    pub collections: Vec<CollectionRoute>,
+    /// Whether hosts must leave entities where they are.
+    pub is_mover_paused: bool,
     /// Every host that was not removed.
     pub hosts: BTreeMap<HostId, MapHost>,
     /// The voters and learners of the placement group.
@@ -76,6 +80,8 @@ impl ShardMap {
                 .keyspaces()
                 .map(|keyspace| keyspace_route(placement, keyspace))
                 .collect(),
+            collections: placement.collections().iter().map(collection_route).collect(),
+            is_mover_paused: placement.is_mover_paused(),
             decommissioned: gone.into_iter().map(|host| host.id).collect(),
             hosts: hosts
                 .into_iter()
@@ -156,6 +162,7 @@ impl ShardMap {
             ..ShardMapReply::default()
         };
         if known_version != self.version {
+            reply.collections = self.collections.clone();
             reply.shards = self.shards.clone();
             reply.hosts = self.hosts.keys().filter_map(|host| self.address(*host)).collect();
         }
@@ -175,6 +182,7 @@ impl ShardMap {
         };
         MapUpdate {
             map: reply.encode_to_vec().into(),
+            is_mover_paused: self.is_mover_paused,
             placement: self.placement.iter().map(member).collect(),
             keyspaces: self.keyspaces.values().map(KeyspaceRoute::update).collect(),
             decommissioned: self.decommissioned.iter().map(|host| host.0).collect(),
@@ -199,6 +207,8 @@ impl ShardMap {
             index: RouteIndex::default(),
             cluster_id: map.cluster_id,
             shards: map.shards,
+            collections: map.collections,
+            is_mover_paused: update.is_mover_paused,
             keyspaces: update
                 .keyspaces
                 .into_iter()
@@ -213,6 +223,18 @@ impl ShardMap {
             decommissioned: update.decommissioned.into_iter().map(HostId).collect(),
         }
         .in_key_order())
+    }
+}
+
+fn collection_route((name, slots): (&str, &[placement::RegionSlot])) -> CollectionRoute {
+    let slots = slots.iter().map(|slot| SlotRoute {
+        region: slot.region.0.clone(),
+        home_region: slot.home.0.clone(),
+        closed: slot.is_closed,
+    });
+    CollectionRoute {
+        name: name.to_owned(),
+        slots: slots.collect(),
     }
 }
 
@@ -263,6 +285,7 @@ impl ShardMap {
 
     fn same_peers(&self, other: &Self) -> bool {
         self.hosts == other.hosts
+            && self.collections == other.collections
             && self.placement == other.placement
             && self.decommissioned == other.decommissioned
             && self.keyspace_settings().eq(other.keyspace_settings())
@@ -306,6 +329,7 @@ impl Host {
         }
         let is_member = !map.decommissioned.contains(&self.id());
         self.shared.routing.map.send_replace(Arc::new(map));
+        self.follow_collections();
         if !is_member {
             self.fail(HostFailure::Decommissioned(self.id()));
         }
@@ -491,6 +515,8 @@ mod tests {
             hosts: BTreeMap::from([(HostId(1), host)]),
             placement: BTreeMap::from([(ReplicaId(1), HostId(1))]),
             decommissioned: BTreeSet::from([HostId(2)]),
+            collections: vec![collection_route(("users", &[]))],
+            is_mover_paused: true,
         }
     }
 

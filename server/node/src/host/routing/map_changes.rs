@@ -65,6 +65,7 @@ impl ShardMap {
         ShardMapReply {
             cluster_id: self.cluster_id.clone(),
             version: self.version,
+            collections: self.collections.clone(),
             shards: (0..self.shards.len())
                 .filter(has_changed)
                 .map(|position| self.shards[position].clone())

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use client::proto::{self, OpenTransaction, ShardRoute};
-use client::{Client, ClientConfig, ConnectError, KeyRange};
+use client::{Client, KeyRange};
 use storage::shard::command::KeyRun;
 use storage::shard::intents::{Intent, Stage, TxnId};
 
@@ -42,7 +42,7 @@ impl Host {
             }
             used_at = self.uptime();
             if client.is_none() {
-                let connected = Box::pin(self.recovery_client()).await;
+                let connected = self.connect_client(RECOVERY_DEADLINE).await;
                 client = connected
                     .inspect_err(|error| tracing::warn!(%error, "cannot recover transactions"))
                     .ok();
@@ -139,16 +139,6 @@ impl Host {
             }
         }
         overdue
-    }
-
-    async fn recovery_client(&self) -> Result<Client, ConnectError> {
-        let mut config = ClientConfig::new([self.address()]);
-        config.cluster_id = self.cluster_id();
-        config.origin.clone_from(&self.config().zone);
-        config.seed = Some(self.env().context.next_u64());
-        config.connector = self.connector();
-        config.deadline = RECOVERY_DEADLINE;
-        Client::connect(config).await
     }
 
     async fn recover_intent(self, client: Client, intent: Intent) {

@@ -1,7 +1,9 @@
 //! The admin service, and the conversions between its messages and the placement state.
 
 pub(super) mod backup;
+mod collections;
 mod copies;
+mod entities;
 pub(super) mod explain;
 pub(super) mod hosts;
 pub(super) mod limits;

@@ -1,4 +1,4 @@
-//! The placement admin service: rules, standbys and vote shifts.
+//! The placement admin service: rules, standbys, vote shifts and collections.
 
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use placement::{
 };
 use tonic::{Request, Response, Status};
 
+use super::collections::Claim;
 use super::rpc::{AdminService, FORWARD_TIMEOUT, answer_or_forward, passed_on};
 
 /// How long a host waits for the controller before it reports the rules from its own replica.
@@ -118,6 +119,37 @@ impl PlacementAdmin for AdminService {
         Ok(Response::new(ChangeRulesReply {
             refused: self.change(command).await?,
         }))
+    }
+
+    async fn create_collection(
+        &self,
+        request: Request<proto::CollectionRequest>,
+    ) -> Result<Response<ChangeRulesReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::create_collection);
+        self.change_claim(&request.get_ref().name, Claim::Create).await
+    }
+
+    async fn delete_collection(
+        &self,
+        request: Request<proto::CollectionRequest>,
+    ) -> Result<Response<ChangeRulesReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::delete_collection);
+        self.change_claim(&request.get_ref().name, Claim::Delete).await
+    }
+
+    async fn collections(
+        &self,
+        request: Request<proto::CollectionsRequest>,
+    ) -> Result<Response<proto::CollectionsReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::collections);
+        self.list_collections().await.map(Response::new)
+    }
+
+    async fn explain_entity(
+        &self,
+        request: Request<proto::ExplainEntityRequest>,
+    ) -> Result<Response<proto::ExplainEntityReply>, Status> {
+        self.explain_at_home(request).await.map(Response::new)
     }
 
     async fn change_replicas(

@@ -27,6 +27,8 @@ pub(in crate::service) fn record_mutation(
     }
     let acted = |actions: &[Action], span| record_actions(host, local, caller, request, actions, span);
     let (op, key): (_, &Bytes) = match request.operation() {
+        // The entity is not in this slot.
+        Some(Change::Put(_) | Change::Delete(_)) if matches!(outcome.kind, OutcomeKind::Step(_)) => return,
         Some(Change::Put(put)) => (profiler::Op::Put, &put.key),
         Some(Change::Delete(delete)) => (profiler::Op::Delete, &delete.key),
         Some(Change::CompareAndSet(cas)) => (profiler::Op::CompareAndSet, &cas.key),

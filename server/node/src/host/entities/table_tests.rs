@@ -1,0 +1,244 @@
+//! The mover's decisions, for users who all begin in region 0.
+
+use std::collections::BTreeMap;
+
+use client::entity::Moved;
+use client::proto::{CollectionRoute, SlotRoute};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+
+use super::table::{
+    FAILOVER_HOLD_MS, GENERATION_ENTRIES, GENERATION_MS, MOVING_MAX, QUEUED_MAX, RETRY_MS, Source, Stored,
+    Table, Verdict,
+};
+use super::tracker::source;
+
+const RESIDENT: usize = usize::MAX;
+
+#[derive(Default)]
+struct World {
+    table: Table,
+    now_ms: u64,
+    slots: BTreeMap<String, u32>,
+    refusal: Option<Moved>,
+    attempts: usize,
+}
+
+impl World {
+    fn record(&mut self, user: usize, region: u32, after_ms: u64) {
+        self.now_ms += after_ms;
+        let slot = self.slot(user);
+        let source = if slot == region {
+            Source::Native
+        } else {
+            Source::Slot(region)
+        };
+        self.table
+            .record(stored(&user.to_string(), slot), source, self.now_ms);
+    }
+
+    fn access(&mut self, user: usize, region: u32, after_ms: u64) {
+        self.record(user, region, after_ms);
+        self.run_moves();
+    }
+
+    fn run_moves(&mut self) {
+        while let Some(next) = self.table.start(self.now_ms) {
+            self.attempts += 1;
+            self.table
+                .finish(&next, self.refusal.or(Some(Moved::Done)), self.now_ms);
+            if self.refusal.is_none() {
+                self.slots.insert(next.id, next.to);
+            }
+        }
+    }
+
+    /// One access a second by user 0.
+    fn visit(&mut self, region: u32, accesses: usize) {
+        (0..accesses).for_each(|_| self.access(0, region, 1_000));
+    }
+
+    /// Keeps all regions active, so that nothing looks like a failover.
+    fn serve_residents(&mut self) {
+        for slot in 0..3 {
+            self.table
+                .record(stored("resident", slot), Source::Native, self.now_ms);
+        }
+    }
+
+    fn slot(&self, user: usize) -> u32 {
+        self.slots.get(&user.to_string()).copied().unwrap_or(0)
+    }
+
+    fn verdict(&self) -> Verdict {
+        self.table.verdict(stored("0", self.slot(0)), self.now_ms)
+    }
+}
+
+fn stored(id: &str, slot: u32) -> Stored<'_> {
+    Stored {
+        collection: "users",
+        slot,
+        id,
+    }
+}
+
+#[test]
+fn a_traveller_is_followed_at_the_fifth_access_however_long_the_past() {
+    let mut world = World::default();
+    world.visit(0, 1_000);
+    world.visit(1, 4);
+    assert_eq!(world.verdict(), Verdict::Gathering { threshold: 5 });
+    world.visit(1, 1);
+    assert_eq!((world.slot(0), world.verdict()), (1, Verdict::Settled));
+    world.visit(0, 5);
+    assert_eq!(world.slot(0), 0);
+}
+
+#[test]
+fn one_busy_traveller_is_no_failover() {
+    let mut world = World::default();
+    (0..150).for_each(|_| world.access(0, 1, 20));
+    assert_eq!(world.slot(0), 1);
+}
+
+#[test]
+fn stray_accesses_move_nothing() {
+    let mut world = World::default();
+    for _ in 0..100 {
+        world.visit(1, 1);
+        world.visit(0, 1);
+    }
+    assert_eq!((world.attempts, world.verdict()), (0, Verdict::Settled));
+}
+
+#[test]
+fn repeated_scans_and_batch_jobs_move_nothing() {
+    for (accesses, gap_ms) in [(1, 1), (10, 200)] {
+        let mut world = World::default();
+        for _ in 0..10 {
+            for user in 0..50 {
+                (0..accesses).for_each(|_| world.access(user, 1, gap_ms));
+                world.serve_residents();
+            }
+            world.now_ms += 2 * GENERATION_MS;
+        }
+        assert_eq!(world.attempts, 0, "{accesses} accesses each");
+    }
+}
+
+#[test]
+fn a_transaction_counts_once() {
+    let mut world = World::default();
+    for _ in 0..4 {
+        world.visit(1, 1);
+        (0..20).for_each(|_| world.access(0, 1, 0));
+    }
+    assert_eq!(world.table.lead(stored("0", 0)), Some((1, 4)));
+}
+
+#[test]
+fn an_entity_that_two_regions_share_comes_to_rest() {
+    for seed in 0..30 {
+        let (mut world, mut random) = (World::default(), StdRng::seed_from_u64(seed));
+        (0..2_000).for_each(|_| world.visit(random.random_range(0..2), 1));
+        assert!(world.attempts <= 2, "seed {seed}: {}", world.attempts);
+    }
+    let mut world = World::default();
+    (0..10).for_each(|turn| world.visit(turn % 2, 30));
+    let early = world.attempts;
+    (0..100).for_each(|turn| world.visit(turn % 2, 30));
+    assert_eq!(world.attempts, early);
+}
+
+#[test]
+fn a_failover_moves_no_entity_until_its_hold_ends() {
+    let (mut world, mut random) = (World::default(), StdRng::seed_from_u64(1));
+    for _ in 0..10_000 {
+        match random.random_ratio(1, 50) {
+            true => world.access(RESIDENT, 0, 5),
+            false => world.access(random.random_range(0..200), 1, 5),
+        }
+    }
+    assert_eq!((world.attempts, world.verdict()), (0, Verdict::Failover));
+    world.access(0, 1, FAILOVER_HOLD_MS);
+    assert_eq!(world.slot(0), 1);
+}
+
+#[test]
+fn most_of_a_slot_may_leave_while_its_region_is_active() {
+    let mut world = World::default();
+    for user in (0..90).cycle().take(5 * 90) {
+        world.access(user, user as u32 % 3, 10);
+    }
+    assert!((0..90).all(|user| world.slot(user) == user as u32 % 3));
+}
+
+#[test]
+fn a_pause_also_stops_queued_moves() {
+    let mut world = World::default();
+    (0..5).for_each(|_| world.record(0, 1, 1_000));
+    assert!(world.table.has_queued());
+    world.table.is_paused = true;
+    world.visit(1, 20);
+    assert_eq!((world.attempts, world.verdict()), (0, Verdict::Paused));
+    world.table.is_paused = false;
+    world.visit(1, 1);
+    assert_eq!(world.slot(0), 1);
+}
+
+#[test]
+fn a_pinned_or_too_large_entity_is_explained_and_rarely_tried() {
+    for (refusal, verdict) in [
+        (Moved::Pinned, Verdict::Pinned),
+        (Moved::TooLarge, Verdict::TooLarge),
+    ] {
+        let mut world = World {
+            refusal: Some(refusal),
+            ..World::default()
+        };
+        world.visit(1, 50);
+        assert_eq!((world.attempts, world.verdict()), (1, verdict));
+        world.refusal = None;
+        world.access(0, 1, RETRY_MS);
+        assert_eq!(world.slot(0), 1);
+    }
+}
+
+#[test]
+fn the_queue_the_moves_in_progress_and_the_table_are_bounded() {
+    let mut world = World::default();
+    for user in (0..5_000).cycle().take(5 * 5_000) {
+        world.record(user, 1, 1);
+        world.record(RESIDENT, 0, 0);
+    }
+    let started = Vec::from_iter(std::iter::from_fn(|| world.table.start(world.now_ms)));
+    assert_eq!(started.len(), MOVING_MAX);
+    world.table.finish(&started[0], None, world.now_ms);
+    world.run_moves();
+    assert_eq!(world.attempts, QUEUED_MAX - MOVING_MAX);
+
+    assert!(world.table.lead(stored("4999", 0)).is_some());
+    (5_000..=2 * GENERATION_ENTRIES).for_each(|user| world.record(user, 1, 0));
+    assert_eq!(world.table.lead(stored("4999", 0)), None);
+}
+
+#[test]
+fn only_an_open_slot_that_is_led_nearer_attracts() {
+    let slots =
+        [("a", "a"), ("b", "b"), ("away", "b"), ("closed", "closed")].map(|(region, home)| SlotRoute {
+            region: region.to_owned(),
+            home_region: home.to_owned(),
+            closed: region == "closed",
+        });
+    let route = CollectionRoute {
+        name: "users".to_owned(),
+        slots: slots.into(),
+    };
+    let sources = ["a", "b", "away", "closed"].map(|origin| source(&route, 0, origin, "a"));
+    assert_eq!(
+        sources,
+        [Source::Native, Source::Slot(1), Source::Other, Source::Other]
+    );
+    assert_eq!(source(&route, 2, "b", "b"), Source::Other);
+}

@@ -1,0 +1,125 @@
+//! Classifies and counts the accesses to entities. Without collections, a request reads one flag.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use client::entity::layout::{self, KeyKind, StoredKey};
+use client::proto::{CollectionRoute, CollectionUsage};
+use tokio::sync::Notify;
+
+use super::table::{Source, Stored, Table, Verdict};
+use crate::host::{AccessOf, Host, ShardMap};
+
+#[derive(Default)]
+pub(in crate::host) struct State {
+    has_collections: AtomicBool,
+    tracker: Mutex<Tracker>,
+    pub(super) queued: Notify,
+}
+
+#[derive(Default)]
+pub(super) struct Tracker {
+    pub(super) table: Table,
+    /// In the order of the map's collections.
+    pub(super) usage: Vec<CollectionUsage>,
+    map: Arc<ShardMap>,
+    /// By zone.
+    regions: BTreeMap<String, String>,
+}
+
+impl Host {
+    pub(crate) fn has_collections(&self) -> bool {
+        self.shared.entities.has_collections.load(Ordering::Acquire)
+    }
+
+    /// One row for each collection that this host knows.
+    pub(crate) fn collection_usage(&self) -> Vec<CollectionUsage> {
+        self.tracker().usage.clone()
+    }
+
+    /// Why an entity that is led here stays or moves, and the slot that it tends to with the accesses for that.
+    pub(crate) fn judge_entity(&self, entity: Stored<'_>) -> (Verdict, Option<(u32, u32)>) {
+        let table = &self.tracker().table;
+        (table.verdict(entity, self.uptime_ms()), table.lead(entity))
+    }
+
+    /// Call after each new map.
+    pub(in crate::host) fn follow_collections(&self) {
+        let map = self.map();
+        let (flag, has_any) = (&self.shared.entities.has_collections, !map.collections.is_empty());
+        if flag.swap(has_any, Ordering::AcqRel) || has_any {
+            self.tracker().follow(map);
+        }
+    }
+
+    pub(in crate::host) fn record_entity_access(&self, access: &AccessOf<'_>) {
+        if let Some(StoredKey {
+            collection,
+            id,
+            kind: KeyKind::Data { slot, .. },
+        }) = layout::parse(access.key)
+        {
+            self.tracker()
+                .record(self, Stored { collection, slot, id }, access);
+        }
+    }
+
+    pub(super) fn tracker(&self) -> MutexGuard<'_, Tracker> {
+        crate::sync::lock(&self.shared.entities.tracker)
+    }
+
+    pub(super) fn uptime_ms(&self) -> u64 {
+        self.uptime().as_millis() as u64
+    }
+}
+
+impl Tracker {
+    fn follow(&mut self, map: Arc<ShardMap>) {
+        let usage = map.collections.iter().map(|route| {
+            let known = self.usage.iter().find(|usage| usage.name == route.name);
+            CollectionUsage {
+                name: route.name.clone(),
+                ..known.cloned().unwrap_or_default()
+            }
+        });
+        self.usage = usage.collect();
+        // Like the SDK, take a zone's region from its first host.
+        let hosts = map.hosts.values().rev();
+        self.regions = hosts
+            .map(|host| (host.zone.clone(), host.region.clone()))
+            .collect();
+        self.table.is_paused = map.is_mover_paused;
+        self.map = map;
+    }
+
+    fn record(&mut self, host: &Host, entity: Stored<'_>, access: &AccessOf<'_>) {
+        let mut collections = self.map.collections.iter().zip(&mut self.usage);
+        let Some((route, usage)) = collections.find(|(route, _)| route.name == entity.collection) else {
+            return;
+        };
+        let (origin, here) = (self.regions.get(access.origin), &host.config().region);
+        match origin == Some(here) {
+            true => usage.local_accesses += 1,
+            false => usage.remote_accesses += 1,
+        }
+        // A follower sees only some of the reads.
+        let is_home = self
+            .map
+            .route(access.shard)
+            .is_some_and(|shard| shard.home == host.id().0);
+        let source = origin.map_or(Source::Other, |origin| source(route, entity.slot, origin, here));
+        if is_home && self.table.record(entity, source, host.uptime_ms()) {
+            host.shared.entities.queued.notify_one();
+        }
+    }
+}
+
+/// Classifies an access from the region `origin` to a slot that is led in the region `here`.
+pub(super) fn source(route: &CollectionRoute, slot: u32, origin: &str, here: &str) -> Source {
+    match route.slot_of(origin) {
+        Some(own) if own == slot => Source::Native,
+        Some(own) if origin != here && route.slots[own as usize].home_region == origin => Source::Slot(own),
+        _ => Source::Other,
+    }
+}

@@ -1,0 +1,127 @@
+//! The prefixes that collections claim: what may be written there, and which grants apply.
+//!
+//! An empty end of a range is the end of the key space, and a range that ends where it starts is that one key.
+
+use client::entity::layout::{self, KeyKind, StoredKey};
+use client::proto::{Code, CollectionRoute, Reply};
+use storage::shard::command::{Act, Action, Operation};
+
+use super::decoded::Decoded;
+use super::reply;
+
+/// What a grant must name for some stored keys.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Subject<'a> {
+    /// The key `collection/id`.
+    Entity(String),
+    /// The same, for the marker or the locator, which writers must read too.
+    Bookkeeping(String),
+    /// The keys themselves, and the whole prefixes of these collections. Otherwise a grant for the ids that begin
+    /// with "a" would cover every slot.
+    Keys(Vec<&'a str>),
+}
+
+pub(super) fn subject<'a>(collections: &'a [CollectionRoute], start: &[u8], end: &[u8]) -> Subject<'a> {
+    let touched = Vec::from_iter(touched(collections, start, end));
+    let Some(key) = entity_of(start, end).filter(|_| !touched.is_empty()) else {
+        return Subject::Keys(touched);
+    };
+    let name = format!("{}/{}", key.collection, key.id);
+    match (key.kind, end.strip_prefix(start)) {
+        (KeyKind::Locator | KeyKind::Marker { .. }, Some([] | [0])) => Subject::Bookkeeping(name),
+        _ => Subject::Entity(name),
+    }
+}
+
+/// Refuses a write under a collection's prefix, unless it is marked as an entity's and stays within one.
+pub(super) fn plain_write(collections: &[CollectionRoute], request: &Decoded) -> Option<Reply> {
+    let is_marked = request.mutation()?.entity.is_some();
+    let range = |start: &[u8], end: &[u8]| {
+        let name = touched(collections, start, end).next()?;
+        (!is_marked || entity_of(start, end).is_none()).then_some(name)
+    };
+    let action = |action: &Action| match action.act.as_ref()? {
+        Act::Put(put) => range(&put.key, &put.key),
+        Act::Delete(delete) => range(&delete.key, &delete.key),
+        Act::DeleteRange(keys) => range(&keys.start, &keys.end),
+        Act::Get(_) | Act::Scan(_) => None,
+    };
+    let name = match request.operation()? {
+        Operation::Put(put) => range(&put.key, &put.key),
+        Operation::Delete(delete) => range(&delete.key, &delete.key),
+        Operation::CompareAndSet(swap) => range(&swap.key, &swap.key),
+        Operation::Transaction(it) => it.then.iter().chain(&it.otherwise).find_map(action),
+        Operation::Step(step) => step.part()?.writes.iter().find_map(action),
+        Operation::OpenSession(_)
+        | Operation::Compact(_)
+        | Operation::SkipRevisions(_)
+        | Operation::GrantLease(_)
+        | Operation::KeepLease(_)
+        | Operation::RevokeLease(_) => None,
+    }?;
+    let message = format!("the prefix {name}/ belongs to a collection; write its keys through an entity");
+    Some(reply::error(request.id, Code::Invalid, message))
+}
+
+fn touched<'a>(
+    collections: &'a [CollectionRoute],
+    start: &[u8],
+    end: &[u8],
+) -> impl Iterator<Item = &'a str> {
+    collections
+        .iter()
+        .map(|route| route.name.as_str())
+        .filter(move |name| {
+            let compare = |key: &[u8], last| key.iter().copied().cmp(name.bytes().chain([last]));
+            // '0' follows '/'.
+            compare(start, b'0').is_lt()
+                && (compare(start, b'/').is_ge() || end.is_empty() || compare(end, b'/').is_gt())
+        })
+}
+
+fn entity_of<'k>(start: &'k [u8], end: &[u8]) -> Option<StoredKey<'k>> {
+    match start == end {
+        true => layout::parse(start),
+        false => layout::parse_range(start, end),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_grant_names_an_entity_or_its_whole_collection() {
+        let collections = [CollectionRoute {
+            name: "u".to_owned(),
+            slots: Vec::new(),
+        }];
+        let (entity, bookkeeping) = (Subject::Entity("u/x".into()), Subject::Bookkeeping("u/x".into()));
+        let (whole, plain) = (Subject::Keys(vec!["u"]), Subject::Keys(Vec::new()));
+        for (start, end, expected) in [
+            ("u/at/001/x\0k", "u/at/001/x\0k", &entity),
+            ("u/at/001/x", "u/at/001/x\x01", &entity),
+            ("u/at/001/x", "u/at/001/x\0", &bookkeeping),
+            ("u/where/x", "u/where/x", &bookkeeping),
+            ("u/at/001/x", "u/at/001/y", &whole),
+            ("u/at/001/x", "", &whole),
+            ("u/a", "u/b", &whole),
+            ("u/", "u/", &whole),
+            ("", "", &whole),
+            ("a", "u/", &plain),
+            ("u0", "", &plain),
+            ("v/where/x", "v/where/x", &plain),
+        ] {
+            let found = subject(&collections, start.as_bytes(), end.as_bytes());
+            assert_eq!(found, *expected, "{start:?} to {end:?}");
+        }
+    }
+
+    #[test]
+    fn placement_and_the_sdk_agree_on_slots() {
+        for slot in [0, 7, 63] {
+            let range = placement::Collections::slot_range("u", slot as usize);
+            assert_eq!(range.start, layout::slot_prefix("u", slot));
+        }
+    }
+}

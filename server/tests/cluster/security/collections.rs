@@ -1,0 +1,58 @@
+//! A grant names an entity wherever it is stored, and the mover works under TLS.
+
+use std::sync::Arc;
+
+use client::{AdminClient, Client, ClientConfig, KeyRange};
+
+use super::support::{Secure, refused};
+use crate::harness::{PATIENCE, eventually};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn grants_follow_an_entity_that_the_hosts_move() {
+    let mut secure = Secure::describe(3);
+    secure.cluster.hosts[2].region = "far";
+    let secure = secure.start().await;
+    // The first range also contains `users/at/`, where all entities are stored.
+    secure.add_user(
+        "ann",
+        &["readwrite users/a users/b", "read users/rob", "write users/log"],
+    );
+    let config = |stem, origin: &str| ClientConfig {
+        connector: Arc::new(secure.tls(stem)),
+        origin: origin.to_owned(),
+        deadline: PATIENCE,
+        ..ClientConfig::new([secure.address()])
+    };
+    let admin = AdminClient::new(config("client.root", "z1")).unwrap();
+    crate::collections::create(&admin).await;
+    let root = Client::connect(config("client.root", "z1")).await.unwrap();
+    for id in ["ann", "bob", "rob", "log"] {
+        root.entity("users", id).unwrap().put("k", "v").await.unwrap();
+    }
+
+    let ann = Client::connect(config("client.ann", "z3")).await.unwrap();
+    let entity = |id| ann.entity("users", id).unwrap();
+    entity("amy").put("k", "v").await.unwrap();
+    entity("log").put("k", "v").await.unwrap();
+    entity("rob").get("k").await.unwrap().unwrap();
+    refused(entity("bob").get("k").await, "users/bob");
+    refused(entity("log").get("k").await, "no read access");
+    refused(entity("rob").put("k", "w").await, "no write access");
+    refused(entity("rob").move_to("far").await, "no write access");
+    refused(ann.get("users/at/001/bob\0k").await, "users/bob");
+    refused(
+        ann.scan(KeyRange::prefix("users/at/"), 10).collect().await,
+        "no read access",
+    );
+
+    eventually("the entity follows", || async {
+        entity("ann").put("k", "w").await.unwrap();
+        let told = admin
+            .explain_entity("users", "ann")
+            .await
+            .map_err(|error| error.to_string())?;
+        (told.home_region == "far").then_some(()).ok_or(told.reason)
+    })
+    .await;
+    assert_eq!(entity("ann").get("k").await.unwrap().unwrap().value, "w");
+}
