@@ -49,6 +49,20 @@ pub struct Launch<'a> {
     pub settings: Vec<String>,
 }
 
+/// The microseconds that each host has spent in stalled WAL syncs.
+pub(super) struct Stalls(Vec<u64>);
+
+impl Stalls {
+    /// The most that one host has added. Hosts share a disk, so a sum would count one stall several times.
+    pub(super) fn micros_since(&self, earlier: &Self) -> u64 {
+        let hosts = self.0.iter().zip(&earlier.0);
+        hosts
+            .map(|(now, then)| now.saturating_sub(*then))
+            .max()
+            .unwrap_or(0)
+    }
+}
+
 impl Cluster {
     /// Starts the hosts below `directory`, waits until every shard has a home, and sets the survival goal.
     /// `program` is the command line up to `serve`. `settings` (`field=value`) override those of the replay.
