@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bench::compare::{Options, Report, compare, compare_builds, render_page};
 use bench::failover::{Trials, failover};
-use bench::geo::{GeoOptions, geo, geo_without_model};
+use bench::geo::{GeoOptions, geo, geo_without_model, users};
 use bench::grow::{GrowOptions, GrowReport, grow};
 use bench::keyspaces::{self, Figures, Setup};
 use bench::migrate::{MigrateOptions, Rounds, migrate};
@@ -96,7 +96,7 @@ async fn measure(measurement: Measurement) -> anyhow::Result<()> {
                 .await?;
             write_json(measurement.json.as_deref(), &rows)
         }
-        Measurement::Geo(args) => compare_across_regions(args).await,
+        Measurement::Geo(args) => Box::pin(compare_across_regions(args)).await,
         Measurement::Wan(args) => Box::pin(run_wan(args)).await,
         Measurement::Failover(args) => failed_over(&args).await,
         Measurement::Scale(args) => scaled(&args).await,
@@ -341,6 +341,15 @@ async fn compare_across_regions(args: GeoArgs) -> anyhow::Result<()> {
         directory: args.measurement.data,
         settings: args.measurement.settings,
     };
+    if let Some(count) = args.users {
+        let report = match args.trace {
+            Some(_) => Box::pin(users::replay(&options)).await?,
+            None => Box::pin(users::synthetic(&options, count as usize, args.rate, &args.parts)).await?,
+        };
+        print!("{report}");
+        write_json(json, &report)?;
+        return report.check();
+    }
     let reads = args.reads.unwrap_or(server::cli::ReadsArg::Index);
     let report = match args.no_model {
         true => Box::pin(geo_without_model(&options, reads, args.writes.unwrap_or(0))).await?,

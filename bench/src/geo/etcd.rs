@@ -12,7 +12,8 @@ use godwit_etcd::{
     pb::{RangeRequest, StatusRequest},
 };
 use placement::Zone;
-use server::demo::{Access, DEADLINE, Store};
+use placement::planner::RttMatrix;
+use server::demo::{Access, DEADLINE, Site, Store};
 use server::net::DelayedIo;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -20,7 +21,6 @@ use tokio::time::timeout;
 
 use super::layout::{Layout, MEMBERS};
 use super::relay;
-use super::run::Replay;
 use crate::peer::etcd::{Member, move_leader, put_request};
 use crate::peer::{Cluster, Etcd};
 use crate::process::free_address;
@@ -37,7 +37,8 @@ impl GeoEtcd {
     pub(super) async fn start(
         etcd: &Etcd,
         layout: &Layout,
-        replay: &Replay<'_>,
+        sites: &[Site],
+        rtt: &RttMatrix,
         directory: &Path,
     ) -> anyhow::Result<Self> {
         let mut members = Vec::new();
@@ -58,8 +59,8 @@ impl GeoEtcd {
         let cluster = etcd.start_members(directory, &members).await?;
         move_leader(&cluster.endpoints, &members[0].client).await?;
         let mut clients = BTreeMap::new();
-        for site in replay.sites {
-            let round_trip = duration(replay.rtt.micros(&site.zone, &layout.leader));
+        for site in sites {
+            let round_trip = duration(rtt.micros(&site.zone, &layout.leader));
             clients.insert(
                 site.zone.clone(),
                 connect(members[0].client.clone(), round_trip).await?,

@@ -9,6 +9,7 @@ mod layout;
 mod relay;
 mod report;
 mod run;
+pub mod users;
 
 pub use report::{GeoReport, Goal, Latencies, Row, StoreName};
 pub use run::{GeoOptions, geo, geo_without_model};

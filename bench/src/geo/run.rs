@@ -37,9 +37,9 @@ pub struct GeoOptions {
 }
 
 /// What etcd replays.
-pub(super) struct Replay<'a> {
-    pub(super) sites: &'a [Site],
-    pub(super) rtt: &'a RttMatrix,
+struct Replay<'a> {
+    sites: &'a [Site],
+    rtt: &'a RttMatrix,
     trace: &'a Trace,
     plan: &'a ReplayPlan,
     warm_up_windows: usize,
@@ -189,7 +189,7 @@ async fn run_godwit(
 async fn run_etcd(etcd: &Etcd, goal: Goal, replay: &Replay<'_>, directory: &Path) -> anyhow::Result<Row> {
     let layout = Layout::best(goal, replay.sites, replay.rtt, &operations(replay));
     let layout = layout.context("etcd needs three regions")?;
-    let store = GeoEtcd::start(etcd, &layout, replay, directory).await?;
+    let store = GeoEtcd::start(etcd, &layout, replay.sites, replay.rtt, directory).await?;
     let replayer = Replayer::new(&store, replay.trace, replay.rtt);
     replayer.load(replay.plan).await?;
     let mut measured = Measured::default();

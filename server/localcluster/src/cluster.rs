@@ -152,6 +152,11 @@ impl LocalCluster {
         self.processes()[host].check_running()
     }
 
+    /// The hosts' process ids.
+    pub fn pids(&self) -> Vec<u32> {
+        self.processes().iter().map(Process::id).collect()
+    }
+
     /// Kills one host with SIGKILL. Waits fail until it is restarted.
     pub fn kill(&self, host: usize) -> Result<(), ProcessError> {
         self.processes()[host].kill()

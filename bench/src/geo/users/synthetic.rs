@@ -1,0 +1,294 @@
+//! The measurements with synthetic users, one cluster at a time. All parts with entities share a cluster.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use clap::ValueEnum;
+use futures_util::future::join;
+use placement::planner::RttMatrix;
+use server::demo::{Site, Store};
+use tokio::time::{Instant, sleep_until};
+
+use super::cost;
+use super::deployment::{Deployment, Form, Records, scratch_directory};
+use super::population::{self, REGIONS, User};
+use super::report::UsersReport;
+use super::traffic::{ACCESS_INTERVAL, Kind, Traffic, VISIT_ACCESSES, is_local, local_percent, paced};
+use crate::geo::etcd::GeoEtcd;
+use crate::geo::layout::Layout;
+use crate::geo::{GeoOptions, Goal};
+use crate::median::median;
+use crate::peer::{Etcd, Peer};
+
+/// For how long visits begin, in a part that samples the users.
+const ARRIVALS_S: u32 = 28;
+/// Users that are created at a time, for each access a second of the rate.
+const CREATIONS_PER_RATE: usize = 3;
+/// A traveler stops once it is followed, so travelers begin this many times as often as visits.
+const TRAVEL_SPEEDUP: u32 = 3;
+const FOLLOWED_WITHIN: f64 = 10.0;
+
+/// A measurement that can run alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Part {
+    /// Visits to entities: their latency and locality.
+    Entities,
+    /// A new client's first access, and the latency of creating an entity.
+    NewClient,
+    /// The CPU time of an access at home.
+    Cpu,
+    /// How soon entities follow the users who changed region.
+    Travel,
+    /// All of one region's users come from another.
+    Failover,
+    /// The visits, on plain keys.
+    Keys,
+    /// The visits, on etcd in its best region.
+    Etcd,
+}
+
+struct Visited {
+    mean_ms: f64,
+    local_percent: f64,
+}
+
+struct Bench<'a> {
+    options: &'a GeoOptions,
+    sites: &'a [Site],
+    rtt: &'a RttMatrix,
+    users: &'a [User],
+    rate: u32,
+    errors: &'a Cell<u64>,
+    report: UsersReport,
+}
+
+/// Runs `parts`, or all if there are none, for `count` users who make `rate` accesses a second.
+///
+/// # Errors
+/// When etcd is missing, or a cluster does not start. Failed operations are part of the report.
+pub async fn synthetic(
+    options: &GeoOptions,
+    count: usize,
+    rate: u32,
+    parts: &[Part],
+) -> anyhow::Result<UsersReport> {
+    let parts = if parts.is_empty() {
+        Part::value_variants()
+    } else {
+        parts
+    };
+    let etcd = parts
+        .contains(&Part::Etcd)
+        .then(|| Etcd::find(options.etcd.as_deref()))
+        .transpose()?;
+    let (sites, rtt) = &population::network();
+    let workload = format!("Synthetic workload: {count} users, {rate} accesses a second, emulated regions");
+    let mut bench = Bench {
+        options,
+        sites,
+        rtt,
+        users: &population::users(count, options.workload.seed),
+        rate,
+        errors: &Cell::default(),
+        report: UsersReport::new(workload, &options.settings),
+    };
+    let (mut ours, mut others) = (None, Vec::new());
+    if parts.iter().any(|part| !matches!(part, Part::Keys | Part::Etcd)) {
+        ours = Box::pin(bench.on_entities(parts)).await?;
+    }
+    if parts.contains(&Part::Keys) {
+        let (_deployment, traffic) = bench.populate(Form::Keys).await?;
+        let name = Form::Keys.name();
+        others.push((name, bench.visit(name, &traffic).await.mean_ms));
+    }
+    if let Some(etcd) = etcd {
+        others.push(("etcd", Box::pin(bench.on_etcd(&etcd)).await?));
+    }
+    if let Some(ours) = ours {
+        for (name, theirs) in others {
+            bench
+                .report
+                .at_most(&format!("mean latency, entities to {name}"), ours / theirs, 0.2);
+        }
+    }
+    bench.report.errors = bench.errors.get();
+    Ok(bench.report)
+}
+
+impl<'a> Bench<'a> {
+    /// Returns the visits' mean latency, if they ran.
+    async fn on_entities(&mut self, parts: &[Part]) -> anyhow::Result<Option<f64>> {
+        let (deployment, traffic) = &self.populate(Form::Entities).await?;
+        let mut mean_ms = None;
+        if parts.contains(&Part::Entities) {
+            let visited = self.visit(Form::Entities.name(), traffic).await;
+            self.report
+                .at_least("local accesses, %", visited.local_percent, 95.0);
+            mean_ms = Some(visited.mean_ms);
+        }
+        if parts.contains(&Part::NewClient) {
+            cost::first_accesses(deployment, traffic, &mut self.report).await?;
+        }
+        if parts.contains(&Part::Cpu) {
+            cost::cpu_time(deployment, traffic, self.users, &mut self.report).await?;
+        }
+        if parts.contains(&Part::Travel) {
+            self.travel(traffic).await;
+            self.report.add(
+                "entities moved so far",
+                deployment.collection().await?.moves as f64,
+            );
+        }
+        if parts.contains(&Part::Failover) {
+            self.fail_over(deployment, traffic).await?;
+        }
+        self.report
+            .at_most("shards", deployment.cluster.shards().await?.len() as f64, 20.0);
+        Ok(mean_ms)
+    }
+
+    /// Returns the visits' mean latency.
+    async fn on_etcd(&mut self, etcd: &Etcd) -> anyhow::Result<f64> {
+        let clients = &self.sites[..REGIONS.len()];
+        let evenly = clients.iter().map(|site| (&site.zone, 1)).collect();
+        let layout = Layout::best(Goal::Zone, self.sites, self.rtt, &evenly).context("no site")?;
+        let directory = scratch_directory(self.options)?;
+        let traffic = self.traffic(GeoEtcd::start(etcd, &layout, clients, self.rtt, directory.path()).await?);
+        self.create_users("etcd", &traffic).await;
+        let visited = self.visit("etcd", &traffic).await;
+        ensure!(
+            etcd.leader(&traffic.store.cluster).await? == 0,
+            "etcd's leader changed; the run would be unfair"
+        );
+        Ok(visited.mean_ms)
+    }
+
+    fn traffic<S>(&self, store: S) -> Traffic<'a, S> {
+        Traffic {
+            store,
+            sites: &self.sites[..REGIONS.len()],
+            errors: self.errors,
+        }
+    }
+
+    async fn populate(&mut self, form: Form) -> anyhow::Result<(Deployment<'a>, Traffic<'a, Records>)> {
+        let deployment = Box::pin(Deployment::start(self.options, self.sites, self.rtt, form)).await?;
+        let traffic = self.traffic(deployment.connect(form, &self.sites[..REGIONS.len()]).await?);
+        let before_s = deployment.cpu_s()?;
+        self.create_users(form.name(), &traffic).await;
+        let each_us = (deployment.cpu_s()? - before_s) * 1e6 / self.users.len() as f64;
+        self.report
+            .add(&format!("{}: CPU time of a creation, us", form.name()), each_us);
+        deployment.cluster.wait_until_idle().await?;
+        Ok((deployment, traffic))
+    }
+
+    async fn create_users(&mut self, name: &str, traffic: &Traffic<'_, impl Store>) {
+        let (started, concurrency) = (Instant::now(), CREATIONS_PER_RATE * self.rate as usize);
+        traffic.sweep(self.users.iter(), Kind::Put, concurrency).await;
+        let figure = format!("{name}: creations a second, {concurrency} at a time");
+        self.report
+            .add(&figure, self.users.len() as f64 / started.elapsed().as_secs_f64());
+    }
+
+    fn visit_interval(&self) -> Duration {
+        Duration::from_secs(VISIT_ACCESSES.into()) / self.rate
+    }
+
+    fn sample_size(&self) -> usize {
+        ((ARRIVALS_S * self.rate / VISIT_ACCESSES) as usize).min(self.users.len() / 5)
+    }
+
+    /// For the travelers in the sample, this is the first visit from their new region.
+    async fn visit(&mut self, name: &str, traffic: &Traffic<'_, impl Store>) -> Visited {
+        let visits = self.users[..self.sample_size()]
+            .iter()
+            .map(|user| traffic.visit(user, || user.region));
+        let mut latencies = paced(visits, self.visit_interval()).await.concat();
+        latencies.sort_by(f64::total_cmp);
+        let visited = Visited {
+            mean_ms: latencies.iter().sum::<f64>() / latencies.len() as f64,
+            local_percent: local_percent(&latencies),
+        };
+        for (figure, value) in [
+            ("accesses", latencies.len() as f64),
+            ("local, %", visited.local_percent),
+            ("mean, ms", visited.mean_ms),
+            ("p50, ms", latencies[latencies.len() / 2]),
+            ("p99, ms", latencies[latencies.len() * 99 / 100]),
+        ] {
+            self.report.add(&format!("{name}: {figure}"), value);
+        }
+        visited
+    }
+
+    /// Each traveler outside the sample has a neighbor who stays and reads as often. Otherwise this would be a failover.
+    async fn travel(&mut self, traffic: &Traffic<'_, Records>) {
+        let follow = async |traveler: &User, neighbor: &User| {
+            let started = Instant::now();
+            for step in 0..VISIT_ACCESSES {
+                sleep_until(started + ACCESS_INTERVAL * step).await;
+                let away = traffic.access(&traveler.id, traveler.region, Kind::of_step(step));
+                if is_local(
+                    join(away, traffic.access(&neighbor.id, neighbor.region, Kind::Get))
+                        .await
+                        .0,
+                ) {
+                    return f64::from(step);
+                }
+            }
+            f64::INFINITY
+        };
+        let [users, neighbors] = [0, REGIONS.len()].map(|back| &self.users[self.sample_size() - back..]);
+        let pairs = users.iter().zip(neighbors).filter(|(user, _)| user.travels());
+        let journeys = pairs.map(|(traveler, neighbor)| follow(traveler, neighbor));
+        let remote = paced(journeys, self.visit_interval() / TRAVEL_SPEEDUP).await;
+        let late = remote.iter().filter(|count| **count > FOLLOWED_WITHIN).count();
+        let most = remote.iter().copied().fold(0.0, f64::max);
+        self.report.add("travelers", remote.len() as f64);
+        self.report.add("travelers followed late or never", late as f64);
+        self.report
+            .add("remote accesses until followed, median", median(remote));
+        self.report
+            .at_most("remote accesses until followed, maximum", most, FOLLOWED_WITHIN);
+    }
+
+    /// Region b's users visit from there, and from one instant on all come from region a. Its hosts stay up.
+    async fn fail_over(
+        &mut self,
+        deployment: &Deployment<'_>,
+        traffic: &Traffic<'_, Records>,
+    ) -> anyhow::Result<()> {
+        const FROM: usize = 1;
+        const TO: usize = 0;
+        let residents = Vec::from_iter(self.users.iter().filter(|user| user.region == FROM));
+        let visitors = residents
+            .iter()
+            .filter(|user| !user.travels())
+            .take(2 * self.sample_size());
+        let moves_before = deployment.collection().await?.moves;
+        // No visit has ended by then.
+        let failure = Instant::now() + ACCESS_INTERVAL * VISIT_ACCESSES / 2;
+        let region = || if Instant::now() < failure { FROM } else { TO };
+        let visits = paced(
+            visitors.map(|user| traffic.visit(user, region)),
+            self.visit_interval(),
+        )
+        .await;
+        let moved = (deployment.collection().await?.moves - moves_before) as f64;
+        self.report.add("failover: entities used", visits.len() as f64);
+        self.report.add("failover: entities moved", moved);
+        let last = visits[visits.len() * 3 / 4..].concat();
+        self.report.add(
+            "failover: local accesses in the last quarter, %",
+            local_percent(&last),
+        );
+        self.report.at_most(
+            "failover: the region's entities moved, %",
+            100.0 * moved / residents.len() as f64,
+            1.0,
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,56 @@
+//! A real trace, once on ranges and once with each key as an entity.
+//!
+//! Nothing is loaded beforehand: a key's first write creates it, so no entity is placed with hindsight.
+
+use server::demo::{Replayer, Untrained};
+
+use super::deployment::{Deployment, Form};
+use super::report::UsersReport;
+use crate::geo::GeoOptions;
+
+/// Ranges are split only at the end of a window, and a replay is shorter than a default one.
+const SHORT_WINDOWS: &str = "profiler.window_ms=3000";
+
+/// Replays the first days of the workload's trace. The first quarter of the accesses is not measured.
+///
+/// # Errors
+/// When the trace cannot be used, or a cluster does not start. Failed operations are part of the report.
+pub async fn replay(options: &GeoOptions) -> anyhow::Result<UsersReport> {
+    let (mut options, days) = (options.clone(), options.workload.days);
+    options.settings.insert(0, SHORT_WINDOWS.to_owned());
+    let untrained = Untrained::read(&options.workload.source, days, 0)?;
+    let Untrained {
+        name,
+        trace,
+        plan,
+        sites,
+        rtt,
+    } = &untrained;
+    let workload = format!(
+        "{name}: {} accesses in {days} days\n{}",
+        plan.rows(),
+        untrained.describe_network()
+    );
+    let mut report = UsersReport::new(workload, &options.settings);
+    for form in [Form::Keys, Form::Entities] {
+        let deployment = Box::pin(Deployment::start(&options, sites, rtt, form)).await?;
+        let records = deployment.connect(form, sites).await?;
+        let replayer = Replayer::new(&records, trace, rtt);
+        replayer.replay(&plan.windows[0]).await;
+        let measured = replayer.replay(&plan.windows[1]).await;
+        let latencies = measured.reads.clone() + &measured.writes;
+        for (figure, value) in [
+            ("mean, ms", latencies.mean() / 1e3),
+            ("p50, ms", latencies.value_at_quantile(0.5) as f64 / 1e3),
+            ("p99, ms", latencies.value_at_quantile(0.99) as f64 / 1e3),
+            ("shards", deployment.cluster.shards().await?.len() as f64),
+        ] {
+            report.add(&format!("{}: {figure}", form.name()), value);
+        }
+        if form == Form::Entities {
+            report.add("entities: moves", deployment.collection().await?.moves as f64);
+        }
+        report.errors += replayer.verify().await + replayer.errors();
+    }
+    Ok(report)
+}
