@@ -81,6 +81,9 @@ pub(crate) struct RunArgs {
     /// Make every voter hold a read lease, and read there; fails if no holder served a read
     #[arg(long)]
     pub(crate) local_reads: bool,
+    /// Add the workloads of entities that move between regions
+    #[arg(long, conflicts_with_all = ["swarm", "etcd"])]
+    pub(crate) entities: bool,
     /// Nemeses, with commas between; `none` alone for a run without faults [default: the default mix]
     #[arg(long, value_delimiter = ',')]
     pub(crate) nemesis: Vec<String>,
@@ -139,6 +142,7 @@ impl RunArgs {
         ];
         flags
             .into_iter()
+            .chain(Part::ENTITIES.map(|part| (self.entities, part)))
             .filter_map(|(is_set, part)| is_set.then_some(part))
             .collect()
     }
@@ -175,6 +179,9 @@ pub(crate) struct SimulateArgs {
     /// Make every voter hold a read lease, and read there, in shorter schedules; fails if no holder served a read
     #[arg(long)]
     pub(crate) local_reads: bool,
+    /// Run the workloads of entities that move between regions, in shorter schedules
+    #[arg(long, conflicts_with_all = ["swarm", "script", "transactions", "tenants", "local_reads"])]
+    pub(crate) entities: bool,
     /// Classes of fault, with commas between [default: those that the seed draws]
     #[arg(long, value_delimiter = ',', value_parser = FaultClass::named)]
     pub(crate) nemesis: Vec<FaultClass>,
@@ -210,6 +217,7 @@ impl SimulateArgs {
             Some(file) => Plan::of_script(seed, file)?,
             None if self.swarm => Plan::of_swarm(seed, &self.parts)?,
             None if self.transactions => Plan::of_transactions(seed),
+            None if self.entities => Plan::of_entities(seed),
             None => Plan::of(seed),
         };
         let plan = if self.tenants { plan.with_tenants() } else { plan };
@@ -221,7 +229,7 @@ impl SimulateArgs {
         Ok(plan.with_faults(&self.nemesis))
     }
 
-    /// The flags of a swarm or a script, to pass on.
+    /// The flags of a swarm, a script or entities, to pass on.
     pub(crate) fn flags(&self) -> Vec<String> {
         let parts = self.parts.iter().map(|part| format!("--parts={part}"));
         let script = self
@@ -233,6 +241,7 @@ impl SimulateArgs {
             .into_iter()
             .chain(parts)
             .chain(script)
+            .chain(self.entities.then(|| "--entities".to_owned()))
             .collect()
     }
 

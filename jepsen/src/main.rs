@@ -268,6 +268,7 @@ fn command_line(args: &RunArgs, seed: u64) -> String {
         (args.transactions, " --transactions"),
         (args.tenants, " --tenants"),
         (args.local_reads, " --local-reads"),
+        (args.entities, " --entities"),
         (args.etcd, " --etcd"),
         (args.secure, " --secure"),
     ];

@@ -19,7 +19,7 @@ const VARIABLE: &str = "GODWIT_BUG";
 /// The profile of the build with bugs: release, with debug assertions except openraft's.
 const PROFILE: &str = "mutant";
 
-/// Short schedules, of transactions or of reads at holders, in which a bug must show.
+/// Short schedules, of transactions, entities or reads at holders, in which a bug must show.
 const SHORT_SCHEDULES: u64 = 100;
 const SCRIPT_SCHEDULES: u64 = 10;
 
@@ -34,6 +34,8 @@ enum Recipe {
     },
     /// Simulated schedules of the transaction workloads, likewise.
     Transactions,
+    /// Simulated schedules of the entity workloads.
+    Entities,
     /// Simulated schedules with reads at holders, under these classes of fault.
     LocalReads(&'static [FaultClass]),
     /// A script of `jepsen/schedules`, with several seeds.
@@ -102,7 +104,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 66] = [
+const MUTANTS: [Mutant; 71] = [
     of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
@@ -235,6 +237,10 @@ const MUTANTS: [Mutant; 66] = [
     of("B83", &[Recipe::Script("backup-after-a-missed-split")]),
     of("B84", &[Recipe::Script("intact-shards-are-adopted")]),
     of("B85", &[Recipe::Script("intact-shards-are-adopted")]),
+    of("B86", &[Recipe::Entities]),
+    of("B87", &[Recipe::Entities]),
+    of("B88", &[Recipe::Entities]),
+    of("B89", &[Recipe::Entities]),
     of("B90", &[Recipe::Script("applications")]),
     of(
         "B91",
@@ -242,6 +248,7 @@ const MUTANTS: [Mutant; 66] = [
     ),
     of("B92", &[Recipe::Script("applications")]),
     of("B93", &[Recipe::Script("applications")]),
+    of("B94", &[Recipe::Script("a-damaged-replica-is-replaced")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {
@@ -338,6 +345,13 @@ impl Hunting {
                     };
                     self.simulate(&mut hunt, SHORT_SCHEDULES, campaign)?;
                 }
+                Recipe::Entities => {
+                    let campaign = Campaign {
+                        flags: vec!["--entities".to_owned()],
+                        ..self.campaign(&[])
+                    };
+                    self.simulate(&mut hunt, SHORT_SCHEDULES, campaign)?;
+                }
                 Recipe::LocalReads(faults) => {
                     let campaign = Campaign {
                         local_reads: true,
@@ -384,7 +398,9 @@ impl Hunting {
                 ..with.clone()
             };
             some.run(|report, _| {
-                if report.verdict == "violation" {
+                if report.verdict == "violation"
+                    && !report.broken.first().is_some_and(|it| is_of_openraft(it))
+                {
                     suspects.push(report.clone());
                 }
             })?;
@@ -501,6 +517,13 @@ impl Hunting {
         let judged: serde_json::Value = serde_json::from_str(&text)?;
         Ok(found_in(&judged))
     }
+}
+
+/// Whether a finding is one of openraft's assertions. Releases lack them, so they do not count as a catch.
+fn is_of_openraft(finding: &str) -> bool {
+    ["panicked at openraft-", "panicked at validit-"]
+        .iter()
+        .any(|words| finding.contains(words))
 }
 
 /// What a verdict file says.

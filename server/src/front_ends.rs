@@ -8,16 +8,31 @@ use client::{BoxFuture, ByteStream, ClientConfig, Connector};
 use godwit_console::{Check, Console, Gate, Opened};
 use godwit_node::config::HostConfig;
 use godwit_node::host::Host;
-use godwit_node::keyspace::RequestKind;
+use godwit_node::keyspace::{FrontEnd, RequestKind};
 use godwit_node::security::{Actor, Port};
 use godwit_node::serve::ServeError;
 use godwit_plain::{Backend, CallKind};
 use placement::ClusterVersion;
 use placement::auth::ClusterRole;
 use tokio::net::TcpStream;
+use tonic::service::Routes;
+
+/// Builds a front end around the plain service's routes. `seed` is for simulations, which have only one user:
+/// see [`ClientConfig::seed`].
+pub fn with_plain_service(
+    host: &Host,
+    seed: Option<u64>,
+    build: impl FnOnce(Routes) -> FrontEnd,
+) -> FrontEnd {
+    let mut backend = plain_backend(host);
+    backend.client.seed = seed;
+    let mut front_end = build(godwit_plain::routes(backend));
+    front_end.schemas.push(&godwit_plain::SCHEMA);
+    front_end
+}
 
 /// Calls count as accesses from the host's zone, since that is where they enter the cluster.
-pub(crate) fn plain_backend(host: &Host) -> Backend {
+fn plain_backend(host: &Host) -> Backend {
     let request_bytes_max = usize::try_from(host.config().limits.batch_bytes_max).unwrap_or(usize::MAX);
     let mut client = ClientConfig::new([host.address()]);
     client.origin = host.config().zone.clone();

@@ -2,10 +2,12 @@
 
 use std::io::Write;
 
+pub use godwit_node::keyspace::FrontEnd;
 pub use godwit_node::serve::{PeerConnector, ServeError, SystemClock, env_over};
 
 use crate::cli::ServeArgs;
 use crate::front_ends;
+pub use crate::front_ends::with_plain_service;
 use crate::output::Stdout;
 
 /// Runs a host until SIGTERM or SIGINT.
@@ -26,9 +28,7 @@ pub async fn serve(args: ServeArgs) -> Result<(), ServeError> {
         if let Some(console) = console {
             front_ends::start_console(host, console);
         }
-        let mut front_end = listeners.start(host, godwit_plain::routes(front_ends::plain_backend(host)));
-        front_end.schemas.push(&godwit_plain::SCHEMA);
-        front_end
+        with_plain_service(host, None, |routes| listeners.start(host, routes))
     }))
     .await
 }

@@ -31,7 +31,7 @@ pub struct Campaign {
     pub tenants: bool,
     /// Whether every voter holds a read lease, and clients read there.
     pub local_reads: bool,
-    /// `--swarm` with any `--parts`, or `--script`.
+    /// `--swarm` with any `--parts`, `--script`, or `--entities`.
     pub flags: Vec<String>,
     /// Processes at a time.
     pub jobs: usize,
@@ -349,6 +349,13 @@ impl Campaign {
             0,
             format!("the process ended with {}: {}", output.status, panic.join(" ")),
         );
+        // An invariant that broke before the panic is nearer to the cause.
+        let mut earlier = complained
+            .lines()
+            .take_while(|line| !line.contains("panicked at"));
+        if let Some((_, broken)) = earlier.find_map(|line| line.split_once("::simulate::invariants: ")) {
+            last.insert(0, format!("invariants: {broken}"));
+        }
         Ok(Report {
             seed,
             verdict: "violation".to_owned(),

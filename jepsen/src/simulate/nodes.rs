@@ -70,6 +70,8 @@ pub(super) struct Told {
     pub(super) closed: Option<(Used, ReadAll)>,
     /// What a drill waits for the driver to do to machines.
     pub(super) order: Option<(Order, Vec<usize>)>,
+    /// The machine whose disk has had bits flipped.
+    pub(super) damaged: Option<usize>,
     pub(super) concluded: Option<Observations>,
     /// What could not be done at all.
     pub(super) failure: Option<String>,
@@ -94,7 +96,7 @@ impl Line {
         self.told.lock().expect("no panic under this lock")
     }
 
-    fn now(&self) -> Stage {
+    pub(super) fn now(&self) -> Stage {
         *self.stage.borrow()
     }
 
@@ -185,6 +187,7 @@ fn workload_plan(plan: &Plan) -> WorkloadPlan {
         watchers: 1,
         operations_per_s: plan.operations_per_s,
         keys_live: 3,
+        etcd_poll_pause: Duration::from_millis(200),
         read_mode: plan.read_mode,
         etcd: (0..plan.hosts)
             .map(|host| format!("h{host}:{ETCD_PORT}"))
@@ -202,14 +205,11 @@ async fn run_swarm_operator(plan: Plan, machines: SimMachines) -> turmoil::Resul
         ..client_config(plan.hosts, plan.seed, SWARM_OPERATOR)
     };
     let mut operator = swarm::Operator::new(&plan.parts, &workload_plan(&plan), root);
-    // Healing leaves clock rates and flipped bits as they are.
+    // Healing leaves clock rates as they are.
+    let is_skewed = |class: &FaultClass| matches!(class, FaultClass::ClockRates | FaultClass::WildClockRates);
     operator
         .lasting_alarms
-        .extend(plan.faults.iter().filter_map(|class| match class {
-            FaultClass::ClockRates | FaultClass::WildClockRates => Some("CLOCK"),
-            FaultClass::BitRot => Some("CORRUPT"),
-            _ => None,
-        }));
+        .extend(plan.faults.iter().any(is_skewed).then_some("CLOCK"));
     let disaster = plan
         .script
         .as_ref()
@@ -218,9 +218,10 @@ async fn run_swarm_operator(plan: Plan, machines: SimMachines) -> turmoil::Resul
         tokio::select! {
             biased;
             () = line.reached(Stage::Healed) => {}
-            _ = futures_util::future::join(operator.keep_draining(), operator.decommission_one()) => {}
+            _ = futures_util::future::join(operator.interfere(), operator.decommission_one()) => {}
         }
         line.reached(Stage::Concluding).await;
+        operator.damaged.set(line.told().damaged);
         operator.conclude(&machines, disaster).await;
     };
     operator.monitoring(Box::pin(work)).await;
@@ -272,6 +273,15 @@ async fn operate(plan: Plan, line: &Line) {
     while plan.parts.has(Part::Keyspace) && operator.keyspace.is_none() {
         tokio::time::sleep(PAUSE).await;
         operator.keyspace = create_keyspace().await;
+    }
+    // A longer schedule has time to place the slots during the faults.
+    if plan.parts.has_entities() && plan.is_brief() {
+        while !swarm::create_collection(&operator.admin)
+            .await
+            .is_ok_and(|it| it.ready)
+        {
+            tokio::time::sleep(PAUSE).await;
+        }
     }
     if let Some(rule) = plan.parts.read_rule() {
         local_reads::prepare(&operator.admin, rule).await;
@@ -341,7 +351,8 @@ async fn init(plan: &Plan, endpoints: Vec<String>, request: InitRequest) -> Opti
 impl Operator {
     /// The id of the cluster that was made.
     async fn form(&mut self, plan: &Plan) -> Option<String> {
-        let cuts_printable = plan.parts.has(Part::Transactions) || plan.parts.has(Part::Health);
+        let cuts_printable =
+            plan.parts.has(Part::Transactions) || plan.parts.has_entities() || plan.parts.has(Part::Health);
         let (shards, split_at) = match cuts_printable && plan.shards > 1 {
             true => (
                 0,

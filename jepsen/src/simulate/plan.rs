@@ -16,6 +16,9 @@ use crate::workload::WorkloadName;
 /// The least delay of a slow link, one way.
 const SLOW_LINK: Duration = Duration::from_millis(40);
 
+/// The share of the parts that a swarm schedule draws from.
+const OFFERED_PERMILLE: u64 = 500;
+
 /// A class of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Deserialize)]
 #[serde(rename_all = "kebab-case")]
@@ -67,6 +70,8 @@ pub enum FaultClass {
     ClockJump,
     /// One machine loses its disk again and again, and joins under a new id each time.
     RepeatedWipe,
+    /// A host is near its memory limit for a while, and raises `NOMEMORY`.
+    NoMemory,
 }
 
 impl FaultClass {
@@ -97,7 +102,12 @@ impl FaultClass {
     pub const LOCAL: [Self; 2] = [Self::ProcessKill, Self::ClockJump];
 
     /// Never drawn for a preset.
-    pub const ON_REQUEST: [Self; 3] = [Self::WildClockRates, Self::RepeatedWipe, Self::StalledDisk];
+    pub const ON_REQUEST: [Self; 4] = [
+        Self::NoMemory,
+        Self::WildClockRates,
+        Self::RepeatedWipe,
+        Self::StalledDisk,
+    ];
 
     /// All that a cluster must bear.
     pub(super) fn of_swarm() -> impl Iterator<Item = Self> {
@@ -135,6 +145,7 @@ impl FaultClass {
             Self::SyncError => "sync-error",
             Self::StalledDisk => "stalled-disk",
             Self::DiskFull => "disk-full",
+            Self::NoMemory => "no-memory",
             Self::Wipe => "wipe",
             Self::RepeatedWipe => "repeated-wipe",
             Self::BitRot => "bit-rot",
@@ -274,7 +285,13 @@ impl Plan {
     /// # Errors
     /// When the named parts cannot run.
     pub fn of_swarm(seed: u64, named: &[Part]) -> Result<Self, PartsError> {
-        let parts = Parts::of_swarm(seed, named, Part::is_simulated)?;
+        // Schedules are many, so each can have fewer parts than a run with processes.
+        let is_offered = |part: Part| {
+            !named.is_empty()
+                || part == Part::Keys
+                || Parts::draws(seed, &format!("offer-{part}"), OFFERED_PERMILLE)
+        };
+        let parts = Parts::of_swarm(seed, named, |part| part.is_simulated() && is_offered(part))?;
         let (mut plan, mut chance) = (Self::of(seed), Chance::new(seed ^ 0x0073_776d));
         plan.faults.extend(
             [FaultClass::RepeatedWipe, FaultClass::StalledDisk]
@@ -282,9 +299,14 @@ impl Plan {
                 .filter(|_| chance.permille(250)),
         );
         plan.faults.sort_by_cached_key(|_| chance.draw());
-        plan.calm_for = Duration::from_secs(3);
+        plan.calm_for = Duration::from_secs(2);
+        plan.faults_for /= 2;
         if parts.has(Part::Tenants) {
             plan = plan.with_tenants();
+            plan.faults_for = Duration::from_secs(20);
+        }
+        if parts.has(Part::LittleMemory) {
+            plan.faults.insert(pick(&mut chance, 2), FaultClass::NoMemory);
         }
         if parts.has(Part::SlowLinks) {
             plan.latency_max += SLOW_LINK;
@@ -309,10 +331,12 @@ impl Plan {
         }
     }
 
-    /// Whether it is a preset of transactions or of reads at holders, which do less and must show less.
+    /// Whether it is a preset of transactions, entities or reads at holders, which do less and must show less.
     pub(super) fn is_brief(&self) -> bool {
         !self.parts.has(Part::Health)
-            && (self.parts.has(Part::Transactions) || self.parts.has(Part::ReadsEverywhere))
+            && (self.parts.has(Part::Transactions)
+                || self.parts.has_entities()
+                || self.parts.has(Part::ReadsEverywhere))
     }
 
     /// A short plan for the transaction workloads, with frequent splits and merges.
@@ -332,6 +356,22 @@ impl Plan {
             faults_for: Duration::from_secs(8),
             calm_for: Duration::from_millis(1_500),
             ..plan
+        }
+    }
+
+    /// A short plan for the entity workloads. One in four has reads at holders.
+    pub fn of_entities(seed: u64) -> Self {
+        let at_holders = Parts::draws(seed, "holders", 250).then_some(Part::ReadsEverywhere);
+        Self {
+            parts: Part::ENTITIES
+                .into_iter()
+                .chain([Part::Keys])
+                .chain(at_holders)
+                .collect(),
+            workloads: vec![WorkloadName::Register],
+            shards: 2,
+            operations_per_s: 25,
+            ..Self::of_transactions(seed)
         }
     }
 
@@ -377,6 +417,7 @@ impl Plan {
     /// The region of a host, by its number.
     pub(super) fn region_of(&self, host: usize) -> String {
         match self.parts.has(Part::Tenants)
+            || self.parts.has_entities()
             || FaultClass::REGIONAL
                 .iter()
                 .any(|class| self.faults.contains(class))

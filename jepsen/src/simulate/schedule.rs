@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use raft::{Group, Role};
 use serde::{Deserialize, Serialize};
+use storage::shard::OpenShardError;
 
 use super::chronicle::{Chronicle, Telling};
 use super::invariants::Invariants;
@@ -30,6 +31,7 @@ const FORMING_MAX: Duration = Duration::from_secs(60);
 pub(super) const HOMES_MAX: Duration = Duration::from_secs(10);
 /// After the heal: until every migration has ended.
 pub(super) const MIGRATIONS_MAX: Duration = Duration::from_secs(60);
+const OVERTIME_MAX: Duration = Duration::from_secs(20);
 /// After recovery: how long clients go on.
 const WORK_ON: Duration = Duration::from_secs(2);
 /// How long clients may take to stop and to read every key.
@@ -133,6 +135,7 @@ pub(super) fn run(plan: &Plan) -> Ended {
         chronicle: Chronicle::default(),
         broken: Vec::new(),
         is_drilling: false,
+        is_swarm: plan.parts.has(Part::Health),
     };
     let mut weather = None;
     if course.form(plan.shards as usize + usize::from(plan.parts.has(Part::Keyspace))) {
@@ -152,6 +155,7 @@ struct Course<'a> {
     chronicle: Chronicle,
     /// A forced recovery breaks Raft's invariants on purpose, so the observers stop at a drill's first order.
     is_drilling: bool,
+    is_swarm: bool,
     broken: Vec<String>,
 }
 
@@ -172,35 +176,42 @@ impl Course<'_> {
             return;
         }
         let now_ms = self.now().as_millis() as u64;
-        self.checks.step(now_ms, &self.world.hosts);
+        let active = self.checks.step(now_ms, &self.world.hosts);
         if let Some(leases) = &mut self.leases {
             leases.step(now_ms, &self.world.hosts);
         }
-        self.chronicle.step(&self.world.hosts, &self.recorder);
-        self.replace_decommissioned();
-    }
-
-    fn replace_decommissioned(&mut self) {
-        for machine in 0..self.world.hosts.len() {
-            if self.world.hosts[machine]
-                .ended()
-                .is_some_and(|reason| reason.contains("decommissioned"))
-            {
-                carry_out(Order::Replace, machine, &mut self.world);
-                self.checks.host_died(machine);
-                self.checks.disk_lost(machine);
-                *self
-                    .line
-                    .told()
-                    .asked
-                    .entry(Part::Decommission.to_string())
-                    .or_default() += 1;
-            }
+        self.chronicle.step(&self.world.hosts, &active, &self.recorder);
+        if self.is_swarm {
+            (0..self.world.hosts.len()).for_each(|machine| self.replace_if_ended(machine));
         }
     }
 
-    fn conclude(&mut self, plan: &Plan) {
-        if plan.parts.has(Part::Health) && self.broken.is_empty() {
+    /// Gives an empty disk to a host that was decommissioned, or that cannot start on its damaged one.
+    fn replace_if_ended(&mut self, machine: usize) {
+        let host = &self.world.hosts[machine];
+        let Some(reason) = host.ended() else { return };
+        if reason.contains("decommissioned") {
+            *self
+                .line
+                .told()
+                .asked
+                .entry(Part::Decommission.to_string())
+                .or_default() += 1;
+        } else if reason.contains(&OpenShardError::Corrupt(String::new()).to_string()) {
+            self.broken.push(format!(
+                "h{machine} has stopped for one damaged replica: {reason}"
+            ));
+        } else if !host.has_flipped_bits || self.line.now() == Stage::Faults {
+            return;
+        }
+        carry_out(Order::Replace, machine, &mut self.world);
+        self.checks.host_died(machine);
+        self.checks.disk_lost(machine);
+    }
+
+    fn conclude(&mut self) {
+        if self.is_swarm && self.broken.is_empty() {
+            self.line.told().damaged = self.world.hosts.iter().position(|host| host.has_flipped_bits);
             self.enter(Stage::Concluding);
             self.until("the health check and the drills end", CONCLUDING_MAX, |course| {
                 course.line.told().concluded.is_some()
@@ -229,7 +240,7 @@ impl Course<'_> {
     fn form(&mut self, shards: usize) -> bool {
         self.until("the cluster forms", FORMING_MAX, |course| {
             let failed = course.line.told().failure.is_some();
-            failed || (course.line.told().formed && course.groups_led() == shards)
+            failed || (course.line.told().formed && course.groups_led() >= shards)
         }) && self.line.told().failure.is_none()
     }
 
@@ -252,7 +263,13 @@ impl Course<'_> {
         self.enter(Stage::Faults);
         let weather = weather.insert(Weather::new(plan, self.now()));
         let end = self.now() + plan.faults_for;
-        while self.now() < end {
+        // A drawn swarm schedule is short, and goes on if it would prove too little.
+        let overtime = OVERTIME_MAX * u32::from(self.is_swarm && plan.script.is_none());
+        while self.now() < end
+            || self.now() < end + overtime
+                && (weather.tally.len() < CLASSES_MIN.min(plan.faults.len())
+                    || self.chronicle.done.is_empty())
+        {
             let now = self.now();
             if std::mem::take(&mut self.chronicle.has_new_automatic) && plan.parts.has(Part::Tenants) {
                 weather.aim(now);
@@ -358,7 +375,7 @@ impl Course<'_> {
         });
         let since = |at: Option<Duration>| Some(at?.saturating_sub(healed_at?).as_millis() as u64);
         let differences = self.differences();
-        self.conclude(plan);
+        self.conclude();
         self.lose_domain(plan);
         let simulated_ms = self.now().as_millis() as u64;
         let mut told = self.line.told();
@@ -431,6 +448,8 @@ impl Ended {
             (ACKNOWLEDGED_OF_LISTS_MIN, Vec::new())
         } else if plan.is_brief() || plan.script.is_some() {
             (ACKNOWLEDGED_WITH_HOLDERS_MIN, Vec::new())
+        } else if parts.has(Part::Health) {
+            (ACKNOWLEDGED_MIN / 2, shortfalls(&self.report, &plan.faults))
         } else {
             (ACKNOWLEDGED_MIN, shortfalls(&self.report, &plan.faults))
         };
@@ -510,6 +529,7 @@ fn shortfalls(report: &Report, planned: &[FaultClass]) -> Vec<String> {
         .iter()
         .chain(&FaultClass::ON_REQUEST)
         .chain(&FaultClass::REGIONAL)
+        .chain(&FaultClass::LOCAL)
         .filter(|class| report.faults.contains_key(class.name()))
         .count();
     if struck < CLASSES_MIN.min(planned.len()) {

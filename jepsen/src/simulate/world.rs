@@ -8,10 +8,11 @@ use client::{ClientConfig, TokioClock};
 use raft::{ClockSkew, HostContext};
 use server::config::HostConfig;
 use server::host::{self, Host, HostEnv};
-use server::serve::PeerConnector;
+use server::serve::{FrontEnd, PeerConnector, with_plain_service};
 use storage::failpoint::Failpoints;
 use storage::sim_disk::SimDisk;
 use tokio_util::sync::CancellationToken;
+use tonic::service::Routes;
 use turmoil::{Builder, Sim};
 
 use super::broken_copies::{Breaker, Breaks};
@@ -23,6 +24,8 @@ use crate::swarm::Part;
 /// Longer than any schedule: the driver decides when it is over.
 const DURATION_MAX: Duration = Duration::from_secs(3_600);
 
+/// A host's limit, where memory runs short. It uses none of it otherwise.
+pub(super) const MEMORY_BYTES: u64 = 256 << 20;
 /// How far a clock jumps.
 pub(super) const YEAR_MS: u64 = 365 * 24 * 3_600_000;
 /// The name of the machine that the clients run on.
@@ -37,6 +40,7 @@ pub(super) struct SimHost {
     pub(super) name: String,
     pub(super) disk: SimDisk,
     pub(super) stall: Stall,
+    pub(super) used_memory: Arc<AtomicU64>,
     pub(super) has_flipped_bits: bool,
     /// Its fail points. The power goes off where one fires.
     pub(super) points: Failpoints,
@@ -71,6 +75,7 @@ impl SimHost {
             name,
             disk,
             stall: Stall::default(),
+            used_memory: Arc::default(),
             has_flipped_bits: false,
             points,
             fired,
@@ -161,6 +166,7 @@ impl<'a> World<'a> {
             let start = Start {
                 config: config(plan, &host.name, join),
                 has_keyspace: plan.parts.has(Part::Keyspace),
+                has_json: plan.parts.has(Part::EntityRetries),
                 skew,
                 seed: chance.draw(),
                 sync_max: plan.sync_max,
@@ -170,6 +176,7 @@ impl<'a> World<'a> {
                     .then(|| broken_copies.clone()),
                 disk: host.disk.clone(),
                 stall: host.stall.clone(),
+                used_memory: host.used_memory.clone(),
                 points: host.points.clone(),
                 time: time.clone(),
                 shared: host.shared.clone(),
@@ -301,25 +308,31 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
         // The jump would rightly compact what a lagging watcher still needs.
         config.limits.retention_ms = 2 * YEAR_MS;
     }
+    if plan.faults.contains(&FaultClass::NoMemory) {
+        config.limits.memory_bytes_max = MEMORY_BYTES;
+    }
     config.balancer.enabled = false;
     config.balancer.external_windows = true;
     config.balancer.dwell_windows = 0;
     config.balancer.replica_dwell_windows = 0;
     config.balancer.dead_after_ms = 6_000;
-    if plan.parts.has(Part::Tenants) {
-        crate::tenants::configure(&mut config);
-    }
     let mut settings = serde_json::to_value(config).expect("settings are plain data");
     for (name, value) in plan.parts.settings() {
         *name.split('.').fold(&mut settings, |table, key| &mut table[key]) = value.into();
     }
-    serde_json::from_value(settings).expect("parts name settings that exist")
+    let mut config = serde_json::from_value(settings).expect("parts name settings that exist");
+    // Last, since it turns training off, which would start a process.
+    if plan.parts.has(Part::Tenants) {
+        crate::tenants::configure(&mut config);
+    }
+    config
 }
 
 /// All that a start of a host needs.
 #[derive(Clone)]
 struct Start {
     has_keyspace: bool,
+    has_json: bool,
     config: HostConfig,
     skew: ClockSkew,
     seed: u64,
@@ -328,6 +341,7 @@ struct Start {
     broken_copies: Option<Arc<Breaks>>,
     disk: SimDisk,
     stall: Stall,
+    used_memory: Arc<AtomicU64>,
     points: Failpoints,
     time: SimTime,
     shared: Arc<Mutex<Running>>,
@@ -380,6 +394,7 @@ impl Start {
                 jump_ms,
                 ahead_ms: self.skew.ahead.as_millis() as u64,
             }),
+            used_memory: Arc::new(move || Some(self.used_memory.load(Ordering::Relaxed))),
             failpoints: self.points.host(0),
         };
         let shared = self.shared.clone();
@@ -388,8 +403,18 @@ impl Start {
             if !is_guest {
                 shared.lock().expect("no panic under this lock").host = Some(host.clone());
             }
-            etcd.map(|socket| godwit_etcd::Listeners::start_on(host, socket, ETCD_PORT))
-                .unwrap_or_default()
+            let front_end = |routes| match etcd {
+                Some(socket) => godwit_etcd::Listeners::start_on(host, socket, ETCD_PORT, routes),
+                None => FrontEnd {
+                    routes,
+                    ..FrontEnd::default()
+                },
+            };
+            // A JSON call cannot name its cluster.
+            match self.has_json && !is_guest {
+                true => with_plain_service(host, Some(Chance::new(!seed).draw()), front_end),
+                false => front_end(Routes::default()),
+            }
         };
         let address = self.config.listen.clone();
         let outcome = host::run_with(

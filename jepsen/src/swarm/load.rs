@@ -5,11 +5,10 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
-use super::applications::{self, Run, adds, copy, locks, ttls};
-use super::plain::{self, Encoding};
+use super::applications::{self, Run, adds, copy, entities, locks, ttls};
 use super::{Part, Parts};
 use crate::record::Recorder;
-use crate::workload::{self, Connect, ReadAll, Used, WorkloadPlan};
+use crate::workload::{self, Connect, Encoding, ReadAll, Used, WorkloadPlan};
 use crate::{local_reads, transactions};
 
 /// Tells the keyspace's keys from native ones in a history.
@@ -21,7 +20,7 @@ const FIRST_KEY_BESIDE_LISTS: u64 = 1_000_000;
 
 /// Whether writes of a key are left out of the history, because their workload checks them itself.
 pub(crate) fn is_unrecorded(key: &str) -> bool {
-    key.contains("/ledger/") || key.contains(applications::INFIX)
+    key.contains("/ledger/") || key.contains(applications::INFIX) || key.starts_with(entities::COLLECTION)
 }
 
 /// What the workloads must show and did not.
@@ -60,12 +59,13 @@ impl Load<'_> {
                 async move { transactions::work(self.plan, self.recorder, &connect, self.stop).await }
                     .boxed_local()
             }
-            Part::PlainGrpc => plain::work(self, Encoding::Grpc).boxed_local(),
-            Part::Json => plain::work(self, Encoding::Json).boxed_local(),
             Part::Ttls => Run::complete(self, part, ttls::work).boxed_local(),
             Part::Adds => Run::complete(self, part, adds::work).boxed_local(),
             Part::Locks => Run::complete(self, part, locks::work).boxed_local(),
             Part::ConsistentCopy => Run::complete(self, part, copy::work).boxed_local(),
+            Part::EntityRegisters => Run::complete(self, part, entities::registers::work).boxed_local(),
+            Part::EntityTransfers => Run::complete(self, part, entities::transfers::work).boxed_local(),
+            Part::EntityRetries => Run::complete(self, part, entities::retries::work).boxed_local(),
             _ => return None,
         })
     }
@@ -111,9 +111,14 @@ impl Load<'_> {
         (used, read)
     }
 
-    fn native_plan(&self) -> WorkloadPlan {
+    pub(super) fn native_plan(&self) -> WorkloadPlan {
         WorkloadPlan {
             etcd: Vec::new(),
+            plain: self.root.endpoints.clone(),
+            encodings: [Encoding::Grpc, Encoding::Json]
+                .into_iter()
+                .filter(|it| self.parts.has(it.part()))
+                .collect(),
             first_key: if self.parts.has(Part::Transactions) {
                 FIRST_KEY_BESIDE_LISTS
             } else {

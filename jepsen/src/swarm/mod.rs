@@ -13,10 +13,11 @@ mod disaster;
 mod drills;
 mod health;
 mod load;
+mod model;
 mod operator;
 mod parts;
-mod plain;
 
+pub(crate) use applications::entities::create_collection;
 pub use coverage::Coverage;
 pub(crate) use coverage::mechanisms;
 pub(crate) use disaster::Disaster;

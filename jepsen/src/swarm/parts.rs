@@ -20,9 +20,9 @@ pub enum Part {
     Keyspace,
     /// Transactions, snapshots and online backups over shards
     Transactions,
-    /// Registers through plain gRPC (processes only)
+    /// A quarter of the clients of keys use plain gRPC (processes only)
     PlainGrpc,
-    /// The same registers through JSON (processes only)
+    /// Another quarter use JSON (processes only)
     Json,
     /// Tenants that cause automatic splits, merges and moves
     Tenants,
@@ -30,7 +30,7 @@ pub enum Part {
     ReadsEverywhere,
     /// The read rule `local`; adds tenants
     ReadsLocal,
-    /// The controller trains a model; adds tenants (processes only)
+    /// A trained model forecasts, and with processes the controller trains more; adds tenants
     Model,
     /// A replication factor of five
     FiveVoters,
@@ -38,7 +38,7 @@ pub enum Part {
     ShortRetention,
     /// Values of up to 1 MB
     LargeValues,
-    /// The smallest memtables, caches and watch queues
+    /// The smallest memtables, caches and watch queues, and the fault no-memory
     LittleMemory,
     /// Long round trips (processes need namespaces)
     SlowLinks,
@@ -66,24 +66,35 @@ pub enum Part {
     Locks,
     /// Transfers, and a copy that follows a consistent watch
     ConsistentCopy,
+    /// Registers in entities that are created, moved and deleted
+    EntityRegisters,
+    /// Transfers between entities that move
+    EntityTransfers,
+    /// Adds to entities, retried after a move by the SDK, and through JSON at another host
+    EntityRetries,
 }
 
 /// The first needs the second.
-const NEEDS: [(Part, Part); 3] = [
+const NEEDS: [(Part, Part); 5] = [
     (Part::ReadsLocal, Part::Tenants),
     (Part::Model, Part::Tenants),
+    (Part::PlainGrpc, Part::Keys),
+    (Part::Json, Part::Keys),
     (Part::Restore, Part::OfflineBackup),
 ];
 
 /// A draw that has both keeps the first. The previous release does not fence hosts that wake,
-/// and lacks what the last four need.
-pub(super) const CONFLICTS: [(Part, Part); 6] = [
+/// and lacks what the application parts need.
+pub(super) const CONFLICTS: [(Part, Part); 9] = [
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::ForcedRecovery),
     (Part::PreviousRelease, Part::Ttls),
     (Part::PreviousRelease, Part::Adds),
     (Part::PreviousRelease, Part::Locks),
     (Part::PreviousRelease, Part::ConsistentCopy),
+    (Part::PreviousRelease, Part::EntityRegisters),
+    (Part::PreviousRelease, Part::EntityTransfers),
+    (Part::PreviousRelease, Part::EntityRetries),
 ];
 
 /// The parts of one run.
@@ -101,11 +112,14 @@ pub enum PartsError {
 }
 
 impl Part {
+    /// The parts of `--entities`.
+    pub const ENTITIES: [Self; 3] = [Self::EntityRegisters, Self::EntityTransfers, Self::EntityRetries];
+
     /// Whether the simulator has it.
     pub fn is_simulated(self) -> bool {
         !matches!(
             self,
-            Self::PlainGrpc | Self::Json | Self::Model | Self::Tls | Self::PreviousRelease
+            Self::PlainGrpc | Self::Json | Self::Tls | Self::PreviousRelease
         )
     }
 
@@ -113,6 +127,7 @@ impl Part {
         match self {
             Self::Keys => 800,
             Self::Tenants | Self::ReadsLocal | Self::Model | Self::OfflineBackup | Self::Restore => 200,
+            Self::EntityRegisters | Self::EntityTransfers | Self::EntityRetries => 250,
             _ => 350,
         }
     }
@@ -187,6 +202,10 @@ impl Parts {
     /// Whether it is among them.
     pub fn has(&self, part: Part) -> bool {
         self.0.contains(&part)
+    }
+
+    pub(crate) fn has_entities(&self) -> bool {
+        Part::ENTITIES.iter().any(|part| self.has(*part))
     }
 
     /// The same with one more.

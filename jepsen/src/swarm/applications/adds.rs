@@ -11,7 +11,8 @@ use futures_util::future::join_all;
 
 use super::run::Run;
 
-const CLIENTS: usize = 4;
+/// Beside one that loses replies.
+const CLIENTS: usize = 3;
 /// As many digits as fit an `i64`.
 const ADDS_PER_COUNTER: usize = 31;
 
@@ -24,7 +25,7 @@ struct Call {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Outcome {
+pub(super) enum Outcome {
     /// The retry of a transaction may return no sum.
     Done {
         sum: Option<i64>,
@@ -34,38 +35,79 @@ enum Outcome {
     Unknown,
 }
 
+impl Outcome {
+    pub(super) fn done(run: &Run<'_>, sum: Option<i64>) -> Self {
+        Self::Done { sum, at: run.now() }
+    }
+}
+
+/// The adds to numbered counters, which are used one after another.
+#[derive(Default)]
+pub(super) struct Counters(RefCell<Vec<Call>>);
+
+impl Counters {
+    /// `add` takes a counter and a delta.
+    pub(super) async fn keep_adding(&self, run: &Run<'_>, add: impl AsyncFn(usize, i64) -> Outcome) {
+        while run.is_on() {
+            let number = self.0.borrow().len();
+            let (counter, delta) = (number / ADDS_PER_COUNTER, 1 << (2 * (number % ADDS_PER_COUNTER)));
+            self.0.borrow_mut().push(Call {
+                delta,
+                sent: run.now(),
+                outcome: Outcome::Unknown,
+            });
+            let outcome = Box::pin(add(counter, delta)).await;
+            self.0.borrow_mut()[number].outcome = outcome;
+            run.pause(60).await;
+        }
+    }
+
+    /// Checks each counter's adds together with a last read.
+    pub(super) async fn conclude(self, run: &Run<'_>, read: impl AsyncFn(usize) -> anyhow::Result<i64>) {
+        let conclude = async |(counter, adds): (usize, &[Call])| {
+            let (name, mut calls, sent) = (format!("counter {counter}"), adds.to_vec(), run.now());
+            run.settle(&name, async || {
+                let outcome = Outcome::done(run, Some(read(counter).await?));
+                calls.push(Call {
+                    delta: 0,
+                    sent,
+                    outcome,
+                });
+                Ok(())
+            })
+            .await;
+            run.report(&name, check(&calls));
+        };
+        join_all(self.0.take().chunks(ADDS_PER_COUNTER).enumerate().map(conclude)).await;
+    }
+}
+
 pub(in crate::swarm) async fn work(run: &Run<'_>) {
     let Some(clients) = run.connect::<CLIENTS>().await else {
         return;
     };
-    let calls = RefCell::default();
-    join_all(clients.iter().map(|client| keep_adding(run, client, &calls))).await;
-    let calls = calls.into_inner();
-    let counters = calls.chunks(ADDS_PER_COUNTER).enumerate();
-    join_all(counters.map(|(number, calls)| conclude(run, &clients[0], run.key(number, number), calls)))
+    let lossy = run
+        .retry(async || run.connect_with(run.lossy_config()).await)
         .await;
-}
-
-async fn keep_adding(run: &Run<'_>, client: &Client, calls: &RefCell<Vec<Call>>) {
-    while run.is_on() {
-        let number = calls.borrow().len();
-        let (counter, delta) = (number / ADDS_PER_COUNTER, 1 << (2 * (number % ADDS_PER_COUNTER)));
-        calls.borrow_mut().push(Call {
-            delta,
-            sent: run.now(),
-            outcome: Outcome::Unknown,
-        });
-        let outcome = match add(run, client, run.key(counter, counter), delta).await {
-            Ok(sum) => {
-                run.count();
-                Outcome::Done { sum, at: run.now() }
+    let (counters, key) = (Counters::default(), |counter| run.key(counter, counter));
+    join_all(clients.iter().chain(&lossy).map(|client| {
+        counters.keep_adding(run, async move |counter, delta| {
+            match add(run, client, key(counter), delta).await {
+                Ok(sum) => {
+                    run.count();
+                    Outcome::done(run, sum)
+                }
+                Err(error) if error.is_outcome_unknown() => Outcome::Unknown,
+                Err(_) => Outcome::Failed,
             }
-            Err(error) if error.is_outcome_unknown() => Outcome::Unknown,
-            Err(_) => Outcome::Failed,
-        };
-        calls.borrow_mut()[number].outcome = outcome;
-        run.pause(60).await;
-    }
+        })
+    }))
+    .await;
+    let read = async |counter| {
+        let pair = clients[0].get(key(counter)).await?.pair;
+        Ok(pair.map_or(0, |pair| pair.number().unwrap_or(-1)))
+    };
+    counters.conclude(run, read).await;
 }
 
 async fn add(run: &Run<'_>, client: &Client, key: String, delta: i64) -> Result<Option<i64>, MutationError> {
@@ -76,23 +118,6 @@ async fn add(run: &Run<'_>, client: &Client, key: String, delta: i64) -> Result<
         .transact(Transaction::new().then(Action::add(key, delta)))
         .await?;
     Ok(done.results.and_then(|results| results.first()?.number()))
-}
-
-/// Checks a counter's adds together with a last read.
-async fn conclude(run: &Run<'_>, client: &Client, key: String, adds: &[Call]) {
-    let (mut calls, sent) = (adds.to_vec(), run.now());
-    run.settle(&key, async || {
-        let pair = client.get(key.clone()).await?.pair;
-        let sum = Some(pair.map_or(0, |pair| pair.number().unwrap_or(-1)));
-        calls.push(Call {
-            delta: 0,
-            sent,
-            outcome: Outcome::Done { sum, at: run.now() },
-        });
-        Ok(())
-    })
-    .await;
-    run.report(&key, check(&calls));
 }
 
 fn check(calls: &[Call]) -> anyhow::Result<()> {

@@ -18,16 +18,16 @@ const ACCOUNT: &str = "account-";
 const ACCOUNTS_PER_PLACE: usize = 4;
 const LAST_WRITE: &str = "end";
 
-/// Each key's revision and number.
+/// Each key's revision, version and number.
 #[derive(Debug, Default)]
-struct Contents(BTreeMap<Bytes, (u64, Option<i64>)>);
+struct Contents(BTreeMap<Bytes, (u64, u64, Option<i64>)>);
 
 impl Contents {
     fn of(pairs: &[KeyValue]) -> Self {
         Self(
             pairs
                 .iter()
-                .map(|pair| (pair.key.clone(), (pair.mod_revision, pair.number())))
+                .map(|pair| (pair.key.clone(), (pair.mod_revision, pair.version, pair.number())))
                 .collect(),
         )
     }
@@ -36,9 +36,11 @@ impl Contents {
         let (key, revision) = (&pair.key, pair.mod_revision);
         let former = match pair.version {
             0 => self.0.remove(key),
-            _ => self.0.insert(key.clone(), (revision, pair.number())),
+            version => self.0.insert(key.clone(), (revision, version, pair.number())),
         };
-        let follows = former.map_or(pair.version == 1, |(former, _)| former < revision);
+        let follows = former.map_or(pair.version == 1, |(former, version, _)| {
+            former < revision && [0, version + 1].contains(&pair.version)
+        });
         ensure!(
             follows,
             "an event is missing or repeated: {pair:?} follows {former:?}"
@@ -52,7 +54,7 @@ impl Contents {
             .0
             .iter()
             .filter(|(key, _)| String::from_utf8_lossy(key).contains(ACCOUNT));
-        let sum: i64 = accounts.filter_map(|(_, (_, number))| *number).sum();
+        let sum: i64 = accounts.filter_map(|(_, (.., number))| *number).sum();
         ensure!(sum == 0, "the accounts add up to {sum} at a consistent point");
         let Some(snapshot) = snapshot else {
             return Ok(());
@@ -215,5 +217,7 @@ mod tests {
         assert!(!allows(&[(1, 1), (1, 1)]));
         assert!(!allows(&[(1, 1), (0, 2), (0, 2)]));
         assert!(!allows(&[(2, 3)]));
+        assert!(!allows(&[(1, 1), (3, 3)]), "a missing put");
+        assert!(!allows(&[(1, 1), (1, 3)]), "a missing deletion");
     }
 }

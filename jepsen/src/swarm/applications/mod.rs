@@ -1,11 +1,13 @@
-//! The workloads of TTLs, atomic adds, locks and consistent watches.
+//! The workloads of TTLs, atomic adds, locks, consistent watches and entities.
 //!
 //! Each file has the clients of one part and its checker. Their operations are not in the history. When a part
 //! returns, none of its keys is left to expire, which the comparison of replicas and the drills rely on.
 
 pub(super) mod adds;
 pub(super) mod copy;
+pub(super) mod entities;
 pub(super) mod locks;
+mod lossy;
 mod run;
 pub(super) mod ttls;
 

@@ -1,15 +1,18 @@
 //! What the clients of one part share: connections, key prefixes and findings.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::anyhow;
-use client::Client;
+use client::{Client, ClientConfig};
 use tokio::time::{Instant, sleep};
 
+use super::lossy::losing_replies;
 use crate::generate::Chance;
 use crate::swarm::{Load, Part};
-use crate::workload::Used;
+use crate::transactions::Findings;
+use crate::workload::{Encoding, PlainClient, Used};
 
 /// Follows the first character of every key.
 pub(in crate::swarm) const INFIX: &str = "/app/";
@@ -25,6 +28,7 @@ pub(in crate::swarm) struct Run<'a> {
     part: Part,
     chance: RefCell<Chance>,
     acknowledged: Cell<u64>,
+    notes: RefCell<BTreeMap<String, u64>>,
     violations: RefCell<Vec<String>>,
 }
 
@@ -40,12 +44,17 @@ impl<'a> Run<'a> {
             part,
             chance: Chance::new(Chance::new(load.plan.seed).draw() ^ part as u64).into(),
             acknowledged: Cell::default(),
+            notes: RefCell::default(),
             violations: RefCell::default(),
         };
         Box::pin(work(&run)).await;
         Used {
             acknowledged: [(part, run.acknowledged.get())].into(),
             application_violations: run.violations.take(),
+            transactions: Findings {
+                counts: run.notes.take(),
+                ..Findings::default()
+            },
             ..Used::default()
         }
     }
@@ -61,6 +70,48 @@ impl<'a> Run<'a> {
             }
         }
         clients.try_into().ok()
+    }
+
+    /// For a client with all rights and sessions of its own.
+    pub(super) fn config(&self) -> ClientConfig {
+        let root = self.load.root.clone();
+        ClientConfig {
+            seed: root.seed.map(|_| self.draw()),
+            ..root
+        }
+    }
+
+    pub(super) fn lossy_config(&self) -> ClientConfig {
+        losing_replies(self.config(), self.draw())
+    }
+
+    pub(super) async fn connect_with(&self, config: ClientConfig) -> anyhow::Result<Client> {
+        Ok(self.load.plan.reader(Client::connect(config).await?, self.draw()))
+    }
+
+    /// `host` wraps around.
+    pub(super) fn json_client(&self, host: usize) -> PlainClient {
+        PlainClient::new(&self.load.native_plan(), Encoding::Json, host as u64)
+    }
+
+    /// `None` if the run stops before an attempt succeeds.
+    pub(super) async fn retry<T>(&self, attempt: impl AsyncFn() -> anyhow::Result<T>) -> Option<T> {
+        while self.is_on() {
+            match Box::pin(attempt()).await {
+                Ok(done) => return Some(done),
+                Err(error) => tracing::debug!(%error, part = %self.part, "retrying"),
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        None
+    }
+
+    pub(super) fn part(&self) -> Part {
+        self.part
+    }
+
+    fn draw(&self) -> u64 {
+        self.chance.borrow_mut().draw()
     }
 
     pub(super) fn is_on(&self) -> bool {
@@ -89,12 +140,25 @@ impl<'a> Run<'a> {
         self.acknowledged.set(self.acknowledged.get() + 1);
     }
 
+    /// Counts an event for the totals.
+    pub(super) fn note(&self, event: &str) {
+        *self
+            .notes
+            .borrow_mut()
+            .entry(format!("{}-{event}", self.part))
+            .or_default() += 1;
+    }
+
     pub(super) fn report(&self, subject: &str, checked: anyhow::Result<()>) {
         let mut violations = self.violations.borrow_mut();
         if let Err(error) = checked
             && violations.len() < VIOLATIONS_MAX
         {
-            violations.push(format!("{} ms, {subject}: {error:#}", self.now().as_millis()));
+            violations.push(format!(
+                "{} ms, {}, {subject}: {error:#}",
+                self.now().as_millis(),
+                self.part
+            ));
         }
     }
 

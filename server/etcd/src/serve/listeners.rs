@@ -119,12 +119,12 @@ impl Listeners {
     }
 
     /// Starts the front end with one listener on another network, such as a simulated one, for the default keyspace.
-    pub fn start_on(host: &Host, socket: impl net::Listener, port: u16) -> FrontEnd {
+    pub fn start_on(host: &Host, socket: impl net::Listener, port: u16, routes: Routes) -> FrontEnd {
         let front = Front::start(host, BTreeMap::new());
         let binding = || Binding::new(front.clone(), Keyspace::DEFAULT.to_owned());
         let bound = SocketAddr::from(([0; 4], port));
         host.spawn(accept(host.clone(), socket, bound, None, Arc::new(binding())));
-        front_end(front.clone(), Routes::default(), binding())
+        front_end(front.clone(), routes, binding())
     }
 
     fn urls(&self, host: &Host) -> BTreeMap<String, Vec<String>> {

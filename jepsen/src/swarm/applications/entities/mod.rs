@@ -1,0 +1,10 @@
+//! The workloads of entities. Each has a client in every region, and moves its entities all the time.
+
+mod history;
+mod regions;
+pub(in crate::swarm) mod registers;
+pub(in crate::swarm) mod retries;
+pub(in crate::swarm) mod transfers;
+
+pub(in crate::swarm) use regions::COLLECTION;
+pub(crate) use regions::create_collection;
