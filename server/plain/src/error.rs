@@ -2,6 +2,7 @@
 //! retry policies repeat.
 
 use bytes::Bytes;
+use client::entity::{EntityError, Moved};
 use client::{AdminError, ConnectError, LockError, MutationError, ReadError, WatchError};
 use tonic::{Code, Status};
 
@@ -39,6 +40,10 @@ pub(crate) enum CallError {
     StillWaiting,
     #[error(transparent)]
     Lock(LockError),
+    #[error(transparent)]
+    Entity(EntityError),
+    #[error("{0}")]
+    NotMoved(Moved),
     #[error("the shard returned the result of another operation")]
     UnexpectedResult,
     #[error(transparent)]
@@ -108,7 +113,10 @@ impl CallError {
             Self::Write(Write::UnknownOutcome { .. }) => Code::DeadlineExceeded,
             Self::StillWaiting => Code::DeadlineExceeded,
             Self::Lock(LockError::NotHeld) => Code::NotFound,
-            Self::Lock(_) => Code::InvalidArgument,
+            Self::Entity(EntityError::UnknownCollection { .. }) | Self::NotMoved(_) => {
+                Code::FailedPrecondition
+            }
+            Self::Lock(_) | Self::Entity(_) => Code::InvalidArgument,
             Self::Write(Write::SessionExpired { .. }) => Code::Unknown,
             Self::Read(Read::PermissionDenied { .. })
             | Self::Write(Write::PermissionDenied { .. })
@@ -146,6 +154,17 @@ impl From<LockError> for CallError {
             LockError::Write(error) => Self::Write(error),
             LockError::Watch(error) => Self::Watch(error),
             other => Self::Lock(other),
+        }
+    }
+}
+
+impl From<EntityError> for CallError {
+    fn from(error: EntityError) -> Self {
+        match error {
+            EntityError::Read(error) => Self::Read(error),
+            EntityError::Write(error) => Self::Write(error),
+            EntityError::Watch(error) => Self::Watch(error),
+            other => Self::Entity(other),
         }
     }
 }

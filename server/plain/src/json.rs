@@ -17,7 +17,7 @@ use tonic::body::Body;
 use crate::backend::Proxy;
 use crate::proto::store_server::{SERVICE_NAME, Store};
 use crate::service::DESCRIPTORS;
-use crate::{lock, watch};
+use crate::{entity, lock, watch};
 
 pub(crate) async fn serve(State(proxy): State<Proxy>, request: Request) -> Response {
     if request.method() != Method::POST {
@@ -52,6 +52,20 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
         "Proclaim" => call.reply(proxy.proclaim(call.request()?).await?),
         "Leader" => call.reply(proxy.leader(call.request()?).await?),
         "Observe" => Ok(call.stream(proxy.serve(call.request()?, lock::observe).await?.into_inner())),
+        "EntityGet" => call.reply(proxy.entity_get(call.request()?).await?),
+        "EntityPut" => call.reply(proxy.entity_put(call.request()?).await?),
+        "EntityAdd" => call.reply(proxy.entity_add(call.request()?).await?),
+        "EntityDelete" => call.reply(proxy.entity_delete(call.request()?).await?),
+        "EntityScan" => call.reply(proxy.entity_scan(call.request()?).await?),
+        "EntityTxn" => call.reply(proxy.entity_txn(call.request()?).await?),
+        "EntityWatch" => Ok(call.stream(Box::pin(entity::watch::open(proxy, call.request()?)).await?)),
+        "EntityCreate" => call.reply(proxy.entity_create(call.request()?).await?),
+        "EntityDestroy" => call.reply(proxy.entity_destroy(call.request()?).await?),
+        "EntityLocate" => call.reply(proxy.entity_locate(call.request()?).await?),
+        "EntityMove" => call.reply(proxy.entity_move(call.request()?).await?),
+        "EntityPin" => call.reply(proxy.entity_pin(call.request()?).await?),
+        "EntityUnpin" => call.reply(proxy.entity_unpin(call.request()?).await?),
+        "EntityList" => call.reply(proxy.entity_list(call.request()?).await?),
         name => Err(Status::unimplemented(format!("{name} is served over gRPC only"))),
     }
 }

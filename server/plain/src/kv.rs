@@ -109,6 +109,7 @@ impl From<wire::KeyValue> for KeyValue {
             version: pair.version,
             lease: pair.lease,
             expires_at_ms: pair.expires_at_ms,
+            token: None,
         }
     }
 }

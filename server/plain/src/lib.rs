@@ -8,6 +8,7 @@
 
 mod add;
 mod backend;
+mod entity;
 mod error;
 mod features;
 mod health;
@@ -16,6 +17,7 @@ mod kv;
 mod lease;
 mod lock;
 mod memory;
+mod outbox;
 mod range;
 mod request_id;
 mod resume_tokens;

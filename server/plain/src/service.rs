@@ -12,7 +12,7 @@ use tonic_reflection::server::Builder;
 
 use crate::backend::{Backend, CallKind, Proxy};
 use crate::proto::store_server::{Store, StoreServer};
-use crate::{json, kv, lease, lock, proto, txn, watch};
+use crate::{entity, json, kv, lease, lock, proto, txn, watch};
 
 /// The public protocols. Those between hosts are not listed.
 const DESCRIPTOR_SETS: [&[u8]; 3] = [
@@ -60,6 +60,7 @@ type Reply<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
 impl Store for Proxy {
+    type EntityWatchStream = Messages<proto::EntityWatchResponse>;
     type ObserveStream = Messages<proto::LeaderResponse>;
     type WatchStream = Messages<proto::WatchResponse>;
 
@@ -150,5 +151,93 @@ impl Store for Proxy {
     ) -> Reply<proto::LeaseTimeToLiveResponse> {
         self.timed(CallKind::LeaseStatus, request, lease::time_to_live)
             .await
+    }
+
+    async fn entity_get(&self, request: Request<proto::EntityGetRequest>) -> Reply<proto::EntityGetResponse> {
+        self.timed(CallKind::Get, request, entity::keys::get).await
+    }
+
+    async fn entity_put(
+        &self,
+        request: Request<proto::EntityPutRequest>,
+    ) -> Reply<proto::EntityWriteResponse> {
+        self.timed(CallKind::Put, request, entity::keys::put).await
+    }
+
+    async fn entity_add(&self, request: Request<proto::EntityAddRequest>) -> Reply<proto::EntityAddResponse> {
+        self.timed(CallKind::Put, request, entity::keys::add).await
+    }
+
+    async fn entity_delete(
+        &self,
+        request: Request<proto::EntityDeleteRequest>,
+    ) -> Reply<proto::EntityWriteResponse> {
+        self.timed(CallKind::Delete, request, entity::keys::delete).await
+    }
+
+    async fn entity_scan(
+        &self,
+        request: Request<proto::EntityScanRequest>,
+    ) -> Reply<proto::EntityScanResponse> {
+        self.timed(CallKind::Scan, request, entity::keys::scan).await
+    }
+
+    async fn entity_txn(&self, request: Request<proto::EntityTxnRequest>) -> Reply<proto::TxnResponse> {
+        self.timed(CallKind::Transaction, request, entity::txn::txn).await
+    }
+
+    async fn entity_watch(&self, request: Request<proto::EntityRequest>) -> Reply<Self::EntityWatchStream> {
+        Ok(stream_response(entity::watch::open(self, request).await?))
+    }
+
+    async fn entity_create(
+        &self,
+        request: Request<proto::EntityRequest>,
+    ) -> Reply<proto::EntityWriteResponse> {
+        self.timed(CallKind::Transaction, request, entity::manage::create)
+            .await
+    }
+
+    async fn entity_destroy(
+        &self,
+        request: Request<proto::EntityDestroyRequest>,
+    ) -> Reply<proto::EntityWriteResponse> {
+        self.timed(CallKind::Transaction, request, entity::manage::destroy)
+            .await
+    }
+
+    async fn entity_locate(
+        &self,
+        request: Request<proto::EntityLocateRequest>,
+    ) -> Reply<proto::EntityLocateResponse> {
+        self.timed(CallKind::Get, request, entity::manage::locate).await
+    }
+
+    async fn entity_move(
+        &self,
+        request: Request<proto::EntityMoveRequest>,
+    ) -> Reply<proto::EntityMoveResponse> {
+        self.timed(CallKind::Transaction, request, entity::manage::move_to)
+            .await
+    }
+
+    async fn entity_pin(
+        &self,
+        request: Request<proto::EntityMoveRequest>,
+    ) -> Reply<proto::EntityMoveResponse> {
+        self.timed(CallKind::Transaction, request, entity::manage::pin)
+            .await
+    }
+
+    async fn entity_unpin(&self, request: Request<proto::EntityRequest>) -> Reply<proto::EntityMoveResponse> {
+        self.timed(CallKind::Transaction, request, entity::manage::unpin)
+            .await
+    }
+
+    async fn entity_list(
+        &self,
+        request: Request<proto::EntityListRequest>,
+    ) -> Reply<proto::EntityListResponse> {
+        self.timed(CallKind::Scan, request, entity::manage::list).await
     }
 }

@@ -15,8 +15,8 @@ use crate::proto::compare::{Relation, Target};
 use crate::proto::operation::Kind;
 use crate::proto::operation_result::Kind as ResultKind;
 use crate::proto::{
-    AddResponse, Compare, DeleteRangeResponse, DeleteResponse, GetResponse, Operation, OperationResult,
-    PutResponse, ScanResponse, TxnRequest, TxnResponse, Unchanged,
+    AddResponse, Compare, DeleteRangeResponse, DeleteResponse, GetResponse, KeyValue, Operation,
+    OperationResult, PutResponse, ScanResponse, TxnRequest, TxnResponse, Unchanged,
 };
 use crate::{range, request_id};
 
@@ -30,56 +30,86 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
         return Err(InvalidRequest::Missing("a comparison or an operation").into());
     }
     let id = request_id::of(&call, &request.request_id, &request).await?;
-    let values = request
-        .success
-        .iter()
-        .chain(&request.failure)
-        .map(values_returned)
-        .fold(0, usize::saturating_add);
-    let _room = call.reserve_values(values).await?;
-    loop {
-        let Executed {
-            result,
-            revisions,
-            first_revision,
-            ..
-        } = execute(&call.client(), &transaction, id.clone()).await?;
-        let list = if result.succeeded {
-            &request.success
-        } else {
-            &request.failure
-        };
-        let is_read_only = list
+    let TxnRequest { success, failure, .. } = request;
+    let branches = Branches { success, failure };
+    let attempt = || async {
+        let executed = execute(&call.client(), &transaction, id.clone()).await?;
+        let mut response = branches.response(executed.result, |index, operation, acted| {
+            let revision = executed.revisions.get(index).copied().flatten();
+            result_of(operation, acted, revision.unwrap_or(0), KeyValue::from)
+        });
+        response.revision = executed.first_revision.unwrap_or(0);
+        Ok(response)
+    };
+    branches.run(&call, &id, attempt).await
+}
+
+/// The two lists of a transaction.
+pub(crate) struct Branches {
+    pub(crate) success: Vec<Operation>,
+    pub(crate) failure: Vec<Operation>,
+}
+
+impl Branches {
+    /// Runs the transaction within the memory budget, and keeps its response within a message.
+    pub(crate) async fn run<F: Future<Output = Result<TxnResponse, CallError>>>(
+        &self,
+        call: &Call,
+        request_id: &Bytes,
+        attempt: impl Fn() -> F,
+    ) -> Result<TxnResponse, CallError> {
+        let values = self
+            .success
             .iter()
-            .all(|op| matches!(op.kind, Some(Kind::Get(_) | Kind::Scan(_))));
-        let results_omitted = result.replayed && !list.is_empty();
-        // The SDK's own retry lost the results. Nothing was changed, so the transaction can run again.
-        if results_omitted && is_read_only && id.is_empty() {
-            continue;
+            .chain(&self.failure)
+            .map(values_returned)
+            .fold(0, usize::saturating_add);
+        let _room = call.reserve_values(values).await?;
+        loop {
+            let response = attempt().await?;
+            let is_read_only = self
+                .taken(response.succeeded)
+                .iter()
+                .all(|op| matches!(op.kind, Some(Kind::Get(_) | Kind::Scan(_))));
+            // The SDK's own retry lost the results. Nothing was changed, so the transaction can run again.
+            if response.results_omitted && is_read_only && request_id.is_empty() {
+                continue;
+            }
+            return match response.encoded_len() {
+                ..=MESSAGE_BYTES_MAX => Ok(response),
+                bytes if is_read_only => Err(CallError::ResultsTooLarge {
+                    bytes,
+                    limit: MESSAGE_BYTES_MAX,
+                }),
+                _ => Ok(TxnResponse {
+                    results: Vec::new(),
+                    results_omitted: true,
+                    ..response
+                }),
+            };
         }
-        let results = list
-            .iter()
-            .zip(result.results)
-            .zip(revisions)
-            .map(|((op, acted), revision)| result_of(op, acted, revision.unwrap_or(0)));
-        let response = TxnResponse {
+    }
+
+    /// A response without a revision. `convert` gets each result with its index and its operation.
+    pub(crate) fn response(
+        &self,
+        result: wire::TransactionResult,
+        convert: impl Fn(usize, &Operation, wire::ActionResult) -> OperationResult,
+    ) -> TxnResponse {
+        let list = self.taken(result.succeeded);
+        let results = list.iter().zip(result.results).enumerate();
+        TxnResponse {
             succeeded: result.succeeded,
-            revision: first_revision.unwrap_or(0),
-            results: results.collect(),
-            results_omitted,
-        };
-        return match response.encoded_len() {
-            ..=MESSAGE_BYTES_MAX => Ok(response),
-            bytes if is_read_only => Err(CallError::ResultsTooLarge {
-                bytes,
-                limit: MESSAGE_BYTES_MAX,
-            }),
-            _ => Ok(TxnResponse {
-                results: Vec::new(),
-                results_omitted: true,
-                ..response
-            }),
-        };
+            revision: 0,
+            results: results
+                .map(|(index, (op, acted))| convert(index, op, acted))
+                .collect(),
+            results_omitted: result.replayed && !list.is_empty(),
+        }
+    }
+
+    fn taken(&self, succeeded: bool) -> &[Operation] {
+        if succeeded { &self.success } else { &self.failure }
     }
 }
 
@@ -116,7 +146,7 @@ fn values_returned(operation: &Operation) -> usize {
     }
 }
 
-fn compare(compare: &Compare) -> Result<wire::Compare, InvalidRequest> {
+pub(crate) fn compare(compare: &Compare) -> Result<wire::Compare, InvalidRequest> {
     let relation = match Relation::try_from(compare.relation) {
         Ok(Relation::Equal) => wire::Relation::Equal,
         Ok(Relation::NotEqual) => wire::Relation::NotEqual,
@@ -157,7 +187,7 @@ fn unchanged(keys: Unchanged) -> Result<wire::Compare, InvalidRequest> {
     })
 }
 
-fn action(operation: &Operation) -> Result<wire::Action, InvalidRequest> {
+pub(crate) fn action(operation: &Operation) -> Result<wire::Action, InvalidRequest> {
     use InvalidRequest::{InTransaction, Missing};
     let act = match operation
         .kind
@@ -197,17 +227,22 @@ fn action(operation: &Operation) -> Result<wire::Action, InvalidRequest> {
     Ok(wire::Action { act: Some(act) })
 }
 
-fn result_of(operation: &Operation, acted: wire::ActionResult, revision: u64) -> OperationResult {
+pub(crate) fn result_of(
+    operation: &Operation,
+    acted: wire::ActionResult,
+    revision: u64,
+    convert: impl Fn(wire::KeyValue) -> KeyValue,
+) -> OperationResult {
     let kind = acted.result.map(|acted| match acted {
         Acted::Get(found) => ResultKind::Get(GetResponse {
-            pair: found.pair.map(Into::into),
+            pair: found.pair.map(convert),
             revision,
         }),
         Acted::Change(wire::MutationResult { sum: Some(value), .. }) => {
             ResultKind::Add(AddResponse { value, revision })
         }
         Acted::Change(change) => {
-            let (existed, previous) = (change.existed, change.previous.map(Into::into));
+            let (existed, previous) = (change.existed, change.previous.map(convert));
             match operation.kind {
                 Some(Kind::Delete(_)) => ResultKind::Delete(DeleteResponse {
                     revision,
@@ -226,7 +261,7 @@ fn result_of(operation: &Operation, acted: wire::ActionResult, revision: u64) ->
                 scan.project(&mut page);
             }
             ResultKind::Scan(ScanResponse {
-                pairs: page.pairs.into_iter().map(Into::into).collect(),
+                pairs: page.pairs.into_iter().map(convert).collect(),
                 next: page.next,
                 count: page.count,
                 snapshot: Bytes::new(),

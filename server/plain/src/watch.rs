@@ -3,28 +3,24 @@
 
 use std::convert::Infallible;
 
-use bytes::Bytes;
 use client::grpc::{PAGE_BYTES_MAX, paginate};
 use client::{
     Client, KeyRange, SnapshotToken, Watch, WatchError, WatchFrom, WatchItem, WatchOptions, WatchPosition,
 };
-use futures_util::{FutureExt, StreamExt, stream};
-use godwit_http::budget::{Slot, Stage, Window};
+use futures_util::FutureExt;
+use godwit_http::budget::{Stage, Window};
 use godwit_http::grpc::Messages;
 use prost::Message;
-use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Status};
 
 use crate::backend::{Call, Proxy};
 use crate::error::{CallError, InvalidRequest};
+use crate::outbox::Outbox;
 use crate::proto::watch_request::Position;
 use crate::proto::{Event, WatchRequest, WatchResponse, event};
 use crate::resume_tokens::TokenSchedule;
 use crate::{SCHEMA, range};
-
-/// An encoded response. The last of a batch has the batch's room.
-type Queued = (Result<Bytes, Status>, Option<Slot>);
 
 struct Relay {
     client: Client,
@@ -32,8 +28,7 @@ struct Relay {
     previous: bool,
     has_points: bool,
     window: Window,
-    /// Bounded by `window`.
-    queue: mpsc::UnboundedSender<Queued>,
+    outbox: Outbox,
 }
 
 /// Turns a watch's items into responses.
@@ -77,14 +72,14 @@ async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Mess
             WatchFrom::Position(WatchPosition::from_bytes(&token).ok_or(InvalidRequest::ResumeToken)?)
         }
     };
-    let (queue, mut queued) = mpsc::unbounded_channel();
+    let (outbox, responses) = Outbox::new();
     let relay = Relay {
         client: call.client(),
         range,
         previous: request.return_previous,
         has_points: request.consistent,
         window: Window::new(call.account, Stage::Response, bytes_max),
-        queue,
+        outbox,
     };
     let watch = relay.watch(from).await?;
     let created = WatchResponse {
@@ -93,11 +88,9 @@ async fn watch(call: Call, request: WatchRequest, bytes_max: u64) -> Result<Mess
         ..WatchResponse::default()
     };
     batcher.tokens.note_token(&created.resume_token);
-    relay.send(Ok(created.encode_to_vec().into()), None);
-    tokio::spawn(relay.run(watch, batcher));
-    Ok(stream::poll_fn(move |context| queued.poll_recv(context))
-        .map(|(response, _)| response)
-        .boxed())
+    relay.outbox.send(&[created], None);
+    tokio::spawn(async move { relay.outbox.fill(relay.forward(watch, batcher)).await });
+    Ok(responses)
 }
 
 impl Relay {
@@ -112,19 +105,6 @@ impl Relay {
         })
     }
 
-    fn send(&self, response: Result<Bytes, Status>, room: Option<Slot>) {
-        drop(self.queue.send((response, room)));
-    }
-
-    /// Ends with the response stream.
-    async fn run(self, watch: Watch, batcher: Batcher) {
-        let Err(error) = tokio::select! {
-            failed = self.forward(watch, batcher) => failed,
-            () = self.queue.closed() => return,
-        };
-        self.send(Err(error.into_stream_status()), None);
-    }
-
     async fn forward(&self, mut watch: Watch, mut batcher: Batcher) -> Result<Infallible, CallError> {
         let mut reserved = None;
         loop {
@@ -133,11 +113,8 @@ impl Relay {
             if batch.is_empty() {
                 continue;
             }
-            let bytes = batch
-                .iter()
-                .map(|response| response.encoded_len() + size_of::<Queued>())
-                .sum();
-            let Some(mut room) = reserved.take().or_else(|| self.window.try_reserve(bytes)) else {
+            let bytes = Outbox::bytes_of(&batch);
+            let Some(room) = reserved.take().or_else(|| self.window.try_reserve(bytes)) else {
                 drop((batch, watch));
                 batcher = before;
                 self.window.drained().await;
@@ -145,14 +122,7 @@ impl Relay {
                 watch = self.watch(WatchFrom::Position(position)).await?;
                 continue;
             };
-            room.reservation.resize(bytes);
-            let mut room = Some(room);
-            for response in batch {
-                self.send(
-                    Ok(response.encode_to_vec().into()),
-                    room.take_if(|_| !response.fragment),
-                );
-            }
+            self.outbox.send(&batch, Some(room));
         }
     }
 }

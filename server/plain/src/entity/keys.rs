@@ -1,0 +1,124 @@
+//! Reads and writes of an entity's keys.
+
+use bytes::Bytes;
+use client::KeyRange;
+use client::entity::{Entity, Pair};
+use client::grpc::PageBudget;
+use client::proto::{self as wire, mutation::Op};
+use prost::Message;
+
+use crate::backend::Call;
+use crate::error::{CallError, InvalidRequest};
+use crate::proto::{
+    EntityAddRequest, EntityAddResponse, EntityDeleteRequest, EntityGetRequest, EntityGetResponse,
+    EntityPutRequest, EntityScanRequest, EntityScanResponse, EntityWriteResponse, KeyValue,
+};
+use crate::{range, request_id};
+
+impl Call {
+    pub(super) fn entity(&self, name: &str) -> Result<Entity, CallError> {
+        match name.is_empty() {
+            true => Err(InvalidRequest::Missing("entity").into()),
+            false => Ok(self.client().entity_named(name)?),
+        }
+    }
+}
+
+pub(crate) async fn get(call: Call, request: EntityGetRequest) -> Result<EntityGetResponse, CallError> {
+    let read = || async {
+        let pair = call
+            .entity(&request.entity)?
+            .get(range::key(&request.key)?)
+            .await?;
+        Ok(EntityGetResponse {
+            pair: pair.map(Into::into),
+        })
+    };
+    Ok(call.read(read, Message::encoded_len).await?.0)
+}
+
+pub(crate) async fn put(call: Call, request: EntityPutRequest) -> Result<EntityWriteResponse, CallError> {
+    let id = request_id::of(&call, &request.request_id, &request).await?;
+    let op = Op::Put(wire::Put {
+        key: range::key(&request.key)?,
+        value: request.value,
+        ttl_ms: request.ttl_ms,
+        expires_at_ms: request.expires_at_ms,
+        ..wire::Put::default()
+    });
+    let existed = call.entity(&request.entity)?.execute(op, id).await?.existed;
+    Ok(EntityWriteResponse { existed })
+}
+
+pub(crate) async fn add(call: Call, request: EntityAddRequest) -> Result<EntityAddResponse, CallError> {
+    let id = request_id::of(&call, &request.request_id, &request).await?;
+    let op = Op::Put(wire::Put {
+        key: range::key(&request.key)?,
+        add: Some(request.delta),
+        ttl_ms: request.ttl_ms,
+        ..wire::Put::default()
+    });
+    let sum = call.entity(&request.entity)?.execute(op, id).await?.sum;
+    let value = sum.ok_or(CallError::UnexpectedResult)?;
+    Ok(EntityAddResponse { value })
+}
+
+pub(crate) async fn delete(
+    call: Call,
+    request: EntityDeleteRequest,
+) -> Result<EntityWriteResponse, CallError> {
+    let id = request_id::of(&call, &request.request_id, &request).await?;
+    let op = Op::Delete(wire::Delete {
+        key: range::key(&request.key)?,
+        return_previous: false,
+    });
+    let existed = call.entity(&request.entity)?.execute(op, id).await?.existed;
+    Ok(EntityWriteResponse { existed })
+}
+
+pub(crate) async fn scan(call: Call, request: EntityScanRequest) -> Result<EntityScanResponse, CallError> {
+    Ok(call
+        .read(|| read_page(&call, &request), Message::encoded_len)
+        .await?
+        .0)
+}
+
+async fn read_page(call: &Call, request: &EntityScanRequest) -> Result<EntityScanResponse, CallError> {
+    let range = range::select_within(KeyRange::all(), &request.prefix, &request.start, &request.end)?;
+    let (entity, mut response) = (call.entity(&request.entity)?, EntityScanResponse::default());
+    if request.count_only {
+        response.count = entity.count(range).await?;
+        return Ok(response);
+    }
+    let page = match request.reverse {
+        true => entity.scan_reverse(range, request.limit).await?,
+        false => entity.scan(range, request.limit).await?,
+    };
+    (response.next, response.token) = (page.next.unwrap_or_default(), page.token.to_bytes());
+    let mut budget = PageBudget::default();
+    for mut pair in page.pairs.into_iter().map(KeyValue::from) {
+        if request.keys_only {
+            // A slice would keep the values' frame in memory.
+            (pair.key, pair.value) = (Bytes::copy_from_slice(&pair.key), Bytes::new());
+        }
+        if !budget.admit(&pair) {
+            let bound = response.pairs.last().filter(|_| request.reverse).unwrap_or(&pair);
+            response.next = bound.key.clone();
+            break;
+        }
+        response.pairs.push(pair);
+    }
+    Ok(response)
+}
+
+impl From<Pair> for KeyValue {
+    fn from(pair: Pair) -> Self {
+        Self {
+            key: pair.key,
+            value: pair.value,
+            expires_at_ms: pair.expires_at_ms,
+            token: Some(pair.token.to_bytes()),
+            ..Self::default()
+        }
+    }
+}

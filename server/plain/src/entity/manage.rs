@@ -1,0 +1,85 @@
+//! Creating, destroying, placing and listing entities.
+
+use client::entity::{Location, Moved};
+use prost::Message;
+
+use crate::backend::Call;
+use crate::error::{CallError, InvalidRequest};
+use crate::proto::{
+    EntityDestroyRequest, EntityListRequest, EntityListResponse, EntityLocateRequest, EntityLocateResponse,
+    EntityLocation, EntityMoveRequest, EntityMoveResponse, EntityRequest, EntityWriteResponse,
+};
+use crate::request_id;
+
+const LIST_LIMIT_MAX: u32 = 1_000;
+
+pub(crate) async fn create(call: Call, request: EntityRequest) -> Result<EntityWriteResponse, CallError> {
+    let existed = !call.entity(&request.entity)?.create().await?;
+    Ok(EntityWriteResponse { existed })
+}
+
+pub(crate) async fn destroy(
+    call: Call,
+    request: EntityDestroyRequest,
+) -> Result<EntityWriteResponse, CallError> {
+    let id = request_id::of(&call, &request.request_id, &request).await?;
+    let existed = call.entity(&request.entity)?.destroy_once(id).await?;
+    Ok(EntityWriteResponse { existed })
+}
+
+pub(crate) async fn move_to(call: Call, request: EntityMoveRequest) -> Result<EntityMoveResponse, CallError> {
+    if request.region.is_empty() {
+        return Err(InvalidRequest::Missing("region").into());
+    }
+    placed(call.entity(&request.entity)?.move_to(&request.region).await?)
+}
+
+pub(crate) async fn pin(call: Call, request: EntityMoveRequest) -> Result<EntityMoveResponse, CallError> {
+    let region = Some(request.region.as_str()).filter(|region| !region.is_empty());
+    placed(call.entity(&request.entity)?.pin(region).await?)
+}
+
+pub(crate) async fn unpin(call: Call, request: EntityRequest) -> Result<EntityMoveResponse, CallError> {
+    placed(call.entity(&request.entity)?.unpin().await?)
+}
+
+pub(crate) async fn locate(
+    call: Call,
+    request: EntityLocateRequest,
+) -> Result<EntityLocateResponse, CallError> {
+    let entity = call.entity(&request.entity)?;
+    let location = entity
+        .locate()
+        .await?
+        .map(|found| located((entity.id().to_owned(), found)));
+    Ok(EntityLocateResponse { location })
+}
+
+pub(crate) async fn list(call: Call, request: EntityListRequest) -> Result<EntityListResponse, CallError> {
+    let read = || async {
+        let collection = call.client().collection(&request.collection)?;
+        let page = collection
+            .list(&request.start, request.limit.min(LIST_LIMIT_MAX))
+            .await?;
+        Ok(EntityListResponse {
+            entities: page.entities.into_iter().map(located).collect(),
+            next: page.next.unwrap_or_default(),
+        })
+    };
+    Ok(call.read(read, Message::encoded_len).await?.0)
+}
+
+fn placed(moved: Moved) -> Result<EntityMoveResponse, CallError> {
+    match moved {
+        Moved::Done | Moved::AlreadyThere => Ok(EntityMoveResponse {}),
+        Moved::Absent | Moved::Pinned | Moved::TooLarge => Err(CallError::NotMoved(moved)),
+    }
+}
+
+fn located((id, location): (String, Location)) -> EntityLocation {
+    EntityLocation {
+        id,
+        region: location.region,
+        pinned: location.is_pinned,
+    }
+}
