@@ -71,7 +71,9 @@ fn report(error: &(dyn std::error::Error + 'static)) -> u8 {
     }
     let code = match error.downcast_ref() {
         Some(VerbError::Print(error)) if error.kind() == io::ErrorKind::BrokenPipe => return 0,
-        Some(VerbError::Encoding(_) | VerbError::NoValue | VerbError::DeletesAll) => USAGE,
+        Some(
+            VerbError::Encoding(_) | VerbError::NoValue | VerbError::DeletesAll | VerbError::NotInEntity(_),
+        ) => USAGE,
         _ => 1,
     };
     notice(error);
@@ -120,6 +122,7 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
             Ok(verbs::kv(&cli.connect, args, &mut io::stdout()).await?)
         }
         Command::Kv(args) => Ok(verbs::kv(&cli.connect, args, &mut out).await?),
+        Command::Collection(args) => Ok(Box::pin(verbs::collection(&cli.connect, args, &mut out)).await?),
         Command::Keyspace(args) => Ok(verbs::keyspace(&cli.connect, args, &mut out).await?),
         Command::Admin(args) => Ok(verbs::admin(&cli.connect, args, &mut out).await?),
         Command::Top(args) => Ok(verbs::top(&cli.connect, &args, &mut out).await?),

@@ -51,6 +51,8 @@ pub enum Command {
     Init(InitArgs),
     /// Read and write keys
     Kv(KvArgs),
+    /// Manage collections of entities: small key spaces that follow their users between regions
+    Collection(super::CollectionArgs),
     /// Run a command while holding a cluster-wide lock
     Lock(super::LockArgs),
     /// Elect a leader, or follow an election

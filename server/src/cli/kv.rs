@@ -17,6 +17,9 @@ pub struct KvArgs {
     /// Zone the access comes from [default: the zone of the host reached first]
     #[arg(long, global = true, value_name = "ZONE", default_value = "")]
     pub origin: String,
+    /// Use the keys of this entity; see `godwit collection`
+    #[arg(long, global = true, value_name = "COLLECTION/ID")]
+    pub entity: Option<String>,
     /// Timeout of the operation; in bulk operations, of each request
     #[arg(long, global = true, value_name = "MS", default_value_t = 10_000,
           value_parser = clap::value_parser!(u64).range(1..=600_000))]
@@ -163,7 +166,8 @@ pub struct KeyHistoryArgs {
     after_help = "A comparison has a key and one of value, exists, version, create_revision, mod_revision \
                   and lease; \"is\" may be =, !=, < or >. The actions are put (with value, and optionally lease or \
                   ttl_ms), add (with delta, and optionally ttl_ms), \
-                  get, delete, scan (with end, limit and reverse) and delete_range (with end)."
+                  get, delete, scan (with end, limit and reverse) and delete_range (with end). \
+                  Each comparison and action may name an entity."
 )]
 pub struct TxnArgs {
     /// The document, as {"if": [{"key": "a", "exists": true}], "then": [{"put": "a", "value": "1"}], "else":

@@ -6,6 +6,7 @@
 mod admin;
 mod backup;
 mod cluster;
+mod collection;
 mod demo;
 mod dev;
 mod elect;
@@ -34,6 +35,7 @@ pub use admin::{
 };
 pub use backup::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, BackupVerifyArgs};
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
+pub use collection::{CollectionArgs, CollectionVerb, EntityArg};
 pub use demo::DemoArgs;
 pub use dev::DevArgs;
 pub use elect::{ElectVerb, LeaderArgs, TermArgs};

@@ -3,11 +3,12 @@
 use std::io::{BufWriter, Write};
 use std::time::{Duration, Instant};
 
+use client::entity::layout::{self, KeyKind};
 use client::{
     Action, ActionResult, Client, KeyRange, KeyValue, MutationError, ReadError, SnapshotToken, Transaction,
 };
 use futures_util::{Stream, TryStreamExt};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::VerbError;
 use super::kv::{failed_write, unread, unwritten};
@@ -99,6 +100,7 @@ pub(super) async fn export(
         Progress::new("exported", "key"),
         range.clone(),
     );
+    let collections = client.collection_names();
     loop {
         let pair = match scan.next().await {
             Ok(Some(pair)) => pair,
@@ -111,18 +113,34 @@ pub(super) async fn export(
             Err(error) => return Err(progress.interrupted(failed(error))),
         };
         rest.start = [&pair.key[..], &[0]].concat().into();
-        let mut line = json!({ "key": octets(&pair.key), "value": octets(&pair.value) });
-        if pair.expires_at_ms != 0 {
-            line["expires_at_ms"] = json!(pair.expires_at_ms);
-        }
-        if pair.lease != 0 {
-            line["lease"] = json!(pair.lease);
-        }
+        let stored =
+            layout::parse(&pair.key).filter(|it| collections.iter().any(|name| name == it.collection));
+        let line = match stored.map(|it| (format!("{}/{}", it.collection, it.id), it.kind)) {
+            None => exported(None, &pair.key, &pair),
+            Some((name, KeyKind::Data { key, .. })) => exported(Some(&name), key, &pair),
+            Some((_, KeyKind::Locator | KeyKind::Marker { .. })) => continue,
+        };
         writeln!(out, "{line}")?;
         progress.add(1);
     }
     out.flush()?;
     Ok(progress.keys)
+}
+
+/// A line of an export. An entity's line has no `key`, so that release 0.3 cannot import it as a plain key.
+pub(super) fn exported(entity: Option<&str>, key: &[u8], pair: &KeyValue) -> Value {
+    let mut line = match entity {
+        Some(name) => json!({ "entity": name, "entity_key": octets(key) }),
+        None => json!({ "key": octets(key) }),
+    };
+    line["value"] = octets(&pair.value);
+    if pair.expires_at_ms != 0 {
+        line["expires_at_ms"] = json!(pair.expires_at_ms);
+    }
+    if pair.lease != 0 {
+        line["lease"] = json!(pair.lease);
+    }
+    line
 }
 
 /// Deletes a range, atomically if one transaction can. Returns the number of keys, which is unknown if the
@@ -133,14 +151,10 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
         .await;
     client.flush().await;
     match deleted {
-        Ok(done) => {
-            return Ok(match done.results.as_deref() {
-                Some([ActionResult::RangeDeleted { keys }]) => Some(*keys),
-                _ => None,
-            });
-        }
-        // Too many keys, or several shards before cluster version 5.
-        Err(MutationError::TooLarge { .. } | MutationError::Invalid { .. }) => {}
+        Ok(done) => return Ok(keys_deleted(done.results)),
+        // Too many keys, or several shards before cluster version 5. A collection would stop the deletions partway.
+        Err(MutationError::TooLarge { .. } | MutationError::Invalid { .. })
+            if !overlaps_collection(client, range) => {}
         Err(error) => return Err(failed_write(text::range(&range.start, &range.end), error)),
     }
     let deletions = pairs(client, range).map_ok(|pair| {
@@ -163,6 +177,18 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
         progress.add(deleted.existed.into());
     }
     Ok(Some(progress.keys))
+}
+
+pub(super) fn keys_deleted(results: Option<Vec<ActionResult>>) -> Option<u64> {
+    match results?[..] {
+        [ActionResult::RangeDeleted { keys }] => Some(keys),
+        _ => None,
+    }
+}
+
+fn overlaps_collection(client: &Client, range: &KeyRange) -> bool {
+    let mut prefixes = client.collection_names().into_iter().map(|name| name + "/");
+    prefixes.any(|prefix| range.contains(prefix.as_bytes()) || range.start.starts_with(prefix.as_bytes()))
 }
 
 fn pairs(client: &Client, range: &KeyRange) -> impl Stream<Item = Result<KeyValue, VerbError>> + Unpin {

@@ -2,11 +2,12 @@
 //!
 //! Of two lines with the same key the later one wins.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use bytes::Bytes;
-use client::{Client, Expiry};
+use client::entity::EntityError;
+use client::{Client, MutationError};
 use futures_util::future::join_all;
 use ml::table::Reporter;
 
@@ -31,8 +32,12 @@ pub(super) fn check(args: &ImportArgs) -> Result<(), VerbError> {
     Ok(())
 }
 
-/// Returns the number of lines written.
-pub(super) async fn import(client: &Client, args: &ImportArgs) -> Result<u64, VerbError> {
+/// Returns the number of lines written. `entity` applies to the lines that name none.
+pub(super) async fn import(
+    client: &Client,
+    entity: Option<&str>,
+    args: &ImportArgs,
+) -> Result<u64, VerbError> {
     let mut records = Records::open(args, Reporter::stderr())?;
     let mut batch = Batch {
         client,
@@ -41,10 +46,11 @@ pub(super) async fn import(client: &Client, args: &ImportArgs) -> Result<u64, Ve
         progress: Progress::new("imported", "row"),
     };
     let mut leased = 0;
-    while let Some(record) = records
+    while let Some(mut record) = records
         .next()
         .map_err(|error| batch.progress.interrupted(error))?
     {
+        record.entity = record.entity.or_else(|| entity.map(str::to_owned));
         leased += u64::from(record.is_leased);
         if !(record.is_leased && args.skip_leased) {
             batch.push(record).await?;
@@ -62,54 +68,66 @@ pub(super) async fn import(client: &Client, args: &ImportArgs) -> Result<u64, Ve
     Ok(batch.progress.keys)
 }
 
-/// Values of distinct keys with their line numbers, to be written concurrently.
+/// Records of distinct keys, to be written concurrently.
 struct Batch<'a> {
     client: &'a Client,
-    pairs: BTreeMap<Bytes, (u64, Bytes, Expiry)>,
+    /// By entity and key.
+    pairs: BTreeMap<(Option<String>, Bytes), Record>,
     bytes: usize,
     progress: Progress,
 }
 
 impl Batch<'_> {
     async fn push(&mut self, record: Record) -> Result<(), VerbError> {
-        let Record {
-            line,
-            key,
-            value,
-            expiry,
-            ..
-        } = record;
+        let key = (record.entity.clone(), record.key.clone());
         if self.pairs.len() >= IN_FLIGHT_MAX || self.bytes >= BATCH_BYTES_MAX || self.pairs.contains_key(&key)
         {
             self.write().await?;
         }
-        self.bytes += key.len() + value.len();
-        self.pairs.insert(key, (line, value, expiry));
+        self.bytes += record.entity.as_ref().map_or(0, String::len) + record.key.len() + record.value.len();
+        self.pairs.insert(key, record);
         Ok(())
     }
 
+    /// One key of each entity goes first, since writes that create the same entity would conflict.
     async fn write(&mut self) -> Result<(), VerbError> {
-        let client = self.client;
         self.bytes = 0;
-        let puts =
-            std::mem::take(&mut self.pairs)
-                .into_iter()
-                .map(|(key, (line, value, expiry))| async move {
-                    client
-                        .put_with_ttl(key.clone(), value, expiry)
-                        .await
-                        .map_err(|error| (line, key, error))
-                });
-        let results = join_all(puts).await;
-        self.progress.add(results.iter().flatten().count() as u64);
-        let Some((line, key, error)) = results
-            .into_iter()
-            .filter_map(Result::err)
-            .min_by_key(|(line, ..)| *line)
-        else {
-            return Ok(());
-        };
-        let key = format!("{} (line {line})", abridged(&key));
-        Err(self.progress.interrupted(failed_write(key, error)))
+        let (pairs, mut seen) = (std::mem::take(&mut self.pairs), BTreeSet::new());
+        let (first, rest): (Vec<_>, Vec<_>) = pairs
+            .values()
+            .partition(|record| record.entity.as_ref().is_none_or(|name| seen.insert(name)));
+        for mut records in [first, rest] {
+            records.sort_by_key(|record| record.line);
+            let results = join_all(records.into_iter().map(|record| put(self.client, record))).await;
+            self.client.flush().await;
+            self.progress.add(results.iter().flatten().count() as u64);
+            if let Some(error) = results.into_iter().find_map(Result::err) {
+                return Err(self.progress.interrupted(error));
+            }
+        }
+        Ok(())
     }
+}
+
+async fn put(client: &Client, record: &Record) -> Result<(), VerbError> {
+    let (key, value) = (record.key.clone(), record.value.clone());
+    let failed = |error| failed_write(format!("{} (line {})", abridged(&record.key), record.line), error);
+    let Some(name) = &record.entity else {
+        return client
+            .put_with_ttl(key, value, record.expiry)
+            .await
+            .map(drop)
+            .map_err(failed);
+    };
+    let write = async {
+        client
+            .entity_named(name)?
+            .put_with_ttl(key, value, record.expiry)
+            .await
+    };
+    Box::pin(write).await.map_err(|error| match error {
+        EntityError::Write(error) => failed(error),
+        EntityError::Invalid { message } => failed(MutationError::Invalid { message }),
+        other => other.into(),
+    })
 }

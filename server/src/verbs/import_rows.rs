@@ -17,6 +17,7 @@ use crate::cli::ImportArgs;
 /// A pair to write.
 pub(super) struct Record {
     pub(super) line: u64,
+    pub(super) entity: Option<String>,
     pub(super) key: Bytes,
     pub(super) value: Bytes,
     /// The key had a lease when it was exported.
@@ -108,7 +109,10 @@ fn record_of(object: &Object<'_>, args: &ImportArgs) -> Result<Record, RowError>
         true => serde_json::from_str::<Octets>(json).map(Bytes::from),
         false => Ok(json.to_owned().into()),
     };
-    let key = field(key_field(args))?;
+    let (entity, key) = match (field(key_field(args)), field("entity_key")) {
+        (Err(_), Ok(key)) if is_export => (Some(serde_json::from_str(field("entity")?)?), key),
+        (key, _) => (None, key?),
+    };
     if !is_octets(key) && !key.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
         return Err(RowError::KeyType(key.to_owned()));
     }
@@ -122,6 +126,7 @@ fn record_of(object: &Object<'_>, args: &ImportArgs) -> Result<Record, RowError>
         Some(text) => Expiry::AtUnixMs(text.parse().map_err(|_| RowError::Expiry(text.to_owned()))?),
     };
     Ok(Record {
+        entity,
         expiry,
         line: object.line,
         key: [args.prefix.as_bytes(), &key].concat().into(),

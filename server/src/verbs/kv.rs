@@ -5,17 +5,18 @@
 
 use std::{
     io::{self, IsTerminal, Write},
-    path::Path,
+    path::{Path, PathBuf},
     time::Duration,
 };
 
-use client::{Expect, Expiry, KeyRange, MutationError, Previous, ReadError, ReadMode};
+use bytes::Bytes;
+use client::{Expect, Expiry, KeyRange, KeyValue, MutationError, Previous, ReadError, ReadMode};
 use serde_json::{Value, json};
 
 use super::{
     Exit, VerbError, bulk,
     connect::{Caller, Connected},
-    import,
+    entity, import,
     input::{self, STDIN},
     lease, pairs,
     scan::{Scanner, snapshot_at},
@@ -50,35 +51,46 @@ pub async fn kv(connect: &ConnectArgs, args: KvArgs, out: &mut dyn Write) -> Res
         encoding: args.encoding,
         out,
     };
-    match args.verb {
-        KvVerb::Put(put) => verb.traced_put(put).await,
-        KvVerb::Add(add) => verb.add(add).await,
-        KvVerb::Get(get) => verb.get(get).await,
-        KvVerb::Count(range) => verb.count(range).await,
-        KvVerb::Export(range) => verb.export(range).await,
-        KvVerb::Import(import) => verb.import(import).await,
-        KvVerb::Locate { key } => verb.locate(&key).await,
-        KvVerb::Delete(delete) if delete.prefix || delete.end.is_some() => {
+    if args.entity.is_some() {
+        entity::check(&args.verb)?;
+    }
+    match (args.verb, args.entity.as_deref()) {
+        (KvVerb::Put(put), None) => verb.traced_put(put).await,
+        (KvVerb::Put(put), Some(name)) => verb.put_in(name, put).await,
+        (KvVerb::Add(add), None) => verb.add(add).await,
+        (KvVerb::Add(add), Some(name)) => verb.add_in(name, add).await,
+        (KvVerb::Get(get), None) => verb.get(get).await,
+        (KvVerb::Get(get), Some(name)) => verb.get_in(name, get).await,
+        (KvVerb::Count(range), None) => verb.count(range).await,
+        (KvVerb::Count(range), Some(name)) => verb.count_in(name, range).await,
+        (KvVerb::Export(range), None) => verb.export(range).await,
+        (KvVerb::Export(range), Some(name)) => verb.export_in(name, range).await,
+        (KvVerb::Delete(delete), None) if delete.prefix || delete.end.is_some() => {
             Box::pin(verb.delete_range(delete)).await
         }
-        KvVerb::Delete(delete) => verb.delete(delete).await,
-        KvVerb::Scan(scan) => verb.scan(scan).await,
-        KvVerb::Cas(cas) => verb.compare_and_set(cas).await,
-        KvVerb::History(history) => verb.history(history).await,
-        KvVerb::Txn(txn) => verb.transact(txn).await,
-        KvVerb::Lease(lease) => Box::pin(verb.lease(lease)).await,
-        KvVerb::Watch(watch) => verb.watch(watch).await,
-        KvVerb::Compact(compact) => verb.compact(compact).await,
+        (KvVerb::Delete(delete), None) => verb.delete(delete).await,
+        (KvVerb::Delete(delete), Some(name)) => verb.delete_in(name, delete).await,
+        (KvVerb::Cas(cas), None) => verb.compare_and_set(cas).await,
+        (KvVerb::Cas(cas), Some(name)) => verb.compare_and_set_in(name, cas).await,
+        (KvVerb::Watch(watch), None) => verb.watch(watch).await,
+        (KvVerb::Watch(watch), Some(name)) => verb.watch_in(name, watch).await,
+        (KvVerb::Scan(scan), entity) => verb.scan(entity, scan).await,
+        (KvVerb::Import(import), entity) => verb.import(entity, import).await,
+        (KvVerb::Txn(txn), entity) => Box::pin(verb.transact(entity, txn)).await,
+        (KvVerb::Locate { key }, _) => verb.locate(&key).await,
+        (KvVerb::History(history), _) => verb.history(history).await,
+        (KvVerb::Lease(lease), _) => Box::pin(verb.lease(lease)).await,
+        (KvVerb::Compact(compact), _) => verb.compact(compact).await,
     }
 }
 
 /// A verb under way.
-struct Verb<'a> {
+pub(super) struct Verb<'a> {
     connect: &'a ConnectArgs,
     caller: Caller,
     json: bool,
-    encoding: Encoding,
-    out: &'a mut dyn Write,
+    pub(super) encoding: Encoding,
+    pub(super) out: &'a mut dyn Write,
 }
 
 impl Verb<'_> {
@@ -107,14 +119,7 @@ impl Verb<'_> {
             ttl,
         } = put;
         let key = self.encoding.decode(&key)?;
-        if value.as_deref() == Some(STDIN) {
-            notice("storing \"-\" itself; to read the value from standard input, leave it out");
-        }
-        let value = match (value, value_file) {
-            (_, Some(path)) => read_value(&path)?.into(),
-            (Some(value), None) => self.encoding.decode(&value)?,
-            (None, None) => piped_value()?.into(),
-        };
+        let value = self.value_of(value, value_file)?;
         let wanted = wanted(previous);
         let client = self.open().await?.client;
         let written = match (lease, ttl) {
@@ -127,6 +132,21 @@ impl Verb<'_> {
             return self.print(&pairs::written_document(&key, &written).to_string());
         }
         self.print(&pairs::put_text(&written, wanted))
+    }
+
+    pub(super) fn value_of(
+        &self,
+        value: Option<String>,
+        value_file: Option<PathBuf>,
+    ) -> Result<Bytes, VerbError> {
+        if value.as_deref() == Some(STDIN) {
+            notice("storing \"-\" itself; to read the value from standard input, leave it out");
+        }
+        Ok(match (value, value_file) {
+            (_, Some(path)) => read_value(&path)?.into(),
+            (Some(value), None) => self.encoding.decode(&value)?,
+            (None, None) => piped_value()?.into(),
+        })
     }
 
     async fn add(&mut self, add: AddArgs) -> Result<Exit, VerbError> {
@@ -152,15 +172,24 @@ impl Verb<'_> {
             (None, None) => client.get(key.clone()).await,
         };
         let fetched = fetched.map_err(|source| unread(text::abridged(&key), source))?;
+        self.print_found(&get, &pairs::fetched_document(&key, &fetched), fetched.pair)
+    }
+
+    pub(super) fn print_found(
+        &mut self,
+        get: &GetArgs,
+        document: &Value,
+        pair: Option<KeyValue>,
+    ) -> Result<Exit, VerbError> {
         if self.json {
-            self.print(&pairs::fetched_document(&key, &fetched).to_string())?;
-        } else if let Some(pair) = &fetched.pair {
+            self.print(&document.to_string())?;
+        } else if let Some(pair) = &pair {
             match get.raw {
                 true => self.out.write_all(&pair.value)?,
                 false => self.print_value(&pair.value)?,
             }
         }
-        Ok(exit(fetched.pair.is_some()))
+        Ok(exit(pair.is_some()))
     }
 
     async fn delete(&mut self, delete: DeleteArgs) -> Result<Exit, VerbError> {
@@ -192,10 +221,11 @@ impl Verb<'_> {
         Ok(exit(swapped.applied))
     }
 
-    async fn scan(&mut self, scan: ScanArgs) -> Result<Exit, VerbError> {
+    async fn scan(&mut self, entity: Option<&str>, scan: ScanArgs) -> Result<Exit, VerbError> {
         let scanner = Scanner {
             range: range_of(&scan.start, &scan.end, scan.prefix.as_deref(), self.encoding)?,
             args: scan,
+            entity: entity.map(str::to_owned),
             json: self.json,
             deadline: self.caller.deadline,
         };
@@ -219,9 +249,9 @@ impl Verb<'_> {
         Ok(Exit::Ok)
     }
 
-    async fn import(&mut self, args: ImportArgs) -> Result<Exit, VerbError> {
+    async fn import(&mut self, entity: Option<&str>, args: ImportArgs) -> Result<Exit, VerbError> {
         import::check(&args)?;
-        let rows = import::import(&self.open().await?.client.for_bulk(), &args).await?;
+        let rows = import::import(&self.open().await?.client.for_bulk(), entity, &args).await?;
         self.print_either(
             &json!({ "imported": rows }),
             &format!("imported {}", text::counted(rows, "row")),
@@ -229,12 +259,21 @@ impl Verb<'_> {
     }
 
     async fn delete_range(&mut self, args: DeleteArgs) -> Result<Exit, VerbError> {
+        let range = self.range_to_delete(args)?;
+        let keys = bulk::delete(&self.open().await?.client.for_bulk(), &range).await?;
+        self.print_deleted(keys)
+    }
+
+    pub(super) fn range_to_delete(&self, args: DeleteArgs) -> Result<KeyRange, VerbError> {
         let prefix = args.prefix.then_some(args.key.as_str());
         let range = range_of(&args.key, &args.end.unwrap_or_default(), prefix, self.encoding)?;
         if range == KeyRange::all() && !args.all {
             return Err(VerbError::DeletesAll);
         }
-        let keys = bulk::delete(&self.open().await?.client.for_bulk(), &range).await?;
+        Ok(range)
+    }
+
+    pub(super) fn print_deleted(&mut self, keys: Option<u64>) -> Result<Exit, VerbError> {
         let what = keys.map_or_else(|| "the range".to_owned(), |keys| text::counted(keys, "key"));
         self.print_either(&json!({ "deleted": keys }), &format!("deleted {what}"))
     }
@@ -276,17 +315,16 @@ impl Verb<'_> {
         Ok(exit(!found.versions.is_empty()))
     }
 
-    async fn transact(&mut self, txn: TxnArgs) -> Result<Exit, VerbError> {
+    async fn transact(&mut self, entity: Option<&str>, txn: TxnArgs) -> Result<Exit, VerbError> {
         let document = read_value(&txn.file)?;
         let (transaction, outline) = transaction::parse(&document).map_err(|reason| VerbError::Document {
             path: txn.file.clone(),
             reason,
         })?;
         let client = self.open().await?.client;
-        let transacted = client.transact_with_revisions(transaction).await;
+        let transacted = transaction.run(&client, entity).await;
         client.flush().await;
-        let (transacted, revisions) =
-            transacted.map_err(|error| failed_write("the transaction".to_owned(), error))?;
+        let (transacted, revisions) = transacted?;
         if self.json {
             self.print(&pairs::transacted_document(&transacted, &revisions).to_string())?;
         } else {
@@ -334,7 +372,7 @@ impl Verb<'_> {
         ))
     }
 
-    async fn open(&self) -> Result<Connected, VerbError> {
+    pub(super) async fn open(&self) -> Result<Connected, VerbError> {
         Connected::open(self.connect, &self.caller).await
     }
 
@@ -343,7 +381,7 @@ impl Verb<'_> {
         Ok(Exit::Ok)
     }
 
-    fn print_either(&mut self, document: &Value, text: &str) -> Result<Exit, VerbError> {
+    pub(super) fn print_either(&mut self, document: &Value, text: &str) -> Result<Exit, VerbError> {
         match self.json {
             true => self.print(&document.to_string()),
             false => self.print(text),
@@ -376,7 +414,7 @@ fn read_mode(choice: ReadChoice, staleness_ms: u32) -> Option<ReadMode> {
     })
 }
 
-fn exit(found: bool) -> Exit {
+pub(super) fn exit(found: bool) -> Exit {
     if found { Exit::Ok } else { Exit::NotFound }
 }
 
@@ -402,7 +440,12 @@ fn expected(expect: CasExpect, encoding: Encoding) -> Result<Expect, VerbError> 
     })
 }
 
-fn range_of(start: &str, end: &str, prefix: Option<&str>, encoding: Encoding) -> Result<KeyRange, VerbError> {
+pub(super) fn range_of(
+    start: &str,
+    end: &str,
+    prefix: Option<&str>,
+    encoding: Encoding,
+) -> Result<KeyRange, VerbError> {
     Ok(match prefix {
         Some(prefix) => KeyRange::prefix(encoding.decode(prefix)?),
         None => KeyRange {

@@ -276,6 +276,12 @@ pub enum VerbError {
     /// Another failure of a lock.
     #[error(transparent)]
     Lock(client::LockError),
+    /// An operation on an entity failed.
+    #[error(transparent)]
+    Entity(#[from] client::entity::EntityError),
+    /// A flag or subcommand is for plain keys only.
+    #[error("--entity cannot be used with {0}")]
+    NotInEntity(&'static str),
     /// The system refused a signal handler, or a wait for a child.
     #[error("cannot supervise the process: {0}")]
     Process(io::Error),

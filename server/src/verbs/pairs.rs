@@ -135,15 +135,14 @@ pub(super) fn compacted_document(oldest: u64, revision: u64) -> Value {
     json!({ "oldest": oldest, "revision": revision })
 }
 
-/// `lease` is left out where the key hangs on none.
+/// `lease` is left out where the key hangs on none, and the numbers for a key of an entity.
 pub(super) fn pair_document(pair: &KeyValue) -> Value {
-    let mut document = json!({
-        "key": octets(&pair.key),
-        "value": octets(&pair.value),
-        "create_revision": pair.create_revision,
-        "mod_revision": pair.mod_revision,
-        "version": pair.version,
-    });
+    let mut document = json!({ "key": octets(&pair.key), "value": octets(&pair.value) });
+    if pair.mod_revision > 0 {
+        document["create_revision"] = json!(pair.create_revision);
+        document["mod_revision"] = json!(pair.mod_revision);
+        document["version"] = json!(pair.version);
+    }
     if pair.expires_at_ms > 0 {
         document["expires_at_ms"] = json!(pair.expires_at_ms);
     }

@@ -3,9 +3,12 @@
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use client::{Client, KeyRange, KeyValue, Scan, Snapshot, SnapshotToken};
+use client::{Client, KeyRange, KeyValue, Snapshot, SnapshotToken};
+use futures_util::stream::LocalBoxStream;
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::VerbError;
+use super::entity::{self, Order};
 use super::kv::unread;
 use super::pairs::pair_document;
 use super::text::{self, counted, escaped, octets};
@@ -15,9 +18,12 @@ use crate::output::{notice, to_stderr};
 /// Output is held back up to this size, so that a short scan that fails prints nothing.
 const BUFFER_BYTES: usize = 1 << 20;
 
+type Pairs<'a> = LocalBoxStream<'a, Result<KeyValue, VerbError>>;
+
 /// A scan and the form of its output.
 pub(super) struct Scanner {
     pub(super) args: ScanArgs,
+    pub(super) entity: Option<String>,
     pub(super) range: KeyRange,
     pub(super) json: bool,
     pub(super) deadline: Duration,
@@ -36,7 +42,6 @@ impl Scanner {
             0 => (usize::MAX, Duration::MAX),
             limit => (usize::try_from(limit).unwrap_or(usize::MAX), left),
         };
-        let unread = |error| unread(text::range(&self.range.start, &self.range.end), error);
         let started = Instant::now();
         // One more than is shown, to learn whether there are more.
         let (mut scan, token) = self.begin(client, limit.saturating_add(1)).await?;
@@ -44,9 +49,9 @@ impl Scanner {
         let (mut buffer, mut shown) = (self.opening().to_owned(), 0);
         let next = loop {
             let started = Instant::now();
-            let pair = tokio::time::timeout(left, scan.next()).await;
+            let pair = tokio::time::timeout(left, scan.try_next()).await;
             left = left.saturating_sub(started.elapsed());
-            match pair.map_err(|_| self.timed_out())?.map_err(unread)? {
+            match pair.map_err(|_| self.timed_out())?? {
                 Some(pair) if shown < limit => buffer += &self.entry(shown, &pair),
                 next => break next,
             }
@@ -72,8 +77,23 @@ impl Scanner {
     }
 
     /// The scan, and the token to print.
-    async fn begin(&self, client: &Client, limit: usize) -> Result<(Scan, Option<SnapshotToken>), VerbError> {
+    async fn begin(
+        &self,
+        client: &Client,
+        limit: usize,
+    ) -> Result<(Pairs<'_>, Option<SnapshotToken>), VerbError> {
         let Self { args, range, .. } = self;
+        if let Some(name) = &self.entity {
+            let order = if args.reverse {
+                Order::Descending
+            } else {
+                Order::Ascending
+            };
+            return Ok((
+                entity::scan(client.entity_named(name)?, range.clone(), order),
+                None,
+            ));
+        }
         let unread = |error| unread(text::range(&range.start, &range.end), error);
         let snapshot = match &args.snapshot {
             Some(token) => Some(snapshot_at(client, token, range)?),
@@ -88,7 +108,7 @@ impl Scanner {
         let scan = if args.keys_only { scan.keys_only() } else { scan };
         let scan = if args.reverse { scan.reverse() } else { scan };
         Ok((
-            scan,
+            scan.map_err(unread).boxed_local(),
             snapshot.filter(|_| args.print_snapshot).map(|it| it.token()),
         ))
     }

@@ -5,13 +5,16 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use client::entity::EntityTransaction;
 use client::{
-    Action, ActionResult, Compare, Expiry, KeyRange, KeyValue, Property, Relation, SnapshotToken, Transacted,
-    Transaction,
+    Action, ActionResult, Client, Compare, Expiry, KeyRange, KeyValue, Property, Relation, SnapshotToken,
+    Transacted, Transaction,
 };
 use serde::Deserialize;
 
+use super::VerbError;
 use super::input::{Octets, without_bom};
+use super::kv::failed_write;
 use super::text::{self, counted, escaped, quoted};
 
 #[derive(Debug, Deserialize)]
@@ -20,15 +23,23 @@ struct Document {
     #[serde(default, rename = "if")]
     compares: Vec<CompareDocument>,
     #[serde(default)]
-    then: Vec<ActionDocument>,
+    then: Vec<ScopedAction>,
     #[serde(default, rename = "else")]
-    otherwise: Vec<ActionDocument>,
+    otherwise: Vec<ScopedAction>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ScopedAction {
+    entity: Option<String>,
+    #[serde(flatten)]
+    action: ActionDocument,
 }
 
 /// One of the properties, compared as `is` says; or a snapshot token, with an optional part of its range.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct CompareDocument {
+    entity: Option<String>,
     key: Option<Octets>,
     unchanged: Option<String>,
     start: Option<Octets>,
@@ -147,7 +158,7 @@ struct Subject {
 }
 
 impl Subject {
-    fn of(action: &ActionDocument) -> Self {
+    fn of(ScopedAction { action, .. }: &ScopedAction) -> Self {
         use ActionDocument::{Add, Count, Delete, DeleteRange, Get, Put, PutWithTtl, Scan};
         let keys = match action {
             Put { put: key, .. }
@@ -194,27 +205,98 @@ impl Subject {
 }
 
 /// The transaction that the text describes, or what is wrong with it.
-pub(super) fn parse(text: &[u8]) -> Result<(Transaction, Outline), String> {
+pub(super) fn parse(text: &[u8]) -> Result<(Steps, Outline), String> {
     let document: Document = serde_json::from_slice(without_bom(text)).map_err(|e| e.to_string())?;
     let outline = Outline {
         is_conditional: !document.compares.is_empty(),
         then: document.then.iter().map(Subject::of).collect(),
         otherwise: document.otherwise.iter().map(Subject::of).collect(),
     };
-    let mut transaction = Transaction::new();
-    for (number, compare) in document.compares.into_iter().enumerate() {
+    let mut compares = Vec::new();
+    for (number, mut compare) in document.compares.into_iter().enumerate() {
+        let entity = compare.entity.take();
         let compare = compare
             .read()
             .map_err(|e| format!("comparison {}: {e}", number + 1))?;
-        transaction = transaction.when(compare);
+        compares.push((entity, compare));
     }
-    for action in document.then {
-        transaction = transaction.then(action.into());
+    let actions =
+        |list: Vec<ScopedAction>| Vec::from_iter(list.into_iter().map(|it| (it.entity, it.action.into())));
+    let steps = Steps {
+        compares,
+        then: actions(document.then),
+        otherwise: actions(document.otherwise),
+    };
+    Ok((steps, outline))
+}
+
+/// Comparisons and actions, each with the entity that it names.
+#[derive(Debug)]
+pub(super) struct Steps {
+    compares: Vec<(Option<String>, Compare)>,
+    then: Vec<(Option<String>, Action)>,
+    otherwise: Vec<(Option<String>, Action)>,
+}
+
+impl Steps {
+    /// Returns the outcome and each result's revision. `entity` applies to the steps that name none.
+    pub(super) async fn run(
+        self,
+        client: &Client,
+        entity: Option<&str>,
+    ) -> Result<(Transacted, Vec<Option<u64>>), VerbError> {
+        let is_plain = entity.is_none()
+            && self.compares.iter().all(|(name, _)| name.is_none())
+            && self
+                .then
+                .iter()
+                .chain(&self.otherwise)
+                .all(|(name, _)| name.is_none());
+        if is_plain {
+            let transacted = client.transact_with_revisions(self.into_plain()).await;
+            return transacted.map_err(|error| failed_write("the transaction".to_owned(), error));
+        }
+        let revisions = vec![None; self.then.len().max(self.otherwise.len())];
+        let outcome = client.transact_entities(self.into_mixed(client, entity)?).await?;
+        Ok((super::entity::transacted(&outcome), revisions))
     }
-    for action in document.otherwise {
-        transaction = transaction.otherwise(action.into());
+
+    fn into_plain(self) -> Transaction {
+        let mut built = Transaction::new();
+        for (_, compare) in self.compares {
+            built = built.when(compare);
+        }
+        for (_, action) in self.then {
+            built = built.then(action);
+        }
+        for (_, action) in self.otherwise {
+            built = built.otherwise(action);
+        }
+        built
     }
-    Ok((transaction, outline))
+
+    fn into_mixed(self, client: &Client, default: Option<&str>) -> Result<EntityTransaction, VerbError> {
+        let mut built = EntityTransaction::new();
+        for (name, compare) in self.compares {
+            built = match name.as_deref().or(default) {
+                Some(name) => built.when_in(&client.entity_named(name)?, compare),
+                None => built.when(compare),
+            };
+        }
+        for (name, action) in self.then {
+            built = match name.as_deref().or(default) {
+                Some(name) => built.then_in(&client.entity_named(name)?, action),
+                None => built.then(action),
+            };
+        }
+        for (name, action) in self.otherwise {
+            built = match name.as_deref().or(default) {
+                Some(name) => built.otherwise_in(&client.entity_named(name)?, action),
+                None => built.otherwise(action),
+            };
+        }
+        Ok(built)
+    }
 }
 
 impl CompareDocument {
@@ -321,7 +403,7 @@ mod tests {
             .then(Action::scan(KeyRange::of("p/".."p0"), 10))
             .otherwise(Action::get("a"))
             .otherwise(Action::delete_range(KeyRange::of("q/".."q0")));
-        assert_eq!(parse(text).unwrap().0, built);
+        assert_eq!(parse(text).unwrap().0.into_plain(), built);
     }
 
     #[test]
@@ -337,6 +419,7 @@ mod tests {
             (r#"{"then": [{"put": "a"}]}"#, "put with value"),
             (r#"{"if": [{"unchanged": "AAAA"}]}"#, "not a snapshot token"),
             (r#"{"if": [{"unchanged": "AAAA", "is": "!="}]}"#, "either key"),
+            (r#"{"then": [{"get": "a", "entty": "users/ann"}]}"#, "an action"),
             ("[", "EOF"),
         ] {
             let error = parse(text.as_bytes()).expect_err(text);

@@ -88,7 +88,7 @@ pub(super) async fn print(
     Ok(Exit::Ok)
 }
 
-fn range_of(watch: &WatchArgs, encoding: Encoding) -> Result<KeyRange, VerbError> {
+pub(super) fn range_of(watch: &WatchArgs, encoding: Encoding) -> Result<KeyRange, VerbError> {
     let key = encoding.decode(&watch.key)?;
     Ok(match &watch.end {
         Some(end) => KeyRange::of(key..encoding.decode(end)?),

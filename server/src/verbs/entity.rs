@@ -1,0 +1,257 @@
+//! `godwit kv --entity`: the key commands within one entity. Their output has no revisions.
+
+use client::entity::{Change, Entity, EntityError, EntityTransaction, EntityUpdate, Outcome, Pair};
+use client::{Action, ActionResult, Client, Compare, Expiry, KeyRange, KeyValue, MutationError, Transacted};
+use futures_util::future::try_join_all;
+use futures_util::stream::{self, LocalBoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use serde_json::json;
+
+use super::kv::{Verb, exit, range_of};
+use super::pairs::pair_document;
+use super::text::{counted, escaped, octets};
+use super::{Exit, VerbError, bulk, watch};
+use crate::cli::{AddArgs, CasArgs, DeleteArgs, GetArgs, KvVerb, PutArgs, RangeArgs, WatchArgs};
+use crate::output::notice;
+
+/// Refuses what rests on a shard's revisions or leases, or on previous values.
+pub(super) fn check(verb: &KvVerb) -> Result<(), VerbError> {
+    use KvVerb::{
+        Add, Cas, Compact, Count, Delete, Export, Get, History, Import, Lease, Locate, Put, Scan, Txn, Watch,
+    };
+    Err(VerbError::NotInEntity(match verb {
+        Put(put) if put.lease.is_some() => "--lease",
+        Put(PutArgs { previous: true, .. })
+        | Delete(DeleteArgs { previous: true, .. })
+        | Watch(WatchArgs { previous: true, .. }) => "--previous",
+        Get(get) if get.revision.is_some() || get.snapshot.is_some() => "a revision or snapshot",
+        Scan(scan) if scan.revision.is_some() || scan.snapshot.is_some() || scan.print_snapshot => {
+            "a revision or snapshot"
+        }
+        Watch(watch) if watch.after.is_some() || watch.snapshot.is_some() => "a revision or snapshot",
+        Watch(watch) if watch.consistent || watch.progress => "--consistent or --progress",
+        Count(range) | Export(range) if range.snapshot.is_some() => "--snapshot",
+        Cas(cas) if cas.expect.if_revision.is_some() => "--if-revision",
+        Locate { .. } => "`kv locate`; use `godwit collection explain`",
+        History(_) => "`kv history`",
+        Lease(_) => "`kv lease`",
+        Compact(_) => "`kv compact`",
+        Put(_) | Add(_) | Get(_) | Delete(_) | Scan(_) | Count(_) | Export(_) | Import(_) | Cas(_)
+        | Txn(_) | Watch(_) => return Ok(()),
+    }))
+}
+
+impl Verb<'_> {
+    /// Waits for the cleanup of a creation, whose keys would otherwise stay locked after the process has ended.
+    async fn with_entity<T>(
+        &self,
+        name: &str,
+        operation: impl AsyncFnOnce(&Client, &Entity) -> Result<T, EntityError>,
+    ) -> Result<T, VerbError> {
+        let client = self.open().await?.client;
+        let result = Box::pin(operation(&client, &client.entity_named(name)?)).await;
+        client.flush().await;
+        Ok(result?)
+    }
+
+    pub(super) async fn put_in(&mut self, name: &str, put: PutArgs) -> Result<Exit, VerbError> {
+        let (key, value) = (
+            self.encoding.decode(&put.key)?,
+            self.value_of(put.value, put.value_file)?,
+        );
+        let ttl = put.ttl.map_or(Expiry::Never, Expiry::After);
+        self.with_entity(name, async |_, it| it.put_with_ttl(key.clone(), value, ttl).await)
+            .await?;
+        self.print_either(&json!({ "key": octets(&key) }), "written")
+    }
+
+    pub(super) async fn add_in(&mut self, name: &str, add: AddArgs) -> Result<Exit, VerbError> {
+        let key = self.encoding.decode(&add.key)?;
+        let ttl = add.ttl.map_or(Expiry::Never, Expiry::After);
+        let sum = self
+            .with_entity(name, async |_, it| {
+                it.add_with_ttl(key.clone(), add.delta, ttl).await
+            })
+            .await?;
+        self.print_either(&json!({ "key": octets(&key), "value": sum }), &sum.to_string())
+    }
+
+    pub(super) async fn get_in(&mut self, name: &str, get: GetArgs) -> Result<Exit, VerbError> {
+        let key = self.encoding.decode(&get.key)?;
+        let pair = self
+            .with_entity(name, async |_, it| it.get(key.clone()).await)
+            .await?
+            .map(unversioned);
+        let document = json!({ "key": octets(&key), "pair": pair.as_ref().map(pair_document) });
+        self.print_found(&get, &document, pair)
+    }
+
+    pub(super) async fn delete_in(&mut self, name: &str, args: DeleteArgs) -> Result<Exit, VerbError> {
+        if args.prefix || args.end.is_some() {
+            let range = self.range_to_delete(args)?;
+            let keys = self
+                .with_entity(name, async |client, it| delete_range(client, it, range).await)
+                .await?;
+            return self.print_deleted(keys);
+        }
+        let key = self.encoding.decode(&args.key)?;
+        let existed = self
+            .with_entity(name, async |_, it| it.delete(key.clone()).await)
+            .await?;
+        let text = if existed { "deleted" } else { "absent" };
+        self.print_either(&json!({ "key": octets(&key), "existed": existed }), text)
+    }
+
+    pub(super) async fn compare_and_set_in(&mut self, name: &str, cas: CasArgs) -> Result<Exit, VerbError> {
+        let key = self.encoding.decode(&cas.key)?;
+        let put = Action::put(key.clone(), self.encoding.decode(&cas.value)?);
+        let compare = match cas.expect.if_value {
+            Some(value) => Compare::value(key.clone(), self.encoding.decode(&value)?),
+            None => Compare::absent(key.clone()),
+        };
+        let swap = self.with_entity(name, async |client, it| {
+            let transaction = EntityTransaction::new().when_in(it, compare).then_in(it, put);
+            client.transact_entities(transaction).await
+        });
+        let applied = swap.await?.succeeded();
+        let text = if applied { "written" } else { "not written" };
+        self.print_either(&json!({ "key": octets(&key), "applied": applied }), text)?;
+        Ok(exit(applied))
+    }
+
+    pub(super) async fn count_in(&mut self, name: &str, args: RangeArgs) -> Result<Exit, VerbError> {
+        let range = range_of(&args.start, &args.end, args.prefix.as_deref(), self.encoding)?;
+        let count = self
+            .with_entity(name, async |_, it| it.count(range).await)
+            .await?;
+        self.print_either(&json!({ "count": count }), &count.to_string())
+    }
+
+    pub(super) async fn export_in(&mut self, name: &str, args: RangeArgs) -> Result<Exit, VerbError> {
+        let range = range_of(&args.start, &args.end, args.prefix.as_deref(), self.encoding)?;
+        let entity = self.open().await?.client.entity_named(name)?;
+        let (mut pairs, mut keys) = (scan(entity, range, Order::Ascending), 0);
+        while let Some(pair) = pairs.try_next().await? {
+            writeln!(self.out, "{}", bulk::exported(Some(name), &pair.key, &pair))?;
+            keys += 1;
+        }
+        notice(format!("exported {}", counted(keys, "key")));
+        Ok(Exit::Ok)
+    }
+
+    /// Prints `reset` before each whole state, whose keys count as changes.
+    pub(super) async fn watch_in(&mut self, name: &str, args: WatchArgs) -> Result<Exit, VerbError> {
+        let (range, mut printed) = (watch::range_of(&args, self.encoding)?, 0);
+        let mut watch = self.with_entity(name, async |_, it| it.watch().await).await?;
+        loop {
+            let changes = match watch.next().await? {
+                EntityUpdate::Changes(changes) => changes,
+                EntityUpdate::State(pairs) => {
+                    self.print_either(&json!({ "event": "reset" }), "reset")?;
+                    pairs.into_iter().map(Change::Put).collect()
+                }
+            };
+            for change in changes {
+                let (event, fields, pair) = match change {
+                    Change::Put(pair) if range.contains(&pair.key) => {
+                        let fields = format!("{}\t{}", escaped(&pair.key), escaped(&pair.value));
+                        ("put", fields, pair_document(&unversioned(pair)))
+                    }
+                    Change::Delete(key) if range.contains(&key) => {
+                        ("delete", escaped(&key), json!({ "key": octets(&key) }))
+                    }
+                    _ => continue,
+                };
+                self.print_either(
+                    &json!({ "event": event, "pair": pair }),
+                    &format!("{event}\t{fields}"),
+                )?;
+                printed += 1;
+                if args.count == Some(printed) {
+                    return Ok(Exit::Ok);
+                }
+            }
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Order {
+    Ascending,
+    Descending,
+}
+
+/// The pairs of all pages.
+pub(super) fn scan(
+    entity: Entity,
+    range: KeyRange,
+    order: Order,
+) -> LocalBoxStream<'static, Result<KeyValue, VerbError>> {
+    let pages = stream::try_unfold((entity, Some(range)), move |(entity, rest)| async move {
+        let Some(range) = rest else { return Ok(None) };
+        let page = match order {
+            Order::Ascending => entity.scan(range.clone(), 0).await?,
+            Order::Descending => entity.scan_reverse(range.clone(), 0).await?,
+        };
+        let rest = page.next.map(|next| match order {
+            Order::Ascending => KeyRange { start: next, ..range },
+            Order::Descending => KeyRange { end: next, ..range },
+        });
+        let pairs = stream::iter(page.pairs).map(|pair| Ok(unversioned(pair)));
+        Ok::<_, VerbError>(Some((pairs, (entity, rest))))
+    });
+    pages.try_flatten().boxed_local()
+}
+
+/// Atomic if one transaction can delete the range, as for plain keys.
+async fn delete_range(client: &Client, entity: &Entity, range: KeyRange) -> Result<Option<u64>, EntityError> {
+    let transaction = EntityTransaction::new().then_in(entity, Action::delete_range(range.clone()));
+    match client.transact_entities(transaction).await {
+        Ok(outcome) => return Ok(bulk::keys_deleted(outcome.results())),
+        Err(EntityError::Write(MutationError::TooLarge { .. } | MutationError::Invalid { .. })) => {}
+        Err(error) => return Err(error),
+    }
+    let (mut keys, mut next) = (0, Some(range.start));
+    while let Some(start) = next {
+        let end = range.end.clone();
+        let page = entity
+            .scan(KeyRange { start, end }, bulk::IN_FLIGHT_MAX as u32)
+            .await?;
+        let deletions = try_join_all(page.pairs.into_iter().map(|pair| entity.delete(pair.key)));
+        keys += deletions.await?.into_iter().map(u64::from).sum::<u64>();
+        next = page.next;
+    }
+    Ok(Some(keys))
+}
+
+/// The outcome in the form that plain transactions print, without the revisions of entities' keys.
+pub(super) fn transacted(outcome: &Outcome) -> Transacted {
+    let mut results = outcome.results();
+    for (index, result) in results.iter_mut().flatten().enumerate() {
+        let pairs = match result {
+            ActionResult::Read(pair) => pair.as_mut_slice(),
+            ActionResult::Scanned { pairs, .. } => pairs.as_mut_slice(),
+            ActionResult::Changed { .. } | ActionResult::RangeDeleted { .. } => continue,
+        };
+        for pair in pairs
+            .iter_mut()
+            .filter(|pair| outcome.token(index, pair).is_some())
+        {
+            pair.mod_revision = 0;
+        }
+    }
+    Transacted {
+        revision: 0,
+        succeeded: outcome.succeeded(),
+        results,
+    }
+}
+
+fn unversioned(pair: Pair) -> KeyValue {
+    KeyValue {
+        key: pair.key,
+        value: pair.value,
+        expires_at_ms: pair.expires_at_ms,
+        ..KeyValue::default()
+    }
+}
