@@ -77,6 +77,7 @@ def test_an_old_host_gets_no_new_field(
             "ttl": lambda: client.transact(lambda tx: tx.put("a", "", ttl=1)),
             "reverse_scan": lambda: list(client.scan(reverse=True)),
             "count": client.count,
+            "entities": lambda: client.entity("users", "ann").put("a", ""),
             "snapshot_token": lambda: client.get("a", snapshot=db.snapshot()),
         }
         for feature, call in calls.items():

@@ -1,9 +1,10 @@
 """Godwit's Python client: `Client` blocks, and `AsyncClient` is for asyncio. Durations are in seconds."""
 
-from ._blocking import Client, Stream, Transaction, Watch
+from ._blocking import Client, Entity, Scope, Stream, Transaction, Watch
 from ._cache import Cache
 from ._client import AsyncClient
 from ._credentials import Credentials
+from ._entity import AsyncEntity
 from ._errors import (
     AccessError,
     ClosedError,
@@ -19,13 +20,15 @@ from ._errors import (
 )
 from ._lock import Lock
 from ._stream import AsyncStream
-from ._transaction import AsyncTransaction
-from ._types import Event, KeyValue, Leader, Lease
+from ._transaction import AsyncScope, AsyncTransaction
+from ._types import Event, KeyValue, Leader, Lease, Location
 from ._watch import AsyncWatch
 
 __all__ = [
     "AccessError",
     "AsyncClient",
+    "AsyncEntity",
+    "AsyncScope",
     "AsyncStream",
     "AsyncTransaction",
     "AsyncWatch",
@@ -34,6 +37,7 @@ __all__ = [
     "ClosedError",
     "ConflictError",
     "Credentials",
+    "Entity",
     "Event",
     "GodwitError",
     "InvalidError",
@@ -41,10 +45,12 @@ __all__ = [
     "Leader",
     "Lease",
     "LeaseExpiredError",
+    "Location",
     "Lock",
     "LockLostError",
     "OutOfRangeError",
     "PreconditionError",
+    "Scope",
     "Stream",
     "Transaction",
     "UnavailableError",

@@ -6,21 +6,24 @@ import functools
 import os
 import sys
 import threading
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
-from typing import Generic, Self, TypeVar
+from typing import Generic, ParamSpec, Self, TypeVar
 
 from ._cache import Cache
 from ._client import AsyncClient
 from ._credentials import Credentials
+from ._entity import AsyncEntity
 from ._lock import DEFAULT_TTL_S, Lock
+from ._paging import pages
 from ._stream import AsyncStream
-from ._transaction import AsyncTransaction, refuse_deferred
+from ._transaction import AsyncScope, AsyncTransaction, refuse_deferred
 from ._transport import DEFAULT_TIMEOUT_S, Backoff
-from ._types import Event, KeyValue, Leader, Lease, scan_request
+from ._types import Event, KeyValue, Leader, Lease, Location, scan_request
 from ._watch import AsyncWatch
 from .store.v1 import store_pb2 as pb
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 THREAD_NAME = "godwit-event-loop"
@@ -28,10 +31,10 @@ THREAD_NAME = "godwit-event-loop"
 _starting = threading.RLock()
 
 
-class Transaction:
-    """The blocking form of `AsyncTransaction`."""
+class Scope:
+    """The blocking form of `AsyncScope`."""
 
-    def __init__(self, tx: AsyncTransaction) -> None:
+    def __init__(self, tx: AsyncScope) -> None:
         self._tx = tx
         self.put = tx.put
         self.add = tx.add
@@ -53,6 +56,15 @@ class Transaction:
 
     def count(self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b"") -> int:
         return _run(self._tx.count(prefix, start=start, end=end))
+
+
+class Transaction(Scope):
+    """The blocking form of `AsyncTransaction`."""
+
+    _tx: AsyncTransaction
+
+    def entity(self, collection: str, id: str) -> Scope:
+        return Scope(self._tx.entity(collection, id))
 
     def require(self, lock: Lock) -> None:
         _run(self._tx.require(lock))
@@ -86,6 +98,41 @@ class Watch(Stream[Event]):
     @property
     def resume_token(self) -> bytes:
         return self._stream.resume_token
+
+
+class Entity:
+    """The blocking form of `AsyncEntity`."""
+
+    def __init__(self, entity: AsyncEntity) -> None:
+        self._entity = entity
+        self.name = entity.name
+        self.get = _blocking(entity.get)
+        self.put = _blocking(entity.put)
+        self.add = _blocking(entity.add)
+        self.delete = _blocking(entity.delete)
+        self.count = _blocking(entity.count)
+        self.create = _blocking(entity.create)
+        self.destroy = _blocking(entity.destroy)
+        self.locate = _blocking(entity.locate)
+        self.move_to = _blocking(entity.move_to)
+        self.pin = _blocking(entity.pin)
+        self.unpin = _blocking(entity.unpin)
+
+    def scan(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> Iterator[KeyValue]:
+        return _iterate(self._entity.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
+
+    @contextmanager
+    def watch(self) -> Iterator[Stream[dict[bytes, bytes]]]:
+        with _enter(self._entity.watch()) as states:
+            yield Stream(states)
 
 
 class Client:
@@ -133,11 +180,9 @@ class Client:
         reverse: bool = False,
         snapshot: bytes | None = None,
     ) -> Iterator[KeyValue]:
-        pages = self._client._pages(
-            scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot), limit
-        )
-        while (page := _run(anext(pages, None))) is not None:
-            yield from page
+        request = scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot)
+        for page in _iterate(pages(self._client._transport, request, limit)):
+            yield from page.pairs
 
     def count(
         self,
@@ -168,7 +213,7 @@ class Client:
                 if _run(tx._commit(backoff)):
                     return result
 
-    def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
+    def txn(self, request: pb.TxnRequest | pb.EntityTxnRequest) -> pb.TxnResponse:
         return _run(self._client.txn(request))
 
     def grant(self, ttl: float, *, prefix: str | bytes) -> Lease:
@@ -218,6 +263,12 @@ class Client:
         with _enter(self._client.observe(key)) as leaders:
             yield Stream(leaders)
 
+    def entity(self, collection: str, id: str) -> Entity:
+        return Entity(self._client.entity(collection, id))
+
+    def entities(self, collection: str, *, start: str = "") -> Iterator[Location]:
+        return _iterate(self._client.entities(collection, start=start))
+
 
 @functools.cache
 def _loop_of(process: int) -> asyncio.AbstractEventLoop:
@@ -239,6 +290,19 @@ def _run(operation: Awaitable[T], timeout: float | None = None) -> T:
         return future.result()
     finally:
         future.cancel()  # After a KeyboardInterrupt.
+
+
+def _blocking(method: Callable[P, Awaitable[T]]) -> Callable[P, T]:
+    @functools.wraps(method)
+    def call(*args: P.args, **kwargs: P.kwargs) -> T:
+        return _run(method(*args, **kwargs))
+
+    return call
+
+
+def _iterate(items: AsyncIterator[T]) -> Iterator[T]:
+    while (item := _run(anext(items, None))) is not None:
+        yield item
 
 
 @contextmanager

@@ -1,14 +1,15 @@
 """The asyncio client, which the blocking client wraps."""
 
 import copy
-import math
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Self, TypeVar
 
 from ._cache import Cache, mirror
 from ._credentials import Credentials
+from ._entity import AsyncEntity
 from ._lock import DEFAULT_TTL_S, Lock, Observer, hold
+from ._paging import pages
 from ._position import Position
 from ._stream import AsyncStream
 from ._transaction import AsyncTransaction, refuse_deferred
@@ -17,7 +18,9 @@ from ._types import (
     KeyValue,
     Leader,
     Lease,
+    Location,
     decode_leader,
+    decode_location,
     decode_pair,
     encode,
     put_request,
@@ -28,8 +31,6 @@ from ._watch import AsyncWatch
 from .store.v1 import store_pb2 as pb
 
 T = TypeVar("T")
-
-PAGE_PAIRS_MAX = 1_000
 
 
 class AsyncClient:
@@ -91,10 +92,10 @@ class AsyncClient:
         snapshot: bytes | None = None,
     ) -> AsyncIterator[KeyValue]:
         """The pairs that begin with `prefix` and lie in [start, end), in key order."""
-        async for page in self._pages(
-            scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot), limit
+        async for page in pages(
+            self._transport, scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot), limit
         ):
-            for pair in page:
+            for pair in page.pairs:
                 yield pair
 
     async def count(
@@ -133,8 +134,10 @@ class AsyncClient:
                 if await tx._commit(backoff):
                     return result
 
-    async def txn(self, request: pb.TxnRequest) -> pb.TxnResponse:
+    async def txn(self, request: pb.TxnRequest | pb.EntityTxnRequest) -> pb.TxnResponse:
         """Sends a conditional transaction. If one that writes is retried, it can have `results_omitted`."""
+        if isinstance(request, pb.EntityTxnRequest):
+            return await self._transport.call(lambda stub: stub.EntityTxn, copy.deepcopy(request))
         return await self._transport.call(lambda stub: stub.Txn, copy.deepcopy(request))
 
     async def grant(self, ttl: float, *, prefix: str | bytes) -> Lease:
@@ -201,19 +204,16 @@ class AsyncClient:
         """The holder of a lock, then its changes. After a reconnection it skips to the current holder."""
         return Observer(self._transport, pb.LeaderRequest(name=encode(key)))
 
-    async def _pages(self, request: pb.ScanRequest, limit: int | None) -> AsyncIterator[list[KeyValue]]:
-        """Advances `request`, and leaves the token of the snapshot in it."""
-        if limit is not None and limit < 0:
-            raise ValueError(f"limit must be at least 0, not {limit}")
-        wanted = math.inf if limit is None else limit
-        while wanted > 0:
-            request.limit = int(min(wanted, PAGE_PAIRS_MAX))
-            page = await self._transport.call(lambda stub: stub.Scan, request)
-            request.snapshot, wanted = page.snapshot, wanted - len(page.pairs)
-            yield [decode_pair(pair) for pair in page.pairs]
-            if not page.next:
+    def entity(self, collection: str, id: str) -> AsyncEntity:
+        """An entity, which need not exist. Its calls raise `PreconditionError` unless the collection does."""
+        return AsyncEntity(self._transport, collection, id)
+
+    async def entities(self, collection: str, *, start: str = "") -> AsyncIterator[Location]:
+        """The entities of a collection in order of id, from `start`."""
+        while True:
+            request = pb.EntityListRequest(collection=collection, start=start)
+            page = await self._transport.call(lambda stub: stub.EntityList, request)
+            for location in page.entities:
+                yield decode_location(location)
+            if not (start := page.next):
                 return
-            if request.reverse:
-                request.end = page.next
-            else:
-                request.start = page.next

@@ -21,7 +21,7 @@ _BY_FIELD = {
 
 
 def needed_by(request: Message) -> set[str]:
-    needed = set()
+    needed = {"entities"} if request.DESCRIPTOR.name.startswith("Entity") else set()
     for field, value in request.ListFields():
         if feature := _BY_FIELD.get(f"{request.DESCRIPTOR.name}.{field.name}"):
             needed.add(feature)

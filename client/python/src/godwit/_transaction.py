@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import functools
 import inspect
 import re
+from collections.abc import Iterator
 from typing import TYPE_CHECKING
 
+from ._entity import AsyncEntity
 from ._errors import ConflictError, LockLostError, OutOfRangeError, PreconditionError
 from ._lock import Lock
+from ._paging import pages
 from ._transport import Backoff
 from ._types import KeyValue, Lease, encode, put_request, scan_request, ttl_ms
 from .store.v1 import store_pb2 as pb
@@ -16,11 +20,13 @@ if TYPE_CHECKING:
     from ._client import AsyncClient
 
 
-class AsyncTransaction:
-    """The argument of a transaction function. Writes are buffered until the function returns."""
+class AsyncScope:
+    """A transaction's view of the plain keys, or of one entity."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(self, client: AsyncClient, entity: AsyncEntity | None) -> None:
         self._client = client
+        self._entity = entity
+        self._name = entity.name if entity else ""
         self._reads: dict[bytes, KeyValue | None] = {}
         self._ranges: list[pb.Unchanged] = []
         self._writes: dict[bytes, pb.Operation] = {}
@@ -41,14 +47,19 @@ class AsyncTransaction:
         reverse: bool = False,
     ) -> dict[bytes, bytes]:
         """Values in key order, with this transaction's writes applied. Inserts by others conflict too."""
-        request = scan_request(prefix, start, end, reverse=reverse)
-        request.return_snapshot = True
+        request: pb.ScanRequest | pb.EntityScanRequest
+        if self._entity:
+            request = self._entity._scan_request(prefix, start, end, reverse=reverse)
+        else:
+            request = scan_request(prefix, start, end, reverse=reverse)
+            request.return_snapshot = True
         keys = pb.Unchanged(prefix=request.prefix, start=request.start, end=request.end)
         if limit == 0 or not _contains(keys, max(keys.prefix, keys.start)):
             return {}
         written = [key for key in self._writes if _contains(keys, key)]
-        pages = self._client._pages(request, limit + len(written) if limit and limit > 0 else limit)
-        stored = {pair.key: pair.value async for page in pages for pair in page}
+        wanted = limit + len(written) if limit and limit > 0 else limit
+        read = [page async for page in pages(self._client._transport, request, wanted)]
+        stored = {pair.key: pair.value for page in read for pair in page.pairs}
         found: list[tuple[bytes, bytes]] = []
         for key in sorted({*stored, *written}, reverse=reverse):
             if len(found) != limit and (value := self._with_write(key, stored.get(key))) is not None:
@@ -58,25 +69,15 @@ class AsyncTransaction:
             keys.start = found[-1][0]
         elif len(found) == limit:
             keys.end = found[-1][0] + b"\0"
-        keys.snapshot = request.snapshot
+        keys.snapshot = read[0].token
         self._ranges.append(keys)
         return dict(found)
 
     async def count(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
     ) -> int:
-        """The number of values that `scan` would return, without fetching them."""
-        keys = pb.Unchanged(prefix=encode(prefix), start=encode(start), end=encode(end))
-        if not _contains(keys, max(keys.prefix, keys.start)):
-            return 0
-        keys.snapshot = await self._client.snapshot(prefix, start=start, end=end)
-        self._ranges.append(keys)
-        count = await self._client.count(prefix, start=start, end=end, snapshot=keys.snapshot)
-        for key, write in list(self._writes.items()):
-            if _contains(keys, key):
-                existed = await self._client.count(start=key, end=key + b"\0", snapshot=keys.snapshot)
-                count += (not write.HasField("delete")) - existed
-        return count
+        """The number of values that `scan` would return."""
+        return len(await self.scan(prefix, start=start, end=end))
 
     def put(
         self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
@@ -101,12 +102,6 @@ class AsyncTransaction:
         """Removes a key at the commit."""
         self._writes[encode(key)] = pb.Operation(delete=pb.DeleteRequest(key=encode(key)))
 
-    async def require(self, lock: Lock) -> None:
-        """Commits only while `lock` is held, whatever the clocks do. Raises `LockLostError`."""
-        pair = await self._read(lock.key)
-        if pair is None or pair.create_revision != lock.token:
-            raise LockLostError(f"the lock {lock.key!r} is no longer held")
-
     def _with_write(self, key: bytes, stored: bytes | None) -> bytes | None:
         if (write := self._writes.get(key)) is None:
             return stored
@@ -117,24 +112,81 @@ class AsyncTransaction:
     async def _read(self, key: bytes) -> KeyValue | None:
         if key not in self._reads:
             # Concurrent reads of a key must all return the version that is validated.
-            self._reads.setdefault(key, await self._client.get(key))
+            self._reads.setdefault(key, await (self._entity or self._client).get(key))
         return self._reads[key]
+
+    def _compares(self) -> Iterator[pb.EntityCompare]:
+        """Comparisons that hold while nothing that was read has changed."""
+        compare = functools.partial(pb.EntityCompare, entity=self._name)
+        for key, pair in self._reads.items():
+            if pair is None:
+                yield compare(compare=pb.Compare(key=key, exists=False))
+            elif self._entity:
+                yield compare(unchanged=pb.EntityUnchanged(key=key, token=pair.token))
+            else:
+                yield compare(compare=pb.Compare(key=key, mod_revision=pair.mod_revision))
+        for keys in self._ranges:
+            if self._entity:
+                own = pb.EntityUnchanged(
+                    token=keys.snapshot, prefix=keys.prefix, start=keys.start, end=keys.end
+                )
+                yield compare(unchanged=own)
+            else:
+                yield compare(compare=pb.Compare(unchanged=keys))
+
+
+class AsyncTransaction(AsyncScope):
+    """The argument of a transaction function. Writes are buffered until the function returns."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        super().__init__(client, None)
+        self._entities: dict[str, AsyncScope] = {}
+
+    def entity(self, collection: str, id: str) -> AsyncScope:
+        """The keys of an entity in this transaction. They take no leases."""
+        entity = self._client.entity(collection, id)
+        return self._entities.setdefault(entity.name, AsyncScope(self._client, entity))
+
+    async def count(
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+    ) -> int:
+        """The number of values that `scan` would return, without fetching them."""
+        keys = pb.Unchanged(prefix=encode(prefix), start=encode(start), end=encode(end))
+        if not _contains(keys, max(keys.prefix, keys.start)):
+            return 0
+        keys.snapshot = await self._client.snapshot(prefix, start=start, end=end)
+        self._ranges.append(keys)
+        count = await self._client.count(prefix, start=start, end=end, snapshot=keys.snapshot)
+        for key, write in list(self._writes.items()):
+            if _contains(keys, key):
+                existed = await self._client.count(start=key, end=key + b"\0", snapshot=keys.snapshot)
+                count += (not write.HasField("delete")) - existed
+        return count
+
+    async def require(self, lock: Lock) -> None:
+        """Commits only while `lock` is held, whatever the clocks do. Raises `LockLostError`."""
+        pair = await self._read(lock.key)
+        if pair is None or pair.create_revision != lock.token:
+            raise LockLostError(f"the lock {lock.key!r} is no longer held")
 
     async def _abort(self, backoff: Backoff) -> bool:
         """Returns whether the reads were consistent. If not, they may have caused the function's error."""
-        self._writes.clear()
+        for scope in self, *self._entities.values():
+            scope._writes.clear()
         return await self._commit(backoff)
 
     async def _commit(self, backoff: Backoff) -> bool:
         """Returns False if the function has to run again."""
-        if not self._writes and len(self._reads) + len(self._ranges) <= 1:
+        request = pb.EntityTxnRequest()
+        for scope in self, *self._entities.values():
+            request.compare.extend(scope._compares())
+            for write in scope._writes.values():
+                request.success.add(entity=scope._name, operation=write)
+        # One read is consistent by itself, except for the pages of an entity, which share no snapshot.
+        has_pages = any(scope._ranges for scope in self._entities.values())
+        if not request.success and len(request.compare) <= 1 and not has_pages:
             return True
-        unchanged = [
-            pb.Compare(key=key, mod_revision=pair.mod_revision if pair else 0)
-            for key, pair in self._reads.items()
-        ]
-        unchanged += [pb.Compare(unchanged=keys) for keys in self._ranges]
-        response = await self._client.txn(pb.TxnRequest(compare=unchanged, success=self._writes.values()))
+        response = await self._client.txn(request if self._entities else _without_entities(request))
         if not response.succeeded and not await backoff.wait():
             raise ConflictError("the keys that the transaction read kept changing until the timeout")
         return response.succeeded
@@ -146,6 +198,14 @@ def refuse_deferred(result: object) -> None:
         result.close()
     if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("the function returned a coroutine or generator, which would run after the commit")
+
+
+def _without_entities(request: pb.EntityTxnRequest) -> pb.TxnRequest:
+    """The form that hosts of every release understand."""
+    return pb.TxnRequest(
+        compare=[each.compare for each in request.compare],
+        success=[each.operation for each in request.success],
+    )
 
 
 def _contains(keys: pb.Unchanged, key: bytes) -> bool:

@@ -41,6 +41,15 @@ DEFAULT_TIMEOUT_S = 15.0
 TIMEOUT_MAX_S = 180
 # A silent host must leave time for others.
 ATTEMPTS_MIN = 3
+READS = (
+    pb.GetRequest,
+    pb.ScanRequest,
+    pb.LeaderRequest,
+    pb.EntityGetRequest,
+    pb.EntityScanRequest,
+    pb.EntityLocateRequest,
+    pb.EntityListRequest,
+)
 CHANNEL_OPTIONS = (
     ("grpc.enable_http_proxy", 0),
     ("grpc.max_receive_message_length", -1),
@@ -185,24 +194,17 @@ def settle(outcome: Future[T], receive: Callable[[], T]) -> None:
             outcome.set_exception(from_status(error) if isinstance(error, grpc.RpcError) else error)
 
 
-def _prepare_write(request: object) -> bool:
+def _prepare_write(request: Message) -> bool:
     """Sets the request id where one is needed, and returns whether the request can change anything."""
-    if isinstance(request, pb.TxnRequest):
+    if isinstance(request, pb.TxnRequest | pb.EntityTxnRequest):
         # With an id, the retry of a read would come back without results.
-        kinds = {operation.WhichOneof("kind") for operation in (*request.success, *request.failure)}
-        if kinds <= {"get", "scan"}:
+        steps: list[Message] = [*request.success, *request.failure]
+        operations = [step.operation if isinstance(step, pb.EntityOperation) else step for step in steps]
+        if {operation.WhichOneof("kind") for operation in operations} <= {"get", "scan"}:
             return False
-    if isinstance(
-        request,
-        pb.PutRequest
-        | pb.AddRequest
-        | pb.ProclaimRequest
-        | pb.DeleteRequest
-        | pb.TxnRequest
-        | pb.LeaseGrantRequest,
-    ):
+    if hasattr(request, "request_id"):
         request.request_id = request.request_id or str(uuid.uuid4())
-    return not isinstance(request, pb.GetRequest | pb.ScanRequest | pb.LeaderRequest)
+    return not isinstance(request, READS)
 
 
 def _open_channel(address: str, credentials: Credentials | None) -> grpc.Channel:

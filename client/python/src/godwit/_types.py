@@ -18,6 +18,8 @@ class KeyValue:
     lease: int
     expires_at: float | None = None
     """The planned Unix time, if the key has a TTL."""
+    token: bytes = b""
+    """In an entity, it replaces the revisions and the version, which are 0."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,6 +47,15 @@ class Leader:
     value: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Location:
+    """Where an entity is."""
+
+    id: str
+    region: str
+    pinned: bool
+
+
 def encode(text: str | bytes) -> bytes:
     # protobuf would take None for an empty value, or for the prefix of all keys.
     if not isinstance(text, str | bytes):
@@ -63,12 +74,23 @@ def ttl_ms(ttl: float | None) -> int:
 def decode_pair(pair: pb.KeyValue) -> KeyValue:
     expires_at = pair.expires_at_ms / 1_000 or None
     return KeyValue(
-        pair.key, pair.value, pair.create_revision, pair.mod_revision, pair.version, pair.lease, expires_at
+        pair.key,
+        pair.value,
+        pair.create_revision,
+        pair.mod_revision,
+        pair.version,
+        pair.lease,
+        expires_at,
+        pair.token,
     )
 
 
 def decode_leader(response: pb.LeaderResponse) -> Leader | None:
     return Leader(response.leader.token, response.leader.value) if response.HasField("leader") else None
+
+
+def decode_location(location: pb.EntityLocation) -> Location:
+    return Location(location.id, location.region, location.pinned)
 
 
 def decode_event(event: pb.Event) -> Event:

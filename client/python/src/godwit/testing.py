@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from . import Client
+from . import Client, InvalidError
 
 # Another process can take a free port before its host listens.
 START_ATTEMPTS = 3
@@ -61,10 +61,20 @@ def godwit_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevClus
 
 @pytest.fixture
 def godwit_client(godwit_cluster: DevCluster) -> Iterator[Client]:
-    """A client of `godwit_cluster`, whose keys are deleted before the test."""
+    """A client of `godwit_cluster`, whose keys and entities are deleted before the test."""
     with Client(godwit_cluster.endpoints, timeout=60) as client:
+        collections = set()
         for pair in client.scan():
-            client.delete(pair.key)
+            try:
+                client.delete(pair.key)
+            except InvalidError:  # The key belongs to a collection.
+                collections.add(pair.key.partition(b"/")[0].decode())
+        for collection in collections:
+            for location in client.entities(collection):
+                entity = client.entity(collection, location.id)
+                for pair in entity.scan():  # There may be more than `destroy` takes.
+                    entity.delete(pair.key)
+                entity.destroy()
         yield client
 
 

@@ -1,0 +1,121 @@
+"""Entities: small key spaces that follow their users between regions."""
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AbstractAsyncContextManager
+
+from ._paging import pages
+from ._stream import AsyncStream
+from ._transport import Transport
+from ._types import KeyValue, Location, decode_location, decode_pair, encode, ttl_ms
+from .store.v1 import store_pb2 as pb
+from .store.v1.store_pb2_grpc import StoreStub
+
+
+class AsyncEntity:
+    """The client's methods for the keys of one entity. A put or add creates it, in the endpoint's region."""
+
+    def __init__(self, transport: Transport, collection: str, id: str) -> None:
+        # Formatting would give all users whose id is None the same entity.
+        self.name = "/".join((collection, id))
+        self._transport = transport
+        self._request = pb.EntityRequest(entity=self.name)
+
+    async def get(self, key: str | bytes) -> KeyValue | None:
+        request = pb.EntityGetRequest(entity=self.name, key=encode(key))
+        found = await self._transport.call(lambda stub: stub.EntityGet, request)
+        return decode_pair(found.pair) if found.HasField("pair") else None
+
+    async def put(self, key: str | bytes, value: str | bytes, *, ttl: float | None = None) -> None:
+        request = pb.EntityPutRequest(
+            entity=self.name, key=encode(key), value=encode(value), ttl_ms=ttl_ms(ttl)
+        )
+        await self._transport.call(lambda stub: stub.EntityPut, request)
+
+    async def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
+        request = pb.EntityAddRequest(entity=self.name, key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl))
+        return (await self._transport.call(lambda stub: stub.EntityAdd, request)).value
+
+    async def delete(self, key: str | bytes) -> bool:
+        request = pb.EntityDeleteRequest(entity=self.name, key=encode(key))
+        return (await self._transport.call(lambda stub: stub.EntityDelete, request)).existed
+
+    async def scan(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        limit: int | None = None,
+        reverse: bool = False,
+    ) -> AsyncIterator[KeyValue]:
+        async for page in pages(
+            self._transport, self._scan_request(prefix, start, end, reverse=reverse), limit
+        ):
+            for pair in page.pairs:
+                yield pair
+
+    async def count(
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+    ) -> int:
+        request = self._scan_request(prefix, start, end)
+        request.count_only = True
+        return (await self._transport.call(lambda stub: stub.EntityScan, request)).count
+
+    def watch(self) -> AbstractAsyncContextManager[AsyncStream[dict[bytes, bytes]]]:
+        """All values, now and after changes. After a move or reconnection it skips to the current ones."""
+        return _States(self._transport, self._request)
+
+    async def create(self) -> bool:
+        """Creates the entity without keys. Returns False if it existed, which a retry can cause."""
+        return not (await self._transport.call(lambda stub: stub.EntityCreate, self._request)).existed
+
+    async def destroy(self) -> bool:
+        """Removes the entity with its keys, and returns whether it existed."""
+        request = pb.EntityDestroyRequest(entity=self.name)
+        return (await self._transport.call(lambda stub: stub.EntityDestroy, request)).existed
+
+    async def locate(self) -> Location | None:
+        """Where the entity is, if it exists."""
+        request = pb.EntityLocateRequest(entity=self.name)
+        found = await self._transport.call(lambda stub: stub.EntityLocate, request)
+        return decode_location(found.location) if found.HasField("location") else None
+
+    async def move_to(self, region: str) -> None:
+        """Moves the entity, even a pinned one. Raises `PreconditionError` if it is missing or too large."""
+        request = pb.EntityMoveRequest(entity=self.name, region=region)
+        await self._transport.call(lambda stub: stub.EntityMove, request)
+
+    async def pin(self, region: str | None = None) -> None:
+        """Keeps the entity in `region`, or where it is."""
+        request = pb.EntityMoveRequest(entity=self.name, region=region or "")
+        await self._transport.call(lambda stub: stub.EntityPin, request)
+
+    async def unpin(self) -> None:
+        """Lets the entity follow its accesses again."""
+        await self._transport.call(lambda stub: stub.EntityUnpin, self._request)
+
+    def _scan_request(
+        self, prefix: str | bytes, start: str | bytes, end: str | bytes, *, reverse: bool = False
+    ) -> pb.EntityScanRequest:
+        return pb.EntityScanRequest(
+            entity=self.name, prefix=encode(prefix), start=encode(start), end=encode(end), reverse=reverse
+        )
+
+
+class _States(AsyncStream[dict[bytes, bytes]]):
+    _request: pb.EntityRequest
+    _values: dict[bytes, bytes]
+
+    def _start(self, stub: StoreStub) -> Iterator[pb.EntityWatchResponse]:
+        return stub.EntityWatch(self._request, metadata=self._transport.metadata)
+
+    def _decode(self, response: pb.EntityWatchResponse) -> Iterator[dict[bytes, bytes]]:
+        if response.reset:
+            self._values = {}
+        for event in response.events:
+            if event.type == pb.Event.PUT:
+                self._values[event.pair.key] = event.pair.value
+            else:
+                self._values.pop(event.pair.key, None)
+        if not response.fragment:
+            yield dict(self._values)

@@ -1,0 +1,43 @@
+"""Scans of plain keys or of an entity, page by page."""
+
+import math
+from collections.abc import AsyncIterator
+from typing import NamedTuple
+
+from ._transport import Transport
+from ._types import KeyValue, decode_pair
+from .store.v1 import store_pb2 as pb
+
+PAGE_PAIRS_MAX = 1_000
+
+
+class Page(NamedTuple):
+    pairs: list[KeyValue]
+    token: bytes
+    """Of the snapshot, or of the entity's state."""
+
+
+async def pages(
+    transport: Transport, request: pb.ScanRequest | pb.EntityScanRequest, limit: int | None
+) -> AsyncIterator[Page]:
+    """Advances `request`."""
+    if limit is not None and limit < 0:
+        raise ValueError(f"limit must be at least 0, not {limit}")
+    wanted = math.inf if limit is None else limit
+    while wanted > 0:
+        request.limit = int(min(wanted, PAGE_PAIRS_MAX))
+        if isinstance(request, pb.ScanRequest):
+            plain = await transport.call(lambda stub: stub.Scan, request)
+            pairs, bound, token = plain.pairs, plain.next, plain.snapshot
+            request.snapshot = token
+        else:
+            own = await transport.call(lambda stub: stub.EntityScan, request)
+            pairs, bound, token = own.pairs, own.next, own.token
+        wanted -= len(pairs)
+        yield Page([decode_pair(pair) for pair in pairs], token)
+        if not bound:
+            return
+        if request.reverse:
+            request.end = bound
+        else:
+            request.start = bound
