@@ -44,6 +44,11 @@ const WITHOUT_LIBRARY: &str = "disks that fail, power cuts and clocks that run w
 const INTERRUPTED: i32 = 130;
 /// Small, so that scans go through many pages.
 const SCAN_PAGE_PAIRS: u32 = 7;
+/// The nemeses that parts add.
+const FAULTS_OF_PARTS: [(Part, &str); 2] = [
+    (Part::Decommission, "decommission"),
+    (Part::LittleMemory, "no-memory"),
+];
 
 /// What to run.
 #[derive(Clone, Debug)]
@@ -268,8 +273,8 @@ async fn attend(
             tokio::time::sleep(CALM).await;
             torment(options, cluster, recorder, interruption).await
         };
-        let draining = healed.run_until_cancelled(operator.keep_draining());
-        let (tormented, automatic, _) = tokio::join!(tormenting, run_tenants(cluster, &healed), draining);
+        let operating = healed.run_until_cancelled(Box::pin(operator.interfere()));
+        let (tormented, automatic, _) = tokio::join!(tormenting, run_tenants(cluster, &healed), operating);
         let recovery = recover(options, cluster, recorder).await;
         tokio::time::sleep(CALM).await;
         stop.cancel();
@@ -399,12 +404,10 @@ async fn torment(
         Some(named) if named.is_empty() => default_mix(cluster),
         Some(named) => named.clone(),
     };
-    names.extend(
-        options
-            .parts
-            .has(Part::Decommission)
-            .then(|| Part::Decommission.to_string()),
-    );
+    let of_parts = FAULTS_OF_PARTS
+        .iter()
+        .filter(|(part, _)| options.parts.has(*part));
+    names.extend(of_parts.map(|(_, name)| (*name).to_owned()));
     let names = &names;
     let faults = nemesis::torment(cluster, recorder, names, options.seed, stop.clone());
     tokio::pin!(faults);
@@ -422,7 +425,7 @@ async fn torment(
 }
 
 fn swarm_mix() -> impl Iterator<Item = &'static str> {
-    nemesis::default_mix().chain(["decommission"])
+    nemesis::default_mix().chain(FAULTS_OF_PARTS.map(|(_, name)| name))
 }
 
 /// The default mix, or a swarm run's share of it, as far as this machine and build can do it.

@@ -34,7 +34,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 const COUNT_INTERVAL: Duration = Duration::from_secs(20);
 /// A window passes in a second, and a day in two.
 const CLOCK_SPEED: u64 = 12 * 3_600;
-const WINDOW_MS: u64 = CLOCK_SPEED * 1_000;
+pub(crate) const WINDOW_MS: u64 = CLOCK_SPEED * 1_000;
 /// Low, since the workloads' accesses dilute the tenants'.
 const GAIN_MIN_PPM: u32 = 10_000;
 /// More than any run has, so that no model is trained.

@@ -10,7 +10,6 @@ use placement::{Members, ReplicaId};
 use storage::log::LogGroup;
 
 use crate::convert;
-use crate::core::Metrics;
 use crate::group::Group;
 use crate::types::{LogId, Position};
 
@@ -56,26 +55,35 @@ pub struct EntryPrint {
 impl Group {
     /// Where this replica stands. The parts may be of slightly different moments while the replica works.
     pub fn vitals(&self) -> Vitals {
-        let metrics = self.registered().core.see(Metrics::clone);
+        let (term, is_leader, last_index, committed) = self.registered().core.see(|metrics| {
+            let is_leader = metrics.current_leader == Some(metrics.id);
+            (
+                metrics.current_term,
+                is_leader,
+                metrics.last_log_index,
+                metrics.local_committed,
+            )
+        });
         let (applied, membership_index) = self.registered().cell.position();
         let position = |id: LogId| Position {
             term: id.committed_leader_id().term,
             index: id.index(),
         };
         Vitals {
-            term: metrics.current_term,
-            role: if metrics.current_leader == Some(metrics.id) {
-                Role::Leader
-            } else {
-                Role::Other
-            },
-            last_index: metrics.last_log_index,
+            term,
+            role: if is_leader { Role::Leader } else { Role::Other },
+            last_index,
             flushed_index: self.log().flushed_index(),
-            committed: metrics.local_committed.map(position),
+            committed: committed.map(position),
             applied: applied.map(position),
             membership_index,
             purged_index: self.log().purged().map(|(index, _)| index),
         }
+    }
+
+    /// The term of the vote in the WAL, or 0 without one.
+    pub fn saved_term(&self) -> io::Result<u64> {
+        Ok(crate::log_store::stored_vote(&self.log())?.map_or(0, |vote| vote.leader_id().term))
     }
 
     /// The voters of each configuration in this replica's newest membership, committed or not.

@@ -376,7 +376,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-fn stored_vote(log: &GroupLog) -> io::Result<Option<Vote>> {
+pub(crate) fn stored_vote(log: &GroupLog) -> io::Result<Option<Vote>> {
     let Some(vote) = log.vote() else {
         return Ok(None);
     };

@@ -23,6 +23,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     field.begin(name, vec![host_name(host)]);
     // First, so that healing replaces the host wherever this is cut short.
     cluster.spoil(host, id);
+    cluster.reissue_certificate(host)?;
     if set_admission(&cluster.admin()?, id, "decommissioning")
         .await
         .is_ok()

@@ -6,7 +6,8 @@ use anyhow::bail;
 
 use super::field::Field;
 use super::{
-    clocks, controllers, departures, disk_errors, disks, floods, network, power, processes, proof, shards,
+    clocks, controllers, departures, disk_errors, disks, floods, memory, network, power, processes, proof,
+    shards,
 };
 use crate::process::{Cluster, Condition, Signal};
 
@@ -66,10 +67,11 @@ pub(super) enum Class {
     Clocks,
     Floods,
     Departures,
+    Memory,
 }
 
 /// Classes by the names that stand for all of their faults.
-const CLASSES: [(Class, &str, &[&str]); 12] = [
+const CLASSES: [(Class, &str, &[&str]); 13] = [
     (Class::Processes, "process", &processes::NAMES),
     (Class::Network, "network", &network::NAMES),
     (Class::Shards, "shards", &shards::NAMES),
@@ -79,6 +81,7 @@ const CLASSES: [(Class, &str, &[&str]); 12] = [
     (Class::Power, "disk", &power::NAMES),
     (Class::Disks, "replacement", &disks::REPEATED),
     (Class::Departures, "operator", &departures::NAMES),
+    (Class::Memory, "memory", &memory::NAMES),
     (Class::Floods, "flood", &floods::NAMES),
     (Class::Clocks, "clock", &clocks::NAMES),
     (Class::Clocks, "clock-wild", &clocks::WILD),
@@ -130,7 +133,7 @@ pub fn available(cluster: &Cluster, name: &str) -> Option<String> {
         Class::Controllers => controllers::unavailable(name),
         Class::Shards => shards::unavailable(cluster, name),
         Class::DiskErrors | Class::Power | Class::Clocks => proof::unavailable(cluster),
-        Class::Processes | Class::Disks | Class::Floods | Class::Departures => None,
+        Class::Processes | Class::Disks | Class::Floods | Class::Departures | Class::Memory => None,
     }
 }
 
@@ -145,6 +148,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
         Some(Class::DiskErrors) => disk_errors::strike(name, field).await,
         Some(Class::Power) => power::strike(name, field).await,
         Some(Class::Departures) => departures::strike(name, field).await,
+        Some(Class::Memory) => memory::strike(name, field).await,
         Some(Class::Floods) => floods::strike(name, field).await,
         Some(Class::Clocks) => clocks::strike(name, field).await,
         None => bail!("there is no fault {name}"),
@@ -236,7 +240,7 @@ mod tests {
 
     #[test]
     fn no_name_has_two_classes_and_the_mix_leaves_out_only_what_is_named() {
-        assert_eq!(super::super::default_mix().count(), names().count() - 4);
+        assert_eq!(super::super::default_mix().count(), names().count() - 5);
         let mut all: Vec<&str> = names().collect();
         all.sort_unstable();
         let before = all.len();

@@ -23,6 +23,7 @@ mod disks;
 mod fault;
 mod field;
 mod floods;
+mod memory;
 mod migrations;
 mod network;
 mod power;
@@ -35,8 +36,14 @@ pub use fault::{available, check_names, names};
 pub use torment::torment;
 
 /// Faults that only those who ask for them get: clocks that lease reads do not allow, links too narrow to recover in
-/// time, and replacements that last long.
-const NOT_BY_DEFAULT: [&str; 4] = ["decommission", "clock-rate-wild", "narrow", "repeated-wipe"];
+/// time, replacements that last long, and the faults of a swarm's parts.
+const NOT_BY_DEFAULT: [&str; 5] = [
+    "decommission",
+    "no-memory",
+    "clock-rate-wild",
+    "narrow",
+    "repeated-wipe",
+];
 
 /// What a run injects when it is not told otherwise. Narrow it with [`available`].
 pub fn default_mix() -> impl Iterator<Item = &'static str> {

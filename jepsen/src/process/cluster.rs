@@ -228,6 +228,7 @@ impl Cluster {
             number,
             etcd,
             tls_flags: tls_flags.transpose()?.unwrap_or_default(),
+            reissues: 0,
             join: self.addresses(),
             address: place.address,
             listen: place.listen,
@@ -248,6 +249,18 @@ impl Cluster {
         self.hosts().push(host);
         self.start_host(number)?;
         Ok(number)
+    }
+
+    /// Gives a machine a new certificate from its next start on. Decommissioning revokes the old one.
+    pub(crate) fn reissue_certificate(&self, number: usize) -> anyhow::Result<()> {
+        self.with_host(number, |host| {
+            if let Some(certificates) = &self.certificates {
+                host.reissues += 1;
+                host.tls_flags =
+                    certificates.host_flags(&format!("h{number}-{}", host.reissues), &host.address)?;
+            }
+            Ok(())
+        })
     }
 
     /// What the cluster was started with.

@@ -44,6 +44,8 @@ pub(super) struct Host {
     pub(super) etcd: Option<String>,
     /// The flags that name its certificate.
     pub(super) tls_flags: Vec<String>,
+    /// How many certificates it has had before.
+    pub(super) reissues: u32,
     pub(super) zone: String,
     pub(super) region: String,
     /// Holds `data`, `host.log` and `faults`.

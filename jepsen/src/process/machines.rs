@@ -17,7 +17,10 @@ impl Machines for Cluster {
                 Order::Start => self.start_host(number)?,
                 Order::Hang => _ = self.signal(number, Signal::Stop)?,
                 Order::Wake => _ = self.signal(number, Signal::Continue)?,
-                Order::Replace => self.renew(number)?,
+                Order::Replace => {
+                    self.reissue_certificate(number)?;
+                    self.renew(number)?;
+                }
             }
             // A decommissioned host exits. Any other that does fails the health check.
             self.expect_end(number, Expected::Yes);

@@ -33,7 +33,7 @@ pub(super) struct Chronicle {
     /// The voters that each shard's own log committed, by `conf_ver`.
     voters: BTreeMap<(ShardId, u64), BTreeSet<ReplicaId>>,
     /// The replica of each shard on each host that runs.
-    present: BTreeMap<(usize, ShardId), ReplicaId>,
+    present: BTreeMap<usize, Vec<(ShardId, ReplicaId)>>,
     /// The hosts whose bits the test has flipped. Only these may lose a replica.
     rotten: BTreeSet<placement::HostId>,
     damaged: BTreeMap<ShardId, Option<u64>>,
@@ -55,16 +55,16 @@ pub(super) struct Chronicle {
 }
 
 impl Chronicle {
-    /// Looks at all hosts after a step.
-    pub(super) fn step(&mut self, hosts: &[SimHost], recorder: &Recorder) {
+    /// Looks at all hosts after a step, in which replicas have changed on the `active` ones.
+    pub(super) fn step(&mut self, hosts: &[SimHost], active: &BTreeSet<usize>, recorder: &Recorder) {
         let running: Vec<Host> = hosts.iter().filter_map(SimHost::host).collect();
         let furthest = running
             .iter()
             .filter_map(|host| Some((host.look_at_placement(Placement::applied_index)?, host)))
             .max_by_key(|(applied, _)| *applied);
         let newer = furthest.filter(|(applied, _)| *applied > self.applied);
-        for host in &running {
-            self.memberships_of(host);
+        for host in active.iter().filter_map(|number| hosts[*number].host()) {
+            self.memberships_of(&host);
         }
         for (number, host) in hosts.iter().enumerate() {
             self.replicas_of(number, host);
@@ -129,34 +129,21 @@ impl Chronicle {
     /// A replica that was here, and is not any more although its host runs, was destroyed.
     fn replicas_of(&mut self, number: usize, host: &SimHost) {
         if self.starts.insert(number, host.starts()) != Some(host.starts()) {
-            self.present.retain(|(host, _), _| *host != number);
+            self.present.remove(&number);
         }
-        let running = host.host().filter(|host| !host.stop().is_cancelled());
-        let now: Option<BTreeMap<ShardId, ReplicaId>> = running.map(|host| {
-            let shards = host.shards();
-            shards
-                .iter()
-                .map(|local| (local.group.id(), local.group.replica()))
-                .collect()
-        });
-        let before: Vec<(ShardId, ReplicaId)> = self
-            .present
-            .iter()
-            .filter(|((host, _), _)| *host == number)
-            .map(|((_, shard), replica)| (*shard, *replica))
-            .collect();
-        for (shard, replica) in before {
-            self.present.remove(&(number, shard));
-            if now.as_ref().is_some_and(|now| now.get(&shard) != Some(&replica)) {
-                self.show(Showing::Destroyed {
-                    shard: shard.0,
-                    replica: replica.0,
-                });
-            }
+        let Some(host) = host.host().filter(|host| !host.stop().is_cancelled()) else {
+            self.present.remove(&number);
+            return;
+        };
+        let now = host.shard_replicas();
+        let mut gone = self.present.insert(number, now.clone()).unwrap_or_default();
+        gone.retain(|replica| !now.contains(replica));
+        for (shard, replica) in gone {
+            self.show(Showing::Destroyed {
+                shard: shard.0,
+                replica: replica.0,
+            });
         }
-        let now = now.unwrap_or_default();
-        self.present
-            .extend(now.into_iter().map(|(shard, replica)| ((number, shard), replica)));
     }
 
     fn take(&mut self, placement: &Placement, recorder: &Recorder) {

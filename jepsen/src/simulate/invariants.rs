@@ -9,6 +9,7 @@
 //!   replica: openraft lets the greater replica win a term that another leads, so one leader a term is not promised.
 //! - What a leader takes for committed is durable on a quorum of each configuration in force.
 //! - Terms, commit and apply positions of a running replica do not go back.
+//! - A replica's saved vote is never older than an entry that it has had, also after a restart.
 //! - Replicas that applied the same have the same state.
 //! - A replica that hears nobody begins no term: it would depose a sound leader when it is back (Ongaro, "Consensus:
 //!   Bridging Theory and Practice", 2014, section 9.6: pre-vote). A group of one voter asks nobody.
@@ -55,6 +56,8 @@ struct Memory {
     /// Hashes of states, by the last entry applied.
     states: BTreeMap<u64, u64>,
     voters: Vec<BTreeSet<ReplicaId>>,
+    /// The highest term among the entries that each replica has had.
+    entry_terms: BTreeMap<ReplicaId, u64>,
 }
 
 impl Invariants {
@@ -74,8 +77,8 @@ impl Invariants {
         }
     }
 
-    /// Looks at all replicas after a step.
-    pub(super) fn step(&mut self, now_ms: u64, hosts: &[SimHost]) {
+    /// Looks at all replicas after a step. Returns the hosts on which one has changed.
+    pub(super) fn step(&mut self, now_ms: u64, hosts: &[SimHost]) -> BTreeSet<usize> {
         let running: Vec<(usize, Host)> = hosts
             .iter()
             .enumerate()
@@ -90,8 +93,8 @@ impl Invariants {
                 let before = before
                     .filter(|(replica, _)| *replica == group.replica())
                     .map(|(_, vitals)| vitals);
-                self.lain.insert((*number, group.id()), group.replica());
                 if before != Some(vitals) {
+                    self.lain.insert((*number, group.id()), group.replica());
                     changed.push((*number, host.clone(), group, before, vitals));
                 }
             }
@@ -104,6 +107,7 @@ impl Invariants {
                 memory.unsure.remove(&group.replica());
             }
         }
+        let active = changed.iter().map(|(number, ..)| *number).collect();
         for (number, host, group, before, vitals) in changed {
             let mut found = Vec::new();
             self.note(number, &group, &vitals);
@@ -114,8 +118,8 @@ impl Invariants {
             {
                 found.push(format!("its log cannot be read: {e}"));
             }
-            // The placement state is costly to encode, and only entries change it.
-            if group.id() != ShardId::PLACEMENT || before.is_none_or(|old| old.applied != vitals.applied) {
+            // States are costly to hash, and only entries change them.
+            if before.is_none_or(|old| old.applied != vitals.applied) {
                 memory.check_state(&host, &group, &vitals, &mut found);
             }
             if self.alone.contains(&hosts[number].name) {
@@ -133,17 +137,16 @@ impl Invariants {
                 }
             }
         }
+        active
     }
 
     /// Takes note of hosts that are ending by themselves.
     fn doubt(&mut self, hosts: &[SimHost]) {
-        for ((number, group), replica) in &self.lain {
-            let host = &hosts[*number];
-            let stopping = host.host().is_some_and(|host| host.stop().is_cancelled());
-            if let Some(memory) = self.groups.get_mut(group)
-                && (stopping || host.ended().is_some())
-            {
-                memory.unsure.insert(*replica);
+        for (number, host) in hosts.iter().enumerate() {
+            if host.ended().is_some() || host.host().is_some_and(|host| host.stop().is_cancelled()) {
+                for ((_, group), replica) in self.lain.iter().filter(|((host, _), _)| *host == number) {
+                    self.groups.entry(*group).or_default().unsure.insert(*replica);
+                }
             }
         }
     }
@@ -152,7 +155,24 @@ impl Invariants {
         use std::hash::{DefaultHasher, Hash, Hasher};
         self.checked += 1;
         let mut hasher = DefaultHasher::new();
-        (number, group.id().0, group.replica().0, format!("{vitals:?}")).hash(&mut hasher);
+        (
+            number,
+            group.id().0,
+            group.replica().0,
+            vitals.term,
+            vitals.role == Role::Leader,
+        )
+            .hash(&mut hasher);
+        [
+            vitals.last_index,
+            vitals.flushed_index,
+            vitals.membership_index,
+            vitals.purged_index,
+        ]
+        .hash(&mut hasher);
+        [vitals.committed, vitals.applied]
+            .map(|at| at.map(|at| (at.term, at.index)))
+            .hash(&mut hasher);
         let state = hasher.finish();
         self.distinct.insert(state);
         (self.print, state).hash(&mut hasher);
@@ -171,16 +191,43 @@ impl Memory {
         found: &mut Vec<String>,
     ) -> io::Result<()> {
         self.check_order(before, now, found);
-        let mut read = self.check_applied(group, before, now, found);
+        let mut read = self
+            .check_applied(group, before, now, found)
+            .and(self.check_vote(group, now, found));
         if now.role == Role::Leader {
             read = read.and(self.check_leader(group, now, found));
             let advanced = before.is_none_or(|before| before.committed != now.committed);
             if advanced && let Some(committed) = now.committed {
                 self.check_quorum(group, committed, running, found);
             }
+            if before.is_some_and(|before| before.applied != now.applied)
+                && let Some(applied) = now.applied.filter(|at| at.term == now.term)
+                && now
+                    .committed
+                    .is_none_or(|committed| committed.index < applied.index)
+            {
+                self.check_quorum(group, applied, running, found);
+            }
             self.voters = group.newest_voters();
         }
         read
+    }
+
+    /// Otherwise a restart lets a deposed leader overwrite entries that this replica has acknowledged.
+    fn check_vote(&mut self, group: &Group, now: &Vitals, found: &mut Vec<String>) -> io::Result<()> {
+        let had = self.entry_terms.entry(group.replica()).or_default();
+        if let Some(last) = now.last_index.filter(|_| *had < now.term) {
+            // It may be purged.
+            let prints = group.entry_prints(last..last + 1).unwrap_or_default();
+            *had = prints.first().map_or(0, |print| print.at.term).max(*had);
+        }
+        let saved = group.saved_term()?;
+        if saved < *had {
+            found.push(format!(
+                "has had an entry of term {had}, but its saved vote is of term {saved}"
+            ));
+        }
+        Ok(())
     }
 
     fn check_order(&self, before: Option<&Vitals>, now: &Vitals, found: &mut Vec<String>) {
@@ -234,7 +281,8 @@ impl Memory {
             ));
             return Ok(());
         }
-        if now.purged_index >= Some(newest.at.index) {
+        // What it has applied itself was compared then.
+        if now.purged_index >= Some(newest.at.index) || now.applied == Some(newest.at) {
             return Ok(());
         }
         let prints = group.entry_prints(newest.at.index..newest.at.index + 1)?;

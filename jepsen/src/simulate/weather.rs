@@ -1,8 +1,10 @@
 //! The faults of a schedule: drawn one after another from the plan's classes, each for a while, then undone.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use placement::ShardId;
 use raft::Role;
 use storage::failpoint::{Action, Firing};
 
@@ -11,7 +13,7 @@ use super::links::{self, Link, name};
 use super::plan::{FaultClass, Plan, pick};
 use super::script::Strike;
 use super::spoil;
-use super::world::{World, YEAR_MS};
+use super::world::{MEMORY_BYTES, World, YEAR_MS};
 use crate::events::Happening;
 use crate::generate::Chance;
 use crate::placement_change::region_of;
@@ -71,6 +73,8 @@ struct Active {
     ahead: Option<usize>,
     /// The host whose disk hangs.
     stalled: Option<usize>,
+    /// The host that is short of memory.
+    starved: Option<usize>,
 }
 
 impl Active {
@@ -84,6 +88,7 @@ impl Active {
             armed: Vec::new(),
             ahead: None,
             stalled: None,
+            starved: None,
         }
     }
 
@@ -97,6 +102,7 @@ impl Active {
             .iter()
             .chain(&self.ahead)
             .chain(&self.stalled)
+            .chain(&self.starved)
             .map(|host| name(*host));
         let links = self.links.iter().map(|(a, b)| format!("{a}-{b}"));
         hosts.chain(links).chain(points).collect()
@@ -249,6 +255,12 @@ impl Weather {
                 world.hosts[leader].stall.begin();
                 (fault.stalled, fault.until) = (Some(leader), now + STALL_NOTICED + lasts / 2);
             }
+            FaultClass::NoMemory => {
+                world.hosts[victim]
+                    .used_memory
+                    .store(MEMORY_BYTES, Ordering::Relaxed);
+                fault.starved = Some(victim);
+            }
             FaultClass::ClockJump => {
                 world.hosts[victim].set_clock_jump(YEAR_MS);
                 fault.ahead = Some(victim);
@@ -318,8 +330,8 @@ impl Weather {
         if targets.is_empty() {
             return;
         }
-        // A step at which the power is to go off may never come.
-        if fault.armed.is_empty() {
+        // A step at which the power is to go off may never come, and a lack of memory counts by its alarm.
+        if fault.armed.is_empty() && fault.starved.is_none() {
             *self.tally.entry(class.name().to_owned()).or_default() += 1;
         }
         recorder.event(Happening::FaultStart {
@@ -433,6 +445,15 @@ impl Weather {
         }
         if let Some(host) = fault.stalled {
             world.hosts[host].stall.end();
+        }
+        if let Some(host) = fault.starved.map(|host| &world.hosts[host]) {
+            if host
+                .host()
+                .is_some_and(|host| host.short_of_memory(ShardId::PLACEMENT) == Some(host.id()))
+            {
+                *self.tally.entry(fault.class.name().to_owned()).or_default() += 1;
+            }
+            host.used_memory.store(0, Ordering::Relaxed);
         }
         if let Some(host) = fault.ahead {
             world.hosts[host].set_clock_jump(0);

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::drills::{DEADLINE, Drill, Machines, Order, keys_of};
 use super::health::SILENT_OUTAGE_MAX;
 use super::operator::retry;
-use super::{Part, Parts, set_admission};
+use super::{KEYSPACE_PREFIX, Part, Parts, set_admission};
 use crate::ranges::first_bytes_within;
 
 /// The harness's hosts count as dead after this.
@@ -44,6 +44,8 @@ pub(crate) struct Disaster {
     is_long: bool,
     /// The lost hosts are decommissioned before they return, if enough others remain.
     decommissions: bool,
+    /// A survivor crashes while the shards are recovered.
+    survivor_crashes: bool,
 }
 
 struct Victims {
@@ -54,6 +56,18 @@ struct Victims {
     laggard: usize,
     /// The native shards that lose their majority.
     shards: Vec<ShardStatus>,
+    /// Whether the keyspace loses its majority.
+    has_keyspace: bool,
+}
+
+impl Victims {
+    fn may_lose(&self, key: &Bytes) -> bool {
+        let holds = |shard: &ShardStatus| shard.start <= *key && (shard.end.is_empty() || *key < shard.end);
+        match key.starts_with(KEYSPACE_PREFIX.as_bytes()) {
+            true => self.has_keyspace,
+            false => self.shards.iter().any(holds),
+        }
+    }
 }
 
 impl Disaster {
@@ -64,22 +78,27 @@ impl Disaster {
             hosts_hang: Parts::draws(seed, "hosts-hang", 500),
             is_long: Parts::draws(seed, "is-long", 250),
             decommissions: Parts::draws(seed, "decommissions", 500),
+            survivor_crashes: Parts::draws(seed, "survivor-crashes", 500),
         }
     }
 }
 
 impl<M: Machines> Drill<'_, M> {
-    pub(super) async fn suffer(&mut self, disaster: Disaster) -> anyhow::Result<()> {
+    pub(super) async fn suffer(&self, disaster: Disaster) -> anyhow::Result<()> {
         let operator = self.operator;
         let all_groups = self.wait_for_replicas().await?;
         let victims = retry(async || self.choose_victims(disaster, &all_groups).await).await?;
         tracing::info!(?disaster, hosts = ?victims.ids, laggard = victims.laggard, "a majority is lost");
-        self.lose(&victims, disaster).await?;
+        self.under_load(|key| victims.may_lose(key), self.lose(&victims, disaster))
+            .await?;
         let admin = AdminClient::new(ClientConfig {
             deadline: DEADLINE,
             ..operator.config_at(&victims.survivors)
         })?;
-        recover(&admin).await.context("no recovery")?;
+        let crashing = disaster.survivor_crashes.then_some(&victims.survivors[..]);
+        self.under_load(|_| false, self.recover(&admin, crashing))
+            .await
+            .context("no recovery")?;
         self.check().await.context("after the recovery")?;
         self.write("recovered", |_| false).await?;
         if operator.parts.has(Part::OfflineBackup) && !disaster.hosts_hang {
@@ -96,9 +115,17 @@ impl<M: Machines> Drill<'_, M> {
             Order::Start
         };
         self.machines.order(back, &victims.lost).await?;
-        sleep(FENCED_WITHIN).await;
+        // This client has used the recovered shards, so it must not go back. Those of etcd cannot tell.
+        let is_unfenced = |key: &Bytes| key.starts_with(KEYSPACE_PREFIX.as_bytes()) && victims.has_keyspace;
+        self.under_load(is_unfenced, sleep(FENCED_WITHIN)).await;
         self.write_at(&victims.lost).await;
         if decommissions {
+            for address in operator.config_at(&victims.lost).endpoints {
+                ensure!(
+                    operator.admin.status_of(&address).await.is_err(),
+                    "{address} was decommissioned, and still runs"
+                );
+            }
             self.machines.order(Order::Replace, &victims.lost).await?;
         }
         operator.settle().await.context("after the lost hosts returned")?;
@@ -168,6 +195,8 @@ impl<M: Machines> Drill<'_, M> {
             .context("a voter has no machine")?;
         ids.truncate(ids.len() / 2 + 1);
         let left = |group: &ShardStatus| voters(group).iter().filter(|id| !ids.contains(id)).count();
+        let is_lost = |group: &ShardStatus| 2 * left(group) <= voters(group).len();
+        let mut has_keyspace = false;
         // By id, since the list of shards leaves out the keyspace.
         for &shard_id in all_groups {
             let group = operator
@@ -182,8 +211,10 @@ impl<M: Machines> Drill<'_, M> {
                 group.iter().all(|group| left(group) > 0),
                 "group {shard_id} would lose all voters"
             );
+            let is_keyspace = shard_id != 0 && shards.iter().all(|shard| shard.shard_id != shard_id);
+            has_keyspace |= is_keyspace && group.iter().any(is_lost);
         }
-        shards.retain(|shard| 2 * left(shard) <= voters(shard).len());
+        shards.retain(is_lost);
         let lost = Vec::from_iter(ids.iter().filter_map(machine_of));
         let survivors = operator
             .all_machines()
@@ -196,17 +227,14 @@ impl<M: Machines> Drill<'_, M> {
             survivors,
             laggard,
             shards,
+            has_keyspace,
         })
     }
 
-    async fn lose(&mut self, victims: &Victims, disaster: Disaster) -> anyhow::Result<()> {
+    async fn lose(&self, victims: &Victims, disaster: Disaster) -> anyhow::Result<()> {
         let laggard = Vec::from_iter(disaster.survivor_lags.then_some(victims.laggard));
         self.machines.order(Order::Kill, &laggard).await?;
-        let holds = |shard: &ShardStatus, key: &Bytes| {
-            shard.start <= *key && (shard.end.is_empty() || *key < shard.end)
-        };
-        self.write("last", |key| victims.shards.iter().any(|shard| holds(shard, key)))
-            .await?;
+        self.write("last", |key| victims.may_lose(key)).await?;
         // Another survivor would know of the new shard, which cannot be recovered without a replica.
         if victims.survivors == laggard {
             retry(async || self.split(victims).await).await?;
@@ -249,7 +277,7 @@ impl<M: Machines> Drill<'_, M> {
     }
 
     /// Writes as a new client that knows only the returned hosts. They may refuse it.
-    async fn write_at(&mut self, returned: &[usize]) {
+    async fn write_at(&self, returned: &[usize]) {
         const STAGE: &str = "returned";
         let Ok(client) = Client::connect(self.operator.config_at(returned)).await else {
             return;
@@ -257,39 +285,45 @@ impl<M: Machines> Drill<'_, M> {
         let outcomes = join_all(keys_of(STAGE).map(|key| client.put(key, STAGE))).await;
         for (key, outcome) in keys_of(STAGE).zip(outcomes) {
             match outcome {
-                Ok(_) => self.expected.require(key, STAGE.into()),
-                Err(error) if error.is_outcome_unknown() => self.expected.allow(key, STAGE.into()),
+                Ok(_) => self.expected.borrow_mut().require(key, STAGE.into()),
+                Err(error) if error.is_outcome_unknown() => {
+                    self.expected.borrow_mut().begin(key, STAGE.into())
+                }
                 Err(_) => {}
             }
         }
     }
-}
 
-/// Repeats the calls of `godwit admin recover --all --unsafe` until nothing is lost.
-async fn recover(admin: &AdminClient) -> anyhow::Result<()> {
-    let (reason, mut accept_loss) = (|| "jepsen".to_owned(), true);
-    retry(async || {
-        let found = admin
-            .recover_placement(RecoverPlacementRequest {
-                accept_loss,
-                reason: reason(),
-            })
-            .await?;
-        accept_loss = false;
-        ensure!(found.from_host == 0, "the placement group has no majority");
-        for shard in found.shards.iter().filter(|shard| shard.migration_id == 0) {
-            admin
-                .recover_shard(RecoverShardRequest {
-                    shard_id: shard.shard_id,
-                    accept_loss: true,
+    /// Repeats the calls of `godwit admin recover --all --unsafe` until nothing is lost. One of the `crashing`
+    /// machines crashes after the first round: earlier, it would rightly be declared dead.
+    async fn recover(&self, admin: &AdminClient, mut crashing: Option<&[usize]>) -> anyhow::Result<()> {
+        let (reason, mut accept_loss) = (|| "jepsen".to_owned(), true);
+        retry(async || {
+            let found = admin
+                .recover_placement(RecoverPlacementRequest {
+                    accept_loss,
                     reason: reason(),
                 })
                 .await?;
-        }
-        ensure!(found.shards.is_empty(), "still lost: {:?}", found.shards);
-        Ok(())
-    })
-    .await
+            accept_loss = false;
+            ensure!(found.from_host == 0, "the placement group has no majority");
+            for shard in found.shards.iter().filter(|shard| shard.migration_id == 0) {
+                admin
+                    .recover_shard(RecoverShardRequest {
+                        shard_id: shard.shard_id,
+                        accept_loss: true,
+                        reason: reason(),
+                    })
+                    .await?;
+            }
+            if let Some(machines) = crashing.take() {
+                self.crash_one_of(machines).await?;
+            }
+            ensure!(found.shards.is_empty(), "still lost: {:?}", found.shards);
+            Ok(())
+        })
+        .await
+    }
 }
 
 /// Fails until the hosts have left.

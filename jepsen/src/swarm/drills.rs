@@ -1,7 +1,9 @@
 //! Drills: forced recovery, offline backup and restore, on the cluster that the faults have left.
 //!
 //! They may lose writes or undo them, so they follow the history's last reads, and are checked against the contents.
+//! Writers of their own run meanwhile, and hosts crash during a recovery and a restore.
 
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
@@ -9,15 +11,23 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use client::{Client, KeyRange, KeyValue};
-use futures_util::future::try_join_all;
+use futures_util::future::{join, join_all, try_join_all};
 use server::backup::{self, RestoreOptions};
+use tokio::time::{sleep, timeout};
 
 use super::contents::{Expected, Pairs};
 use super::operator::retry;
 use super::{Disaster, KEYSPACE_PREFIX, Operator, Part};
-use crate::{transactions, workload};
+use crate::transactions;
+use crate::workload::EtcdClient;
 
 pub(super) const DEADLINE: Duration = Duration::from_secs(10);
+const WRITERS: usize = 3;
+const WRITE_PAUSE: Duration = Duration::from_millis(200);
+/// A writer does not wait for a lost shard, so that the others get writes too.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest time to a crash, and from there to the restart.
+const CRASH_MS_MAX: u64 = 500;
 
 /// What a drill does to machines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -43,7 +53,8 @@ pub(super) struct Drill<'a, M> {
     pub(super) operator: &'a Operator,
     pub(super) machines: &'a M,
     pub(super) client: Client,
-    pub(super) expected: Expected,
+    keyspace: Option<EtcdClient>,
+    pub(super) expected: RefCell<Expected>,
 }
 
 impl Operator {
@@ -62,13 +73,21 @@ impl Operator {
     }
 
     async fn drill(&self, machines: &impl Machines, disaster: Disaster) -> anyhow::Result<()> {
+        // Its replicas must not be the last ones of a shard.
+        if let Some(machine) = self.damaged.take() {
+            machines.order(Order::Replace, &[machine]).await?;
+            self.settle()
+                .await
+                .context("after the damaged disk was replaced")?;
+        }
         let client = self.connect().await?.with_deadline(DEADLINE);
         let expected = Expected::exactly(self.contents(&client).await?);
-        let mut drill = Drill {
+        let drill = Drill {
             operator: self,
             machines,
             client,
-            expected,
+            keyspace: self.keyspace(),
+            expected: expected.into(),
         };
         drill.write("before", |_| false).await?;
         if self.parts.has(Part::ForcedRecovery) {
@@ -81,7 +100,10 @@ impl Operator {
             let backup = drill.back_up(&self.all_machines(), directory.path()).await?;
             self.settle().await.context("after the offline backup")?;
             if self.parts.has(Part::Restore) {
-                Box::pin(drill.restore(backup)).await.context("restore")?;
+                drill
+                    .under_load(|_| false, drill.restore(backup))
+                    .await
+                    .context("restore")?;
             }
             drill
                 .check()
@@ -93,10 +115,8 @@ impl Operator {
 
     async fn contents(&self, client: &Client) -> anyhow::Result<Pairs> {
         let mut pairs = retry(async || Ok(client.scan(KeyRange::all(), usize::MAX).collect().await?)).await?;
-        if self.parts.has(Part::Keyspace) {
-            pairs.extend(
-                retry(async || Ok(workload::scan_keyspace(&self.plan, self.below(1 << 16)).await?)).await?,
-            );
+        if let Some(keyspace) = self.keyspace() {
+            pairs.extend(retry(async || Ok(keyspace.scan(KeyRange::prefix(KEYSPACE_PREFIX)).await?)).await?);
         }
         Ok(lasting(pairs))
     }
@@ -105,7 +125,7 @@ impl Operator {
 impl<M: Machines> Drill<'_, M> {
     /// Writes the keys of a stage.
     pub(super) async fn write(
-        &mut self,
+        &self,
         stage: &'static str,
         may_be_lost: impl Fn(&Bytes) -> bool,
     ) -> anyhow::Result<()> {
@@ -114,22 +134,76 @@ impl<M: Machines> Drill<'_, M> {
         try_join_all(puts)
             .await
             .with_context(|| format!("writing {stage:?}"))?;
-        for key in keys_of(stage) {
-            match may_be_lost(&key) {
-                true => self.expected.allow(key, stage.into()),
-                false => self.expected.require(key, stage.into()),
-            }
-        }
+        keys_of(stage).for_each(|key| self.note_acknowledged(key, stage, &may_be_lost));
         Ok(())
     }
 
-    pub(super) async fn check(&mut self) -> anyhow::Result<()> {
-        self.expected.check(self.operator.contents(&self.client).await?)
+    /// Runs `step` while new keys are written, all over the key space and in the keyspace.
+    pub(super) async fn under_load<T>(
+        &self,
+        may_be_lost: impl Fn(&Bytes) -> bool,
+        step: impl Future<Output = T>,
+    ) -> T {
+        let writers = join_all((0..WRITERS).map(|_| self.keep_writing(&may_be_lost)));
+        tokio::select! {
+            biased;
+            done = Box::pin(step) => done,
+            _ = writers => unreachable!("writers do not end"),
+        }
+    }
+
+    async fn keep_writing(&self, may_be_lost: impl Fn(&Bytes) -> bool) {
+        const VALUE: &str = "load";
+        let below = |bound| self.operator.below(bound);
+        loop {
+            let keyspace = self.keyspace.as_ref().filter(|_| below(3) == 0);
+            let prefix = keyspace.map_or("", |_| KEYSPACE_PREFIX);
+            let place = char::from(b'!' + below(u64::from(b'~' - b'!')) as u8);
+            let key = format!("{prefix}{place}/drill-{:x}", below(u64::MAX));
+            self.expected.borrow_mut().begin(key.clone().into(), VALUE.into());
+            let is_acknowledged = match keyspace {
+                Some(keyspace) => keyspace.put(key.clone(), VALUE.to_owned(), 0).await.is_ok(),
+                None => matches!(
+                    timeout(WRITE_TIMEOUT, self.client.put(key.clone(), VALUE)).await,
+                    Ok(Ok(_))
+                ),
+            };
+            tracing::debug!(key, is_acknowledged, "a drill's write");
+            if is_acknowledged {
+                self.note_acknowledged(key.into(), VALUE, &may_be_lost);
+            }
+            sleep(WRITE_PAUSE).await;
+        }
+    }
+
+    fn note_acknowledged(&self, key: Bytes, value: &'static str, may_be_lost: impl Fn(&Bytes) -> bool) {
+        match may_be_lost(&key) {
+            true => self.expected.borrow_mut().allow(key, value.into()),
+            false => self.expected.borrow_mut().require(key, value.into()),
+        }
+    }
+
+    pub(super) async fn check(&self) -> anyhow::Result<()> {
+        let found = self.operator.contents(&self.client).await?;
+        self.expected.borrow_mut().check(found)
+    }
+
+    /// Kills one of these machines soon, and starts it again.
+    pub(super) async fn crash_one_of(&self, machines: &[usize]) -> anyhow::Result<()> {
+        let victim = [machines[self.operator.below(machines.len() as u64) as usize]];
+        self.order_soon(Order::Kill, &victim).await?;
+        self.order_soon(Order::Start, &victim).await
+    }
+
+    async fn order_soon(&self, order: Order, machines: &[usize]) -> anyhow::Result<()> {
+        sleep(Duration::from_millis(self.operator.below(CRASH_MS_MAX))).await;
+        self.machines.order(order, machines).await
     }
 
     /// Kills the `running` hosts, backs up the directories of all, and starts the former again.
     pub(super) async fn back_up(&self, running: &[usize], scratch: &Path) -> anyhow::Result<PathBuf> {
-        self.machines.order(Order::Kill, running).await?;
+        self.under_load(|_| false, self.order_soon(Order::Kill, running))
+            .await?;
         let (mut command, backup) = (self.machines.godwit()?, scratch.join("backup"));
         command.args(["backup", "create"]).arg(&backup);
         for machine in self.operator.all_machines() {
@@ -147,6 +221,7 @@ impl<M: Machines> Drill<'_, M> {
         );
         let saved = lasting(transactions::restored(std::slice::from_ref(&backup))?);
         self.expected
+            .borrow()
             .without_prefix(KEYSPACE_PREFIX)
             .check(saved)
             .context("in the offline backup")?;
@@ -161,7 +236,10 @@ impl<M: Machines> Drill<'_, M> {
             into_non_empty: true,
             skip_leased: true,
         };
-        backup::restore(&self.client, &backup::verify(&[backup])?.chain, options, &drop).await?;
+        let chain = backup::verify(&[backup])?.chain;
+        let restoring = retry(async || Ok(backup::restore(&self.client, &chain, options, &drop).await?));
+        let (restored, crashed) = join(restoring, self.crash_one_of(&self.operator.all_machines())).await;
+        restored.and(crashed)?;
         self.operator.count(Part::Restore);
         Ok(())
     }

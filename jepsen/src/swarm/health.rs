@@ -22,36 +22,44 @@ const MOVES_LINGER: Duration = Duration::from_secs(300);
 /// One move may follow another.
 const QUIET_PROBES: usize = 2;
 
-/// Since when each range, by its first key, has been unserved without an alarm.
+/// What is probed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Target {
+    RangeAt(Bytes),
+    Keyspace,
+}
+
+/// Since when each target has been unserved without an alarm.
 #[derive(Default)]
-struct SilentOutages(BTreeMap<Bytes, Duration>);
+struct SilentOutages(BTreeMap<Target, Duration>);
 
 impl SilentOutages {
-    /// Returns a range that has been so for too long.
-    fn observe(&mut self, now: Duration, unserved: Vec<Bytes>, alarms: &[Alarm]) -> Option<&Bytes> {
-        let silent = unserved
-            .into_iter()
-            .filter(|key| !alarms.iter().any(|alarm| explains(alarm, key)));
-        self.0 = silent
-            .map(|key| (key.clone(), self.0.get(&key).copied().unwrap_or(now)))
-            .collect();
+    /// Returns a target that has been so for too long.
+    fn observe(&mut self, now: Duration, mut unserved: Vec<Target>, alarms: &[Alarm]) -> Option<&Target> {
+        unserved.retain(|target| !alarms.iter().any(|alarm| explains(alarm, target)));
+        self.0.retain(|target, _| unserved.contains(target));
+        for target in unserved {
+            self.0.entry(target).or_insert(now);
+        }
         self.0
             .iter()
-            .find_map(|(key, since)| (now >= *since + SILENT_OUTAGE_MAX).then_some(key))
+            .find_map(|(target, since)| (now >= *since + SILENT_OUTAGE_MAX).then_some(target))
     }
 }
 
-/// Only a critical alarm that names the range does. A host can be down while all ranges are served.
-fn explains(alarm: &Alarm, key: &Bytes) -> bool {
-    let shard = alarm
-        .shard
-        .as_ref()
-        .filter(|shard| alarm.critical && shard.keyspace.is_empty());
-    shard.is_some_and(|shard| shard.start <= *key && (shard.end.is_empty() || *key < shard.end))
+/// Only a critical alarm that names the target does. A host can be down while all ranges are served.
+fn explains(alarm: &Alarm, target: &Target) -> bool {
+    let shard = alarm.shard.as_ref().filter(|_| alarm.critical);
+    shard.is_some_and(|shard| match target {
+        Target::Keyspace => !shard.keyspace.is_empty(),
+        Target::RangeAt(key) => {
+            shard.keyspace.is_empty() && shard.start <= *key && (shard.end.is_empty() || *key < shard.end)
+        }
+    })
 }
 
 impl Operator {
-    /// Runs `work`, and probes every native range meanwhile if the run checks health.
+    /// Runs `work`, and probes every range and the keyspace meanwhile if the run checks health.
     pub(crate) async fn monitoring<T>(&self, work: impl Future<Output = T>) -> T {
         let probing = async {
             let Err(error) = Box::pin(self.probe()).await;
@@ -67,6 +75,7 @@ impl Operator {
 
     async fn probe(&self) -> anyhow::Result<Infallible> {
         let client = &self.connect().await?.with_read_mode(ReadMode::Index);
+        let keyspace = self.keyspace();
         let (began, mut outages) = (Instant::now(), SilentOutages::default());
         loop {
             let reads = client
@@ -74,24 +83,28 @@ impl Operator {
                 .into_iter()
                 .map(|range| async move {
                     let key = range.start.max(Bytes::from_static(b"\0"));
-                    client.get(key.clone()).await.is_err().then_some(key)
+                    client
+                        .get(key.clone())
+                        .await
+                        .is_err()
+                        .then_some(Target::RangeAt(key))
                 });
-            let reports = self
-                .root
-                .endpoints
-                .iter()
-                .map(|address| self.admin.usage_of(address));
-            let (mut unserved, reports) = join(join_all(reads), join_all(reports)).await;
+            let in_keyspace = async {
+                let read = keyspace.as_ref()?.get("any".to_owned(), 0).await;
+                read.is_err().then_some(Target::Keyspace)
+            };
+            let (ranges, in_keyspace) = join(join_all(reads), in_keyspace).await;
+            let mut unserved = Vec::from_iter(ranges.into_iter().flatten().chain(in_keyspace));
+            let asked = self.root.endpoints.iter().filter(|_| !unserved.is_empty());
+            let reports = join_all(asked.map(|address| self.admin.usage_of(address))).await;
             // Hosts that are all down can raise nothing.
             if reports.iter().all(Result::is_err) {
                 unserved.clear();
             }
             let alarms = Vec::from_iter(reports.into_iter().flatten().flat_map(|report| report.alarms));
-            if let Some(key) =
-                outages.observe(began.elapsed(), unserved.into_iter().flatten().collect(), &alarms)
-            {
+            if let Some(target) = outages.observe(began.elapsed(), unserved, &alarms) {
                 bail!(
-                    "the range at {key:?} was unserved for {SILENT_OUTAGE_MAX:?} without an alarm: {}",
+                    "{target:?} was unserved for {SILENT_OUTAGE_MAX:?} without an alarm: {}",
                     list(&alarms)
                 );
             }
@@ -153,6 +166,10 @@ impl Operator {
         );
         let mut alarms = Vec::from_iter(reports.into_iter().flat_map(|report| report.alarms));
         alarms.retain(|alarm| !self.lasting_alarms.contains(&alarm.kind.as_str()));
+        // A damaged replica that still runs is left to the operator. One that is set aside must be replaced.
+        if self.damaged.get().is_some() {
+            alarms.retain(|alarm| alarm.kind != "CORRUPT" || alarm.detail.contains("is set aside"));
+        }
         if alarms.iter().any(|alarm| alarm.kind == "RULE") {
             // Each host has its own zone, so this goal can always be met.
             let request = ChangeRulesRequest {
@@ -183,10 +200,15 @@ impl Operator {
                 list(&alarms)
             );
         }
-        ensure!(
-            hosts.len() >= self.root.endpoints.len(),
-            "a machine has not joined again"
-        );
+        for address in &self.root.endpoints {
+            let id = self.admin.status_of(address).await?.host_id;
+            ensure!(
+                hosts
+                    .iter()
+                    .any(|host| host.host_id == id && host.admission == "open"),
+                "{address} has not joined again"
+            );
+        }
         Ok(alarms)
     }
 
@@ -207,9 +229,6 @@ impl Operator {
             if matches!(oldest, Err(ReadError::Compacted { .. })) {
                 self.count(Part::ShortRetention);
             }
-        }
-        if !self.admin.models("").await?.active.is_empty() {
-            self.count(Part::Model);
         }
         Ok(())
     }
@@ -241,11 +260,16 @@ mod tests {
             }),
             ..Default::default()
         };
-        let unserved = || vec![Bytes::from("k")];
+        let unserved = || vec![Target::RangeAt("k".into())];
+        let mut of_keyspace = alarm("", true);
+        assert!(!explains(&of_keyspace, &Target::Keyspace));
+        of_keyspace.shard.as_mut().unwrap().keyspace = "default".to_owned();
+        assert!(explains(&of_keyspace, &Target::Keyspace));
         for (midway, alarms, is_violation) in [
             (unserved(), vec![], true),
             (unserved(), vec![alarm("m", true), alarm("a", false)], true),
             (unserved(), vec![alarm("a", true)], false),
+            (unserved(), vec![of_keyspace], true),
             (vec![], vec![], false),
         ] {
             let mut outages = SilentOutages::default();

@@ -1,6 +1,6 @@
-//! The operator of a swarm run, who uses only the public API. `health`, `drills` and `disaster` add to it.
+//! The operator of a swarm run, who uses only the public API. `health`, `model`, `drills` and `disaster` add to it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Part, Parts};
 use crate::generate::Chance;
-use crate::workload::WorkloadPlan;
+use crate::workload::{EtcdClient, WorkloadPlan};
 
 /// How long a cluster without faults may take over one step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,6 +37,8 @@ pub(crate) struct Operator {
     pub(super) admin: AdminClient,
     /// Alarms whose cause the harness never removes.
     pub(crate) lasting_alarms: Vec<&'static str>,
+    /// A machine whose disk may hold damage that nobody has read yet.
+    pub(crate) damaged: Cell<Option<usize>>,
     pub(crate) found: RefCell<Observations>,
     chance: RefCell<Chance>,
 }
@@ -49,13 +51,19 @@ impl Operator {
             admin: AdminClient::new(root.clone()).expect("there are endpoints"),
             root,
             lasting_alarms: Vec::new(),
+            damaged: Cell::default(),
             found: RefCell::default(),
             chance: RefCell::new(Chance::new(plan.seed ^ 0x6f70_6572)),
         }
     }
 
+    /// What the operator does during the faults, until it is dropped.
+    pub(crate) async fn interfere(&self) {
+        futures_util::future::join(self.keep_draining(), self.keep_forecasting()).await;
+    }
+
     /// Drains one host after another for some seconds, until it is dropped. `settle` reopens the last one.
-    pub(crate) async fn keep_draining(&self) {
+    async fn keep_draining(&self) {
         while self.parts.has(Part::Drain) {
             sleep(Duration::from_millis(1_000 + self.below(4_000))).await;
             if let Some(host) = self.pick_open_host().await
@@ -114,6 +122,12 @@ impl Operator {
 
     pub(super) async fn connect(&self) -> anyhow::Result<Client> {
         retry(async || Ok(Client::connect(self.config_at(&self.all_machines())).await?)).await
+    }
+
+    pub(super) fn keyspace(&self) -> Option<EtcdClient> {
+        self.parts
+            .has(Part::Keyspace)
+            .then(|| EtcdClient::new(&self.plan, 0))
     }
 
     pub(super) fn count(&self, part: Part) {

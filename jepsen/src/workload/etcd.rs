@@ -11,19 +11,17 @@ use godwit_etcd::pb::compare::{CompareTarget, TargetUnion};
 use godwit_etcd::pb::{self, request_op::Request, response_op::Response};
 use godwit_etcd::{Client, Code, Endpoint, Rpc, Status};
 
-use crate::swarm::KEYSPACE_PREFIX;
-
 pub(super) const DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Clone)]
-pub(super) struct EtcdClient {
+pub(crate) struct EtcdClient {
     hosts: Vec<Client>,
     current: Arc<AtomicUsize>,
 }
 
 impl EtcdClient {
     /// Client `number` begins at the host with that number.
-    pub(super) fn new(plan: &super::WorkloadPlan, number: u64) -> Self {
+    pub(crate) fn new(plan: &super::WorkloadPlan, number: u64) -> Self {
         Self {
             hosts: plan
                 .etcd
@@ -70,7 +68,7 @@ impl EtcdClient {
             })
     }
 
-    pub(super) async fn get(&self, key: String, revision: u64) -> Result<Fetched, ReadError> {
+    pub(crate) async fn get(&self, key: String, revision: u64) -> Result<Fetched, ReadError> {
         let mut response = self
             .read(pb::RangeRequest {
                 revision: revision.cast_signed(),
@@ -83,7 +81,7 @@ impl EtcdClient {
         })
     }
 
-    pub(super) async fn scan(&self, range: KeyRange) -> Result<Vec<KeyValue>, ReadError> {
+    pub(crate) async fn scan(&self, range: KeyRange) -> Result<Vec<KeyValue>, ReadError> {
         let response = self
             .read(pb::RangeRequest {
                 key: range.start,
@@ -94,7 +92,7 @@ impl EtcdClient {
         Ok(response.kvs.into_iter().map(pair).collect())
     }
 
-    pub(super) async fn put(&self, key: String, value: String, lease: u64) -> Result<Written, MutationError> {
+    pub(crate) async fn put(&self, key: String, value: String, lease: u64) -> Result<Written, MutationError> {
         let response = self.write(put(key, value, lease)).await?;
         Ok(written(response.header, response.prev_kv))
     }
@@ -191,13 +189,6 @@ impl EtcdClient {
 
 pub(super) fn connect(plan: &super::WorkloadPlan, address: &str) -> Client {
     Client::with_connector(address, plan.grpc_connector()).expect("a host's address")
-}
-
-/// All keys of the workloads, read at the host with this number.
-pub(crate) async fn scan_keyspace(plan: &super::WorkloadPlan, host: u64) -> Result<Vec<KeyValue>, ReadError> {
-    EtcdClient::new(plan, host)
-        .scan(KeyRange::prefix(KEYSPACE_PREFIX))
-        .await
 }
 
 fn get(key: String) -> pb::RangeRequest {

@@ -10,7 +10,7 @@ use super::etcd::{DEADLINE, connect, revision_in};
 use super::worker::Shared;
 
 /// Short, since a restarted replica soon catches up.
-const PAUSE: Duration = Duration::from_millis(20);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
 /// Reads until the clients stop, or to the first violation.
 pub(super) async fn read_at(shared: Arc<Shared>, address: String) {
@@ -20,11 +20,14 @@ pub(super) async fn read_at(shared: Arc<Shared>, address: String) {
         serializable: true,
         ..Default::default()
     };
+    let mut pause = RETRY_PAUSE;
     while !shared.stop.is_cancelled() {
-        sleep(PAUSE).await;
+        sleep(pause).await;
         let Ok(Ok(response)) = timeout(DEADLINE, client.call(request.clone())).await else {
+            pause = RETRY_PAUSE;
             continue;
         };
+        pause = shared.plan.etcd_poll_pause;
         let (revision, mut keys) = (revision_in(response.header), shared.keys());
         keys.used().serializable_reads += 1;
         if revision < highest {

@@ -86,8 +86,8 @@ impl Watcher {
             prev_kv: true,
             ..Default::default()
         });
-        let progress = stream::repeat(())
-            .then(|()| sleep(PAUSE))
+        let progress = stream::repeat(PAUSE.max(self.shared.plan.etcd_poll_pause))
+            .then(sleep)
             .map(|()| RequestUnion::ProgressRequest(Default::default()));
         let requests = stream::iter([create])
             .chain(progress)

@@ -15,17 +15,21 @@ pub(super) fn name(unique: &str, chance: &mut Chance) -> String {
 }
 
 /// The value that a name stands for. Any other value is returned as it is.
-pub(super) fn expand(mut value: String) -> String {
+pub(super) fn expand(value: String) -> String {
     let Some(bytes) = size(&value) else { return value };
     let seed = value
         .bytes()
         .fold(0_u64, |seed, byte| seed.rotate_left(7) ^ u64::from(byte));
     let mut chance = Chance::new(seed);
-    while value.len() < bytes {
-        value += &format!(" {:x}", chance.below(u64::MAX));
+    let mut padded = Vec::with_capacity(bytes + size_of::<u64>());
+    padded.extend(value.bytes().chain([b' ']));
+    while padded.len() < bytes {
+        // Eight of the characters from `@` to `O`.
+        let letters = (chance.draw() & 0x0f0f_0f0f_0f0f_0f0f) | 0x4040_4040_4040_4040;
+        padded.extend_from_slice(&letters.to_le_bytes());
     }
-    value.truncate(bytes);
-    value
+    padded.truncate(bytes);
+    String::from_utf8(padded).expect("the padding is ASCII")
 }
 
 /// The inverse of [`expand`].

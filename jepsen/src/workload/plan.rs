@@ -6,6 +6,7 @@ use std::time::Duration;
 use client::{BoxFuture, Client, ConnectError, Connector, ReadMode, TcpConnector};
 
 use super::name::WorkloadName;
+use super::plain::Encoding;
 use crate::swarm::{Part, Parts};
 
 /// Connects logical client number so-and-so. Decides on deadlines, retries and page sizes.
@@ -38,7 +39,13 @@ pub struct WorkloadPlan {
     pub large_values: bool,
     /// Addresses of etcd's API. If there are any, clients use it instead of the SDK.
     pub etcd: Vec<String>,
-    /// The credentials for those addresses, if they need TLS.
+    /// The pause between a host's serializable reads. Progress requests are no more frequent.
+    pub etcd_poll_pause: Duration,
+    /// Addresses of the plain service.
+    pub plain: Vec<String>,
+    /// Each of these makes one client in four use that service instead of the SDK.
+    pub encodings: Vec<Encoding>,
+    /// The credentials for both kinds of address, if they need TLS.
     pub etcd_tls: Option<client::tls::TlsConnector>,
     /// Connects to them otherwise.
     pub network: fn() -> Arc<dyn Connector>,
@@ -63,6 +70,9 @@ impl Default for WorkloadPlan {
             local_reads: false,
             large_values: false,
             etcd: Vec::new(),
+            etcd_poll_pause: Duration::from_millis(20),
+            plain: Vec::new(),
+            encodings: Vec::new(),
             etcd_tls: None,
             network: || Arc::new(TcpConnector),
             first_key: 0,

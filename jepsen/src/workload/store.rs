@@ -1,5 +1,6 @@
-//! The two ways to the store, behind the operations that workloads use.
+//! The ways to the store, behind the operations that workloads use.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use client::{
@@ -7,17 +8,20 @@ use client::{
 };
 
 use super::etcd::EtcdClient;
+use super::plain::PlainClient;
 
 #[derive(Clone)]
 pub(super) enum Store {
     Sdk(Client),
     Etcd(EtcdClient),
+    /// The SDK is for the shard map, the bank and watches.
+    Plain(Arc<PlainClient>, Client),
 }
 
 impl Store {
     pub(super) fn sdk(&self) -> Option<&Client> {
         match self {
-            Self::Sdk(client) => Some(client),
+            Self::Sdk(client) | Self::Plain(_, client) => Some(client),
             Self::Etcd(_) => None,
         }
     }
@@ -26,6 +30,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.get(key).await,
             Self::Etcd(client) => client.get(key, 0).await,
+            Self::Plain(client, _) => client.get(key, 0).await,
         }
     }
 
@@ -33,6 +38,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.get_at(key, revision).await,
             Self::Etcd(client) => client.get(key, revision).await,
+            Self::Plain(client, _) => client.get(key, revision).await,
         }
     }
 
@@ -40,6 +46,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.scan(range, limit).collect().await,
             Self::Etcd(client) => client.scan(range).await,
+            Self::Plain(client, _) => client.scan(range).await,
         }
     }
 
@@ -52,6 +59,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.put_with(key, value, previous).await,
             Self::Etcd(client) => client.put(key, value, 0).await,
+            Self::Plain(client, _) => client.put(key, value, 0).await,
         }
     }
 
@@ -64,6 +72,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.put_leased(key, value, lease).await,
             Self::Etcd(client) => client.put(key, value, lease).await,
+            Self::Plain(client, _) => client.put(key, value, lease).await,
         }
     }
 
@@ -75,6 +84,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.delete_with(key, previous).await,
             Self::Etcd(client) => client.delete(key).await,
+            Self::Plain(client, _) => client.delete(key).await,
         }
     }
 
@@ -87,6 +97,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.compare_and_set(key, expect, value).await,
             Self::Etcd(client) => client.compare_and_set(key, expect, value, 0).await,
+            Self::Plain(client, _) => client.compare_and_set(key, expect, value, 0).await,
         }
     }
 
@@ -100,6 +111,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.compare_and_set_leased(key, expect, value, lease).await,
             Self::Etcd(client) => client.compare_and_set(key, expect, value, lease).await,
+            Self::Plain(client, _) => client.compare_and_set(key, expect, value, lease).await,
         }
     }
 
@@ -111,6 +123,7 @@ impl Store {
                 client.grant_lease(key, lease, ttl).await.ok()?.then_some(lease)
             }
             Self::Etcd(client) => client.grant(ttl).await,
+            Self::Plain(client, _) => client.grant(key, ttl).await,
         }
     }
 
@@ -118,6 +131,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.keep_lease(key, lease).await,
             Self::Etcd(client) => client.renew(lease).await,
+            Self::Plain(client, _) => client.renew(key, lease).await,
         }
     }
 
@@ -125,6 +139,7 @@ impl Store {
         match self {
             Self::Sdk(client) => client.revoke_lease(key, lease).await.map(drop),
             Self::Etcd(client) => client.revoke(lease).await,
+            Self::Plain(client, _) => client.revoke(key, lease).await,
         }
     }
 }

@@ -37,7 +37,7 @@ struct Watcher {
 /// Watches as client `number` until it was told of everything, once `over` says that there is no more.
 pub(super) async fn watch_all(shared: Arc<Shared>, number: u64, over: CancellationToken) {
     let client = match connected(&shared, number).await {
-        Some(Store::Sdk(client)) => client,
+        Some(Store::Sdk(client) | Store::Plain(_, client)) => client,
         Some(Store::Etcd(client)) => {
             return super::etcd_watcher::watch_all(shared, number, client, over).await;
         }

@@ -11,6 +11,7 @@ use tokio_util::sync::CancellationToken;
 use super::keys::{Keys, Place};
 use super::large;
 use super::name::WorkloadName;
+use super::plain::PlainClient;
 use super::plan::{Connect, WorkloadPlan};
 use super::recording::{Missed, RecordingClient};
 use super::used::Used;
@@ -121,7 +122,16 @@ pub(super) async fn connected(shared: &Shared, number: u64) -> Option<Store> {
             attempt = (shared.connect)(number) => attempt,
         };
         match attempt {
-            Ok(client) => return Some(Store::Sdk(shared.plan.reader(client, number))),
+            Ok(client) => {
+                let client = shared.plan.reader(client, number);
+                return Some(match shared.plan.encodings.get(number as usize % 4) {
+                    Some(encoding) => Store::Plain(
+                        Arc::new(PlainClient::new(&shared.plan, *encoding, number)),
+                        client,
+                    ),
+                    None => Store::Sdk(client),
+                });
+            }
             Err(e) => tracing::debug!("client {number} cannot connect: {e}"),
         }
         if rests(&shared.stop, Instant::now() + REST).await {
@@ -278,6 +288,9 @@ impl Worker {
         self.client.let_all_go();
         let mut keys = self.shared.keys();
         let used = keys.used();
+        if let Store::Plain(plain, _) = self.client.client() {
+            *used.acknowledged.entry(plain.encoding.part()).or_default() += plain.answered();
+        }
         for (kind, outcomes) in self.client.outcomes {
             *used.outcomes.entry(kind).or_default() += outcomes;
         }

@@ -90,6 +90,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         (
             "jepsen",
             BTreeSet::from([
+                "ml",
                 "testnet",
                 "storage",
                 "placement",

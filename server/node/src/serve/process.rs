@@ -312,6 +312,7 @@ pub fn env_over(connector: Arc<dyn Connector>, disk: Arc<dyn Disk>, seed: u64) -
         connector,
         disk,
         clock: Arc::new(SystemClock),
+        used_memory: Arc::new(|| Some(memory::usage()?.anonymous)),
         failpoints: HostFailpoints::disarmed(),
     }
 }

@@ -84,7 +84,8 @@ impl Host {
         error: ReplicaError,
     ) -> Result<(), ReplicaError> {
         let is_only_placement = shard.is_placement() && self.map().placement.keys().all(|id| *id == replica);
-        if is_only_placement || !error.is_damage() {
+        // Seeded bug B94: one damaged replica stops its host.
+        if is_only_placement || !error.is_damage() || storage::seeded_bug::is_on("B94") {
             return Err(error);
         }
         self.set_aside(shard, replica, &error.to_string());

@@ -107,6 +107,15 @@ impl Host {
         self.locked_shards().values().cloned().collect()
     }
 
+    /// The ids of the shards' replicas on this host.
+    pub fn shard_replicas(&self) -> Vec<(ShardId, placement::ReplicaId)> {
+        let shards = self.locked_shards();
+        shards
+            .iter()
+            .map(|(id, local)| (*id, local.group.replica()))
+            .collect()
+    }
+
     /// The local replicas that pass `test`, which runs under the lock of the list.
     pub(crate) fn shards_where(&self, test: impl Fn(&LocalShard) -> bool) -> Vec<LocalShard> {
         let shards = self.locked_shards();

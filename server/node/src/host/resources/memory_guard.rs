@@ -11,7 +11,6 @@ use placement::{HostId, ShardId};
 use super::space::{Look, Resource, Turn};
 use crate::config::StorageConfig;
 use crate::host::Host;
-use crate::memory;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,9 +93,8 @@ impl Host {
         }
         let mut notified = Duration::ZERO;
         while limit_bytes > 0
-            && let Some(usage) = memory::usage()
+            && let Some(used_bytes) = self.used_memory_bytes()
         {
-            let used_bytes = usage.anonymous;
             let quota = StorageConfig {
                 quota_bytes: self.memory_alarm_bytes(),
                 free_bytes_min: 0,
