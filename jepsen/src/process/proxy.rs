@@ -142,13 +142,14 @@ async fn connect(
     crossing: Crossing,
 ) {
     let Ok(ours) = near.local_addr() else { return };
-    let residents = residents.clone();
-    let opener = tokio::task::spawn_blocking(move || residents.opened_by(peer, ours)).await;
-    let (from, to) = (opener.unwrap_or(End::Clients), End::Host(number));
+    // Before the lookup, which is slow: retries at a dead host would queue ahead of connections to live ones.
     let Ok(far) = TcpStream::connect(target).await else {
         near.set_zero_linger().ok();
         return;
     };
+    let residents = residents.clone();
+    let opener = tokio::task::spawn_blocking(move || residents.opened_by(peer, ours)).await;
+    let (from, to) = (opener.unwrap_or(End::Clients), End::Host(number));
     for stream in [&near, &far] {
         stream.set_nodelay(true).ok();
         // Whatever ends the pumps, a stream that did not end in order is reset.
@@ -309,6 +310,24 @@ mod tests {
             assert_eq!(&back, b"late");
             round_trip(&mut stream).await.unwrap();
         }
+    }
+
+    #[test]
+    fn a_dead_host_refuses_without_a_lookup_of_the_caller() {
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().max_blocking_threads(1).build().unwrap();
+        // No lookup can run while the only blocking thread is taken.
+        let (_holding, held) = std::sync::mpsc::sync_channel::<()>(0);
+        runtime.spawn_blocking(move || held.recv());
+        runtime.block_on(async {
+            let dead = tokio::net::TcpSocket::new_v4().unwrap();
+            dead.bind(([127, 0, 0, 1], 0).into()).unwrap();
+            let (proxy, target) = (Proxy::new(1), dead.local_addr().unwrap().to_string());
+            let address = proxy.open(1, target).await.unwrap();
+            let reading = async { TcpStream::connect(&address).await?.read_u8().await };
+            let read = tokio::time::timeout(Duration::from_secs(60), reading).await;
+            assert!(matches!(read, Ok(Err(_))), "{read:?}");
+        });
     }
 
     #[tokio::test]
