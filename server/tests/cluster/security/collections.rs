@@ -11,6 +11,10 @@ use crate::harness::{PATIENCE, eventually};
 async fn grants_follow_an_entity_that_the_hosts_move() {
     let mut secure = Secure::describe(3);
     secure.cluster.hosts[2].region = "far";
+    for host in &mut secure.cluster.hosts {
+        host.settings
+            .retain(|setting| setting != "balancer.enabled=false");
+    }
     let secure = secure.start().await;
     // The first range also contains `users/at/`, where all entities are stored.
     secure.add_user(

@@ -130,7 +130,7 @@ impl Table {
         let entry = self
             .young
             .entry(key)
-            .or_insert_with(|| self.old.remove(&key).unwrap_or_else(Entry::new));
+            .or_insert_with(|| self.old.remove(&key).unwrap_or_else(Entry::unseen));
         let before = entry.lead;
         entry.support(to, now_ms);
         let news = entry.lead.min(THRESHOLD_MIN).saturating_sub(before);
@@ -215,7 +215,7 @@ impl Table {
             Some(Moved::Done) => {
                 *entry = Entry {
                     threshold: (entry.threshold * 2).min(THRESHOLD_MAX),
-                    ..Entry::new()
+                    ..Entry::unseen()
                 };
             }
             Some(Moved::AlreadyThere | Moved::Absent) | None => entry.lead = 0,
@@ -244,7 +244,7 @@ impl Table {
 }
 
 impl Entry {
-    fn new() -> Self {
+    fn unseen() -> Self {
         Self {
             threshold: THRESHOLD_MIN,
             ..Self::default()
