@@ -106,9 +106,9 @@ async fn bulk_commands_cover_all_pages_and_shards() {
     assert_eq!(imported, "imported 9 rows\n");
     assert_eq!(sh.run("g kv get k"), "9\n");
     sh.run(r#"cat >counts <<<'{"if":[{"key":"k","exists":false}],"else":[{"put":"l","value":""},{"count":"a"},{"count":"x"}]}'"#);
-    let results = &sh.json("g kv txn --json counts")["results"];
+    let results = &sh.json("g kv txn --json counts || test $? = 2")["results"];
     assert!(results[1]["value"] == 2 && results[2]["value"] == 0, "{results}");
-    assert!(sh.run("g kv txn counts").contains("counted 2 in"));
+    assert!(sh.expect(2, "", "g kv txn counts").contains("counted 2 in"));
 }
 
 #[tokio::test]
