@@ -1,4 +1,4 @@
-"""Entities, with moves at chosen moments."""
+"""Entities, with moves at chosen moments. Each test moves its own, since a reused id keeps its region."""
 
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -39,7 +39,7 @@ def test_keys_and_ttls_survive_a_move(db: Client) -> None:
 
 
 def test_a_large_entity_is_read_in_parts_and_stays(db: Client) -> None:
-    ann = db.entity("users", "ann")
+    ann = db.entity("users", "large")
     for key in "abcd":
         ann.put(key, bytes(900_000))
     scans = ann.scan(), ann.scan(reverse=True), ann.scan(start="b", limit=1)
@@ -55,12 +55,12 @@ def test_a_transaction_conflicts_with_a_creation_and_with_changes_across_a_move(
     db: Client, read: str
 ) -> None:
     def copy(tx: Transaction) -> None:
-        user = tx.entity("users", "ann")
+        user = tx.entity("users", read)
         seen.append(user.get("n") if read == "get" else user.scan().get(b"n"))
         if len(seen) == 3:
-            db.entity("users", "ann").move_to("eu")
+            db.entity("users", read).move_to("eu")
         if len(seen) <= 3:
-            db.entity("users", "ann").add("n")
+            db.entity("users", read).add("n")
         tx.add("copies")
         tx.entity("users", "bob").put("n", seen[-1] or "")
 
@@ -84,12 +84,12 @@ def test_an_exception_discards_an_entitys_writes(db: Client) -> None:
 def test_a_retry_and_a_watch_follow_a_move(
     db: Client, proxy: Proxy, proxied: Client, pool: ThreadPoolExecutor
 ) -> None:
-    ann = db.entity("users", "ann")
+    ann = db.entity("users", "retried")
     ann.put("old", "")
-    with proxied.entity("users", "ann").watch() as states:
+    with proxied.entity("users", "retried").watch() as states:
         assert next(states) == {b"old": b""}
         proxy.reply_bytes = 0
-        adding = pool.submit(proxied.entity("users", "ann").add, "n")
+        adding = pool.submit(proxied.entity("users", "retried").add, "n")
         eventually(lambda: ann.get("n"))
         ann.delete("old")
         ann.move_to("eu")
