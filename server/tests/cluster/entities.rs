@@ -50,7 +50,7 @@ async fn entities_keep_their_guarantees_while_they_move() {
         is_ready.then_some(()).ok_or(format!("{created:?} {listed:?}"))
     })
     .await;
-    super::harness::admin(&cluster, &["pause"]);
+    super::harness::admin(&cluster, &["pause", "all"]);
     let clients = Clients(
         [
             cluster.client_from("z1").await,

@@ -7,7 +7,7 @@ use prost::Message;
 use storage::shard::command::Mutation;
 use storage::shard::intents::StepOutcome;
 use storage::shard::ttl::Stamp;
-use storage::shard::{EntityWrite, OutcomeKind};
+use storage::shard::{EntityWrite, OutcomeKind, Upkeep};
 use storage::sim_disk::SimDisk;
 
 use super::merges::enter;
@@ -17,6 +17,8 @@ use super::support::*;
 fn a_miss_is_final_for_its_sequence_and_leaves_the_request_id_unused() {
     let store = create(Arc::new(SimDisk::new(1)), Path::new("/7"));
     apply(&store, 1, &[open_session(7)]);
+    // Request ids count from the first upkeep entry on.
+    store.apply(at(2), Some(&Upkeep::default().payload())).unwrap();
     let run = |it: Mutation| {
         enter(
             &store,
