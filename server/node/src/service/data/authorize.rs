@@ -24,7 +24,7 @@ use crate::security::Verb::{self, Read, Write};
 use crate::security::{Actor, Denied, Security, User};
 
 /// The part of a request id that names the request.
-const REQUEST_NAME_BYTES: usize = 16;
+pub(super) const REQUEST_NAME_BYTES: usize = 16;
 
 /// One caller's rights, looked up once for a frame of requests.
 pub(super) struct Guard<'a> {

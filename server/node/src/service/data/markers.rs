@@ -10,6 +10,7 @@ use storage::shard::command::Mutation;
 use storage::shard::intents::StepOutcome;
 use storage::shard::{EXPORTED_ID_BYTES, EXPORTED_IDS_MAX};
 
+use super::authorize::REQUEST_NAME_BYTES;
 use super::decoded::Decoded;
 use super::spread::Part;
 use super::{reply, steps};
@@ -48,18 +49,23 @@ pub(super) fn group_request_ids(part: &mut Part) {
         })
     });
     for request in &mut part.requests {
-        if let Some(rest) = request
-            .mutation()
-            .and_then(|it| it.request_id.get(PREFIX_BYTES..))
-            && let Some(prefix) = owner_prefix(request)
+        if let Some(prefix) = owner_prefix(request)
+            && let Some(id) = request.mutation().and_then(|it| grouped(prefix, &it.request_id))
         {
-            let request_id = [&prefix[..], rest].concat().into();
             request.amend(&Mutation {
-                request_id,
+                request_id: id.into(),
                 ..Mutation::default()
             });
         }
     }
+}
+
+/// Replaces a request's name by the prefix and a digest of the whole name, which may differ from others in any byte.
+fn grouped(prefix: [u8; PREFIX_BYTES], id: &[u8]) -> Option<Vec<u8>> {
+    let (name, content) = id.split_at_checked(REQUEST_NAME_BYTES)?;
+    let hash = digest(&SHA256, name);
+    let shortened = &hash.as_ref()[..REQUEST_NAME_BYTES - PREFIX_BYTES];
+    Some([&prefix[..], shortened, content].concat())
 }
 
 /// Outcomes include sums, so the span must be one that takes read access to the entity's keys.
@@ -96,4 +102,22 @@ fn prefix_of(entity: StoredKey<'_>) -> [u8; PREFIX_BYTES] {
         ["entity", entity.collection, entity.id].join("\0").as_bytes(),
     );
     *hash.as_ref().first_chunk().expect("SHA-256 has 32 bytes")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ids_that_differ_in_any_byte_stay_distinct() {
+        let (prefix, first) = ([7_u8; PREFIX_BYTES], [0_u8; 24]);
+        for position in 0..first.len() {
+            let mut other = first;
+            other[position] = 1;
+            let id = grouped(prefix, &other).unwrap();
+            assert!(id.starts_with(&prefix) && id.len() == first.len());
+            assert_ne!(id, grouped(prefix, &first).unwrap());
+        }
+        assert_eq!(grouped(prefix, b""), None);
+    }
 }
