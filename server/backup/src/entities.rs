@@ -1,12 +1,15 @@
 //! Restoring over entities that have moved since the backup.
 //!
 //! Their pairs are written under the slot that they were saved in. An entity that is now in another slot would exist
-//! twice, so it is first moved back.
+//! twice, so it is first moved back. One that was saved as deleted and exists again would lose its locator to the
+//! tombstone, so that is left out.
 
-use client::Client;
+use std::collections::BTreeSet;
+
 use client::entity::layout::{self, KeyKind, StoredKey};
 use client::entity::{Entity, EntityError, Moved};
-use futures_util::{TryStreamExt, stream};
+use client::{Client, KeyValue};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::chain::Chain;
 use crate::merge::Merged;
@@ -14,40 +17,63 @@ use crate::restore::RestoreError;
 
 const ENTITIES_AT_ONCE: usize = 64;
 
-pub(crate) async fn move_back(client: &Client, chain: &Chain) -> Result<(), RestoreError> {
+/// Moves entities back, and returns the keys of the tombstones that must not be written.
+pub(crate) async fn reconcile(client: &Client, chain: &Chain) -> Result<BTreeSet<Vec<u8>>, RestoreError> {
+    let mut outdated = BTreeSet::new();
     for shard in 0..chain.shards().len() {
         let saved = Merged::open(chain, shard)?
-            .filter_map(|pair| pair.map(|pair| entity_at(client, &pair.key)).transpose());
-        stream::iter(saved)
-            .err_into()
-            .try_for_each_concurrent(ENTITIES_AT_ONCE, |(entity, slot)| move_to(entity, slot))
-            .await?;
+            .filter_map(|pair| pair.map(|pair| Saved::of(client, &pair)).transpose());
+        let mut checks = stream::iter(saved)
+            .err_into::<RestoreError>()
+            .map_ok(Saved::reconcile)
+            .try_buffer_unordered(ENTITIES_AT_ONCE);
+        while let Some(tombstone) = checks.next().await {
+            outdated.extend(tombstone?);
+        }
     }
-    Ok(())
+    Ok(outdated)
 }
 
-fn entity_at(client: &Client, key: &[u8]) -> Option<(Entity, u32)> {
-    let StoredKey {
-        collection,
-        id,
-        kind: KeyKind::Marker { slot },
-    } = layout::parse(key)?
-    else {
-        return None;
-    };
-    Some((client.entity(collection, id).ok()?, slot))
+/// A marker or a tombstone in the backup.
+struct Saved {
+    entity: Entity,
+    key: Vec<u8>,
+    /// `None` for a tombstone.
+    slot: Option<u32>,
 }
 
-async fn move_to(entity: Entity, slot: u32) -> Result<(), RestoreError> {
-    let now = match entity.locate().await {
-        Ok(Some(now)) if now.slot != slot => now.slot,
-        Ok(_) | Err(EntityError::UnknownCollection { .. }) => return Ok(()),
-        Err(error) => return Err(error.into()),
-    };
-    match entity.move_between(now, slot).await? {
-        Moved::Done | Moved::AlreadyThere => Ok(()),
-        Moved::Absent | Moved::Pinned | Moved::TooLarge => Err(RestoreError::EntityElsewhere {
-            name: entity.name().to_owned(),
-        }),
+impl Saved {
+    fn of(client: &Client, pair: &KeyValue) -> Option<Self> {
+        let StoredKey { collection, id, kind } = layout::parse(&pair.key)?;
+        let slot = match kind {
+            KeyKind::Marker { slot } => Some(slot),
+            KeyKind::Locator if pair.expires_at_ms > 0 => None,
+            KeyKind::Locator | KeyKind::Data { .. } => return None,
+        };
+        Some(Self {
+            entity: client.entity(collection, id).ok()?,
+            key: pair.key.to_vec(),
+            slot,
+        })
+    }
+
+    /// Returns the key if it is an outdated tombstone.
+    async fn reconcile(self) -> Result<Option<Vec<u8>>, RestoreError> {
+        let Self { entity, key, slot } = self;
+        let now = match entity.locate().await {
+            Ok(Some(now)) if Some(now.slot) != slot => now.slot,
+            Ok(_) | Err(EntityError::UnknownCollection { .. }) => return Ok(None),
+            Err(error) => return Err(error.into()),
+        };
+        let Some(slot) = slot else { return Ok(Some(key)) };
+        match entity.move_between(now, slot).await {
+            Ok(Moved::Done | Moved::AlreadyThere) => Ok(None),
+            Ok(Moved::Absent | Moved::Pinned | Moved::TooLarge) | Err(EntityError::Invalid { .. }) => {
+                Err(RestoreError::EntityElsewhere {
+                    name: entity.name().to_owned(),
+                })
+            }
+            Err(error) => Err(error.into()),
+        }
     }
 }

@@ -7,6 +7,7 @@
 //! What is not brought back: revisions and versions, which the new shards count themselves, and leases. A key that hung on
 //! a lease becomes one that stays, unless it is left out. Nobody else may write while this goes on.
 
+use std::collections::BTreeSet;
 use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
@@ -89,7 +90,8 @@ pub enum RestoreError {
     Entity(#[from] client::entity::EntityError),
     /// An entity cannot return to the slot that it was saved in. No pair was written.
     #[error(
-        "the entity {name:?} has moved since the backup, and is pinned, too large or in use: unpin or delete it"
+        "the entity {name:?} has moved since the backup, and is pinned, too large or in use, or its former \
+         slot is closed: unpin or delete it"
     )]
     EntityElsewhere {
         /// Its collection and id.
@@ -135,14 +137,16 @@ pub async fn restore_with<E: From<RestoreError>>(
     }
     crate::revisions::skip_ahead(client, chain, options, progress).await?;
     prepare.await?;
-    if options.into_non_empty {
-        Box::pin(crate::entities::move_back(client, chain)).await?;
-    }
+    let outdated = match options.into_non_empty {
+        true => Box::pin(crate::entities::reconcile(client, chain)).await?,
+        false => BTreeSet::new(),
+    };
     let restore = Restore {
         client: &client.for_restore(),
         chain,
         options,
         progress,
+        outdated,
         written: AtomicU64::new(0),
     };
     let shards = || stream::iter(0..chain.shards().len());
@@ -180,12 +184,14 @@ struct Restore<'a> {
     chain: &'a Chain,
     options: RestoreOptions,
     progress: Progress<'a>,
+    /// The saved tombstones of entities that exist again.
+    outdated: BTreeSet<Vec<u8>>,
     written: AtomicU64,
 }
 
 impl Restore<'_> {
     fn is_skipped(&self, pair: &KeyValue) -> bool {
-        self.options.skip_leased && pair.lease > 0
+        (self.options.skip_leased && pair.lease > 0) || self.outdated.contains(&pair.key[..])
     }
 
     async fn write(&self, shard: usize) -> Result<(), RestoreError> {
@@ -267,7 +273,7 @@ impl Restore<'_> {
         let mut held = scan.next().await?;
         while let Some(pair) = expected.next().transpose()? {
             if self.is_skipped(&pair) {
-                compared.skipped += 1;
+                compared.skipped += u64::from(pair.lease > 0);
                 continue;
             }
             while let Some(before) = held.take_if(|held| held.key < pair.key) {

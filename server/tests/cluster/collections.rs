@@ -201,3 +201,18 @@ async fn a_restore_brings_back_collections_and_duplicates_no_entity() {
         assert_eq!(stored.len(), 2, "one marker and one key: {stored:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_an_entity_that_was_saved_as_deleted() {
+    let cluster = Cluster::start(1, 1).await;
+    create(&cluster.admin()).await;
+    let (sh, client) = (Shell::new(&cluster.addresses()), cluster.client().await);
+    let user = client.entity("users", "x").unwrap();
+    user.put("k", "first").await.unwrap();
+    user.destroy().await.unwrap();
+    sh.run("g backup create full");
+    user.put("k", "second").await.unwrap();
+    sh.run("g backup restore full --into-non-empty");
+    assert!(user.locate().await.unwrap().is_some());
+    assert_eq!(user.get("k").await.unwrap().unwrap().value, "second");
+}

@@ -106,6 +106,7 @@ impl Cluster<'_> {
         let policy = saved.and_then(|saved| saved.policy.as_ref());
         if let Some(policy) = policy.filter(|_| is_same_cluster || args.into_non_empty) {
             self.create_collections(policy).await?;
+            self.warn_of_other_slots(policy).await?;
         }
         if is_same_cluster {
             to_stderr(
@@ -158,6 +159,22 @@ impl Cluster<'_> {
                         "the entities of {name:?} are plain keys until `godwit collection create`: {refused}"
                     ));
                 }
+            }
+        }
+        Ok(())
+    }
+
+    /// Stored keys name their slot by its number, which may stand for another region here.
+    async fn warn_of_other_slots(&self, saved: &SavedPolicy) -> Result<(), VerbError> {
+        for (name, slots) in saved.splitting.collections().iter() {
+            let known = self.answer(self.admin.collections().await)?.collections;
+            let own = known.into_iter().filter(|collection| collection.name == name);
+            let is = Vec::from_iter(own.flat_map(|it| it.slots).map(|slot| slot.region));
+            let was = Vec::from_iter(slots.iter().map(|slot| slot.region.0.clone()));
+            if !is.starts_with(&was) {
+                warn(&format!(
+                    "the regions of {name:?} were {was:?} and are {is:?}, so its entities change regions, even if pinned"
+                ));
             }
         }
         Ok(())
