@@ -23,22 +23,22 @@ use crate::output::notice;
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Checks the syntax of a regular file before anything is written. A pipe can be read only once.
-pub(super) fn check(args: &ImportArgs) -> Result<(), VerbError> {
+pub(super) fn check(entity: Option<&str>, args: &ImportArgs) -> Result<(), VerbError> {
     let path = &args.file;
     if path != Path::new(STDIN) && path.metadata().map_err(VerbError::in_file(path))?.is_file() {
-        let mut records = Records::open(args, Reporter::silent())?;
+        let mut records = Records::open(entity, args, Reporter::silent())?;
         while records.next()?.is_some() {}
     }
     Ok(())
 }
 
-/// Returns the number of lines written. `entity` applies to the lines that name none.
+/// Returns the number of lines written. With `entity`, nothing else is written to.
 pub(super) async fn import(
     client: &Client,
     entity: Option<&str>,
     args: &ImportArgs,
 ) -> Result<u64, VerbError> {
-    let mut records = Records::open(args, Reporter::stderr())?;
+    let mut records = Records::open(entity, args, Reporter::stderr())?;
     let mut batch = Batch {
         client,
         pairs: BTreeMap::new(),
@@ -46,11 +46,10 @@ pub(super) async fn import(
         progress: Progress::new("imported", "row"),
     };
     let mut leased = 0;
-    while let Some(mut record) = records
+    while let Some(record) = records
         .next()
         .map_err(|error| batch.progress.interrupted(error))?
     {
-        record.entity = record.entity.or_else(|| entity.map(str::to_owned));
         leased += u64::from(record.is_leased);
         if !(record.is_leased && args.skip_leased) {
             batch.push(record).await?;

@@ -41,16 +41,23 @@ enum RowError {
     EmptyKey,
     #[error("expires_at_ms is {}, not a Unix time in milliseconds", excerpt(.0))]
     Expiry(String),
+    #[error("the entity {} differs from --entity; change it in the file, or leave the flag out", excerpt(.0))]
+    OtherEntity(String),
 }
 
 /// The records of a file, in bounded memory.
 pub(super) struct Records<'a> {
+    entity: Option<&'a str>,
     args: &'a ImportArgs,
     objects: Objects,
 }
 
 impl<'a> Records<'a> {
-    pub(super) fn open(args: &'a ImportArgs, reporter: Reporter) -> Result<Self, VerbError> {
+    pub(super) fn open(
+        entity: Option<&'a str>,
+        args: &'a ImportArgs,
+        reporter: Reporter,
+    ) -> Result<Self, VerbError> {
         let options = Options {
             reporter,
             ..Options::default()
@@ -59,7 +66,11 @@ impl<'a> Records<'a> {
         let required = Vec::from_iter(std::iter::once(key_field(args)).chain(value_field(args)));
         let objects = Objects::open(Input::new(stream, &args.file, &options), &required)
             .map_err(|error| unreadable(&args.file, error))?;
-        Ok(Self { args, objects })
+        Ok(Self {
+            entity,
+            args,
+            objects,
+        })
     }
 
     pub(super) fn next(&mut self) -> Result<Option<Record>, VerbError> {
@@ -72,7 +83,9 @@ impl<'a> Records<'a> {
             return Ok(None);
         };
         let in_line = |error: RowError| unreadable(path, format!("line {}: {error}", object.line));
-        record_of(&object, self.args).map(Some).map_err(in_line)
+        record_of(&object, self.entity, self.args)
+            .map(Some)
+            .map_err(in_line)
     }
 }
 
@@ -94,7 +107,7 @@ fn value_field(args: &ImportArgs) -> Option<&str> {
         .or(args.key_field.is_none().then_some("value"))
 }
 
-fn record_of(object: &Object<'_>, args: &ImportArgs) -> Result<Record, RowError> {
+fn record_of(object: &Object<'_>, target: Option<&str>, args: &ImportArgs) -> Result<Record, RowError> {
     let fields = fields_of(&object.json)?;
     let field = |name: &str| {
         let found = fields.get(name).copied().filter(|json| *json != "null");
@@ -110,8 +123,14 @@ fn record_of(object: &Object<'_>, args: &ImportArgs) -> Result<Record, RowError>
         false => Ok(json.to_owned().into()),
     };
     let (entity, key) = match (field(key_field(args)), field("entity_key")) {
-        (Err(_), Ok(key)) if is_export => (Some(serde_json::from_str(field("entity")?)?), key),
-        (key, _) => (None, key?),
+        (Err(_), Ok(key)) if is_export => {
+            let name: String = serde_json::from_str(field("entity")?)?;
+            if target.is_some_and(|target| target != name.as_str()) {
+                return Err(RowError::OtherEntity(name));
+            }
+            (Some(name), key)
+        }
+        (key, _) => (target.map(str::to_owned), key?),
     };
     if !is_octets(key) && !key.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
         return Err(RowError::KeyType(key.to_owned()));

@@ -250,7 +250,7 @@ impl Verb<'_> {
     }
 
     async fn import(&mut self, entity: Option<&str>, args: ImportArgs) -> Result<Exit, VerbError> {
-        import::check(&args)?;
+        import::check(entity, &args)?;
         let rows = import::import(&self.open().await?.client.for_bulk(), entity, &args).await?;
         self.print_either(
             &json!({ "imported": rows }),

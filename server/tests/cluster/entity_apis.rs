@@ -142,6 +142,7 @@ async fn bulk_commands_keep_entities_apart_from_plain_keys() {
         json!({"entity": "users/ann", "entity_key": "0001", "value": "v"})
     );
     sh.run("g kv export --entity users/ann | cmp - <(grep users/ann all)");
+    sh.expect(1, "differs from --entity", "g kv import --entity users/copy all");
     let emptied = sh.run("g kv delete --entity users/ann --prefix '' --all; g collection destroy users/bob");
     assert_eq!(emptied, "deleted 1010 keys\ndeleted\n");
     sh.run(r"lines() { sed -E 's/[0-9]{13}/TIME/'; }; g kv import all; g kv export | lines | cmp - <(lines <all)");
