@@ -30,6 +30,8 @@ use crate::{local_reads, tenants};
 const PAUSE: Duration = Duration::from_millis(100);
 /// Shards that splits may add.
 const SPLITS_MAX: usize = 4;
+/// Shards that a collection adds: three slots, and the keys after them.
+const COLLECTION_SHARDS: usize = 4;
 /// The numbers of clients that are no clients of a workload, so that their sessions are their own.
 const READER: u64 = 1 << 32;
 const OPERATOR: u64 = 1 << 33;
@@ -464,7 +466,8 @@ impl Operator {
         }
         for _ in 0..if storm { 6 } else { 1 } {
             let shard = &shards[pick(&mut self.chance, shards.len())];
-            let may_split = !storm && shards.len() < plan.shards as usize + SPLITS_MAX;
+            let added_max = SPLITS_MAX + COLLECTION_SHARDS * usize::from(plan.splits_slots());
+            let may_split = !storm && shards.len() < plan.shards as usize + added_max;
             let kind = if mostly_reshapes && !storm && self.chance.permille(700) {
                 match shards.len() > plan.shards as usize - pick(&mut self.chance, 2) {
                     true => self.merge(&shards).await.then_some("merge"),
@@ -511,13 +514,14 @@ impl Operator {
         let keys: Vec<u8> = first_bytes_within(shard)
             .filter(|byte| !(plan.is_brief() || plan.parts.has(Part::Health)) || byte.is_ascii_graphic())
             .collect();
-        if keys.is_empty() {
-            return false;
-        }
-        let at = keys[pick(&mut self.chance, keys.len())];
+        let at = match swarm::split_key_in_slot(&shard.start) {
+            Some(key) if plan.splits_slots() => key,
+            _ if keys.is_empty() => return false,
+            _ => vec![keys[pick(&mut self.chance, keys.len())]],
+        };
         let request = SplitShardRequest {
             shard_id: shard.shard_id,
-            at: vec![at].into(),
+            at: at.into(),
             reason: "the schedule".into(),
         };
         self.admin

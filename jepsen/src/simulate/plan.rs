@@ -339,6 +339,11 @@ impl Plan {
                 || self.parts.has(Part::ReadsEverywhere))
     }
 
+    /// Whether the operator splits a collection's slots. Short schedules keep to few shards.
+    pub(super) fn splits_slots(&self) -> bool {
+        self.parts.has_entities() && !self.is_brief()
+    }
+
     /// A short plan for the transaction workloads, with frequent splits and merges.
     pub fn of_transactions(seed: u64) -> Self {
         let (mut plan, mut chance) = (Self::of(seed), Chance::new(seed ^ 0x0074_786e));

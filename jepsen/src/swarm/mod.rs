@@ -17,7 +17,7 @@ mod model;
 mod operator;
 mod parts;
 
-pub(crate) use applications::entities::create_collection;
+pub(crate) use applications::entities::{create_collection, split_key_in_slot};
 pub use coverage::Coverage;
 pub(crate) use coverage::mechanisms;
 pub(crate) use disaster::Disaster;

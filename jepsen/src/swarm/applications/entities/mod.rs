@@ -7,4 +7,4 @@ pub(in crate::swarm) mod retries;
 pub(in crate::swarm) mod transfers;
 
 pub(in crate::swarm) use regions::COLLECTION;
-pub(crate) use regions::create_collection;
+pub(crate) use regions::{create_collection, split_key_in_slot};

@@ -10,6 +10,7 @@ use client::proto::CollectionStatus;
 use client::{AdminClient, Client, ClientConfig, KeyRange};
 use futures_util::future::try_join_all;
 
+use crate::swarm::Part;
 use crate::swarm::applications::Run;
 
 pub(in crate::swarm) const COLLECTION: &str = "users";
@@ -18,6 +19,13 @@ pub(in crate::swarm) const COLLECTION: &str = "users";
 pub(crate) async fn create_collection(admin: &AdminClient) -> anyhow::Result<CollectionStatus> {
     let refused = admin.create_collection(COLLECTION).await?.refused;
     admin.collections().await?.collections.pop().context(refused)
+}
+
+/// A key among the retried counters, if a slot begins at `start`.
+pub(crate) fn split_key_in_slot(start: &[u8]) -> Option<Vec<u8>> {
+    let start = String::from_utf8_lossy(start);
+    let is_slot = start.starts_with(&format!("{COLLECTION}/at/")) && start.ends_with('/');
+    is_slot.then(|| format!("{start}{}-1", Part::EntityRetries).into_bytes())
 }
 
 pub(super) struct Regions<'a> {
