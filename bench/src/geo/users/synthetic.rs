@@ -122,7 +122,16 @@ impl<'a> Bench<'a> {
         let (deployment, traffic) = &self.populate(Form::Entities).await?;
         let mut mean_ms = None;
         if parts.contains(&Part::Entities) {
+            let before = deployment.collection().await?;
             let visited = self.visit(Form::Entities.name(), traffic).await;
+            let after = deployment.collection().await?;
+            // Unlike latencies, these do not depend on the machine's load.
+            let local = after.local_accesses as f64 - before.local_accesses as f64;
+            let remote = after.remote_accesses as f64 - before.remote_accesses as f64;
+            self.report.add(
+                "entities: local as the hosts count, %",
+                100.0 * local / (local + remote),
+            );
             self.report
                 .at_least("local accesses, %", visited.local_percent, 95.0);
             mean_ms = Some(visited.mean_ms);
