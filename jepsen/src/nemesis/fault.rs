@@ -208,7 +208,13 @@ pub(super) async fn relent(struck: Struck, field: &Field<'_>) -> anyhow::Result<
             cluster.soothe(*host).await?;
             let outcome = match cluster.settle_doubt(*host).await {
                 true => "rebuilt",
-                false => "came back",
+                false => {
+                    // Until then, the loss of another disk could take a shard's quorum for good.
+                    if let Err(reason) = cluster.wait_for_repair(*host, REBUILD_LIMIT).await {
+                        tracing::warn!("{reason:#}");
+                    }
+                    "came back"
+                }
             };
             field.count(&format!("{}/{outcome}", struck.name));
             return rebuild(&struck, *host, field).await;

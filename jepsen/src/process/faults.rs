@@ -8,9 +8,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::cluster::{Cluster, Expected};
+use super::recovery::until;
 use crate::native::FaultControl;
 
 /// How long a host whose disk failed may still need to end.
@@ -104,5 +105,18 @@ impl Cluster {
             self.spoil(number, id);
         }
         ended
+    }
+
+    /// Waits until the cluster has replaced the replicas that a host has set aside.
+    pub(crate) async fn wait_for_repair(&self, number: usize, limit: Duration) -> anyhow::Result<()> {
+        until(limit, || self.check_none_set_aside(number)).await
+    }
+
+    async fn check_none_set_aside(&self, number: usize) -> anyhow::Result<()> {
+        let (admin, address) = (self.admin_of_host(number)?, self.address_of(number));
+        for alarm in admin.usage_of(&address).await?.alarms {
+            ensure!(!alarm.detail.contains("is set aside"), "{}", alarm.detail);
+        }
+        Ok(())
     }
 }
