@@ -140,9 +140,9 @@ const MUTANTS: [Mutant; 71] = [
         "B15",
         &[only(&[FaultClass::StepCrash, FaultClass::Crash]), SIMULATED],
     ),
-    of("B16", &[SIMULATED]),
+    of("B16", &[only(&[FaultClass::IsolateLeader, FaultClass::OneWay])]),
     of("B17", &[SIMULATED]),
-    of("B18", &[SIMULATED]),
+    of("B18", &[only(&[FaultClass::DiskFull])]),
     of(
         "B19",
         &[
@@ -157,7 +157,10 @@ const MUTANTS: [Mutant; 71] = [
             run("bit-rot,kill-all", 90),
         ],
     ),
-    of("B20", &[SIMULATED, run("wipe,isolate-leader", 90)]),
+    of(
+        "B20",
+        &[only(&[FaultClass::Wipe]), run("wipe,isolate-leader", 90)],
+    ),
     of("B21", &[SIMULATED]),
     of("B23", &[SIMULATED]),
     of(
@@ -178,7 +181,13 @@ const MUTANTS: [Mutant; 71] = [
     ),
     of("B28", &[SIMULATED]),
     of("B29", &[SIMULATED]),
-    of("B30", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
+    of(
+        "B30",
+        &[
+            Recipe::Script("votes-shift"),
+            only(&[FaultClass::Placement, FaultClass::Crash]),
+        ],
+    ),
     of("B31", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
     of("B32", &[only(&[FaultClass::Placement, FaultClass::Crash])]),
     of("B33", &[reshaping("lease", "split"), SIMULATED]),
