@@ -28,11 +28,26 @@ async fn grants_follow_an_entity_that_the_hosts_move() {
         ..ClientConfig::new([secure.address()])
     };
     let admin = AdminClient::new(config("client.root", "z1")).unwrap();
+    let early = Client::connect(config("client.ann", "z1")).await.unwrap();
+    let watch = |range| early.watch(range, Default::default());
+    let mut older_watch = watch(KeyRange::prefix("users/a")).await.unwrap();
     crate::collections::create(&admin).await;
     let root = Client::connect(config("client.root", "z1")).await.unwrap();
     for id in ["ann", "bob", "rob", "log"] {
         root.entity("users", id).unwrap().put("k", "v").await.unwrap();
     }
+    let ended = loop {
+        match older_watch.next().await {
+            Ok(update) => assert!(update.events.is_empty()),
+            ended => break ended,
+        }
+    };
+    refused(ended, "read access");
+    let locator = KeyRange {
+        start: "users/where/log".into(),
+        end: "users/where/log\0".into(),
+    };
+    refused(watch(locator).await, "no read access");
 
     let ann = Client::connect(config("client.ann", "z3")).await.unwrap();
     let entity = |id| ann.entity("users", id).unwrap();

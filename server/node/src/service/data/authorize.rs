@@ -86,7 +86,16 @@ impl<'a> Guard<'a> {
 
     #[expect(clippy::result_large_err, reason = "the error is the message that is sent")]
     pub(super) fn admit_watch(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
-        self.enforce("watch", self.range(Read, start, end))
+        // A write grant is not enough, since only the loss of read access ends a watch.
+        let checked = match claims::subject(&self.host.map().collections, start, end) {
+            Subject::Bookkeeping(name) => self.permissions().and_then(|granted| {
+                let name = name.as_bytes();
+                self.security
+                    .check_keys(self.actor, granted, Read, name, Some(name))
+            }),
+            Subject::Entity(_) | Subject::Keys(_) => self.range(Read, start, end),
+        };
+        self.enforce("watch", checked)
     }
 
     /// The keys that the caller can read in the present mode.

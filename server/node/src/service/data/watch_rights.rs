@@ -1,10 +1,10 @@
-//! Ends a watch stream when its user loses read access. The SDK then resumes the watches that are still
-//! permitted.
+//! Ends a watch stream when its user loses read access, by a change of grants or to a new collection. The SDK then
+//! resumes the watches that are still permitted.
 
 use std::sync::{Arc, Mutex};
 use std::task::Poll;
 
-use client::proto::{Error, StartWatch, WatchReplies};
+use client::proto::{CollectionRoute, Error, StartWatch, WatchReplies};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use placement::auth::KeySet;
 use tonic::Status;
@@ -21,11 +21,14 @@ pub(super) struct WatchRights {
     actor: Actor,
     /// All that was readable whenever a watch of this stream started.
     relied_on: Mutex<KeySet>,
+    /// Those that the running watches were checked against.
+    collections: Mutex<Vec<CollectionRoute>>,
 }
 
 impl WatchRights {
     pub(super) fn new(host: Host, actor: Actor) -> Arc<Self> {
         Arc::new(Self {
+            collections: Mutex::new(host.map().collections.clone()),
             host,
             actor,
             relied_on: Mutex::default(),
@@ -43,9 +46,16 @@ impl WatchRights {
 
     /// Looks for a change of rights before each frame leaves.
     pub(super) fn guard(self: Arc<Self>, mut frames: Frames) -> Frames {
-        let mut changes = self.host.security().changes();
+        let (mut changes, mut maps) = (self.host.security().changes(), self.host.maps());
         let mut lost = stream::once(async move {
-            while self.relied_on_is_readable() && changes.changed().await.is_ok() {}
+            while self.relied_on_is_readable() && !self.is_exposing_new_collection() {
+                tokio::select! {
+                    biased;
+                    Ok(()) = changes.changed() => {}
+                    Ok(()) = maps.changed() => {}
+                    else => break,
+                }
+            }
             Err(Status::permission_denied(
                 "permission denied: the user has lost read access",
             ))
@@ -58,10 +68,29 @@ impl WatchRights {
         .boxed()
     }
 
+    /// A grant for some of a prefix may cover the stored keys of all entities there.
+    fn is_exposing_new_collection(&self) -> bool {
+        let map = self.host.map();
+        let known = std::mem::replace(&mut *sync::lock(&self.collections), map.collections.clone());
+        let relied_on = sync::lock(&self.relied_on);
+        map.collections
+            .iter()
+            .filter(|route| known.iter().all(|old| old.name != route.name))
+            .any(|route| covers_part_of(&relied_on, &route.name))
+    }
+
     fn relied_on_is_readable(&self) -> bool {
         let relied_on = sync::lock(&self.relied_on);
         Guard::new(&self.host, &self.actor)
             .readable()
             .includes(&relied_on)
     }
+}
+
+fn covers_part_of(keys: &KeySet, collection: &str) -> bool {
+    let client::KeyRange { start, end } = client::KeyRange::prefix(format!("{collection}/"));
+    let spans_prefix = |gap: &placement::KeyRange| {
+        gap.contains(&start) && gap.end.as_deref().is_none_or(|last| last >= &end[..])
+    };
+    !keys.covers(&start, Some(&end[..])) && !keys.gaps().iter().any(spans_prefix)
 }
