@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use client::entity::layout::{self, KeyKind, StoredKey};
 use client::entity::{Entity, EntityError, Moved};
-use client::{Client, KeyValue};
+use client::{Client, Feature, KeyValue};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::chain::Chain;
@@ -20,6 +20,13 @@ const ENTITIES_AT_ONCE: usize = 64;
 /// Moves entities back, and returns the keys of the tombstones that must not be written.
 pub(crate) async fn reconcile(client: &Client, chain: &Chain) -> Result<BTreeSet<Vec<u8>>, RestoreError> {
     let mut outdated = BTreeSet::new();
+    if !client
+        .supports(Feature::Entities)
+        .await
+        .map_err(EntityError::Read)?
+    {
+        return Ok(outdated);
+    }
     for shard in 0..chain.shards().len() {
         let saved = Merged::open(chain, shard)?
             .filter_map(|pair| pair.map(|pair| Saved::of(client, &pair)).transpose());
