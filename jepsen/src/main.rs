@@ -109,7 +109,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
             .with_ansi(false)
             .without_time()
             .init();
-        end_if_it_hangs();
+        jepsen::simulate::abort_if_time_stands_still();
         let plan = args.plan(seed)?;
         let report = jepsen::simulate::simulate(&plan, args.out.as_deref())?;
         match args.json {
@@ -171,16 +171,6 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
     say!("{}", summary.to_string().trim_end());
     written?;
     Ok(summary.is_ok())
-}
-
-/// A schedule in which time stands still would never end by itself; a slow machine takes a minute at most.
-fn end_if_it_hangs() {
-    const HANGS_AFTER: Duration = Duration::from_secs(600);
-    std::thread::spawn(|| {
-        std::thread::sleep(HANGS_AFTER);
-        eprintln!("the schedule hangs: it took {HANGS_AFTER:?} of real time");
-        std::process::abort();
-    });
 }
 
 /// Looks for the bugs asked for; whether all were caught.

@@ -135,7 +135,7 @@ const MUTANTS: [Mutant; 71] = [
     of("B11", &[SIMULATED]),
     of("B12", &[SIMULATED]),
     of("B13", &[SIMULATED]),
-    of("B14", &[SIMULATED]),
+    of("B14", &[only(&[FaultClass::Partition])]),
     of(
         "B15",
         &[only(&[FaultClass::StepCrash, FaultClass::Crash]), SIMULATED],

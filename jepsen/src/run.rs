@@ -252,7 +252,7 @@ async fn attend(
     {
         interruption
             .asked
-            .run_until_cancelled(tenants::prepare(&admin))
+            .run_until_cancelled(tenants::prepare(&admin, parts))
             .await;
     }
     let stop = CancellationToken::new();

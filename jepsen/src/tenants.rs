@@ -15,6 +15,8 @@ use futures_util::future::join_all;
 use server::config::HostConfig;
 use tokio::time::{Instant, sleep};
 
+use crate::swarm::{Parts, has_collection_at};
+
 /// The workloads' origin. No host is in this zone, so they have no say in placement.
 pub(crate) const NO_ZONE: &str = "nowhere";
 /// The keys of each pair, away from the first shards' boundaries.
@@ -59,8 +61,8 @@ pub(crate) fn settings() -> String {
     )
 }
 
-/// Keeps keys with the same first byte in one shard, as the workloads expect.
-pub(crate) async fn prepare(admin: &AdminClient) {
+/// Keeps keys with the same first byte in one shard, as the workloads expect. Such a rule would forbid a collection.
+pub(crate) async fn prepare(admin: &AdminClient, parts: &Parts) {
     let keep = |byte: u8| async move {
         let request = ChangeSplittingRequest {
             change: Some(Change::KeepTogether(vec![byte].into())),
@@ -70,9 +72,11 @@ pub(crate) async fn prepare(admin: &AdminClient) {
             sleep(RETRY_PAUSE).await;
         }
     };
-    futures_util::stream::iter(b'!'..=b'~')
-        .for_each_concurrent(CALLS_MAX, keep)
-        .await;
+    futures_util::stream::iter(Vec::from_iter(
+        (b'!'..=b'~').filter(|byte| !has_collection_at(parts, *byte)),
+    ))
+    .for_each_concurrent(CALLS_MAX, keep)
+    .await;
 }
 
 /// Reads through a client in each region until `healed`, and then stops the balancer so that placement can come

@@ -23,12 +23,14 @@ mod script;
 mod seams;
 mod spoil;
 mod survival;
+mod watchdog;
 mod weather;
 mod world;
 
 pub use campaign::{Campaign, Summary};
 pub use plan::{FaultClass, Plan};
 pub use schedule::Report;
+pub use watchdog::abort_if_time_stands_still;
 
 use std::path::Path;
 

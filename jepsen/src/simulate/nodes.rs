@@ -289,7 +289,7 @@ async fn operate(plan: Plan, line: &Line) {
         local_reads::prepare(&operator.admin, rule).await;
     }
     if plan.parts.has(Part::Tenants) {
-        tenants::prepare(&operator.admin).await;
+        tenants::prepare(&operator.admin, &plan.parts).await;
     }
     {
         let mut told = line.told();

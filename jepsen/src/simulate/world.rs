@@ -205,6 +205,7 @@ impl<'a> World<'a> {
             panic!("the simulation broke: {e}");
         }
         self.time.set(self.sim.elapsed());
+        super::watchdog::note_step();
     }
 
     /// Kills a host; its disk loses what a power cut loses.

@@ -23,6 +23,11 @@ pub(crate) fn is_unrecorded(key: &str) -> bool {
     key.contains("/ledger/") || key.contains(applications::INFIX) || key.starts_with(entities::COLLECTION)
 }
 
+/// Whether a collection divides the keys with this first byte among its shards.
+pub(crate) fn has_collection_at(parts: &Parts, first_byte: u8) -> bool {
+    parts.has_entities() && entities::COLLECTION.as_bytes().starts_with(&[first_byte])
+}
+
 /// What the workloads must show and did not.
 pub(crate) fn load_shortfalls(parts: &Parts, used: &Used, holder_reads: Option<u64>) -> Vec<String> {
     let of_part = |part| match part {

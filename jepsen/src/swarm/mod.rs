@@ -22,7 +22,9 @@ pub use coverage::Coverage;
 pub(crate) use coverage::mechanisms;
 pub(crate) use disaster::Disaster;
 pub(crate) use drills::{Machines, Order};
-pub(crate) use load::{KEYSPACE_PREFIX, KEYSPACE_WATCHERS, Load, is_unrecorded, load_shortfalls};
+pub(crate) use load::{
+    KEYSPACE_PREFIX, KEYSPACE_WATCHERS, Load, has_collection_at, is_unrecorded, load_shortfalls,
+};
 pub use operator::Observations;
 pub(crate) use operator::{Operator, set_admission};
 pub use parts::{Part, Parts, PartsError};

@@ -79,7 +79,7 @@ impl Operator {
     /// Decommissions one host. The caller replaces its machine once it has exited.
     pub(crate) async fn decommission_one(&self) {
         if self.parts.has(Part::Decommission) {
-            sleep(Duration::from_millis(2_000 + self.below(8_000))).await;
+            sleep(Duration::from_millis(500 + self.below(4_000))).await;
             if let Ok(host) = retry(async || self.pick_open_host().await.context("no host")).await {
                 drop(retry(async || set_admission(&self.admin, host, "decommissioning").await).await);
             }
