@@ -114,7 +114,11 @@ fn every_field_of_a_mutation_has_a_limit() {
             Err(Rejection::TooLarge(..))
         )
     };
-    let limits = |name: &str| (if name.ends_with("value") { 9 << 17 } else { 1 << 17 }, 1_024);
+    let limits = |name: &str| match name {
+        "entity.request_ids" => (640 << 10, 1_024),
+        _ if name.ends_with("value") => (9 << 17, 1_024),
+        _ => (1 << 17, 1_024),
+    };
     assert!(
         walk(
             client::proto::FILE_DESCRIPTOR_SET,
