@@ -105,7 +105,14 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 
 /// Every bug, cheapest recipe first.
 const MUTANTS: [Mutant; 71] = [
-    of("B1", &[SIMULATED, run("isolate-leader,pause-leader", 60)]),
+    of(
+        "B1",
+        &[
+            Recipe::Script("leaders-are-isolated"),
+            SIMULATED,
+            run("isolate-leader,pause-leader", 60),
+        ],
+    ),
     of("B2", &[SIMULATED, only(&[FaultClass::Hold, FaultClass::Slow])]),
     of(
         "B3",
@@ -131,7 +138,7 @@ const MUTANTS: [Mutant; 71] = [
     ),
     of("B8", &[SIMULATED, run("kill-leader,reset", 60)]),
     of("B9", &[SIMULATED]),
-    of("B10", &[SIMULATED]),
+    of("B10", &[Recipe::Script("leaders-are-isolated"), SIMULATED]),
     of("B11", &[SIMULATED]),
     of("B12", &[SIMULATED]),
     of("B13", &[SIMULATED]),
@@ -146,6 +153,7 @@ const MUTANTS: [Mutant; 71] = [
     of(
         "B19",
         &[
+            Recipe::Script("a-damaged-replica-is-replaced"),
             // Classes strike in this order, and bits flip once: the files must hold rows by then.
             only(&[
                 FaultClass::Crash,

@@ -14,7 +14,7 @@ const SEARCHED: [&str; 9] = ["B50", "B51", "B52", "B53", "B56", "B57", "B58", "B
 fn some_seeded_bugs_are_found() {
     let folder = tempfile::tempdir().unwrap();
     let program = Some(env!("CARGO_BIN_EXE_jepsen").into());
-    let hunting = Hunting::new(program, folder.path().to_owned(), 2).unwrap();
+    let hunting = Hunting::new(program, folder.path().to_owned(), 1).unwrap();
     for bug in SOME.into_iter().chain(SEARCHED) {
         let hunt = hunting.hunt(bug).unwrap();
         println!("{hunt}");
