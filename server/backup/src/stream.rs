@@ -21,7 +21,9 @@ const MAGIC: [u8; 8] = *b"GODWITS1";
 #[non_exhaustive]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum StreamError {
-    #[error("it is neither a backup's directory nor the output of `godwit backup create -`")]
+    #[error(
+        "it is neither a backup's directory nor the output of `godwit backup create -`; if it is compressed, decompress it first"
+    )]
     Foreign,
     #[error("the stream is empty or cut off")]
     Cut,

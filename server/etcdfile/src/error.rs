@@ -8,7 +8,9 @@ const ADVICE: &str = "Start etcd on this directory, and import a file from `etcd
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum Error {
-    #[error("not a snapshot of etcd or of a keyspace, nor a data directory with member/snap/db")]
+    #[error(
+        "not a snapshot of etcd or of a keyspace, nor a data directory with member/snap/db; if it is compressed, decompress it first"
+    )]
     Foreign,
     #[error("the snapshot is damaged or incomplete: {0}")]
     Damaged(&'static str),

@@ -339,7 +339,7 @@ impl Reaction<'_> {
             MoveKind::RemoveStandby { .. } => format!("the standby on {from} makes room"),
         };
         format!(
-            "{what} to be nearer: the last {} accesses, over {} s, would have saved {} ms if served from {}",
+            "{what} to be nearer: the last {} accesses, over {} s, would have saved {} ms with the new placement (home in {})",
             tally.accesses,
             self.age_ms(tally).div_ceil(1_000),
             tally.saved_micros / 1_000,
