@@ -4,7 +4,7 @@
 //! at which all replicas were seen to have caught up. Everything else must stay: earlier writes, those of other shards,
 //! later ones, and those that a returned host acknowledges after [`FENCED_WITHIN`]. A lost write must not come back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -29,6 +29,8 @@ const DEAD_WITHIN: Duration = Duration::from_secs(14);
 const FENCED_WITHIN: Duration = Duration::from_secs(5);
 /// A follower applies an entry before its own fsync ends.
 const SYNCED_WITHIN: Duration = Duration::from_secs(1);
+/// Enough to meet each of the ten majorities of five voters.
+const DRAWS_MAX: usize = 100;
 
 /// How a majority is lost.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
@@ -163,58 +165,39 @@ impl<M: Machines> Drill<'_, M> {
     async fn choose_victims(&self, disaster: Disaster, all_groups: &[u64]) -> anyhow::Result<Victims> {
         let operator = self.operator;
         let (hosts, mut shards) = (operator.admin.hosts().await?.hosts, operator.shards().await?);
-        let placement = operator
-            .admin
-            .shards(ShardsRequest {
-                shard_id: 0,
-                placement_group: true,
-            })
-            .await?
-            .shards;
-        let machine_of = |id: &u64| operator.machine_of(hosts.iter().find(|host| host.host_id == *id)?);
-        let groups = if disaster.of_placement {
-            &placement
-        } else {
-            &shards
-        };
-        let mut ids = voters(
-            groups
-                .get(operator.below(groups.len() as u64) as usize)
-                .context("no group")?,
-        );
-        // The first machine has nobody to join after a replacement.
-        ids.sort_by_cached_key(|id| {
-            (
-                disaster.decommissions && machine_of(id) == Some(0),
-                operator.below(u64::MAX),
-            )
-        });
-        let laggard = ids
-            .last()
-            .and_then(machine_of)
-            .context("a voter has no machine")?;
-        ids.truncate(ids.len() / 2 + 1);
-        let left = |group: &ShardStatus| voters(group).iter().filter(|id| !ids.contains(id)).count();
-        let is_lost = |group: &ShardStatus| 2 * left(group) <= voters(group).len();
-        let mut has_keyspace = false;
+        let mut groups = BTreeMap::new();
         // By id, since the list of shards leaves out the keyspace.
-        for &shard_id in all_groups {
-            let group = operator
-                .admin
-                .shards(ShardsRequest {
-                    shard_id,
-                    placement_group: shard_id == 0,
-                })
-                .await?
-                .shards;
-            ensure!(
-                group.iter().all(|group| left(group) > 0),
-                "group {shard_id} would lose all voters"
-            );
-            let is_keyspace = shard_id != 0 && shards.iter().all(|shard| shard.shard_id != shard_id);
-            has_keyspace |= is_keyspace && group.iter().any(is_lost);
+        for shard_id in BTreeSet::from_iter(all_groups.iter().copied().chain([0])) {
+            let request = ShardsRequest {
+                shard_id,
+                placement_group: shard_id == 0,
+            };
+            let found = operator.admin.shards(request).await?.shards;
+            groups.extend(found.iter().map(|group| (shard_id, voters(group))));
         }
-        shards.retain(is_lost);
+        ensure!(!shards.is_empty(), "no shard");
+        let machine_of = |id: &u64| operator.machine_of(hosts.iter().find(|host| host.host_id == *id)?);
+        // Every majority of a placement group of five may hold a whole shard. Then a shard loses its own.
+        let of_placement = groups.get(&0).filter(|_| disaster.of_placement);
+        let of_shard = || voters(&shards[operator.below(shards.len() as u64) as usize]);
+        let draws = (0..DRAWS_MAX)
+            .filter_map(|_| of_placement.cloned())
+            .chain(std::iter::repeat_with(of_shard).take(DRAWS_MAX))
+            .map(|mut ids| {
+                // The first machine has nobody to join after a replacement.
+                let is_spared = |id: &u64| disaster.decommissions && machine_of(id) == Some(0);
+                ids.sort_by_cached_key(|id| (is_spared(id), operator.below(u64::MAX)));
+                ids
+            });
+        let (ids, laggard) = first_recoverable(draws, &groups).context("a group would lose all voters")?;
+        let laggard = machine_of(&laggard).context("a voter has no machine")?;
+        let is_lost =
+            |voters: &[u64]| 2 * voters.iter().filter(|id| !ids.contains(id)).count() <= voters.len();
+        let is_keyspace = |id: u64| id != 0 && shards.iter().all(|shard| shard.shard_id != id);
+        let has_keyspace = groups
+            .iter()
+            .any(|(id, voters)| is_keyspace(*id) && is_lost(voters));
+        shards.retain(|shard| is_lost(&voters(shard)));
         let lost = Vec::from_iter(ids.iter().filter_map(machine_of));
         let survivors = operator
             .all_machines()
@@ -326,6 +309,21 @@ impl<M: Machines> Drill<'_, M> {
     }
 }
 
+/// Finds the first list of voters whose leading majority leaves every group a voter. Returns it and the last voter.
+fn first_recoverable(
+    draws: impl IntoIterator<Item = Vec<u64>>,
+    groups: &BTreeMap<u64, Vec<u64>>,
+) -> Option<(Vec<u64>, u64)> {
+    draws.into_iter().find_map(|mut ids| {
+        let survivor = *ids.last()?;
+        ids.truncate(ids.len() / 2 + 1);
+        let is_recoverable = groups
+            .values()
+            .all(|voters| voters.iter().any(|id| !ids.contains(id)));
+        is_recoverable.then_some((ids, survivor))
+    })
+}
+
 /// Fails until the hosts have left.
 async fn decommission(admin: &AdminClient, ids: &[u64]) -> anyhow::Result<()> {
     let mut hosts = admin.hosts().await?.hosts;
@@ -344,4 +342,19 @@ fn voters(group: &ShardStatus) -> Vec<u64> {
         .filter(|replica| replica.role == "voter")
         .map(|replica| replica.host_id)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_majority_that_holds_a_whole_shard_is_passed_over() {
+        let groups = BTreeMap::from([(0, vec![1, 2, 3, 4, 5]), (1, vec![1, 2, 3])]);
+        assert_eq!(first_recoverable([groups[&0].clone()], &groups), None);
+        assert_eq!(
+            first_recoverable(groups.values().cloned(), &groups),
+            Some((vec![1, 2], 3))
+        );
+    }
 }

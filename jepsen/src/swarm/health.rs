@@ -19,6 +19,8 @@ const PROBE_PAUSE: Duration = Duration::from_secs(1);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(90);
 /// `MOVES` outlasts its cause by this much.
 const MOVES_LINGER: Duration = Duration::from_secs(300);
+/// Each look connects to every host and writes to the placement log.
+const MOVES_PAUSE: Duration = Duration::from_secs(10);
 /// One move may follow another.
 const QUIET_PROBES: usize = 2;
 
@@ -117,9 +119,10 @@ impl Operator {
     pub(super) async fn settle(&self) -> anyhow::Result<()> {
         let (began, mut timeout, mut quiet) = (Instant::now(), SETTLE_TIMEOUT, 0);
         while quiet < QUIET_PROBES {
+            let mut pause = PROBE_PAUSE;
             let outcome = self.remaining_alarms().await.and_then(|alarms| {
                 if !alarms.is_empty() && alarms.iter().all(|alarm| alarm.kind == "MOVES") {
-                    timeout = SETTLE_TIMEOUT + MOVES_LINGER;
+                    (timeout, pause) = (SETTLE_TIMEOUT + MOVES_LINGER, MOVES_PAUSE);
                 }
                 ensure!(alarms.is_empty(), "{}", list(&alarms));
                 Ok(())
@@ -129,9 +132,14 @@ impl Operator {
                 Err(error) if began.elapsed() >= timeout => {
                     bail!("not healthy within {timeout:?}: {error:#}")
                 }
-                Err(_) => quiet = 0,
+                Err(error) => {
+                    tracing::debug!(waited = ?began.elapsed(), "not yet healthy: {error:#}");
+                    quiet = 0;
+                }
             }
-            sleep(PROBE_PAUSE).await;
+            if quiet < QUIET_PROBES {
+                sleep(pause).await;
+            }
         }
         Ok(())
     }

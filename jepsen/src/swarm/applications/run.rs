@@ -1,6 +1,6 @@
 //! What the clients of one part share: connections, key prefixes and findings.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -21,6 +21,8 @@ pub(super) const PLACES: [char; 3] = ['#', 'V', 'y'];
 /// A restart of all replicas may add a minute to a TTL.
 pub(super) const SETTLING_MAX: Duration = Duration::from_secs(80);
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Faults can fill a short run. A part that has shown nothing by its end gets this long in the healed cluster.
+const OVERTIME_MAX: Duration = Duration::from_secs(15);
 const VIOLATIONS_MAX: usize = 10;
 
 pub(in crate::swarm) struct Run<'a> {
@@ -28,6 +30,7 @@ pub(in crate::swarm) struct Run<'a> {
     part: Part,
     chance: RefCell<Chance>,
     acknowledged: Cell<u64>,
+    overtime_since: OnceCell<Instant>,
     notes: RefCell<BTreeMap<String, u64>>,
     violations: RefCell<Vec<String>>,
 }
@@ -44,6 +47,7 @@ impl<'a> Run<'a> {
             part,
             chance: Chance::new(Chance::new(load.plan.seed).draw() ^ part as u64).into(),
             acknowledged: Cell::default(),
+            overtime_since: OnceCell::new(),
             notes: RefCell::default(),
             violations: RefCell::default(),
         };
@@ -115,7 +119,13 @@ impl<'a> Run<'a> {
     }
 
     pub(super) fn is_on(&self) -> bool {
+        let begin_overtime = || {
+            self.note("overtimes");
+            Instant::now()
+        };
         !self.load.stop.is_cancelled()
+            || self.acknowledged.get() == 0
+                && self.overtime_since.get_or_init(begin_overtime).elapsed() < OVERTIME_MAX
     }
 
     pub(super) fn now(&self) -> Duration {
