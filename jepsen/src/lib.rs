@@ -39,6 +39,7 @@ pub mod simulate;
 pub mod swarm;
 mod tenants;
 pub mod timeline;
+mod totals_file;
 pub mod transactions;
 pub mod watch;
 pub mod workload;

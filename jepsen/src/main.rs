@@ -127,7 +127,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         None => Vec::new(),
     };
     seeds.extend((0..args.schedules()).map(|number| from.wrapping_add(number)));
-    let campaign = Campaign {
+    let mut campaign = Campaign {
         program: std::env::current_exe()?,
         seeds,
         faults: args.nemesis.clone(),
@@ -149,12 +149,20 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         before.flags
     );
     let write = |summary: &Summary| match &args.totals {
-        Some(file) => {
-            let all = serde_json::to_string_pretty(&before.clone().and(summary))?;
-            std::fs::write(file, all + "\n")
-        }
+        Some(file) => before.clone().and(summary).write(file),
         None => Ok(()),
     };
+    // A bad path must not show only at the end.
+    write(&Summary::default())?;
+    let has_failed_before = campaign.seeds.iter().any(|seed| before.failed.contains_key(seed));
+    campaign.seeds.retain(|seed| !before.has_seed(*seed));
+    if before.schedules > 0 {
+        say!(
+            "{} schedules are in the totals, and {} remain",
+            before.schedules,
+            campaign.seeds.len()
+        );
+    }
     let mut written = Ok(());
     let summary = campaign.run(|report, so_far| {
         say!(
@@ -165,12 +173,16 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
             report.migrations_done,
             report.simulated_ms
         );
+        if !report.broken.is_empty() && !report.parts.is_empty() {
+            say!("    parts: {}", report.parts);
+        }
         report.broken.iter().for_each(|what| say!("    {what}"));
         written = write(so_far);
     })?;
-    say!("{}", summary.to_string().trim_end());
+    let all = before.and(&summary);
+    say!("{}", all.to_string().trim_end());
     written?;
-    Ok(summary.is_ok())
+    Ok(all.schedules > 0 && summary.failed.is_empty() && !has_failed_before)
 }
 
 /// Looks for the bugs asked for; whether all were caught.

@@ -10,13 +10,15 @@
 //! all the same.
 
 use std::collections::BTreeMap;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow, bail};
 use client::{Client, ClientConfig};
-use serde::Serialize;
+use futures_util::FutureExt;
+use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
 use crate::events::Happening;
@@ -29,8 +31,8 @@ use crate::record::{MonotonicClock, Recorder};
 use crate::swarm::{
     Coverage, Disaster, Load, Observations, Operator, Part, Parts, PartsError, load_shortfalls, mechanisms,
 };
-use crate::tenants;
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
+use crate::{tenants, totals_file};
 
 /// How long clients work before the first fault, and after the last.
 const CALM: Duration = Duration::from_secs(3);
@@ -486,7 +488,7 @@ async fn look(used: &Used, connect: &Connect, recorder: &Recorder, deadline: Dur
 }
 
 /// What several rounds came to.
-#[derive(Clone, Debug, Default, Serialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Totals {
     /// Seeds, in order, with their verdicts; `error` for a round that could not be run.
     pub rounds: Vec<(u64, String)>,
@@ -499,7 +501,7 @@ pub struct Totals {
     /// How often each fault happened, by what the nemeses counted.
     pub faults: BTreeMap<String, u64>,
     /// Splits, merges and moves that the cluster made by itself for tenants.
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub automatic: BTreeMap<String, u64>,
     /// Reads that holders of read leases served; `None` without `--local-reads`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -553,30 +555,38 @@ impl Totals {
 
 /// Runs `rounds` times with consecutive seeds, each in a folder of its own below `options.folder`, and keeps
 /// `totals.json` there up to date. `report` is told of every round. An interrupt makes the one under way the last.
+/// Totals that are already there are continued, and their seeds skipped.
 ///
 /// # Errors
-/// When there is no such nemesis, or the totals cannot be written.
+/// When there is no such nemesis, or the totals cannot be read or written.
 pub async fn soak(
     options: &RunOptions,
     rounds: u64,
     mut report: impl FnMut(u64, &Path, &anyhow::Result<Judgement>),
 ) -> anyhow::Result<Totals> {
     let interruption = begin(options)?;
-    let mut totals = Totals::default();
+    let file = options.folder.join("totals.json");
+    let mut totals: Totals = totals_file::read(&file)?;
     for round in 0..rounds {
         let seed = options.seed.wrapping_add(round);
+        if totals.rounds.iter().any(|(counted, _)| *counted == seed) {
+            continue;
+        }
         let one = RunOptions {
             seed,
             folder: options.folder.join(format!("seed-{seed}")),
             ..options.clone()
         };
-        let judged = run_once(&one, &interruption).await;
+        // Rounds share no state, and unwinding ends the hosts.
+        let judged = AssertUnwindSafe(Box::pin(run_once(&one, &interruption)))
+            .catch_unwind()
+            .await
+            .unwrap_or_else(|_| Err(anyhow!("the harness or the SDK panicked; see standard error")));
         report(seed, &one.folder, &judged);
         totals.add(seed, &judged);
         totals.interrupted = interruption.asked.is_cancelled();
         std::fs::create_dir_all(&options.folder)?;
-        let text = serde_json::to_string_pretty(&totals)?;
-        std::fs::write(options.folder.join("totals.json"), text + "\n")?;
+        totals_file::write(&file, &totals)?;
         if totals.interrupted {
             break;
         }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::plan::FaultClass;
 use super::schedule::Report;
 use crate::swarm::Coverage;
+use crate::totals_file;
 
 /// Lines of a broken process that are kept.
 const LAST_LINES: usize = 12;
@@ -48,6 +49,12 @@ pub struct Summary {
     pub verdicts: BTreeMap<String, u64>,
     /// Seeds that were not ok, with their verdicts.
     pub failed: BTreeMap<u64, String>,
+    /// What was wrong with each of them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub broken: BTreeMap<u64, Vec<String>>,
+    /// The seeds that ran, as the first and last of each range.
+    #[serde(default)]
+    pub seeds: Vec<(u64, u64)>,
     /// The classes of fault that all schedules had; empty: those that their seeds drew.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub nemesis: Vec<String>,
@@ -94,11 +101,22 @@ impl Summary {
     /// # Errors
     /// When the file cannot be read, or holds something else.
     pub fn of_file(file: &Path) -> anyhow::Result<Self> {
-        match std::fs::read_to_string(file) {
-            Ok(text) => serde_json::from_str(&text).with_context(|| file.display().to_string()),
-            Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(Self::default()),
-            Err(e) => Err(e).with_context(|| file.display().to_string()),
-        }
+        totals_file::read(file)
+    }
+
+    /// Replaces a file of totals atomically.
+    ///
+    /// # Errors
+    /// When it cannot be written.
+    pub fn write(&self, file: &Path) -> anyhow::Result<()> {
+        totals_file::write(file, self)
+    }
+
+    /// Whether the schedule of this seed is counted.
+    pub fn has_seed(&self, seed: u64) -> bool {
+        self.seeds
+            .iter()
+            .any(|&(first, last)| (first..=last).contains(&seed))
     }
 
     /// Refuses to add schedules with these classes of fault where those that are counted here had others: the seeds that
@@ -139,6 +157,8 @@ impl Summary {
                 .iter()
                 .map(|(seed, verdict)| (*seed, verdict.clone())),
         );
+        self.broken.extend(other.broken.clone());
+        add_ranges(&mut self.seeds, &other.seeds);
         self.simulated_ms += other.simulated_ms;
         self.operations += other.operations;
         self.checked += other.checked;
@@ -170,7 +190,12 @@ impl Summary {
         let one = Self {
             schedules: 1,
             verdicts: BTreeMap::from([(report.verdict.clone(), 1)]),
+            broken: broken
+                .iter()
+                .map(|_| (report.seed, report.broken.clone()))
+                .collect(),
             failed: broken.into_iter().collect(),
+            seeds: vec![(report.seed, report.seed)],
             nemesis: Vec::new(),
             flags: Vec::new(),
             coverage: Coverage::of(&report.mechanisms),
@@ -194,6 +219,18 @@ impl Summary {
 
 fn names_of(faults: &[FaultClass]) -> Vec<String> {
     faults.iter().map(|class| class.name().to_owned()).collect()
+}
+
+fn add_ranges(to: &mut Vec<(u64, u64)>, from: &[(u64, u64)]) {
+    to.extend_from_slice(from);
+    to.sort_unstable();
+    to.dedup_by(|(first, last), (_, last_before)| {
+        let touches = *first <= last_before.saturating_add(1);
+        if touches {
+            *last_before = (*last).max(*last_before);
+        }
+        touches
+    });
 }
 
 fn add_counts(to: &mut BTreeMap<String, u64>, from: &BTreeMap<String, u64>) {
@@ -385,6 +422,7 @@ mod tests {
         let report = |seed, verdict: &str, acknowledged| Report {
             seed,
             verdict: verdict.to_owned(),
+            broken: vec![format!("cause {seed}")],
             acknowledged,
             faults: BTreeMap::from([("crash".to_owned(), seed)]),
             ..Report::default()
@@ -409,10 +447,14 @@ mod tests {
             ),
             (Some(300), 6, "violation")
         );
+        assert_eq!(whole.broken, BTreeMap::from([(2, vec!["cause 2".to_owned()])]));
+        assert_eq!(whole.seeds, [(1, 3)]);
+        let with_gap = of(&reports[2..]).and(&of(&reports[..1]));
+        assert_eq!([1, 2, 3].map(|seed| with_gap.has_seed(seed)), [true, false, true]);
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("totals.json");
         assert_eq!(Summary::of_file(&file).unwrap(), Summary::default());
-        std::fs::write(&file, serde_json::to_string(&whole).unwrap()).unwrap();
+        whole.write(&file).unwrap();
         assert_eq!(Summary::of_file(&file).unwrap(), whole);
     }
 

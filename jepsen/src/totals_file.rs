@@ -1,0 +1,31 @@
+//! The JSON file in which a long run keeps its totals, so that another process can continue it.
+
+use std::io::{ErrorKind, Write};
+use std::path::Path;
+
+use anyhow::Context;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// Returns empty totals if there is no file.
+pub(crate) fn read<T: DeserializeOwned + Default>(file: &Path) -> anyhow::Result<T> {
+    match std::fs::read_to_string(file) {
+        Ok(text) => serde_json::from_str(&text).with_context(|| file.display().to_string()),
+        Err(e) if e.kind() == ErrorKind::NotFound => Ok(T::default()),
+        Err(e) => Err(e).with_context(|| file.display().to_string()),
+    }
+}
+
+/// Replaces the file atomically, since the run may be killed at any time.
+pub(crate) fn write(file: &Path, totals: &impl Serialize) -> anyhow::Result<()> {
+    let text = serde_json::to_string_pretty(totals)?;
+    let mut temporary = file.as_os_str().to_owned();
+    temporary.push(".tmp");
+    let replace = || {
+        let mut new = std::fs::File::create(&temporary)?;
+        writeln!(new, "{text}")?;
+        new.sync_all()?;
+        std::fs::rename(&temporary, file)
+    };
+    replace().with_context(|| file.display().to_string())
+}
