@@ -18,7 +18,7 @@ use placement::{
 
 use super::balance::BalanceError;
 use super::hot::HotShards;
-use super::slots::SlotTallies;
+use super::slots::{Deserted, SlotTallies};
 use super::{Controller, forecast, gains, lock};
 use crate::config::PolicyName;
 use crate::control::{AccessTotal, AccessTotalsReply, AccessTotalsRequest};
@@ -106,6 +106,7 @@ struct Poll {
     /// The real time that each host's counts cover. It is longer after a missed poll.
     spans_ms: BTreeMap<HostId, u64>,
     samples: BTreeMap<ShardId, KeySample>,
+    deserted: Deserted,
 }
 
 impl Controller {
@@ -128,12 +129,14 @@ impl Controller {
             };
             let span = self.host.uptime().saturating_sub(polled);
             polled += span;
-            self.rehome_slots(&mut memory.slots, &observed).await;
+            self.rehome_slots(&mut memory.slots, &observed, &poll.deserted)
+                .await;
             let (
                 Poll {
                     served,
                     spans_ms,
                     samples,
+                    ..
                 },
                 span_ms,
             ) = (poll, span.as_millis() as u64);
@@ -321,6 +324,7 @@ impl Controller {
                 poll.spans_ms
                     .insert(host, now.saturating_sub(before).as_millis() as u64);
             }
+            poll.deserted.insert(host, reply.deserted_slots);
             // Release 0.3 sends none.
             let samples = serde_json::from_slice::<Vec<(ShardId, KeySample)>>(&reply.samples);
             poll.samples.extend(samples.unwrap_or_default());

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use placement::planner::quorum::Observed;
-use placement::{CollectionChange, Command, Origin, Placement, Region, RegionSlot};
+use placement::{CollectionChange, Command, HostId, Origin, Placement, Region, RegionSlot};
 
 use super::{Controller, forecast};
+use crate::control::DesertedSlot;
 
 /// A slot is judged once it has served this many accesses, over at least this many polls.
 const ACCESSES_MIN: u64 = 100;
@@ -15,6 +16,18 @@ const IDLE_POLLS: u32 = 60;
 /// A slot leaves when its own region has less than the first share of its accesses, and returns at the second.
 const LEAVE_PERCENT: u64 = 10;
 const RETURN_PERCENT: u64 = 20;
+
+/// What each host reported in one poll.
+pub(super) type Deserted = BTreeMap<HostId, Vec<DesertedSlot>>;
+
+/// One poll of a slot's shards.
+#[derive(Default)]
+struct SlotPoll {
+    accesses: Vec<(Region, u64)>,
+    /// Whether a home has seen a failover. Counts alone cannot tell that from one busy entity.
+    is_deserted: bool,
+    led_in: Vec<Region>,
+}
 
 /// By collection and slot.
 #[derive(Default)]
@@ -44,8 +57,13 @@ impl Controller {
         }
     }
 
-    pub(super) async fn rehome_slots(&self, tallies: &mut SlotTallies, observed: &Observed) {
-        let changes = tallies.observe(&self.local.machine.state(), observed);
+    pub(super) async fn rehome_slots(
+        &self,
+        tallies: &mut SlotTallies,
+        observed: &Observed,
+        deserted: &Deserted,
+    ) {
+        let changes = tallies.observe(&self.local.machine.state(), observed, deserted);
         for change in changes {
             self.change_collection(change).await;
         }
@@ -74,28 +92,29 @@ impl Controller {
 }
 
 impl SlotTallies {
-    fn observe(&mut self, state: &Placement, observed: &Observed) -> Vec<CollectionChange> {
+    fn observe(
+        &mut self,
+        state: &Placement,
+        observed: &Observed,
+        deserted: &Deserted,
+    ) -> Vec<CollectionChange> {
         let (mut before, mut changes) = (std::mem::take(&mut self.0), Vec::new());
         if state.collections().is_empty() || state.is_mover_paused() {
             return changes;
         }
-        let mut polled = by_slot(state, observed);
+        let mut polled = by_slot(state, observed, deserted);
         for (name, slots) in state.collections().iter() {
             let is_open = |region: &Region| slots.iter().any(|it| it.region == *region && !it.is_closed);
             for (number, slot) in slots.iter().enumerate().filter(|(_, slot)| !slot.is_closed) {
                 let key = (name.to_owned(), number);
                 let mut tally = before.remove(&key).unwrap_or_default();
-                let mut accesses = polled.remove(&(name, number)).unwrap_or_default();
-                accesses.retain(|(region, _)| is_open(region));
-                changes.extend(
-                    tally
-                        .observe(slot, accesses)
-                        .map(|home| CollectionChange::Rehome {
-                            name: name.to_owned(),
-                            slot: number,
-                            home,
-                        }),
-                );
+                let mut poll = polled.remove(&(name, number)).unwrap_or_default();
+                poll.accesses.retain(|(region, _)| is_open(region));
+                changes.extend(tally.observe(slot, poll).map(|home| CollectionChange::Rehome {
+                    name: name.to_owned(),
+                    slot: number,
+                    home,
+                }));
                 self.0.insert(key, tally);
             }
         }
@@ -105,12 +124,12 @@ impl SlotTallies {
 
 impl Tally {
     /// Takes in one poll, and returns the slot's new home if it should change.
-    fn observe(&mut self, slot: &RegionSlot, accesses: Vec<(Region, u64)>) -> Option<Region> {
-        match accesses.is_empty() {
+    fn observe(&mut self, slot: &RegionSlot, poll: SlotPoll) -> Option<Region> {
+        match poll.accesses.is_empty() {
             true => self.idle_polls += 1,
             false => (self.active_polls, self.idle_polls) = (self.active_polls + 1, 0),
         }
-        for (region, count) in accesses {
+        for (region, count) in poll.accesses {
             *self.accesses.entry(region).or_default() += count;
         }
         let total = self.accesses.values().sum();
@@ -122,7 +141,9 @@ impl Tally {
             return None;
         };
         *self = Self::default();
-        (home != slot.home).then_some(home)
+        // When a region's hosts fail too, the next home may be beside the clients, and so see no remote access.
+        let is_confirmed = home == slot.region || poll.is_deserted || poll.led_in.contains(&home);
+        (home != slot.home && is_confirmed).then_some(home)
     }
 
     fn best_home<'a>(&'a self, slot: &'a RegionSlot, total: u64) -> &'a Region {
@@ -141,9 +162,13 @@ impl Tally {
 }
 
 /// Leaves out shards that are yet to be split: their accesses may belong to other slots.
-fn by_slot<'a>(state: &'a Placement, observed: &Observed) -> BTreeMap<(&'a str, usize), Vec<(Region, u64)>> {
+fn by_slot<'a>(
+    state: &'a Placement,
+    observed: &Observed,
+    deserted: &Deserted,
+) -> BTreeMap<(&'a str, usize), SlotPoll> {
     let regions = BTreeMap::from_iter(state.hosts().values().map(|host| (&host.zone, &host.region)));
-    let mut polled = BTreeMap::<_, Vec<_>>::new();
+    let mut polled = BTreeMap::<_, SlotPoll>::new();
     for (id, counted) in &observed.shards {
         let Some(shard) = state.shard(*id) else { continue };
         let Some((name, slot)) = state.collections().slot_at(&shard.range.start) else {
@@ -152,7 +177,13 @@ fn by_slot<'a>(state: &'a Placement, observed: &Observed) -> BTreeMap<(&'a str, 
         if state.bound_within(&shard.range).is_none() {
             let origins = counted.origins.iter();
             let known = origins.filter_map(|(zone, count)| Some(((*regions.get(zone)?).clone(), *count)));
-            polled.entry((name, slot)).or_default().extend(known);
+            let poll = polled.entry((name, slot)).or_default();
+            poll.accesses.extend(known);
+            if let Some(home) = shard.home_host().and_then(|home| state.host(home)) {
+                let mut reported = deserted.get(&home.id).into_iter().flatten();
+                poll.is_deserted |= reported.any(|it| it.collection == name && it.slot as usize == slot);
+                poll.led_in.push(home.region.clone());
+            }
         }
     }
     polled
@@ -180,7 +211,12 @@ mod tests {
                 .cloned()
                 .zip(*counts)
                 .filter(|(_, count)| *count > 0);
-            if let Some(home) = tally.observe(&slot, accesses.collect()) {
+            let poll = SlotPoll {
+                accesses: accesses.collect(),
+                is_deserted: true,
+                led_in: Vec::new(),
+            };
+            if let Some(home) = tally.observe(&slot, poll) {
                 slot.home = home;
             }
             slot.home.0.clone()
@@ -191,6 +227,28 @@ mod tests {
     fn a_slot_follows_a_failover_and_returns() {
         let phases = [[15, 85, 0], [2, 55, 43], [0, 40, 60], [15, 85, 0], [30, 70, 0]];
         assert_eq!(homes(phases.map(|poll| [poll; 2]).as_flattened()), "aaabbbbbba");
+    }
+
+    #[test]
+    fn one_busy_entity_takes_no_slot_from_where_it_is_led() {
+        let [a, b] = ["a", "b"].map(|name| Region(name.to_owned()));
+        let slot = RegionSlot {
+            region: a.clone(),
+            home: a.clone(),
+            is_closed: false,
+        };
+        for (led_in, expected) in [(&a, None), (&b, Some(&b))] {
+            let poll = || SlotPoll {
+                accesses: vec![(b.clone(), 900)],
+                is_deserted: false,
+                led_in: vec![led_in.clone()],
+            };
+            let mut tally = Tally::default();
+            assert_eq!(
+                (0..10).find_map(|_| tally.observe(&slot, poll())).as_ref(),
+                expected
+            );
+        }
     }
 
     #[test]

@@ -572,6 +572,7 @@ impl Control for ControlService {
         Ok(Response::new(AccessTotalsReply {
             samples: samples.into(),
             totals: totals.collect(),
+            deserted_slots: self.host.deserted_slots(),
         }))
     }
 

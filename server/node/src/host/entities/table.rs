@@ -96,6 +96,8 @@ struct Entry {
     candidate: u32,
     lead: u32,
     threshold: u32,
+    /// What it has added to its slot's [`Absence`] since its last native access.
+    news: u32,
     /// The first and the last access of the lead.
     first_ms: u64,
     last_ms: u64,
@@ -121,6 +123,9 @@ impl Table {
         let Source::Slot(to) = source else {
             if let Some(entry) = self.entry_mut(key) {
                 entry.oppose();
+                if source == Source::Native {
+                    entry.news = 0;
+                }
             }
             if let Some(absence) = self.slots.get_mut(&entity.slot_key()) {
                 absence.record(source, 0, now_ms);
@@ -133,7 +138,8 @@ impl Table {
             .or_insert_with(|| self.old.remove(&key).unwrap_or_else(Entry::unseen));
         let before = entry.lead;
         entry.support(to, now_ms);
-        let news = entry.lead.min(THRESHOLD_MIN).saturating_sub(before);
+        let news = u32::from(entry.lead > before && entry.news < THRESHOLD_MIN);
+        entry.news += news;
         let may_queue = !entry.is_queued && entry.candidate == to && self.queue.len() < QUEUED_MAX;
         self.slots
             .entry(entity.slot_key())
@@ -156,10 +162,7 @@ impl Table {
         let Some(entry) = self.entry(hash(entity)).filter(|entry| entry.lead > 0) else {
             return Verdict::Settled;
         };
-        let failover_ms = self
-            .slots
-            .get(&entity.slot_key())
-            .and_then(|slot| slot.failover_ms);
+        let failover_ms = self.failover_ms(entity.collection, entity.slot);
         let threshold = entry.threshold;
         match entry.obstacle {
             Some((obstacle, retry_ms)) if entry.last_ms < retry_ms => obstacle,
@@ -172,6 +175,11 @@ impl Table {
             }
             _ => Verdict::Due,
         }
+    }
+
+    /// Since when a slot's own region has been silent while many of its entities are used from others.
+    pub(super) fn failover_ms(&self, collection: &str, slot: u32) -> Option<u64> {
+        self.slots.get(&hash((collection, slot)))?.failover_ms
     }
 
     /// The slot that an entity tends to, and the accesses that count for it.

@@ -103,6 +103,26 @@ fn one_busy_traveller_is_no_failover() {
 }
 
 #[test]
+fn one_entity_that_stays_is_no_failover_wherever_it_is_used() {
+    let mut world = World {
+        refusal: Some(Moved::Pinned),
+        ..World::default()
+    };
+    (0..100).for_each(|turn| world.visit(1 + turn % 2, 20));
+    assert_eq!(world.table.failover_ms("users", 0), None);
+}
+
+#[test]
+fn a_failover_of_users_who_come_one_by_one_moves_only_the_first_eight() {
+    let mut world = World::default();
+    for user in 0..200 {
+        (0..6).for_each(|_| world.access(user, 1, 500));
+    }
+    assert_eq!(world.attempts, 8);
+    assert!(world.table.failover_ms("users", 0).is_some());
+}
+
+#[test]
 fn stray_accesses_move_nothing() {
     let mut world = World::default();
     for _ in 0..100 {

@@ -9,6 +9,7 @@ use client::proto::{CollectionRoute, CollectionUsage};
 use tokio::sync::Notify;
 
 use super::table::{Source, Stored, Table, Verdict};
+use crate::control::DesertedSlot;
 use crate::host::{AccessOf, Host, ShardMap};
 
 #[derive(Default)]
@@ -42,6 +43,23 @@ impl Host {
     pub(crate) fn judge_entity(&self, entity: Stored<'_>) -> (Verdict, Option<(u32, u32)>) {
         let table = &self.tracker().table;
         (table.verdict(entity, self.uptime_ms()), table.lead(entity))
+    }
+
+    /// The slots whose clients had failed over when this host last led them.
+    pub(crate) fn deserted_slots(&self) -> Vec<DesertedSlot> {
+        let tracker = self.tracker();
+        let slots = tracker
+            .map
+            .collections
+            .iter()
+            .flat_map(|route| (0..route.slots.len() as u32).map(move |slot| (&route.name, slot)));
+        slots
+            .filter(|(name, slot)| tracker.table.failover_ms(name, *slot).is_some())
+            .map(|(name, slot)| DesertedSlot {
+                collection: name.clone(),
+                slot,
+            })
+            .collect()
     }
 
     /// Call after each new map.
