@@ -16,6 +16,8 @@ pub struct UsersReport {
     targets: Vec<Verdict>,
     /// Operations that failed, or read a wrong value.
     pub(super) errors: u64,
+    /// The parts that ended early, each with its cause.
+    failures: Vec<String>,
 }
 
 impl UsersReport {
@@ -43,11 +45,22 @@ impl UsersReport {
         self.targets.push(Verdict::at_most(name, value, bound));
     }
 
+    /// Records a part's failure, so that the other parts still run and are reported.
+    pub(super) fn note<T>(&mut self, part: &str, outcome: anyhow::Result<T>) -> Option<T> {
+        if let Err(error) = &outcome {
+            let failure = format!("{part} failed: {error:#}");
+            eprintln!("{failure}");
+            self.failures.push(failure);
+        }
+        outcome.ok()
+    }
+
     /// Checks that the figures are of a faultless run.
     ///
     /// # Errors
-    /// When an operation failed or read a wrong value.
+    /// When a part or an operation failed, or an operation read a wrong value.
     pub fn check(&self) -> anyhow::Result<()> {
+        anyhow::ensure!(self.failures.is_empty(), "{}", self.failures.join("; "));
         anyhow::ensure!(
             self.errors == 0,
             "{} operations failed or read a wrong value",
@@ -63,5 +76,19 @@ impl fmt::Display for UsersReport {
             return Ok(());
         }
         writeln!(f, "\n{}\n{}", self.workload, Verdict::table(&self.targets))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_part_fails_the_run_and_keeps_the_other_figures() {
+        let mut report = UsersReport::default();
+        report.at_most("shards", 6.0, 20.0);
+        report.note::<()>("etcd", Err(anyhow::anyhow!("no leader")));
+        assert!(report.to_string().contains("shards: at most 20"));
+        assert_eq!(report.check().unwrap_err().to_string(), "etcd failed: no leader");
     }
 }

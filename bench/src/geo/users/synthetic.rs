@@ -66,7 +66,7 @@ struct Bench<'a> {
 /// Runs `parts`, or all if there are none, for `count` users who make `rate` accesses a second.
 ///
 /// # Errors
-/// When etcd is missing, or a cluster does not start. Failed operations are part of the report.
+/// When etcd is missing. Failed parts and operations are in the report.
 pub async fn synthetic(
     options: &GeoOptions,
     count: usize,
@@ -95,15 +95,22 @@ pub async fn synthetic(
     };
     let (mut ours, mut others) = (None, Vec::new());
     if parts.iter().any(|part| !matches!(part, Part::Keys | Part::Etcd)) {
-        ours = Box::pin(bench.on_entities(parts)).await?;
+        ours = Box::pin(bench.on_entities(parts)).await;
     }
     if parts.contains(&Part::Keys) {
-        let (_deployment, traffic) = bench.populate(Form::Keys).await?;
-        let name = Form::Keys.name();
-        others.push((name, bench.visit(name, &traffic).await.mean_ms));
+        let (name, populated) = (Form::Keys.name(), bench.populate(Form::Keys).await);
+        if let Some((_deployment, traffic)) = bench.report.note(name, populated) {
+            others.push((name, bench.visit(name, &traffic).await.mean_ms));
+        }
     }
     if let Some(etcd) = etcd {
-        others.push(("etcd", Box::pin(bench.on_etcd(&etcd)).await?));
+        let outcome = Box::pin(bench.on_etcd(&etcd)).await;
+        others.extend(
+            bench
+                .report
+                .note("etcd", outcome)
+                .map(|mean_ms| ("etcd", mean_ms)),
+        );
     }
     if let Some(ours) = ours {
         for (name, theirs) in others {
@@ -118,43 +125,59 @@ pub async fn synthetic(
 
 impl<'a> Bench<'a> {
     /// Returns the visits' mean latency, if they ran.
-    async fn on_entities(&mut self, parts: &[Part]) -> anyhow::Result<Option<f64>> {
-        let (deployment, traffic) = &self.populate(Form::Entities).await?;
+    async fn on_entities(&mut self, parts: &[Part]) -> Option<f64> {
+        let populated = self.populate(Form::Entities).await;
+        let (deployment, traffic) = &self.report.note("creating entities", populated)?;
         let mut mean_ms = None;
         if parts.contains(&Part::Entities) {
-            let before = deployment.collection().await?;
-            let visited = self.visit(Form::Entities.name(), traffic).await;
-            let after = deployment.collection().await?;
-            // Unlike latencies, these do not depend on the machine's load.
-            let local = after.local_accesses as f64 - before.local_accesses as f64;
-            let remote = after.remote_accesses as f64 - before.remote_accesses as f64;
-            self.report.add(
-                "entities: local as the hosts count, %",
-                100.0 * local / (local + remote),
-            );
-            self.report
-                .at_least("local accesses, %", visited.local_percent, 95.0);
-            mean_ms = Some(visited.mean_ms);
+            let outcome = self.visit_entities(deployment, traffic).await;
+            mean_ms = self.report.note("entities", outcome);
         }
         if parts.contains(&Part::NewClient) {
-            cost::first_accesses(deployment, traffic, &mut self.report).await?;
-        }
-        if parts.contains(&Part::Cpu) {
-            cost::cpu_time(deployment, traffic, self.users, &mut self.report).await?;
+            let outcome = cost::first_accesses(deployment, traffic, &mut self.report).await;
+            self.report.note("new-client", outcome);
         }
         if parts.contains(&Part::Travel) {
             self.travel(traffic).await;
-            self.report.add(
-                "entities moved so far",
-                deployment.collection().await?.moves as f64,
-            );
+            if let Some(collection) = self.report.note("travel", deployment.collection().await) {
+                self.report.add("entities moved so far", collection.moves as f64);
+            }
+        }
+        // This saturates the machine, and the splits and copies that follow would disturb the parts above.
+        if parts.contains(&Part::Cpu) {
+            let outcome = cost::cpu_time(deployment, traffic, self.users, &mut self.report).await;
+            self.report.note("cpu", outcome);
         }
         if parts.contains(&Part::Failover) {
-            self.fail_over(deployment, traffic).await?;
+            let outcome = self.fail_over(deployment, traffic).await;
+            self.report.note("failover", outcome);
         }
+        let shards = deployment.cluster.shards().await.map_err(Into::into);
+        if let Some(shards) = self.report.note("counting shards", shards) {
+            self.report.at_most("shards", shards.len() as f64, 20.0);
+        }
+        mean_ms
+    }
+
+    /// Returns the visits' mean latency.
+    async fn visit_entities(
+        &mut self,
+        deployment: &Deployment<'_>,
+        traffic: &Traffic<'_, Records>,
+    ) -> anyhow::Result<f64> {
+        let before = deployment.collection().await?;
+        let visited = self.visit(Form::Entities.name(), traffic).await;
+        let after = deployment.collection().await?;
+        // Unlike latencies, these do not depend on the machine's load.
+        let local = after.local_accesses as f64 - before.local_accesses as f64;
+        let remote = after.remote_accesses as f64 - before.remote_accesses as f64;
+        self.report.add(
+            "entities: local as the hosts count, %",
+            100.0 * local / (local + remote),
+        );
         self.report
-            .at_most("shards", deployment.cluster.shards().await?.len() as f64, 20.0);
-        Ok(mean_ms)
+            .at_least("local accesses, %", visited.local_percent, 95.0);
+        Ok(visited.mean_ms)
     }
 
     /// Returns the visits' mean latency.
@@ -189,7 +212,8 @@ impl<'a> Bench<'a> {
         let each_us = (deployment.cpu_s()? - before_s) * 1e6 / self.users.len() as f64;
         self.report
             .add(&format!("{}: CPU time of a creation, us", form.name()), each_us);
-        deployment.cluster.wait_until_idle().await?;
+        let settled = deployment.cluster.wait_until_idle().await.map_err(Into::into);
+        self.report.note("settling after the creations", settled);
         Ok((deployment, traffic))
     }
 
@@ -285,7 +309,8 @@ impl<'a> Bench<'a> {
             self.visit_interval(),
         )
         .await;
-        let moved = (deployment.collection().await?.moves - moves_before) as f64;
+        let moves = deployment.collection().await?.moves.checked_sub(moves_before);
+        let moved = moves.context("a host did not report its moves")? as f64;
         self.report.add("failover: entities used", visits.len() as f64);
         self.report.add("failover: entities moved", moved);
         let last = visits[visits.len() * 3 / 4..].concat();
@@ -293,11 +318,10 @@ impl<'a> Bench<'a> {
             "failover: local accesses in the last quarter, %",
             local_percent(&last),
         );
-        self.report.at_most(
-            "failover: the region's entities moved, %",
-            100.0 * moved / residents.len() as f64,
-            1.0,
-        );
+        for (whose, count) in [("region's", residents.len()), ("used", visits.len())] {
+            let figure = format!("failover: the {whose} entities moved, %");
+            self.report.at_most(&figure, 100.0 * moved / count as f64, 1.0);
+        }
         Ok(())
     }
 }

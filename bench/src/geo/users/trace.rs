@@ -14,43 +14,56 @@ const SHORT_WINDOWS: &str = "profiler.window_ms=3000";
 /// Replays the first days of the workload's trace. The first quarter of the accesses is not measured.
 ///
 /// # Errors
-/// When the trace cannot be used, or a cluster does not start. Failed operations are part of the report.
+/// When the trace cannot be used. Failed clusters and operations are in the report.
 pub async fn replay(options: &GeoOptions) -> anyhow::Result<UsersReport> {
     let (mut options, days) = (options.clone(), options.workload.days);
     options.settings.insert(0, SHORT_WINDOWS.to_owned());
     let untrained = Untrained::read(&options.workload.source, days, 0)?;
-    let Untrained {
-        name,
-        trace,
-        plan,
-        sites,
-        rtt,
-    } = &untrained;
     let workload = format!(
-        "{name}: {} accesses in {days} days\n{}",
-        plan.rows(),
+        "{}: {} accesses in {days} days\n{}",
+        untrained.name,
+        untrained.plan.rows(),
         untrained.describe_network()
     );
     let mut report = UsersReport::new(workload, &options.settings);
     for form in [Form::Keys, Form::Entities] {
-        let deployment = Box::pin(Deployment::start(&options, sites, rtt, form)).await?;
-        let records = deployment.connect(form, sites).await?;
-        let replayer = Replayer::new(&records, trace, rtt);
-        replayer.replay(&plan.windows[0]).await;
-        let measured = replayer.replay(&plan.windows[1]).await;
-        let latencies = measured.reads.clone() + &measured.writes;
-        for (figure, value) in [
-            ("mean, ms", latencies.mean() / 1e3),
-            ("p50, ms", latencies.value_at_quantile(0.5) as f64 / 1e3),
-            ("p99, ms", latencies.value_at_quantile(0.99) as f64 / 1e3),
-            ("shards", deployment.cluster.shards().await?.len() as f64),
-        ] {
-            report.add(&format!("{}: {figure}", form.name()), value);
-        }
-        if form == Form::Entities {
-            report.add("entities: moves", deployment.collection().await?.moves as f64);
-        }
-        report.errors += replayer.verify().await + replayer.errors();
+        let outcome = Box::pin(replay_on(form, &options, &untrained, &mut report)).await;
+        report.note(form.name(), outcome);
     }
     Ok(report)
+}
+
+async fn replay_on(
+    form: Form,
+    options: &GeoOptions,
+    untrained: &Untrained,
+    report: &mut UsersReport,
+) -> anyhow::Result<()> {
+    let Untrained {
+        trace,
+        plan,
+        sites,
+        rtt,
+        ..
+    } = untrained;
+    let deployment = Box::pin(Deployment::start(options, sites, rtt, form)).await?;
+    let records = deployment.connect(form, sites).await?;
+    let replayer = Replayer::new(&records, trace, rtt);
+    replayer.replay(&plan.windows[0]).await;
+    let measured = replayer.replay(&plan.windows[1]).await;
+    let latencies = measured.reads.clone() + &measured.writes;
+    for (figure, value) in [
+        ("mean, ms", latencies.mean() / 1e3),
+        ("p50, ms", latencies.value_at_quantile(0.5) as f64 / 1e3),
+        ("p99, ms", latencies.value_at_quantile(0.99) as f64 / 1e3),
+    ] {
+        report.add(&format!("{}: {figure}", form.name()), value);
+    }
+    report.errors += replayer.verify().await + replayer.errors();
+    let shards = deployment.cluster.shards().await?.len();
+    report.add(&format!("{}: shards", form.name()), shards as f64);
+    if form == Form::Entities {
+        report.add("entities: moves", deployment.collection().await?.moves as f64);
+    }
+    Ok(())
 }
