@@ -267,7 +267,7 @@ impl Core {
         self.see(|metrics| self.acknowledged_ago_in(metrics))
     }
 
-    fn acknowledged_ago_in(&self, metrics: &Metrics) -> Option<Duration> {
+    pub(crate) fn acknowledged_ago_in(&self, metrics: &Metrics) -> Option<Duration> {
         if is_alone(metrics) && metrics.state.is_leader() {
             return Some(Duration::ZERO);
         }

@@ -189,6 +189,9 @@ impl Group {
         if announce == Announce::AtOnce {
             self.registered.core.cadence().go_direct();
         }
+        if !self.host.lease_gap().is_zero() {
+            Box::pin(self.outlast_lease_gap(&core)).await;
+        }
         let (responder, result) =
             ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
         let mut request = core.write(Command(command)).responder(responder);

@@ -19,6 +19,7 @@ use crate::config::{RaftOptions, RaftOptionsError};
 use crate::confirm::Confirmations;
 use crate::congestion::Congestion;
 use crate::core::{Core, CoreParts};
+use crate::distance::Distance;
 use crate::env::Env;
 use crate::failover::{self, Campaigns, QUEUED_ELECTIONS_MAX};
 use crate::group::Group;
@@ -131,6 +132,7 @@ pub(crate) struct Shared {
     destroyed: RwLock<BTreeSet<u64>>,
     activity: Arc<Activity>,
     congestion: Congestion,
+    distance: Distance,
     elections: Semaphore,
     hibernations: Arc<Semaphore>,
     has_short_lease: AtomicBool,
@@ -160,6 +162,7 @@ impl RaftHost {
             destroyed: RwLock::default(),
             activity: Arc::default(),
             congestion: Congestion::default(),
+            distance: Distance::default(),
             elections: Semaphore::new(QUEUED_ELECTIONS_MAX),
             hibernations: Arc::new(Semaphore::new(crate::hibernation::STOPS_MAX)),
             has_short_lease: AtomicBool::new(false),
@@ -283,6 +286,10 @@ impl RaftHost {
 
     pub(crate) fn congestion(&self) -> &Congestion {
         &self.shared.congestion
+    }
+
+    pub(crate) fn distance(&self) -> &Distance {
+        &self.shared.distance
     }
 
     pub(crate) fn lease_upkeep(&self) -> &Upkeep {

@@ -24,6 +24,7 @@ mod congestion;
 mod convert;
 mod core;
 mod disk_health;
+mod distance;
 mod election_pause;
 mod env;
 mod failover;

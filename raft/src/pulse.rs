@@ -117,7 +117,7 @@ impl Round {
             is_crowded: self.heartbeats >= HEARTBEATS_MAX,
             acknowledged_ago: core
                 .acknowledged_ago()
-                .map(|ago| ago.saturating_sub(host.congestion().slack())),
+                .map(|ago| ago.saturating_sub(host.congestion().slack() + host.lease_gap())),
             hosts_respond: core.see(|metrics| group.hosts_of_quorum_respond(metrics)),
         };
         match core.cadence().next_beat(contact) {

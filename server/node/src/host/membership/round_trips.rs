@@ -81,6 +81,7 @@ impl Host {
             let witnesses = self.clock_witnesses(pings.len()).into_iter();
             let checks = witnesses.map(|host| raft.ping(host, PING_TIMEOUT));
             join(join_all(pings), join_all(checks)).await;
+            raft.note_round_trip(self.longest_round_trip());
         }
     }
 
