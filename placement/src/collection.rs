@@ -53,6 +53,13 @@ pub enum CollectionChange {
         /// A region with an open slot.
         home: Region,
     },
+    /// Undoes a deletion. `Create` would number the slots anew.
+    Reinstate {
+        /// The collection.
+        name: String,
+        /// The slots that it had.
+        slots: Vec<RegionSlot>,
+    },
 }
 
 /// Why a [`CollectionChange`] is invalid.
@@ -112,6 +119,14 @@ impl Collections {
             .map(|(name, slots)| (name.as_str(), slots.as_slice()))
     }
 
+    /// The change that brings a collection back as it is now, once it has been deleted.
+    pub fn reinstatement(&self, name: &str) -> CollectionChange {
+        CollectionChange::Reinstate {
+            name: name.to_owned(),
+            slots: self.0.get(name).cloned().unwrap_or_default(),
+        }
+    }
+
     /// The collection under whose prefix a key lies.
     pub fn owner_of(&self, key: &[u8]) -> Option<&str> {
         let name = &key[..key.iter().position(|byte| *byte == b'/')?];
@@ -121,8 +136,12 @@ impl Collections {
     /// The collection and the number of the slot that holds a key.
     pub fn slot_at(&self, key: &[u8]) -> Option<(&str, usize)> {
         let name = self.owner_of(key)?;
-        let slot = (0..self.0[name].len()).find(|slot| Self::slot_range(name, *slot).contains(key))?;
-        Some((name, slot))
+        let rest = key[name.len()..].strip_prefix(b"/at/")?;
+        let count = self.0[name].len();
+        // A shard may start at any key, also at one without a number.
+        let slot = parse_slot(rest)
+            .or_else(|| (0..count).find(|slot| Self::slot_range(name, *slot).contains(key)))?;
+        (slot < count).then_some((name, slot))
     }
 
     /// The first key of the entity that a boundary at `key` would divide.
@@ -219,6 +238,13 @@ impl Placement {
 
 fn slot_start(name: &str, slot: usize) -> Vec<u8> {
     format!("{name}/at/{slot:03}/").into_bytes()
+}
+
+/// Reads three digits that are followed by `/`.
+fn parse_slot(text: &[u8]) -> Option<usize> {
+    let digits = text.get(..4)?.strip_suffix(b"/")?;
+    let push = |slot: usize, digit: &u8| Some(slot * 10 + char::from(*digit).to_digit(10)? as usize);
+    digits.iter().try_fold(0, push)
 }
 
 /// The first key after the prefix `name/`.

@@ -19,6 +19,10 @@ impl Placement {
                 Some(_) => format!("collection {name} was deleted"),
                 None => return Err(CollectionError::Unknown(name).into()),
             },
+            CollectionChange::Reinstate { name, slots } => {
+                self.add_collection(&name, &slots)?;
+                format!("the deletion of collection {name} was undone")
+            }
             CollectionChange::Refresh => {
                 let refreshed =
                     |(name, slots): (&str, _)| (name.to_owned(), self.refreshed_slots(name, slots));
@@ -47,7 +51,7 @@ impl Placement {
     pub(super) fn restore_collections(&mut self, saved: &Collections) -> Result<(), Refusal> {
         for (name, slots) in saved.iter() {
             self.splitting.collections.0.remove(name);
-            self.add_collection(name, &slots[..slots.len().min(SLOTS_MAX)])?;
+            self.add_collection(name, slots)?;
             self.map_version += 1;
         }
         Ok(())
@@ -55,6 +59,7 @@ impl Placement {
 
     fn add_collection(&mut self, name: &str, slots: &[RegionSlot]) -> Result<(), Refusal> {
         Collections::check_name(name)?;
+        let slots = &slots[..slots.len().min(SLOTS_MAX)];
         let (mut next, slots) = (self.splitting.clone(), self.refreshed_slots(name, slots));
         if slots.is_empty() {
             return Err(CollectionError::NoRegion.into());

@@ -141,3 +141,27 @@ fn invalid_changes_are_refused() {
         assert_eq!(cluster.change_collection(change), Err(error.into()));
     }
 }
+
+#[test]
+fn an_undone_deletion_keeps_the_numbers_of_slots() {
+    let mut cluster = Cluster::with_users(4);
+    cluster.add_host_in("a");
+    cluster.change_collection(Refresh).unwrap();
+    let before = cluster.placement.collections().clone();
+    cluster.change_collection(Delete("users".into())).unwrap();
+    cluster.change_collection(before.reinstatement("users")).unwrap();
+    assert_eq!(*cluster.placement.collections(), before);
+}
+
+#[test]
+fn a_key_is_in_the_slot_whose_range_contains_it() {
+    let cluster = Cluster::with_users(6);
+    for number in ["", "00", "000", "001", "002", "003", "010", "100", "+01", "00a"] {
+        for rest in ["", ".", "/", "/x\0k", "0"] {
+            let key = format!("users/at/{number}{rest}");
+            let slot = (0..3).find(|slot| Collections::slot_range("users", *slot).contains(key.as_bytes()));
+            let found = cluster.placement.collections().slot_at(key.as_bytes());
+            assert_eq!(found, slot.map(|slot| ("users", slot)), "{key:?}");
+        }
+    }
+}

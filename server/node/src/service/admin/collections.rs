@@ -78,7 +78,10 @@ impl AdminService {
         let now_ms = self.host.now_ms();
         let [change, undo] = match claim {
             Claim::Create => [create, delete],
-            Claim::Delete => [delete, create],
+            Claim::Delete => [
+                delete,
+                self.look(|state| state.collections().reinstatement(name))?,
+            ],
         }
         .map(|change| Command::ChangeCollection { change, now_ms });
         let refused = self.change(change).await?;
@@ -91,8 +94,12 @@ impl AdminService {
         let Some(obstacle) = obstacle(&client, name, claim).await.map_err(unknown)? else {
             return Ok(refused);
         };
-        self.change(undo).await.map_err(unknown)?;
-        Ok(obstacle.to_string())
+        match self.change(undo).await.map_err(unknown)?.as_str() {
+            "" => Ok(obstacle.to_string()),
+            cause => Err(Status::unknown(format!(
+                "{obstacle}, but the change was not undone: {cause}"
+            ))),
+        }
     }
 
     async fn until_known(&self, name: &str, claim: Claim) {
