@@ -2,13 +2,14 @@
 //!
 //! Their pairs are written under the slot that they were saved in. An entity that is now in another slot would exist
 //! twice, so it is first moved back. One that was saved as deleted and exists again would lose its locator to the
-//! tombstone, so that is left out.
+//! tombstone, so that is left out. The mover keeps running, so copies that it makes meanwhile are merged at the end.
 
 use std::collections::BTreeSet;
 
 use client::entity::layout::{self, KeyKind, StoredKey};
 use client::entity::{Entity, EntityError, Moved};
-use client::{Client, Feature, KeyValue};
+use client::{Client, Feature};
+use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::chain::Chain;
@@ -28,8 +29,10 @@ pub(crate) async fn reconcile(client: &Client, chain: &Chain) -> Result<BTreeSet
         return Ok(outdated);
     }
     for shard in 0..chain.shards().len() {
-        let saved = Merged::open(chain, shard)?
-            .filter_map(|pair| pair.map(|pair| Saved::of(client, &pair)).transpose());
+        let saved = Merged::open(chain, shard)?.filter_map(|pair| {
+            pair.map(|pair| Saved::of(client, &pair.key, pair.expires_at_ms))
+                .transpose()
+        });
         let mut checks = stream::iter(saved)
             .err_into::<RestoreError>()
             .map_ok(Saved::reconcile)
@@ -41,7 +44,33 @@ pub(crate) async fn reconcile(client: &Client, chain: &Chain) -> Result<BTreeSet
     Ok(outdated)
 }
 
-/// A marker or a tombstone in the backup.
+pub(crate) fn is_marker(key: &[u8]) -> bool {
+    layout::parse(key).is_some_and(|key| matches!(key.kind, KeyKind::Marker { .. }))
+}
+
+/// Takes the markers that the backup lacks. One that its locator does not name is of an entity that moved after
+/// [`reconcile`]. Moving the restored copy onto it leaves one entity, with the saved values and any newer keys.
+pub(crate) async fn merge_copies(client: &Client, markers: &[Vec<u8>]) -> Result<(), RestoreError> {
+    if markers.is_empty()
+        || !client
+            .supports(Feature::Entities)
+            .await
+            .map_err(EntityError::Read)?
+    {
+        return Ok(());
+    }
+    for keys in markers.chunks(ENTITIES_AT_ONCE) {
+        let merges = Vec::from_iter(
+            keys.iter()
+                .filter_map(|key| Saved::of(client, key, 0))
+                .map(Saved::merge),
+        );
+        try_join_all(merges).await?;
+    }
+    Ok(())
+}
+
+/// A marker or a tombstone.
 struct Saved {
     entity: Entity,
     key: Vec<u8>,
@@ -50,18 +79,27 @@ struct Saved {
 }
 
 impl Saved {
-    fn of(client: &Client, pair: &KeyValue) -> Option<Self> {
-        let StoredKey { collection, id, kind } = layout::parse(&pair.key)?;
+    fn of(client: &Client, key: &[u8], expires_at_ms: u64) -> Option<Self> {
+        let StoredKey { collection, id, kind } = layout::parse(key)?;
         let slot = match kind {
             KeyKind::Marker { slot } => Some(slot),
-            KeyKind::Locator if pair.expires_at_ms > 0 => None,
+            KeyKind::Locator if expires_at_ms > 0 => None,
             KeyKind::Locator | KeyKind::Data { .. } => return None,
         };
         Some(Self {
             entity: client.entity(collection, id).ok()?,
-            key: pair.key.to_vec(),
+            key: key.to_vec(),
             slot,
         })
+    }
+
+    async fn merge(self) -> Result<(), RestoreError> {
+        match (self.slot, self.reconcile().await) {
+            (Some(slot), Err(RestoreError::EntityElsewhere { name })) => {
+                Err(RestoreError::EntityTwice { name, slot })
+            }
+            (_, outcome) => outcome.map(drop),
+        }
     }
 
     /// Returns the key if it is an outdated tombstone.

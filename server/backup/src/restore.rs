@@ -85,9 +85,20 @@ pub enum RestoreError {
         /// Why.
         source: MutationError,
     },
-    /// An entity cannot be located or moved. No pair was written.
+    /// An entity cannot be located or moved.
     #[error("cannot move an entity back to where it was saved: {0}")]
     Entity(#[from] client::entity::EntityError),
+    /// An entity exists in two slots, and the copies cannot be merged. All pairs were written.
+    #[error(
+        "the entity {name:?} moved during the restore and has a second copy in slot {slot}: \
+         `godwit collection move` it to that slot's region"
+    )]
+    EntityTwice {
+        /// Its collection and id.
+        name: String,
+        /// Where the copy is that its locator does not name.
+        slot: u32,
+    },
     /// An entity cannot return to the slot that it was saved in. No pair was written.
     #[error(
         "the entity {name:?} has moved since the backup, and is pinned, too large or in use, or its former \
@@ -137,6 +148,7 @@ pub async fn restore_with<E: From<RestoreError>>(
     }
     crate::revisions::skip_ahead(client, chain, options, progress).await?;
     prepare.await?;
+    let client = &client.with_user(Client::RESTORE_USER);
     let outdated = match options.into_non_empty {
         true => Box::pin(crate::entities::reconcile(client, chain)).await?,
         false => BTreeSet::new(),
@@ -160,6 +172,7 @@ pub async fn restore_with<E: From<RestoreError>>(
     let compared: Vec<Compared> = compared.buffered(SHARDS_AT_ONCE).try_collect().await?;
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
+    Box::pin(crate::entities::merge_copies(client, &total.other_markers)).await?;
     if total.leased > 0 {
         progress(format!(
             "warning: keys that had a lease are now permanent: {}. A lock among them cannot be acquired until its \
@@ -307,6 +320,8 @@ struct Compared {
     others: u64,
     first_wrong: Option<String>,
     first_other: Option<String>,
+    /// The keys among `others` that are markers of entities.
+    other_markers: Vec<Vec<u8>>,
 }
 
 impl Compared {
@@ -331,6 +346,9 @@ impl Compared {
 
     fn add_other(&mut self, found: &KeyValue) {
         self.others += 1;
+        if crate::entities::is_marker(&found.key) {
+            self.other_markers.push(found.key.to_vec());
+        }
         let key = || found.key.escape_ascii().to_string();
         self.first_other.get_or_insert_with(key);
     }
@@ -343,6 +361,7 @@ impl Compared {
         self.missing += next.missing;
         self.different += next.different;
         self.others += next.others;
+        self.other_markers.extend(next.other_markers);
         self.first_wrong = self.first_wrong.take().or(next.first_wrong);
         self.first_other = self.first_other.take().or(next.first_other);
     }

@@ -200,6 +200,20 @@ async fn a_restore_brings_back_collections_and_duplicates_no_entity() {
             .unwrap();
         assert_eq!(stored.len(), 2, "one marker and one key: {stored:?}");
     }
+
+    // The copy that a move to slot 0 leaves if it falls between the restore's check and its writes.
+    for (key, value) in [("", ""), ("\0k", "later"), ("\0new", "kept")] {
+        client
+            .for_restore()
+            .put(format!("users/at/000/x{key}"), value)
+            .await
+            .unwrap();
+    }
+    sh.run("g backup restore full --into-non-empty");
+    let stored = client.scan(KeyRange::prefix("users/at/"), 10).collect().await;
+    let values = Vec::from_iter(stored.unwrap().into_iter().map(|pair| pair.value));
+    assert_eq!(values, ["", "saved", "kept"]);
+    assert_eq!(user.locate().await.unwrap().unwrap().slot, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,4 +229,38 @@ async fn a_restore_keeps_an_entity_that_was_saved_as_deleted() {
     sh.run("g backup restore full --into-non-empty");
     assert!(user.locate().await.unwrap().is_some());
     assert_eq!(user.get("k").await.unwrap().unwrap().value, "second");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_is_no_access_to_an_entity() {
+    let cluster = Cluster::start(1, 1).await;
+    let (admin, client) = (cluster.admin(), cluster.client().await);
+    create(&admin).await;
+    client.entity("users", "x").unwrap().put("k", "v").await.unwrap();
+    let accesses = async || {
+        let users = admin.collections().await.unwrap().collections.remove(0);
+        users.local_accesses + users.remote_accesses
+    };
+    let sh = Shell::new(&cluster.addresses());
+    sh.run("g backup create full");
+    let before = accesses().await;
+    sh.run("g backup restore full --into-non-empty");
+    assert_eq!(accesses().await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_entity_is_created_in_a_deleted_collection() {
+    let cluster = Cluster::start(1, 1).await;
+    let (admin, client) = (cluster.admin(), cluster.client().await);
+    create(&admin).await;
+    let user = client.entity("users", "x").unwrap();
+    let late = client.run(async |tx| {
+        let user = tx.entity(&user).await?;
+        assert_eq!(admin.delete_collection("users").await.unwrap().refused, "");
+        user.put("k", "v")
+    });
+    let error = late.await.unwrap_err().to_string();
+    assert!(error.contains("there is no collection"), "{error}");
+    let stored = client.scan(KeyRange::prefix("users/"), 10).collect().await;
+    assert!(stored.unwrap().is_empty());
 }

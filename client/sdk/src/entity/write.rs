@@ -19,6 +19,10 @@ use crate::txn::{Budget, Contender, Retries, Terms};
 use crate::{Client, Expiry, seeded_bug};
 
 impl Client {
+    /// The user of a restore's requests. Hosts with collections do not count them, so they move no entity or slot.
+    #[doc(hidden)]
+    pub const RESTORE_USER: &str = "godwit-restore";
+
     /// A handle that may write the stored keys of collections as they are. Anything but a restore would corrupt them.
     #[doc(hidden)]
     #[must_use]

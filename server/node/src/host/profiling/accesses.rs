@@ -82,8 +82,8 @@ impl Host {
     /// Counts one served request. `workload_ms` 0 means now.
     pub fn record_access(&self, access: AccessOf<'_>, workload_ms: u64) {
         if self.has_collections() && !access.is_keyspace {
-            // Its writes would make the target slot look as if it were used from the source's region.
-            if access.user == MOVER_USER {
+            // Their writes would make a slot look as if it were used from the region that they run in.
+            if [MOVER_USER, client::Client::RESTORE_USER].contains(&access.user) {
                 return;
             }
             self.record_entity_access(&access);

@@ -8,6 +8,7 @@ use storage::shard::command::{Act, Action, Operation};
 
 use super::decoded::Decoded;
 use super::reply;
+use crate::host::Host;
 
 /// What a grant must name for some stored keys.
 #[derive(Debug, PartialEq, Eq)]
@@ -61,6 +62,38 @@ pub(super) fn plain_write(collections: &[CollectionRoute], request: &Decoded) ->
     }?;
     let message = format!("the prefix {name}/ belongs to a collection; write its keys through an entity");
     Some(reply::error(request.id, Code::Invalid, message))
+}
+
+/// Refuses to create an entity in a collection that does not exist, as a client with an old shard map would.
+///
+/// Only a step creates a marker, and every other write needs one. A closed slot is no reason to refuse: its entities
+/// stay reachable, and a tombstone may lead there.
+pub(super) fn orphan(host: &Host, request: &Decoded) -> Option<Reply> {
+    let (Some(_), Operation::Step(step)) = (&request.mutation()?.entity, request.operation()?) else {
+        return None;
+    };
+    let is_unknown = |name: &&str| host.map().collections.iter().all(|route| route.name != *name);
+    let name = step
+        .part()?
+        .writes
+        .iter()
+        .filter_map(created_in)
+        .find(is_unknown)?;
+    Some(reply::error(
+        request.id,
+        Code::Invalid,
+        format!("there is no collection {name:?}"),
+    ))
+}
+
+/// The collection in which an action puts a marker.
+fn created_in(action: &Action) -> Option<&str> {
+    let Act::Put(put) = action.act.as_ref()? else {
+        return None;
+    };
+    let key = layout::parse(&put.key)?;
+    let is_empty = put.value.is_empty() && put.add.is_none();
+    (is_empty && matches!(key.kind, KeyKind::Marker { .. })).then_some(key.collection)
 }
 
 fn touched<'a>(
