@@ -97,9 +97,11 @@ impl Replica<'_> {
         if matches!(write, Write::Replay(_)) && self.local.rules(&self.store.front.host) < Rules::V6 {
             return Err(Error::Unsupported("following an etcd before cluster version 6".to_owned()).into());
         }
-        if let Err(refusal) = self.check_space(write)
-            && self.local.group.is_leader()
-        {
+        if let Err(refusal) = self.check_space(write) {
+            // Only the leader refuses. But this replica may be about to lead, so it must not queue the write.
+            if !self.local.group.is_leader() {
+                Box::pin(self.store.confirm()).await?;
+            }
             return Err(refusal.into());
         }
         let Applied { revision, effect } = self.store.commit(self.payer.account, command).await?;

@@ -1,7 +1,7 @@
 //! Planned moves are invisible to clients, and a lost quorum is not.
 
 use std::cell::Cell;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::proto::MoveReplicaRequest;
 use futures_util::future::join_all;
@@ -9,7 +9,7 @@ use godwit_etcd::admin::{Admin, KeyspaceInfo};
 use godwit_etcd::{Endpoint, pb};
 
 use super::support::{Served, Watch, all_events, contents, get, put, revisions, wait_until_served, write};
-use crate::harness::eventually;
+use crate::harness::{PATIENCE, eventually};
 
 async fn located(served: &Served) -> KeyspaceInfo {
     Admin::connect(&served.cluster.addresses())
@@ -146,4 +146,39 @@ async fn without_a_quorum_only_serializable_reads_succeed() {
     wait_until_served(&strict).await;
     assert_eq!(write(&strict, "key", "2").await, 3);
     assert_eq!(revisions(&patient.events_through(3).await), [3]);
+}
+
+#[tokio::test]
+async fn a_full_keyspace_takes_no_put_during_a_failover() {
+    let mut served = Served::start(3, &["balancer.enabled=false"]).await;
+    served.run("keyspace update default --quota-bytes 5000").unwrap();
+    let home = served.cluster.index_of(located(&served).await.home).await;
+    write(&served.client(home), "large", &"v".repeat(9_000)).await;
+    let followers = [1, 2].map(|offset| served.client((home + offset) % 3));
+    for client in &followers {
+        eventually("the follower is full too", || async {
+            let request = pb::RangeRequest {
+                serializable: true,
+                ..get("large")
+            };
+            let count = client.call(request).await.unwrap().count;
+            (count == 1).then_some(()).ok_or(format!("{count} keys"))
+        })
+        .await;
+    }
+    served.cluster.hosts[home].kill();
+    let writers = followers.iter().cycle().take(6).map(async |client| {
+        let (deadline, mut message) = (Instant::now() + PATIENCE, String::new());
+        // A pause between attempts could miss the election.
+        while message != "etcdserver: mvcc: database space exceeded" {
+            assert!(Instant::now() < deadline, "{message}");
+            message = client
+                .call(put("key", ""))
+                .await
+                .unwrap_err()
+                .message()
+                .to_owned();
+        }
+    });
+    join_all(writers).await;
 }
