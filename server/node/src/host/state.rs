@@ -141,7 +141,10 @@ impl Host {
             address,
             machinery,
         });
-        Ok(Self { shared })
+        let host = Self { shared };
+        // Requests are authorized by the stored map until a newer one arrives.
+        host.follow_collections();
+        Ok(host)
     }
 
     /// The host's randomness and executors.
