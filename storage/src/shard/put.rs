@@ -16,7 +16,7 @@ pub(super) const NUMBER_BYTES_MAX: usize = 20;
 
 impl Operation {
     /// Its puts, in all branches.
-    pub(super) fn puts(&self) -> impl Iterator<Item = &Put> {
+    pub fn puts(&self) -> impl Iterator<Item = &Put> {
         let (single, first, second): (_, &[Action], &[Action]) = match self {
             Self::Put(put) => (Some(put), &[], &[]),
             Self::Transaction(transaction) => (None, &transaction.then, &transaction.otherwise),

@@ -330,6 +330,9 @@ impl Host {
         let is_member = !map.decommissioned.contains(&self.id());
         self.shared.routing.map.send_replace(Arc::new(map));
         self.follow_collections();
+        if self.map().collections != known.collections {
+            self.shared.routing.collection_changes.send_replace(());
+        }
         if !is_member {
             self.fail(HostFailure::Decommissioned(self.id()));
         }

@@ -12,6 +12,7 @@ use super::{DataFolder, FolderError, Host, ShardMap};
 
 pub(super) struct State {
     map: watch::Sender<Arc<ShardMap>>,
+    collection_changes: watch::Sender<()>,
     /// Held while a new map is derived from the present one.
     pub(super) updating_map: Mutex<()>,
 }
@@ -21,6 +22,7 @@ impl State {
         let stored = folder.peers()?.and_then(|encoded| ShardMap::decode(&encoded));
         Ok(Self {
             map: watch::Sender::new(Arc::new(stored.unwrap_or_default())),
+            collection_changes: watch::Sender::new(()),
             updating_map: Default::default(),
         })
     }
@@ -35,5 +37,10 @@ impl Host {
     /// Signals each new shard map.
     pub fn maps(&self) -> watch::Receiver<Arc<ShardMap>> {
         self.shared.routing.map.subscribe()
+    }
+
+    /// Signals each new shard map whose collections have changed.
+    pub(crate) fn collection_changes(&self) -> watch::Receiver<()> {
+        self.shared.routing.collection_changes.subscribe()
     }
 }

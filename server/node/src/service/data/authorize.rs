@@ -86,15 +86,13 @@ impl<'a> Guard<'a> {
 
     #[expect(clippy::result_large_err, reason = "the error is the message that is sent")]
     pub(super) fn admit_watch(&self, start: &[u8], end: &[u8]) -> Result<(), Error> {
-        // A write grant is not enough, since only the loss of read access ends a watch.
-        let checked = match claims::subject(&self.host.map().collections, start, end) {
-            Subject::Bookkeeping(name) => self.permissions().and_then(|granted| {
-                let name = name.as_bytes();
-                self.security
-                    .check_keys(self.actor, granted, Read, name, Some(name))
-            }),
-            Subject::Entity(_) | Subject::Keys(_) => self.range(Read, start, end),
+        let map = self.host.map();
+        let subject = match claims::subject(&map.collections, start, end) {
+            // A write grant is not enough, since only the loss of read access ends a watch.
+            Subject::Bookkeeping(name) => Subject::Entity(name),
+            subject => subject,
         };
+        let checked = self.subject(Read, subject, start, (!end.is_empty()).then_some(end));
         self.enforce("watch", checked)
     }
 
@@ -164,14 +162,26 @@ impl<'a> Guard<'a> {
 
     /// A grant names an entity wherever that is stored.
     fn stored_keys(&self, verb: Verb, start: &[u8], end: Option<&[u8]>) -> Result<(), Denied> {
+        if !self.host.has_collections() {
+            return self.subject(verb, Subject::Keys(Vec::new()), start, end);
+        }
+        let map = self.host.map();
+        let subject = claims::subject(&map.collections, start, end.unwrap_or_default());
+        self.subject(verb, subject, start, end)
+    }
+
+    fn subject(
+        &self,
+        verb: Verb,
+        subject: Subject<'_>,
+        start: &[u8],
+        end: Option<&[u8]>,
+    ) -> Result<(), Denied> {
         let granted = self.permissions()?;
         let check = |start: &[u8], end: Option<&[u8]>| {
             self.security.check_keys(self.actor, granted, verb, start, end)
         };
-        if !self.host.has_collections() {
-            return check(start, end);
-        }
-        match claims::subject(&self.host.map().collections, start, end.unwrap_or_default()) {
+        match subject {
             Subject::Bookkeeping(name) if verb == Read && granted.write.contains(name.as_bytes()) => Ok(()),
             Subject::Bookkeeping(name) | Subject::Entity(name) => {
                 check(name.as_bytes(), Some(name.as_bytes()))

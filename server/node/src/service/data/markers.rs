@@ -49,8 +49,8 @@ pub(super) fn group_request_ids(part: &mut Part) {
         })
     });
     for request in &mut part.requests {
-        if let Some(prefix) = owner_prefix(request)
-            && let Some(id) = request.mutation().and_then(|it| grouped(prefix, &it.request_id))
+        if let Some(mutation) = request.mutation().filter(|it| !it.request_id.is_empty())
+            && let Some(id) = owner_prefix(request).and_then(|prefix| grouped(prefix, &mutation.request_id))
         {
             request.amend(&Mutation {
                 request_id: id.into(),

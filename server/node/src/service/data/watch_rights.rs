@@ -46,13 +46,13 @@ impl WatchRights {
 
     /// Looks for a change of rights before each frame leaves.
     pub(super) fn guard(self: Arc<Self>, mut frames: Frames) -> Frames {
-        let (mut changes, mut maps) = (self.host.security().changes(), self.host.maps());
+        let (mut grants, mut collections) = (self.host.security().changes(), self.host.collection_changes());
         let mut lost = stream::once(async move {
             while self.relied_on_is_readable() && !self.is_exposing_new_collection() {
                 tokio::select! {
                     biased;
-                    Ok(()) = changes.changed() => {}
-                    Ok(()) = maps.changed() => {}
+                    Ok(()) = grants.changed() => {}
+                    Ok(()) = collections.changed() => {}
                     else => break,
                 }
             }
