@@ -2,7 +2,7 @@
 
 use bytesize::ByteSize;
 use client::proto::{Alarm, KeyspaceUsage};
-use placement::ShardId;
+use placement::{HostState, ShardId};
 use raft::RaftHost;
 
 use super::AlarmKind;
@@ -163,7 +163,17 @@ fn unknown_keyspaces(host: &Host) -> impl Iterator<Item = Alarm> {
 }
 
 fn snapshots(host: &Host) -> impl Iterator<Item = Alarm> {
-    let failing = host.raft().map(RaftHost::failing_snapshots).unwrap_or_default();
+    let mut failing = host.raft().map(RaftHost::failing_snapshots).unwrap_or_default();
+    // No success will clear the failures of a decommissioned host.
+    host.look_at_placement(|state| {
+        let is_removed = |id| {
+            state
+                .hosts()
+                .get(&id)
+                .is_some_and(|to| to.state == HostState::Removed)
+        };
+        failing.retain(|failing| !is_removed(failing.to));
+    });
     let sender = host.id().0;
     failing.into_iter().map(move |failing| {
         let detail = format!(
