@@ -1,7 +1,7 @@
 //! Refusals that depend on the host and not on the shard, and so must precede the proposal.
 
 use client::Feature;
-use client::proto::{Code, Mutation, Reply};
+use client::proto::{Code, Reply};
 use prost::Message;
 use storage::shard::command::Operation;
 use storage::shard::{LEASES_FORMER_DEFAULT, Rules};
@@ -23,14 +23,17 @@ pub(super) fn check(host: &Host, local: &LocalShard, part: &mut Part) {
         let map = host.map();
         part.refuse(|request| super::claims::plain_write(&map.collections, request));
     }
+    part.refuse(|request| super::claims::orphan(host, request));
     part.refuse(|request| no_memory_for_lease(host, local, request));
 }
 
 fn missing_feature(host: &Host, request: &Decoded) -> Option<Reply> {
-    let mutation = Mutation::decode(request.encoded()?.clone()).ok()?;
-    let feature = match mutation.entity {
+    let feature = match &request.mutation()?.entity {
         Some(entity) if entity.encoded_len() > 0 => Feature::Entities,
-        _ => Feature::needed_by(&mutation.op?)?,
+        _ => request.operation()?.puts().find_map(|put| match put.add {
+            Some(_) => Some(Feature::Add),
+            None => (put.ttl_ms > 0 || put.expires_at_ms > 0).then_some(Feature::Ttl),
+        })?,
     };
     let (name, version) = (feature.name(), feature.cluster_version());
     // Once the version is announced, a retry will soon succeed.
