@@ -42,6 +42,18 @@ pub(super) struct View {
     pub(super) migrations: Vec<MigrationStatus>,
 }
 
+/// A copy of a tenant's largest shard from its home to a host without a vote.
+#[derive(Clone, Copy)]
+pub(super) struct CopyRoute {
+    pub(super) tenant: &'static str,
+    pub(super) shard: u64,
+    pub(super) keys: usize,
+    pub(super) from: Site,
+    pub(super) to: Site,
+    pub(super) host: u64,
+    pub(super) has_standby: bool,
+}
+
 impl Cluster {
     /// Starts the hosts and runs `godwit init` with these flags.
     pub(super) async fn start(godwit: &Godwit, flags: &str, directory: &Path) -> anyhow::Result<Self> {
@@ -195,6 +207,37 @@ impl View {
         self.has_home(tenant, region) && (goal == Goal::Region || self.shards_of(tenant).all(has_quorum))
     }
 
+    /// The copy with the longest round trip.
+    pub(super) fn longest_copy<T: Ord>(
+        &self,
+        tenants: &[Tenant],
+        round_trip: impl Fn(Site, Site) -> T,
+    ) -> Option<CopyRoute> {
+        let route = |tenant: &Tenant, host: u64, to: Site| {
+            let shard = self.shards.iter().max_by_key(|shard| tenant.count_in(shard))?;
+            let replica = shard.replicas.iter().find(|replica| replica.host_id == host);
+            replica
+                .is_none_or(|replica| replica.role == "standby")
+                .then_some(CopyRoute {
+                    tenant: tenant.name,
+                    shard: shard.shard_id,
+                    keys: tenant.count_in(shard),
+                    from: *self.sites.get(&shard.home)?,
+                    to,
+                    host,
+                    has_standby: replica.is_some(),
+                })
+        };
+        tenants
+            .iter()
+            .flat_map(|tenant| {
+                self.sites
+                    .iter()
+                    .filter_map(move |(host, to)| route(tenant, *host, *to))
+            })
+            .max_by_key(|route| round_trip(route.from, route.to))
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.migrations.iter().all(|migration| migration.ended_ms > 0)
     }
@@ -245,6 +288,35 @@ mod tests {
     use client::proto::Replica;
 
     use super::*;
+
+    #[test]
+    fn the_largest_shard_is_copied_even_if_every_host_has_it() {
+        let roles = ["voter", "voter", "standby", "standby", "standby", "voter"];
+        let shard = |shard_id, start: &'static str, end: &'static str| ShardStatus {
+            shard_id,
+            start: start.into(),
+            end: end.into(),
+            home: 1,
+            replicas: Vec::from_iter((1..).zip(roles).map(|(host_id, role)| Replica {
+                host_id,
+                role: role.to_owned(),
+                ..Replica::default()
+            })),
+            ..ShardStatus::default()
+        };
+        let view = View {
+            sites: (1..).zip(Site::all(HOST_ZONES)).collect(),
+            shards: vec![shard(1, "", "bob/000000008"), shard(2, "bob/000000008", "")],
+            ..View::default()
+        };
+        let route = view
+            .longest_copy(&[Tenant::new("bob", 10, 1)], |_, to| to.region)
+            .unwrap();
+        assert_eq!(
+            (route.shard, route.keys, route.host, route.has_standby),
+            (1, 8, 5, true)
+        );
+    }
 
     #[test]
     fn a_tenant_is_followed_with_all_its_keys_and_under_zone_with_its_quorum() {

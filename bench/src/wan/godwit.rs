@@ -12,8 +12,8 @@ use server::cli::ReadsArg;
 use tokio::time::Instant;
 
 use super::WanOptions;
-use super::cluster::{Cluster, PORT, View, seconds_of};
-use super::network::REGION_NAMES;
+use super::cluster::{Cluster, CopyRoute, PORT, View, seconds_of};
+use super::network::{REGION_NAMES, Site};
 use super::report::{Follow, Phase, Run, TimedCopy};
 use super::tenant::VALUE_BYTES;
 use super::traffic::Traffic;
@@ -84,8 +84,9 @@ impl Phases<'_> {
         // Another copy would spoil both the control and the timed one.
         self.cluster.command("admin pause balance model").await?;
         self.settle().await?;
+        let route = self.prepare_copy().await?;
         self.hold(Phase::Control).await?;
-        self.run.copy = Some(self.copy().await?);
+        self.run.copy = Some(self.copy(route).await?);
 
         if self.run.survive == Goal::Region && !is_leased {
             self.cluster.command("admin resume balance model").await?;
@@ -156,30 +157,28 @@ impl Phases<'_> {
         self.traffic.phase(phase, polling).await.map(drop)
     }
 
-    /// Adds a standby over the longest link that can get one, then sends as many bytes there by plain TCP.
-    async fn copy(&mut self) -> anyhow::Result<TimedCopy> {
-        let (traffic, view) = (self.traffic, &self.cluster.view);
-        let mut choices = Vec::new();
-        for tenant in &traffic.tenants {
-            for shard in view.shards_of(tenant) {
-                let from = *view.sites.get(&shard.home).context("a shard has no home")?;
-                let free = view
-                    .sites
-                    .iter()
-                    .filter(|(host, _)| shard.replicas.iter().all(|replica| replica.host_id != **host));
-                choices.extend(free.map(|(host, to)| (tenant, shard.shard_id, *host, from, *to)));
-            }
+    /// Chooses the timed copy, and removes the standby that its target may have.
+    async fn prepare_copy(&mut self) -> anyhow::Result<CopyRoute> {
+        let round_trip = |from: Site, to: Site| self.options.links.round_trip(from.region, to.region);
+        let route = self.cluster.view.longest_copy(&self.traffic.tenants, round_trip);
+        let route = route.context("every host is a voter of every shard")?;
+        if route.has_standby {
+            self.change(route.shard, Change::RemoveStandby(route.host))
+                .await?;
+            self.settle().await?;
         }
-        let farthest = choices
-            .into_iter()
-            .max_by_key(|(.., from, to)| self.options.links.round_trip(from.region, to.region));
-        let (tenant, shard, host, from, to) = farthest.context("every host has every shard")?;
+        Ok(route)
+    }
 
+    /// Adds a standby, then sends as many bytes there by plain TCP.
+    async fn copy(&mut self, route: CopyRoute) -> anyhow::Result<TimedCopy> {
+        let (traffic, CopyRoute { from, to, .. }) = (self.traffic, route);
         let before = self.snapshot_bytes(&to.address(PORT)).await?;
-        let seconds = traffic.phase(Phase::Copy, self.add_standby(shard, host)).await?;
+        let copying = self.change(route.shard, Change::AddStandby(route.host));
+        let seconds = traffic.phase(Phase::Copy, copying).await?;
         let bytes = match self.snapshot_bytes(&to.address(PORT)).await? - before {
             // A small shard can be copied from its log.
-            0 => (tenant.key_count * VALUE_BYTES) as u64,
+            0 => (route.keys * VALUE_BYTES) as u64,
             bytes => bytes,
         };
         let tcp_s = traffic
@@ -187,7 +186,7 @@ impl Phases<'_> {
             .await?
             .as_secs_f64();
         Ok(TimedCopy {
-            tenant: tenant.name,
+            tenant: route.tenant,
             from: from.name(),
             to: to.name(),
             bytes,
@@ -196,17 +195,17 @@ impl Phases<'_> {
         })
     }
 
-    /// Returns the seconds from the proposal until the standby had caught up.
-    async fn add_standby(&mut self, shard_id: u64, host: u64) -> anyhow::Result<f64> {
+    /// Returns the seconds from the proposal until the migration was done.
+    async fn change(&mut self, shard_id: u64, change: Change) -> anyhow::Result<f64> {
         let request = ChangeReplicasRequest {
             shard_id,
-            change: Some(Change::AddStandby(host)),
+            change: Some(change),
             reason: "bench".to_owned(),
         };
         let reply = self.cluster.admin.change_replicas(request).await?;
         ensure!(
             reply.refused.is_empty(),
-            "the copy was refused: {}",
+            "the migration was refused: {}",
             reply.refused
         );
         let ended = |view: &View| {
@@ -219,10 +218,14 @@ impl Phases<'_> {
         self.cluster
             .wait(self.traffic, limit, |view| ended(view).is_some())
             .await?;
-        let copy =
-            ended(&self.cluster.view).with_context(|| format!("the copy did not end within {limit:?}"))?;
-        ensure!(copy.state == "Done", "the copy ended as {}", copy.state);
-        Ok(seconds_of(&copy))
+        let migration = ended(&self.cluster.view)
+            .with_context(|| format!("the migration did not end within {limit:?}"))?;
+        ensure!(
+            migration.state == "Done",
+            "the migration ended as {}",
+            migration.state
+        );
+        Ok(seconds_of(&migration))
     }
 
     async fn snapshot_bytes(&self, address: &str) -> anyhow::Result<u64> {
