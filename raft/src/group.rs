@@ -191,6 +191,9 @@ impl Group {
         }
         if !self.host.lease_gap().is_zero() {
             Box::pin(self.outlast_lease_gap(&core)).await;
+            if self.is_withdrawn() {
+                return Err(ProposeError::NotLeader { leader: None });
+            }
         }
         let (responder, result) =
             ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
