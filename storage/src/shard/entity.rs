@@ -44,6 +44,9 @@ impl ShardStore {
     /// [`EXPORTED_IDS_MAX`](super::EXPORTED_IDS_MAX).
     pub fn export_request_ids(&self, prefix: [u8; 8]) -> Option<Bytes> {
         let state = &self.shared.read().state;
-        state.request_ids.export(prefix, state.clock_ms).map(Bytes::from)
+        state
+            .request_ids
+            .export(prefix, state.request_clock_ms())
+            .map(Bytes::from)
     }
 }

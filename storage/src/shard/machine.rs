@@ -276,7 +276,7 @@ pub(crate) fn apply_batch(
     if let Some(stamp) = &batch.stamp {
         state.apply_stamp(stamp, at.term);
     }
-    state.request_ids.expire(state.clock_ms);
+    state.request_ids.expire(state.request_clock_ms());
     state.intents.is_enabled |= batch.enables_steps;
     let apply = |mutation: &Option<Mutation>| match mutation {
         Some(mutation) => {
@@ -550,7 +550,8 @@ impl State {
         }
         let outcome = self.execute(change, stored, results);
         if let OutcomeKind::Transacted { .. } = outcome {
-            self.request_ids.import(&entity.request_ids, self.clock_ms);
+            self.request_ids
+                .import(&entity.request_ids, self.request_clock_ms());
         }
         outcome
     }
@@ -779,7 +780,7 @@ impl State {
         // The next attempt carries the same request id.
         if effect != Effect::Conflict {
             self.request_ids
-                .remember(self.request_id_of(mutation), self.clock_ms, remembered);
+                .remember(self.request_id_of(mutation), self.request_clock_ms(), remembered);
         }
         let outcomes_max = self.limits.outcomes_max;
         self.sessions

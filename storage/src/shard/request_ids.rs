@@ -2,7 +2,7 @@
 //!
 //! The shard records the outcome of each executed mutation that carries an id, and replays it to a later
 //! mutation with that id, in whatever session. An id is never dropped before [`REQUEST_ID_LIFE_MS`] have passed
-//! on the shard's clock: a full table refuses new ids instead. Splits copy the table and merges unite it.
+//! on [`State::request_clock_ms`]: a full table refuses new ids instead. Splits copy the table and merges unite it.
 //!
 //! The records share the session table of the file and of snapshots, under longer keys. A key begins with the
 //! time of execution, so that a checkpoint appends at one place and deletes at another.
@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::{Buf, BufMut};
 
 use super::fingerprint::Fingerprint;
-use super::machine::Refusal;
+use super::machine::{Refusal, State};
 use super::record::{OutcomeBody, SessionBody};
 use super::session::{Remembered, effect, effect_code};
 
@@ -65,6 +65,24 @@ pub(crate) struct RequestIds {
     changed: BTreeSet<RequestKey>,
 }
 
+impl State {
+    /// The clock by which ids age. From cluster version 7 on, a wall clock that jumps forward does not advance it.
+    pub(super) fn request_clock_ms(&self) -> u64 {
+        self.ttl_clock.steady_ms.unwrap_or(self.clock_ms)
+    }
+
+    /// Steady clocks of two shards differ, so ids keep their age instead of their time.
+    pub(super) fn absorb_request_ids(&mut self, other: &Self) {
+        if self.ttl_clock.steady_ms.or(other.ttl_clock.steady_ms).is_none() {
+            return self.request_ids.absorb(&other.request_ids, |at_ms| at_ms);
+        }
+        let (own_ms, other_ms) = (self.request_clock_ms(), other.request_clock_ms());
+        self.ttl_clock.steady_ms = Some(own_ms);
+        let to_own_clock = |at_ms| own_ms.saturating_sub(other_ms.saturating_sub(at_ms));
+        self.request_ids.absorb(&other.request_ids, to_own_clock);
+    }
+}
+
 impl RequestIds {
     /// The outcome to replay, or `None` if the mutation may be executed. An empty `id` is no id.
     pub(crate) fn admit(&self, id: &[u8], reserve: usize) -> Result<Option<Remembered>, Refusal> {
@@ -107,9 +125,9 @@ impl RequestIds {
         }
     }
 
-    pub(crate) fn absorb(&mut self, other: &Self) {
+    fn absorb(&mut self, other: &Self, to_own_clock: impl Fn(u64) -> u64) {
         for key in &other.by_age {
-            self.remember(&key.id, key.executed_ms, other.outcomes[&key.id].0);
+            self.remember(&key.id, to_own_clock(key.executed_ms), other.outcomes[&key.id].0);
         }
     }
 
@@ -289,7 +307,7 @@ mod tests {
                 if expected == Ok(None) {
                     let mut sibling = table.clone();
                     sibling.remember(&id(name, content), now_ms, outcome(now_ms));
-                    table.absorb(&sibling);
+                    table.absorb(&sibling, |at_ms| at_ms);
                     model.insert(name, (content, now_ms));
                 }
                 if event == 0 {

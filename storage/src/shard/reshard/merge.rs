@@ -300,8 +300,8 @@ impl State {
         self.retention
             .absorb(&self.range.start, &other.range.start, &other.retention);
         self.rules = self.rules.max(other.rules);
+        self.absorb_request_ids(&other);
         self.keys.absorb(other.keys);
-        self.request_ids.absorb(&other.request_ids);
         self.sessions.absorb(other.sessions);
         self.expiries.absorb(other.expiries, &other.range.start);
         self.ttl_clock.absorb(&other.ttl_clock);

@@ -39,7 +39,9 @@ impl ShardStore {
 
 impl State {
     pub(in crate::shard) fn apply_stamp(&mut self, stamp: &Stamp, term: u64) {
-        self.expiries.advance(self.ttl_clock.tick(stamp, term));
+        let passed_ms = self.ttl_clock.tick(stamp, term);
+        self.expiries.advance(passed_ms);
+        self.ttl_clock.steady_ms = Some(self.request_clock_ms().saturating_add(passed_ms));
         if stamp.lifts_lease_limit {
             self.limits.lift_default_of_leases();
         }

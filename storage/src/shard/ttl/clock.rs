@@ -1,4 +1,4 @@
-//! The replicated clock of TTLs. It may lose time, but never gains any.
+//! The replicated clock of TTLs and request ids. It may lose time, but never gains any.
 //!
 //! Every batch carries its leader's uptime, and the difference between two of one leader has passed. The gap to the
 //! next leader is bridged by how long that replica has seen no batch. Time in which no replica ran is not counted.
@@ -60,6 +60,9 @@ pub(crate) struct Clock {
     uptime_ms: u64,
     #[prost(uint64, tag = "5")]
     pub(super) unix_ms: u64,
+    /// Begins at the shard's wall clock, and then advances only by the time that has certainly passed.
+    #[prost(uint64, optional, tag = "6")]
+    pub(in crate::shard) steady_ms: Option<u64>,
 }
 
 impl Stamp {
@@ -92,6 +95,7 @@ impl Clock {
             // Batches can overtake each other on their way to the log.
             uptime_ms: stamp.uptime_ms.max(since_ms),
             unix_ms: stamp.unix_ms,
+            steady_ms: self.steady_ms,
         };
         self.uptime_ms - since_ms
     }

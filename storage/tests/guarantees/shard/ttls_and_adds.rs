@@ -12,8 +12,8 @@ use storage::shard::command::{Act, Action, GrantLease, Mutation, Operation, Put,
 use storage::shard::intents::{Part, ReadSpan, Step, StepKind, TxnId};
 use storage::shard::ttl::Stamp;
 use storage::shard::{
-    Absorb, Acted, Freeze, LEASES_UNLIMITED, MergeStep, OutcomeKind, Refusal, Rules, ShardIdentity,
-    ShardStore, Split, Successor, encode_merge_step, encode_split,
+    Absorb, Acted, Freeze, LEASES_UNLIMITED, MergeStep, OutcomeKind, REQUEST_ID_LIFE_MS, Refusal, Rules,
+    ShardIdentity, ShardStore, Split, Successor, Upkeep, encode_merge_step, encode_split,
 };
 use storage::sim_disk::SimDisk;
 
@@ -349,4 +349,32 @@ fn only_the_former_default_of_leases_gives_way_to_the_leaders_limit() {
         let exceeds = [0, 1].map(|by_memory| shard.store.exceeds_leases(&grant, b"", by_memory));
         assert_eq!(exceeds, [limit == LEASES_UNLIMITED, false]);
     }
+}
+
+#[test]
+fn a_request_id_keeps_its_age_across_clock_jumps_and_merges() {
+    const DAY_MS: u64 = 86_400_000;
+    let apply_next = |shard: &Shard, entry: Bytes| {
+        let next = shard.store.applied().unwrap().index + 1;
+        shard.store.apply(at(next), Some(&entry)).unwrap()
+    };
+    // Each attempt has a new session, and a wall clock that shows another day.
+    let is_replayed = |shard: &Shard, day: u64| {
+        let mutations = [open_session(day), with_request_id(1, put(day, 1, "d", b""))];
+        let encoded = mutations.map(|it| Bytes::from(of_gen(0, it).encode_to_vec()));
+        apply_next(shard, shard.stamp.encode_batch(day * DAY_MS, encoded))[1].replayed
+    };
+    let mut left = Shard::new();
+    apply_next(&left, Upkeep::default().payload());
+    left.pass(0);
+    let mut right = left.split("c", 8);
+    assert!(!is_replayed(&right, 101));
+    right.pass(1_000);
+    assert!(is_replayed(&right, 102));
+    left.pass(DAY_MS);
+    left.absorb(right);
+    left.pass(REQUEST_ID_LIFE_MS - 1_000);
+    assert!(is_replayed(&left, 103));
+    left.pass(1);
+    assert!(!is_replayed(&left, 104));
 }
