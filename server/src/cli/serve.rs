@@ -27,6 +27,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "ADDR")]
     pub listen: Option<String>,
     /// Address that peers and clients use [default: the listen address]; required with 0.0.0.0 or [::]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "help text: `[::]` is an address")]
     #[arg(long, value_name = "ADDR")]
     pub advertise: Option<String>,
     /// This host's zone (failure domain)
