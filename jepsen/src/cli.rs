@@ -119,7 +119,7 @@ pub(crate) struct RunArgs {
     /// The program that hosts run [default: this one, as `jepsen godwit`]
     #[arg(long, value_name = "PATH")]
     pub(crate) godwit: Option<String>,
-    /// Rounds with consecutive seeds; more than one writes totals.json, or continues the one in --out
+    /// Rounds with consecutive seeds; more than one writes totals.json, or continues this build's in --out
     #[arg(long, default_value_t = 1)]
     pub(crate) rounds: u64,
     /// An hour: twelve rounds of five minutes
@@ -206,7 +206,7 @@ pub(crate) struct SimulateArgs {
     /// Processes at a time
     #[arg(long, default_value_t = 2)]
     pub(crate) jobs: usize,
-    /// Where the totals go, as JSON: seeds that the file already counts are skipped, so a run can be continued
+    /// Where the totals go, as JSON: seeds that it counts for this build are skipped, so a run can be continued
     #[arg(long, value_name = "FILE", conflicts_with = "seed")]
     pub(crate) totals: Option<PathBuf>,
 }

@@ -139,7 +139,7 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
         environment: Vec::new(),
     };
     let before = match &args.totals {
-        Some(file) => Summary::of_file(file)?,
+        Some(file) => Summary::of_file(file)?.continued_by(&campaign.program)?,
         None => Summary::default(),
     };
     before.check_nemesis(&args.nemesis)?;
@@ -154,7 +154,10 @@ fn simulate(args: &SimulateArgs) -> anyhow::Result<bool> {
     };
     // A bad path must not show only at the end.
     write(&Summary::default())?;
-    let has_failed_before = campaign.seeds.iter().any(|seed| before.failed.contains_key(seed));
+    let has_failed_before = campaign
+        .seeds
+        .iter()
+        .any(|seed| before.failed_on_build.contains(seed));
     campaign.seeds.retain(|seed| !before.has_seed(*seed));
     if before.schedules > 0 {
         say!(

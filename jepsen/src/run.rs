@@ -490,6 +490,9 @@ async fn look(used: &Used, connect: &Connect, recorder: &Recorder, deadline: Dur
 /// What several rounds came to.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Totals {
+    /// Checksums of this executable, and of the hosts' if that is another file.
+    #[serde(default)]
+    pub build: Vec<String>,
     /// Seeds, in order, with their verdicts; `error` for a round that could not be run.
     pub rounds: Vec<(u64, String)>,
     /// Operations recorded.
@@ -555,7 +558,7 @@ impl Totals {
 
 /// Runs `rounds` times with consecutive seeds, each in a folder of its own below `options.folder`, and keeps
 /// `totals.json` there up to date. `report` is told of every round. An interrupt makes the one under way the last.
-/// Totals that are already there are continued, and their seeds skipped.
+/// Totals of the same build are continued, and their seeds skipped. Others are replaced, like the files of their rounds.
 ///
 /// # Errors
 /// When there is no such nemesis, or the totals cannot be read or written.
@@ -567,6 +570,18 @@ pub async fn soak(
     let interruption = begin(options)?;
     let file = options.folder.join("totals.json");
     let mut totals: Totals = totals_file::read(&file)?;
+    let harness = std::env::current_exe()?;
+    let mut build = vec![totals_file::build_of(&harness)?];
+    let host = options.program.first().map(PathBuf::from);
+    if let Some(host) = host.filter(|host| *host != harness && host.is_file()) {
+        build.push(totals_file::build_of(&host)?);
+    }
+    if totals.build != build {
+        totals = Totals {
+            build,
+            ..Totals::default()
+        };
+    }
     for round in 0..rounds {
         let seed = options.seed.wrapping_add(round);
         if totals.rounds.iter().any(|(counted, _)| *counted == seed) {

@@ -7,6 +7,12 @@ use anyhow::Context;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+/// The checksum of an executable. A seed that passed on one build says nothing about another.
+pub(crate) fn build_of(program: &Path) -> anyhow::Result<String> {
+    let bytes = std::fs::read(program).with_context(|| program.display().to_string())?;
+    Ok(format!("{:016x}", ml::digest(&bytes)))
+}
+
 /// Returns empty totals if there is no file.
 pub(crate) fn read<T: DeserializeOwned + Default>(file: &Path) -> anyhow::Result<T> {
     match std::fs::read_to_string(file) {

@@ -1,6 +1,6 @@
 //! Many schedules, each in a process of its own, and what they came to together.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -52,7 +52,13 @@ pub struct Summary {
     /// What was wrong with each of them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub broken: BTreeMap<u64, Vec<String>>,
-    /// The seeds that ran, as the first and last of each range.
+    /// Checksums of the executables that added to the totals, the current one last.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub builds: Vec<String>,
+    /// The seeds that failed on the current build.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub failed_on_build: BTreeSet<u64>,
+    /// The seeds that ran on the current build, as the first and last of each range.
     #[serde(default)]
     pub seeds: Vec<(u64, u64)>,
     /// The classes of fault that all schedules had; empty: those that their seeds drew.
@@ -112,7 +118,25 @@ impl Summary {
         totals_file::write(file, self)
     }
 
-    /// Whether the schedule of this seed is counted.
+    /// Makes `program` the current build. The results of other builds stay counted, but their seeds run again.
+    ///
+    /// # Errors
+    /// When the program cannot be read.
+    pub fn continued_by(mut self, program: &Path) -> anyhow::Result<Self> {
+        let build = totals_file::build_of(program)?;
+        if self.builds.is_empty() && self.schedules > 0 {
+            self.builds.push("unknown".to_owned());
+        }
+        if self.builds.last() != Some(&build) {
+            self.builds.retain(|earlier| *earlier != build);
+            self.builds.push(build);
+            self.seeds.clear();
+            self.failed_on_build.clear();
+        }
+        Ok(self)
+    }
+
+    /// Whether the schedule of this seed ran on the current build.
     pub fn has_seed(&self, seed: u64) -> bool {
         self.seeds
             .iter()
@@ -158,6 +182,7 @@ impl Summary {
                 .map(|(seed, verdict)| (*seed, verdict.clone())),
         );
         self.broken.extend(other.broken.clone());
+        self.failed_on_build.extend(&other.failed_on_build);
         add_ranges(&mut self.seeds, &other.seeds);
         self.simulated_ms += other.simulated_ms;
         self.operations += other.operations;
@@ -194,6 +219,8 @@ impl Summary {
                 .iter()
                 .map(|_| (report.seed, report.broken.clone()))
                 .collect(),
+            builds: Vec::new(),
+            failed_on_build: broken.iter().map(|(seed, _)| *seed).collect(),
             failed: broken.into_iter().collect(),
             seeds: vec![(report.seed, report.seed)],
             nemesis: Vec::new(),
@@ -242,6 +269,9 @@ fn add_counts(to: &mut BTreeMap<String, u64>, from: &BTreeMap<String, u64>) {
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{} schedules: {:?}", self.schedules, self.verdicts)?;
+        if self.builds.len() > 1 {
+            writeln!(f, "several builds contributed: {}", self.builds.join(", "))?;
+        }
         writeln!(
             f,
             "{:.0} simulated seconds, {} operations ({} to explain, {} acknowledged, at least {} a schedule, {} unknown)",
@@ -456,6 +486,33 @@ mod tests {
         assert_eq!(Summary::of_file(&file).unwrap(), Summary::default());
         whole.write(&file).unwrap();
         assert_eq!(Summary::of_file(&file).unwrap(), whole);
+    }
+
+    #[test]
+    fn another_build_keeps_the_counts_and_skips_no_seed() {
+        let program = tempfile::NamedTempFile::new().unwrap();
+        let on = |build: &str, totals: Summary| {
+            std::fs::write(&program, build).unwrap();
+            totals.continued_by(program.path()).unwrap()
+        };
+        let mut run = Summary::default();
+        run.add(&Report {
+            seed: 7,
+            verdict: "violation".to_owned(),
+            ..Report::default()
+        });
+
+        let same = on("old", on("old", Summary::default()).and(&run));
+        assert!(same.has_seed(7) && same.failed_on_build.contains(&7));
+        assert!(!same.to_string().contains("several builds"), "{same}");
+
+        // Like the totals of release 0.3, `run` names no build.
+        for earlier in [same, run] {
+            let other = on("new", earlier);
+            assert!(!other.has_seed(7) && other.failed_on_build.is_empty());
+            assert_eq!((other.schedules, other.failed.len()), (1, 1));
+            assert!(other.to_string().contains("several builds"), "{other}");
+        }
     }
 
     #[test]
