@@ -166,12 +166,7 @@ fn snapshots(host: &Host) -> impl Iterator<Item = Alarm> {
     let mut failing = host.raft().map(RaftHost::failing_snapshots).unwrap_or_default();
     // No success will clear the failures of a decommissioned host.
     host.look_at_placement(|state| {
-        let is_removed = |id| {
-            state
-                .hosts()
-                .get(&id)
-                .is_some_and(|to| to.state == HostState::Removed)
-        };
+        let is_removed = |id| state.host(id).is_some_and(|to| to.state == HostState::Removed);
         failing.retain(|failing| !is_removed(failing.to));
     });
     let sender = host.id().0;
