@@ -558,7 +558,7 @@ impl Totals {
 
 /// Runs `rounds` times with consecutive seeds, each in a folder of its own below `options.folder`, and keeps
 /// `totals.json` there up to date. `report` is told of every round. An interrupt makes the one under way the last.
-/// Totals of the same build are continued, and their seeds skipped. Others are replaced, like the files of their rounds.
+/// Totals of the same build are continued, and their seeds skipped. Those of another are replaced.
 ///
 /// # Errors
 /// When there is no such nemesis, or the totals cannot be read or written.
