@@ -132,7 +132,8 @@ impl Delivery {
                 .get(window.messages_in_flight())
                 .map(|message| message.frame.len());
             if let Some(bytes) = next.filter(|_| due.is_none() && window.is_open()) {
-                due = Some(self.reserve(bytes));
+                window.required_bytes_per_s = self.required_bytes_per_s();
+                due = Some(self.reserve(bytes, window.required_bytes_per_s));
             }
             let room = async {
                 if let Some(due) = due.filter(|due| *due > Instant::now()) {
@@ -164,19 +165,23 @@ impl Delivery {
         }
     }
 
-    /// When a message of this size may leave.
-    fn reserve(&mut self, bytes: usize) -> Instant {
+    /// The rate that outruns the shard's writers.
+    fn required_bytes_per_s(&self) -> u64 {
         let Outgoing {
             transfers, log, from, ..
         } = &self.outgoing;
         let (percent, appended_bytes) = (transfers.growth_percent(), log.appended_bytes(LogGroup(*from)));
-        let least = self.growth.kept_up(
+        self.growth.kept_up(
             percent,
             transfers.uptime(),
             appended_bytes,
             self.sending.sent_bytes(),
-        );
-        let wait = self.sending.reserve(bytes, least);
+        )
+    }
+
+    /// When a message of this size may leave.
+    fn reserve(&mut self, bytes: usize, required_bytes_per_s: u64) -> Instant {
+        let wait = self.sending.reserve(bytes, required_bytes_per_s);
         self.deadline += wait;
         Instant::now() + wait
     }

@@ -3,6 +3,8 @@
 //! As in BBR, the window is the highest recent delivery rate times a little more than the shortest recent round trip.
 //! It grows while acknowledgements come sooner than that, and shrinks when other traffic delays them. A round is over
 //! when a message that was sent in it is acknowledged.
+//!
+//! It does not yield below the rate that outruns the shard's writers, or the copy would never end.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,6 +16,8 @@ const BYTES_MAX: u64 = 4 << 20;
 const INITIAL_BYTES_PER_S: f64 = (4 << 20) as f64;
 /// A copy may add a quarter to the round trip, or this much.
 const QUEUE_MIN: Duration = Duration::from_millis(5);
+/// The longest queue through which the required rate is kept up. The link may not carry that rate.
+const QUEUE_MAX: Duration = Duration::from_millis(250);
 /// For how many rounds a rate counts.
 const RATE_ROUNDS: usize = 3;
 /// For how many rounds a round trip counts.
@@ -24,6 +28,8 @@ const DRAIN_ROUNDS: u64 = 12;
 /// The bytes that one connection may have unacknowledged. Times are the host's uptime.
 pub(super) struct Window {
     bytes: u64,
+    /// The rate below which it does not yield.
+    pub(super) required_bytes_per_s: u64,
     sent_bytes: u64,
     acked_bytes: u64,
     in_flight: VecDeque<Sent>,
@@ -54,6 +60,7 @@ impl Window {
         };
         let mut window = Self {
             bytes: 0,
+            required_bytes_per_s: 0,
             sent_bytes: 0,
             acked_bytes: 0,
             in_flight: VecDeque::new(),
@@ -149,7 +156,15 @@ impl Window {
         if self.round.is_multiple_of(DRAIN_ROUNDS) {
             allowed /= 2;
         }
-        ((rates.fold(0.0, f64::max) * allowed.as_secs_f64()) as u64).clamp(BYTES_MIN, BYTES_MAX)
+        let spare = rates.fold(0.0, f64::max) * allowed.as_secs_f64();
+        let recent = self
+            .rounds
+            .iter()
+            .take(RATE_ROUNDS)
+            .map(|round| round.longest_round_trip);
+        let round_trip = recent.fold(shortest, Duration::max).min(shortest + QUEUE_MAX);
+        let required = self.required_bytes_per_s as f64 * round_trip.as_secs_f64();
+        (spare.max(required) as u64).clamp(BYTES_MIN, BYTES_MAX)
     }
 }
 
@@ -229,6 +244,29 @@ mod tests {
             (0..pieces).for_each(|_| window.note_acked(MS * 100 * (round + 1)));
         }
         assert!(window.bytes >= 32 * PIECE, "{}", window.bytes);
+    }
+
+    #[test]
+    fn a_copy_outruns_writers_whose_bursts_delay_it() {
+        const REQUIRED: u64 = 2 << 20;
+        let (mut window, mut acks) = (Window::new(MS * 20), VecDeque::new());
+        window.required_bytes_per_s = REQUIRED;
+        for ms in 0..30_000 {
+            let now = MS * ms;
+            while acks.front().is_some_and(|at| *at <= now) {
+                acks.pop_front();
+                window.note_acked(now);
+            }
+            while window.is_open() {
+                window.note_sent(now, PIECE);
+                acks.push_back(now + MS * if ms % 2_000 < 160 { 20 } else { 150 });
+            }
+        }
+        assert!(
+            window.acked_bytes > 30 * REQUIRED * 3 / 4,
+            "{}",
+            window.acked_bytes
+        );
     }
 
     #[test]
