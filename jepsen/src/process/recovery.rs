@@ -161,12 +161,14 @@ pub(super) async fn until<T>(
     mut attempt: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
     let started = Instant::now();
+    let mut reason = anyhow::anyhow!("no answer");
     loop {
         let left = limit.saturating_sub(started.elapsed()).max(PAUSE);
-        let reason = match tokio::time::timeout(left, attempt()).await {
+        reason = match tokio::time::timeout(left, attempt()).await {
             Ok(Ok(done)) => return Ok(done),
             Ok(Err(reason)) => reason,
-            Err(_) => anyhow::anyhow!("no answer"),
+            // The limit cut this attempt short, so the one before says more.
+            Err(_) => reason,
         };
         if started.elapsed() + PAUSE >= limit {
             return Err(reason.context(format!("not within {limit:?}")));

@@ -143,6 +143,8 @@ impl Part {
                 ("watch.queue_bytes_max", 4 << 10),
                 ("watch.page_bytes_max", 4 << 10),
             ],
+            // The WAL must hold what is written during a copy's last round. Without this it holds less than one value.
+            Self::LargeValues => &[("log.live_bytes_max", 64 << 20)],
             Self::Model => &[("balancer.retrain_windows_min", 24)],
             Self::PreviousRelease => &[("cluster_version_max", 6)],
             _ => &[],
