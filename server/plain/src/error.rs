@@ -79,6 +79,8 @@ pub(crate) enum InvalidRequest {
     ResumeToken,
     #[error(transparent)]
     Snapshot(#[from] client::TokenError),
+    #[error("a put takes only one of ttl_ms and expires_at_ms")]
+    TtlAndExpiryTime,
     #[error("revision cannot be combined with snapshot")]
     RevisionAndSnapshot,
     #[error("relation {0} is unknown")]

@@ -78,6 +78,9 @@ async fn write(
 
 impl PutRequest {
     pub(crate) fn to_wire(&self) -> Result<wire::Put, InvalidRequest> {
+        if self.ttl_ms > 0 && self.expires_at_ms > 0 {
+            return Err(InvalidRequest::TtlAndExpiryTime);
+        }
         Ok(wire::Put {
             key: range::key(&self.key)?,
             value: self.value.clone(),

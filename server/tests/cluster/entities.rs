@@ -60,6 +60,7 @@ async fn entities_keep_their_guarantees_while_they_move() {
         .map(|client| client.with_deadline(PATIENCE)),
     );
     Box::pin(outdated_caches_mislead_no_read_or_write(&clients)).await;
+    Box::pin(a_move_keeps_ttls_whatever_wall_clocks_show(&clients)).await;
     Box::pin(retries_run_once_across_moves_and_deletion(&clients)).await;
     Box::pin(no_token_holds_after_a_change(&clients)).await;
     Box::pin(transactions_mix_entities_and_plain_keys(&clients)).await;
@@ -104,6 +105,28 @@ async fn outdated_caches_mislead_no_read_or_write(clients: &Clients) {
         .await
         .unwrap();
     assert_eq!(listed.entities, []);
+}
+
+async fn a_move_keeps_ttls_whatever_wall_clocks_show(clients: &Clients) {
+    let [user, ..] = clients.user("timed");
+    // As if they had been written under wall clocks that were far behind and far ahead.
+    for (key, ttl_ms, expires_at_ms) in [("long", 3_600_000, 1), ("short", 2_000, 1 << 50)] {
+        let put = Put {
+            key: key.into(),
+            ttl_ms,
+            expires_at_ms,
+            ..Put::default()
+        };
+        user.execute(Op::Put(put), Default::default()).await.unwrap();
+    }
+    relocate(&user, "b").await;
+    eventually("the short TTL ends", || async {
+        let found = user.get("short").await;
+        (found == Ok(None)).then_some(()).ok_or(format!("{found:?}"))
+    })
+    .await;
+    assert_eq!(read(&user, "long").await.expires_at_ms, 1);
+    assert_eq!(user.destroy().await, Ok(true));
 }
 
 async fn retries_run_once_across_moves_and_deletion(clients: &Clients) {

@@ -154,6 +154,12 @@ async fn json_and_the_command_line_add_and_name_their_limits() {
         ),
         (
             "Put",
+            json!({"key": "aw==", "ttlMs": 1, "expiresAtMs": 1}),
+            3,
+            "only one of",
+        ),
+        (
+            "Put",
             json!({"key": "aw==", "ttlMs": 1, "lease": 1}),
             3,
             "only one of",

@@ -115,7 +115,7 @@ pub struct Put {
     /// The key expires after so long; 0: no TTL.
     #[prost(uint64, tag = "5")]
     pub ttl_ms: u64,
-    /// The same as a Unix time.
+    /// The same as a Unix time. Beside a TTL, it is only what reads show.
     #[prost(uint64, tag = "6")]
     pub expires_at_ms: u64,
     /// The value is the key's number plus this. An existing key keeps its lease and expiry.

@@ -11,10 +11,10 @@ use crate::client::misread;
 use crate::error::{End, Failure};
 use crate::paging::Order;
 use crate::proto::action::Act;
-use crate::proto::{DeleteRange, EntityWrite, ReadSpan, Validate, reply};
+use crate::proto::{DeleteRange, EntityWrite, KeyValue, Put, ReadSpan, Validate, reply};
 use crate::request::Operation;
 use crate::setback::Refusal;
-use crate::txn::{Attempt, Budget, Contender, Retries, Terms, bytes_of};
+use crate::txn::{Attempt, Budget, Contender, Retries, Terms, bytes_of, single};
 use crate::{Expiry, KeyRange, seeded_bug};
 
 /// A shard takes 128 writes, and may also get the marker, the locator and the deletion of the source.
@@ -203,12 +203,37 @@ async fn copy(attempt: &Attempt, source: &Marker, target: &Marker) -> Result<(),
         ));
     }
     attempt.write(Act::Put(Expiry::Never.put(target.key.clone(), Bytes::new())));
-    for pair in pairs {
-        attempt.write(Act::Put(
-            pair.expiry().put(target.stored(&own_key(&pair.key)), pair.value),
-        ));
+    let ttls_ms = ttls_left_ms(&attempt.budget, &pairs).await?;
+    for (pair, ttl_ms) in pairs.into_iter().zip(ttls_ms) {
+        let put = pair.expiry().put(target.stored(&own_key(&pair.key)), pair.value);
+        attempt.write(Act::Put(Put { ttl_ms, ..put }));
     }
     Ok(())
+}
+
+/// What the source's home has measured for each pair, or 0. Expiry times alone would depend on wall clocks.
+/// If a key has changed since it was read, the move does not commit.
+async fn ttls_left_ms(budget: &Budget, pairs: &[KeyValue]) -> Result<Vec<u64>, Failure> {
+    if pairs.iter().all(|pair| pair.expiry() == Expiry::Never) {
+        return Ok(vec![0; pairs.len()]);
+    }
+    let spans = pairs.iter().map(|pair| {
+        let KeyRange { start, end } = single(&pair.key);
+        ReadSpan {
+            start,
+            end,
+            revision: pair.mod_revision,
+        }
+    });
+    let request = Operation::Validate(Validate {
+        spans: spans.collect(),
+        with_ttls: true,
+        ..Validate::default()
+    });
+    match budget.send(request).await?.result {
+        reply::Result::Validate(result) if result.ttls_ms.len() == pairs.len() => Ok(result.ttls_ms),
+        _ => Err(misread()),
+    }
 }
 
 /// The budget for a move's commit, with the request ids of its source. Call it only once the source is prepared.

@@ -129,7 +129,7 @@ pub(super) async fn pass(
         spans: part.reads.clone(),
         gate,
         hold: hold.into(),
-        with_request_ids: false,
+        ..Validate::default()
     });
     let calls = Vec::from_iter(requests.map(|request| budget.send(Operation::Validate(request))));
     let mut pass = Pass {

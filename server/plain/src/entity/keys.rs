@@ -11,7 +11,7 @@ use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
 use crate::proto::{
     EntityAddRequest, EntityAddResponse, EntityDeleteRequest, EntityGetRequest, EntityGetResponse,
-    EntityPutRequest, EntityScanRequest, EntityScanResponse, EntityWriteResponse, KeyValue,
+    EntityPutRequest, EntityScanRequest, EntityScanResponse, EntityWriteResponse, KeyValue, PutRequest,
 };
 use crate::{range, request_id};
 
@@ -39,13 +39,14 @@ pub(crate) async fn get(call: Call, request: EntityGetRequest) -> Result<EntityG
 
 pub(crate) async fn put(call: Call, request: EntityPutRequest) -> Result<EntityWriteResponse, CallError> {
     let id = request_id::of(&call, &request.request_id, &request).await?;
-    let op = Op::Put(wire::Put {
-        key: range::key(&request.key)?,
+    let put = PutRequest {
+        key: request.key,
         value: request.value,
         ttl_ms: request.ttl_ms,
         expires_at_ms: request.expires_at_ms,
-        ..wire::Put::default()
-    });
+        ..PutRequest::default()
+    };
+    let op = Op::Put(put.to_wire()?);
     let existed = call.entity(&request.entity)?.execute(op, id).await?.existed;
     Ok(EntityWriteResponse { existed })
 }

@@ -249,8 +249,8 @@ impl Check<'_> {
     fn put(&mut self, put: &Put) -> Result<(), Rejection> {
         self.pair(&put.key, &put.value)?;
         match (put.lease, put.ttl_ms, put.expires_at_ms) {
-            (_, 0, 0) | (0, ..=TTL_MS_MAX, 0) | (0, 0, _) => Ok(()),
-            (0, ttl_ms, 0) => Err(Rejection::Ttl(ttl_ms)),
+            (_, 0, 0) | (0, ..=TTL_MS_MAX, _) => Ok(()),
+            (0, ttl_ms, _) => Err(Rejection::Ttl(ttl_ms)),
             _ => Err(Rejection::Lifetimes),
         }
     }

@@ -35,6 +35,26 @@ impl ShardStore {
             due_in_ms: state.expiries.due_in_ms()?,
         })
     }
+
+    /// No less than what is left of a key's TTL when a leader makes this stamp, and at least 1.
+    pub fn ttl_left_ms(&self, key: &[u8], stamp: &Stamp) -> Option<u64> {
+        let state = &self.shared.read().state;
+        let mut clock = state.ttl_clock;
+        let unlogged_ms = if stamp.term == 0 {
+            0
+        } else {
+            clock.tick(stamp, stamp.term)
+        };
+        let now_ms = state.expiries.now_ms(key).saturating_add(unlogged_ms);
+        Some(
+            state
+                .expiries
+                .of(key)?
+                .deadline_ms
+                .saturating_sub(now_ms)
+                .clamp(1, TTL_MS_MAX),
+        )
+    }
 }
 
 impl State {
@@ -52,7 +72,8 @@ impl State {
         let (ttl_ms, unix_ms) = match (put.ttl_ms, put.expires_at_ms) {
             (0, 0) => return None,
             (0, unix_ms) => (unix_ms.saturating_sub(now_ms), unix_ms),
-            (ttl_ms, _) => (ttl_ms, now_ms.saturating_add(ttl_ms)),
+            (ttl_ms, 0) => (ttl_ms, now_ms.saturating_add(ttl_ms)),
+            moved => moved,
         };
         Some(Expiry {
             deadline_ms: self.expiries.now_ms(&put.key).saturating_add(ttl_ms),

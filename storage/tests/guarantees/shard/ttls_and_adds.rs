@@ -274,6 +274,29 @@ proptest! {
 }
 
 #[test]
+fn what_is_left_of_a_ttl_excludes_only_time_that_the_leader_measured() {
+    let mut shard = Shard::new();
+    shard.run(Operation::Put(expiring("a", 900)));
+    shard.pass(100);
+    for (term, uptime_ms, left_ms) in [
+        (1, 100, 800),
+        (1, 400, 500),
+        (1, 5_000, 1),
+        (2, 400, 800),
+        (0, 400, 800),
+    ] {
+        let stamp = Stamp {
+            term,
+            uptime_ms,
+            unix_ms: u64::MAX,
+            ..shard.stamp
+        };
+        assert_eq!(shard.store.ttl_left_ms(b"a", &stamp), Some(left_ms), "{stamp:?}");
+    }
+    assert_eq!(shard.store.ttl_left_ms(b"b", &shard.stamp), None);
+}
+
+#[test]
 fn a_retried_add_returns_its_first_sum_on_another_replica() {
     let mut shard = Shard::new();
     let add = Operation::Put(Put {

@@ -64,7 +64,7 @@ impl LocalShard {
         }
     }
 
-    fn stamp(&self, host: &Host) -> Stamp {
+    pub(crate) fn stamp(&self, host: &Host) -> Stamp {
         let (term, unix_ms) = (self.group.leading_term().unwrap_or(0), host.now_ms());
         let mut state = sync::lock(&self.ttl_timer.0);
         Stamp {

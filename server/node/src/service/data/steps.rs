@@ -63,7 +63,15 @@ pub(super) fn validate(
     if request.gate != 0 && request.hold() != client::proto::Hold::Nothing {
         local.ttl_timer.note_gate(host);
     }
+    let timed = spans.iter().filter(|_| request.with_ttls);
+    let ttls_ms = timed.map(|span| {
+        local
+            .store
+            .ttl_left_ms(&span.start, &local.stamp(host))
+            .unwrap_or(0)
+    });
     let result = ValidateResult {
+        ttls_ms: ttls_ms.collect(),
         current: validity == Validity::Current,
         locked: validity == Validity::Locked,
         changed: validity == Validity::Locked && request.gate == 0 && local.store.has_changed(&spans),
