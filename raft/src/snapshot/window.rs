@@ -30,6 +30,8 @@ pub(super) struct Window {
     bytes: u64,
     /// The rate below which it does not yield.
     pub(super) required_bytes_per_s: u64,
+    /// The shortest of the whole connection, which a standing queue cannot raise.
+    base_round_trip: Duration,
     sent_bytes: u64,
     acked_bytes: u64,
     in_flight: VecDeque<Sent>,
@@ -61,6 +63,7 @@ impl Window {
         let mut window = Self {
             bytes: 0,
             required_bytes_per_s: 0,
+            base_round_trip: round_trip,
             sent_bytes: 0,
             acked_bytes: 0,
             in_flight: VecDeque::new(),
@@ -72,7 +75,7 @@ impl Window {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.sent_bytes - self.acked_bytes < self.bytes
+        self.sent_bytes - self.acked_bytes < self.bytes.max(self.required_bytes())
     }
 
     pub(super) fn messages_in_flight(&self) -> usize {
@@ -107,6 +110,7 @@ impl Window {
             });
             self.rounds.truncate(DELAY_ROUNDS);
         }
+        self.base_round_trip = self.base_round_trip.min(round_trip);
         let round = &mut self.rounds[0];
         round.bytes_per_s = round.bytes_per_s.max(bytes_per_s);
         round.round_trip = round.round_trip.min(round_trip);
@@ -156,15 +160,21 @@ impl Window {
         if self.round.is_multiple_of(DRAIN_ROUNDS) {
             allowed /= 2;
         }
-        let spare = rates.fold(0.0, f64::max) * allowed.as_secs_f64();
-        let recent = self
-            .rounds
-            .iter()
-            .take(RATE_ROUNDS)
-            .map(|round| round.longest_round_trip);
-        let round_trip = recent.fold(shortest, Duration::max).min(shortest + QUEUE_MAX);
-        let required = self.required_bytes_per_s as f64 * round_trip.as_secs_f64();
-        (spare.max(required) as u64).clamp(BYTES_MIN, BYTES_MAX)
+        ((rates.fold(0.0, f64::max) * allowed.as_secs_f64()) as u64).clamp(BYTES_MIN, BYTES_MAX)
+    }
+
+    /// What keeps up the required rate, except while the queue drains.
+    fn required_bytes(&self) -> u64 {
+        if self.round.is_multiple_of(DRAIN_ROUNDS) {
+            return 0;
+        }
+        let recent = self.rounds.iter().take(RATE_ROUNDS);
+        let longest = recent
+            .map(|round| round.longest_round_trip)
+            .max()
+            .unwrap_or_default();
+        let allowed = longest.min(self.base_round_trip + QUEUE_MAX);
+        ((self.required_bytes_per_s as f64 * allowed.as_secs_f64()) as u64).min(BYTES_MAX)
     }
 }
 
@@ -177,7 +187,13 @@ mod tests {
 
     /// Runs copies that start 3 s apart over a link with an endless queue. From 10 s on, other traffic takes
     /// `other_percent` of it. Returns the copies' share of the rest, and the p99 of the queue in round trips.
-    fn simulate(mbit: u64, round_trip: Duration, copies: u32, other_percent: u32) -> (f64, f64) {
+    fn simulate(
+        mbit: u64,
+        round_trip: Duration,
+        copies: u32,
+        other_percent: u32,
+        required_bytes_per_s: u64,
+    ) -> (f64, f64) {
         let piece_time = Duration::from_micros(PIECE * 8 / mbit);
         let (mut senders, mut queues) = (Vec::new(), Vec::new());
         let (mut free_at, mut used, mut spare) = (Duration::ZERO, Duration::ZERO, Duration::ZERO);
@@ -195,6 +211,7 @@ mod tests {
                 senders.push((Window::new(free_at - now + round_trip), VecDeque::new()));
             }
             for (window, acks) in &mut senders {
+                window.required_bytes_per_s = required_bytes_per_s;
                 while acks.front().is_some_and(|at| *at <= now) {
                     acks.pop_front();
                     window.note_acked(now);
@@ -224,14 +241,28 @@ mod tests {
             (100, 80, 2, 0),
             (100, 200, 2, 30),
         ] {
-            let (share, queue) = simulate(mbit, MS * round_trip_ms, copies, other_percent);
+            let (share, queue) = simulate(mbit, MS * round_trip_ms, copies, other_percent, 0);
             assert!(share > 0.75 && queue < 0.5, "{case:?}: {share}, {queue}");
         }
     }
 
     #[test]
+    fn a_required_rate_that_the_link_lacks_builds_no_endless_queue() {
+        let round_trip = MS * 80;
+        for (required, other_percent) in [(1_200_000, 0), (1_500_000, 0), (1_250_000, 50)] {
+            let (share, queue) = simulate(10, round_trip, 1, other_percent, required);
+            let excess = required as f64 / f64::from(12_500 * (100 - other_percent));
+            let (queue, bound) = (
+                round_trip.mul_f64(queue),
+                (round_trip + QUEUE_MAX).mul_f64(excess),
+            );
+            assert!(share > 0.75 && queue < bound, "{required}: {share}, {queue:?}");
+        }
+    }
+
+    #[test]
     fn a_long_fast_link_does_not_lift_the_bound_on_memory() {
-        let (share, _) = simulate(1_000, MS * 1_000, 1, 0);
+        let (share, _) = simulate(1_000, MS * 1_000, 1, 0, 0);
         assert!(share * 125e6 <= BYTES_MAX as f64, "{share}");
     }
 
