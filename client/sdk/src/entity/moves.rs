@@ -4,6 +4,7 @@
 //! is locked before the commit and can record no further request id. The commit carries the ids that it has.
 
 use bytes::Bytes;
+use futures_util::future::try_join_all;
 
 use super::layout::{Locator, Marker, State, own_key};
 use super::{Entity, EntityError};
@@ -203,7 +204,8 @@ async fn copy(attempt: &Attempt, source: &Marker, target: &Marker) -> Result<(),
         ));
     }
     attempt.write(Act::Put(Expiry::Never.put(target.key.clone(), Bytes::new())));
-    let ttls_ms = ttls_left_ms(&attempt.budget, &pairs).await?;
+    let calls = Vec::from_iter(pairs.iter().map(|pair| ttl_left_ms(&attempt.budget, pair)));
+    let ttls_ms = try_join_all(calls).await?;
     for (pair, ttl_ms) in pairs.into_iter().zip(ttls_ms) {
         let put = pair.expiry().put(target.stored(&own_key(&pair.key)), pair.value);
         attempt.write(Act::Put(Put { ttl_ms, ..put }));
@@ -211,27 +213,24 @@ async fn copy(attempt: &Attempt, source: &Marker, target: &Marker) -> Result<(),
     Ok(())
 }
 
-/// What the source's home has measured for each pair, or 0. Expiry times alone would depend on wall clocks.
-/// If a key has changed since it was read, the move does not commit.
-async fn ttls_left_ms(budget: &Budget, pairs: &[KeyValue]) -> Result<Vec<u64>, Failure> {
-    if pairs.iter().all(|pair| pair.expiry() == Expiry::Never) {
-        return Ok(vec![0; pairs.len()]);
+/// What the source's home has measured, or 0. The expiry time alone would depend on wall clocks.
+/// If the key has changed since it was read, the move does not commit.
+async fn ttl_left_ms(budget: &Budget, pair: &KeyValue) -> Result<u64, Failure> {
+    if pair.expiry() == Expiry::Never {
+        return Ok(0);
     }
-    let spans = pairs.iter().map(|pair| {
-        let KeyRange { start, end } = single(&pair.key);
-        ReadSpan {
+    let KeyRange { start, end } = single(&pair.key);
+    let request = Operation::Validate(Validate {
+        spans: vec![ReadSpan {
             start,
             end,
             revision: pair.mod_revision,
-        }
-    });
-    let request = Operation::Validate(Validate {
-        spans: spans.collect(),
-        with_ttls: true,
+        }],
+        with_ttl: true,
         ..Validate::default()
     });
     match budget.send(request).await?.result {
-        reply::Result::Validate(result) if result.ttls_ms.len() == pairs.len() => Ok(result.ttls_ms),
+        reply::Result::Validate(result) => Ok(result.ttl_ms),
         _ => Err(misread()),
     }
 }

@@ -63,15 +63,10 @@ pub(super) fn validate(
     if request.gate != 0 && request.hold() != client::proto::Hold::Nothing {
         local.ttl_timer.note_gate(host);
     }
-    let timed = spans.iter().filter(|_| request.with_ttls);
-    let ttls_ms = timed.map(|span| {
-        local
-            .store
-            .ttl_left_ms(&span.start, &local.stamp(host))
-            .unwrap_or(0)
-    });
+    let timed = spans.first().filter(|_| request.with_ttl);
+    let ttl_ms = timed.and_then(|span| local.store.ttl_left_ms(&span.start, &local.stamp(host)));
     let result = ValidateResult {
-        ttls_ms: ttls_ms.collect(),
+        ttl_ms: ttl_ms.unwrap_or(0),
         current: validity == Validity::Current,
         locked: validity == Validity::Locked,
         changed: validity == Validity::Locked && request.gate == 0 && local.store.has_changed(&spans),
