@@ -10,6 +10,7 @@ const SECONDS: &str = "40";
 
 #[test]
 fn a_short_run_of_the_default_mix_is_ok() {
+    let _shared = crate::CPUS.read();
     run_is_ok(&["--seconds", SECONDS]);
 }
 
@@ -20,6 +21,7 @@ fn large_values_survive_moves_between_regions() {
         return godwit_localcluster::skip_test(missing);
     }
     let flags = "--wan --round-trips 20,30,40 --seconds 10 --shards 2 --rate 40 --workload register --nemesis move-replica";
+    let _alone = crate::CPUS.write();
     run_is_ok(&Vec::from_iter(flags.split(' ')));
 }
 

@@ -33,6 +33,7 @@ fn schedules(seeds: Vec<u64>) -> Campaign {
 }
 
 fn all_hold(campaign: &Campaign) -> Summary {
+    let _shared = crate::CPUS.read();
     let mut wrong = Vec::new();
     let summary = campaign
         .run(|report, _| {
