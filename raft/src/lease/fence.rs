@@ -70,14 +70,20 @@ impl Fence {
     pub(crate) async fn admit_vote(&self, vote: &Vote) {
         self.update(|state, _| state.note_vote(vote.leader_id().into()));
         if !vote.is_committed() {
-            self.outlast_promise().await;
+            // Later promises are to this very candidate, which has won without this vote and may renew them for ever.
+            self.outlast_promise_until(self.read(|state, _| state.promised_until()))
+                .await;
         }
     }
 
     pub(crate) async fn outlast_promise(&self) {
+        self.outlast_promise_until(Duration::MAX).await;
+    }
+
+    async fn outlast_promise_until(&self, latest: Duration) {
         // Seeded bug B70: replicas, a deposed leader among them, vote while a lease is out.
         if !seeded_bug::is_on("B70") {
-            self.wait_until(LeaseState::promised_until).await;
+            self.wait_until(|state| state.promised_until().min(latest)).await;
         }
     }
 
@@ -118,5 +124,30 @@ impl Fence {
 
     fn lock(&self) -> MutexGuard<'_, LeaseState> {
         self.state.lock().expect("no panic under this lock")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::runtime::ClockSkew;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_vote_waits_for_the_promise_to_the_former_leader_but_not_for_those_to_its_candidate() {
+        const LEASE: Duration = Duration::from_secs(1);
+        let (former, candidate) = (Vote::new_committed(1, 1), Vote::new(2, 2));
+        let fence = Fence::new(HostContext::new(1, ClockSkew::default()), Some(former));
+        let promise =
+            |to: &Vote| fence.update(|state, now| state.promise(to.leader_id().into(), now + LEASE));
+        assert!(promise(&former));
+        let mut admitted = std::pin::pin!(fence.admit_vote(&candidate));
+        for _ in 0..3 {
+            assert_eq!(admitted.as_mut().now_or_never(), None);
+            assert!(promise(&candidate) && !promise(&former));
+            tokio::time::sleep(LEASE * 2 / 5).await;
+        }
+        assert_eq!(admitted.now_or_never(), Some(()));
     }
 }
