@@ -58,7 +58,9 @@ enum Event {
         last: (Leader, usize),
         is_transfer: bool,
     },
-    StoreVote,
+    StoreVote {
+        at_latest: Duration,
+    },
     Vote,
     Append {
         log: Rc<Vec<Entry>>,
@@ -409,10 +411,13 @@ impl World {
                     replica.leases.release(replica.vote);
                 }
                 replica.follow(leader);
-                return (last >= replica.end()).then_some(Event::StoreVote);
+                let at_latest = replica.leases.promised_until();
+                return (last >= replica.end()).then_some(Event::StoreVote { at_latest });
             }
-            Event::StoreVote if now < replica.leases.promised_until() => return Some(Event::StoreVote),
-            Event::StoreVote => self.send(to, from, Event::Vote),
+            Event::StoreVote { at_latest } if now < replica.leases.promised_until().min(at_latest) => {
+                return Some(Event::StoreVote { at_latest });
+            }
+            Event::StoreVote { .. } => self.send(to, from, Event::Vote),
             Event::Append { ref log, commit } => {
                 replica.follow(leader);
                 if replica.end() < (leader, log.len() - 1) {
