@@ -8,6 +8,6 @@ mod processes;
 mod run;
 mod simulation;
 
-/// Tests that saturate the CPUs share this lock. The run between regions takes it alone: its links are a process,
-/// and do not carry their nominal rate without CPU time.
+/// Tests that saturate the CPUs share this lock. Runs with faults take it alone: they have deadlines for recovery,
+/// and their links are a process, which does not carry its nominal rate without CPU time.
 static CPUS: std::sync::RwLock<()> = std::sync::RwLock::new(());

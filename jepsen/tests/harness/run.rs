@@ -10,7 +10,6 @@ const SECONDS: &str = "40";
 
 #[test]
 fn a_short_run_of_the_default_mix_is_ok() {
-    let _shared = crate::CPUS.read();
     run_is_ok(&["--seconds", SECONDS]);
 }
 
@@ -21,11 +20,11 @@ fn large_values_survive_moves_between_regions() {
         return godwit_localcluster::skip_test(missing);
     }
     let flags = "--wan --round-trips 20,30,40 --seconds 10 --shards 2 --rate 40 --workload register --nemesis move-replica";
-    let _alone = crate::CPUS.write();
     run_is_ok(&Vec::from_iter(flags.split(' ')));
 }
 
 fn run_is_ok(flags: &[&str]) {
+    let _alone = crate::CPUS.write();
     let seed = RandomState::new().build_hasher().finish();
     let folder = tempfile::tempdir().unwrap();
     let output = Command::new(env!("CARGO_BIN_EXE_jepsen"))

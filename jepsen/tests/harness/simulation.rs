@@ -162,6 +162,7 @@ fn scripted_swarm_schedules_hold() {
 
 #[test]
 fn the_commit_protocol_keeps_its_invariants() {
+    let _shared = crate::CPUS.read();
     for seed in 1..=20 {
         let counts = jepsen::search::search(seed).unwrap_or_else(|broken| panic!("seed {seed}: {broken:#}"));
         assert!(

@@ -21,6 +21,7 @@ fn trace() -> String {
 
 #[test]
 fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
+    crate::cpu::reserve();
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     std::fs::write(path("trace"), trace()).unwrap();
@@ -62,6 +63,7 @@ fn the_model_moves_data_and_quorums_to_the_clients_and_nothing_is_lost() {
 
 #[test]
 fn a_cold_start_is_compared_with_the_fixed_placement_day_by_day() {
+    crate::cpu::reserve();
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name);
     std::fs::write(path("trace"), trace()).unwrap();

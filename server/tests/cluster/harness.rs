@@ -160,6 +160,7 @@ impl Cluster {
 
     /// Describes hosts without starting them.
     pub(crate) fn processes(count: usize) -> Self {
+        crate::cpu::reserve();
         let temp = tempfile::tempdir().unwrap();
         let mut hosts: Vec<Host> = Vec::new();
         for number in 1..=count {

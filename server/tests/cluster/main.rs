@@ -17,6 +17,7 @@ mod command_line;
 mod compat;
 mod console;
 mod control;
+mod cpu;
 mod daily_pattern;
 mod demo;
 mod dev;

@@ -1,0 +1,60 @@
+//! Limits how many tests run beside one that needs CPU time.
+//!
+//! Most tests wait for their hosts, so four run at once (`.cargo/config.toml`). A test holds its permits until its
+//! thread ends, however many clusters it starts.
+
+use std::cell::OnceCell;
+use std::sync::{Condvar, Mutex};
+
+const PERMITS: usize = 4;
+
+/// Prefixes of the tests that saturate the CPUs, train at low priority or need a steady request rate.
+/// Only one other test runs beside each.
+const DEMANDING: &[&str] = &[
+    "affinity::",
+    "control::a_restarted_host",
+    "daily_pattern::",
+    "demo::",
+    "exhaustion::a_host_serves_ten_thousand",
+    "growth::",
+    "hot_ranges::",
+    "model_ranges::",
+    "models::",
+    "over_shards::contention::",
+    "security::tenants::one_users_sessions",
+    "snapshots::a_shard_that_is_written_to",
+    "snapshots::what_is_written_while",
+];
+
+static FREE: Mutex<usize> = Mutex::new(PERMITS);
+static RELEASED: Condvar = Condvar::new();
+/// Held while waiting, so that small requests do not starve a large one.
+static NEXT: Mutex<()> = Mutex::new(());
+
+struct Permits(usize);
+
+impl Drop for Permits {
+    fn drop(&mut self) {
+        *FREE.lock().unwrap() += self.0;
+        RELEASED.notify_one();
+    }
+}
+
+/// Blocks until the current test may start hosts. Call it on the test's own thread.
+pub(crate) fn reserve() {
+    thread_local!(static HELD: OnceCell<Permits> = const { OnceCell::new() });
+    HELD.with(|held| {
+        held.get_or_init(acquire);
+    });
+}
+
+fn acquire() -> Permits {
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or_default();
+    let is_demanding = DEMANDING.iter().any(|prefix| test.starts_with(prefix));
+    let count = if is_demanding { PERMITS - 1 } else { 1 };
+    let _next = NEXT.lock().unwrap();
+    let free = RELEASED.wait_while(FREE.lock().unwrap(), |free| *free < count);
+    *free.unwrap() -= count;
+    Permits(count)
+}
