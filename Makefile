@@ -14,7 +14,7 @@ verify:
 
 # The long simulations and the seeded bugs. --workspace reuses the build of `cargo test --workspace`.
 simulations:
-	cargo test --locked --workspace --test harness -- --ignored
+	cargo test --locked --workspace --test harness -- --ignored --test-threads 2
 
 fix:
 	cargo fmt --all
