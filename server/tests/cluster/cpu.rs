@@ -3,7 +3,6 @@
 //! Most tests wait for their hosts, so four run at once (`.cargo/config.toml`). A test holds its permits until its
 //! thread ends, however many clusters it starts.
 
-use std::cell::OnceCell;
 use std::sync::{Condvar, Mutex};
 
 const PERMITS: usize = 4;
@@ -42,10 +41,8 @@ impl Drop for Permits {
 
 /// Blocks until the current test may start hosts. Call it on the test's own thread.
 pub(crate) fn reserve() {
-    thread_local!(static HELD: OnceCell<Permits> = const { OnceCell::new() });
-    HELD.with(|held| {
-        held.get_or_init(acquire);
-    });
+    thread_local!(static HELD: Permits = acquire());
+    HELD.with(|_| ());
 }
 
 fn acquire() -> Permits {
@@ -57,4 +54,15 @@ fn acquire() -> Permits {
     let free = RELEASED.wait_while(FREE.lock().unwrap(), |free| *free < count);
     *free.unwrap() -= count;
     Permits(count)
+}
+
+#[test]
+fn every_demanding_prefix_names_a_test() {
+    let listed = std::process::Command::new(std::env::current_exe().unwrap())
+        .arg("--list")
+        .output();
+    let tests = String::from_utf8(listed.unwrap().stdout).unwrap();
+    for prefix in DEMANDING {
+        assert!(tests.lines().any(|test| test.starts_with(prefix)), "{prefix}");
+    }
 }

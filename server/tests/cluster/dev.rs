@@ -22,6 +22,7 @@ pub(crate) struct Dev {
 impl Dev {
     /// Runs it in `directory`, on free ports, and waits until it prints how to connect.
     pub(crate) async fn start(directory: &Path, flags: &str) -> Self {
+        crate::cpu::reserve();
         let mut command = Command::new(env!("CARGO_BIN_EXE_godwit"));
         command
             .current_dir(directory)
