@@ -25,7 +25,10 @@ impl Host {
         loop {
             tokio::time::sleep(INTERVAL).await;
             self.change_retentions().await;
-            let mut shards = worklist.select(&self, |local| local.store.retention_due_ms().is_some());
+            // A new leader applies an entry, so followers need not stay on the list.
+            let mut shards = worklist.select(&self, |local| {
+                local.group.is_leader() && local.store.retention_due_ms().is_some()
+            });
             shards.retain(|local| self.needs_empty_entry(local));
             shards.sort_by_cached_key(|local| local.store.clock_ms());
             shards.truncate(SHARDS_MAX);
@@ -59,8 +62,7 @@ impl Host {
 
     fn needs_empty_entry(&self, local: &LocalShard) -> bool {
         let is_due = |due_ms| due_ms <= local.now_ms(self);
-        local.group.is_leader()
-            && local.store.retention_due_ms().is_some_and(is_due)
+        local.store.retention_due_ms().is_some_and(is_due)
             && self.has_quorum(local.group.id())
             && !self.waits_for_upgrade(local)
     }
