@@ -181,6 +181,9 @@ fn plan(
         MemberChange::Remove { replica } if last.contains(&replica.0) => {
             Err(ChangeError::Unfit(format!("replica {replica} has a vote")))
         }
+        MemberChange::Remove { replica } if replica.0 == leader => Err(ChangeError::Unfit(format!(
+            "replica {replica} is the leader; transfer leadership first"
+        ))),
         MemberChange::Remove { replica } => Ok(Some(ChangeMembers::RemoveNodes(BTreeSet::from([replica.0])))),
         MemberChange::SetVoters(voters) if !voters.contains(&ReplicaId(leader)) => {
             Err(ChangeError::WouldDemoteLeader)
@@ -274,6 +277,17 @@ mod tests {
         };
         let refused = plan(3, &now, removal).unwrap_err();
         assert!(matches!(refused, ChangeError::WouldDemoteLeader));
+    }
+
+    /// It would go on leading a group that it is no member of.
+    #[test]
+    fn a_demoted_leader_does_not_remove_itself() {
+        let now = membership(&[&[1, 2, 4]], &[1, 2, 3, 4]);
+        let removal = || MemberChange::Remove {
+            replica: ReplicaId(3),
+        };
+        assert!(matches!(plan(3, &now, removal()), Err(ChangeError::Unfit(_))));
+        assert!(plan(1, &now, removal()).unwrap().is_some());
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::{Config, SnapshotPolicy};
+use openraft::{Config, SnapshotPolicy, StepDownPolicy};
 use storage::seeded_bug;
 
 use crate::snapshot::transfers::SnapshotLimits;
@@ -92,6 +92,8 @@ impl RaftOptions {
             enable_elect: false,
             // A restarted leader must wait out the promises that it has forgotten, like any voter.
             enable_leader_restore: Some(false),
+            // A leader never removes itself (`change.rs`), and the task that watches for it wakes at every append.
+            removed_leader_step_down: StepDownPolicy::Never,
             // Of times that are recorded for nobody.
             log_stage_capacity: Some(1),
             // `Cadence` mutes a leader without a quorum. openraft would take a coalesced one for such.

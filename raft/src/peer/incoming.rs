@@ -304,10 +304,7 @@ impl Feed {
         let waiting = Arc::new(Waiting(Mutex::new(Some(VecDeque::new()))));
         let (answers, called) = (waiting.clone(), replica.clone());
         drop(host.env().spawn(async move {
-            let ended = called.core.ended();
-            // Nothing is left waiting for a core that has ended.
-            let requests = ReceiverStream::new(queue).take_until(ended.clone().cancelled_owned());
-            let results = called.core.for_leader().stream_append(requests.boxed());
+            let results = called.core.for_leader().stream_append(ReceiverStream::new(queue));
             let answering = async {
                 let mut results = std::pin::pin!(results);
                 while let Some(Ok(result)) = results.next().await {
@@ -316,7 +313,8 @@ impl Feed {
                     }
                 }
             };
-            ended.run_until_cancelled(answering).await;
+            // Dropping the results also ends the task that reads the queue.
+            called.core.ended().run_until_cancelled(answering).await;
             for to in answers.end() {
                 to.send(refusal(Kind::Stopped, "void: an earlier append failed"));
             }

@@ -134,24 +134,40 @@ impl Link {
     }
 
     /// Waits for a reply until `timeout` after the peer has read the request. Before that, only the stream's
-    /// silence ends the wait.
+    /// silence ends the wait, or `fills_wal`, which is checked once per `timeout`.
     pub(crate) async fn wait_after_delivery(
         &self,
         mut reply: oneshot::Receiver<Result<Body, CallError>>,
         timeout: Duration,
+        fills_wal: impl Fn() -> bool,
     ) -> Result<Body, CallError> {
-        let delivered = async {
-            tokio::time::sleep(timeout / 2).await;
-            // The peer reads in order, so this is answered once the request has arrived.
-            if let Ok(pong) = self.start(ping()) {
-                drop(pong.await);
-            }
-        };
-        tokio::select! {
-            biased;
-            answer = &mut reply => answer.unwrap_or_else(|_| Err(self.broken("the link is closed"))),
-            () = delivered => self.wait(reply, timeout).await,
+        let closed = |_| Err(self.broken("the link is closed"));
+        // Nearly every append ends here, with one timer and a small future.
+        if let Ok(answer) = tokio::time::timeout(timeout / 2, &mut reply).await {
+            return answer.unwrap_or_else(closed);
         }
+        Box::pin(async {
+            let overdue = async {
+                // The peer reads in order, so this is answered once the request has arrived.
+                if let Ok(pong) = self.start(ping()) {
+                    drop(pong.await);
+                }
+                tokio::time::sleep(timeout).await;
+            };
+            let wal_is_full = async {
+                tokio::time::sleep(timeout / 2).await;
+                while !fills_wal() {
+                    tokio::time::sleep(timeout).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                answer = reply => answer.unwrap_or_else(closed),
+                () = overdue => Err(self.broken("no reply in time")),
+                () = wal_is_full => Err(self.broken("the member is too slow for a full WAL")),
+            }
+        })
+        .await
     }
 
     /// Waits for a reply.
@@ -596,9 +612,14 @@ mod tests {
         let (link, mut streams) = link();
         let (reader, writer) = welcome(streams.recv().await.unwrap(), "").await;
         tokio::spawn(answer_pings(reader, writer));
-        let reply = link.start(proto::Message::default()).unwrap();
-        let waited = link.wait_after_delivery(reply, LONG).await.unwrap_err();
-        assert!(waited.to_string().contains("no reply in time"), "{waited}");
+        for (fills_wal, reason) in [(false, "no reply in time"), (true, "full WAL")] {
+            let reply = link.start(proto::Message::default()).unwrap();
+            let waited = link
+                .wait_after_delivery(reply, LONG, || fills_wal)
+                .await
+                .unwrap_err();
+            assert!(waited.to_string().contains(reason), "{waited}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -158,15 +158,11 @@ impl Sender {
         let reply = reply.map_err(rpc_error)?;
         let reply = {
             let _bulk = slot.is_bulk().then(|| self.cadence.count_bulk());
-            let is_in_the_way = || last <= self.cell.position().0 && self.log.fill() > 1.0;
-            tokio::select! {
-                biased;
-                reply = slot.link().wait_after_delivery(reply, self.reply_timeout) => reply,
-                // openraft purges nothing that a stream has yet to send, so a slow member could fill the disk.
-                () = poll_until(self.reply_timeout, is_in_the_way) => {
-                    return Err(NetworkError::from_string("the member is too slow for a full WAL").into());
-                }
-            }
+            // openraft purges nothing that a stream has yet to send, so a slow member could fill the disk.
+            let fills_wal = || last <= self.cell.position().0 && self.log.fill() > 1.0;
+            slot.link()
+                .wait_after_delivery(reply, self.reply_timeout, fills_wal)
+                .await
         };
         if self.lane == Lane::Append && matches!(reply, Err(CallError::Unreachable { .. })) {
             // Otherwise every group that is led here would retry ten times a second while a host is down.
@@ -221,13 +217,6 @@ impl Sender {
             Body::BallotReply(reply) => Ok(reply),
             other => Err(unexpected(other)),
         }
-    }
-}
-
-async fn poll_until(interval: Duration, holds: impl Fn() -> bool) {
-    tokio::time::sleep(interval).await;
-    while !holds() {
-        tokio::time::sleep(interval).await;
     }
 }
 
