@@ -17,10 +17,14 @@ use crate::model::{Affinity, Epoch, Host, KeyRange, SHARD_CHANGES_MAX, Shard, Sh
 use crate::models::Models;
 use crate::rules::{Limits, Rules, is_default};
 use crate::trust::Trust;
-use crate::version::Versions;
+use crate::version::{ClusterVersion, Versions};
 
 /// Ended migrations kept for `admin migrations`; older ones live on in the totals.
 pub const ENDED_MAX: usize = 1_024;
+
+/// Entries for which an ended migration does not age out, or a clock jump would erase its outcome before those who
+/// poll for it have read it. Outcomes of entries depend on this, so a change needs a cluster version.
+const ENDED_GRACE_ENTRIES: u64 = 256;
 
 /// The controller: the leader of the placement group that took control last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -309,13 +313,21 @@ impl Placement {
     pub(crate) fn compact_ended(&mut self, now_ms: u64) {
         let is_old = |state: &Self, id: &MigrationId| {
             let ended = state.migrations.get(id);
-            ended.is_none_or(|migration| state.limits.history.is_old(migration.since_ms, now_ms))
+            ended.is_none_or(|migration| {
+                state.limits.history.is_old(migration.since_ms, now_ms) && !state.has_just_ended(migration)
+            })
         };
         while self.ended.front().is_some_and(|id| is_old(self, id)) {
             if let Some(id) = self.ended.pop_front() {
                 self.migrations.remove(&id);
             }
         }
+    }
+
+    fn has_just_ended(&self, migration: &Migration) -> bool {
+        let ended_index = migration.steps.last().map_or(0, |step| step.index);
+        let entries = self.applied_index.checked_sub(ended_index);
+        self.supports(ClusterVersion::ADOPTION) && matches!(entries, Some(0..ENDED_GRACE_ENTRIES))
     }
 
     /// Notes a change of a shard's route: readers of the map are told, and the shard remembers it.

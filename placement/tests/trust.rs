@@ -571,3 +571,19 @@ fn reactions_are_measured_but_neither_suspended_nor_held_by_the_dwell_limit() {
         .unwrap();
     assert_eq!((record.totals.moves, record.totals.measured_micros), (4, -400));
 }
+
+#[test]
+fn a_fresh_outcome_survives_a_clock_jump_from_version_7() {
+    let outcome_after = |mut log: Log, entries: u64| {
+        let id = log.carry_out(log.wish(Origin::Manual, 0));
+        log.index += entries - 1;
+        let (window, now_ms) = (log.placement.window(), 365 * 24 * 3_600_000);
+        log.accept(Command::CloseWindow { window, now_ms });
+        log.placement.migration(id).map(|migration| migration.state)
+    };
+    let done = Some(MigrationState::Done);
+    assert_eq!(outcome_after(Log::new().upgraded(), 1), done);
+    assert_eq!(outcome_after(Log::new().upgraded(), 255), done);
+    assert_eq!(outcome_after(Log::new().upgraded(), 256), None);
+    assert_eq!(outcome_after(Log::new(), 1), None);
+}
