@@ -455,8 +455,8 @@ impl AdminClient {
                     continue;
                 }
                 Ok(channel) => {
-                    self.wait_for_answer(endpoint, limit, effect, ask(channel, request.clone()))
-                        .await
+                    let call = ask(channel.clone(), request.clone());
+                    self.wait_for_answer(endpoint, channel, limit, effect, call).await
                 }
                 // The fault may lie with this host's certificate.
                 Err(AdminError::PermissionDenied { message }) if !endpoints.is_empty() => {
@@ -499,7 +499,8 @@ impl AdminClient {
         F: Future<Output = Result<Response<R>, Status>>,
     {
         let channel = self.connect(endpoint, Relaying::Allowed).await?;
-        self.wait_for_answer(endpoint, limit, effect, ask(channel)).await
+        let call = ask(channel.clone());
+        self.wait_for_answer(endpoint, channel, limit, effect, call).await
     }
 
     async fn connect(&self, endpoint: &str, relaying: Relaying) -> Result<Channel, AdminError> {
@@ -516,13 +517,40 @@ impl AdminClient {
             })
     }
 
+    /// Host and shard ids repeat across clusters, so a host of another one counts as unreachable.
+    async fn check_cluster(&self, endpoint: &str, channel: Channel) -> Result<(), AdminError> {
+        let config = &self.shared.config;
+        let Some(expected) = &config.cluster_id else {
+            return Ok(());
+        };
+        let mut admin = self.stub(channel);
+        let status = within(&config.clock, config.deadline, admin.status(StatusRequest {}))
+            .await
+            .map_err(|_| timed_out(endpoint, Effect::Looks))?
+            .map_err(|status| failure_of(endpoint, Effect::Looks, &status));
+        let found = match status {
+            // Logging in needs no role, unlike the status. The host authorizes the call itself.
+            Err(AdminError::PermissionDenied { .. }) => return Ok(()),
+            status => status?.into_inner().cluster_id,
+        };
+        // A host that has yet to join has no id.
+        if found.is_empty() || found == *expected {
+            return Ok(());
+        }
+        Err(AdminError::Unreachable {
+            cause: format!("{endpoint} belongs to cluster {found}, not {expected}"),
+        })
+    }
+
     async fn wait_for_answer<R>(
         &self,
         endpoint: &str,
+        channel: Channel,
         limit: Duration,
         effect: Effect,
         call: impl Future<Output = Result<Response<R>, Status>>,
     ) -> Result<R, AdminError> {
+        Box::pin(self.check_cluster(endpoint, channel)).await?;
         match within(&self.shared.config.clock, limit, call).await {
             Ok(Ok(response)) => {
                 if let Some(observer) = &self.on_stale
@@ -533,7 +561,7 @@ impl AdminClient {
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => Err(failure_of(endpoint, effect, &status)),
-            Err(_) => Err(lost(effect, format!("{endpoint}: no answer before the deadline"))),
+            Err(_) => Err(timed_out(endpoint, effect)),
         }
     }
 }
@@ -561,6 +589,10 @@ fn failure_of(endpoint: &str, effect: Effect, status: &Status) -> AdminError {
             message: status.message().to_owned(),
         },
     }
+}
+
+fn timed_out(endpoint: &str, effect: Effect) -> AdminError {
+    lost(effect, format!("{endpoint}: no answer before the deadline"))
 }
 
 fn lost(effect: Effect, cause: String) -> AdminError {

@@ -32,6 +32,8 @@ use tonic::{Request, Response, Status, transport::Server};
 #[derive(Clone, Copy, PartialEq)]
 enum Manner {
     Answers,
+    /// Answers as a host of another cluster.
+    Stranger,
     Declines,
     Refuses,
     /// Takes the call, and drops the connection without an answer.
@@ -48,7 +50,7 @@ impl Host {
     async fn answer<T>(&self, reply: T) -> Result<Response<T>, Status> {
         self.calls.fetch_add(1, SeqCst);
         match self.manner {
-            Manner::Answers => Ok(Response::new(reply)),
+            Manner::Answers | Manner::Stranger => Ok(Response::new(reply)),
             Manner::Declines => Err(Status::unavailable("no quorum")),
             Manner::Refuses => Err(Status::failed_precondition("shard 7 is being moved")),
             Manner::Dies => {
@@ -131,7 +133,12 @@ impl Admin for Host {
         Err(Status::unimplemented("not in this version"))
     }
     async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
+        let cluster_id = match self.manner {
+            Manner::Stranger => "theirs",
+            _ => "ours",
+        };
         self.answer(StatusReply {
+            cluster_id: cluster_id.to_owned(),
             host_id: 1,
             ..StatusReply::default()
         })
@@ -362,6 +369,22 @@ async fn a_call_without_effect_goes_on_to_the_next_endpoint() {
         6
     );
     assert_eq!((declined.load(SeqCst), answered.load(SeqCst)), (1, 1));
+}
+
+#[tokio::test]
+async fn a_host_of_another_cluster_is_asked_only_for_its_status() {
+    let (stranger, asked) = start(Manner::Stranger).await;
+    let (member, answered) = start(Manner::Answers).await;
+    let mut config = ClientConfig::new([stranger, member]);
+    config.cluster_id = Some("ours".to_owned());
+    let admin = AdminClient::new(config).unwrap();
+    let request = ChangeAdmissionRequest::default();
+    admin.change_admission(request).await.unwrap();
+    assert_eq!((asked.load(SeqCst), answered.load(SeqCst)), (1, 2));
+
+    let (stranger, _) = start(Manner::Stranger).await;
+    let error = admin.replica_states_of(&stranger).await.unwrap_err();
+    assert!(error.to_string().contains("cluster theirs"), "{error}");
 }
 
 #[tokio::test]
