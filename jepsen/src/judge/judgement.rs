@@ -54,7 +54,7 @@ pub struct Counts {
     pub keys: u64,
     /// How operations ended.
     pub outcomes: Outcomes,
-    /// The same by kind.
+    /// The same by kind, of what clients sent: without lease expiries.
     pub by_kind: BTreeMap<OperationKind, Outcomes>,
     /// The same by workload.
     pub by_workload: BTreeMap<WorkloadName, Outcomes>,
@@ -157,11 +157,20 @@ impl Counts {
         };
         self.operations_checked += u64::from(explained);
         self.outcomes.add(action);
-        self.by_kind.entry(action.kind()).or_default().add(action);
+        if !is_lease_expiry(operation) {
+            self.by_kind.entry(action.kind()).or_default().add(action);
+        }
         if let Some(workload) = WorkloadName::of_key(operation.key()) {
             self.by_workload.entry(workload).or_default().add(action);
         }
     }
+}
+
+/// A lease expiry is recorded as a delete without a return. Nobody sent it, so no cluster can acknowledge it.
+fn is_lease_expiry(operation: &Operation) -> bool {
+    operation.action().kind() == OperationKind::Delete
+        && operation.return_ns().is_none()
+        && WorkloadName::of_key(operation.key()) == Some(WorkloadName::Lease)
 }
 
 fn lasted_ns(operations: &[Operation], events: &[Event]) -> u64 {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 use crate::events::{Event, Happening};
-use crate::history::Operation;
+use crate::history::{Action, Operation, Outcome};
 use crate::record::Recorded;
 use crate::testing::{cas, get, put, put_failed, put_unknown};
 use crate::watch::{WatchLine, WatchStep};
@@ -102,6 +102,24 @@ fn a_kind_that_is_hardly_ever_acknowledged_is_a_violation() {
     assert_eq!(judged(starved, "ok_operations"), Finding::Violation);
     let absent = |evidence: &mut Evidence| facts(evidence).workloads.push(WorkloadName::Append);
     assert_eq!(judged(absent, "ok_operations"), Finding::Violation);
+}
+
+#[test]
+fn only_deletes_that_were_sent_must_be_acknowledged() {
+    for (key, return_ns, outcome, finding) in [
+        ("F/lease-6", None, Outcome::Info, Finding::Ok),
+        ("F/lease-6", Some(100), Outcome::Info, Finding::Violation),
+        ("F/lease-6", Some(100), Outcome::Fail, Finding::Violation),
+        ("B/register-2", None, Outcome::Info, Finding::Violation),
+    ] {
+        let deleted = |evidence: &mut Evidence| {
+            let delete = |at| Operation::new(100 + at, key, at, return_ns, Action::Delete(outcome.clone()));
+            let operations = &mut evidence.recorded.operations;
+            operations.extend((0..20).map(|at| delete(at).unwrap()));
+            operations.push(get(key, None, 60_000, 60_010));
+        };
+        assert_eq!(judged(deleted, "ok_operations"), finding, "{key} {return_ns:?}");
+    }
 }
 
 #[test]
@@ -229,7 +247,7 @@ fn counters_count_what_was_acknowledged() {
 
 /// The first increment, from absence.
 fn put_nothing(key: &str) -> Operation {
-    use crate::history::{Action, Outcome, Swapped};
+    use crate::history::Swapped;
     let reply = Swapped {
         succeeded: true,
         prev: None,

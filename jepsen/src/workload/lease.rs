@@ -145,19 +145,20 @@ impl RecordingClient {
             }
             Outcome::Info => {
                 self.held.remove(key);
-                self.record_open(key, held.ends_ns().min(call_ns), Action::Delete(Outcome::Info));
+                let (from_ns, return_ns) = (held.ends_ns().min(call_ns), self.now_ns());
+                self.record_open(key, from_ns, Some(return_ns), Action::Delete(Outcome::Info));
                 Err(Missed::Unknown)
             }
             // It had ended, or nobody could be asked.
             Outcome::Fail => {
                 self.let_go(key, held);
-                Err(Missed::Failed)
+                self.record(key, call_ns, Action::Delete(Outcome::Fail))
             }
         }
     }
 
     fn let_go(&mut self, key: &str, held: Held) {
         self.held.remove(key);
-        self.record_open(key, held.ends_ns(), Action::Delete(Outcome::Info));
+        self.record_open(key, held.ends_ns(), None, Action::Delete(Outcome::Info));
     }
 }

@@ -276,14 +276,15 @@ impl RecordingClient {
         self.recorder.now_ns()
     }
 
-    /// Takes down what may take effect at any time from `call_ns` on.
-    pub(super) fn record_open(&mut self, key: &str, call_ns: u64, action: Action) {
+    /// Takes down what may take effect at any time from `call_ns` on. `return_ns` is when the client gave up; `None`:
+    /// it sent nothing.
+    pub(super) fn record_open(&mut self, key: &str, call_ns: u64, return_ns: Option<u64>, action: Action) {
         self.outcomes.entry(action.kind()).or_default().add(&action);
         // Whatever this client does next does not wait for it.
         let process = self.recorder.next_process();
-        let operation = Operation::new(process, key, call_ns, None, action);
+        let operation = Operation::new(process, key, call_ns, return_ns, action);
         self.recorder
-            .operation(operation.expect("an open outcome needs no end"));
+            .operation(operation.expect("the outcome is open and the clock does not go back"));
     }
 
     pub(super) fn record_until(&mut self, key: &str, call_ns: u64, return_ns: u64, action: Action) {
