@@ -519,19 +519,14 @@ impl AdminClient {
 
     /// Host and shard ids repeat across clusters, so a host of another one counts as unreachable.
     async fn check_cluster(&self, endpoint: &str, channel: Channel) -> Result<(), AdminError> {
-        let config = &self.shared.config;
-        let Some(expected) = &config.cluster_id else {
+        let Some(expected) = &self.shared.config.cluster_id else {
             return Ok(());
         };
-        let mut admin = self.stub(channel);
-        let status = within(&config.clock, config.deadline, admin.status(StatusRequest {}))
-            .await
-            .map_err(|_| timed_out(endpoint, Effect::Looks))?
-            .map_err(|status| failure_of(endpoint, Effect::Looks, &status));
-        let found = match status {
+        let found = match self.stub(channel).status(StatusRequest {}).await {
+            Ok(status) => status.into_inner().cluster_id,
             // Logging in needs no role, unlike the status. The host authorizes the call itself.
-            Err(AdminError::PermissionDenied { .. }) => return Ok(()),
-            status => status?.into_inner().cluster_id,
+            Err(status) if status.metadata().contains_key(Self::DENIED_METADATA) => return Ok(()),
+            Err(status) => return Err(failure_of(endpoint, Effect::Looks, &status)),
         };
         // A host that has yet to join has no id.
         if found.is_empty() || found == *expected {
@@ -550,8 +545,14 @@ impl AdminClient {
         effect: Effect,
         call: impl Future<Output = Result<Response<R>, Status>>,
     ) -> Result<R, AdminError> {
-        Box::pin(self.check_cluster(endpoint, channel)).await?;
-        match within(&self.shared.config.clock, limit, call).await {
+        let mut in_flight = Effect::Looks;
+        let checked_call = async {
+            Box::pin(self.check_cluster(endpoint, channel)).await?;
+            in_flight = effect;
+            call.await.map_err(|status| failure_of(endpoint, effect, &status))
+        };
+        let answer = within(&self.shared.config.clock, limit, checked_call).await;
+        match answer {
             Ok(Ok(response)) => {
                 if let Some(observer) = &self.on_stale
                     && response.metadata().contains_key(Self::STALE_METADATA)
@@ -560,8 +561,11 @@ impl AdminClient {
                 }
                 Ok(response.into_inner())
             }
-            Ok(Err(status)) => Err(failure_of(endpoint, effect, &status)),
-            Err(_) => Err(timed_out(endpoint, effect)),
+            Ok(Err(error)) => Err(error),
+            Err(_) => Err(lost(
+                in_flight,
+                format!("{endpoint}: no answer before the deadline"),
+            )),
         }
     }
 }
@@ -589,10 +593,6 @@ fn failure_of(endpoint: &str, effect: Effect, status: &Status) -> AdminError {
             message: status.message().to_owned(),
         },
     }
-}
-
-fn timed_out(endpoint: &str, effect: Effect) -> AdminError {
-    lost(effect, format!("{endpoint}: no answer before the deadline"))
 }
 
 fn lost(effect: Effect, cause: String) -> AdminError {

@@ -11,6 +11,7 @@ pub struct ClientConfig {
     /// Addresses (`host:port`) of some of the cluster's hosts; one that answers is enough to find the others.
     pub endpoints: Vec<String>,
     /// The cluster that must answer. `None`: whichever does; the client then stays with that one.
+    /// An `AdminClient` checks only an id that is set here, and only if its user may read the status.
     pub cluster_id: Option<String>,
     /// The application's user, for access statistics. Grants nothing. See also `Client::with_user`.
     pub user_id: String,
