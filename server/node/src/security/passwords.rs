@@ -86,6 +86,7 @@ pub(super) async fn log_in(
     password: &str,
 ) -> Result<User, Denied> {
     let (security, rights) = (host.security(), host.security().rights());
+    rights.check_adopted()?;
     let known = rights
         .auth
         .realm(keyspace)

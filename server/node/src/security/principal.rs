@@ -131,6 +131,8 @@ pub enum Denied {
     Throttled,
     #[error("this host cannot confirm its rights with the placement group (security.stale_max_ms)")]
     Stale,
+    #[error("this host does not know the cluster's users yet: it is joining, or waits for `godwit init`")]
+    Joining,
     #[error("permission denied: this needs the role {}", .0.name())]
     Role(ClusterRole),
     #[error("permission denied: this needs TLS with a host certificate")]
@@ -155,7 +157,7 @@ impl Denied {
             Plaintext | Anonymous | Password | Token | PasswordChanged | Revoked(_) | Certificate(_)
             | NoUser(_) | Confined(_) => Code::Unauthenticated,
             Throttled => Code::ResourceExhausted,
-            Stale => Code::Unavailable,
+            Stale | Joining => Code::Unavailable,
             Role(_) | NotHost | Keys(..) | Lease(_) | WebPage => Code::PermissionDenied,
             Unknown | EtcdApi => Code::Unimplemented,
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use placement::auth::{Auth, ClusterRole, Permissions, Realm};
+use placement::auth::{Auth, ClusterRole, Mode, Permissions, Realm};
 
 use super::methods::Need;
 use super::{Actor, Denied, Event, Principal, Security, User};
@@ -68,6 +68,15 @@ impl Rights {
         })
     }
 
+    /// Fails for the placeholder that a host with certificates starts with, which knows only root. Clients
+    /// take a refusal of their credentials as final, and would not try another host.
+    pub(super) fn check_adopted(&self) -> Result<(), Denied> {
+        match self.auth.revision == 0 && self.auth.mode > Mode::Off {
+            true => Err(Denied::Joining),
+            false => Ok(()),
+        }
+    }
+
     /// What `user` may do in a keyspace, or in the cluster.
     pub fn of_user(&self, user: &User, keyspace: Option<&str>) -> Result<&Arc<Permissions>, Denied> {
         if let Some(own) = user.keyspace.as_deref().filter(|own| Some(*own) != keyspace) {
@@ -77,7 +86,10 @@ impl Rights {
             .auth
             .realm(keyspace)
             .and_then(|realm| Some((realm, realm.users.get(&user.name)?)));
-        let (realm, known) = found.ok_or_else(|| Denied::NoUser(user.name.clone()))?;
+        let Some((realm, known)) = found else {
+            self.check_adopted()?;
+            return Err(Denied::NoUser(user.name.clone()));
+        };
         if user
             .password_version
             .is_some_and(|version| version != known.password_version)

@@ -48,6 +48,7 @@ pub(super) fn issue_token(host: &Host, user: User) -> Result<(String, u64), Deni
 
 pub(super) fn verify_token(host: &Host, token: &str, keyspace: Option<&str>) -> Result<User, Denied> {
     let rights = host.security().rights();
+    rights.check_adopted()?;
     let Claims { user, expires_ms } = claims(&rights, token).ok_or(Denied::Token)?;
     let is_valid = host.now_ms() < expires_ms
         && user.keyspace.as_deref() == keyspace

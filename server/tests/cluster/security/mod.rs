@@ -6,6 +6,7 @@ mod collections;
 mod compat;
 mod etcd;
 mod grants;
+mod joining;
 mod logins;
 mod messages;
 mod methods;
