@@ -1,5 +1,6 @@
 //! An alarm clears when its advice is followed. The other alarms are tested with their causes.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use client::{Action, KeyRange, Transaction};
@@ -102,25 +103,54 @@ async fn deleting_and_compacting_makes_room_in_a_full_memory() {
     wait_for_no_alarms(&cluster.hosts[0].address).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn replacing_a_host_that_is_stuck_in_a_merge_ends_the_merge() {
-    let mut cluster = Cluster::start(3, 2).await;
-    let client = cluster.client().await;
-    let written = write_all(&client, &keys(10), "v").await;
+/// Ends the third host at the merge entry, and returns its files of the target and the source.
+async fn crash_in_a_merge(cluster: &mut Cluster) -> [PathBuf; 2] {
     wait_for_no_alarms(&cluster.hosts[0].address).await;
     cluster.hosts[2].kill();
     cluster.hosts[2].start("shard.absorb.before_copy");
     cluster.wait_until_settled(2).await;
-    let absorbed = cluster.shards().await.remove(1);
-    admin(&cluster, &["merge", "1"]);
+    let shards = cluster.shards().await;
+    admin(cluster, &["merge", "1"]);
     let host = &mut cluster.hosts[2];
     host.wait_for_end();
-    let files = absorbed.replicas.iter().map(|replica| {
-        host.folder
-            .join(format!("data/replicas/s2-r{}", replica.replica_id))
-    });
-    assert_eq!(files.filter(|file| std::fs::remove_file(file).is_ok()).count(), 1);
-    host.start("");
+    [&shards[0], &shards[1]].map(|shard| {
+        let mut files = shard.replicas.iter().map(|replica| {
+            let name = format!("data/replicas/s{}-r{}", shard.shard_id, replica.replica_id);
+            host.folder.join(name)
+        });
+        files.find(|file| file.exists()).unwrap()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_whose_merge_source_is_damaged_is_replaced() {
+    let mut cluster = Cluster::start(3, 2).await;
+    let client = cluster.client().await;
+    let written = write_all(&client, &keys(10), "v").await;
+    let [target, source] = crash_in_a_merge(&mut cluster).await;
+    // Another replica's file counts as damage.
+    std::fs::copy(&target, &source).unwrap();
+    cluster.hosts[2].start("");
+    eventually("both files are set aside and the replica is replaced", || async {
+        let are_kept = [&target, &source].map(|file| file.with_extension("damaged").exists());
+        let shards = cluster.shards().await;
+        let is_done = are_kept == [true; 2] && shards.len() == 1 && shards[0].replicas.len() == 3;
+        is_done.then_some(()).ok_or(format!("{are_kept:?} {shards:?}"))
+    })
+    .await;
+    wait_for_no_alarms(&cluster.hosts[0].address).await;
+    check_all(&client, &written).await;
+}
+
+/// From cluster version 7 on, the replica is replaced without an operator.
+#[tokio::test(flavor = "multi_thread")]
+async fn replacing_a_host_that_is_stuck_in_a_merge_ends_the_merge() {
+    let mut cluster = Cluster::start_with(3, 2, &["cluster_version_max=6"]).await;
+    let client = cluster.client().await;
+    let written = write_all(&client, &keys(10), "v").await;
+    let [_, source] = crash_in_a_merge(&mut cluster).await;
+    std::fs::remove_file(source).unwrap();
+    cluster.hosts[2].start("");
     wait_for_alarm(&cluster, "STUCK").await;
 
     let new = cluster.add_host();

@@ -29,8 +29,17 @@ struct Inner {
     stores: Mutex<BTreeMap<ShardId, ShardStore>>,
     /// One has come frozen, was frozen, or was written down so.
     changed: Notify,
-    /// Replicas that have waited too long for the one they absorb, and since when.
-    waiting: Mutex<BTreeMap<ShardId, Instant>>,
+    /// Replicas that have waited too long for the one they absorb: which that is, and since when.
+    waiting: Mutex<BTreeMap<ShardId, (ShardId, Instant)>>,
+}
+
+/// Clears a shard's entry in `waiting`, also on cancellation: its next replica here must not count as stuck.
+struct Wait<'n>(&'n Inner, ShardId);
+
+impl Drop for Wait<'_> {
+    fn drop(&mut self) {
+        sync::lock(&self.0.waiting).remove(&self.1);
+    }
 }
 
 impl Neighbours {
@@ -42,8 +51,14 @@ impl Neighbours {
     pub(crate) fn stuck(&self) -> BTreeMap<ShardId, Duration> {
         sync::lock(&self.inner.waiting)
             .iter()
-            .map(|(shard, since)| (*shard, since.elapsed()))
+            .map(|(shard, (_, since))| (*shard, since.elapsed()))
             .collect()
+    }
+
+    /// The shard that a stuck replica waits for.
+    pub(crate) fn awaited_by(&self, shard: ShardId) -> Option<ShardId> {
+        let waiting = sync::lock(&self.inner.waiting);
+        waiting.get(&shard).map(|(source, _)| *source)
     }
 
     pub(crate) fn come(&self, shard: ShardId, store: &ShardStore) {
@@ -70,21 +85,24 @@ impl Neighbours {
     /// The replica to absorb, once it is here and frozen, durably: after a crash nobody may be left who could tell it
     /// again that it is.
     async fn frozen_one(&self, by: ShardId, absorb: &Absorb) -> ShardStore {
-        let began = Instant::now();
+        let (source, began) = (ShardId(absorb.shard), Instant::now());
+        let _wait = Wait(&self.inner, by);
         loop {
             let mut changed = std::pin::pin!(self.inner.changed.notified());
             // Begun before the look: what happens in between is not missed.
             changed.as_mut().enable();
-            let there = self.stores().get(&ShardId(absorb.shard)).cloned();
+            let there = self.stores().get(&source).cloned();
             if let Some(store) = there.filter(|store| store.is_durably_frozen_at(absorb.shard_gen)) {
-                sync::lock(&self.inner.waiting).remove(&by);
                 return store;
             }
             if tokio::time::timeout_at(began + COMPLAINT_PERIOD, changed.as_mut())
                 .await
                 .is_err()
             {
-                if sync::lock(&self.inner.waiting).insert(by, began).is_none() {
+                if sync::lock(&self.inner.waiting)
+                    .insert(by, (source, began))
+                    .is_none()
+                {
                     tracing::error!(shard = %by, lacks = absorb.shard, "alarm STUCK: a replica cannot finish a merge");
                 }
                 changed.await;

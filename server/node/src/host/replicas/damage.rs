@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use placement::{ReplicaId, ShardId};
+use placement::{ClusterVersion, ReplicaId, ShardId};
 use storage::log::LogGroup;
 use storage::shard::{OpenShardError, ShardStore};
 
@@ -117,7 +117,52 @@ impl Host {
                     self.stop_if_corrupt(local.group.id()).await;
                 }
             }
+            for shard in self.neighbours().stuck().into_keys() {
+                self.stop_if_source_is_lost(shard).await;
+            }
         }
+    }
+
+    /// Sets aside a merge's target whose local source is damaged or gone. It can never apply the merge entry, and
+    /// the merge waits for it as long as it runs.
+    async fn stop_if_source_is_lost(&self, shard: ShardId) {
+        // Earlier versions do not replace a missing replica.
+        if !self.is_member() || self.cluster_version() < ClusterVersion::ADOPTION {
+            return;
+        }
+        let _changing = self.shared.changing.lock().await;
+        let (Some(local), Some(source)) = (self.shard(shard), self.neighbours().awaited_by(shard)) else {
+            return;
+        };
+        let replica = local.group.replica();
+        let may_stop = self.lacks_intact_file(source) && self.has_quorum_without(&local.group.status());
+        if may_stop && self.close_replica(shard, replica).await {
+            let cause = format!("it must merge with {source}, whose replica here is damaged or missing");
+            self.set_aside(shard, replica, &cause);
+        }
+    }
+
+    fn lacks_intact_file(&self, shard: ShardId) -> bool {
+        let is_intact = |(of, replica): (ShardId, ReplicaId)| of == shard && !self.is_set_aside(replica);
+        let files = self.folder().replicas();
+        files.is_ok_and(|files| !files.into_iter().any(is_intact))
+    }
+
+    /// Whether the other voters are a majority, not counting those known to be silent.
+    fn has_quorum_without(&self, status: &raft::GroupStatus) -> bool {
+        let silent = self
+            .raft()
+            .map(raft::RaftHost::unresponsive_peers)
+            .unwrap_or_default();
+        let remains = |voter: &&ReplicaId| {
+            **voter != status.replica
+                && status
+                    .hosts
+                    .get(*voter)
+                    .is_some_and(|host| !silent.contains(host))
+        };
+        let mut configurations = status.voters.iter();
+        configurations.all(|voters| voters.iter().filter(remains).count() > voters.len() / 2)
     }
 
     /// Only a leader knows that all other voters run. That also keeps two damaged replicas from stopping together.
