@@ -360,7 +360,7 @@ pub enum AbortReason {
     Deadline,
     /// The new replica made no progress.
     NoProgress,
-    /// The new replica's host is dead or was removed.
+    /// The new replica's host is dead, was removed, or runs without it.
     DestinationLost,
     /// Someone cancelled it.
     Cancelled,

@@ -330,6 +330,7 @@ impl Look<'_> {
         let limits = self.placement.limits();
         if let Some(leader) = self.leader
             && !self.would_weaken()
+            && !self.shard.is_missing_on(dst.host)
             && !self.condition_of(dst).is_alarm()
             && let Some(evidence) = caught_up(self.migration, leader, limits)
         {
@@ -649,7 +650,7 @@ impl Look<'_> {
 
     /// Why the new replica cannot come to be, if so.
     fn hopeless(&self, dst: Placed) -> Option<AbortReason> {
-        if self.placement.gives_up_on(self.shard.id, dst.host) {
+        if self.placement.gives_up_on(self.shard.id, dst.host) || self.shard.is_missing_on(dst.host) {
             return Some(AbortReason::DestinationLost);
         }
         if self.condition_of(dst) == Condition::Full {

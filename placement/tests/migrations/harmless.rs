@@ -139,6 +139,32 @@ fn voters_spread_over_regions_whatever_the_join_order_and_after_an_outage() {
 }
 
 #[test]
+fn a_copy_is_aborted_once_its_learner_is_missing() {
+    for is_move in [false, true] {
+        let mut cluster = Cluster::geo(6, 1, 1);
+        let kind = match is_move {
+            true => cluster.move_of(5, 6),
+            false => ProposalKind::AddStandby { to: HostId(6) },
+        };
+        cluster.offer(S1, kind, Origin::Manual).unwrap();
+        let id = cluster.first().active.unwrap();
+        cluster.tick_until(|cluster| cluster.placement.migrations()[&id].state == MigrationState::CatchingUp);
+        let missing = Command::SetMissing {
+            shard: S1,
+            replicas: [cluster.first().replica_on(HostId(6)).unwrap()].into(),
+            now_ms: cluster.now_ms,
+        };
+        cluster.apply(missing).into_result().unwrap();
+        cluster.settle();
+        let ended = &cluster.placement.migrations()[&id];
+        assert_eq!(
+            (ended.state, ended.abort_reason),
+            (MigrationState::Aborted, Some(AbortReason::DestinationLost))
+        );
+    }
+}
+
+#[test]
 fn a_learner_gets_no_vote_once_its_host_is_down_or_full() {
     for is_full in [false, true] {
         let mut cluster = Cluster::geo(6, 1, 1);

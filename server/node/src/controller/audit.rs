@@ -1,7 +1,8 @@
 //! Compares the placement state with the replicas that hosts really run.
 //!
 //! A discrepancy that lasts raises an alarm, and a member that stays absent is logged as missing, so that repair
-//! replaces it. Superseded replicas are deleted only while there is no discrepancy and every shard has a majority.
+//! replaces it or its migration aborts.
+//! Superseded replicas are deleted only while there is no discrepancy and every shard has a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -55,7 +56,7 @@ impl Controller {
                     .as_ref()
                     .map(|_| (shard.id, Discrepancy::Unconfirmed)),
             );
-            for (replica, host) in shard.voters().chain(shard.standbys()) {
+            for (replica, host) in members(shard) {
                 let discrepancy = match self.observer.presence(shard.id, replica, host) {
                     Presence::Runs { generation } if generation > shard.epoch.generation => {
                         Discrepancy::RangeAhead
@@ -83,8 +84,7 @@ impl Controller {
                         Presence::Fenced => was_missing || shard.is_established() && shard.active.is_none(),
                     }
             };
-            let members = shard.replicas.iter().map(|(id, member)| (*id, member.host));
-            let replicas = BTreeSet::from_iter(members.filter(is_missing).map(|(replica, _)| replica));
+            let replicas = BTreeSet::from_iter(members(shard).filter(is_missing).map(|(replica, _)| replica));
             (replicas != shard.missing).then_some(Command::SetMissing {
                 shard: shard.id,
                 replicas,
@@ -123,6 +123,29 @@ impl Controller {
             if let Err(error) = self.carry_out(shard, None, &action, 0).await {
                 return tracing::info!(%shard, %host, %error, "failed to delete a superseded replica; retrying");
             }
+        }
+    }
+}
+
+/// Includes learners: a migration would otherwise keep copying to a replica that is gone.
+fn members(shard: &Shard) -> impl Iterator<Item = (ReplicaId, HostId)> + '_ {
+    shard.replicas.iter().map(|(id, member)| (*id, member.host))
+}
+
+#[cfg(test)]
+mod tests {
+    use placement::{Replica, Role};
+
+    use super::*;
+    use crate::controller::gains::tests::placed;
+
+    #[test]
+    fn members_of_every_role_are_audited() {
+        let mut shard = placed().shards()[&ShardId::PLACEMENT].clone();
+        let (replica, host) = (ReplicaId(99), HostId(4));
+        for role in [Role::Voter, Role::Standby, Role::Learner] {
+            shard.replicas.insert(replica, Replica { host, role });
+            assert!(members(&shard).any(|it| it == (replica, host)), "{role:?}");
         }
     }
 }
