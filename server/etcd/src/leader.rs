@@ -2,17 +2,22 @@
 //!
 //! A voter that is in contact with its group needs no messages for that. Otherwise the host asks the home for
 //! its status. The first answer also lets the host serve serializable reads through a later outage.
+//!
+//! Both ways also direct calls to the leader. Without a controller the map keeps naming a lost home, and clients
+//! may cancel their calls before any has found the new one.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use placement::HostId;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::codec::decode;
 use crate::front::lock;
 use crate::pb::StatusResponse;
 use crate::proto::{Empty, forwarded::Call};
-use crate::store::Store;
+use crate::store::{REQUEST_TIMEOUT, Store};
 
 /// Longer than an election takes.
 pub(crate) const LEADERLESS_AFTER: Duration = Duration::from_secs(3);
@@ -46,6 +51,7 @@ pub(crate) async fn follow(store: Arc<Store>) {
         let is_due = match leader_in_contact(&store) {
             Some(leader) => {
                 lock(&store.sightings).note(leader);
+                store.redirect_to(HostId(leader));
                 false
             }
             None => has_voter(&store) || is_awaited || is_served && asked.elapsed() >= IDLE_INTERVAL,
@@ -78,7 +84,9 @@ async fn ask_home(store: &Store) {
     } else {
         LEADERLESS_AFTER
     };
-    match timeout(patience, store.call(&Call::Status(Empty {}))).await {
+    let call = Call::Status(Empty {});
+    let mut asking = pin!(store.call(&call));
+    match timeout(patience, &mut asking).await {
         Ok(answer) => {
             if let Ok(status) = answer.and_then(|answer| decode::<StatusResponse>(answer.body)) {
                 let mut sightings = lock(&store.sightings);
@@ -90,6 +98,8 @@ async fn ask_home(store: &Store) {
         Err(_) if leader_in_contact(store).is_some() => {}
         Err(_) => {
             store.is_leaderless.send_replace(true);
+            // A new call would begin at the same silent hosts, and never get past them.
+            drop(timeout(REQUEST_TIMEOUT, asking).await);
         }
     }
 }

@@ -58,7 +58,7 @@ pub(crate) struct Store {
     has_floor: AtomicBool,
 }
 
-/// The home that answered, for as long as the map names the same other one.
+/// The leader that was last seen, for as long as the map names the same home.
 #[derive(Clone, Copy)]
 struct Redirect {
     mapped: HostId,
@@ -197,10 +197,7 @@ impl Store {
             backoff = (backoff * 2).clamp(Duration::from_millis(1), BACKOFF_MAX);
             // Asking the other voters also wakes a hibernating group whose leader has died.
             let voters = self.in_map(|keyspace| keyspace.route.hosts.clone())?;
-            voters_tried += usize::from(named.is_none());
-            target = named
-                .or(voters.into_iter().map(HostId).cycle().nth(voters_tried))
-                .unwrap_or(target);
+            target = named.unwrap_or_else(|| next_voter(&voters, &mut voters_tried, target));
         }
     }
 
@@ -301,8 +298,13 @@ impl Store {
         if let Some(actual) = redirected_to
             && !(matches!(call, Call::Read(_)) && has_holders())
         {
-            *lock(&self.redirect) = self.mapped_home().ok().map(|mapped| Redirect { mapped, actual });
+            self.redirect_to(actual);
         }
+    }
+
+    /// Makes later calls begin at `actual`.
+    pub(crate) fn redirect_to(&self, actual: HostId) {
+        *lock(&self.redirect) = self.mapped_home().ok().map(|mapped| Redirect { mapped, actual });
     }
 }
 
@@ -326,6 +328,34 @@ impl Call {
                 Some(Write::Renew(_) | Write::Load(_) | Write::Replay(_))
             ),
             _ => true,
+        }
+    }
+}
+
+/// Round robin. It skips the host that has just failed, which may take another timeout to fail again.
+fn next_voter(voters: &[u64], tried: &mut usize, failed: HostId) -> HostId {
+    for _ in voters {
+        *tried += 1;
+        let voter = HostId(voters[*tried % voters.len()]);
+        if voter != failed {
+            return voter;
+        }
+    }
+    failed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_host_is_asked_again_only_if_there_is_no_other() {
+        for (voters, expected) in [(vec![4, 3, 6], [6, 4, 3]), (vec![3], [3; 3]), (vec![], [3; 3])] {
+            let (mut tried, mut target) = (0, HostId(3));
+            for host in expected {
+                target = next_voter(&voters, &mut tried, target);
+                assert_eq!(target, HostId(host));
+            }
         }
     }
 }

@@ -3,9 +3,10 @@
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use client::proto::ShardsRequest;
 use godwit_etcd::{Endpoint, pb};
 
-use super::support::{Served, contents, grant, wait_until_served, write};
+use super::support::{Served, contents, grant, put, wait_until_served, write};
 use crate::harness::{eventually, godwit, until};
 use crate::quickstart::{shell, steps};
 
@@ -170,6 +171,46 @@ async fn an_idle_controller_whose_disk_hangs_gives_up_its_homes_and_comes_back()
     std::fs::remove_file(path("on")).unwrap();
     until("the alarm ends", || has_alarm() == Some(false)).await;
     served.wait_for_output(0, "admin scrub", "").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn calls_with_short_deadlines_find_the_leader_while_the_map_names_a_hung_home() {
+    const DEADLINE: Duration = Duration::from_secs(1);
+    let served = Served::start(5, &[]).await;
+    served.cluster.wait_until_settled(1).await;
+    let request = ShardsRequest {
+        shard_id: 2,
+        placement_group: false,
+    };
+    let shards = served.cluster.admin().shards(request).await.unwrap().shards;
+    // The second voter is also where retries begin.
+    let [first, home, last] = [0, 1, 2].map(|at| shards[0].replicas[at].host_id);
+    until("the home moves", || {
+        drop(served.run(&format!("admin home 2 --to {home} --wait")));
+        served.homes()[1] == home
+    })
+    .await;
+    let mut survivors = Vec::new();
+    for id in [first, last] {
+        let host = served.cluster.index_of(id).await;
+        wait_until_served(&served.client(host)).await;
+        survivors.push(host);
+    }
+
+    // The keyspace keeps its quorum. The placement group does not, so the map stays as it is.
+    for host in (0..5).filter(|host| !survivors.contains(host)) {
+        served.cluster.hosts[host].signal("STOP");
+    }
+    for host in survivors {
+        let client = served.client(host);
+        eventually("a write succeeds in time", || async {
+            match tokio::time::timeout(DEADLINE, client.call(put("key", "value"))).await {
+                Ok(Ok(_)) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
