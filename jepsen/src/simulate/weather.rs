@@ -67,6 +67,8 @@ struct Active {
     /// Hosts that are down or will be, until it is undone.
     hosts: Vec<usize>,
     links: Vec<Link>,
+    /// When a host that this isolates has acted on all that it had heard.
+    alone_from: Duration,
     /// Fail points that wait for their step.
     armed: Vec<Armed>,
     /// The host whose wall clock is ahead.
@@ -85,11 +87,18 @@ impl Active {
             until,
             hosts: Vec::new(),
             links: Vec::new(),
+            alone_from: since + HEARD_BEFORE,
             armed: Vec::new(),
             ahead: None,
             stalled: None,
             starved: None,
         }
+    }
+
+    /// The name of the host that this cuts off from all others.
+    fn isolated(&self) -> Option<&String> {
+        let (host, _) = self.links.first()?;
+        (self.class == FaultClass::IsolateLeader).then_some(host)
     }
 
     fn targets(&self) -> Vec<String> {
@@ -143,11 +152,7 @@ impl Weather {
         checks: &mut Invariants,
         recorder: &Recorder,
     ) {
-        let (over, active) = std::mem::take(&mut self.active)
-            .into_iter()
-            .partition(|fault| fault.until <= now);
-        self.active = active;
-        for fault in over {
+        for fault in self.expire(now) {
             self.undo(fault, world, checks, recorder);
         }
         self.count_fired(world);
@@ -190,15 +195,30 @@ impl Weather {
         }
     }
 
+    /// Takes out the faults that are over.
+    ///
+    /// A replica that waits for its disk neither reads its queue nor reports a new term. So an isolated host whose disk
+    /// hung before it had acted on what it heard gets [`HEARD_BEFORE`] from the end of the stall.
+    fn expire(&mut self, now: Duration) -> Vec<Active> {
+        let (over, active): (Vec<_>, _) = std::mem::take(&mut self.active)
+            .into_iter()
+            .partition(|fault| fault.until <= now);
+        self.active = active;
+        for stall in &over {
+            let Some(host) = stall.stalled else { continue };
+            for fault in &mut self.active {
+                if fault.isolated() == Some(&name(host)) && stall.since < fault.alone_from {
+                    fault.alone_from = now + HEARD_BEFORE;
+                }
+            }
+        }
+        over
+    }
+
     /// Hosts that have heard from no other host for a while.
     fn cut_off(&self, now: Duration) -> BTreeSet<String> {
-        let isolated = self
-            .active
-            .iter()
-            .filter(|fault| fault.class == FaultClass::IsolateLeader && fault.since + HEARD_BEFORE <= now);
-        isolated
-            .filter_map(|fault| Some(fault.links.first()?.0.clone()))
-            .collect()
+        let settled = self.active.iter().filter(|fault| fault.alone_from <= now);
+        settled.filter_map(Active::isolated).cloned().collect()
     }
 
     /// Ends every fault.
@@ -502,4 +522,35 @@ fn leader(chance: &mut Chance, world: &World<'_>) -> Option<usize> {
     };
     let leaders: Vec<usize> = (0..world.hosts.len()).filter(leads).collect();
     (!leaders.is_empty()).then(|| leaders[pick(chance, leaders.len())])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stalled_disk_delays_only_what_its_host_heard_before_isolation() {
+        let ms = Duration::from_millis;
+        // h1 is isolated from 2 s on, and the stall ends at 10 s.
+        for (stalled, since_ms, is_delayed) in [
+            (1, 1_000, true),
+            (1, 2_999, true),
+            (1, 3_000, false),
+            (2, 1_000, false),
+        ] {
+            let mut isolation = Active::new(FaultClass::IsolateLeader, ms(2_000), ms(20_000));
+            isolation.links = links::around(1, 3);
+            let mut stall = Active::new(FaultClass::StalledDisk, ms(since_ms), ms(10_000));
+            stall.stalled = Some(stalled);
+            let mut weather = Weather::new(&Plan::of(0), Duration::ZERO);
+            weather.active = vec![isolation, stall];
+
+            let alone = [2_999, 3_000, 9_999, 10_000, 10_999, 11_000].map(|now_ms| {
+                weather.expire(ms(now_ms));
+                weather.cut_off(ms(now_ms)).contains("h1")
+            });
+            let expected = [false, true, true, !is_delayed, !is_delayed, true];
+            assert_eq!(alone, expected, "h{stalled} stalls from {since_ms} ms");
+        }
+    }
 }
