@@ -331,6 +331,7 @@ impl Look<'_> {
         if let Some(leader) = self.leader
             && !self.would_weaken()
             && !self.shard.is_missing_on(dst.host)
+            && !self.observation.lacks(dst)
             && !self.condition_of(dst).is_alarm()
             && let Some(evidence) = caught_up(self.migration, leader, limits)
         {
@@ -468,12 +469,21 @@ impl Look<'_> {
         if self.must_transfer_first(leader) {
             return self.advance(MigrationState::Transferring, leads(leader));
         }
+        let dst = self.migration.dst;
+        let is_unchanged = leader.membership.conf_ver == self.shard.epoch.conf_ver;
+        if is_unchanged && dst.is_some_and(|dst| self.shard.is_missing_on(dst.host)) {
+            return self.give_up(MigrationState::Aborting, AbortReason::DestinationLost);
+        }
         let may_abort = self.migration.kind != MigrationKind::Remove;
-        if self.is_overdue() && may_abort && leader.membership.conf_ver == self.shard.epoch.conf_ver {
+        if self.is_overdue() && may_abort && is_unchanged {
             return self.give_up(MigrationState::Aborting, AbortReason::Deadline);
         }
-        if self.would_weaken() && leader.membership.conf_ver == self.shard.epoch.conf_ver {
+        if self.would_weaken() && is_unchanged {
             return self.give_up(MigrationState::Aborting, AbortReason::WouldWeaken);
+        }
+        // A lost learner of an idle shard shows no lag. Promoting it beside a lone voter would cost the quorum.
+        if dst.is_some_and(|dst| self.observation.lacks(dst)) {
+            return self.wait();
         }
         self.order_switch()
     }

@@ -43,10 +43,12 @@ impl Look<'_> {
                 .values()
                 .filter(|replica| !self.observation.has_come_to(**replica, generation))
         };
+        let source = self.placement.shard(plan.shard);
         let is_blocked = unfrozen()
             .filter_map(|replica| self.placement.host(replica.host))
             .any(|host| {
                 host.is_lost()
+                    || source.is_some_and(|source| source.is_missing_on(host.id))
                     || !self.placement.is_up(host.id)
                         && self.now_ms >= host.changed_ms.saturating_add(FREEZE_PATIENCE_MS)
             });

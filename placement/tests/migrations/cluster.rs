@@ -18,6 +18,8 @@ use crate::splits::Birth;
 pub(crate) struct Disk {
     pub(crate) replicas: BTreeMap<ReplicaId, ShardId>,
     pub(crate) tombstones: BTreeSet<ReplicaId>,
+    /// Replicas that are set aside. They are never made again.
+    pub(crate) damaged: BTreeSet<ReplicaId>,
     pub(crate) fenced: BTreeMap<ReplicaId, MigrationId>,
     pub(crate) controller_term: ControllerTerm,
 }
@@ -271,6 +273,9 @@ impl Cluster {
         let disk = self.open_disk(host, order.term)?;
         if disk.tombstones.contains(&id) {
             return Err("refused, tombstone");
+        }
+        if disk.damaged.contains(&id) {
+            return Err("refused, damaged");
         }
         if disk.replicas.insert(id, order.shard).is_some() {
             return Ok("exists");

@@ -20,6 +20,7 @@ mod growth;
 mod harmless;
 mod interleavings;
 mod keyspaces;
+mod losses;
 mod merges;
 mod observations;
 mod queue;

@@ -63,7 +63,7 @@ impl Cluster {
             );
         }
         let disk = self.open_disk(doomed.host, term)?;
-        if !disk.tombstones.contains(&replica) {
+        if !disk.tombstones.contains(&replica) && !disk.damaged.contains(&replica) {
             let group = self.groups.get(&shard).ok_or("no group")?;
             let copy = group.copies.get(&replica).ok_or("it is not here")?;
             if group.generation < generation || copy.matched < group.absorbed_at {

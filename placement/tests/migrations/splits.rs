@@ -79,7 +79,10 @@ impl Cluster {
         let Some(disk) = self.disks.get_mut(&made.host) else {
             return;
         };
-        if disk.tombstones.contains(&made.replica) || disk.replicas.insert(made.replica, shard).is_some() {
+        if disk.tombstones.contains(&made.replica)
+            || disk.damaged.contains(&made.replica)
+            || disk.replicas.insert(made.replica, shard).is_some()
+        {
             return;
         }
         if let Some(group) = self.groups.get_mut(&shard) {

@@ -118,6 +118,18 @@ pub enum CreateShardError {
     Open(#[from] OpenShardError),
 }
 
+impl CreateShardError {
+    /// The checksum failure behind it, in the file that was read or the one that was written.
+    pub fn corruption(&self) -> Option<&str> {
+        match self {
+            Self::Write(WriteEngineError::Corrupt(cause)) | Self::Open(OpenShardError::Corrupt(cause)) => {
+                Some(cause)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// Why an entry was not applied, and the state is as it was; or why it was applied and cannot be answered, and no checkpoint
 /// will hold it. The replica stops.
 #[derive(Debug, thiserror::Error)]

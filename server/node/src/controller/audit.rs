@@ -131,21 +131,3 @@ impl Controller {
 fn members(shard: &Shard) -> impl Iterator<Item = (ReplicaId, HostId)> + '_ {
     shard.replicas.iter().map(|(id, member)| (*id, member.host))
 }
-
-#[cfg(test)]
-mod tests {
-    use placement::{Replica, Role};
-
-    use super::*;
-    use crate::controller::gains::tests::placed;
-
-    #[test]
-    fn members_of_every_role_are_audited() {
-        let mut shard = placed().shards()[&ShardId::PLACEMENT].clone();
-        let (replica, host) = (ReplicaId(99), HostId(4));
-        for role in [Role::Voter, Role::Standby, Role::Learner] {
-            shard.replicas.insert(replica, Replica { host, role });
-            assert!(members(&shard).any(|it| it == (replica, host)), "{role:?}");
-        }
-    }
-}

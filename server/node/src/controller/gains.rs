@@ -97,7 +97,7 @@ fn gain(
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use std::collections::BTreeSet;
 
     use placement::{Bootstrap, Limits, NewHost, Origin, Partition, Region, Rules};
@@ -115,7 +115,7 @@ pub(super) mod tests {
         }
     }
 
-    pub(in crate::controller) fn placed() -> Placement {
+    fn placed() -> Placement {
         let mut state = Placement::default();
         let begin = Command::Bootstrap(Bootstrap {
             cluster_id: "test".to_owned(),

@@ -67,6 +67,10 @@ impl ControlService {
         if local.store.generation() > order.r#gen {
             return Ok(true);
         }
+        // A copy that fails after `STAGE_WAIT` would begin again with each order, and always seem to be pending.
+        if let Some(cause) = local.store.corruption() {
+            return Err(format!("the replica is damaged: {cause}"));
+        }
         let (tell, told) = tokio::sync::oneshot::channel();
         let host = self.host.clone();
         self.host.spawn(async move {

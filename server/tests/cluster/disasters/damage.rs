@@ -124,6 +124,28 @@ async fn a_home_that_reads_a_damaged_row_is_replaced_without_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_move_aborts_when_its_learner_is_damaged() {
+    let mut site = Site::start(3).await;
+    // A shard that was split off is always copied by snapshot.
+    site.until_ok(0, "admin split 1 --at m --wait").await;
+    site.join_at(0).await;
+    site.kill(&[3]);
+    site.0.hosts[3].start("shard.import.before_finish");
+    site.write(3, "last").await;
+    let follower = site.0.shards().await[1].home % 3 + 1;
+    site.until_ok(0, &format!("admin move 2 --from {follower} --to 4"))
+        .await;
+    site.0.hosts[3].wait_for_end();
+    site.overwrite(3, "s2-");
+    site.restart(&[3]);
+    let migrations = site.0.migrations().await;
+    let moving = migrations.iter().find(|it| it.shard_id == 2 && it.kind == "move");
+    let ended = site.0.wait_for(moving.unwrap().migration_id).await;
+    assert!(ended.reason.ends_with("DestinationLost"), "{ended:?}");
+    site.heal().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_partial_backup_has_all_that_precedes_the_damage_in_a_wal() {
     // One record's payload, and a whole page.
     for length in [1, 4_096] {

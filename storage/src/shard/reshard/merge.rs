@@ -157,6 +157,12 @@ impl ShardStore {
         check_absorbs(&range, absorb, other.shard_id(), &other.shared.read().state)?;
         self.shared.write().begin(Activity::Absorb)?;
         let taken = self.take_rows(other);
+        // Whichever file is damaged, it is this replica that cannot go on.
+        if let Err(AbsorbError::Copy(error)) = &taken
+            && let Some(cause) = error.corruption()
+        {
+            self.note_corruption(&format!("while absorbing shard {}: {cause}", absorb.shard));
+        }
         let mut inner = self.shared.write();
         if taken.is_err() && inner.activity == Activity::Absorb {
             inner.activity = Activity::Idle;

@@ -159,7 +159,11 @@ impl ShardStore {
             };
             let mut slices: u64 = 0;
             while copy.next <= newest {
-                copy.next = self.stage_slice(staged, copy)?;
+                let next = self.stage_slice(staged, copy);
+                if let Err(StageError::Copy(CreateShardError::Open(OpenShardError::Corrupt(cause)))) = &next {
+                    self.note_corruption(cause);
+                }
+                copy.next = next?;
                 slices += 1;
                 if slices.is_multiple_of(SLICES_PER_SYNC) {
                     copy.sync()?;

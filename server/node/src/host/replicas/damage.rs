@@ -135,21 +135,22 @@ impl Host {
             return;
         };
         let replica = local.group.replica();
-        let may_stop = self.lacks_intact_file(source) && self.has_quorum_without(&local.group.status());
+        let may_stop = self.has_lost(source) && self.has_quorum_without(&local.group.status());
         if may_stop && self.close_replica(shard, replica).await {
             let cause = format!("it must merge with {source}, whose replica here is damaged or missing");
             self.set_aside(shard, replica, &cause);
         }
     }
 
-    fn lacks_intact_file(&self, shard: ShardId) -> bool {
+    /// Whether no replica of `shard` runs here, and there is no intact file of one.
+    pub(super) fn has_lost(&self, shard: ShardId) -> bool {
         let is_intact = |(of, replica): (ShardId, ReplicaId)| of == shard && !self.is_set_aside(replica);
-        let files = self.folder().replicas();
-        files.is_ok_and(|files| !files.into_iter().any(is_intact))
+        let files = || self.folder().replicas();
+        self.shard(shard).is_none() && files().is_ok_and(|files| !files.into_iter().any(is_intact))
     }
 
     /// Whether the other voters are a majority, not counting those known to be silent.
-    fn has_quorum_without(&self, status: &raft::GroupStatus) -> bool {
+    pub(super) fn has_quorum_without(&self, status: &raft::GroupStatus) -> bool {
         let silent = self
             .raft()
             .map(raft::RaftHost::unresponsive_peers)

@@ -57,7 +57,7 @@ impl Host {
 
     async fn outlive(&self, by: Absorber) -> Result<(), ReplicaError> {
         self.wait_until_opened().await;
-        if self.has_tombstone(by.replica) || self.is_set_aside(by.replica) {
+        if self.has_tombstone(by.replica) || self.is_set_aside(by.replica) || self.has_lost(by.shard) {
             return Ok(());
         }
         let local = self.shard(by.shard);

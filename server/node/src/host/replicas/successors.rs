@@ -30,6 +30,15 @@ impl Host {
                     let (shard, replica) = (ShardId(heir.shard_id), ReplicaId(heir.replica_id));
                     if let Err(e) = self.make_successor(&local, heir).await {
                         tracing::error!(%shard, %replica, error = %e, "a new shard's replica was not made");
+                        // The new replica then begins empty, so other hosts must have its rows.
+                        if let ReplicaError::Create(error) = &e
+                            && let Some(cause) = error.corruption()
+                            && self.has_quorum_without(&local.group.status())
+                        {
+                            local.store.note_corruption(cause);
+                            self.stop_if_corrupt(local.group.id()).await;
+                            break;
+                        }
                         return self.fail(HostFailure::Replica {
                             shard,
                             reason: e.to_string(),
