@@ -31,7 +31,9 @@ fn begin(kind: MigrationKind, ticks: u32) -> (Cluster, MigrationId) {
         _ => {}
     }
     let shard = cluster.first_shard();
-    let (home, on) = (shard.home_host().unwrap(), |host| shard.replica_on(host).unwrap());
+    let (home, on) = (shard.home_host().expect("a home"), |host| {
+        shard.replica_on(host).expect("a replica")
+    });
     let proposal = match kind {
         Move => Some(ProposalKind::Move {
             from: on(home),
@@ -53,7 +55,7 @@ fn begin(kind: MigrationKind, ticks: u32) -> (Cluster, MigrationId) {
         // Repair proposes it.
         None => cluster.tick(),
     }
-    let id = cluster.first().active.unwrap();
+    let id = cluster.first().active.expect("a migration");
     assert_eq!(cluster.placement.migrations()[&id].kind, kind);
     (0..ticks).for_each(|_| cluster.tick());
     (cluster, id)
@@ -72,9 +74,12 @@ fn log_missing(cluster: &mut Cluster) {
 }
 
 fn assert_ends_without((mut cluster, id): (Cluster, MigrationId), shard: ShardId, lost: ReplicaId) {
-    let group = cluster.groups.get_mut(&shard).unwrap();
-    let (voted, copy) = (group.membership.votes(lost), group.copies.remove(&lost).unwrap());
-    let disk = cluster.disks.get_mut(&copy.host).unwrap();
+    let group = cluster.groups.get_mut(&shard).expect("a group");
+    let (voted, copy) = (
+        group.membership.votes(lost),
+        group.copies.remove(&lost).expect("a copy"),
+    );
+    let disk = cluster.disks.get_mut(&copy.host).expect("a disk");
     disk.replicas.remove(&lost);
     disk.damaged.insert(lost);
     for tick in 0..TICKS_MAX {

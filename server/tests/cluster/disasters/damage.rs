@@ -34,6 +34,20 @@ impl Site {
         file
     }
 
+    /// Gives shard 1 a voter on a fourth host, which reads large rows from its file each time.
+    async fn move_to_an_uncached_host(&mut self) {
+        self.join_at(0).await;
+        self.kill(&[3]);
+        let uncached = [
+            "checkpoint.row_cache_bytes=0",
+            "checkpoint.cache_bytes=65536",
+            "checkpoint.interval_ms=100",
+        ];
+        self.0.hosts[3].settings.extend(uncached.map(str::to_owned));
+        self.restart(&[3]);
+        self.until_ok(0, "admin move 1 --from 3 --to 4 --wait").await;
+    }
+
     async fn until_replaced(&self, host: usize, prefix: &str, old: &Path) {
         until(
             "it is replaced",
@@ -99,16 +113,7 @@ async fn a_home_that_reads_a_damaged_row_is_replaced_without_a_restart() {
     // Larger than the page cache.
     site.write(0, &format!("in-the-file{}", "x".repeat(100_000)))
         .await;
-    site.join_at(0).await;
-    site.kill(&[3]);
-    let uncached = [
-        "checkpoint.row_cache_bytes=0",
-        "checkpoint.cache_bytes=65536",
-        "checkpoint.interval_ms=100",
-    ];
-    site.0.hosts[3].settings.extend(uncached.map(str::to_owned));
-    site.restart(&[3]);
-    site.until_ok(0, "admin move 1 --from 3 --to 4 --wait").await;
+    site.move_to_an_uncached_host().await;
     site.until_printed(0, "admin home 1 --to 4 --wait", "the home already")
         .await;
     let file = site.files(3, "s1-").remove(0);
@@ -121,6 +126,34 @@ async fn a_home_that_reads_a_damaged_row_is_replaced_without_a_restart() {
     site.until_printed(0, "kv get apple", "in-the-file").await;
     site.heal().await;
     assert!(file.with_extension("damaged").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_that_a_split_or_a_merge_finds_does_not_stop_the_host() {
+    for is_merge in [false, true] {
+        let mut site = Site::start(3).await;
+        let value = format!("in-the-file{}", "x".repeat(100_000));
+        site.until_ok(0, &format!("kv put zebra {value}")).await;
+        site.move_to_an_uncached_host().await;
+        site.until_printed(0, "admin home 1 --to 1 --wait", "the home already")
+            .await;
+        let (damaged, command) = if is_merge {
+            site.until_ok(0, "admin split 1 --at m --wait").await;
+            until("it is split", || site.files(3, "s2-").len() == 1).await;
+            ("s2-", "admin merge 1 --wait")
+        } else {
+            ("s1-", "admin split 1 --at m --wait")
+        };
+        let [lower, damaged] = ["s1-", damaged].map(|prefix| site.files(3, prefix).remove(0));
+        until("the row is in the file", || erase(&damaged, "in-the-file", 1)).await;
+        site.until_ok(0, command).await;
+        until("the replica is set aside", || {
+            lower.with_extension("damaged").exists()
+        })
+        .await;
+        site.heal().await;
+        site.until_printed(3, "kv get zebra", &value).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
