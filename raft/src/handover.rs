@@ -226,6 +226,18 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
+    async fn a_target_that_is_many_heartbeats_away_takes_over() {
+        let mut options = roomy_options();
+        options.heartbeat = Duration::from_millis(50);
+        let cluster = Cluster::start_with(options).await;
+        let [leader, target, _] = cluster.by_role().await;
+        cluster.delay(Duration::from_millis(100));
+        leader.propose(Bytes::new()).await.unwrap();
+        leader.transfer(target.replica(), PATIENCE).await.unwrap();
+        cluster.end().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
     async fn a_target_that_lacks_one_slow_entry_is_refused() {
         let cluster = Cluster::start_with(roomy_options()).await;
         let [leader, target, _] = cluster.by_role().await;

@@ -146,7 +146,8 @@ impl Part {
             // The WAL must hold what is written during a copy's last round. Without this it holds less than one value.
             Self::LargeValues => &[("log.live_bytes_max", 64 << 20)],
             Self::Model => &[("balancer.retrain_windows_min", 24)],
-            Self::PreviousRelease => &[("cluster_version_max", 6)],
+            // A leader of 0.3 transfers leadership only within a round trip of two heartbeats. Slow links take 200 ms.
+            Self::PreviousRelease => &[("cluster_version_max", 6), ("raft.heartbeat_ms", 160)],
             _ => &[],
         }
     }
