@@ -17,6 +17,8 @@ use crate::shared::Shared;
 use crate::tls::Rejection;
 use crate::transport::dial;
 
+/// Applies to each step of a handshake. A whole one takes longer on a long link or a busy client, where the
+/// handshakes with relays would slow down other connections until those ask relays too.
 const HEAD_START: Duration = Duration::from_millis(300);
 /// The hosts that are asked at once.
 const RELAYS_MAX: usize = 3;
@@ -68,7 +70,7 @@ pub(crate) async fn connect(address: &str, shared: &Shared) -> io::Result<(Strea
     }
     let mut direct = Box::pin(connect_directly(address, shared));
     let relayed = Box::pin(connect_by_relay(address, shared));
-    let first = match within(&shared.config.clock, HEAD_START, &mut direct).await {
+    let first = match unless_stalled(&shared.config.clock, HEAD_START, &mut direct).await {
         Ok(outcome) => Either::Left((outcome, relayed)),
         Err(_) => select(direct, relayed).await,
     };
@@ -172,4 +174,50 @@ fn pause(address: &str, duration: Duration, shared: &Shared) {
 
 fn known(shared: &Shared) -> MutexGuard<'_, Known> {
     shared.reachability.0.lock().expect("no panic under this lock")
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    use super::*;
+    use crate::config::ClientConfig;
+    use crate::seam::{BoxFuture, Connector};
+
+    /// Connects in three round trips: TCP, TLS and the greeting.
+    struct Distant {
+        steps_ms: [u64; 3],
+        dials: AtomicUsize,
+    }
+
+    impl Connector for Distant {
+        fn connect(&self, _: &str) -> BoxFuture<io::Result<Stream>> {
+            self.dials.fetch_add(1, SeqCst);
+            let steps = self.steps_ms.map(Duration::from_millis);
+            Box::pin(async move {
+                for step in steps {
+                    tokio::time::sleep(step).await;
+                }
+                Ok(Box::new(tokio::io::duplex(1).0) as Stream)
+            })
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn relays_are_asked_only_when_a_handshake_stalls() {
+        for (steps_ms, relays) in [
+            ([200, 200, 200], 0),
+            ([400, 10, 10], RELAYS_MAX),
+            ([10, 400, 10], RELAYS_MAX),
+        ] {
+            let dials = AtomicUsize::new(0);
+            let connector = Arc::new(Distant { steps_ms, dials });
+            let mut config = ClientConfig::new(["a:1", "b:1", "c:1", "d:1", "e:1"]);
+            config.connector = connector.clone();
+            let (_, path) = connect("a:1", &Shared::new(config)).await.unwrap();
+            assert!(path == Path::Direct);
+            assert_eq!(connector.dials.load(SeqCst), 1 + relays, "{steps_ms:?}");
+        }
+    }
 }
