@@ -126,11 +126,13 @@ impl Chronicle {
         }
     }
 
-    /// A replica that was here, and is not any more although its host runs, was destroyed.
+    /// A replica that was here, and is not any more although its host runs, was destroyed. On a damaged disk it may
+    /// only be set aside with its file in place, so there its tombstone decides.
     fn replicas_of(&mut self, number: usize, host: &SimHost) {
         if self.starts.insert(number, host.starts()) != Some(host.starts()) {
             self.present.remove(&number);
         }
+        let is_damaged = host.has_flipped_bits;
         let Some(host) = host.host().filter(|host| !host.stop().is_cancelled()) else {
             self.present.remove(&number);
             return;
@@ -139,6 +141,10 @@ impl Chronicle {
         let mut gone = self.present.insert(number, now.clone()).unwrap_or_default();
         gone.retain(|replica| !now.contains(replica));
         for (shard, replica) in gone {
+            if is_damaged && !host.has_tombstone(replica) {
+                self.present.entry(number).or_default().push((shard, replica));
+                continue;
+            }
             self.show(Showing::Destroyed {
                 shard: shard.0,
                 replica: replica.0,

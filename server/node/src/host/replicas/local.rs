@@ -272,7 +272,8 @@ impl Host {
         Ok(())
     }
 
-    pub(crate) fn has_tombstone(&self, replica: ReplicaId) -> bool {
+    /// Whether this host has destroyed the replica, or has begun to.
+    pub fn has_tombstone(&self, replica: ReplicaId) -> bool {
         sync::lock(&self.shared.replicas.orders).is_destroyed(replica.0)
     }
 
