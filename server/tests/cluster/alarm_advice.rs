@@ -142,6 +142,19 @@ async fn a_replica_whose_merge_source_is_damaged_is_replaced() {
     check_all(&client, &written).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_merge_ends_although_one_host_has_lost_the_target() {
+    let mut cluster = Cluster::start(3, 2).await;
+    let client = cluster.client().await;
+    let written = write_all(&client, &keys(10), "v").await;
+    let [target, source] = crash_in_a_merge(&mut cluster).await;
+    std::fs::remove_file(target).unwrap();
+    cluster.hosts[2].start("");
+    crate::harness::until("the source is destroyed", || !source.exists()).await;
+    cluster.wait_until_settled(1).await;
+    check_all(&client, &written).await;
+}
+
 /// From cluster version 7 on, the replica is replaced without an operator.
 #[tokio::test(flavor = "multi_thread")]
 async fn replacing_a_host_that_is_stuck_in_a_merge_ends_the_merge() {

@@ -157,6 +157,37 @@ async fn damage_that_a_split_or_a_merge_finds_does_not_stop_the_host() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_merge_keeps_the_only_copy_of_its_source_while_the_target_is_lost() {
+    let mut site = Site::start(1).await;
+    site.until_ok(0, "admin split 1 --at m --wait").await;
+    site.kill(&[0]);
+    site.0.hosts[0].start("controller.leave_absorbing.after");
+    site.write(0, "last").await;
+    site.0.wait_until_settled(2).await;
+    // The host may end before it answers.
+    drop(site.run(0, "admin merge 1"));
+    site.0.hosts[0].wait_for_end();
+    let target = site.files(0, "s1-").remove(0);
+    let intact = std::fs::read(&target).unwrap();
+    for is_removed in [false, true] {
+        site.overwrite(0, "s1-");
+        if is_removed {
+            std::fs::remove_file(&target).unwrap();
+        }
+        site.restart(&[0]);
+        site.until_printed(0, "admin alarms", "without a usable replica")
+            .await;
+        // Time for several orders to destroy the source.
+        tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+        assert_eq!(site.files(0, "s2-").len(), 1);
+        site.kill(&[0]);
+    }
+    std::fs::write(&target, intact).unwrap();
+    site.restart(&[0]);
+    site.assert_holds(0, "last").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_move_aborts_when_its_learner_is_damaged() {
     let mut site = Site::start(3).await;
     // A shard that was split off is always copied by snapshot.

@@ -51,13 +51,19 @@ impl Host {
         replica: ReplicaId,
         by: Absorber,
     ) -> Result<(), ReplicaError> {
-        self.outlive(by).await?;
+        self.outlive(shard, by).await?;
         self.destroy_replica(shard, replica).await
     }
 
-    async fn outlive(&self, by: Absorber) -> Result<(), ReplicaError> {
+    async fn outlive(&self, source: ShardId, by: Absorber) -> Result<(), ReplicaError> {
         self.wait_until_opened().await;
-        if self.has_tombstone(by.replica) || self.is_set_aside(by.replica) || self.has_lost(by.shard) {
+        let is_lost = self.is_set_aside(by.replica) || self.has_lost(by.shard);
+        // Once its absorber is lost, a lone voter has the only copy of its rows.
+        let is_lone = self.shard(source).is_some_and(|local| {
+            let status = local.group.status();
+            status.voters.iter().any(|voters| voters.len() == 1)
+        });
+        if self.has_tombstone(by.replica) || is_lost && !is_lone {
             return Ok(());
         }
         let local = self.shard(by.shard);
