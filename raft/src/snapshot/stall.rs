@@ -1,8 +1,8 @@
 //! A progress timeout for a snapshot's connection.
 //!
 //! A ping waits behind the snapshot's own bytes, so its round trip says nothing about the receiver. The connection
-//! fails only when no byte moves in either direction: soon if the main stream to that host broke too, and otherwise
-//! after a time in which the socket's buffer can drain.
+//! fails only when no byte moves in either direction: soon if the main stream to that host broke since the last
+//! read, and otherwise after a time in which the socket's buffer can drain.
 
 use std::io;
 use std::pin::Pin;
@@ -23,6 +23,8 @@ pub(super) struct Watched<F> {
     stream: Box<dyn IoStream>,
     is_host_alive_since: F,
     moved_at: Instant,
+    /// Only a read shows that the connection has survived an outage: a dead one still buffers writes, such as a ping.
+    read_at: Instant,
     check: Pin<Box<Sleep>>,
 }
 
@@ -32,6 +34,7 @@ impl<F: Fn(Instant) -> bool> Watched<F> {
             stream,
             is_host_alive_since,
             moved_at: Instant::now(),
+            read_at: Instant::now(),
             check: Box::pin(sleep(SIGN_OF_LIFE)),
         }
     }
@@ -53,7 +56,7 @@ impl<F: Fn(Instant) -> bool> Watched<F> {
         }
         loop {
             ready!(self.check.as_mut().poll(cx));
-            let limit = match (self.is_host_alive_since)(self.moved_at) {
+            let limit = match (self.is_host_alive_since)(self.read_at) {
                 true => STALL_MAX,
                 false => PATIENCE,
             };
@@ -73,6 +76,9 @@ impl<F: Fn(Instant) -> bool + Unpin> AsyncRead for Watched<F> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let polled = Pin::new(&mut self.stream).poll_read(cx, buf);
+        if polled.is_ready() {
+            self.read_at = Instant::now();
+        }
         self.note_progress(cx, polled)
     }
 }
@@ -109,7 +115,7 @@ impl<F: Fn(Instant) -> bool + Unpin> AsyncWrite for Watched<F> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::{AsyncWriteExt, duplex};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
     use super::*;
 
@@ -119,6 +125,20 @@ mod tests {
             let ((near, _far), began) = (duplex(1), Instant::now());
             let mut watched = Watched::new(Box::new(near), |_| is_alive);
             watched.write_all(b"ab").await.unwrap_err();
+            assert_eq!(began.elapsed().as_secs(), limit.as_secs());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_read_shows_that_a_connection_has_survived_an_outage() {
+        for (answer, limit) in [("", PATIENCE), ("pong", STALL_MAX)] {
+            let ((near, mut far), reconnected_at) = (duplex(16), Instant::now() + SIGN_OF_LIFE / 2);
+            let mut watched = Watched::new(Box::new(near), move |at: Instant| reconnected_at <= at);
+            sleep(SIGN_OF_LIFE).await;
+            watched.write_all(b"ping").await.unwrap();
+            far.write_all(answer.as_bytes()).await.unwrap();
+            let began = Instant::now();
+            watched.read_to_end(&mut Vec::new()).await.unwrap_err();
             assert_eq!(began.elapsed().as_secs(), limit.as_secs());
         }
     }
