@@ -144,9 +144,9 @@ impl Access {
         rights
             .of_user(user, Some(&self.keyspace))
             .cloned()
-            .map_err(|denied| match denied {
-                Denied::Stale => denied.into(),
-                _ => otherwise,
+            .map_err(|denied| match denied.is_temporary() {
+                true => denied.into(),
+                false => otherwise,
             })
     }
 

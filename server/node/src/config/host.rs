@@ -40,7 +40,7 @@ pub struct HostConfig {
     /// leave more CPU to requests.
     pub background_nice: u32,
     /// Allow transparent huge pages (Linux). Concurrent reads get up to 10% faster, but an idle replica takes
-    /// about eight times the memory.
+    /// several times the memory.
     pub huge_pages: bool,
     /// The highest cluster version that this host agrees to; 0 for the highest that it supports. Set it to the present
     /// version during an upgrade to keep a rollback possible.

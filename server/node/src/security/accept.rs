@@ -176,7 +176,7 @@ async fn answer_greeting(
     let actor = async { greeted(host, certified?, greeting).await }.await;
     let reply = actor.as_ref().err().map(|denied| GreetingReply {
         refused: denied.to_string(),
-        is_temporary: matches!(denied, Denied::Throttled | Denied::Joining),
+        is_temporary: denied.is_temporary(),
     });
     let mut writer = wire::Writer::new(stream, usize::MAX);
     writer.push(&reply.unwrap_or_default()).await?;

@@ -163,6 +163,11 @@ impl Denied {
         }
     }
 
+    /// Whether the same credentials may be accepted later, or by another host.
+    pub fn is_temporary(&self) -> bool {
+        matches!(self, Self::Throttled | Self::Stale | Self::Joining)
+    }
+
     /// Its HTTP status. Plaintext is no 401, which would make a browser send a password.
     pub fn http_status(&self) -> StatusCode {
         match self.code() {

@@ -138,7 +138,7 @@ impl<'a> Guard<'a> {
         self.security
             .enforce(self.actor, action, checked)
             .map_err(|denied| {
-                let code = if denied.code() == tonic::Code::Unavailable {
+                let code = if denied.is_temporary() {
                     Code::Unavailable
                 } else {
                     Code::PermissionDenied
