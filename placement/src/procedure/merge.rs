@@ -127,6 +127,11 @@ impl Look<'_> {
         if left.is_empty() {
             return vec![self.advance(MigrationState::Done, Evidence::Dissolved)];
         }
+        // While every absorber is lost, the sources have the only copies of their rows.
+        let is_lost = |beside: &Placed| self.placement.replica_is_lost(self.shard, beside.host);
+        if plan.replicas.values().all(is_lost) {
+            return vec![self.wait()];
+        }
         let reachable = left
             .into_iter()
             .filter(|(_, doomed)| self.placement.is_up(doomed.host));

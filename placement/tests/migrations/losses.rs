@@ -73,15 +73,17 @@ fn log_missing(cluster: &mut Cluster) {
     }
 }
 
-fn assert_ends_without((mut cluster, id): (Cluster, MigrationId), shard: ShardId, lost: ReplicaId) {
+fn damage(cluster: &mut Cluster, shard: ShardId, lost: ReplicaId) {
     let group = cluster.groups.get_mut(&shard).expect("a group");
-    let (voted, copy) = (
-        group.membership.votes(lost),
-        group.copies.remove(&lost).expect("a copy"),
-    );
+    let copy = group.copies.remove(&lost).expect("a copy");
     let disk = cluster.disks.get_mut(&copy.host).expect("a disk");
     disk.replicas.remove(&lost);
     disk.damaged.insert(lost);
+}
+
+fn assert_ends_without((mut cluster, id): (Cluster, MigrationId), shard: ShardId, lost: ReplicaId) {
+    let voted = cluster.groups[&shard].membership.votes(lost);
+    damage(&mut cluster, shard, lost);
     for tick in 0..TICKS_MAX {
         if tick >= AUDIT_TICKS {
             log_missing(&mut cluster);
@@ -130,4 +132,18 @@ fn a_migration_ends_whichever_replica_is_lost() {
             }
         }
     }
+}
+
+#[test]
+fn a_merge_keeps_its_source_while_every_replica_of_the_target_is_lost() {
+    let (mut cluster, _) = (0..TICKS_MAX)
+        .map(|ticks| begin(Merge, ticks))
+        .find(|(cluster, id)| cluster.placement.migrations()[id].state == MigrationState::Dissolving)
+        .unwrap();
+    for lost in Vec::from_iter(cluster.groups[&S1].copies.keys().copied()) {
+        damage(&mut cluster, S1, lost);
+    }
+    log_missing(&mut cluster);
+    (0..TICKS_MAX).for_each(|_| cluster.tick());
+    assert_eq!(cluster.groups[&ShardId(2)].copies.len(), 4);
 }

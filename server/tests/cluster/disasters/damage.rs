@@ -188,6 +188,23 @@ async fn a_merge_keeps_the_only_copy_of_its_source_while_the_target_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_merge_ends_although_the_standby_of_a_lone_voter_has_lost_the_target() {
+    let mut site = Site::start(1).await;
+    site.join_at(0).await;
+    site.kill(&[1]);
+    site.0.hosts[1].start("shard.absorb.before_copy");
+    site.until_ok(0, "admin standby 1 --add 2 --wait").await;
+    site.until_ok(0, "admin split 1 --at m --wait").await;
+    site.until_ok(0, "admin merge 1").await;
+    site.0.hosts[1].wait_for_end();
+    std::fs::remove_file(site.files(1, "s1-").remove(0)).unwrap();
+    site.restart(&[1]);
+    until("the source is destroyed", || site.files(1, "s2-").is_empty()).await;
+    site.0.wait_until_settled(1).await;
+    site.assert_holds(0, "first").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_move_aborts_when_its_learner_is_damaged() {
     let mut site = Site::start(3).await;
     // A shard that was split off is always copied by snapshot.

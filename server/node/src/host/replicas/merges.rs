@@ -58,11 +58,10 @@ impl Host {
     async fn outlive(&self, source: ShardId, by: Absorber) -> Result<(), ReplicaError> {
         self.wait_until_opened().await;
         let is_lost = self.is_set_aside(by.replica) || self.has_lost(by.shard);
-        // Once its absorber is lost, a lone voter has the only copy of its rows.
-        let is_lone = self.shard(source).is_some_and(|local| {
-            let status = local.group.status();
-            status.voters.iter().any(|voters| voters.len() == 1)
-        });
+        // Once its absorber is lost, a lone member has the only copy of its rows.
+        let is_lone = self
+            .shard(source)
+            .is_some_and(|local| local.group.status().hosts.len() == 1);
         if self.has_tombstone(by.replica) || is_lost && !is_lone {
             return Ok(());
         }
