@@ -5,6 +5,7 @@
 
 use placement::HostId;
 
+use crate::confirm::is_quorum;
 use crate::core::Metrics;
 use crate::group::Group;
 
@@ -45,16 +46,14 @@ impl Group {
 
     pub(crate) fn hosts_of_quorum_respond(&self, metrics: &Metrics) -> bool {
         let membership = metrics.membership_config.membership();
-        let is_connected = |voter: &&u64| {
-            **voter == metrics.id
+        is_quorum(membership, |voter| {
+            *voter == metrics.id
                 || membership.get_node(voter).is_some_and(|member| {
                     self.raft_host()
                         .link(HostId(member.host))
                         .responds_within(self.raft_host().response_timeout())
                 })
-        };
-        let mut configs = membership.get_joint_config().iter();
-        configs.all(|voters| voters.iter().filter(is_connected).count() > voters.len() / 2)
+        })
     }
 }
 

@@ -122,10 +122,7 @@ impl Host {
             // By the wall clock, which also counts a suspend.
             let before_ms = std::mem::replace(&mut checked_ms, self.now_ms());
             let was_paused = checked_ms >= before_ms.saturating_add(PAUSE_MS_MIN);
-            let mut missed = self
-                .raft()
-                .map(raft::RaftHost::unresponsive_peers)
-                .unwrap_or_default();
+            let mut missed = self.unresponsive_peers();
             missed.extend(self.recorded_as_down().unwrap_or_default());
             let map = self.map();
             for (_, peer) in map

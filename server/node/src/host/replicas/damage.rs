@@ -151,10 +151,7 @@ impl Host {
 
     /// Whether the other voters are a majority, not counting those known to be silent.
     pub(super) fn has_quorum_without(&self, status: &raft::GroupStatus) -> bool {
-        let silent = self
-            .raft()
-            .map(raft::RaftHost::unresponsive_peers)
-            .unwrap_or_default();
+        let silent = self.unresponsive_peers();
         let remains = |voter: &&ReplicaId| {
             **voter != status.replica
                 && status
@@ -168,10 +165,7 @@ impl Host {
 
     /// Only a leader knows that all other voters run. That also keeps two damaged replicas from stopping together.
     fn is_dispensable(&self, status: &raft::GroupStatus) -> bool {
-        let silent = self
-            .raft()
-            .map(raft::RaftHost::unresponsive_peers)
-            .unwrap_or_default();
+        let silent = self.unresponsive_peers();
         let runs = |voter: &ReplicaId| {
             status.progress.get(voter).is_some_and(|it| {
                 it.matched

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use placement::{ReplicaId, ShardId};
+use placement::{HostId, ReplicaId, ShardId};
 
 use crate::host::Host;
 use crate::host::replicas::worklist::Worklist;
@@ -41,6 +41,12 @@ impl Quorums {
 }
 
 impl Host {
+    /// Empty until this host runs Raft.
+    pub(in crate::host) fn unresponsive_peers(&self) -> BTreeSet<HostId> {
+        let peers = self.raft().map(raft::RaftHost::unresponsive_peers);
+        peers.unwrap_or_default()
+    }
+
     /// False once the local voter of `shard` has been cut off for a few seconds. No guarantee rests on it.
     pub fn has_quorum(&self, shard: ShardId) -> bool {
         !lock(&self.shared.upkeep.quorums.0).lost.contains(&shard)
@@ -62,10 +68,7 @@ impl Host {
             let now = self.uptime();
             let is_silent =
                 |group: &raft::Group| !group.is_in_contact() && (group.is_leader() || is_known_voter(group));
-            let peers = self
-                .raft()
-                .map(raft::RaftHost::unresponsive_peers)
-                .unwrap_or_default();
+            let peers = self.unresponsive_peers();
             // A hibernating group loses its quorum only with a peer.
             if peers != unresponsive {
                 (worklist, unresponsive) = (Worklist::default(), peers);

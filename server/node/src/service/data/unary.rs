@@ -17,6 +17,7 @@ use super::reply;
 use super::spread::{Caller, deadline_of, refusal, spread};
 use crate::host::{Host, MESSAGE_BYTES_MAX};
 
+const NO_ANSWER: &str = "the shard's home did not answer";
 const NO_KEY: &str = "no key to route by: set shard_id to open a session, or use godwit.store.v1.Store";
 const NO_SESSION: &str = "a write through Kv.Call needs a session; godwit.store.v1.Store needs none";
 
@@ -48,9 +49,8 @@ pub(crate) async fn call(
             map.route(ShardId(request.shard_id))
                 .map(|route| route.start.clone())
         };
-        let key = match routed_key(&map.shards, &request, mutation.clone()).or_else(named_shard) {
-            Some(key) => key,
-            None => return reply::error(request.id, Code::Invalid, NO_KEY),
+        let Some(key) = routed_key(&map.shards, &request, mutation.clone()).or_else(named_shard) else {
+            return reply::error(request.id, Code::Invalid, NO_KEY);
         };
         let Some(route) = map.shard_of(&key) else {
             return reply::error(request.id, Code::Unavailable, "the cluster has no shards yet");
@@ -126,7 +126,7 @@ async fn forward(
         ..Default::default()
     };
     let timeout = deadline_of(&request);
-    let is_read = !matches!(request.op, Some(Op::Mutation(_)));
+    let is_read = request.encoded().is_none();
     let id = request.id;
     let channel = host.channels().channel(address).ok()?;
     let mut kv =
@@ -145,16 +145,8 @@ async fn forward(
             Some(reply::error(id, Code::Overloaded, Exhausted.to_string()))
         }
         Ok(Ok(reply)) => Some(guard.screen(reply.into_inner())),
-        _ if is_read => Some(reply::error(
-            id,
-            Code::Unavailable,
-            "the shard's home did not answer",
-        )),
-        _ => Some(reply::error(
-            id,
-            Code::UnknownOutcome,
-            "the shard's home did not answer",
-        )),
+        _ if is_read => Some(reply::error(id, Code::Unavailable, NO_ANSWER)),
+        _ => Some(reply::error(id, Code::UnknownOutcome, NO_ANSWER)),
     }
 }
 
