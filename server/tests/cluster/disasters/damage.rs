@@ -193,7 +193,7 @@ async fn a_merge_ends_although_the_standby_of_a_lone_voter_has_lost_the_target()
     site.join_at(0).await;
     site.kill(&[1]);
     site.0.hosts[1].start("shard.absorb.before_copy");
-    site.until_ok(0, "admin standby 1 --add 2 --wait").await;
+    site.until_ok(0, "admin standby 1 --add 2").await;
     site.until_ok(0, "admin split 1 --at m --wait").await;
     site.until_ok(0, "admin merge 1").await;
     site.0.hosts[1].wait_for_end();
