@@ -27,10 +27,13 @@ pub(crate) fn remove_leftovers(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 
 /// Removes a file, if it is there.
 pub(crate) fn remove_leftover(disk: &dyn Disk, path: &Path) -> io::Result<()> {
-    if disk.exists(path)? {
-        disk.remove(path)
-    } else {
-        Ok(())
+    if !disk.exists(path)? {
+        return Ok(());
+    }
+    match disk.remove(path) {
+        // A temporary file's owner may remove it while the replica is destroyed.
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
     }
 }
 

@@ -141,7 +141,7 @@ impl ShardStore {
         self.shared.read().file_size()
     }
 
-    /// Rewrites the file if it is sparse; `None`: it is not. Takes as long as copying what is live;
+    /// Rewrites the file if it is sparse; `None`: it is not, or is gone. Takes as long as copying what is live;
     /// entries are applied meanwhile, checkpoints and imports wait.
     ///
     /// A file is rewritten again only when it has doubled or become a quarter sparser, or after it was opened anew.
@@ -165,6 +165,11 @@ impl ShardStore {
         }
         failpoint!(self.shared.failpoints, "shard.rewrite.begin").map_err(WriteEngineError::Io)?;
         let copy = self.copy(&engine)?;
+        // The rename would bring back the file of a replica that was destroyed before the copy began.
+        let Shared { disk, path, .. } = &*self.shared;
+        if !disk.exists(path).map_err(WriteEngineError::Io)? {
+            return Ok(None);
+        }
         let after = FileSize {
             taken_bytes: copy.engine.taken_bytes().map_err(RewriteError::Size)?,
             live_bytes: copy.live_bytes,

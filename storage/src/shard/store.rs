@@ -181,6 +181,8 @@ pub(crate) struct Shared {
     inner: RwLock<Inner>,
     /// Held by whoever copies ahead.
     stage: Mutex<()>,
+    /// The file that rows are copied ahead into. Only the stage that owns the file holds a clone.
+    pub(super) stage_path: Arc<Path>,
     /// Asked for by an entry, and not taken yet.
     scrub: Mutex<Option<ScrubPoint>>,
     /// Taken after `inner`.
@@ -341,6 +343,7 @@ impl ShardStore {
             turn: Mutex::new(()),
             inner: RwLock::new(Inner::new(engine, loaded)),
             stage: Mutex::default(),
+            stage_path: beside(path, "stage").into(),
             scrub: Mutex::default(),
             pending: Mutex::default(),
         };

@@ -7,7 +7,7 @@
 //! A stage is of one version of the range and one key. It is worth nothing after a crash, and for another split: then the
 //! heir copies everything, as it does without one.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
@@ -20,7 +20,7 @@ use crate::engine::{Durability, Engine};
 use crate::failpoint;
 use crate::failpoint::HostFailpoints;
 use crate::shard::file::OpenShardError;
-use crate::shard::folder::{beside, create_engine, remove_leftover};
+use crate::shard::folder::{create_engine, remove_leftover};
 use crate::shard::machine::Refusal;
 use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::rows::RowTable;
@@ -77,13 +77,13 @@ pub(in crate::shard) struct Copied {
 /// Removes the file, if it is still there.
 struct StageFile {
     disk: Arc<dyn Disk>,
-    path: PathBuf,
+    path: Arc<Path>,
 }
 
 impl ShardStore {
     /// Copies the rows of the keys from `key` on into a file of their own, or brings that copy up to date. Takes as long as
-    /// the disk does; entries are applied meanwhile. False: an earlier call is still making the first copy, or the previous
-    /// split's file is not in place, and nothing was done; to wait would take a thread from others for as long.
+    /// the disk does; entries are applied meanwhile. False: an earlier call is still making the first copy, or an earlier
+    /// stage still has the file, and nothing was done; to wait would take a thread from others for as long.
     ///
     /// # Errors
     /// When the range has another version than `generation`, before or after, or `key` does not part it.
@@ -127,17 +127,18 @@ impl ShardStore {
         let former = {
             let mut inner = self.shared.write();
             inner.state.check_split(split).map_err(StageError::Refused)?;
-            // The previous split's copy has the same path, and its heir would move this one into place instead.
-            if inner.unsettled_heirs().next().is_some() {
-                return Ok(false);
-            }
             inner.staged.replace(staged.clone())
         };
         // Another one's file is in the way.
         drop(former);
+        // An earlier stage lives on, in an heir or in the state that a snapshot has replaced. It would move or remove
+        // this one's file.
+        if Arc::strong_count(&self.shared.stage_path) > 1 {
+            return Ok(false);
+        }
         let file = StageFile {
             disk: self.shared.disk.clone(),
-            path: beside(&self.shared.path, "stage"),
+            path: self.shared.stage_path.clone(),
         };
         let engine = file.create(self.shared.cache_bytes)?;
         let mut copy = Copied {
@@ -209,7 +210,7 @@ impl Staged {
         rows.extend(copied.cloned());
     }
 
-    /// Brings the rows up to those of the estate. `None`: they are not the same in the end, and must be copied anew.
+    /// Brings the rows up to those of the estate. `None`: they are gone or differ in the end, and must be copied anew.
     pub(in crate::shard) fn complete(
         &self,
         estate: &Estate,
@@ -218,6 +219,11 @@ impl Staged {
         let Some(copy) = lock(&self.copy).take() else {
             return Ok(None);
         };
+        // Destroying the parent removes the file. That may precede the heir's write, but must not overlap it.
+        let StageFile { disk, path } = &copy.file;
+        if !disk.exists(path).map_err(OpenShardError::Io)? {
+            return Ok(None);
+        }
         self.remove_collected(&copy.engine)?;
         estate.write_rows_after(copy.next, &copy.engine, failpoints)?;
         let staged = copy.engine.read().and_then(|view| RowTable::of(&view));
@@ -308,5 +314,34 @@ impl std::fmt::Debug for Staged {
         f.debug_struct("Staged")
             .field("generation", &self.generation)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::shard::{ShardIdentity, ShardOptions};
+    use crate::sim_disk::SimDisk;
+
+    #[test]
+    fn a_stage_that_is_dropped_late_does_not_remove_the_file_of_the_next() {
+        let (disk, key) = (Arc::new(SimDisk::new(1)), Bytes::from("m"));
+        let identity = ShardIdentity {
+            cluster_id: "c".into(),
+            shard_id: 1,
+            replica_id: 1,
+            start: Bytes::new(),
+            end: None,
+            r#gen: 1,
+        };
+        let store =
+            ShardStore::create(disk.clone(), Path::new("/s"), identity, ShardOptions::default()).unwrap();
+        assert!(store.stage_split(1, &key).unwrap());
+        // As `install` does, which drops the replaced state outside the lock.
+        let replaced = store.shared.write().staged.take();
+        assert!(!store.stage_split(1, &key).unwrap());
+        drop(replaced);
+        assert!(store.stage_split(1, &key).unwrap());
+        assert!(disk.exists(Path::new("/s.stage")).unwrap());
     }
 }

@@ -58,6 +58,17 @@ fn names(disk: &dyn Disk, dir: &Path) -> Vec<String> {
 }
 
 #[test]
+fn a_rewrite_does_not_bring_a_destroyed_file_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("shard");
+    let store = create(Arc::new(RealDisk), &path);
+    fill_and_delete(&store, 20_000, 500);
+    ShardStore::destroy(&RealDisk, &path, &options().failpoints).unwrap();
+    assert!(store.rewrite_if_sparse().unwrap().is_none());
+    assert!(names(&RealDisk, dir.path()).is_empty());
+}
+
+#[test]
 fn a_file_that_lost_most_of_its_rows_gives_its_space_back() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("shard");

@@ -409,6 +409,17 @@ fn the_next_stage_does_not_replace_the_copy_of_an_unwritten_heir() {
     assert!(parent.stage_split(4, &Bytes::from("g")).unwrap());
 }
 
+/// Destroying the parent removes the file, and may come between the split and the heir's write.
+#[test]
+fn an_heir_whose_stage_file_is_gone_copies_all_rows() {
+    let disk = Arc::new(SimDisk::new(1));
+    let parent = staging(&disk, |_| {});
+    assert!(parent.stage_split(3, &Bytes::from("m")).unwrap());
+    apply_split(&parent, split_at("m"));
+    disk.remove(Path::new("/parent.stage")).unwrap();
+    assert_eq!(value(&be_born(&disk, &parent), "m"), Some("1".into()));
+}
+
 /// A crash leaves a stage's file behind, and the next start removes it.
 #[test]
 fn a_stage_does_not_outlive_its_store() {
