@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use placement::ShardId;
 use raft::{ChangeCursor, Group, MachineFault, Urgency};
+use storage::engine::WriteEngineError;
 use storage::shard::{RewriteError, RewriteLimits, ShardStore};
 use tokio::time::Instant;
 
 use super::checkpoints::{self, Unsaved};
 use crate::config::CheckpointConfig;
-use crate::host::{Host, HostFailure};
+use crate::host::{Host, HostFailure, LocalShard};
 
 /// How often the host looks for something to do.
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
@@ -156,6 +157,7 @@ impl Host {
                 match rewriting.await {
                     Ok(Some(report)) => tracing::info!(%shard, ?report, "rewrote a sparse shard file"),
                     Ok(None) | Err(RewriteError::Busy(_)) => {}
+                    Err(e @ RewriteError::UnknownOutcome(_)) => self.file_failed(&local, e.to_string()).await,
                     Err(e) => tracing::error!(%shard, error = %e, "a sparse shard file was not rewritten"),
                 }
             }
@@ -178,11 +180,24 @@ impl Host {
                 .into_iter()
                 .filter(|local| local.store.is_cache_idle())
             {
-                let (shard, store) = (local.group.id(), local.store.clone());
-                if let Err(e) = self.background(move || store.empty_cache()).await {
-                    tracing::error!(%shard, error = %e, "the cache of an idle shard was not emptied");
-                }
+                self.empty_cache(&local).await;
             }
+        }
+    }
+
+    async fn empty_cache(&self, local: &LocalShard) {
+        let (shard, store) = (local.group.id(), local.store.clone());
+        match self.background(move || store.empty_cache()).await {
+            Ok(()) => {}
+            Err(e @ WriteEngineError::Io(_)) => self.file_failed(local, e.to_string()).await,
+            Err(e) => tracing::error!(%shard, error = %e, "the cache of an idle shard was not emptied"),
+        }
+    }
+
+    /// Reports a file that takes no more writes. An idle shard has no next checkpoint that would.
+    async fn file_failed(&self, local: &LocalShard, reason: String) {
+        if !self.has_tombstone(local.group.replica()) {
+            self.replica_failed(local.group.id(), reason).await;
         }
     }
 
@@ -222,7 +237,33 @@ fn idle_caches_pause(config: &CheckpointConfig) -> Option<Duration> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use storage::sim_disk::SimDisk;
+
     use super::*;
+    use crate::serve::testing::{Served, eventually};
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_sync_that_fails_while_a_cache_is_emptied_stops_the_host() {
+        let disk = Arc::new(SimDisk::new(1));
+        let served = Served::start(&Arc::new(SimDisk::new(2)), |_, _| {}).await;
+        served.init().await;
+        let (host, mut local) = (served.host.clone(), served.host.shards().remove(0));
+        let identity = storage::shard::ShardIdentity {
+            cluster_id: "c".into(),
+            shard_id: 1,
+            replica_id: 1,
+            start: Default::default(),
+            end: None,
+            r#gen: 1,
+        };
+        // On a disk of its own, no other sync can take the fault.
+        local.store = ShardStore::create(disk.clone(), "/s".as_ref(), identity, Default::default()).unwrap();
+        disk.fail_sync(1);
+        tokio::spawn(async move { host.empty_cache(&local).await });
+        eventually(|| served.host.stop().is_cancelled()).await;
+    }
 
     #[test]
     fn idle_caches_are_emptied_up_to_a_size_unless_that_is_turned_off() {
