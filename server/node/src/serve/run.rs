@@ -30,7 +30,18 @@ use crate::security::{self, Certificates, Security};
 use crate::service::{self, KvService};
 
 type Accepted = BoxStream<'static, std::io::Result<(std::net::SocketAddr, Box<dyn client::ByteStream>)>>;
-type LogOutcome = oneshot::Receiver<Result<(), LogFault>>;
+
+/// The running WAL writer. Dropping this ends its thread, which the runtime's shutdown would wait for forever.
+struct WalWriter {
+    log: LogHub,
+    outcome: oneshot::Receiver<Result<(), LogFault>>,
+}
+
+impl Drop for WalWriter {
+    fn drop(&mut self) {
+        self.log.close();
+    }
+}
 
 /// Why a host does not run, or no longer.
 #[derive(Debug, thiserror::Error)]
@@ -97,7 +108,7 @@ pub async fn run_with<L: Listener>(
 ) -> Result<(), RunError> {
     let context = env.raft.context.clone();
     let running = async move {
-        let (host, log_outcome) = open(config, address, env)?;
+        let (host, wal_writer) = open(config, address, env)?;
         // Asked before anyone is served: `init` makes a member, too, and starts what it needs by itself.
         let past = match host.cluster_id() {
             Some(_) => Past::Member,
@@ -108,7 +119,7 @@ pub async fn run_with<L: Listener>(
         let front_end = ready(&host);
         let accepted = incoming(host.connections().apply(listener), AcceptOptions::UNLIMITED);
         let accepted = accepted.map_ok(|stream| (stream.connect_info(), Box::new(stream) as _));
-        run_to_end(host, past, accepted.boxed(), front_end, log_outcome, shutdown).await
+        run_to_end(host, past, accepted.boxed(), front_end, wal_writer, shutdown).await
     };
     context.scope(running).await
 }
@@ -120,7 +131,7 @@ fn run_to_end(
     past: Past,
     accepted: Accepted,
     front_end: FrontEnd,
-    log_outcome: LogOutcome,
+    mut wal_writer: WalWriter,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), RunError>> {
     let controller = ControllerSlot::default();
@@ -128,7 +139,7 @@ fn run_to_end(
     Box::pin(async move {
         let outcome = tokio::select! {
             started = Box::pin(live(&host, controller, past)) => started,
-            Ok(Err(fault)) = log_outcome => Err(fault.into()),
+            Ok(Err(fault)) = &mut wal_writer.outcome => Err(fault.into()),
             () = shutdown.cancelled() => Ok(()),
             () = host.stop().clone().cancelled_owned() => match host.failure() {
                 Some(failure) => Err(failure.clone().into()),
@@ -142,14 +153,14 @@ fn run_to_end(
         if let Some(raft) = host.raft() {
             raft.shutdown().await;
         }
-        host.log().close();
+        drop(wal_writer);
         drop(serving.await);
         outcome
     })
 }
 
-/// Opens the data folder and the log. The receiver tells how the log's writer ended.
-fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Host, LogOutcome), RunError> {
+/// Opens the data folder and the log.
+fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Host, WalWriter), RunError> {
     let certificates = Certificates::open(&config.security, &address)?;
     let metrics = Metrics::new();
     let log = DataFolder::log_in(&config.data_dir);
@@ -179,9 +190,13 @@ fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Host, 
         ..LogOptions::new(env.clock.clone())
     };
     let (log, writer) = LogHub::open(env.disk.clone(), &folder.log(), options)?;
-    let (log_ended, log_outcome) = oneshot::channel();
+    let (log_ended, outcome) = oneshot::channel();
     let ended = Box::new(move |outcome| drop(log_ended.send(outcome)));
     env.raft.executor.write_log(writer, ended);
+    let wal_writer = WalWriter {
+        log: log.clone(),
+        outcome,
+    };
     let machinery = Machinery {
         env,
         folder,
@@ -189,7 +204,7 @@ fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Host, 
         metrics,
         auth: security,
     };
-    Ok((Host::new(config, address, identity, machinery)?, log_outcome))
+    Ok((Host::new(config, address, identity, machinery)?, wal_writer))
 }
 
 fn new_identity(folder: &DataFolder, address: &str, env: &HostEnv) -> Result<Identity, FolderError> {
@@ -361,6 +376,19 @@ mod tests {
 
     use super::*;
     use crate::serve::testing::{ONE_SHARD, PATIENCE, Served};
+
+    #[test]
+    fn a_host_that_was_not_stopped_lets_its_runtime_shut_down() {
+        let (done, shut_down) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            let runtime = tokio::runtime::Runtime::new().unwrap();
+            let served = runtime.block_on(Served::start(&Arc::new(SimDisk::new(1)), |_, _| {}));
+            runtime.block_on(served.init());
+            drop(runtime);
+            done.send(()).unwrap();
+        });
+        shut_down.recv_timeout(PATIENCE).unwrap();
+    }
 
     /// The placement group would be opened twice, on one log.
     #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
