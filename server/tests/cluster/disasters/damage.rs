@@ -195,6 +195,7 @@ async fn a_merge_ends_although_the_standby_of_a_lone_voter_has_lost_the_target()
     site.0.hosts[1].start("shard.absorb.before_copy");
     site.until_ok(0, "admin standby 1 --add 2").await;
     site.until_ok(0, "admin split 1 --at m --wait").await;
+    until("the standby has both shards", || site.files(1, "s2-").len() == 1).await;
     site.until_ok(0, "admin merge 1").await;
     site.0.hosts[1].wait_for_end();
     std::fs::remove_file(site.files(1, "s1-").remove(0)).unwrap();
