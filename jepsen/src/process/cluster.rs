@@ -525,7 +525,10 @@ impl Cluster {
         }
         for number in self.numbers() {
             self.settle_doubt(number).await;
-            self.rebuild(number, REBUILD_LIMIT).await?;
+            tokio::try_join!(
+                until(REBUILD_LIMIT, || self.allow_repair(number)),
+                self.rebuild(number, REBUILD_LIMIT)
+            )?;
         }
         Ok(())
     }

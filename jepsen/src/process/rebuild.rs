@@ -14,10 +14,11 @@ use client::proto::{MoveReplicaRequest, ShardStatus};
 use super::cluster::Cluster;
 use super::layout::{Layout, has_replica};
 use super::recovery::until;
+use crate::placement_change::lift_prefix_rules;
 
 impl Cluster {
     /// Remembers that the disk of host `number` is not to be trusted any more; `id` is who it was.
-    pub(crate) fn spoil(&self, number: usize, id: u64) {
+    pub fn spoil(&self, number: usize, id: u64) {
         self.with_host(number, |host| {
             host.renewed &= host.spoiled == Some(id);
             (host.spoiled, host.was_spoiled) = (Some(id), true);
@@ -43,6 +44,14 @@ impl Cluster {
             host.doubted = None;
             host.renewed = false;
         });
+        Ok(())
+    }
+
+    /// Removes the prefix rules if the host may have lost replicas: repair never breaks a rule to replace them.
+    pub(super) async fn allow_repair(&self, number: usize) -> anyhow::Result<()> {
+        if self.with_host(number, |host| host.spoiled.or(host.doubted).is_some()) {
+            lift_prefix_rules(&self.admin()?).await?;
+        }
         Ok(())
     }
 

@@ -121,6 +121,27 @@ async fn hosts_are_hurt_and_healed_behind_the_proxy() {
     hurt_and_heal(options(&folder, 3, Some(NetworkKind::Proxy))).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn healing_replaces_a_lost_disk_in_a_region_that_a_rule_excludes() {
+    let folder = Folder::new("excluded");
+    let options = options(&folder, 3, Some(NetworkKind::Proxy));
+    let cluster = Cluster::start(options).await.unwrap();
+    let rule = client::proto::PrefixRule {
+        regions: vec!["region-1".into(), "region-2".into()],
+        ..Default::default()
+    };
+    let request = client::proto::ChangeRulesRequest {
+        set_prefix: Some(rule),
+        ..Default::default()
+    };
+    cluster.admin().unwrap().change_rules(request).await.unwrap();
+    cluster.spoil(3, cluster.layout().await.unwrap().id_of(3).unwrap());
+
+    cluster.heal().await.unwrap();
+    assert_eq!(cluster.compare_replicas().await.unwrap(), [""; 0]);
+    assert_eq!(cluster.stop().await, [""; 0]);
+}
+
 /// Runs a copy of this process in the clients' namespace.
 #[test]
 fn hosts_are_hurt_and_healed_in_namespaces() {
