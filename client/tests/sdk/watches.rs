@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::{Client, KeyRange, WatchOptions};
+use client::{Client, KeyRange, WatchError, WatchOptions};
 use futures_util::FutureExt;
 
 use crate::fake::FakeCluster;
@@ -15,6 +15,32 @@ async fn a_watch_goes_at_once_where_it_is_sent() {
     let watching = client.watch(KeyRange::all(), WatchOptions::default());
     watching.await.unwrap();
     assert_eq!(cluster.watches.asked(), [1, 3]);
+}
+
+#[tokio::test]
+async fn a_watch_goes_past_one_host_that_does_not_know_its_user() {
+    let (cluster, _hosts) = FakeCluster::start(3, &[]).await;
+    cluster.move_home_silently(1, 3);
+    cluster.watches.deny_at(&[1]);
+    let client = cluster.client().await;
+    let watching = client.watch(KeyRange::all(), WatchOptions::default());
+    let mut watch = watching.await.unwrap();
+    client.put("x", "1").await.unwrap();
+    assert_eq!(watch.next().await.unwrap().events[0].pair.key, "x");
+}
+
+#[tokio::test]
+async fn a_watch_ends_when_no_host_knows_its_user() {
+    for hosts in [1, 3] {
+        let (cluster, _hosts) = FakeCluster::start(hosts, &[]).await;
+        cluster.watches.deny_at(&[1, 2, 3]);
+        let client = cluster.client().await;
+        let error = client.watch(KeyRange::all(), WatchOptions::default()).await.err();
+        assert!(
+            matches!(error, Some(WatchError::PermissionDenied { .. })),
+            "{error:?}"
+        );
+    }
 }
 
 /// Whatever a watch has to wait for goes on although nobody waits for the watch.

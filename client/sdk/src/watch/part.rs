@@ -24,6 +24,8 @@ pub(super) struct Part {
     pub(super) hint: Option<Arc<str>>,
     /// Hosts report that the shard has no quorum, or that they have no room.
     pub(super) outage: Outage,
+    /// The first host to refuse the credentials since the part last ran.
+    denied_by: Option<Arc<str>>,
 }
 
 /// Whether a part is told.
@@ -45,6 +47,7 @@ pub(super) enum State {
 /// A watch on a host's stream, which ends when this is dropped.
 pub(super) struct Attempt {
     pub(super) number: u64,
+    pub(super) address: Arc<str>,
     pub(super) missed: Missed,
     pub(super) stream: Arc<WatchStream>,
     pub(super) id: u64,
@@ -70,6 +73,7 @@ impl Part {
             failures: 0,
             hint: None,
             outage: Outage::default(),
+            denied_by: None,
         }
     }
 
@@ -115,6 +119,7 @@ impl Part {
         self.after.get_or_insert(revision);
         self.failures = 0;
         self.outage = Outage::default();
+        self.denied_by = None;
         self.backoff = backoff;
         let waiting = State::Waiting {
             until: Duration::ZERO,
@@ -123,6 +128,16 @@ impl Part {
             State::Starting { attempt, .. } => State::Running { attempt },
             other => other,
         };
+    }
+
+    /// Records that the attempt's host refused the credentials, and returns whether that ends the watch. One host's
+    /// refusal to start it does not: an empty host of release 0.3 knows no users until it has joined.
+    pub(super) fn confirm_denial(&mut self) -> bool {
+        let State::Starting { attempt, .. } = &self.state else {
+            return true;
+        };
+        let first = self.denied_by.get_or_insert_with(|| Arc::clone(&attempt.address));
+        *first != attempt.address
     }
 
     /// To be started again, after a pause.

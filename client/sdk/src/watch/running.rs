@@ -407,6 +407,7 @@ impl Watch {
         part.state = State::Starting {
             attempt: Attempt {
                 number,
+                address,
                 missed,
                 stream,
                 id,
@@ -426,6 +427,16 @@ impl Watch {
         let current = |part: &&mut Part| part.attempt().is_some_and(|current| current.number == attempt);
         let Some(part) = part.filter(current) else {
             return Ok(None);
+        };
+        let told = match told {
+            Told::Lost(setback)
+                if setback.kind == Kind::Refused(Refusal::Denied)
+                    && self.cluster.routes.shard_of(&part.range.start).0.replicas.len() > 1
+                    && !part.confirm_denial() =>
+            {
+                Told::Ended(Setback::host_failed(setback.cause), 0)
+            }
+            told => told,
         };
         let (setback, oldest) = match told {
             Told::Started(revision) => {

@@ -22,9 +22,15 @@ pub(crate) struct Watches {
     asked: Mutex<Vec<u64>>,
     /// How many are told something.
     running: watch::Sender<usize>,
+    /// The hosts that refuse the client's credentials.
+    denying: Mutex<Vec<u64>>,
 }
 
 impl Watches {
+    pub(crate) fn deny_at(&self, hosts: &[u64]) {
+        *self.denying.lock().unwrap() = hosts.to_vec();
+    }
+
     pub(crate) fn asked(&self) -> Vec<u64> {
         self.asked.lock().unwrap().clone()
     }
@@ -71,6 +77,9 @@ impl Watch for WatchService {
         &self,
         calls: Request<Streaming<WatchFrame>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
+        if self.cluster.watches.denying.lock().unwrap().contains(&self.host) {
+            return Err(Status::unauthenticated("no such user"));
+        }
         let (client, told) = mpsc::unbounded_channel();
         let cluster = Arc::clone(&self.cluster);
         tokio::spawn(serve(self.host, cluster, calls.into_inner(), client));
