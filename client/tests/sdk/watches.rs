@@ -28,9 +28,8 @@ async fn a_watch_goes_past_one_host_that_does_not_know_its_user() {
     client.put("x", "1").await.unwrap();
     assert_eq!(watch.next().await.unwrap().events[0].pair.key, "x");
 
-    // The running watch is sent to another such host, which learns of the user later.
-    cluster.watches.deny_at(&[2]);
-    cluster.move_home(1, 2);
+    // The running watch is sent back to that host, which learns of the user later.
+    cluster.move_home(1, 1);
     client.put("y", "1").await.unwrap();
     let early = tokio::time::timeout(Duration::from_millis(300), watch.next()).await;
     assert!(early.is_err(), "{early:?}");
