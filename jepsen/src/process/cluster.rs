@@ -3,7 +3,7 @@
 //! All bookkeeping lies behind one lock that is never held across an await, so any number of tasks may work on one
 //! cluster. They must agree on who does what to which host; the lock keeps the books in order, not the intentions.
 
-use std::net::TcpListener;
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use client::proto::{InitRequest, ShardsRequest};
 use client::tls::TlsConnector;
 use client::{AdminClient, ClientConfig};
-use godwit_localcluster::Certificates;
+use godwit_localcluster::{Certificates, free_address};
 use placement::Keyspace;
 use tokio::time::Instant;
 
@@ -36,8 +36,6 @@ const LOOK_PAUSE: Duration = Duration::from_millis(20);
 const CONTROL_FILE: &str = "faults";
 /// Every namespace is an address of its own; on loopback ports are drawn.
 const NAMESPACE_PORT: u16 = 7420;
-/// Below the ports that the kernel gives to outgoing connections.
-const LOOPBACK_PORTS: std::ops::Range<u64> = 12_000..32_000;
 /// What in a log tells of a broken promise inside a host.
 const COMPLAINTS: [&str; 2] = ["panicked at", "assertion"];
 /// A host goes on without a damaged replica, so only its log shows damage that no fault has caused.
@@ -205,7 +203,7 @@ impl Cluster {
         let number = self.hosts().len() + 1;
         let port = match self.network.kind() {
             NetworkKind::Namespaces => NAMESPACE_PORT,
-            NetworkKind::Proxy => free_port(number)?,
+            NetworkKind::Proxy => free_address()?.parse::<SocketAddr>()?.port(),
         };
         let place = self.network.settle(number, port).await?;
         let folder = self.options.folder.join(format!("h{number}"));
@@ -627,16 +625,6 @@ fn impatient_config(addresses: &[String]) -> ClientConfig {
     config.transport.keep_alive_interval = Duration::from_secs(1);
     config.transport.keep_alive_timeout = Duration::from_secs(1);
     config
-}
-
-/// A loopback port that nobody listens on. Where the search begins differs from process to process.
-fn free_port(number: usize) -> anyhow::Result<u16> {
-    let span = LOOPBACK_PORTS.end - LOOPBACK_PORTS.start;
-    let begin = u64::from(std::process::id()) * 64 + number as u64;
-    let tried = (0..span).map(|step| LOOPBACK_PORTS.start + (begin + step) % span);
-    let ports = tried.filter_map(|port| u16::try_from(port).ok());
-    let mut free = ports.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    free.next().context("no free port")
 }
 
 /// Whether a line of a host's log tells of a broken promise. A panic inside redb is none by itself: that a host ended
