@@ -86,7 +86,7 @@ fn lost_writes(found: &Salvage) -> Vec<String> {
         .chain(found.keyspaces.iter().map(|(_, store)| store));
     let writes = parts.into_iter().zip(stores).filter_map(|(part, store)| {
         let store = store.as_ref()?;
-        let cause = found.outdated.get(&ShardId(store.shard_id()))?;
+        let cause = found.why_outdated(store)?;
         Some(format!(
             "any writes after revision {} to {part} ({cause})",
             store.revision()
@@ -94,7 +94,7 @@ fn lost_writes(found: &Salvage) -> Vec<String> {
     });
     let settings = found.outdated.get(&ShardId::PLACEMENT);
     writes
-        .chain(settings.map(|cause| format!("any recent changes of rules and keyspaces ({cause})")))
+        .chain(settings.map(|cause| format!("any recent changes of users, rules and keyspaces ({cause})")))
         .collect()
 }
 

@@ -72,12 +72,33 @@ async fn a_shard_that_absorbed_a_recovered_range_keeps_only_its_own_keys() {
     site.until_ok(0, "admin recover 2 --unsafe").await;
     site.until_ok(0, "kv put zebra recovered").await;
     site.restart(&[1, 2, 3]);
-    let pairs = site.until_ok(0, "kv scan").await;
-    assert_eq!(
-        Vec::from_iter(pairs.split_whitespace()),
-        ["apple", "missed", "zebra", "recovered"]
-    );
+    site.assert_values(0, ["missed", "recovered"]).await;
     site.heal().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_has_the_range_that_a_replaced_group_absorbed() {
+    let mut site = Site::start(3).await;
+    site.split_and_move_unseen().await;
+    site.until_ok(1, "admin merge 1 --wait").await;
+    site.rebuild_without(&[1, 2, 3]).await;
+    site.until_ok(0, "admin recover 1 --unsafe").await;
+    site.until_ok(0, "kv put apple recovered").await;
+    site.kill(&[0]);
+    // The second time, the WAL of the recovered group counts as damaged.
+    for is_damaged in [false, true] {
+        if is_damaged {
+            std::fs::remove_file(site.data(0).join("log/log.guard")).unwrap();
+        }
+        let refusal = site.rescue(&[0, 1, 2, 3], "").await.err().unwrap();
+        assert!(
+            refusal.contains(r#""m" on (the cluster has replaced"#),
+            "{refusal}"
+        );
+        assert_eq!(refusal.contains(r#"to "m""#), is_damaged, "{refusal}");
+        let (restored, _) = site.rescue(&[0, 1, 2, 3], " --allow-partial").await.unwrap();
+        restored.assert_values(0, ["recovered", "missed"]).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -261,3 +261,22 @@ async fn one_damaged_wal_of_three_costs_a_backup_nothing() {
         .assert_holds(0, "last")
         .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_small_files_cost_a_backup_no_keys() {
+    let mut site = Site::start(3).await;
+    site.until_ok(0, "admin scrub").await;
+    site.kill(&[0, 1, 2]);
+    for name in ["auth", "orders", "peers"] {
+        std::fs::write(site.data(0).join(name), [7; 100]).unwrap();
+    }
+    // A directory that is named twice is still a minority.
+    let refusal = site.rescue(&[0, 0], "").await.err().unwrap();
+    for words in ["data/peers is damaged", "only a minority", "--allow-partial"] {
+        assert!(refusal.contains(words), "{refusal}");
+    }
+    for (hosts, flags) in [(&[0][..], " --allow-partial"), (&[0, 1], "")] {
+        let (restored, _) = site.rescue(hosts, flags).await.unwrap();
+        restored.assert_holds(0, "first").await;
+    }
+}

@@ -77,10 +77,14 @@ impl Site {
     }
 
     pub(super) async fn assert_holds(&self, host: usize, value: &str) {
+        self.assert_values(host, [value; 2]).await;
+    }
+
+    pub(super) async fn assert_values(&self, host: usize, [apple, zebra]: [&str; 2]) {
         let pairs = self.until_ok(host, "kv scan").await;
         assert_eq!(
             Vec::from_iter(pairs.split_whitespace()),
-            ["apple", value, "zebra", value]
+            ["apple", apple, "zebra", zebra]
         );
     }
 

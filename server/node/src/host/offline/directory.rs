@@ -39,6 +39,8 @@ pub(super) struct Directory {
     pub(super) auth: Auth,
     pub(super) map: Option<ShardMap>,
     pub(super) orders: Orders,
+    /// The small files that fail their checksums, and are treated as absent.
+    pub(super) damaged_files: Vec<PathBuf>,
     /// Without the destroyed ones.
     pub(super) replicas: Vec<(ShardId, ReplicaId)>,
     pub(super) copy: DataFolder,
@@ -109,7 +111,10 @@ impl Directory {
             Err(FolderError::LogLost(log)) => Wal::salvage(&log, OpenLogError::GuardLost),
             checked => checked.map(|()| Wal::open(&copy.log())).map_err(unusable)?,
         };
-        let orders = copy.orders().map_err(unusable)?;
+        let mut damaged_files = Vec::new();
+        let orders = unless_damaged(copy.orders(), path, &mut damaged_files)?;
+        let auth = unless_damaged(copy.auth(&identity, false), path, &mut damaged_files)?;
+        let map = unless_damaged(copy.peers(), path, &mut damaged_files)?;
         let files = RealDisk.list(&path.join("replicas")).map_err(uncopied)?;
         let replicas = files
             .iter()
@@ -119,12 +124,10 @@ impl Directory {
         Ok(Self {
             path: path.to_owned(),
             cluster_id,
-            auth: copy.auth(&identity, false).map_err(unusable)?,
-            map: copy
-                .peers()
-                .map_err(unusable)?
-                .and_then(|map| ShardMap::decode(&map)),
+            auth,
+            map: map.and_then(|map| ShardMap::decode(&map)),
             orders,
+            damaged_files,
             replicas,
             copy,
             wal: wal.map_err(|error| OfflineError::Log(path.to_owned(), error))?,
@@ -154,6 +157,21 @@ impl Directory {
             copy_file(&self.path.join("replicas").join(name), &copy)?;
         }
         Ok(copy)
+    }
+}
+
+/// The default in place of a corrupt file, whose original in `directory` is added to `damaged`.
+fn unless_damaged<T: Default>(
+    read: Result<T, FolderError>,
+    directory: &Path,
+    damaged: &mut Vec<PathBuf>,
+) -> Result<T, OfflineError> {
+    match read {
+        Err(FolderError::Corrupt { path, .. }) => {
+            damaged.extend(path.file_name().map(|name| directory.join(name)));
+            Ok(T::default())
+        }
+        read => read.map_err(|error| OfflineError::Folder(directory.to_owned(), error)),
     }
 }
 

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use placement::{Placement, ReplicaId, ShardId};
+use placement::{Lineage, Placement, ReplicaId, ShardId};
 use raft::{Machine, StoredMembers};
 use storage::disk::RealDisk;
 use storage::shard::{Position, RowCache, ShardIdentity, ShardOptions, ShardStore, keyspace};
@@ -21,6 +21,8 @@ pub(super) struct Replay<'a> {
     options: ShardOptions,
     pub(super) placement: Option<Placement>,
     pub(super) stores: BTreeMap<ShardId, ShardStore>,
+    /// The groups that forced recoveries replaced. They may have taken part in a merge that the survivor missed.
+    pub(super) replaced: BTreeMap<(ShardId, Lineage), ShardStore>,
     pub(super) doubts: Vec<Doubt>,
     /// The groups whose acknowledged entries may all be on other hosts.
     pub(super) minorities: BTreeSet<ShardId>,
@@ -47,6 +49,7 @@ impl<'a> Replay<'a> {
             },
             placement: None,
             stores: BTreeMap::new(),
+            replaced: BTreeMap::new(),
             doubts: Vec::new(),
             minorities: BTreeSet::new(),
             damaged: BTreeSet::new(),
@@ -75,15 +78,15 @@ impl<'a> Replay<'a> {
         let (damaged, mut intact): (Vec<_>, Vec<_>) =
             candidates.partition(|it| it.directory.has_damaged_log(it.replica));
         if let Some(members) = self.load_newest(&mut intact) {
-            let found = intact
-                .iter()
-                .filter(|it| members.voters.contains(&it.replica))
-                .count();
+            let seen = self.load_replaced(shard, &intact, members.all.clone());
+            let is_found = |voter: &&ReplicaId| intact.iter().any(|it| it.replica == **voter);
+            let found = members.voters.iter().filter(is_found).count();
             // A later id may belong to a later membership, or to a forced recovery.
             let knows_all = damaged.iter().all(|it| Some(&it.replica) <= members.all.last());
             if 2 * found < members.voters.len() {
                 self.minorities.insert(shard);
             } else if knows_all {
+                self.load_replaced(shard, &damaged, seen);
                 return;
             }
         }
@@ -102,6 +105,30 @@ impl<'a> Replay<'a> {
             }
             candidates.pop();
         }
+    }
+
+    /// Loads one replica of each earlier group of a recovered shard, from the last candidate back. Returns `seen` with
+    /// the members of those groups.
+    fn load_replaced(
+        &mut self,
+        shard: ShardId,
+        candidates: &[Candidate<'a>],
+        mut seen: BTreeSet<ReplicaId>,
+    ) -> BTreeSet<ReplicaId> {
+        let native = self
+            .stores
+            .get(&shard)
+            .filter(|store| !store.limits().is_keyspace());
+        if native.is_some_and(|store| lineage(store) > Lineage::of(0)) {
+            for &from in candidates.iter().rev() {
+                if !seen.contains(&from.replica)
+                    && let Some(members) = self.try_load(from)
+                {
+                    seen.extend(members.all);
+                }
+            }
+        }
+        seen
     }
 
     fn try_load(&mut self, from: Candidate<'a>) -> Option<StoredMembers> {
@@ -135,11 +162,21 @@ impl<'a> Replay<'a> {
             self.settle_heirs(&store, from)
         })?;
         let rank = |store: &ShardStore| store.applied().map(|at| (at.term, at.index));
-        if self.stores.get(&from.shard).map(rank) < Some(rank(&store)) {
-            self.stores.insert(from.shard, store);
+        let older = if self.stores.get(&from.shard).map(rank) < Some(rank(&store)) {
             self.fenced.remove(&from.shard);
             self.fenced
                 .extend(from.directory.has_superseded(from.replica).then_some(from.shard));
+            self.stores.insert(from.shard, store)
+        } else {
+            Some(store)
+        };
+        if let Some(older) = older.filter(|it| !it.limits().is_keyspace()) {
+            let group = (from.shard, lineage(&older));
+            if group.1 < lineage(&self.stores[&from.shard])
+                && self.replaced.get(&group).map(rank) < Some(rank(&older))
+            {
+                self.replaced.insert(group, older);
+            }
         }
         Ok(members)
     }
@@ -149,9 +186,11 @@ impl<'a> Replay<'a> {
             return store.replay_commands(at, entry).map_err(io::Error::other);
         }
         if let Some(absorb) = command.and_then(|command| store.absorbs(command)) {
-            self.load(ShardId(absorb.shard));
+            let shard = ShardId(absorb.shard);
+            self.load(shard);
             let missing = || io::Error::other(format!("it absorbs shard {}, which is missing", absorb.shard));
-            let absorbed = self.stores.get(&ShardId(absorb.shard)).ok_or_else(missing)?;
+            let replaced = self.replaced.get(&(shard, Lineage::of(absorb.shard_gen)));
+            let absorbed = replaced.or(self.stores.get(&shard)).ok_or_else(missing)?;
             store.prepare_absorb_in_copy(&absorb, absorbed)?;
         }
         store
@@ -189,6 +228,10 @@ impl<'a> Replay<'a> {
     }
 }
 
+pub(super) fn lineage(store: &ShardStore) -> Lineage {
+    Lineage::of(store.generation())
+}
+
 impl Candidate<'_> {
     fn replay(
         self,
@@ -196,13 +239,15 @@ impl Candidate<'_> {
         apply: impl FnMut(raft::Position, Option<&Bytes>) -> io::Result<()>,
     ) -> io::Result<StoredMembers> {
         let log = self.directory.log(self.replica);
-        let members = match self.directory.has_damaged_log(self.replica) {
+        let is_damaged = self.directory.has_damaged_log(self.replica);
+        let members = match is_damaged {
             true => log.salvage(mark, apply)?,
             false => log.replay(mark, apply)?,
         };
         // A new replica is empty, or far behind, until it has the entry that added it.
         match members.all.contains(&self.replica) {
             true => Ok(members),
+            false if is_damaged => Err(io::Error::other("too little of its log is readable")),
             false => Err(io::Error::other("it was joining or leaving its group")),
         }
     }

@@ -12,7 +12,7 @@ use storage::shard::intents::Stage;
 use storage::shard::{ShardRange, ShardStore};
 
 use super::directory::{Directory, OfflineError};
-use super::replay::Replay;
+use super::replay::{Replay, lineage};
 use crate::host::ShardMap;
 
 /// What stopped hosts hold. A store of `None` means that none of them has the data.
@@ -29,6 +29,7 @@ pub struct Salvage {
     pub doubts: Vec<Doubt>,
     /// The shards that are known to lack their newest writes, or to have lost them to damage.
     pub outdated: BTreeMap<ShardId, Outdated>,
+    replaced: BTreeMap<(ShardId, Lineage), ShardStore>,
 }
 
 /// Why a shard of a [`Salvage`] is not up to date.
@@ -39,6 +40,8 @@ pub enum Outdated {
     DamagedWal,
     #[error("the cluster has replaced these replicas")]
     Superseded,
+    #[error("a file is damaged")]
+    DamagedFile,
 }
 
 /// Why a [`Salvage`] may lack data.
@@ -54,12 +57,12 @@ pub enum Doubt {
     Minority(Vec<u64>),
     #[error("shard {} is left out: it holds a keyspace that was dropped, or whose name is unknown", .0.0)]
     Unnamed(ShardId),
-    #[error(
-        "a keyspace whose name was lost in a forced recovery is saved as {0}, without its users and settings"
-    )]
+    #[error("a keyspace whose name was lost is saved as {0}, without its users and settings")]
     Renamed(String),
     #[error("the WAL in {} is read only up to its damage: {}", .0.display(), .1)]
     DamagedWal(PathBuf, storage::log::OpenLogError),
+    #[error("{0} is damaged and not used")]
+    DamagedFile(PathBuf),
 }
 
 impl Salvage {
@@ -80,6 +83,7 @@ impl Salvage {
         let Replay {
             placement,
             stores,
+            replaced,
             mut doubts,
             minorities,
             damaged,
@@ -94,23 +98,26 @@ impl Salvage {
             .chain(placement.as_ref().map(ShardMap::of))
             .max_by_key(|map| map.version)
             .unwrap_or_default();
-        let (mut unnamed, mut native): (BTreeMap<_, _>, BTreeMap<_, _>) = stores
+        let (mut unnamed, native): (BTreeMap<_, _>, BTreeMap<_, _>) = stores
             .into_iter()
             .partition(|(_, store)| store.limits().is_keyspace());
         let held = Vec::from_iter(native.iter().map(|(shard, store)| (*shard, store.range())));
         let ranges = cover(&held, &fenced);
-        // A commit record of a superseded group decides nothing.
-        let used = BTreeSet::from_iter(ranges.iter().filter_map(|(_, shard)| *shard));
-        native.retain(|shard, _| used.contains(shard));
-        finish_transactions(&native);
         let superseded = superseded(&map, &ranges, [&native, &unnamed])
             .into_iter()
             .chain(fenced);
-        let outdated = damaged
-            .into_iter()
-            .map(|shard| (shard, Outdated::DamagedWal))
+        let mut outdated: BTreeMap<_, _> = damaged
+            .iter()
+            .map(|shard| (*shard, Outdated::DamagedWal))
             .chain(superseded.map(|shard| (shard, Outdated::Superseded)))
             .collect();
+        for file in directories.iter().flat_map(|it| &it.damaged_files) {
+            doubts.push(Doubt::DamagedFile(file.clone()));
+            // These files follow from the placement state.
+            if placement.is_none() || minorities.contains(&ShardId::PLACEMENT) {
+                outdated.insert(ShardId::PLACEMENT, Outdated::DamagedFile);
+            }
+        }
         let mut keyspaces: Vec<_> = map
             .keyspaces
             .into_iter()
@@ -120,7 +127,10 @@ impl Salvage {
         let fences = directories
             .iter()
             .flat_map(|directory| directory.orders.fenced.values());
-        for shard in fences.filter(|by| by.is_kept).map(|by| ShardId(by.shard)) {
+        let kept = fences.filter(|by| by.is_kept).map(|by| ShardId(by.shard));
+        // A damaged file may have held a keyspace's name or fence.
+        let uncertain = directories.iter().filter(|it| !it.damaged_files.is_empty());
+        for shard in kept.chain(uncertain.flat_map(|it| &it.replicas).map(|(shard, _)| *shard)) {
             if let Some(store) = unnamed.remove(&shard) {
                 let name = format!("lost-{}", shard.0);
                 keyspaces.push((Keyspace::named(&name), Some(store)));
@@ -145,12 +155,65 @@ impl Salvage {
             },
             doubts,
             outdated,
+            replaced,
         };
+        found.take_absorbed_ranges(&(&minorities | &damaged));
+        found.finish_transactions();
         let damage = directories
             .into_iter()
             .filter_map(|it| Some(Doubt::DamagedWal(it.path, it.wal.damage?)));
         found.doubts.extend(damage);
         Ok(found)
+    }
+
+    /// Why one of its stores is known to lack writes.
+    pub fn why_outdated(&self, store: &ShardStore) -> Option<Outdated> {
+        let shard = ShardId(store.shard_id());
+        match self.replaced.contains_key(&(shard, lineage(store))) {
+            true => Some(Outdated::Superseded),
+            false => self.outdated.get(&shard).copied(),
+        }
+    }
+
+    /// Applies the prepared parts of transactions that have a commit record. All others count as aborted.
+    /// The records of a group that supplies no keys decide nothing.
+    fn finish_transactions(&self) {
+        let stores = self.ranges.iter().filter_map(|(_, store)| store.as_ref());
+        let stores = BTreeMap::from_iter(stores.map(|store| ((store.shard_id(), lineage(store)), store)));
+        let intents = stores.values().flat_map(|store| store.intents());
+        for record in Vec::from_iter(intents.filter(|intent| intent.stage == Stage::Committed)) {
+            stores.values().for_each(|store| store.apply_prepared(&record.id));
+        }
+    }
+
+    /// A replaced group has the newest copy of a range that it absorbed, unless that range's own group went on.
+    /// The `incomplete` groups may have been frozen by entries that were not found.
+    fn take_absorbed_ranges(&mut self, incomplete: &BTreeSet<ShardId>) {
+        let mut groups = Vec::from_iter(self.replaced.values());
+        groups.sort_by_key(|store| store.generation());
+        for replaced in groups.into_iter().rev() {
+            let held = replaced.range();
+            let is_behind = |store: &ShardStore| {
+                store.generation() < held.r#gen
+                    && (store.is_frozen() || incomplete.contains(&ShardId(store.shard_id())))
+            };
+            for (mut range, store) in std::mem::take(&mut self.ranges) {
+                if !held.contains(&range.start) || !store.as_ref().is_none_or(is_behind) {
+                    self.ranges.push((range, store));
+                    continue;
+                }
+                let rest = held
+                    .end
+                    .clone()
+                    .filter(|end| range.contains(end))
+                    .map(|start| KeyRange {
+                        end: std::mem::replace(&mut range.end, start.clone()),
+                        start,
+                    });
+                self.ranges.push((range, Some(replaced.clone())));
+                self.ranges.extend(rest.map(|rest| (rest, store)));
+            }
+        }
     }
 }
 
@@ -172,21 +235,13 @@ fn superseded(
         .map(|(shard, keyspace)| (*shard, keyspace.route.r#gen));
     let is_superseded = |(shard, generation): &(ShardId, u64)| {
         let store = stores.iter().find_map(|stores| stores.get(shard));
-        store.is_some_and(|store| Lineage::of(store.generation()) < Lineage::of(*generation))
+        store.is_some_and(|store| lineage(store) < Lineage::of(*generation))
     };
     native
         .chain(keyspaces)
         .filter(is_superseded)
         .map(|(shard, _)| shard)
         .collect()
-}
-
-/// Applies the prepared parts of transactions that have a commit record. All others count as aborted.
-fn finish_transactions(stores: &BTreeMap<ShardId, ShardStore>) {
-    let intents = stores.values().flat_map(ShardStore::intents);
-    for record in Vec::from_iter(intents.filter(|intent| intent.stage == Stage::Committed)) {
-        stores.values().for_each(|store| store.apply_prepared(&record.id));
-    }
 }
 
 /// Divides the key space among shards whose ranges may overlap, since some replicas missed a split or merge.
