@@ -102,6 +102,31 @@ async fn a_backup_has_the_range_that_a_replaced_group_absorbed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_finds_a_merge_that_only_damaged_wals_hold() {
+    let mut site = Site::start(3).await;
+    site.split_and_move_unseen().await;
+    site.kill(&[3]);
+    let lagging = site.data(3).with_extension("lagging");
+    let mut copy = std::process::Command::new("cp");
+    copy.arg("-r").arg(site.data(3)).arg(&lagging);
+    assert!(copy.status().unwrap().success());
+    site.restart(&[3]);
+    site.until_ok(1, "admin merge 1 --wait").await;
+    site.rebuild_without(&[1, 2, 3]).await;
+    site.until_ok(0, "admin recover 1 --unsafe").await;
+    site.until_ok(0, "kv put apple recovered").await;
+    site.kill(&[0]);
+    std::fs::remove_dir_all(site.data(3)).unwrap();
+    std::fs::rename(lagging, site.data(3)).unwrap();
+    for host in [1, 2] {
+        std::fs::remove_file(site.data(host).join("log/log.guard")).unwrap();
+    }
+    let (restored, printed) = site.rescue(&[0, 1, 2, 3], " --allow-partial").await.unwrap();
+    restored.assert_values(0, ["recovered", "missed"]).await;
+    assert!(printed.contains("the cluster has replaced"), "{printed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_survivor_that_missed_a_split_is_recovered_without_the_half_that_was_found() {
     let mut site = Site::start(3).await;
     site.until_ok(0, "admin scrub").await;

@@ -267,7 +267,7 @@ async fn damaged_small_files_cost_a_backup_no_keys() {
     let mut site = Site::start(3).await;
     site.until_ok(0, "admin scrub").await;
     site.kill(&[0, 1, 2]);
-    for name in ["auth", "orders", "peers"] {
+    for name in ["auth", "peers"] {
         std::fs::write(site.data(0).join(name), [7; 100]).unwrap();
     }
     // A directory that is named twice is still a minority.
@@ -279,4 +279,37 @@ async fn damaged_small_files_cost_a_backup_no_keys() {
         let (restored, _) = site.rescue(hosts, flags).await.unwrap();
         restored.assert_holds(0, "first").await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_does_not_trust_replicas_whose_fences_are_lost() {
+    let mut site = Site::start(3).await;
+    site.until_ok(0, "admin scrub").await;
+    site.kill(&[0, 1, 2]);
+    std::fs::write(site.data(0).join("orders"), [7; 100]).unwrap();
+    let refusal = site.rescue(&[0, 1, 2], "").await.err().unwrap();
+    for words in ["data/orders is damaged", "may be superseded", "--allow-partial"] {
+        assert!(refusal.contains(words), "{refusal}");
+    }
+    for (hosts, flags) in [(&[0][..], " --allow-partial"), (&[1, 2], "")] {
+        let (restored, _) = site.rescue(hosts, flags).await.unwrap();
+        restored.assert_holds(0, "first").await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_small_files_do_not_bring_a_dropped_keyspace_back() {
+    let mut site = Site::start(3).await;
+    site.until_ok(0, "keyspace create old").await;
+    site.0.wait_until_settled(1).await;
+    site.until_ok(0, "admin scrub --shard 2").await;
+    site.kill(&[0]);
+    site.until_ok(1, "keyspace drop old --yes").await;
+    site.kill(&[1, 2]);
+    for name in ["auth", "peers"] {
+        std::fs::write(site.data(0).join(name), [7; 100]).unwrap();
+    }
+    let (restored, _) = site.rescue(&[0, 1, 2], "").await.unwrap();
+    let listed = restored.until_ok(0, "keyspace list").await;
+    assert!(!listed.contains("lost-2") && !listed.contains("old"), "{listed}");
 }

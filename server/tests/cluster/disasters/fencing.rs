@@ -73,6 +73,16 @@ async fn a_backup_does_not_fall_back_on_the_old_group_in_silence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_backup_does_not_replace_a_damaged_file_by_the_old_placement_group() {
+    let mut site = Site::recovered_before_a_split().await;
+    site.kill(&[0]);
+    std::fs::remove_file(site.files(0, "s0-").remove(0)).unwrap();
+    std::fs::write(site.data(0).join("auth"), [7; 100]).unwrap();
+    let refusal = site.rescue(&[0, 1, 2], "").await.err().unwrap();
+    assert!(refusal.contains("keyspaces (a file is damaged)"), "{refusal}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_has_used_the_new_group_does_not_go_back() {
     let mut site = Site::recovered_before_a_split().await;
     let config = ClientConfig {

@@ -41,6 +41,10 @@ pub(super) struct Directory {
     pub(super) orders: Orders,
     /// The small files that fail their checksums, and are treated as absent.
     pub(super) damaged_files: Vec<PathBuf>,
+    /// Whether `orders` is among them. Nothing else shows which replicas this host had fenced or destroyed.
+    pub(super) has_lost_fences: bool,
+    /// Whether `peers` is among them.
+    pub(super) has_lost_map: bool,
     /// Without the destroyed ones.
     pub(super) replicas: Vec<(ShardId, ReplicaId)>,
     pub(super) copy: DataFolder,
@@ -115,6 +119,8 @@ impl Directory {
         let orders = unless_damaged(copy.orders(), path, &mut damaged_files)?;
         let auth = unless_damaged(copy.auth(&identity, false), path, &mut damaged_files)?;
         let map = unless_damaged(copy.peers(), path, &mut damaged_files)?;
+        let (has_lost_fences, has_lost_map) = (orders.is_none(), map.is_none());
+        let orders = orders.unwrap_or_default();
         let files = RealDisk.list(&path.join("replicas")).map_err(uncopied)?;
         let replicas = files
             .iter()
@@ -124,10 +130,12 @@ impl Directory {
         Ok(Self {
             path: path.to_owned(),
             cluster_id,
-            auth,
-            map: map.and_then(|map| ShardMap::decode(&map)),
+            auth: auth.unwrap_or_default(),
+            map: map.flatten().and_then(|map| ShardMap::decode(&map)),
             orders,
             damaged_files,
+            has_lost_fences,
+            has_lost_map,
             replicas,
             copy,
             wal: wal.map_err(|error| OfflineError::Log(path.to_owned(), error))?,
@@ -160,18 +168,20 @@ impl Directory {
     }
 }
 
-/// The default in place of a corrupt file, whose original in `directory` is added to `damaged`.
-fn unless_damaged<T: Default>(
+/// `None` for a corrupt file, whose original in `directory` is added to `damaged`.
+fn unless_damaged<T>(
     read: Result<T, FolderError>,
     directory: &Path,
     damaged: &mut Vec<PathBuf>,
-) -> Result<T, OfflineError> {
+) -> Result<Option<T>, OfflineError> {
     match read {
         Err(FolderError::Corrupt { path, .. }) => {
             damaged.extend(path.file_name().map(|name| directory.join(name)));
-            Ok(T::default())
+            Ok(None)
         }
-        read => read.map_err(|error| OfflineError::Folder(directory.to_owned(), error)),
+        read => read
+            .map(Some)
+            .map_err(|error| OfflineError::Folder(directory.to_owned(), error)),
     }
 }
 

@@ -78,7 +78,7 @@ impl<'a> Replay<'a> {
         let (damaged, mut intact): (Vec<_>, Vec<_>) =
             candidates.partition(|it| it.directory.has_damaged_log(it.replica));
         if let Some(members) = self.load_newest(&mut intact) {
-            let seen = self.load_replaced(shard, &intact, members.all.clone());
+            self.load_replaced(shard, &intact, &members);
             let is_found = |voter: &&ReplicaId| intact.iter().any(|it| it.replica == **voter);
             let found = members.voters.iter().filter(is_found).count();
             // A later id may belong to a later membership, or to a forced recovery.
@@ -86,7 +86,7 @@ impl<'a> Replay<'a> {
             if 2 * found < members.voters.len() {
                 self.minorities.insert(shard);
             } else if knows_all {
-                self.load_replaced(shard, &damaged, seen);
+                self.load_replaced(shard, &damaged, &members);
                 return;
             }
         }
@@ -107,28 +107,25 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Loads one replica of each earlier group of a recovered shard, from the last candidate back. Returns `seen` with
-    /// the members of those groups.
-    fn load_replaced(
-        &mut self,
-        shard: ShardId,
-        candidates: &[Candidate<'a>],
-        mut seen: BTreeSet<ReplicaId>,
-    ) -> BTreeSet<ReplicaId> {
+    /// Loads the earlier groups of a recovered shard, from the last candidate back. One intact replica stands for its
+    /// group; a damaged one does not, since it may end anywhere.
+    fn load_replaced(&mut self, shard: ShardId, candidates: &[Candidate<'a>], current: &StoredMembers) {
         let native = self
             .stores
             .get(&shard)
             .filter(|store| !store.limits().is_keyspace());
-        if native.is_some_and(|store| lineage(store) > Lineage::of(0)) {
-            for &from in candidates.iter().rev() {
-                if !seen.contains(&from.replica)
-                    && let Some(members) = self.try_load(from)
-                {
-                    seen.extend(members.all);
-                }
+        if native.is_none_or(|store| lineage(store) == Lineage::of(0)) {
+            return;
+        }
+        let mut seen = current.all.clone();
+        for &from in candidates.iter().rev() {
+            if !seen.contains(&from.replica)
+                && let Some(members) = self.try_load(from)
+                && !from.directory.has_damaged_log(from.replica)
+            {
+                seen.extend(members.all);
             }
         }
-        seen
     }
 
     fn try_load(&mut self, from: Candidate<'a>) -> Option<StoredMembers> {

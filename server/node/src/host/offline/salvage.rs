@@ -42,6 +42,8 @@ pub enum Outdated {
     Superseded,
     #[error("a file is damaged")]
     DamagedFile,
+    #[error("a replica may be superseded: an `orders` file is damaged")]
+    LostFences,
 }
 
 /// Why a [`Salvage`] may lack data.
@@ -106,15 +108,18 @@ impl Salvage {
         let superseded = superseded(&map, &ranges, [&native, &unnamed])
             .into_iter()
             .chain(fenced);
-        let mut outdated: BTreeMap<_, _> = damaged
-            .iter()
-            .map(|shard| (*shard, Outdated::DamagedWal))
+        let mut outdated: BTreeMap<_, _> = shards_in(&directories, |it| it.has_lost_fences)
+            .map(|shard| (shard, Outdated::LostFences))
+            .chain(damaged.iter().map(|shard| (*shard, Outdated::DamagedWal)))
             .chain(superseded.map(|shard| (shard, Outdated::Superseded)))
             .collect();
+        let newest_era = directories.iter().map(|it| it.orders.era).max();
+        let lacks_placement =
+            placement.as_ref().map(Placement::era) < newest_era || minorities.contains(&ShardId::PLACEMENT);
         for file in directories.iter().flat_map(|it| &it.damaged_files) {
             doubts.push(Doubt::DamagedFile(file.clone()));
-            // These files follow from the placement state.
-            if placement.is_none() || minorities.contains(&ShardId::PLACEMENT) {
+            // A quorum of the current placement group has all the settings that these files repeat.
+            if lacks_placement {
                 outdated.insert(ShardId::PLACEMENT, Outdated::DamagedFile);
             }
         }
@@ -129,8 +134,10 @@ impl Salvage {
             .flat_map(|directory| directory.orders.fenced.values());
         let kept = fences.filter(|by| by.is_kept).map(|by| ShardId(by.shard));
         // A damaged file may have held a keyspace's name or fence.
-        let uncertain = directories.iter().filter(|it| !it.damaged_files.is_empty());
-        for shard in kept.chain(uncertain.flat_map(|it| &it.replicas).map(|(shard, _)| *shard)) {
+        let uncertain = shards_in(&directories, |it| {
+            it.has_lost_fences || (it.has_lost_map && lacks_placement)
+        });
+        for shard in kept.chain(uncertain) {
             if let Some(store) = unnamed.remove(&shard) {
                 let name = format!("lost-{}", shard.0);
                 keyspaces.push((Keyspace::named(&name), Some(store)));
@@ -215,6 +222,15 @@ impl Salvage {
             }
         }
     }
+}
+
+/// The shards with a replica in one of the selected directories.
+fn shards_in(
+    directories: &[Directory],
+    is_selected: impl Fn(&&Directory) -> bool,
+) -> impl Iterator<Item = ShardId> {
+    let replicas = directories.iter().filter(is_selected).flat_map(|it| &it.replicas);
+    replicas.map(|(shard, _)| *shard)
 }
 
 /// The shards that supply keys for which the map has a later lineage.
