@@ -73,13 +73,22 @@ async fn a_backup_does_not_fall_back_on_the_old_group_in_silence() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_does_not_replace_a_damaged_file_by_the_old_placement_group() {
+async fn a_backup_does_not_fall_back_on_the_old_placement_group_in_silence() {
     let mut site = Site::recovered_before_a_split().await;
     site.kill(&[0]);
-    std::fs::remove_file(site.files(0, "s0-").remove(0)).unwrap();
-    std::fs::write(site.data(0).join("auth"), [7; 100]).unwrap();
-    let refusal = site.rescue(&[0, 1, 2], "").await.err().unwrap();
-    assert!(refusal.contains("keyspaces (a file is damaged)"), "{refusal}");
+    // First the survivor's replicas are gone, then the old placement group's too.
+    for (host, prefix) in [(0, "s"), (1, "s0-"), (2, "s0-")] {
+        for file in site.files(host, prefix) {
+            std::fs::remove_file(file).unwrap();
+        }
+        let refusal = site.rescue(&[0, 1, 2], "").await.err().unwrap();
+        for words in [
+            r#"the keys from "m" on"#,
+            "recovered placement group was not found",
+        ] {
+            assert!(refusal.contains(words), "{refusal}");
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

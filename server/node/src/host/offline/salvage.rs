@@ -44,6 +44,8 @@ pub enum Outdated {
     DamagedFile,
     #[error("a replica may be superseded: an `orders` file is damaged")]
     LostFences,
+    #[error("a replica may be superseded: the recovered placement group was not found")]
+    OldPlacement,
 }
 
 /// Why a [`Salvage`] may lack data.
@@ -108,19 +110,21 @@ impl Salvage {
         let superseded = superseded(&map, &ranges, [&native, &unnamed])
             .into_iter()
             .chain(fenced);
-        let mut outdated: BTreeMap<_, _> = shards_in(&directories, |it| it.has_lost_fences)
-            .map(|shard| (shard, Outdated::LostFences))
+        let mut outdated: BTreeMap<_, _> = maybe_superseded(&directories, placement.as_ref())
+            .into_iter()
             .chain(damaged.iter().map(|shard| (*shard, Outdated::DamagedWal)))
             .chain(superseded.map(|shard| (shard, Outdated::Superseded)))
             .collect();
-        let newest_era = directories.iter().map(|it| it.orders.era).max();
-        let lacks_placement =
-            placement.as_ref().map(Placement::era) < newest_era || minorities.contains(&ShardId::PLACEMENT);
+        let lacks_placement = placement.is_none()
+            || minorities.contains(&ShardId::PLACEMENT)
+            || outdated.contains_key(&ShardId::PLACEMENT);
         for file in directories.iter().flat_map(|it| &it.damaged_files) {
             doubts.push(Doubt::DamagedFile(file.clone()));
             // A quorum of the current placement group has all the settings that these files repeat.
             if lacks_placement {
-                outdated.insert(ShardId::PLACEMENT, Outdated::DamagedFile);
+                outdated
+                    .entry(ShardId::PLACEMENT)
+                    .or_insert(Outdated::DamagedFile);
             }
         }
         let mut keyspaces: Vec<_> = map
@@ -222,6 +226,30 @@ impl Salvage {
             }
         }
     }
+}
+
+/// The shards that a forced recovery may have replaced, when the records that would show it are missing.
+fn maybe_superseded(directories: &[Directory], placement: Option<&Placement>) -> BTreeMap<ShardId, Outdated> {
+    let mut shards = BTreeMap::new();
+    let eras = directories.iter().map(|it| it.orders.era);
+    let (oldest, newest) = (eras.clone().min(), eras.max());
+    if placement.map(Placement::era).or(oldest) < newest {
+        let behind = shards_in(directories, |it| Some(it.orders.era) < newest);
+        shards.extend(
+            behind
+                .chain([ShardId::PLACEMENT])
+                .map(|shard| (shard, Outdated::OldPlacement)),
+        );
+    }
+    if directories.iter().any(|it| it.has_lost_fences) {
+        let unfenced = shards_in(directories, |it| it.has_lost_fences);
+        shards.extend(
+            unfenced
+                .chain([ShardId::PLACEMENT])
+                .map(|shard| (shard, Outdated::LostFences)),
+        );
+    }
+    shards
 }
 
 /// The shards with a replica in one of the selected directories.
