@@ -133,7 +133,8 @@ async fn a_hanging_endpoint_or_log_reader_holds_up_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_host_logs_nothing_and_an_election_or_a_migration_one_line() {
-    let cluster = Cluster::start(1, 1).await;
+    // Short windows make the balancer run while the log is watched.
+    let cluster = Cluster::start_with(1, 1, &["profiler.window_ms=1000"]).await;
     let log = || cluster.hosts[0].log();
     super::reshaping::split(&cluster, 1, "m").await;
     cluster.wait_until_settled(2).await;

@@ -117,11 +117,14 @@ impl Controller {
             return Ok(());
         }
         let (sources, forecaster) = self.load_forecaster(policy, open).await?;
-        tracing::info!(
-            version = sources.model.as_deref().unwrap_or_default(),
-            copied = sources.copied,
-            "another model forecasts, or one that has learnt from more windows"
-        );
+        // A split or merge has its own log line.
+        if sources.model != balancer.sources.model || sources.copied != balancer.sources.copied {
+            tracing::info!(
+                version = sources.model.as_deref().unwrap_or_default(),
+                copied = sources.copied,
+                "another model forecasts, or one that has learnt from more windows"
+            );
+        }
         (balancer.sources, balancer.forecaster) = (sources, forecaster);
         Ok(())
     }
