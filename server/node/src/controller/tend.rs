@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use placement::{Command, HostId, HostState, Origin, Shard};
+use placement::{Command, HostId, HostState, Origin, Shard, ShardId};
 
 use super::{Controller, write};
 use crate::control::{InitializeGroupOrder, PlacementMember};
@@ -19,6 +19,8 @@ const SHARDS_PAUSE: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// Shards that are started at once.
 const STARTS_MAX: usize = 16;
+/// How long a new cluster's shards wait for its placement group.
+const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Shards that a round may scan on average, while the placement state changes and while it does not.
 const SCANNED_CHANGED: usize = 1_024;
@@ -100,7 +102,36 @@ impl Controller {
         }
     }
 
+    /// Delays a new cluster's first write until the placement group has its voters. On the way it has one, two and
+    /// four, so a failure that the shards survive could take its quorum, and nothing would be repaired.
+    async fn wait_for_placement_group(&self) {
+        while self.local.machine.state().data_shards().next().is_none() {
+            tokio::time::sleep(ROUND_PAUSE).await;
+        }
+        let formed = async {
+            while self.is_cluster_forming() {
+                tokio::time::sleep(ROUND_PAUSE).await;
+            }
+        };
+        if tokio::time::timeout(GROWTH_TIMEOUT, formed).await.is_err() {
+            tracing::warn!(
+                waited_s = GROWTH_TIMEOUT.as_secs(),
+                "starting shards before the placement group is complete; see `godwit admin migrations`"
+            );
+        }
+    }
+
+    /// Whether no shard has started yet, and a change of the placement group is in progress or due.
+    fn is_cluster_forming(&self) -> bool {
+        let state = self.local.machine.state();
+        let group = state.shard(ShardId::PLACEMENT);
+        state.data_shards().all(|shard| !shard.ready)
+            && (group.is_some_and(|group| group.active.is_some())
+                || placement::placement_group_target(&state, self.clock.now_ms()).is_some())
+    }
+
     async fn tend_starts(&self) {
+        self.wait_for_placement_group().await;
         let mut reminder = Reminder::default();
         let mut scans = ScanPacer::default();
         loop {
