@@ -32,6 +32,7 @@ mod exhaustion;
 mod explains;
 mod failing_disk;
 mod following;
+mod forming;
 mod garbage;
 mod growth;
 mod harness;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::harness::{Cluster, check_all, eventually, init_through, keys, write_all};
 
-fn voters(shard: &client::proto::ShardStatus) -> usize {
+pub(crate) fn voters(shard: &client::proto::ShardStatus) -> usize {
     shard
         .replicas
         .iter()
@@ -182,59 +182,4 @@ async fn controller_of(cluster: &Cluster) -> usize {
     })
     .await;
     cluster.index_of(leader).await
-}
-
-/// On its way to five voters, the placement group has one, two and four, and then depends on a single region.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_survives_the_loss_of_a_region_from_its_first_write() {
-    for hosts in [3, 6] {
-        let mut cluster = Cluster::processes(hosts);
-        for (number, host) in cluster.hosts.iter_mut().enumerate() {
-            host.region = ["west", "east", "north"][number % 3];
-            host.start("");
-        }
-        cluster.init(1).await;
-        let client = cluster.client().await;
-        let acknowledged = write_all(&client, &keys(1), "first").await;
-        assert_eq!(voters(&cluster.placement_group().await), hosts.min(5));
-        cluster.hosts.iter_mut().step_by(3).for_each(|host| host.kill());
-        // Only a placement group with a quorum can admit a host.
-        let added = cluster.add_host();
-        cluster.hosts[added].join = Some(cluster.hosts[1].address.clone());
-        cluster.hosts[added].start("");
-        let admin = cluster.admin_of(&[1]);
-        eventually("the new host joins", || async {
-            let reply = admin.hosts().await.map_err(|error| error.to_string())?;
-            (reply.hosts.len() > hosts)
-                .then_some(())
-                .ok_or(format!("{reply:?}"))
-        })
-        .await;
-        check_all(&client, &acknowledged).await;
-    }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_new_cluster_serves_even_if_its_placement_group_cannot_grow() {
-    let mut cluster = Cluster::processes(3);
-    cluster.hosts[..2].iter_mut().for_each(|host| host.start(""));
-    cluster.init(1).await;
-    eventually("the second host joins", || async {
-        let log = cluster.hosts[1].log();
-        log.contains("member of a cluster").then_some(()).ok_or(log)
-    })
-    .await;
-    // Directories take the names of the files that its replica of the group could have.
-    for replica in 1..100 {
-        let name = format!("data/replicas/s0-r{replica}");
-        std::fs::create_dir_all(cluster.hosts[1].folder.join(name)).unwrap();
-    }
-    cluster.hosts[2].start("");
-    write_all(&cluster.client().await, &keys(1), "first").await;
-    assert!(voters(&cluster.placement_group().await) < 3);
-    assert!(
-        cluster.hosts[0]
-            .log()
-            .contains("before the placement group is complete")
-    );
 }

@@ -19,8 +19,9 @@ const SHARDS_PAUSE: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// Shards that are started at once.
 const STARTS_MAX: usize = 16;
-/// How long a new cluster's shards wait for its placement group.
-const GROWTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a new cluster's shards wait for its placement group. It is half of a client's default deadline, so that a
+/// request that directly follows `init` succeeds over distant links too.
+const GROWTH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Shards that a round may scan on average, while the placement state changes and while it does not.
 const SCANNED_CHANGED: usize = 1_024;
@@ -114,7 +115,7 @@ impl Controller {
             }
         };
         if tokio::time::timeout(GROWTH_TIMEOUT, formed).await.is_err() {
-            tracing::warn!(
+            tracing::info!(
                 waited_s = GROWTH_TIMEOUT.as_secs(),
                 "starting shards before the placement group is complete; see `godwit admin migrations`"
             );
@@ -236,9 +237,10 @@ impl Controller {
     async fn begin_group(&self, shard: &Shard) -> Result<(), String> {
         let founders = {
             let state = self.local.machine.state();
-            shard.founders(|host| state.host_is_lost(host))
+            // A host that returns gets its replica from `clear_strays`.
+            shard.founders(|host| state.host(host).is_none_or(|host| host.state != HostState::Up))
         };
-        let founders = founders.ok_or("most of its first hosts are dead")?;
+        let founders = founders.ok_or("most of its first hosts are down")?;
         for (replica, host) in &founders {
             let made = self.create(shard.id, *host, *replica, None).await;
             made.map_err(|reason| format!("no first replica on host {host}: {reason}"))?;
