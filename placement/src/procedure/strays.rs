@@ -4,7 +4,7 @@
 //! shard has no migration under way, everything that the log does not know is debris, because a member enters the log's
 //! copy no later than its migration ends. A voter is never debris: the log is then behind the shard, and must not act.
 //!
-//! A host that was lost when a shard began, or when it was split off another, comes back without its replica, and gets an
+//! A host that was down when a shard began, or when it was split off another, comes back without its replica, and gets an
 //! empty one. A replica that has voted or acknowledged anything must never be made anew: whether it has is known to its
 //! host alone, which refuses then.
 
@@ -15,8 +15,8 @@ use crate::migration::{Migration, MigrationKind, MigrationState, Placed};
 use crate::model::{Predecessor, Shard};
 use crate::state::Placement;
 
-/// Orders that clear a shard's debris away and make what it lacks; none while a migration is under way, but for what a
-/// split waits for.
+/// Orders that clear a shard's debris away and make what it lacks; during a migration, only for replicas that it
+/// may need.
 pub fn strays(placement: &Placement, observation: &Observation) -> Vec<Action> {
     let Some(shard) = placement
         .shard(observation.shard)
@@ -25,15 +25,35 @@ pub fn strays(placement: &Placement, observation: &Observation) -> Vec<Action> {
         return Vec::new();
     };
     let wanting = wanting(placement, shard, observation);
+    let create = |made| creation(placement, shard, made);
     let active = shard.active.and_then(|id| placement.migration(id));
     match active.filter(|migration| migration.state != MigrationState::Proposed) {
         // A split waits for replicas that are made of those of this shard, so these are made first.
-        Some(split) if split.kind == MigrationKind::Split && split.shard == shard.id => wanting.collect(),
+        Some(split) if split.kind == MigrationKind::Split && split.shard == shard.id => {
+            wanting.filter_map(create).collect()
+        }
+        Some(migration) if needs_quorum(migration) => {
+            let voters = wanting.filter(|made| shard.is_voter(made.replica));
+            voters.filter_map(create).collect()
+        }
         Some(_) => Vec::new(),
         None => {
             let debris = debris(placement, shard, observation);
-            debris.into_iter().chain(wanting).collect()
+            debris.into_iter().chain(wanting.filter_map(create)).collect()
         }
+    }
+}
+
+/// Whether the migration can neither finish nor abort without a quorum of the recorded voters. The others create or
+/// destroy voters themselves.
+fn needs_quorum(migration: &Migration) -> bool {
+    match migration.kind {
+        MigrationKind::Split | MigrationKind::Recover => false,
+        MigrationKind::Merge => matches!(
+            migration.state,
+            MigrationState::Freezing | MigrationState::Thawing
+        ),
+        _ => true,
     }
 }
 
@@ -76,32 +96,34 @@ fn debris(placement: &Placement, shard: &Shard, observation: &Observation) -> Ve
 }
 
 /// Members that their hosts lack. No leader is needed: there may be none before they are made.
-///
-/// A host that passed a split in a snapshot never makes its replica by itself; as long as it may, it refuses. Where it is
-/// not known what a split made a replica of, none is made: it would be in the way of the one with the data.
 fn wanting<'a>(
     placement: &'a Placement,
     shard: &'a Shard,
     observation: &'a Observation,
-) -> impl Iterator<Item = Action> + 'a {
+) -> impl Iterator<Item = Placed> + 'a {
     let members = shard.replicas.iter().map(|(replica, known)| Placed {
         replica: *replica,
         host: known.host,
     });
-    let missing = members.filter(move |made| placement.is_up(made.host) && observation.lacks(*made));
+    members.filter(move |made| placement.is_up(made.host) && observation.lacks(*made))
+}
+
+/// The order that creates a member.
+///
+/// A host that passed a split in a snapshot never makes its replica by itself; as long as it may, it refuses. Where it is
+/// not known what a split made a replica of, none is made: it would be in the way of the one with the data.
+fn creation(placement: &Placement, shard: &Shard, made: Placed) -> Option<Action> {
     let may_be_empty = shard.began_empty() && !shard.id.is_placement();
-    missing.filter_map(move |made| {
-        let Placed { replica, host } = made;
-        let known = shard.predecessors.get(&replica).copied();
-        match known.or_else(|| by_split(placement, made)) {
-            Some(of) => Some(Action::CreateSuccessor {
-                shard: shard.id,
-                of,
-                made,
-            }),
-            None => may_be_empty.then_some(Action::CreateReplica { host, replica }),
-        }
-    })
+    let Placed { replica, host } = made;
+    let known = shard.predecessors.get(&replica).copied();
+    match known.or_else(|| by_split(placement, made)) {
+        Some(of) => Some(Action::CreateSuccessor {
+            shard: shard.id,
+            of,
+            made,
+        }),
+        None => may_be_empty.then_some(Action::CreateReplica { host, replica }),
+    }
 }
 
 /// What a replica was made of, of a split that is still remembered: shards that began before they kept it themselves.

@@ -1,6 +1,8 @@
 //! What is put right without a migration: replicas that nobody wants, and those that were never made.
 
-use placement::{Action, Command, HostId, HostState, ReplicaId, ShardId, strays};
+use placement::{
+    Action, Command, HostId, HostState, MigrationState, Origin, ProposalKind, ReplicaId, ShardId, strays,
+};
 
 use crate::cluster::Cluster;
 use crate::controller::Duties;
@@ -35,4 +37,37 @@ fn a_first_replica_that_was_left_out_is_made() {
     cluster.leave_out(SHARD);
     cluster.assert_comes_to_rest();
     cluster.assert_agreement();
+}
+
+/// Otherwise one failure takes the quorum, without which the move cannot end.
+#[test]
+fn a_voter_that_was_left_out_is_created_during_a_move() {
+    let mut cluster = Cluster::new(4, 4, 1, limits(), 7);
+    cluster.assert_comes_to_rest();
+    let voters = Vec::from_iter(cluster.first().voters());
+    let to = (1..=4)
+        .map(HostId)
+        .find(|host| cluster.first().replica_on(*host).is_none())
+        .unwrap();
+    let kind = ProposalKind::Move {
+        from: voters[1].0,
+        to,
+        take_home: false,
+    };
+    cluster.offer(SHARD, kind, Origin::Manual).unwrap();
+    cluster.round(Duties::Migrations);
+    let migration = cluster.placement.migration(cluster.first().active.unwrap());
+    assert_eq!(migration.unwrap().state, MigrationState::Adding);
+    let mut controller = cluster.controller.take().expect("a controller");
+    for (replica, host) in voters {
+        let mut seen = cluster.observe(&mut controller, SHARD);
+        // The move creates its destination itself.
+        for empty in [host, to] {
+            seen.hosts.get_mut(&empty).unwrap().replicas.clear();
+        }
+        assert_eq!(
+            strays(&cluster.placement, &seen),
+            [Action::CreateReplica { host, replica }]
+        );
+    }
 }

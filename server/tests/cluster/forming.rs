@@ -83,8 +83,8 @@ async fn a_shard_starts_without_a_host_that_is_down_and_the_host_votes_when_it_r
         (voters(&group) == 3).then_some(()).ok_or(format!("{group:?}"))
     })
     .await;
-    assert_eq!(cluster.shards().await[0].home, 0, "the shard has started");
     cluster.hosts[1].kill();
+    assert!(paths.iter().all(|path| path.is_dir()), "the host has a replica");
     let client = cluster.client().await;
     let acknowledged = write_all(&client, &keys(10), "first").await;
 
