@@ -32,7 +32,8 @@ pub fn strays(placement: &Placement, observation: &Observation) -> Vec<Action> {
         Some(split) if split.kind == MigrationKind::Split && split.shard == shard.id => {
             wanting.filter_map(create).collect()
         }
-        Some(migration) if needs_quorum(migration) => {
+        // Without a quorum, a move can neither finish nor abort.
+        Some(migration) if keeps_voters(migration.kind) => {
             let voters = wanting.filter(|made| shard.is_voter(made.replica));
             voters.filter_map(create).collect()
         }
@@ -44,16 +45,12 @@ pub fn strays(placement: &Placement, observation: &Observation) -> Vec<Action> {
     }
 }
 
-/// Whether the migration can neither finish nor abort without a quorum of the recorded voters. The others create or
-/// destroy voters themselves.
-fn needs_quorum(migration: &Migration) -> bool {
-    match migration.kind {
-        MigrationKind::Split | MigrationKind::Recover => false,
-        MigrationKind::Merge => matches!(
-            migration.state,
-            MigrationState::Freezing | MigrationState::Thawing
-        ),
-        _ => true,
+/// Whether all recorded voters should exist throughout a migration of this kind.
+fn keeps_voters(kind: MigrationKind) -> bool {
+    use MigrationKind::{Add, AddStandby, Home, Merge, Move, Recover, Remove, RemoveStandby, Shift, Split};
+    match kind {
+        Move | Add | Remove | Home | AddStandby | RemoveStandby | Shift => true,
+        Split | Merge | Recover => false,
     }
 }
 

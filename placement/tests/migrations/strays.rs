@@ -55,9 +55,12 @@ fn a_voter_that_was_left_out_is_created_during_a_move() {
         take_home: false,
     };
     cluster.offer(SHARD, kind, Origin::Manual).unwrap();
-    cluster.round(Duties::Migrations);
-    let migration = cluster.placement.migration(cluster.first().active.unwrap());
-    assert_eq!(migration.unwrap().state, MigrationState::Adding);
+    let id = cluster.first().active.unwrap();
+    let is_copying = (0..20).any(|_| {
+        cluster.tick();
+        cluster.placement.migrations()[&id].state == MigrationState::CatchingUp
+    });
+    assert!(is_copying && cluster.first().replica_on(to).is_some());
     let mut controller = cluster.controller.take().expect("a controller");
     for (replica, host) in voters {
         let mut seen = cluster.observe(&mut controller, SHARD);

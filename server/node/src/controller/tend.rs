@@ -89,10 +89,10 @@ impl Controller {
     }
 
     async fn tend_shards(&self) {
-        let mut shortage = Reminder::default();
+        let (mut shortage, mut strays) = (Reminder::default(), Reminder::default());
         loop {
             tokio::time::sleep(SHARDS_PAUSE).await;
-            self.clear_strays().await;
+            self.clear_strays(&mut strays).await;
             self.destroy_dropped().await;
             let warn = move |this: &Self| {
                 this.warn_of_shortage(&mut shortage);
@@ -305,7 +305,7 @@ impl Controller {
     }
 
     /// Removes what no migration owns, and has made what a host lacks.
-    async fn clear_strays(&self) {
+    async fn clear_strays(&self, reminder: &mut Reminder) {
         let shards = self
             .off_runtime(|this| this.observer.differing(&this.local.machine.state()))
             .await;
@@ -323,7 +323,9 @@ impl Controller {
             }
         }
         // A host that is still opening its replicas refuses thousands.
-        if let Some((shard, action, error)) = failed.first() {
+        if let Some((shard, action, error)) = failed.first()
+            && reminder.is_due(error, self.host.uptime())
+        {
             tracing::warn!(%shard, ?action, %error, count = failed.len(), "a replica stays one too many, or missing");
         }
     }
