@@ -3,7 +3,7 @@
 use placement::MigrationKind::{
     self, Add, AddStandby, Home, Merge, Move, Remove, RemoveStandby, Shift, Split,
 };
-use placement::{Command, HostId, MigrationId, MigrationState, ProposalKind, ReplicaId, ShardId};
+use placement::{Command, HostId, MigrationId, MigrationState, ProposalKind, ReplicaId, ShardId, strays};
 
 use crate::cluster::Cluster;
 use crate::geo::{S1, shift};
@@ -146,4 +146,22 @@ fn a_merge_keeps_its_source_while_every_replica_of_the_target_is_lost() {
     log_missing(&mut cluster);
     (0..TICKS_MAX).for_each(|_| cluster.tick());
     assert_eq!(cluster.groups[&ShardId(2)].copies.len(), 4);
+}
+
+/// An empty replica could not apply the merge.
+#[test]
+fn no_replica_is_created_during_a_merge() {
+    for ticks in 0..TICKS_MAX {
+        let (mut cluster, id) = begin(Merge, ticks);
+        let state = cluster.placement.migrations()[&id].state;
+        if state.is_terminal() {
+            return assert!(ticks > 1);
+        }
+        let mut controller = cluster.controller.take().expect("a controller");
+        let mut seen = cluster.observe(&mut controller, S1);
+        seen.hosts.values_mut().for_each(|host| host.replicas.clear());
+        let orders = strays(&cluster.placement, &seen);
+        assert_eq!(orders.is_empty(), state != MigrationState::Proposed, "{state:?}");
+    }
+    panic!("the merge does not end");
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
-use placement::{Command, HostId, HostState, Origin, Shard, ShardId};
+use placement::{Action, Command, HostId, HostState, Origin, Shard, ShardId};
 
 use super::{Controller, write};
 use crate::control::{InitializeGroupOrder, PlacementMember};
@@ -17,7 +17,7 @@ const DOWN_AFTER: Duration = Duration::from_secs(3);
 const SHARDS_PAUSE: Duration = Duration::from_secs(5);
 /// How long the start of a shard may take before it is tried again.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
-/// Shards that are started at once.
+/// Shards that are started, or get missing replicas, at once.
 const STARTS_MAX: usize = 16;
 /// How long a new cluster's shards wait for its placement group. It is half of a client's default deadline, so that a
 /// request that directly follows `init` succeeds over distant links too.
@@ -309,24 +309,32 @@ impl Controller {
         let shards = self
             .off_runtime(|this| this.observer.differing(&this.local.machine.state()))
             .await;
-        let mut failed = Vec::new();
-        for shard in shards {
-            let observation = self.observer.observation(shard);
-            let actions = placement::strays(&self.local.machine.state(), &observation);
-            let decided_on = observation.membership_index().unwrap_or(0);
-            for action in actions {
-                let outcome = self.carry_out(shard, None, &action, decided_on).await;
-                match outcome {
-                    Ok(()) => tracing::info!(%shard, ?action, "a replica was one too many, or missing"),
-                    Err(error) => failed.push((shard, action, error)),
-                }
-            }
-        }
+        // One at a time, a returning host's replicas would count as missing before most are created.
+        let failed = stream::iter(shards)
+            .map(|shard| self.clear_strays_of(shard))
+            .buffer_unordered(STARTS_MAX)
+            .concat()
+            .await;
         // A host that is still opening its replicas refuses thousands.
         if let Some((shard, action, error)) = failed.first()
             && reminder.is_due(error, self.host.uptime())
         {
             tracing::warn!(%shard, ?action, %error, count = failed.len(), "a replica stays one too many, or missing");
         }
+    }
+
+    /// Returns the orders that failed.
+    async fn clear_strays_of(&self, shard: ShardId) -> Vec<(ShardId, Action, String)> {
+        let observation = self.observer.observation(shard);
+        let actions = placement::strays(&self.local.machine.state(), &observation);
+        let decided_on = observation.membership_index().unwrap_or(0);
+        let mut failed = Vec::new();
+        for action in actions {
+            match self.carry_out(shard, None, &action, decided_on).await {
+                Ok(()) => tracing::info!(%shard, ?action, "a replica was one too many, or missing"),
+                Err(error) => failed.push((shard, action, error)),
+            }
+        }
+        failed
     }
 }
