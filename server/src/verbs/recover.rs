@@ -201,11 +201,13 @@ impl Survey {
     }
 }
 
-/// The placement group has no revision, and a fenced replica's file is closed.
+/// The placement group has no revision, and a fenced replica's file is closed. A recovery from a replica that has
+/// received nothing loses every key, which a bare 0 would not show.
 pub(super) fn revision(replica: &ReplicaState) -> String {
     match (replica.shard_id, replica.role.as_str()) {
         (0, _) => "none".to_owned(),
         (_, "fenced") => "unknown".to_owned(),
+        _ if replica.last_index == 0 && replica.revision == 0 => "0 (has no data)".to_owned(),
         _ => replica.revision.to_string(),
     }
 }
@@ -251,6 +253,16 @@ mod tests {
         assert_eq!(
             Vec::from_iter(rows.map(|row| row.split_whitespace().nth(6))),
             [Some("0"), Some("unknown")]
+        );
+    }
+
+    #[test]
+    fn a_replica_without_a_log_is_marked_as_empty() {
+        let mut survey = survey("");
+        survey.left[1].last_index = 0;
+        assert_eq!(
+            Vec::from_iter(survey.left.iter().map(revision)),
+            ["0", "0 (has no data)"]
         );
     }
 
