@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -29,7 +30,7 @@ pub trait Connector: Send + Sync + 'static {
 
 /// Runs work that blocks on a disk.
 pub trait Executor: Send + Sync + 'static {
-    /// Starts the job; it may run on any thread.
+    /// Starts the job; it may run on any thread. Only a runtime that is shutting down may drop it instead.
     fn execute(&self, job: Box<dyn FnOnce() + Send>);
 
     /// Starts a job that no request waits for; it may come behind those that one does.
@@ -71,7 +72,7 @@ impl Env {
     /// Runs `job` on the executor and waits for its result.
     ///
     /// # Panics
-    /// When the executor dropped the job or the job panicked: its effect is unknown.
+    /// When the job panicked: its effect is unknown.
     pub async fn blocking<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         result_of(job, |job| self.executor.execute(job)).await
     }
@@ -100,8 +101,14 @@ async fn result_of<T: Send + 'static>(
     start: impl FnOnce(Box<dyn FnOnce() + Send>),
 ) -> T {
     let (done, result) = oneshot::channel();
-    start(Box::new(move || drop(done.send(job()))));
-    result.await.expect("blocking work ended without a result")
+    start(Box::new(move || {
+        drop(done.send(catch_unwind(AssertUnwindSafe(job))))
+    }));
+    match result.await {
+        Ok(outcome) => outcome.unwrap_or_else(|panic| resume_unwind(panic)),
+        // The runtime is shutting down, and drops this task next.
+        Err(_) => std::future::pending().await,
+    }
 }
 
 impl std::fmt::Debug for Env {
@@ -109,5 +116,28 @@ impl std::fmt::Debug for Env {
         f.debug_struct("Env")
             .field("context", &self.context)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::{Context, Waker};
+
+    use super::*;
+
+    #[test]
+    fn a_job_that_a_stopping_runtime_drops_causes_no_panic() {
+        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let handle = runtime.handle().clone();
+        drop(runtime);
+        let _entered = handle.enter();
+        let waiting = std::pin::pin!(result_of(|| (), |job| TokioExecutor.execute(job)));
+        assert!(waiting.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "in the job")]
+    async fn the_panic_of_a_job_reaches_its_caller() {
+        result_of::<()>(|| panic!("in the job"), |job| TokioExecutor.execute(job)).await;
     }
 }
