@@ -310,8 +310,8 @@ impl Shard {
             .collect()
     }
 
-    /// The first voters that can begin the group, the intended home first: all but those on lost hosts. None
-    /// if they are no majority of all: the others may have begun without them.
+    /// The first voters that can begin the group, the intended home first: all but those on hosts that the
+    /// caller counts as lost for now. None if they are no majority of all: the others may have begun without them.
     pub fn founders(&self, is_lost: impl Fn(HostId) -> bool) -> Option<Vec<(ReplicaId, HostId)>> {
         let mut founders: Vec<_> = self.voters().filter(|(_, host)| !is_lost(*host)).collect();
         founders.sort_by_key(|(replica, _)| Some(*replica) != self.home);
