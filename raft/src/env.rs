@@ -102,7 +102,10 @@ async fn result_of<T: Send + 'static>(
 ) -> T {
     let (done, result) = oneshot::channel();
     start(Box::new(move || {
-        drop(done.send(catch_unwind(AssertUnwindSafe(job))))
+        // The simulator must see the panic even if the caller has gone.
+        if let Err(Err(panic)) = done.send(catch_unwind(AssertUnwindSafe(job))) {
+            resume_unwind(panic);
+        }
     }));
     match result.await {
         Ok(outcome) => outcome.unwrap_or_else(|panic| resume_unwind(panic)),
@@ -133,6 +136,16 @@ mod tests {
         let _entered = handle.enter();
         let waiting = std::pin::pin!(result_of(|| (), |job| TokioExecutor.execute(job)));
         assert!(waiting.poll(&mut Context::from_waker(Waker::noop())).is_pending());
+    }
+
+    #[test]
+    #[should_panic(expected = "in the job")]
+    fn a_panic_without_a_caller_reaches_the_executor() {
+        let mut queued = None;
+        let mut waiting = Box::pin(result_of::<()>(|| panic!("in the job"), |job| queued = Some(job)));
+        let _ = waiting.as_mut().poll(&mut Context::from_waker(Waker::noop()));
+        drop(waiting);
+        queued.unwrap()();
     }
 
     #[tokio::test]
