@@ -202,12 +202,15 @@ impl Survey {
 }
 
 /// The placement group has no revision, and a fenced replica's file is closed. A recovery from a replica that has
-/// received nothing loses every key, which a bare 0 would not show.
+/// received nothing loses every key, which a bare number would not show.
 pub(super) fn revision(replica: &ReplicaState) -> String {
     match (replica.shard_id, replica.role.as_str()) {
         (0, _) => "none".to_owned(),
         (_, "fenced") => "unknown".to_owned(),
-        _ if replica.last_index == 0 && replica.revision == 0 => "0 (has no data)".to_owned(),
+        // A keyspace starts at revision 1.
+        _ if replica.last_index == 0 && replica.applied_index == 0 && replica.revision <= 1 => {
+            format!("{} (has no data)", replica.revision)
+        }
         _ => replica.revision.to_string(),
     }
 }
@@ -258,12 +261,12 @@ mod tests {
 
     #[test]
     fn a_replica_without_a_log_is_marked_as_empty() {
-        let mut survey = survey("");
-        survey.left[1].last_index = 0;
-        assert_eq!(
-            Vec::from_iter(survey.left.iter().map(revision)),
-            ["0", "0 (has no data)"]
-        );
+        let mut replica = survey("").left.remove(0);
+        replica.last_index = 0;
+        for (number, expected) in [(0, "0 (has no data)"), (1, "1 (has no data)"), (2, "2")] {
+            replica.revision = number;
+            assert_eq!(revision(&replica), expected);
+        }
     }
 
     #[test]
