@@ -103,11 +103,19 @@ fn schedules_with_a_repeatedly_wiped_machine_hold() {
 #[test]
 #[ignore = "long: run by `make simulations` and in CI"]
 fn schedules_with_broken_copies_hold() {
-    let summary = all_hold(&Campaign {
-        faults: vec![jepsen::simulate::FaultClass::Partition],
-        ..schedules(vec![1, 2])
-    });
-    assert!(summary.faults["broken-copy"] > 1, "{summary}");
+    // Few schedules break a copy, and any change of timing moves those to other seeds.
+    let mut broken = 0;
+    for seed in (5..25).step_by(2) {
+        let summary = all_hold(&Campaign {
+            faults: vec![jepsen::simulate::FaultClass::Partition],
+            ..schedules(vec![seed, seed + 1])
+        });
+        broken += summary.faults.get("broken-copy").unwrap_or(&0);
+        if broken > 1 {
+            return;
+        }
+    }
+    panic!("only {broken} copies broke");
 }
 
 #[test]
