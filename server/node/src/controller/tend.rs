@@ -316,7 +316,7 @@ impl Controller {
             .concat()
             .await;
         // A host that is still opening its replicas refuses thousands.
-        if let Some((shard, action, error)) = failed.first()
+        if let Some((shard, action, error)) = failed.iter().min_by_key(|(shard, ..)| *shard)
             && reminder.is_due(error, self.host.uptime())
         {
             tracing::warn!(%shard, ?action, %error, count = failed.len(), "a replica stays one too many, or missing");
