@@ -19,6 +19,7 @@ pub mod peer;
 pub mod placement;
 pub mod process;
 pub mod profile;
+pub mod program;
 pub mod restart;
 pub mod scale;
 pub mod soak;

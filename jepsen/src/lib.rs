@@ -29,6 +29,7 @@ pub mod nemesis;
 pub mod placement;
 mod placement_change;
 pub mod process;
+pub mod program;
 mod ranges;
 pub mod record;
 pub mod revisions;

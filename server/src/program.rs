@@ -23,7 +23,11 @@ pub fn main(arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
 
 /// Like [`main`], with the text that `--version` prints after the program's name.
 pub fn main_with_version(version: &'static str, arguments: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let arguments: Vec<OsString> = arguments.into_iter().collect();
+    run_to_exit(version, arguments.into_iter().collect())
+}
+
+/// Not generic, so that the subcommands are compiled here and not in each binary.
+fn run_to_exit(version: &'static str, arguments: Vec<OsString>) -> ExitCode {
     let outcome = match runtime() {
         Ok(runtime) => {
             runtime.block_on(async { Box::pin(run(parse(version, &arguments).await?, version)).await })

@@ -9,7 +9,7 @@ static FAILURE: OnceLock<io::Error> = OnceLock::new();
 /// Prints a line, as `println!` does, but never panics.
 macro_rules! say {
     ($($line:tt)*) => {
-        $crate::say::line(&format!($($line)*))
+        $crate::program::say::line(&format!($($line)*))
     };
 }
 pub(crate) use say;

@@ -2,10 +2,10 @@
 
 use std::path::PathBuf;
 
+use crate::simulate::{FaultClass, Plan};
+use crate::swarm::{Part, Parts};
+use crate::workload::WorkloadName;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-use jepsen::simulate::{FaultClass, Plan};
-use jepsen::swarm::{Part, Parts};
-use jepsen::workload::WorkloadName;
 
 /// What `--soak` stands for.
 const SOAK_ROUNDS: u64 = 12;

@@ -2,13 +2,13 @@
 
 use std::path::PathBuf;
 
-use bench::compare::Matrix;
-use bench::failover::Loss;
-use bench::geo::Goal;
-use bench::layout_change::LayoutChange;
-use bench::peer::Route;
-use bench::placement::{Parts, SHARDS, ShardMap};
-use bench::workload::{Keys, Kind};
+use crate::compare::Matrix;
+use crate::failover::Loss;
+use crate::geo::Goal;
+use crate::layout_change::LayoutChange;
+use crate::peer::Route;
+use crate::placement::{Parts, SHARDS, ShardMap};
+use crate::workload::{Keys, Kind};
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
@@ -55,7 +55,7 @@ pub(crate) enum Measurement {
     /// Grows and shrinks a cluster under load, drains a host of many replicas, and measures the memory of a key.
     Grow {
         #[command(flatten)]
-        options: bench::grow::GrowOptions,
+        options: crate::grow::GrowOptions,
         #[command(flatten)]
         measurement: MeasurementArgs,
     },
@@ -70,7 +70,7 @@ pub(crate) enum Measurement {
     /// Throughput with mutual TLS and rights, beside plaintext
     Secure {
         #[command(flatten)]
-        options: bench::compare::SecureOptions,
+        options: crate::compare::SecureOptions,
         #[command(flatten)]
         measurement: MeasurementArgs,
     },
@@ -79,11 +79,11 @@ pub(crate) enum Measurement {
     /// Runs a mixed load well past the retention period, and checks that throughput holds and memory and disk level off.
     Soak(SoakArgs),
     /// Runs many busy keyspaces and as many etcds: memory, CPU, and a quiet one's latency beside a flooded one.
-    Tenants(BesideEtcd<bench::keyspaces::TenantsOptions>),
+    Tenants(BesideEtcd<crate::keyspaces::TenantsOptions>),
     /// Fills one keyspace on one host, and one etcd, and measures memory, reads, writes and a restart.
-    LargeKeyspace(BesideEtcd<bench::keyspaces::LargeOptions>),
+    LargeKeyspace(BesideEtcd<crate::keyspaces::LargeOptions>),
     /// Imports an etcd under load with --follow, and measures the time without writes.
-    CutOver(BesideEtcd<bench::keyspaces::CutOverOptions>),
+    CutOver(BesideEtcd<crate::keyspaces::CutOverOptions>),
 }
 
 #[derive(Debug, Args)]
@@ -100,7 +100,7 @@ pub(crate) struct BesideEtcd<O: Args> {
 #[derive(Debug, Args)]
 pub(crate) struct WanArgs {
     #[command(flatten)]
-    pub(crate) options: bench::wan::WanOptions,
+    pub(crate) options: crate::wan::WanOptions,
     /// Where the plot of latency over time goes.
     #[arg(long, value_name = "FILE", default_value = "wan.svg")]
     pub(crate) svg: PathBuf,
@@ -111,7 +111,7 @@ pub(crate) struct WanArgs {
 #[derive(Debug, Args)]
 pub(crate) struct SoakArgs {
     #[command(flatten)]
-    pub(crate) options: bench::soak::SoakOptions,
+    pub(crate) options: crate::soak::SoakOptions,
     /// Writes a plot of the run.
     #[arg(long, value_name = "FILE")]
     pub(crate) svg: Option<PathBuf>,
@@ -176,7 +176,7 @@ pub(crate) struct GeoArgs {
     pub(crate) users: Option<u32>,
     /// The measurements of --users, with commas between [default: all].
     #[arg(long, value_delimiter = ',', requires = "users", conflicts_with = "trace")]
-    pub(crate) parts: Vec<bench::geo::users::Part>,
+    pub(crate) parts: Vec<crate::geo::users::Part>,
     /// Accesses a second of --users.
     #[arg(
         long,
