@@ -10,6 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::BoxFuture;
 use openraft::ChangeMembers;
 use openraft::errors::{ClientWriteError, RaftError};
 use openraft::raft::{ChangeMembershipRequest, Precondition};
@@ -85,73 +86,75 @@ pub enum ChangeError {
 impl Group {
     /// Changes the group's members and waits until the change is committed. `decided_on` is the index of the membership
     /// that the change was decided on; it is refused once another is in force, so an order that comes late does nothing.
-    pub async fn change_members(
+    pub fn change_members(
         &self,
         change: MemberChange,
         stamp: ConfStamp,
         decided_on: u64,
-    ) -> Result<(), ChangeError> {
-        let seen = self.registered().cell.mark().stamp.controller_term;
-        if stamp.controller_term < seen {
-            return Err(ChangeError::OldController {
-                given: stamp.controller_term,
-                seen,
-            });
-        }
-        let core = self.core().await;
-        let core = core.map_err(|e| ChangeError::Conflict(e.to_string()))?;
-        if let MemberChange::SetVoters(voters) = &change {
-            for promoted in self
-                .status()
-                .learners
-                .iter()
-                .filter(|learner| voters.contains(learner))
-            {
-                let ready = self.await_member(&core, *promoted, PROMOTION_LAG_MAX).await;
-                ready.map_err(|e| ChangeError::Unfit(e.to_string()))?;
+    ) -> BoxFuture<'_, Result<(), ChangeError>> {
+        Box::pin(async move {
+            let seen = self.registered().cell.mark().stamp.controller_term;
+            if stamp.controller_term < seen {
+                return Err(ChangeError::OldController {
+                    given: stamp.controller_term,
+                    seen,
+                });
             }
-        }
-        let metrics = self.registered().core.see(Metrics::clone);
-        if metrics.current_leader != Some(self.replica().0) {
-            return Err(ChangeError::NotLeader {
-                leader: metrics.current_leader.map(ReplicaId),
-            });
-        }
-        let effective = &metrics.membership_config;
-        let in_force = effective.log_id().map(|id| id.index());
-        if in_force != Some(decided_on) {
-            return Err(ChangeError::Conflict(format!(
-                "membership {in_force:?} is in force, not {decided_on}"
-            )));
-        }
-        let Some(request) = plan(self.replica().0, effective.membership(), change)? else {
-            return Ok(());
-        };
-        if matches!(request, ChangeMembers::AddNodes(_)) && !self.leave_long_log_behind().await {
-            return Err(ChangeError::Unfit(
-                "the leader is still writing its snapshot".into(),
-            ));
-        }
-        // A quorum of the new voters need not include anyone who has promised.
-        let _recall = match request {
-            ChangeMembers::ReplaceAllVoters(_) => Some(self.recall_read_leases().await),
-            _ => None,
-        };
-        let preconditions = [Precondition::LastMembershipLogId {
-            last_membership_log_id: *effective.log_id(),
-        }];
-        let payload = Payload {
-            stamp: Some(stamp),
-            ..Payload::default()
-        };
-        let request = ChangeMembershipRequest::new(request, true)
-            .with_preconditions(preconditions)
-            .with_payload(payload.clone(), payload);
-        let changing = core.change_membership_with_payload(request);
-        match self.env().context.scope(changing).await {
-            Ok(_) => Ok(()),
-            Err(e) => Err(change_error(e)),
-        }
+            let core = self.core().await;
+            let core = core.map_err(|e| ChangeError::Conflict(e.to_string()))?;
+            if let MemberChange::SetVoters(voters) = &change {
+                for promoted in self
+                    .status()
+                    .learners
+                    .iter()
+                    .filter(|learner| voters.contains(learner))
+                {
+                    let ready = self.await_member(&core, *promoted, PROMOTION_LAG_MAX).await;
+                    ready.map_err(|e| ChangeError::Unfit(e.to_string()))?;
+                }
+            }
+            let metrics = self.registered().core.see(Metrics::clone);
+            if metrics.current_leader != Some(self.replica().0) {
+                return Err(ChangeError::NotLeader {
+                    leader: metrics.current_leader.map(ReplicaId),
+                });
+            }
+            let effective = &metrics.membership_config;
+            let in_force = effective.log_id().map(|id| id.index());
+            if in_force != Some(decided_on) {
+                return Err(ChangeError::Conflict(format!(
+                    "membership {in_force:?} is in force, not {decided_on}"
+                )));
+            }
+            let Some(request) = plan(self.replica().0, effective.membership(), change)? else {
+                return Ok(());
+            };
+            if matches!(request, ChangeMembers::AddNodes(_)) && !self.leave_long_log_behind().await {
+                return Err(ChangeError::Unfit(
+                    "the leader is still writing its snapshot".into(),
+                ));
+            }
+            // A quorum of the new voters need not include anyone who has promised.
+            let _recall = match request {
+                ChangeMembers::ReplaceAllVoters(_) => Some(self.recall_read_leases().await),
+                _ => None,
+            };
+            let preconditions = [Precondition::LastMembershipLogId {
+                last_membership_log_id: *effective.log_id(),
+            }];
+            let payload = Payload {
+                stamp: Some(stamp),
+                ..Payload::default()
+            };
+            let request = ChangeMembershipRequest::new(request, true)
+                .with_preconditions(preconditions)
+                .with_payload(payload.clone(), payload);
+            let changing = core.change_membership_with_payload(request);
+            match self.env().context.scope(changing).await {
+                Ok(_) => Ok(()),
+                Err(e) => Err(change_error(e)),
+            }
+        })
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use openraft::vote::RaftLeaderId;
 use placement::{HostId, ReplicaId};
 
@@ -23,12 +24,14 @@ const OPEN_POLL_PAUSE: Duration = Duration::from_millis(2);
 
 impl Group {
     /// Starts the group's first election. It needs no pre-vote, since there is no leader to disturb.
-    pub async fn campaign_first(&self) {
-        if self.status().term == 0
-            && let Ok(core) = self.core().await
-        {
-            drop(core.trigger().elect(false).await);
-        }
+    pub fn campaign_first(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if self.status().term == 0
+                && let Ok(core) = self.core().await
+            {
+                drop(core.trigger().elect(false).await);
+            }
+        })
     }
 }
 

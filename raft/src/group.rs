@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use openraft::errors::{ClientWriteError, Fatal, ForwardToLeader, InitializeError, RaftError};
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::ProgressResponder;
@@ -123,14 +124,19 @@ impl Group {
 
     /// Makes the first members of a group that has none; a group that has some is left as it is. They are durable here
     /// when this returns: openraft answers before, and a host that lost them would never be asked again.
-    pub async fn initialize(&self, members: &BTreeMap<ReplicaId, HostId>) -> Result<(), ProposeError> {
-        let members = convert::nodes(members);
-        let core = self.core().await.map_err(ProposeError::stopped)?;
-        match self.scoped(core.initialize(members)).await {
-            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => self.first_flush().await,
-            Err(RaftError::APIError(e)) => Err(ProposeError::Stopped(e.to_string())),
-            Err(RaftError::Fatal(e)) => Err(ProposeError::Stopped(e.to_string())),
-        }
+    pub fn initialize<'f>(
+        &'f self,
+        members: &'f BTreeMap<ReplicaId, HostId>,
+    ) -> BoxFuture<'f, Result<(), ProposeError>> {
+        Box::pin(async move {
+            let members = convert::nodes(members);
+            let core = self.core().await.map_err(ProposeError::stopped)?;
+            match self.scoped(core.initialize(members)).await {
+                Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => self.first_flush().await,
+                Err(RaftError::APIError(e)) => Err(ProposeError::Stopped(e.to_string())),
+                Err(RaftError::Fatal(e)) => Err(ProposeError::Stopped(e.to_string())),
+            }
+        })
     }
 
     /// Waits until something of the log is durable.
@@ -169,62 +175,64 @@ impl Group {
         self.propose_fenced(command, term, Announce::Lazily).await
     }
 
-    async fn propose_fenced(
+    fn propose_fenced(
         &self,
         command: Bytes,
         term: Option<u64>,
         announce: Announce,
-    ) -> Result<(Position, Response), ProposeError> {
-        // Once in the log it would be sent to the others again and again, and break their streams each time.
-        if command.len() > COMMAND_BYTES_MAX {
-            let bytes = command.len();
-            let reason = format!("a command of {bytes} bytes, where {COMMAND_BYTES_MAX} are allowed");
-            return Err(ProposeError::Stopped(reason));
-        }
-        if self.is_withdrawn() {
-            return Err(ProposeError::NotLeader { leader: None });
-        }
-        let core = self.registered.core.for_proposal().await;
-        let core = core.map_err(ProposeError::stopped)?;
-        if announce == Announce::AtOnce {
-            self.registered.core.cadence().go_direct();
-        }
-        if !self.host.lease_gap().is_zero() {
-            Box::pin(self.outlast_lease_gap(&core)).await;
+    ) -> BoxFuture<'_, Result<(Position, Response), ProposeError>> {
+        Box::pin(async move {
+            // Once in the log it would be sent to the others again and again, and break their streams each time.
+            if command.len() > COMMAND_BYTES_MAX {
+                let bytes = command.len();
+                let reason = format!("a command of {bytes} bytes, where {COMMAND_BYTES_MAX} are allowed");
+                return Err(ProposeError::Stopped(reason));
+            }
             if self.is_withdrawn() {
                 return Err(ProposeError::NotLeader { leader: None });
             }
-        }
-        let (responder, result) =
-            ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
-        let mut request = core.write(Command(command)).responder(responder);
-        if let Some(term) = term {
-            request = request.with_leader(LeaderId {
-                term,
-                node_id: self.registered.replica,
-            });
-        }
-        let began = self.host.transfers().uptime();
-        request.await.map_err(ProposeError::stopped)?;
-        match result.await {
-            Ok(Ok(written)) => {
-                self.host
-                    .transfers()
-                    .note_commit(began, &self.registered.usual_latency);
-                let at = Position {
-                    term: written.log_id.committed_leader_id().term,
-                    index: written.log_id.index(),
-                };
-                Ok((at, written.data))
+            let core = self.registered.core.for_proposal().await;
+            let core = core.map_err(ProposeError::stopped)?;
+            if announce == Announce::AtOnce {
+                self.registered.core.cadence().go_direct();
             }
-            Ok(Err(ClientWriteError::ForwardToLeader(to))) => Err(ProposeError::NotLeader {
-                leader: self.other_leader(&to),
-            }),
-            Ok(Err(e)) => Err(ProposeError::Unknown(e.to_string())),
-            Err(_) => Err(ProposeError::Unknown(
-                "the replica stopped before it answered".into(),
-            )),
-        }
+            if !self.host.lease_gap().is_zero() {
+                Box::pin(self.outlast_lease_gap(&core)).await;
+                if self.is_withdrawn() {
+                    return Err(ProposeError::NotLeader { leader: None });
+                }
+            }
+            let (responder, result) =
+                ProgressResponder::<TypeConfig, ClientWriteResult<TypeConfig>>::complete_only();
+            let mut request = core.write(Command(command)).responder(responder);
+            if let Some(term) = term {
+                request = request.with_leader(LeaderId {
+                    term,
+                    node_id: self.registered.replica,
+                });
+            }
+            let began = self.host.transfers().uptime();
+            request.await.map_err(ProposeError::stopped)?;
+            match result.await {
+                Ok(Ok(written)) => {
+                    self.host
+                        .transfers()
+                        .note_commit(began, &self.registered.usual_latency);
+                    let at = Position {
+                        term: written.log_id.committed_leader_id().term,
+                        index: written.log_id.index(),
+                    };
+                    Ok((at, written.data))
+                }
+                Ok(Err(ClientWriteError::ForwardToLeader(to))) => Err(ProposeError::NotLeader {
+                    leader: self.other_leader(&to),
+                }),
+                Ok(Err(e)) => Err(ProposeError::Unknown(e.to_string())),
+                Err(_) => Err(ProposeError::Unknown(
+                    "the replica stopped before it answered".into(),
+                )),
+            }
+        })
     }
 
     /// Who leads instead of this replica: during a transfer its target, which is about to. Nobody who has said nothing since this

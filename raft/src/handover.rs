@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use placement::ReplicaId;
 use storage::seeded_bug;
 
@@ -52,58 +53,62 @@ impl Group {
     }
 
     /// Hands leadership to any other voter, trying the most caught-up first, each for `timeout`.
-    pub async fn resign(&self, timeout: Duration) {
-        let status = self.status();
-        let mut voters: Vec<ReplicaId> = status.voters.last().into_iter().flatten().copied().collect();
-        voters.retain(|voter| *voter != self.replica());
-        voters.sort_by_key(|voter| {
-            std::cmp::Reverse(status.progress.get(voter).and_then(|progress| progress.matched))
-        });
-        for target in voters {
-            match self.transfer(target, timeout).await {
-                Ok(()) => break,
-                Err(error) => tracing::debug!(shard = %self.id(), %error, "a leadership transfer failed"),
+    pub fn resign(&self, timeout: Duration) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let status = self.status();
+            let mut voters: Vec<ReplicaId> = status.voters.last().into_iter().flatten().copied().collect();
+            voters.retain(|voter| *voter != self.replica());
+            voters.sort_by_key(|voter| {
+                std::cmp::Reverse(status.progress.get(voter).and_then(|progress| progress.matched))
+            });
+            for target in voters {
+                match self.transfer(target, timeout).await {
+                    Ok(()) => break,
+                    Err(error) => tracing::debug!(shard = %self.id(), %error, "a leadership transfer failed"),
+                }
             }
-        }
+        })
     }
 
     /// Hands leadership to `target` and waits until it leads.
-    pub async fn transfer(&self, target: ReplicaId, timeout: Duration) -> Result<(), TransferError> {
-        let is_stopped = |_| TransferError::NotLeader { leader: None };
-        let core = self.core().await.map_err(is_stopped)?;
-        // No allowance: a single large entry can take longer than openraft waits for the target.
-        let caught_up = self.await_member(&core, target, 0).await;
-        let status = self.status();
-        if status.leader == Some(target) {
-            return Ok(());
-        }
-        self.check_target(&status, target)?;
-        caught_up?;
-        // Seeded bug B73: leadership is transferred while a read lease is out.
-        let _recall = match seeded_bug::is_on("B73") {
-            true => None,
-            false => Some(self.recall_read_leases().await),
-        };
-        self.ask_whether_it_would(&status, target).await?;
-        if self.leading_term() != Some(status.term) {
-            return Err(TransferError::NotLeader {
-                leader: self.leader(),
+    pub fn transfer(&self, target: ReplicaId, timeout: Duration) -> BoxFuture<'_, Result<(), TransferError>> {
+        Box::pin(async move {
+            let is_stopped = |_| TransferError::NotLeader { leader: None };
+            let core = self.core().await.map_err(is_stopped)?;
+            // No allowance: a single large entry can take longer than openraft waits for the target.
+            let caught_up = self.await_member(&core, target, 0).await;
+            let status = self.status();
+            if status.leader == Some(target) {
+                return Ok(());
+            }
+            self.check_target(&status, target)?;
+            caught_up?;
+            // Seeded bug B73: leadership is transferred while a read lease is out.
+            let _recall = match seeded_bug::is_on("B73") {
+                true => None,
+                false => Some(self.recall_read_leases().await),
+            };
+            self.ask_whether_it_would(&status, target).await?;
+            if self.leading_term() != Some(status.term) {
+                return Err(TransferError::NotLeader {
+                    leader: self.leader(),
+                });
+            }
+            self.registered().fence.release(&LeaderId {
+                term: status.term,
+                node_id: self.replica().0,
             });
-        }
-        self.registered().fence.release(&LeaderId {
-            term: status.term,
-            node_id: self.replica().0,
-        });
-        self.registered().core.cadence().note_transfer(status.term);
-        let asked = core.trigger().transfer_leader(target.0).await;
-        asked.map_err(is_stopped)?;
-        let led_by_target = |metrics: &Metrics| metrics.current_leader == Some(target.0);
-        let wait = core.wait(Some(timeout));
-        let waiting = wait.metrics(led_by_target, "leadership transfer");
-        self.scoped(waiting)
-            .await
-            .map(|_| ())
-            .map_err(|_| TransferError::TimedOut(timeout))
+            self.registered().core.cadence().note_transfer(status.term);
+            let asked = core.trigger().transfer_leader(target.0).await;
+            asked.map_err(is_stopped)?;
+            let led_by_target = |metrics: &Metrics| metrics.current_leader == Some(target.0);
+            let wait = core.wait(Some(timeout));
+            let waiting = wait.metrics(led_by_target, "leadership transfer");
+            self.scoped(waiting)
+                .await
+                .map(|_| ())
+                .map_err(|_| TransferError::TimedOut(timeout))
+        })
     }
 
     /// Waits until a member has answered lately, and lacks at most `lag_max` of the entries that exist at the call.

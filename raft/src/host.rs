@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, RwLock};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use placement::{HostId, ReplicaId, ShardId};
 use storage::log::{LogGroup, LogHub};
 use storage::seeded_bug;
@@ -195,79 +196,81 @@ impl RaftHost {
     }
 
     /// Starts a replica. Its group must have been initialised by one of its first members, or add it later.
-    pub async fn open_group(&self, start: StartGroup) -> Result<Group, OpenGroupError> {
-        let (group, replica) = (start.group.0, start.replica.0);
-        self.check_absent(group, replica)?;
-        let failed = |reason: String| OpenGroupError::Storage {
-            group,
-            replica,
-            reason,
-        };
-        let log = LogStore::new(self.shared.log.group(LogGroup(replica)), self.shared.env.clone())
-            .map_err(|e| failed(e.to_string()))?;
-        let (told, fence) = (log.told(), log.fence());
-        let gate = FlushGate::Closed(log.flushed());
-        let cell =
-            Cell::open(start.machine, gate, self.shared.env.clone()).map_err(|e| failed(e.to_string()))?;
-        #[cfg(feature = "seeded-bugs")]
-        let log = log.applying_to(cell.clone());
-        let config = self.shared.options.to_openraft(group)?;
-        let cadence = Arc::new(Cadence::new(self.shared.env.context.clone(), self.options()));
-        if start.group == ShardId::PLACEMENT {
-            cadence.go_direct_for(Duration::MAX);
-        }
-        let network = NetworkFactory {
-            cadence,
-            peers: self.shared.peers.clone(),
-            group,
-            cell: cell.clone(),
-            replica,
-            told: told.clone(),
-            fence: fence.clone(),
-            local_acks: Arc::new(LocalAcks::new(self.shared.env.context.clone())),
-            reply_timeout: APPEND_REPLY_TIMEOUT,
-            transfers: self.shared.transfers.clone(),
-            log: self.shared.log.clone(),
-            keep_entries: self.shared.options.keep_entries,
-        };
-        let put_off = PutOff::new(
-            group,
-            LogGroup(replica),
-            self.shared.transfers.clone(),
-            self.shared.log.clone(),
-        );
-        let put_off = Arc::new(put_off);
-        let machine = StateMachine {
-            replica,
-            cell: cell.clone(),
-            put_off: Some(put_off.clone()),
-        };
-        let parts = CoreParts {
-            replica,
-            config,
-            abstention: self.shared.options.election_max,
-            env: self.shared.env.clone(),
-            network,
-            log,
-            machine,
-            activity: self.shared.activity.clone(),
-        };
-        let core = Core::start(parts).await.map_err(|e| failed(e.to_string()))?;
-        let registered = Arc::new(Registered {
-            replica,
-            core,
-            cell,
-            put_off,
-            told,
-            fence,
-            campaigns: Campaigns::default(),
-            import: LatestImport::default(),
-            usual_latency: Default::default(),
-        });
-        let handle = Group::new(start.group, self.clone(), registered);
-        self.write_groups().insert(group, handle.clone());
-        self.activity().note_change(start.group);
-        Ok(handle)
+    pub fn open_group(&self, start: StartGroup) -> BoxFuture<'_, Result<Group, OpenGroupError>> {
+        Box::pin(async move {
+            let (group, replica) = (start.group.0, start.replica.0);
+            self.check_absent(group, replica)?;
+            let failed = |reason: String| OpenGroupError::Storage {
+                group,
+                replica,
+                reason,
+            };
+            let log = LogStore::new(self.shared.log.group(LogGroup(replica)), self.shared.env.clone())
+                .map_err(|e| failed(e.to_string()))?;
+            let (told, fence) = (log.told(), log.fence());
+            let gate = FlushGate::Closed(log.flushed());
+            let cell = Cell::open(start.machine, gate, self.shared.env.clone())
+                .map_err(|e| failed(e.to_string()))?;
+            #[cfg(feature = "seeded-bugs")]
+            let log = log.applying_to(cell.clone());
+            let config = self.shared.options.to_openraft(group)?;
+            let cadence = Arc::new(Cadence::new(self.shared.env.context.clone(), self.options()));
+            if start.group == ShardId::PLACEMENT {
+                cadence.go_direct_for(Duration::MAX);
+            }
+            let network = NetworkFactory {
+                cadence,
+                peers: self.shared.peers.clone(),
+                group,
+                cell: cell.clone(),
+                replica,
+                told: told.clone(),
+                fence: fence.clone(),
+                local_acks: Arc::new(LocalAcks::new(self.shared.env.context.clone())),
+                reply_timeout: APPEND_REPLY_TIMEOUT,
+                transfers: self.shared.transfers.clone(),
+                log: self.shared.log.clone(),
+                keep_entries: self.shared.options.keep_entries,
+            };
+            let put_off = PutOff::new(
+                group,
+                LogGroup(replica),
+                self.shared.transfers.clone(),
+                self.shared.log.clone(),
+            );
+            let put_off = Arc::new(put_off);
+            let machine = StateMachine {
+                replica,
+                cell: cell.clone(),
+                put_off: Some(put_off.clone()),
+            };
+            let parts = CoreParts {
+                replica,
+                config,
+                abstention: self.shared.options.election_max,
+                env: self.shared.env.clone(),
+                network,
+                log,
+                machine,
+                activity: self.shared.activity.clone(),
+            };
+            let core = Core::start(parts).await.map_err(|e| failed(e.to_string()))?;
+            let registered = Arc::new(Registered {
+                replica,
+                core,
+                cell,
+                put_off,
+                told,
+                fence,
+                campaigns: Campaigns::default(),
+                import: LatestImport::default(),
+                usual_latency: Default::default(),
+            });
+            let handle = Group::new(start.group, self.clone(), registered);
+            self.write_groups().insert(group, handle.clone());
+            self.activity().note_change(start.group);
+            Ok(handle)
+        })
     }
 
     /// Rises whenever some group has another leader, another term or other members, as far as its replica here knows.

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use placement::{HostId, ReplicaId};
@@ -49,7 +50,7 @@ impl Group {
         }
         match index_by_voters(self.raft_host(), self.id().0, self.registered()).await {
             Some(index) => self.has_applied(index).await,
-            None => Box::pin(self.confirm(Duration::ZERO)).await,
+            None => self.confirm(Duration::ZERO).await,
         }
     }
 
@@ -84,12 +85,14 @@ impl Group {
     }
 
     /// Asks openraft for a quorum's acknowledgement that is at most `age_max` old.
-    async fn confirm(&self, age_max: Duration) -> Result<(), ReadError> {
-        if self.is_withdrawn() {
-            return Err(ReadError::NotLeader { leader: None });
-        }
-        let local_acks = self.registered().core.local_acks();
-        local_acks.confirm(age_max, |how| self.ask_core(how)).await
+    fn confirm(&self, age_max: Duration) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async move {
+            if self.is_withdrawn() {
+                return Err(ReadError::NotLeader { leader: None });
+            }
+            let local_acks = self.registered().core.local_acks();
+            local_acks.confirm(age_max, |how| self.ask_core(how)).await
+        })
     }
 
     async fn ask_core(&self, how: LinearizerOption) -> Result<(), ReadError> {
@@ -116,39 +119,41 @@ impl Group {
     /// Waits until this replica, whether or not it leads, may serve a linearizable read: the leader has confirmed after
     /// the call that it leads, and this replica has applied what was committed there by then. Assumes nothing of
     /// clocks. One call serves every read that was received before it.
-    pub async fn read_index_here(&self) -> Result<(), ReadError> {
-        if self.is_leader() {
-            return self.read_index().await;
-        }
-        let Some((leader, host)) = self.leader_with_host() else {
-            return Err(ReadError::NotLeader { leader: None });
-        };
-        let (from, to) = (self.replica().0, (leader.0, host));
-        let question = Body::ReadIndex(proto::ReadIndex {});
-        let asked = self
-            .raft_host()
-            .ask(self.id().0, from, to, question, FOLLOWER_READ_TIMEOUT);
-        let answer = asked.await;
-        if !matches!(&answer, Ok(Body::ReadIndexReply(reply)) if reply.index.is_some()) {
-            // Of a group that hibernates nobody else notices that the leader is gone.
-            drop(self.core().await);
-            self.demand_leader();
-        }
-        let index = match answer {
-            Ok(Body::ReadIndexReply(proto::ReadIndexReply { index: Some(index) })) => index,
-            // Whoever asks goes to the leader itself, and learns there what is wrong.
-            Ok(_) => {
-                return Err(ReadError::NotLeader {
-                    leader: Some((leader, host)),
-                });
+    pub fn read_index_here(&self) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async move {
+            if self.is_leader() {
+                return self.read_index().await;
             }
-            Err(e) => return Err(ReadError::NoQuorum(e.to_string())),
-        };
-        // Seeded bug B2: a follower does not wait until it has applied what the read has to see.
-        if seeded_bug::is_on("B2") {
-            return Ok(());
-        }
-        self.has_applied(index).await
+            let Some((leader, host)) = self.leader_with_host() else {
+                return Err(ReadError::NotLeader { leader: None });
+            };
+            let (from, to) = (self.replica().0, (leader.0, host));
+            let question = Body::ReadIndex(proto::ReadIndex {});
+            let asked = self
+                .raft_host()
+                .ask(self.id().0, from, to, question, FOLLOWER_READ_TIMEOUT);
+            let answer = asked.await;
+            if !matches!(&answer, Ok(Body::ReadIndexReply(reply)) if reply.index.is_some()) {
+                // Of a group that hibernates nobody else notices that the leader is gone.
+                drop(self.core().await);
+                self.demand_leader();
+            }
+            let index = match answer {
+                Ok(Body::ReadIndexReply(proto::ReadIndexReply { index: Some(index) })) => index,
+                // Whoever asks goes to the leader itself, and learns there what is wrong.
+                Ok(_) => {
+                    return Err(ReadError::NotLeader {
+                        leader: Some((leader, host)),
+                    });
+                }
+                Err(e) => return Err(ReadError::NoQuorum(e.to_string())),
+            };
+            // Seeded bug B2: a follower does not wait until it has applied what the read has to see.
+            if seeded_bug::is_on("B2") {
+                return Ok(());
+            }
+            self.has_applied(index).await
+        })
     }
 
     /// Waits until this replica has applied as much.
@@ -157,17 +162,19 @@ impl Group {
         if applied.is_some_and(|applied| applied.index() >= index) {
             return Ok(());
         }
-        Box::pin(self.wait_until_applied(index)).await
+        self.wait_until_applied(index).await
     }
 
-    async fn wait_until_applied(&self, index: u64) -> Result<(), ReadError> {
-        let core = self.core().await.map_err(|e| ReadError::Stopped(e.to_string()))?;
-        let wait = core.wait(Some(FOLLOWER_READ_TIMEOUT));
-        let caught_up = wait.applied_index_at_least(Some(index), "what a read has to see");
-        match self.scoped(caught_up).await {
-            Ok(_) => Ok(()),
-            Err(e) => Err(ReadError::NoQuorum(e.to_string())),
-        }
+    fn wait_until_applied(&self, index: u64) -> BoxFuture<'_, Result<(), ReadError>> {
+        Box::pin(async move {
+            let core = self.core().await.map_err(|e| ReadError::Stopped(e.to_string()))?;
+            let wait = core.wait(Some(FOLLOWER_READ_TIMEOUT));
+            let caught_up = wait.applied_index_at_least(Some(index), "what a read has to see");
+            match self.scoped(caught_up).await {
+                Ok(_) => Ok(()),
+                Err(e) => Err(ReadError::NoQuorum(e.to_string())),
+            }
+        })
     }
 }
 

@@ -14,6 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use openraft::vote::RaftVote;
 use placement::ReplicaId;
 use prost::Message;
@@ -138,26 +139,28 @@ impl RaftHost {
     ///
     /// # Errors
     /// When the old log or the machine cannot be used, or the disk refuses. The old replica's log is as it was.
-    pub async fn succeed(&self, succession: Succession) -> Result<Bytes, SuccessionError> {
-        // No election precedes the new group, so nothing else waits for the read leases of the old one.
-        self.outlast_promises().await;
-        let (old, new) = (succession.from.0, succession.to.0);
-        let old_log = self.log_of(LogGroup(old));
-        let host = self.identity().host;
-        let (first, covered) = self
-            .env()
-            .blocking(move || replay(&old_log, host, succession))
-            .await?;
-        let log = self.log_of(LogGroup(new));
-        let failed = |source| SuccessionError::Log { replica: new, source };
-        let vote = Vote::from_leader_id(*first.committed_leader_id(), true);
-        let vote: Bytes = convert::vote_to_proto(&vote).encode_to_vec().into();
-        durable(|done| log.save_vote(vote, done)).await.map_err(failed)?;
-        let mark: Bytes = convert::log_id_to_proto(&first).encode_to_vec().into();
-        durable(|done| log.purge(first.index(), mark, done))
-            .await
-            .map_err(failed)?;
-        Ok(covered)
+    pub fn succeed(&self, succession: Succession) -> BoxFuture<'_, Result<Bytes, SuccessionError>> {
+        Box::pin(async move {
+            // No election precedes the new group, so nothing else waits for the read leases of the old one.
+            self.outlast_promises().await;
+            let (old, new) = (succession.from.0, succession.to.0);
+            let old_log = self.log_of(LogGroup(old));
+            let host = self.identity().host;
+            let (first, covered) = self
+                .env()
+                .blocking(move || replay(&old_log, host, succession))
+                .await?;
+            let log = self.log_of(LogGroup(new));
+            let failed = |source| SuccessionError::Log { replica: new, source };
+            let vote = Vote::from_leader_id(*first.committed_leader_id(), true);
+            let vote: Bytes = convert::vote_to_proto(&vote).encode_to_vec().into();
+            durable(|done| log.save_vote(vote, done)).await.map_err(failed)?;
+            let mark: Bytes = convert::log_id_to_proto(&first).encode_to_vec().into();
+            durable(|done| log.purge(first.index(), mark, done))
+                .await
+                .map_err(failed)?;
+            Ok(covered)
+        })
     }
 }
 

@@ -4,9 +4,16 @@
 //! goes to the next endpoint only while it is certain that it had no effect; once it may have been received, a lost
 //! connection is reported as [`AdminError::UnknownOutcome`], because asking again could do it twice.
 
-use std::{collections::VecDeque, error::Error, future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::VecDeque,
+    error::Error,
+    future::Future,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
-use tonic::{Code, Response, Status, transport::Channel};
+use futures_util::future::BoxFuture;
+use tonic::{Code, Response, Status, metadata::MetadataMap, transport::Channel};
 
 use crate::{
     config::ClientConfig,
@@ -31,6 +38,10 @@ use crate::{
 };
 
 type Admin = admin_client::AdminClient<Channel>;
+
+/// A call that stores its reply elsewhere and returns the metadata. Without the reply's type, the code that dials and
+/// fails over is compiled once, not for each method in each calling crate.
+type Rpc<'a> = BoxFuture<'a, Result<MetadataMap, Status>>;
 
 /// A client of the operators' service. Connects anew for each call: operators call rarely, and from scripts.
 #[derive(Clone)]
@@ -389,11 +400,12 @@ impl AdminClient {
         &self,
         effect: Effect,
         request: Q,
-        ask: impl Fn(Admin, Q) -> F,
+        ask: impl Fn(Admin, Q) -> F + Sync,
     ) -> Result<R, AdminError>
     where
-        Q: Clone,
-        F: Future<Output = Result<Response<R>, Status>>,
+        Q: Clone + Sync,
+        R: Send + Sync,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
     {
         self.call_within(self.shared.config.deadline, effect, request, ask)
             .await
@@ -405,11 +417,12 @@ impl AdminClient {
         limit: Duration,
         effect: Effect,
         request: Q,
-        ask: impl Fn(Admin, Q) -> F,
+        ask: impl Fn(Admin, Q) -> F + Sync,
     ) -> Result<R, AdminError>
     where
-        Q: Clone,
-        F: Future<Output = Result<Response<R>, Status>>,
+        Q: Clone + Sync,
+        R: Send + Sync,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
     {
         self.call_service(limit, effect, request, |channel, request| {
             ask(self.stub(channel), request)
@@ -427,50 +440,65 @@ impl AdminClient {
         limit: Duration,
         effect: Effect,
         request: Q,
-        ask: impl Fn(Channel, Q) -> F,
+        ask: impl Fn(Channel, Q) -> F + Sync,
     ) -> Result<R, AdminError>
     where
-        Q: Clone,
-        F: Future<Output = Result<Response<R>, Status>>,
+        Q: Clone + Sync,
+        R: Send + Sync,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
     {
-        let mut cause = String::new();
-        let mut endpoints: VecDeque<&String> = self.shared.config.endpoints.iter().collect();
-        let mut unpinged = endpoints.len();
-        while let Some(endpoint) = endpoints.pop_front() {
-            // A change that was sent to a host that hangs could not be sent to another.
-            let must_ping = unpinged > 0 && !endpoints.is_empty();
-            unpinged = unpinged.saturating_sub(1);
-            let answer = match self.connect(endpoint, Relaying::Needless).await {
-                Ok(channel)
-                    if must_ping
-                        && within(
-                            &self.shared.config.clock,
-                            PING_TIMEOUT.min(limit),
-                            ping(channel.clone()),
-                        )
-                        .await
-                        .is_err() =>
-                {
-                    endpoints.push_back(endpoint);
-                    continue;
+        let reply = OnceLock::new();
+        let start = |channel| keep_reply(ask(channel, request.clone()), &reply);
+        self.try_endpoints(limit, effect, &start).await?;
+        Ok(reply.into_inner().expect("a call that succeeds has a reply"))
+    }
+
+    fn try_endpoints<'a, 'call: 'a>(
+        &'a self,
+        limit: Duration,
+        effect: Effect,
+        start: &'a (dyn Fn(Channel) -> Rpc<'call> + Sync),
+    ) -> BoxFuture<'a, Result<(), AdminError>> {
+        Box::pin(async move {
+            let mut cause = String::new();
+            let mut endpoints: VecDeque<&String> = self.shared.config.endpoints.iter().collect();
+            let mut unpinged = endpoints.len();
+            while let Some(endpoint) = endpoints.pop_front() {
+                // A change that was sent to a host that hangs could not be sent to another.
+                let must_ping = unpinged > 0 && !endpoints.is_empty();
+                unpinged = unpinged.saturating_sub(1);
+                let answer = match self.connect(endpoint, Relaying::Needless).await {
+                    Ok(channel)
+                        if must_ping
+                            && within(
+                                &self.shared.config.clock,
+                                PING_TIMEOUT.min(limit),
+                                ping(channel.clone()),
+                            )
+                            .await
+                            .is_err() =>
+                    {
+                        endpoints.push_back(endpoint);
+                        continue;
+                    }
+                    Ok(channel) => {
+                        let call = start(channel.clone());
+                        self.wait_for_answer(endpoint, channel, limit, effect, call).await
+                    }
+                    // The fault may lie with this host's certificate.
+                    Err(AdminError::PermissionDenied { message }) if !endpoints.is_empty() => {
+                        Err(AdminError::Unreachable { cause: message })
+                    }
+                    Err(error) => Err(error),
+                };
+                match answer {
+                    Ok(()) => return Ok(()),
+                    Err(AdminError::Unreachable { cause: next }) => cause = next,
+                    Err(error) => return Err(error),
                 }
-                Ok(channel) => {
-                    let call = ask(channel.clone(), request.clone());
-                    self.wait_for_answer(endpoint, channel, limit, effect, call).await
-                }
-                // The fault may lie with this host's certificate.
-                Err(AdminError::PermissionDenied { message }) if !endpoints.is_empty() => {
-                    Err(AdminError::Unreachable { cause: message })
-                }
-                Err(error) => Err(error),
-            };
-            match answer {
-                Ok(reply) => return Ok(reply),
-                Err(AdminError::Unreachable { cause: next }) => cause = next,
-                Err(error) => return Err(error),
             }
-        }
-        Err(AdminError::Unreachable { cause })
+            Err(AdminError::Unreachable { cause })
+        })
     }
 
     /// `Unreachable`: the next endpoint may be asked.
@@ -482,7 +510,8 @@ impl AdminClient {
         ask: impl FnOnce(Admin) -> F,
     ) -> Result<R, AdminError>
     where
-        F: Future<Output = Result<Response<R>, Status>>,
+        R: Send + Sync,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
     {
         self.ask_service(endpoint, limit, effect, |channel| ask(self.stub(channel)))
             .await
@@ -496,25 +525,35 @@ impl AdminClient {
         ask: impl FnOnce(Channel) -> F,
     ) -> Result<R, AdminError>
     where
-        F: Future<Output = Result<Response<R>, Status>>,
+        R: Send + Sync,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
     {
         let channel = self.connect(endpoint, Relaying::Allowed).await?;
-        let call = ask(channel.clone());
-        self.wait_for_answer(endpoint, channel, limit, effect, call).await
+        let reply = OnceLock::new();
+        let call = keep_reply(ask(channel.clone()), &reply);
+        self.wait_for_answer(endpoint, channel, limit, effect, call)
+            .await?;
+        Ok(reply.into_inner().expect("a call that succeeds has a reply"))
     }
 
-    async fn connect(&self, endpoint: &str, relaying: Relaying) -> Result<Channel, AdminError> {
-        connected(endpoint, &self.shared, relaying)
-            .await
-            .map_err(|setback| match setback.kind {
-                Kind::Refused(Refusal::Denied) => AdminError::PermissionDenied {
-                    message: setback.cause,
-                },
-                Kind::Refused(_) => AdminError::Invalid {
-                    message: setback.cause,
-                },
-                _ => AdminError::Unreachable { cause: setback.cause },
-            })
+    fn connect<'f>(
+        &'f self,
+        endpoint: &'f str,
+        relaying: Relaying,
+    ) -> BoxFuture<'f, Result<Channel, AdminError>> {
+        Box::pin(async move {
+            connected(endpoint, &self.shared, relaying)
+                .await
+                .map_err(|setback| match setback.kind {
+                    Kind::Refused(Refusal::Denied) => AdminError::PermissionDenied {
+                        message: setback.cause,
+                    },
+                    Kind::Refused(_) => AdminError::Invalid {
+                        message: setback.cause,
+                    },
+                    _ => AdminError::Unreachable { cause: setback.cause },
+                })
+        })
     }
 
     /// Host and shard ids repeat across clusters, so a host of another one counts as unreachable.
@@ -537,36 +576,38 @@ impl AdminClient {
         })
     }
 
-    async fn wait_for_answer<R>(
-        &self,
-        endpoint: &str,
+    fn wait_for_answer<'f>(
+        &'f self,
+        endpoint: &'f str,
         channel: Channel,
         limit: Duration,
         effect: Effect,
-        call: impl Future<Output = Result<Response<R>, Status>>,
-    ) -> Result<R, AdminError> {
-        let mut in_flight = Effect::Looks;
-        let checked_call = async {
-            Box::pin(self.check_cluster(endpoint, channel)).await?;
-            in_flight = effect;
-            call.await.map_err(|status| failure_of(endpoint, effect, &status))
-        };
-        let answer = within(&self.shared.config.clock, limit, checked_call).await;
-        match answer {
-            Ok(Ok(response)) => {
-                if let Some(observer) = &self.on_stale
-                    && response.metadata().contains_key(Self::STALE_METADATA)
-                {
-                    observer(endpoint);
+        call: Rpc<'f>,
+    ) -> BoxFuture<'f, Result<(), AdminError>> {
+        Box::pin(async move {
+            let mut in_flight = Effect::Looks;
+            let checked_call = async {
+                Box::pin(self.check_cluster(endpoint, channel)).await?;
+                in_flight = effect;
+                call.await.map_err(|status| failure_of(endpoint, effect, &status))
+            };
+            let answer = within(&self.shared.config.clock, limit, checked_call).await;
+            match answer {
+                Ok(Ok(metadata)) => {
+                    if let Some(observer) = &self.on_stale
+                        && metadata.contains_key(Self::STALE_METADATA)
+                    {
+                        observer(endpoint);
+                    }
+                    Ok(())
                 }
-                Ok(response.into_inner())
+                Ok(Err(error)) => Err(error),
+                Err(_) => Err(lost(
+                    in_flight,
+                    format!("{endpoint}: no answer before the deadline"),
+                )),
             }
-            Ok(Err(error)) => Err(error),
-            Err(_) => Err(lost(
-                in_flight,
-                format!("{endpoint}: no answer before the deadline"),
-            )),
-        }
+        })
     }
 }
 
@@ -576,6 +617,17 @@ impl std::fmt::Debug for AdminClient {
             .field("endpoints", &self.shared.config.endpoints)
             .finish()
     }
+}
+
+fn keep_reply<'a, R: Send + Sync>(
+    call: impl Future<Output = Result<Response<R>, Status>> + Send + 'a,
+    reply: &'a OnceLock<R>,
+) -> Rpc<'a> {
+    Box::pin(async move {
+        let (metadata, message, _) = call.await?.into_parts();
+        reply.get_or_init(|| message);
+        Ok(metadata)
+    })
 }
 
 /// A status that a host sent is its word; one that the connection made up leaves the outcome open.

@@ -4,6 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 
 use crate::{
@@ -52,27 +53,29 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     /// Fetches the first map; tries again until the deadline, unless trying again cannot help.
-    pub(crate) async fn connect(config: ClientConfig) -> Result<Self, ConnectError> {
-        if config.endpoints.is_empty() {
-            return Err(ConnectError::Invalid {
-                message: "no endpoints".into(),
-            });
-        }
-        let shared = Shared::new(config);
-        let cluster = Self {
-            pool: Pool::new(Arc::clone(&shared)),
-            routes: Routes::new(&shared.config.origin),
-            directory: Directory::default(),
-            sessions: Sessions::default(),
-            coordinator: Coordinator::default(),
-            watches: WatchStreams::default(),
-            versions: ReportedVersions::default(),
-            slot_cache: SlotCache::default(),
-            refreshing: tokio::sync::Mutex::default(),
-            shared,
-        };
-        cluster.first_map().await?;
-        Ok(cluster)
+    pub(crate) fn connect(config: ClientConfig) -> BoxFuture<'static, Result<Self, ConnectError>> {
+        Box::pin(async move {
+            if config.endpoints.is_empty() {
+                return Err(ConnectError::Invalid {
+                    message: "no endpoints".into(),
+                });
+            }
+            let shared = Shared::new(config);
+            let cluster = Self {
+                pool: Pool::new(Arc::clone(&shared)),
+                routes: Routes::new(&shared.config.origin),
+                directory: Directory::default(),
+                sessions: Sessions::default(),
+                coordinator: Coordinator::default(),
+                watches: WatchStreams::default(),
+                versions: ReportedVersions::default(),
+                slot_cache: SlotCache::default(),
+                refreshing: tokio::sync::Mutex::default(),
+                shared,
+            };
+            cluster.first_map().await?;
+            Ok(cluster)
+        })
     }
 
     async fn first_map(&self) -> Result<(), ConnectError> {

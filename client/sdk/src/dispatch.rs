@@ -11,6 +11,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use crate::{
     cluster::Cluster,
@@ -146,59 +147,61 @@ impl<'a> Call<'a> {
     }
 
     /// What is seldom needed is boxed: an operation that waits takes the memory of all that it might yet do.
-    pub(crate) async fn run(mut self) -> Result<Answer, Failure> {
-        self.check_size()?;
-        if let Operation::Mutation(op) = &self.operation
-            && let Some(feature) = crate::Feature::needed_by(op)
-        {
-            self.cluster.require(feature, self.left()).await?;
-        }
-        loop {
-            let route = self.route();
-            // A transaction over several shards conflicts as one mutation. If it was sent before a split,
-            // only the shard knows whether it was executed.
-            if self.operation.key_elsewhere(&route.shard).is_some() {
-                if !self.possibly_executed {
-                    let result = reply::Result::Step(proto::StepResult::default());
-                    return Ok(Answer {
-                        revision: 0,
-                        result,
-                        shard: route.shard,
-                    });
-                }
-                self.operation = crate::txn::cancel(self.operation.key());
+    pub(crate) fn run(mut self) -> BoxFuture<'a, Result<Answer, Failure>> {
+        Box::pin(async move {
+            self.check_size()?;
+            if let Operation::Mutation(op) = &self.operation
+                && let Some(feature) = crate::Feature::needed_by(op)
+            {
+                self.cluster.require(feature, self.left()).await?;
             }
-            let began = self.cluster.shared.config.clock.now();
-            let outcome = match self.identify(&route) {
-                true => self.attempt(&route).await,
-                false => match Box::pin(self.open_session(&route)).await {
-                    // This may have taken long, and the shard's home have moved meanwhile.
-                    Ok(sequence) => {
-                        self.sequence = sequence;
-                        continue;
+            loop {
+                let route = self.route();
+                // A transaction over several shards conflicts as one mutation. If it was sent before a split,
+                // only the shard knows whether it was executed.
+                if self.operation.key_elsewhere(&route.shard).is_some() {
+                    if !self.possibly_executed {
+                        let result = reply::Result::Step(proto::StepResult::default());
+                        return Ok(Answer {
+                            revision: 0,
+                            result,
+                            shard: route.shard,
+                        });
                     }
-                    Err(setback) => Err(setback),
-                },
-            };
-            self.attempts += 1;
-            match outcome {
-                Ok((revision, result)) => {
-                    self.remember(&route);
-                    if self.sequence.as_ref().is_some_and(Sequence::confirm) {
-                        self.cluster.shared.counters.sessions_opened.add(1);
-                    }
-                    return Ok(Answer {
-                        revision,
-                        result,
-                        shard: route.shard,
-                    });
+                    self.operation = crate::txn::cancel(self.operation.key());
                 }
-                Err(setback) => {
-                    self.count_failed_attempt(began);
-                    Box::pin(self.recover(&route, setback)).await?;
+                let began = self.cluster.shared.config.clock.now();
+                let outcome = match self.identify(&route) {
+                    true => self.attempt(&route).await,
+                    false => match Box::pin(self.open_session(&route)).await {
+                        // This may have taken long, and the shard's home have moved meanwhile.
+                        Ok(sequence) => {
+                            self.sequence = sequence;
+                            continue;
+                        }
+                        Err(setback) => Err(setback),
+                    },
+                };
+                self.attempts += 1;
+                match outcome {
+                    Ok((revision, result)) => {
+                        self.remember(&route);
+                        if self.sequence.as_ref().is_some_and(Sequence::confirm) {
+                            self.cluster.shared.counters.sessions_opened.add(1);
+                        }
+                        return Ok(Answer {
+                            revision,
+                            result,
+                            shard: route.shard,
+                        });
+                    }
+                    Err(setback) => {
+                        self.count_failed_attempt(began);
+                        Box::pin(self.recover(&route, setback)).await?;
+                    }
                 }
             }
-        }
+        })
     }
 
     fn count_failed_attempt(&mut self, began: Duration) {

@@ -47,10 +47,18 @@ pub async fn connected_channel(
     endpoint: &Endpoint,
     connector: Arc<dyn Connector>,
 ) -> Result<Channel, tonic::Status> {
-    let connecting = endpoint.connect_with_connector(tower::service_fn(move |uri| dial(&*connector, &uri)));
-    connecting
-        .await
-        .map_err(|error| tonic::Status::from_error(error.into()))
+    connect(endpoint.clone(), connector).await
+}
+
+/// Boxed, so that callers do not compile HTTP/2's connection loop again.
+fn connect(endpoint: Endpoint, connector: Arc<dyn Connector>) -> BoxFuture<Result<Channel, tonic::Status>> {
+    Box::pin(async move {
+        let connecting =
+            endpoint.connect_with_connector(tower::service_fn(move |uri| dial(&*connector, &uri)));
+        connecting
+            .await
+            .map_err(|error| tonic::Status::from_error(error.into()))
+    })
 }
 
 fn dial(connector: &dyn Connector, uri: &Uri) -> BoxFuture<std::io::Result<TokioIo<Box<dyn ByteStream>>>> {

@@ -45,7 +45,8 @@ impl AdminClient {
 
     async fn inspect<R, F>(&self, address: &str, ask: impl FnOnce(Stub) -> F) -> Result<R, AdminError>
     where
-        F: Future<Output = Result<Response<R>, Status>>,
+        R: Send + Sync,
+        F: Future<Output = Result<Response<R>, Status>> + Send,
     {
         let config = &self.shared.config;
         let ask = |channel| ask(Stub::new(channel).max_decoding_message_size(config.limits.reply_bytes_max));

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use crate::core::Metrics;
@@ -23,40 +24,43 @@ const TRIM_TIMEOUT: Duration = Duration::from_millis(100);
 impl Group {
     /// Purges the checkpointed entries before the newest `kept_percent` of the log's bytes. A leader keeps what a member
     /// lacks. A hibernating replica keeps only its last entry, so that it is woken once.
-    pub async fn trim_log(&self, kept_percent: u64) -> Result<(), ProposeError> {
-        let (log, replica) = (self.log(), self.registered());
-        let Some(unneeded) = self.last_unneeded(kept_percent) else {
-            return Ok(());
-        };
-        let durable = replica.cell.durable().and_then(|mark| mark.applied);
-        let durable = durable.map_or(0, |id| id.index());
-        // Entries that change little, such as failed comparisons, cause no checkpoint by themselves.
-        let needs_checkpoint =
-            log.bytes_of(durable + 1..unneeded + 1) > 2 * self.dirty_bytes() + REPLAY_BYTES_MAX;
-        let upto = if needs_checkpoint {
-            unneeded
-        } else {
-            unneeded.min(durable)
-        };
-        if log.bytes_of(0..upto + 1) < TRIM_BYTES_MIN {
-            return Ok(());
-        }
-        let core = self.core_for_upkeep().await?;
-        let is_covered = move |seen: &Metrics| seen.snapshot.is_some_and(|id| id.index() >= upto);
-        if !replica.core.see(is_covered) {
-            if !needs_checkpoint {
-                replica.put_off.reuse_checkpoint();
+    pub fn trim_log(&self, kept_percent: u64) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            let (log, replica) = (self.log(), self.registered());
+            let Some(unneeded) = self.last_unneeded(kept_percent) else {
+                return Ok(());
+            };
+            let durable = replica.cell.durable().and_then(|mark| mark.applied);
+            let durable = durable.map_or(0, |id| id.index());
+            // Entries that change little, such as failed comparisons, cause no checkpoint by themselves.
+            let needs_checkpoint =
+                log.bytes_of(durable + 1..unneeded + 1) > 2 * self.dirty_bytes() + REPLAY_BYTES_MAX;
+            let upto = if needs_checkpoint {
+                unneeded
+            } else {
+                unneeded.min(durable)
+            };
+            if log.bytes_of(0..upto + 1) < TRIM_BYTES_MIN {
+                return Ok(());
             }
-            core.trigger().snapshot().await.map_err(ProposeError::stopped)?;
-            let mut metrics = core.metrics();
-            let covered = async { while !replica.core.see(is_covered) && metrics.changed().await.is_ok() {} };
-            drop(tokio::time::timeout(TRIM_TIMEOUT, covered).await);
-        }
-        // openraft purges no further than its snapshot.
-        core.trigger()
-            .purge_log(upto)
-            .await
-            .map_err(ProposeError::stopped)
+            let core = self.core_for_upkeep().await?;
+            let is_covered = move |seen: &Metrics| seen.snapshot.is_some_and(|id| id.index() >= upto);
+            if !replica.core.see(is_covered) {
+                if !needs_checkpoint {
+                    replica.put_off.reuse_checkpoint();
+                }
+                core.trigger().snapshot().await.map_err(ProposeError::stopped)?;
+                let mut metrics = core.metrics();
+                let covered =
+                    async { while !replica.core.see(is_covered) && metrics.changed().await.is_ok() {} };
+                drop(tokio::time::timeout(TRIM_TIMEOUT, covered).await);
+            }
+            // openraft purges no further than its snapshot.
+            core.trigger()
+                .purge_log(upto)
+                .await
+                .map_err(ProposeError::stopped)
+        })
     }
 
     /// The last entry that is not kept for other replicas.
@@ -85,38 +89,42 @@ impl Group {
     }
 
     /// Takes a snapshot and purges the log behind it, to free the log space that an idle group holds.
-    pub async fn release_log(&self) -> Result<(), ProposeError> {
-        self.take_snapshot().await?;
-        let snapshot = self.registered().core.see(|metrics| metrics.snapshot);
-        let snapshot = snapshot.map(|id| id.index());
-        match snapshot {
-            Some(index) => self.purge_log(index).await,
-            None => Ok(()),
-        }
+    pub fn release_log(&self) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            self.take_snapshot().await?;
+            let snapshot = self.registered().core.see(|metrics| metrics.snapshot);
+            let snapshot = snapshot.map(|id| id.index());
+            match snapshot {
+                Some(index) => self.purge_log(index).await,
+                None => Ok(()),
+            }
+        })
     }
 
     /// Makes sure that a replica that begins with nothing is sent a snapshot of at least the present state, from here:
     /// the log up to it is purged. Waits until it is.
-    pub async fn leave_log_behind(&self) -> Result<(), ProposeError> {
-        let applied = self.registered().cell.position().0.map_or(0, |id| id.index());
-        // It does not hibernate until it is done.
-        let core = self.core_for_upkeep().await?;
-        let metrics = core.metrics();
-        loop {
-            let (snapshot, purged) = {
-                let seen = metrics.borrow_watched();
-                let index = |id: &LogId| id.index();
-                (seen.snapshot.as_ref().map(index), seen.purged.as_ref().map(index))
-            };
-            match (snapshot, purged) {
-                (_, Some(purged)) if purged >= applied => return Ok(()),
-                // No further: what came since, a follower may still be waiting for.
-                (Some(snapshot), _) if snapshot >= applied => self.purge_log(applied).await?,
-                _ => self.take_snapshot().await?,
+    pub fn leave_log_behind(&self) -> BoxFuture<'_, Result<(), ProposeError>> {
+        Box::pin(async move {
+            let applied = self.registered().cell.position().0.map_or(0, |id| id.index());
+            // It does not hibernate until it is done.
+            let core = self.core_for_upkeep().await?;
+            let metrics = core.metrics();
+            loop {
+                let (snapshot, purged) = {
+                    let seen = metrics.borrow_watched();
+                    let index = |id: &LogId| id.index();
+                    (seen.snapshot.as_ref().map(index), seen.purged.as_ref().map(index))
+                };
+                match (snapshot, purged) {
+                    (_, Some(purged)) if purged >= applied => return Ok(()),
+                    // No further: what came since, a follower may still be waiting for.
+                    (Some(snapshot), _) if snapshot >= applied => self.purge_log(applied).await?,
+                    _ => self.take_snapshot().await?,
+                }
+                // Not for a change of the metrics: asking makes one, and what a follower still needs is not purged yet.
+                tokio::time::sleep(ASK_AGAIN).await;
             }
-            // Not for a change of the metrics: asking makes one, and what a follower still needs is not purged yet.
-            tokio::time::sleep(ASK_AGAIN).await;
-        }
+        })
     }
 
     /// Lets a replica that is about to be added begin with the state, unless the log is short. openraft sends the log as long

@@ -88,98 +88,102 @@ impl Execution {
                 .try_for_each(|keys| check_plain_write(&self.budget.client, &keys.start))?;
             match self.in_one_shard().await? {
                 Some(outcome) => Ok(outcome),
-                None => Box::pin(self.over_shards()).await,
+                None => self.over_shards().await,
             }
         })
     }
 
     /// `None`: nothing was done.
-    async fn in_one_shard(&self) -> Result<Option<Outcome>, Failure> {
-        let guesses = Vec::from_iter(
-            self.entities
-                .iter()
-                .map(|(entity, own)| (entity, entity.guess_from(*own))),
-        );
-        let markers = Vec::from_iter(guesses.iter().map(|(entity, guess)| entity.marker(guess.best())));
-        let stored = self.transaction.stored(&markers);
-        if !self.transaction.ranges.is_empty()
-            || stored.compares.iter().any(is_range)
-            || stored.has_client_scans()
-        {
-            return Ok(None);
-        }
-        let budget = self.budget.marked(EntityWrite {
-            markers: markers.iter().map(|marker| marker.key.clone()).collect(),
-            owner: self
-                .owner
-                .map_or_else(Bytes::new, |index| markers[index].key.clone()),
-            request_ids: Bytes::new(),
-        });
-        let counts = Counts::of(&stored);
-        let whole = Operation::Mutation(mutation::Op::Transaction(stored));
-        let answer = budget.send_as(whole, self.transaction.request_id.clone()).await;
-        if answer.is_err() {
-            guesses
-                .iter()
-                .for_each(|(entity, guess)| entity.remember(*guess, None));
-        }
-        match answer?.result {
-            reply::Result::Transaction(result) => {
-                Ok(Some(self.transaction.outcome(&markers, counts, result)))
+    fn in_one_shard(&self) -> BoxFuture<'_, Result<Option<Outcome>, Failure>> {
+        Box::pin(async move {
+            let guesses = Vec::from_iter(
+                self.entities
+                    .iter()
+                    .map(|(entity, own)| (entity, entity.guess_from(*own))),
+            );
+            let markers = Vec::from_iter(guesses.iter().map(|(entity, guess)| entity.marker(guess.best())));
+            let stored = self.transaction.stored(&markers);
+            if !self.transaction.ranges.is_empty()
+                || stored.compares.iter().any(is_range)
+                || stored.has_client_scans()
+            {
+                return Ok(None);
             }
-            reply::Result::Step(_) => Ok(None),
-            _ => Err(Failure::misanswered()),
-        }
+            let budget = self.budget.marked(EntityWrite {
+                markers: markers.iter().map(|marker| marker.key.clone()).collect(),
+                owner: self
+                    .owner
+                    .map_or_else(Bytes::new, |index| markers[index].key.clone()),
+                request_ids: Bytes::new(),
+            });
+            let counts = Counts::of(&stored);
+            let whole = Operation::Mutation(mutation::Op::Transaction(stored));
+            let answer = budget.send_as(whole, self.transaction.request_id.clone()).await;
+            if answer.is_err() {
+                guesses
+                    .iter()
+                    .for_each(|(entity, guess)| entity.remember(*guess, None));
+            }
+            match answer?.result {
+                reply::Result::Transaction(result) => {
+                    Ok(Some(self.transaction.outcome(&markers, counts, result)))
+                }
+                reply::Result::Step(_) => Ok(None),
+                _ => Err(Failure::misanswered()),
+            }
+        })
     }
 
-    async fn over_shards(&self) -> Result<Outcome, Failure> {
-        let (transaction, budget) = (&self.transaction, &self.budget);
-        let mut retries = Retries::new(budget.clone(), Contender::Racing);
-        let mut has_changed = false;
-        loop {
-            let attempt = retries.begin().await?;
-            let entities = self.open(&attempt).await?;
-            let markers = Vec::from_iter(entities.iter().map(|entity| entity.marker.clone()));
-            let stored = transaction.stored(&markers);
-            let plan = Plan::new(&stored, transaction.request_id.clone(), Wait::Commit)?;
-            let mut ranges = Vec::from_iter(compared_ranges(budget, &stored.compares)?.iter().cloned());
-            let may_hold = self.add_ranges(&attempt, &markers, &mut ranges).await?;
-            // Where ranges overlap, the earlier revision counts.
-            ranges.sort_by_key(|(_, revision)| Reverse(*revision));
-            let ranges = ranges.into_iter().collect();
-            if !has_changed && !are_unchanged(&attempt, attempt.reader(None), &ranges).await? {
-                has_changed = true;
-                // The cut may precede the change.
-                if attempt.has_cut() {
-                    continue;
+    fn over_shards(&self) -> BoxFuture<'_, Result<Outcome, Failure>> {
+        Box::pin(async move {
+            let (transaction, budget) = (&self.transaction, &self.budget);
+            let mut retries = Retries::new(budget.clone(), Contender::Racing);
+            let mut has_changed = false;
+            loop {
+                let attempt = retries.begin().await?;
+                let entities = self.open(&attempt).await?;
+                let markers = Vec::from_iter(entities.iter().map(|entity| entity.marker.clone()));
+                let stored = transaction.stored(&markers);
+                let plan = Plan::new(&stored, transaction.request_id.clone(), Wait::Commit)?;
+                let mut ranges = Vec::from_iter(compared_ranges(budget, &stored.compares)?.iter().cloned());
+                let may_hold = self.add_ranges(&attempt, &markers, &mut ranges).await?;
+                // Where ranges overlap, the earlier revision counts.
+                ranges.sort_by_key(|(_, revision)| Reverse(*revision));
+                let ranges = ranges.into_iter().collect();
+                if !has_changed && !are_unchanged(&attempt, attempt.reader(None), &ranges).await? {
+                    has_changed = true;
+                    // The cut may precede the change.
+                    if attempt.has_cut() {
+                        continue;
+                    }
                 }
+                let terms = || match self.owner {
+                    Some(index) => entities[index].record(&transaction.request_id),
+                    None => Terms {
+                        request: plan.request.clone(),
+                        ..Terms::default()
+                    },
+                };
+                let committing = async {
+                    let (succeeded, read) = plan
+                        .evaluate(&attempt, may_hold && !has_changed, plan.unchecked_keys())
+                        .await?;
+                    self.create_written(&entities, succeeded);
+                    let done = retries.commit(&attempt, Terms { succeeded, ..terms() }).await?;
+                    Ok(done.map(|done| (done, read)))
+                };
+                let (mut done, read) = match committing.await {
+                    Ok(Some(committed)) => committed,
+                    Ok(None) => continue,
+                    Err(failure) => {
+                        let Terms { request, mark, .. } = terms();
+                        let budget = budget.marked(mark.unwrap_or_default());
+                        (earlier_outcome(&budget, request, failure).await?, Vec::new())
+                    }
+                };
+                return Ok(transaction.outcome(&markers, Counts::of(&stored), plan.result(&mut done, read)));
             }
-            let terms = || match self.owner {
-                Some(index) => entities[index].record(&transaction.request_id),
-                None => Terms {
-                    request: plan.request.clone(),
-                    ..Terms::default()
-                },
-            };
-            let committing = async {
-                let (succeeded, read) = plan
-                    .evaluate(&attempt, may_hold && !has_changed, plan.unchecked_keys())
-                    .await?;
-                self.create_written(&entities, succeeded);
-                let done = retries.commit(&attempt, Terms { succeeded, ..terms() }).await?;
-                Ok(done.map(|done| (done, read)))
-            };
-            let (mut done, read) = match committing.await {
-                Ok(Some(committed)) => committed,
-                Ok(None) => continue,
-                Err(failure) => {
-                    let Terms { request, mark, .. } = terms();
-                    let budget = budget.marked(mark.unwrap_or_default());
-                    (earlier_outcome(&budget, request, failure).await?, Vec::new())
-                }
-            };
-            return Ok(transaction.outcome(&markers, Counts::of(&stored), plan.result(&mut done, read)));
-        }
+        })
     }
 
     async fn open(&self, attempt: &Arc<Attempt>) -> Result<Vec<TxEntity>, Failure> {

@@ -4,6 +4,7 @@
 //! is locked before the commit and can record no further request id. The commit carries the ids that it has.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 
 use super::layout::{Locator, Marker, State, own_key};
@@ -127,16 +128,18 @@ impl Entity {
         })
     }
 
-    async fn relocate(&self, wanted: Move) -> Result<Moved, EntityError> {
-        let guess = self.guess().await?;
-        match self.commit_move(wanted).await {
-            Ok(Moved::Done) => {
-                self.remember(guess, wanted.to);
-                Ok(Moved::Done)
+    fn relocate(&self, wanted: Move) -> BoxFuture<'_, Result<Moved, EntityError>> {
+        Box::pin(async move {
+            let guess = self.guess().await?;
+            match self.commit_move(wanted).await {
+                Ok(Moved::Done) => {
+                    self.remember(guess, wanted.to);
+                    Ok(Moved::Done)
+                }
+                Err(failure) if failure.end == End::Refused(Refusal::TooLarge) => Ok(Moved::TooLarge),
+                other => other.map_err(|failure| self.client.write_failed(failure)),
             }
-            Err(failure) if failure.end == End::Refused(Refusal::TooLarge) => Ok(Moved::TooLarge),
-            other => other.map_err(|failure| self.client.write_failed(failure)),
-        }
+        })
     }
 
     async fn commit_move(&self, wanted: Move) -> Result<Moved, Failure> {

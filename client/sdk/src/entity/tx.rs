@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::handle::check_key;
 use super::layout::{self, Locator, Marker, State};
@@ -133,30 +134,36 @@ impl TxEntity {
     }
 
     /// Finds the entity, at its likeliest slot first.
-    pub(super) async fn open(attempt: &Arc<Attempt>, entity: &Entity, own: u32) -> Result<Self, Failure> {
-        let known = attempt.entities.lock().places.get(&entity.locator_key()).copied();
-        if let Some(place) = known {
-            return Ok(Self::at(attempt, entity, place));
-        }
-        let guess = entity.guess_from(own);
-        let marker = attempt.stored(entity.marker(guess.best()).key).await;
-        if marker.inspect_err(|_| entity.remember(guess, None))?.is_some() {
-            return Ok(Self::at(
-                attempt,
-                entity,
-                Place {
-                    slot: guess.best(),
-                    exists: true,
-                },
-            ));
-        }
-        let found = Self::look_up(attempt, entity, own).await?;
-        entity.remember(guess, found.exists().then_some(found.marker.slot));
-        // A move relies on its lock on the marker to keep new request ids out of the slot.
-        if found.exists() {
-            attempt.stored(found.marker.key.clone()).await?;
-        }
-        Ok(found)
+    pub(super) fn open<'f>(
+        attempt: &'f Arc<Attempt>,
+        entity: &'f Entity,
+        own: u32,
+    ) -> BoxFuture<'f, Result<Self, Failure>> {
+        Box::pin(async move {
+            let known = attempt.entities.lock().places.get(&entity.locator_key()).copied();
+            if let Some(place) = known {
+                return Ok(Self::at(attempt, entity, place));
+            }
+            let guess = entity.guess_from(own);
+            let marker = attempt.stored(entity.marker(guess.best()).key).await;
+            if marker.inspect_err(|_| entity.remember(guess, None))?.is_some() {
+                return Ok(Self::at(
+                    attempt,
+                    entity,
+                    Place {
+                        slot: guess.best(),
+                        exists: true,
+                    },
+                ));
+            }
+            let found = Self::look_up(attempt, entity, own).await?;
+            entity.remember(guess, found.exists().then_some(found.marker.slot));
+            // A move relies on its lock on the marker to keep new request ids out of the slot.
+            if found.exists() {
+                attempt.stored(found.marker.key.clone()).await?;
+            }
+            Ok(found)
+        })
     }
 
     /// Reads only the locator. An entity with a tombstone is created again in that slot, which has its request ids.

@@ -4,6 +4,7 @@
 //! starts again. While the entity does not exist, it follows the locator.
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 
 use super::layout::{Locator, Marker, own_key};
@@ -90,31 +91,33 @@ impl Watcher {
         self.restart().await.map(EntityUpdate::State)
     }
 
-    async fn restart(&mut self) -> Result<Vec<Pair>, EntityError> {
-        let entity = &self.entity;
-        let (marker, revision, pairs) = loop {
-            let page = entity.scan(KeyRange::all(), 0).await?;
-            if page.token != Token::EMPTY {
-                break (
-                    Some(entity.marker(page.token.slot)),
-                    page.token.revision,
-                    complete(entity, page).await?,
-                );
-            }
-            let locator = entity.client.get(entity.locator_key()).await?;
-            if locator.pair.as_ref().and_then(Locator::live).is_none() {
-                break (None, locator.revision, Vec::new());
-            }
-        };
-        let range = marker
-            .as_ref()
-            .map_or_else(|| single(&entity.locator_key()), Marker::whole);
-        let options = WatchOptions {
-            from: WatchFrom::After(revision),
-            previous: false,
-        };
-        self.source = Some((entity.client.watch(range, options).await?, marker));
-        Ok(pairs)
+    fn restart(&mut self) -> BoxFuture<'_, Result<Vec<Pair>, EntityError>> {
+        Box::pin(async move {
+            let entity = &self.entity;
+            let (marker, revision, pairs) = loop {
+                let page = entity.scan(KeyRange::all(), 0).await?;
+                if page.token != Token::EMPTY {
+                    break (
+                        Some(entity.marker(page.token.slot)),
+                        page.token.revision,
+                        complete(entity, page).await?,
+                    );
+                }
+                let locator = entity.client.get(entity.locator_key()).await?;
+                if locator.pair.as_ref().and_then(Locator::live).is_none() {
+                    break (None, locator.revision, Vec::new());
+                }
+            };
+            let range = marker
+                .as_ref()
+                .map_or_else(|| single(&entity.locator_key()), Marker::whole);
+            let options = WatchOptions {
+                from: WatchFrom::After(revision),
+                previous: false,
+            };
+            self.source = Some((entity.client.watch(range, options).await?, marker));
+            Ok(pairs)
+        })
     }
 }
 

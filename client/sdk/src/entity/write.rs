@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 
 use super::handle::Guess;
 use super::transaction::{check_act, stored_act};
@@ -129,27 +130,29 @@ impl Entity {
     }
 
     /// Returns whether the entity existed before.
-    async fn change(&self, change: fn(&TxEntity), request_id: Bytes) -> Result<bool, EntityError> {
-        let mut retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
-        let own = self.guess().await?.own;
-        let changing = async {
-            loop {
-                let attempt = retries.begin().await?;
-                let entity = TxEntity::open(&attempt, self, own).await?;
-                let succeeded = entity.exists();
-                change(&entity);
-                let terms = Terms {
-                    succeeded,
-                    ..entity.record(&request_id)
-                };
-                if let Some(done) = retries.commit(&attempt, terms).await? {
-                    return Ok(done.succeeded);
+    fn change(&self, change: fn(&TxEntity), request_id: Bytes) -> BoxFuture<'_, Result<bool, EntityError>> {
+        Box::pin(async move {
+            let mut retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+            let own = self.guess().await?.own;
+            let changing = async {
+                loop {
+                    let attempt = retries.begin().await?;
+                    let entity = TxEntity::open(&attempt, self, own).await?;
+                    let succeeded = entity.exists();
+                    change(&entity);
+                    let terms = Terms {
+                        succeeded,
+                        ..entity.record(&request_id)
+                    };
+                    if let Some(done) = retries.commit(&attempt, terms).await? {
+                        return Ok(done.succeeded);
+                    }
                 }
-            }
-        };
-        changing
-            .await
-            .map_err(|failure| self.client.write_failed(failure))
+            };
+            changing
+                .await
+                .map_err(|failure| self.client.write_failed(failure))
+        })
     }
 }
 
@@ -170,30 +173,32 @@ impl Write<'_> {
                 return Ok((slot, result));
             }
         }
-        Box::pin(self.look_up_or_create()).await
+        self.look_up_or_create().await
     }
 
-    async fn look_up_or_create(&self) -> Result<(u32, MutationResult), Failure> {
-        let mut retries = Retries::new(self.budget.clone(), Contender::Racing);
-        loop {
-            let attempt = retries.begin().await?;
-            let entity = TxEntity::look_up(&attempt, self.entity, self.guess.own).await?;
-            let slot = entity.marker.slot;
-            if entity.exists() {
-                match self.send_to(slot).await? {
-                    Some(result) => return Ok((slot, result)),
-                    None => continue,
+    fn look_up_or_create(&self) -> BoxFuture<'_, Result<(u32, MutationResult), Failure>> {
+        Box::pin(async move {
+            let mut retries = Retries::new(self.budget.clone(), Contender::Racing);
+            loop {
+                let attempt = retries.begin().await?;
+                let entity = TxEntity::look_up(&attempt, self.entity, self.guess.own).await?;
+                let slot = entity.marker.slot;
+                if entity.exists() {
+                    match self.send_to(slot).await? {
+                        Some(result) => return Ok((slot, result)),
+                        None => continue,
+                    }
+                }
+                entity.write(self.act.clone());
+                match retries.commit(&attempt, entity.record(&self.request_id)).await? {
+                    Some(done) if done.results.is_none() && !self.request_id.is_empty() => {
+                        return Ok((slot, self.replay(slot).await?));
+                    }
+                    Some(_) => return Ok((slot, self.result_without_entity())),
+                    None => {}
                 }
             }
-            entity.write(self.act.clone());
-            match retries.commit(&attempt, entity.record(&self.request_id)).await? {
-                Some(done) if done.results.is_none() && !self.request_id.is_empty() => {
-                    return Ok((slot, self.replay(slot).await?));
-                }
-                Some(_) => return Ok((slot, self.result_without_entity())),
-                None => {}
-            }
-        }
+        })
     }
 
     /// `None`: the entity is not in this slot, and nothing was done.

@@ -74,33 +74,35 @@ impl Contender {
         })
     }
 
-    async fn contend(&self, until: Option<Duration>) -> Result<Option<u64>, LockError> {
-        loop {
-            let (leader, queue) = Box::pin(try_join(self.lock.leader(), self.queue())).await?;
-            let place = queue.iter().position(|waiter| waiter.lease == self.lease.id());
-            let ahead = queue[..place.unwrap_or(queue.len())].last();
-            let Some((key, created)) = self.obstacle(leader, ahead) else {
-                let Some(token) = Box::pin(self.take()).await? else {
-                    continue;
+    fn contend(&self, until: Option<Duration>) -> BoxFuture<'_, Result<Option<u64>, LockError>> {
+        Box::pin(async move {
+            loop {
+                let (leader, queue) = Box::pin(try_join(self.lock.leader(), self.queue())).await?;
+                let place = queue.iter().position(|waiter| waiter.lease == self.lease.id());
+                let ahead = queue[..place.unwrap_or(queue.len())].last();
+                let Some((key, created)) = self.obstacle(leader, ahead) else {
+                    let Some(token) = Box::pin(self.take()).await? else {
+                        continue;
+                    };
+                    self.leave(place).await?;
+                    // Slow writes may have used up the lease.
+                    self.lease.keep().await?;
+                    return Ok(Some(token));
                 };
-                self.leave(place).await?;
-                // Slow writes may have used up the lease.
-                self.lease.keep().await?;
-                return Ok(Some(token));
-            };
-            if self.has_passed(until) {
-                self.leave(place).await?;
-                return Ok(None);
+                if self.has_passed(until) {
+                    self.leave(place).await?;
+                    return Ok(None);
+                }
+                if place.is_some() {
+                    // The place may be that of an earlier call, and has to be renewed by this one.
+                    self.lease.grant(&self.key_of(self.lease.id())).await?;
+                } else if Box::pin(self.join(ahead)).await? {
+                    continue;
+                }
+                drop(queue);
+                self.wait_for_deletion(key, created, until).await?;
             }
-            if place.is_some() {
-                // The place may be that of an earlier call, and has to be renewed by this one.
-                self.lease.grant(&self.key_of(self.lease.id())).await?;
-            } else if Box::pin(self.join(ahead)).await? {
-                continue;
-            }
-            drop(queue);
-            self.wait_for_deletion(key, created, until).await?;
-        }
+        })
     }
 
     /// The key that has to go first, and its create revision.

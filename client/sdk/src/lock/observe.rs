@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 
 use super::LockError;
@@ -64,7 +65,7 @@ impl Observer {
                     return pair.map(Leader::of).transpose();
                 }
             }
-            Box::pin(self.receive()).await?;
+            self.receive().await?;
         }
     }
 
@@ -88,17 +89,19 @@ impl Observer {
         }
     }
 
-    async fn receive(&mut self) -> Result<(), LockError> {
-        if let Some(revision) = self.revision {
-            match self.watch_after(revision).await {
-                Err(WatchError::Compacted { .. } | WatchError::Deadline { .. }) => self.revision = None,
-                watched => return Ok(watched?),
+    fn receive(&mut self) -> BoxFuture<'_, Result<(), LockError>> {
+        Box::pin(async move {
+            if let Some(revision) = self.revision {
+                match self.watch_after(revision).await {
+                    Err(WatchError::Compacted { .. } | WatchError::Deadline { .. }) => self.revision = None,
+                    watched => return Ok(watched?),
+                }
             }
-        }
-        let found = self.client.get(self.key.clone()).await?;
-        self.revision = Some(found.revision);
-        self.received.push_back(found.pair);
-        Ok(())
+            let found = self.client.get(self.key.clone()).await?;
+            self.revision = Some(found.revision);
+            self.received.push_back(found.pair);
+            Ok(())
+        })
     }
 
     async fn watch_after(&mut self, revision: u64) -> Result<(), WatchError> {

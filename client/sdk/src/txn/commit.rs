@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard};
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
@@ -82,88 +83,94 @@ pub(crate) struct Committed {
 }
 
 /// `None`: the attempt conflicts, and has no effect.
-pub(super) async fn commit(attempt: &Attempt, terms: Terms, gate: u64) -> Result<Option<Committed>, Failure> {
-    let (budget, reads, writes) = (&attempt.budget, attempt.reads(), attempt.writes());
-    let mut done = Committed {
-        revisions: Revisions::of_reads(&reads),
-        succeeded: terms.succeeded,
-        results: Some(BTreeMap::new()),
-    };
-    let first_written = writes.first().map(|(range, _)| (Bytes::new(), anchor_in(range)));
-    let Some((request_id, anchor)) = terms.request.or(first_written) else {
-        return Ok(attempt.is_consistent().await?.then_some(done));
-    };
-    let mark = terms
-        .mark
-        .or_else(|| (!attempt.entities.is_empty()).then(EntityWrite::default));
-    let marked = mark.map(|mark| budget.marked(mark));
-    let budget = marked.as_ref().unwrap_or(budget);
-    let cluster = &budget.client.cluster;
-    let table = cluster.routes.table();
-    let mut parts = divide(&table, &reads, writes)?;
-    let own = parts.remove(&table.shard_of(&anchor).id).unwrap_or_default();
-    let id = TxnId {
-        fence: cluster.coordinator.fence(table.shard_of(&anchor)),
-        nonce: [cluster.shared.random(), cluster.shared.random()]
-            .map(u64::to_be_bytes)
-            .concat()
-            .into(),
-        anchor,
-        owner: 0,
-    };
-    let ranges = Vec::from_iter(parts.values().map(hull));
-    let others = ranges
-        .iter()
-        .cloned()
-        .map(|KeyRange { start, end }| KeyRun { start, end })
-        .collect();
-    let mut renewal = Renewal::begin(cluster, &id, ranges.iter().map(|it| it.start.clone()).collect());
-    let mut prepared = Prepared::new(&budget.client, &id, ranges);
-    let preparing = prepare(budget, &id, gate, parts.into_values().collect(), &mut done);
-    let is_prepared = renewal.during(preparing).await?;
-    let budget = &match terms.moved_from.filter(|_| is_prepared) {
-        Some(source) => {
-            renewal
-                .during(Box::pin(carry_request_ids(budget, source)))
-                .await?
-        }
-        None => budget.after_progress(),
-    };
-    if !is_prepared || budget.left().is_zero() {
-        prepared.abort();
-        return Ok(None);
-    }
-    let kind = Kind::Commit(TxnCommit {
-        part: Some(own.clone()),
-        others,
-        succeeded: terms.succeeded,
-    });
-    // Seeded bug B54: the client aborts while its commit is open.
-    prepared.may_abort = seeded_bug::is_on("B54");
-    let committing = budget.send_as(step(&id, &id.anchor, gate, kind), request_id);
-    let answer = match renewal.during(committing).await {
-        Ok(answer) => answer,
-        Err(failure) => {
-            prepared.may_abort |= !failure.is_outcome_unknown();
-            return Err(explain(budget, &id.anchor, failure).await);
-        }
-    };
-    match answer.result {
-        reply::Result::Transaction(result) => {
-            done.revisions.applied = Some(prepared.finish(terms.wait));
-            done.revisions.note_commit(&id.anchor, &own, answer.revision);
-            done.add(&own, result);
-            Ok(Some(done))
-        }
-        reply::Result::Step(result) => {
+pub(super) fn commit(
+    attempt: &Attempt,
+    terms: Terms,
+    gate: u64,
+) -> BoxFuture<'_, Result<Option<Committed>, Failure>> {
+    Box::pin(async move {
+        let (budget, reads, writes) = (&attempt.budget, attempt.reads(), attempt.writes());
+        let mut done = Committed {
+            revisions: Revisions::of_reads(&reads),
+            succeeded: terms.succeeded,
+            results: Some(BTreeMap::new()),
+        };
+        let first_written = writes.first().map(|(range, _)| (Bytes::new(), anchor_in(range)));
+        let Some((request_id, anchor)) = terms.request.or(first_written) else {
+            return Ok(attempt.is_consistent().await?.then_some(done));
+        };
+        let mark = terms
+            .mark
+            .or_else(|| (!attempt.entities.is_empty()).then(EntityWrite::default));
+        let marked = mark.map(|mark| budget.marked(mark));
+        let budget = marked.as_ref().unwrap_or(budget);
+        let cluster = &budget.client.cluster;
+        let table = cluster.routes.table();
+        let mut parts = divide(&table, &reads, writes)?;
+        let own = parts.remove(&table.shard_of(&anchor).id).unwrap_or_default();
+        let id = TxnId {
+            fence: cluster.coordinator.fence(table.shard_of(&anchor)),
+            nonce: [cluster.shared.random(), cluster.shared.random()]
+                .map(u64::to_be_bytes)
+                .concat()
+                .into(),
+            anchor,
+            owner: 0,
+        };
+        let ranges = Vec::from_iter(parts.values().map(hull));
+        let others = ranges
+            .iter()
+            .cloned()
+            .map(|KeyRange { start, end }| KeyRun { start, end })
+            .collect();
+        let mut renewal = Renewal::begin(cluster, &id, ranges.iter().map(|it| it.start.clone()).collect());
+        let mut prepared = Prepared::new(&budget.client, &id, ranges);
+        let preparing = prepare(budget, &id, gate, parts.into_values().collect(), &mut done);
+        let is_prepared = renewal.during(preparing).await?;
+        let budget = &match terms.moved_from.filter(|_| is_prepared) {
+            Some(source) => {
+                renewal
+                    .during(Box::pin(carry_request_ids(budget, source)))
+                    .await?
+            }
+            None => budget.after_progress(),
+        };
+        if !is_prepared || budget.left().is_zero() {
             prepared.abort();
-            cluster.coordinator.learn(&answer.shard, result.fence);
-            (done.succeeded, done.results) = (result.succeeded, None);
-            done.revisions = Revisions::of_duplicate(&id.anchor, answer.revision);
-            Ok((result.status() == StepStatus::Duplicate).then_some(done))
+            return Ok(None);
         }
-        _ => Err(Failure::misanswered()),
-    }
+        let kind = Kind::Commit(TxnCommit {
+            part: Some(own.clone()),
+            others,
+            succeeded: terms.succeeded,
+        });
+        // Seeded bug B54: the client aborts while its commit is open.
+        prepared.may_abort = seeded_bug::is_on("B54");
+        let committing = budget.send_as(step(&id, &id.anchor, gate, kind), request_id);
+        let answer = match renewal.during(committing).await {
+            Ok(answer) => answer,
+            Err(failure) => {
+                prepared.may_abort |= !failure.is_outcome_unknown();
+                return Err(explain(budget, &id.anchor, failure).await);
+            }
+        };
+        match answer.result {
+            reply::Result::Transaction(result) => {
+                done.revisions.applied = Some(prepared.finish(terms.wait));
+                done.revisions.note_commit(&id.anchor, &own, answer.revision);
+                done.add(&own, result);
+                Ok(Some(done))
+            }
+            reply::Result::Step(result) => {
+                prepared.abort();
+                cluster.coordinator.learn(&answer.shard, result.fence);
+                (done.succeeded, done.results) = (result.succeeded, None);
+                done.revisions = Revisions::of_duplicate(&id.anchor, answer.revision);
+                Ok((result.status() == StepStatus::Duplicate).then_some(done))
+            }
+            _ => Err(Failure::misanswered()),
+        }
+    })
 }
 
 /// Whether all parts are prepared.

@@ -63,31 +63,33 @@ impl Client {
                     _ => return Err(Failure::misanswered()),
                 }
             }
-            Box::pin(over_shards(&budget, &transaction, request_id, wait)).await
+            over_shards(&budget, &transaction, request_id, wait).await
         })
     }
 }
 
-async fn over_shards(
-    budget: &Budget,
-    transaction: &Transaction,
+fn over_shards<'f>(
+    budget: &'f Budget,
+    transaction: &'f Transaction,
     request_id: Bytes,
     wait: Wait,
-) -> Result<Executed, Failure> {
-    let plan = Plan::new(transaction, request_id, wait)?;
-    let (mut done, read) = match plan.commit(budget).await {
-        Ok(committed) => committed,
-        Err(failure) => (
-            earlier_outcome(budget, plan.request.clone(), failure).await?,
-            Vec::new(),
-        ),
-    };
-    let acts = plan.branch(done.succeeded);
-    if wait == Wait::Revisions {
-        done.revisions.complete(budget, acts).await;
-    }
-    let result = plan.result(&mut done, read);
-    Ok(done.revisions.attach(result, acts, &plan.first_key))
+) -> BoxFuture<'f, Result<Executed, Failure>> {
+    Box::pin(async move {
+        let plan = Plan::new(transaction, request_id, wait)?;
+        let (mut done, read) = match plan.commit(budget).await {
+            Ok(committed) => committed,
+            Err(failure) => (
+                earlier_outcome(budget, plan.request.clone(), failure).await?,
+                Vec::new(),
+            ),
+        };
+        let acts = plan.branch(done.succeeded);
+        if wait == Wait::Revisions {
+            done.revisions.complete(budget, acts).await;
+        }
+        let result = plan.result(&mut done, read);
+        Ok(done.revisions.attach(result, acts, &plan.first_key))
+    })
 }
 
 /// A transaction whose lists are checked.
@@ -142,16 +144,18 @@ impl<'a> Plan<'a> {
     }
 
     /// Chooses a branch, buffers its writes, and returns the results of its reads.
-    pub(crate) async fn evaluate(
-        &self,
-        attempt: &Attempt,
+    pub(crate) fn evaluate<'f>(
+        &'f self,
+        attempt: &'f Attempt,
         ranges_hold: bool,
         unchecked: Option<Footprint>,
-    ) -> Result<(bool, Vec<Option<Acted>>), Failure> {
-        let permitted = check_rights(&attempt.budget, &self.first_key, unchecked.unwrap_or_default());
-        let compared = async { Ok(ranges_hold && all_hold(attempt, self.compares).await?) };
-        let (succeeded, ()) = try_join(compared, permitted).await?;
-        Ok((succeeded, evaluate(attempt, self.branch(succeeded)).await?))
+    ) -> BoxFuture<'f, Result<(bool, Vec<Option<Acted>>), Failure>> {
+        Box::pin(async move {
+            let permitted = check_rights(&attempt.budget, &self.first_key, unchecked.unwrap_or_default());
+            let compared = async { Ok(ranges_hold && all_hold(attempt, self.compares).await?) };
+            let (succeeded, ()) = try_join(compared, permitted).await?;
+            Ok((succeeded, evaluate(attempt, self.branch(succeeded)).await?))
+        })
     }
 
     /// Joins the results of the reads with those of the writes.
@@ -249,26 +253,28 @@ fn contender(compares: &[Compare], then: &[Act]) -> Contender {
 }
 
 /// Reads and prepares do not know the request id, and may refuse the retry of a request that was executed.
-pub(crate) async fn earlier_outcome(
+pub(crate) fn earlier_outcome(
     budget: &Budget,
     request: Option<(Bytes, Bytes)>,
     failure: Failure,
-) -> Result<Committed, Failure> {
-    if let (Some((request_id, anchor)), End::Refused(_)) = (request, failure.end)
-        && let Ok(Answer {
-            revision,
-            result: reply::Result::Step(found),
-            ..
-        }) = budget.send_as(cancel(&anchor), request_id).await
-        && found.status() == StepStatus::Duplicate
-    {
-        return Ok(Committed {
-            revisions: Revisions::of_duplicate(&anchor, revision),
-            succeeded: found.succeeded,
-            results: None,
-        });
-    }
-    Err(failure)
+) -> BoxFuture<'_, Result<Committed, Failure>> {
+    Box::pin(async move {
+        if let (Some((request_id, anchor)), End::Refused(_)) = (request, failure.end)
+            && let Ok(Answer {
+                revision,
+                result: reply::Result::Step(found),
+                ..
+            }) = budget.send_as(cancel(&anchor), request_id).await
+            && found.status() == StepStatus::Duplicate
+        {
+            return Ok(Committed {
+                revisions: Revisions::of_duplicate(&anchor, revision),
+                succeeded: found.succeeded,
+                results: None,
+            });
+        }
+        Err(failure)
+    })
 }
 
 fn check_count(what: &str, count: usize, limit: usize) -> Result<(), Failure> {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 
 use super::budget::Budget;
@@ -78,49 +79,55 @@ impl Place {
     }
 
     /// Waits until all shards admit the transaction. True if another was ahead of it.
-    pub(super) async fn wait(&mut self, keys: &Footprint, attempts: u32) -> Result<bool, Failure> {
-        let (ticket, requests) = (self.ticket(), self.divide(keys));
-        self.joined.retain(|shard, _| !requests.contains_key(shard));
-        self.leave();
-        self.joined.extend(
-            requests
-                .iter()
-                .map(|(shard, request)| (*shard, request.key.clone())),
-        );
-        let (budget, mut has_waited) = (&self.budget, false);
-        // Each round also renews the places at the shards that have admitted it.
-        loop {
-            let calls = Vec::from_iter(requests.values().map(|request| {
-                send(
-                    budget,
-                    Enqueue {
-                        ticket,
-                        ..request.clone()
-                    },
-                )
-            }));
-            let results = try_join_all(calls).await?;
-            let mut contended = budget.client.cluster.coordinator.contended();
-            has_waited |= results.iter().any(|result| result.waited);
-            for (shard, result) in requests.keys().zip(&results) {
-                if result.waited {
-                    contended.insert(*shard);
-                } else if !has_waited {
-                    contended.remove(shard);
+    pub(super) fn wait<'f>(
+        &'f mut self,
+        keys: &'f Footprint,
+        attempts: u32,
+    ) -> BoxFuture<'f, Result<bool, Failure>> {
+        Box::pin(async move {
+            let (ticket, requests) = (self.ticket(), self.divide(keys));
+            self.joined.retain(|shard, _| !requests.contains_key(shard));
+            self.leave();
+            self.joined.extend(
+                requests
+                    .iter()
+                    .map(|(shard, request)| (*shard, request.key.clone())),
+            );
+            let (budget, mut has_waited) = (&self.budget, false);
+            // Each round also renews the places at the shards that have admitted it.
+            loop {
+                let calls = Vec::from_iter(requests.values().map(|request| {
+                    send(
+                        budget,
+                        Enqueue {
+                            ticket,
+                            ..request.clone()
+                        },
+                    )
+                }));
+                let results = try_join_all(calls).await?;
+                let mut contended = budget.client.cluster.coordinator.contended();
+                has_waited |= results.iter().any(|result| result.waited);
+                for (shard, result) in requests.keys().zip(&results) {
+                    if result.waited {
+                        contended.insert(*shard);
+                    } else if !has_waited {
+                        contended.remove(shard);
+                    }
+                }
+                if results.iter().all(|result| !result.blocked) {
+                    return Ok(has_waited);
+                }
+                if budget.left() <= budget.client.deadline() / RESERVE_DIVISOR {
+                    let cause = "older transactions are still queued for its keys".to_owned();
+                    return Err(Failure {
+                        end: End::Conflict,
+                        attempts,
+                        cause,
+                    });
                 }
             }
-            if results.iter().all(|result| !result.blocked) {
-                return Ok(has_waited);
-            }
-            if budget.left() <= budget.client.deadline() / RESERVE_DIVISOR {
-                let cause = "older transactions are still queued for its keys".to_owned();
-                return Err(Failure {
-                    end: End::Conflict,
-                    attempts,
-                    cause,
-                });
-            }
-        }
+        })
     }
 
     /// Notes a commit. The shards that took part in it end the place by themselves.

@@ -117,13 +117,15 @@ impl Client {
 }
 
 /// A shard validates only its own reads before it refuses a write that the reads of other shards led to.
-async fn rests_on_outdated_reads(attempt: &Attempt, failure: &Failure) -> bool {
-    use Refusal::{NoLease, NotANumber, Overflow};
-    matches!(failure.end, End::Refused(NoLease | NotANumber | Overflow))
-        && matches!(
-            are_unchanged(attempt, &attempt.budget, &attempt.reads()).await,
-            Ok(false)
-        )
+fn rests_on_outdated_reads<'f>(attempt: &'f Attempt, failure: &'f Failure) -> BoxFuture<'f, bool> {
+    Box::pin(async move {
+        use Refusal::{NoLease, NotANumber, Overflow};
+        matches!(failure.end, End::Refused(NoLease | NotANumber | Overflow))
+            && matches!(
+                are_unchanged(attempt, &attempt.budget, &attempt.reads()).await,
+                Ok(false)
+            )
+    })
 }
 
 impl Retries {
@@ -227,51 +229,57 @@ impl Retries {
     }
 
     /// Prepares the attempt after a conflict, and returns the cut at which it reads.
-    async fn escalate(&mut self, failed: &Attempt, took: Duration) -> Result<Cut, Failure> {
-        let queues =
-            failed.has_writes() && (self.contender == Contender::Queuing || self.attempts >= RACING_WRITES);
-        let pause = self.next_pause(took)?;
-        // A write that was already in the log can spoil the first attempt behind gates. Opening them would let
-        // in the next, so they stay closed for one more.
-        let kept = self
-            .gates
-            .take()
-            .filter(|_| queues && self.queued_attempts.is_multiple_of(2));
-        if let Some(gates) = kept {
-            self.is_admitted = true;
-            return self.gates.insert(gates).cut(&self.budget, Hold::Writes).await;
-        }
-        if !queues {
-            self.place.leave();
-        }
-        // The queue and then the gates each get one attempt without a pause, which would delay the whole queue.
-        if !queues || self.queued_attempts > 1 {
-            self.budget.sleep(pause).await;
-        }
-        if queues {
-            self.place.wait(&failed.footprint(), self.attempts).await?;
-            self.is_admitted = true;
-        }
-        let client = &self.budget.client;
-        let read = Vec::from_iter(failed.reads().iter().map(|(range, _)| range.clone()));
-        if !failed.has_writes() && self.attempts >= OPTIMISTIC_READS {
-            Gates::of_reader(client, read)
-                .cut(&self.budget, Hold::Writes)
-                .await
-        } else if queues && self.queued_attempts > 0 && !read.is_empty() {
-            // Gates over keys that it only reads are rationed. Shards pause a reader at a pass that holds nothing.
-            let written = failed.footprint().writes;
-            if read
-                .iter()
-                .any(|range| written.at(&range.start).is_none_or(|(own, ())| own != range))
-            {
-                pass(&self.budget, &failed.reads(), 0, Hold::Nothing).await?;
+    fn escalate<'f>(
+        &'f mut self,
+        failed: &'f Attempt,
+        took: Duration,
+    ) -> BoxFuture<'f, Result<Cut, Failure>> {
+        Box::pin(async move {
+            let queues = failed.has_writes()
+                && (self.contender == Contender::Queuing || self.attempts >= RACING_WRITES);
+            let pause = self.next_pause(took)?;
+            // A write that was already in the log can spoil the first attempt behind gates. Opening them would let
+            // in the next, so they stay closed for one more.
+            let kept = self
+                .gates
+                .take()
+                .filter(|_| queues && self.queued_attempts.is_multiple_of(2));
+            if let Some(gates) = kept {
+                self.is_admitted = true;
+                return self.gates.insert(gates).cut(&self.budget, Hold::Writes).await;
             }
-            let gates = Gates::of_writer(client, read, self.place.ticket());
-            self.gates.insert(gates).cut(&self.budget, Hold::Writes).await
-        } else {
-            Ok(Cut::default())
-        }
+            if !queues {
+                self.place.leave();
+            }
+            // The queue and then the gates each get one attempt without a pause, which would delay the whole queue.
+            if !queues || self.queued_attempts > 1 {
+                self.budget.sleep(pause).await;
+            }
+            if queues {
+                self.place.wait(&failed.footprint(), self.attempts).await?;
+                self.is_admitted = true;
+            }
+            let client = &self.budget.client;
+            let read = Vec::from_iter(failed.reads().iter().map(|(range, _)| range.clone()));
+            if !failed.has_writes() && self.attempts >= OPTIMISTIC_READS {
+                Gates::of_reader(client, read)
+                    .cut(&self.budget, Hold::Writes)
+                    .await
+            } else if queues && self.queued_attempts > 0 && !read.is_empty() {
+                // Gates over keys that it only reads are rationed. Shards pause a reader at a pass that holds nothing.
+                let written = failed.footprint().writes;
+                if read
+                    .iter()
+                    .any(|range| written.at(&range.start).is_none_or(|(own, ())| own != range))
+                {
+                    pass(&self.budget, &failed.reads(), 0, Hold::Nothing).await?;
+                }
+                let gates = Gates::of_writer(client, read, self.place.ticket());
+                self.gates.insert(gates).cut(&self.budget, Hold::Writes).await
+            } else {
+                Ok(Cut::default())
+            }
+        })
     }
 
     /// Backs off in units of the failed attempt's duration, which suits both near and far shards. Fails if

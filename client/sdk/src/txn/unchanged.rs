@@ -6,6 +6,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use futures_util::future::try_join_all;
 
 use super::budget::Budget;
@@ -49,49 +50,51 @@ pub(crate) fn compared_ranges(budget: &Budget, compares: &[Compare]) -> Result<R
 
 /// Whether the ranges are unchanged, in which case the attempt has read them. Waits for write locks.
 /// `reader` asks first, and may be unconfirmed.
-pub(crate) async fn are_unchanged(
-    attempt: &Attempt,
-    reader: &Budget,
-    ranges: &RangeMap<u64>,
-) -> Result<bool, Failure> {
-    let (mut reader, mut open, mut unchanged) = (reader, ranges.clone(), Vec::new());
-    for attempts in 1.. {
-        let parts = reads_by_shard(&reader.client.cluster.routes.table(), &std::mem::take(&mut open));
-        let calls = Vec::from_iter(parts.values().map(|part| {
-            reader.send(Operation::Validate(Validate {
-                spans: part.reads.clone(),
-                ..Validate::default()
-            }))
-        }));
-        for (answer, part) in try_join_all(calls).await?.into_iter().zip(parts.into_values()) {
-            let reply::Result::Validate(result) = answer.result else {
-                return Err(misread());
-            };
-            let keys = |read: &ReadSpan| between(&read.start, &read.end);
-            let shard = between(&answer.shard.start, &answer.shard.end);
-            // A shard also reports a change for keys that it has split off, and a deposed home for newer revisions.
-            let is_conclusive = part.reads.iter().all(|read| {
-                common(&keys(read), &shard) == Some(keys(read))
-                    && (attempts > 1 || read.revision <= answer.revision)
-            });
-            if result.current {
-                unchanged.extend(part.reads.iter().map(|read| (keys(read), answer.revision)));
-            } else if is_conclusive && (result.changed || !result.locked) {
-                return Ok(false);
-            } else {
-                part.reads
-                    .iter()
-                    .for_each(|read| open.insert(keys(read), read.revision));
+pub(crate) fn are_unchanged<'f>(
+    attempt: &'f Attempt,
+    reader: &'f Budget,
+    ranges: &'f RangeMap<u64>,
+) -> BoxFuture<'f, Result<bool, Failure>> {
+    Box::pin(async move {
+        let (mut reader, mut open, mut unchanged) = (reader, ranges.clone(), Vec::new());
+        for attempts in 1.. {
+            let parts = reads_by_shard(&reader.client.cluster.routes.table(), &std::mem::take(&mut open));
+            let calls = Vec::from_iter(parts.values().map(|part| {
+                reader.send(Operation::Validate(Validate {
+                    spans: part.reads.clone(),
+                    ..Validate::default()
+                }))
+            }));
+            for (answer, part) in try_join_all(calls).await?.into_iter().zip(parts.into_values()) {
+                let reply::Result::Validate(result) = answer.result else {
+                    return Err(misread());
+                };
+                let keys = |read: &ReadSpan| between(&read.start, &read.end);
+                let shard = between(&answer.shard.start, &answer.shard.end);
+                // A shard also reports a change for keys that it has split off, and a deposed home for newer revisions.
+                let is_conclusive = part.reads.iter().all(|read| {
+                    common(&keys(read), &shard) == Some(keys(read))
+                        && (attempts > 1 || read.revision <= answer.revision)
+                });
+                if result.current {
+                    unchanged.extend(part.reads.iter().map(|read| (keys(read), answer.revision)));
+                } else if is_conclusive && (result.changed || !result.locked) {
+                    return Ok(false);
+                } else {
+                    part.reads
+                        .iter()
+                        .for_each(|read| open.insert(keys(read), read.revision));
+                }
             }
+            if open.iter().next().is_none() {
+                break;
+            }
+            reader = &attempt.budget;
+            pause(reader, attempts).await?;
         }
-        if open.iter().next().is_none() {
-            break;
-        }
-        reader = &attempt.budget;
-        pause(reader, attempts).await?;
-    }
-    attempt.note_unchanged(unchanged);
-    Ok(true)
+        attempt.note_unchanged(unchanged);
+        Ok(true)
+    })
 }
 
 async fn pause(budget: &Budget, attempts: u32) -> Result<(), Failure> {

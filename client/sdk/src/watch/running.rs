@@ -13,6 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::{
     sync::{Notify, mpsc},
@@ -70,25 +71,27 @@ pub struct Watch {
 
 impl Watch {
     /// Begins to watch; ends when every part is told by some host.
-    pub(crate) async fn begin(mut self, deadline: Duration) -> Result<Self, WatchError> {
-        self.patience = deadline.max(OUTAGE_MIN);
-        let cluster = Arc::clone(&self.cluster);
-        let clock = Arc::clone(&cluster.shared.config.clock);
-        let is_queued = |part: &Part| !part.has_begun() && part.is_receiving(&cluster.shared);
-        let mut limit = deadline;
-        loop {
-            match within(&clock, limit, self.started()).await {
-                Ok(started) => return started.map(|()| self),
-                Err(_) if self.parts.values().any(is_queued) => {
-                    limit = cluster.shared.config.retry.attempt_timeout
-                }
-                Err(_) => {
-                    return Err(WatchError::Deadline {
-                        cause: self.last_cause,
-                    });
+    pub(crate) fn begin(mut self, deadline: Duration) -> BoxFuture<'static, Result<Self, WatchError>> {
+        Box::pin(async move {
+            self.patience = deadline.max(OUTAGE_MIN);
+            let cluster = Arc::clone(&self.cluster);
+            let clock = Arc::clone(&cluster.shared.config.clock);
+            let is_queued = |part: &Part| !part.has_begun() && part.is_receiving(&cluster.shared);
+            let mut limit = deadline;
+            loop {
+                match within(&clock, limit, self.started()).await {
+                    Ok(started) => return started.map(|()| self),
+                    Err(_) if self.parts.values().any(is_queued) => {
+                        limit = cluster.shared.config.retry.attempt_timeout
+                    }
+                    Err(_) => {
+                        return Err(WatchError::Deadline {
+                            cause: self.last_cause,
+                        });
+                    }
                 }
             }
-        }
+        })
     }
 
     pub(crate) fn new(
