@@ -47,6 +47,7 @@ impl Selector {
             .connection
             .begin_request()
             .map_err(|denied| refuse(&self.connection.anonymous(), denied.into()))?;
+        host.security().require_rights(&actor)?;
         host.security()
             .enforce(&actor, path, self.connection.require_tls())?;
         host.connections().admit_client(remote)?;

@@ -262,6 +262,10 @@ pub struct RaftTimings {
     pub keep_entries: u64,
 }
 
+impl RaftTimings {
+    pub(crate) const ELECTION_MAX_MS_MAX: u64 = 120_000;
+}
+
 impl Default for RaftTimings {
     fn default() -> Self {
         RaftTimings {

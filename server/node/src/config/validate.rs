@@ -213,7 +213,7 @@ impl HostConfig {
             checks,
             "raft.election_max_ms",
             raft.election_max_ms,
-            max..=120_000,
+            max..=super::RaftTimings::ELECTION_MAX_MS_MAX,
         );
         within(
             checks,

@@ -6,7 +6,7 @@
 //! orders               the highest controller term obeyed, and the replicas destroyed or fenced here
 //! peers                the newest shard map seen: how to find the others after a restart
 //! lease                raft.election_max_ms of the last run, if it was ever changed
-//! auth                 users, roles and the security mode, once there are any
+//! auth                 users, roles and the security mode
 //! audit/               who changed what, logins and refusals
 //! log/                 the Raft log of all groups
 //! replicas/s7-r21      the state of replica 21 of shard 7; s0-* is the placement group's
@@ -16,8 +16,8 @@
 //! retraining/          the model that is being trained, if one is
 //! ```
 //!
-//! The small files are JSON with a checksum, replaced atomically and durably. A folder of a newer format, or one whose
-//! files do not agree with their checksums, is refused and left as it is.
+//! The small files are JSON with a checksum, replaced atomically and durably. A folder of a newer format is refused
+//! and left as it is. [`folder_check`](super::folder_check) decides about files that are missing or damaged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use placement::auth::{Auth, Mode};
+use placement::auth::Auth;
 use placement::{ReplicaId, ShardId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -33,6 +33,7 @@ use storage::disk::Disk;
 use storage::failpoint::HostFailpoints;
 use storage::shard::ShardStore;
 
+use super::folder_check::{REMEDY, Record};
 use super::replicas::tombstone_floor::Floor;
 
 /// The lowest folder format this build writes; it reads the earlier ones too. Since 2, shards' files may have blocks of rows.
@@ -73,6 +74,22 @@ pub enum FolderError {
         /// What is wrong.
         reason: String,
     },
+    /// The identity or the orders are missing or damaged.
+    #[error(
+        "{path} is corrupt: {reason}. Without it this host could break its promises as a voter. {REMEDY}"
+    )]
+    PromisesLost {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong.
+        reason: String,
+    },
+    /// The rights are missing or damaged, and so are the certificates that the host had.
+    #[error(
+        "{0} is missing or damaged, and this host last ran with certificates: start it with --certs-dir, or copy that \
+         file from another host"
+    )]
+    AuthLost(PathBuf),
     /// It was written by a newer godwit.
     #[error("{path} has format {found}; this godwit reads format {FORMAT_MAX}. Nothing was changed")]
     NewerFormat {
@@ -96,6 +113,9 @@ pub struct Identity {
     pub host_id: u64,
     /// On the first host, until the cluster is bootstrapped: the encoded first command of the placement log.
     pub bootstrap: Option<Vec<u8>>,
+    /// What earlier starts have left here; `None` until the first start of a release after 0.4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<Record>,
 }
 
 /// What this host has been told by controllers.
@@ -194,14 +214,18 @@ impl DataFolder {
 
     /// Refuses a member's folder without a log. One that was rolled back is refused by its own guard, which is gone here.
     pub(crate) fn check_log(&self, identity: &Identity) -> Result<(), FolderError> {
+        match identity.cluster_id.is_some() && !self.has_log()? {
+            true => Err(FolderError::LogLost(self.log())),
+            false => Ok(()),
+        }
+    }
+
+    pub(super) fn has_log(&self) -> Result<bool, FolderError> {
         let log = self.log();
         // A disk that was replaced has a folder of its own.
         let is_log = |file: &PathBuf| file.extension().is_some_and(|end| end == "log" || end == "guard");
         match self.disk.list(&log) {
-            Ok(files) if identity.cluster_id.is_some() && !files.iter().any(is_log) => {
-                Err(FolderError::LogLost(log))
-            }
-            Ok(_) => Ok(()),
+            Ok(files) => Ok(files.iter().any(is_log)),
             Err(source) => Err(FolderError::Io { path: log, source }),
         }
     }
@@ -329,23 +353,6 @@ impl DataFolder {
         self.write("peers", map)
     }
 
-    /// The rights to start with. Until it has a cluster, a host with certificates requires TLS.
-    pub(crate) fn auth(&self, identity: &Identity, has_certificates: bool) -> Result<Auth, FolderError> {
-        let stored: Auth = self.read("auth")?.unwrap_or_default();
-        let fresh = Auth {
-            mode: if has_certificates {
-                Mode::Require
-            } else {
-                Mode::Off
-            },
-            ..Auth::default()
-        };
-        match identity.cluster_id.is_some() || stored == fresh {
-            true => Ok(stored),
-            false => self.write_auth(&fresh).map(|()| fresh),
-        }
-    }
-
     pub(crate) fn write_auth(&self, auth: &Auth) -> Result<(), FolderError> {
         self.write("auth", auth)
     }
@@ -359,7 +366,18 @@ impl DataFolder {
         self.write("lease", &lease_ms)
     }
 
-    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, FolderError> {
+    pub(super) fn file(&self, name: &str) -> PathBuf {
+        self.path.join(name)
+    }
+
+    pub(super) fn has(&self, name: &str) -> Result<bool, FolderError> {
+        let path = self.file(name);
+        self.disk
+            .exists(&path)
+            .map_err(|source| FolderError::Io { path, source })
+    }
+
+    pub(super) fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, FolderError> {
         let path = self.path.join(name);
         let failed = |source| FolderError::Io {
             path: path.clone(),
@@ -434,6 +452,7 @@ mod tests {
             cluster_id: Some("c".into()),
             host_id: 3,
             bootstrap: None,
+            record: None,
         }
     }
 

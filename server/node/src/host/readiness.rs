@@ -90,6 +90,9 @@ fn no_quorum(host: &Host) -> Option<String> {
 }
 
 fn not_joined(host: &Host) -> Option<String> {
+    if host.auth().lacks_rights() {
+        return Some("the host has lost its `auth` file, and has yet to fetch the rights".to_owned());
+    }
     host.cluster_id()
         .is_none()
         .then(|| "the host belongs to no cluster yet".to_owned())

@@ -85,6 +85,8 @@ pub(crate) trait AuthHooks: Send + Sync {
     fn founding_command(&self, host: &Host) -> Option<Command>;
     /// Takes a cluster's rights before this host becomes its member.
     async fn adopt(&self, host: &Host, seed: &str, cluster_id: String) -> Result<(), Status>;
+    /// Whether this host refuses clients until it has fetched the rights again.
+    fn lacks_rights(&self) -> bool;
     /// Reports a seed that does not accept this host's credentials.
     fn refused_by(&self, seed: &str, status: &Status);
     /// Asks a host that refuses this one's certificate which hosts have left the cluster.
@@ -129,7 +131,7 @@ impl Host {
             stop: CancellationToken::new(),
             failure: OnceLock::new(),
             membership: membership::State::new(identity, env.raft.context.next_u64()),
-            routing: routing::State::open(folder)?,
+            routing: routing::State::open(folder, &env.disk)?,
             replicas: replicas::State::open(folder, &config)?,
             upkeep: Default::default(),
             resources: resources::State::new(&config),

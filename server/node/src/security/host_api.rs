@@ -32,6 +32,10 @@ impl AuthHooks for Arc<Security> {
         replicate::adopt_auth(host, seed, cluster_id).await
     }
 
+    fn lacks_rights(&self) -> bool {
+        self.has_lost_rights()
+    }
+
     fn refused_by(&self, seed: &str, status: &Status) {
         self.warn(format_args!("{seed} refuses this host: {}", status.message()));
     }

@@ -40,6 +40,9 @@ impl Security {
         if need == Some(Need::Host) {
             connection.mark_peer();
         }
+        if !matches!(need, Some(Need::Host | Need::Nothing)) {
+            self.require_rights(actor)?;
+        }
         let rights = self.rights();
         let checked = connection
             .require_tls()

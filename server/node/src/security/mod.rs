@@ -6,6 +6,7 @@
 //! passwords, tokens  logins, whose user replaces the connection's principal
 //! methods, layer     the table of what each call needs, applied before any message is read
 //! rights, replicate  this host's copy of the placement group's users, roles and mode
+//! lost_rights        fetching that copy again when its file is lost
 //! audit              the record of changes, logins and refusals
 //! ```
 //!
@@ -20,6 +21,7 @@ mod hashes;
 mod host_api;
 mod layer;
 mod listener;
+mod lost_rights;
 pub mod methods;
 mod passwords;
 mod principal;
@@ -33,7 +35,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use client::Connector;
-use placement::auth::{Auth, Mode};
+use placement::auth::Mode;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -51,7 +53,7 @@ pub(crate) use replicate::{await_version, follow_auth, set_mode, sync_server};
 pub use rights::{Rights, Verb};
 
 use crate::config::SecurityConfig;
-use crate::host::Host;
+use crate::host::{Host, StoredAuth, placeholder_auth};
 use crate::sync::lock;
 
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
@@ -65,6 +67,8 @@ pub struct Security {
     pub(crate) connections: connection::Registry,
     pub(crate) audit: audit::Audit,
     rights: watch::Sender<Arc<Rights>>,
+    /// Set if this host started without its rights.
+    loss: Option<lost_rights::Loss>,
     /// Held while new rights are stored and published.
     installing: Mutex<()>,
     passwords: passwords::Passwords,
@@ -77,10 +81,18 @@ impl Security {
     pub(crate) fn new(
         config: SecurityConfig,
         certificates: Option<Certificates>,
-        auth: Auth,
+        auth: StoredAuth,
         transport: Arc<dyn Connector>,
     ) -> Arc<Self> {
+        let (auth, loss) = match auth {
+            StoredAuth::Found(auth) => (auth, None),
+            StoredAuth::Lost(known) => (
+                placeholder_auth(certificates.is_some()),
+                Some(lost_rights::Loss::new(known)),
+            ),
+        };
         Arc::new(Self {
+            loss,
             rights: watch::Sender::new(Rights::new(Arc::new(auth), config.stale_max_ms > 0)),
             config,
             certificates,

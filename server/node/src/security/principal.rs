@@ -133,6 +133,8 @@ pub enum Denied {
     Stale,
     #[error("this host does not know the cluster's users yet: it is joining, or waits for `godwit init`")]
     Joining,
+    #[error("this host has lost its `auth` file, and has yet to fetch the rights from the placement group")]
+    RightsLost,
     #[error("permission denied: this needs the role {}", .0.name())]
     Role(ClusterRole),
     #[error("permission denied: this needs TLS with a host certificate")]
@@ -157,7 +159,7 @@ impl Denied {
             Plaintext | Anonymous | Password | Token | PasswordChanged | Revoked(_) | Certificate(_)
             | NoUser(_) | Confined(_) => Code::Unauthenticated,
             Throttled => Code::ResourceExhausted,
-            Stale | Joining => Code::Unavailable,
+            Stale | Joining | RightsLost => Code::Unavailable,
             Role(_) | NotHost | Keys(..) | Lease(_) | WebPage => Code::PermissionDenied,
             Unknown | EtcdApi => Code::Unimplemented,
         }
@@ -165,7 +167,10 @@ impl Denied {
 
     /// Whether the same credentials may be accepted later, or by another host.
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Throttled | Self::Stale | Self::Joining)
+        matches!(
+            self,
+            Self::Throttled | Self::Stale | Self::Joining | Self::RightsLost
+        )
     }
 
     /// Its HTTP status. Plaintext is no 401, which would make a browser send a password.

@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
 use super::tokens::fresh_key;
-use super::{Actor, Rights, lock};
+use super::{Actor, Denied, Rights, lock};
 use crate::control::auth_sync_client::AuthSyncClient;
 use crate::control::auth_sync_server::{AuthSync, AuthSyncServer};
 use crate::control::{CatchUpReply, CatchUpRequest, FetchAuthReply, FetchAuthRequest};
@@ -62,7 +62,7 @@ impl From<ChangeError> for Status {
     }
 }
 
-fn unavailable(error: impl ToString) -> Status {
+pub(super) fn unavailable(error: impl ToString) -> Status {
     Status::unavailable(error.to_string())
 }
 
@@ -230,6 +230,7 @@ async fn register_certificate(host: &Host) {
     let auth = host.security().rights().auth.clone();
     if let Some(tls) = host.security().certificates.as_ref().map(|files| files.current())
         && auth.mode > Mode::Off
+        && !host.security().has_lost_rights()
         && auth.host_serials.get(&host.id()) != Some(tls.serial())
     {
         let command = auth_command(host, AuthChange::HostSerial(host.id(), tls.serial().clone()));
@@ -238,6 +239,10 @@ async fn register_certificate(host: &Host) {
 }
 
 pub(super) async fn refresh_auth(host: &Host, confirm: bool) -> Result<(), Status> {
+    if host.security().has_lost_rights() {
+        let auth = Box::pin(super::lost_rights::fetch(host)).await?;
+        return install_auth(host, auth).map_err(unavailable);
+    }
     let known_revision = host.security().rights().auth.revision;
     let newer = if let Some(local) = host.live_placement() {
         if confirm {
@@ -253,8 +258,7 @@ pub(super) async fn refresh_auth(host: &Host, confirm: bool) -> Result<(), Statu
             .ok_or_else(|| unavailable("no placement replica is in reach"))?;
         let cluster_id = host.cluster_id().unwrap_or_default();
         fetch_auth(
-            host,
-            &address,
+            sync_client(host, &address)?,
             FetchAuthRequest {
                 cluster_id,
                 known_revision,
@@ -269,8 +273,7 @@ pub(super) async fn refresh_auth(host: &Host, confirm: bool) -> Result<(), Statu
 /// Takes a cluster's rights before this host becomes its member, and so before it serves anything.
 pub(crate) async fn adopt_auth(host: &Host, seed: &str, cluster_id: String) -> Result<(), Status> {
     let auth = fetch_auth(
-        host,
-        seed,
+        sync_client(host, seed)?,
         FetchAuthRequest {
             cluster_id,
             ..Default::default()
@@ -280,8 +283,11 @@ pub(crate) async fn adopt_auth(host: &Host, seed: &str, cluster_id: String) -> R
     install_auth(host, auth.unwrap_or_default()).map_err(unavailable)
 }
 
-async fn fetch_auth(host: &Host, address: &str, request: FetchAuthRequest) -> Result<Option<Auth>, Status> {
-    let encoded = match sync_client(host, address)?.fetch(request).await {
+pub(super) async fn fetch_auth(
+    mut client: AuthSyncClient<Channel>,
+    request: FetchAuthRequest,
+) -> Result<Option<Auth>, Status> {
+    let encoded = match client.fetch(request).await {
         // A cluster with a host of an older release has no rights.
         Err(status) if status.code() == Code::Unimplemented => return Ok(None),
         reply => reply?.into_inner().auth,
@@ -293,8 +299,14 @@ async fn fetch_auth(host: &Host, address: &str, request: FetchAuthRequest) -> Re
 }
 
 fn sync_client(host: &Host, address: &str) -> Result<AuthSyncClient<Channel>, Status> {
-    let channel = host.channels().channel(address).map_err(unavailable)?;
-    Ok(AuthSyncClient::new(channel).max_decoding_message_size(usize::MAX))
+    host.channels()
+        .channel(address)
+        .map(client_on)
+        .map_err(unavailable)
+}
+
+pub(super) fn client_on(channel: Channel) -> AuthSyncClient<Channel> {
+    AuthSyncClient::new(channel).max_decoding_message_size(usize::MAX)
 }
 
 /// Enforces them even if they cannot be stored: a full disk must not hold up a revocation.
@@ -302,7 +314,7 @@ fn install_auth(host: &Host, auth: Auth) -> Result<(), FolderError> {
     let security = host.security();
     let _installing = lock(&security.installing);
     let (before, auth) = (security.rights().auth.clone(), Arc::new(auth));
-    if auth.revision < before.revision || auth == before {
+    if auth.revision < before.revision || auth == before && !security.has_lost_rights() {
         return Ok(());
     }
     match host.folder().write_auth(&auth) {
@@ -314,6 +326,9 @@ fn install_auth(host: &Host, auth: Auth) -> Result<(), FolderError> {
         .rights
         .send_modify(|rights| *rights = Rights::new(auth.clone(), rights.is_stale));
     security.connections.sweep(&auth);
+    if let Some(loss) = &security.loss {
+        loss.end();
+    }
     if auth.mode != before.mode {
         tracing::info!(mode = auth.mode.name(), "the security mode has changed");
         super::certificates::redial(host);
@@ -336,11 +351,14 @@ impl SyncService {
     }
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl AuthSync for SyncService {
     async fn fetch(&self, request: Request<FetchAuthRequest>) -> Result<Response<FetchAuthReply>, Status> {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
+        if self.0.security().has_lost_rights() {
+            return Err(Denied::RightsLost.into());
+        }
         match self.0.placement() {
             Some(_) => self.0.refresh_auth(request.confirm).await?,
             None if request.confirm => return Err(unavailable("this host has no placement replica")),

@@ -21,7 +21,7 @@ use crate::config::HostConfig;
 use crate::controller::{self, ControllerSlot};
 use crate::host::{
     CloneError, DataFolder, FORMAT, FolderError, Host, HostEnv, HostFailure, Identity, InitError, Machinery,
-    OtherCluster, ReplicaError,
+    OtherCluster, REMEDY, ReplicaError, Start, StoredAuth,
 };
 use crate::keyspace::FrontEnd;
 use crate::metrics::{MeasuredDisk, Metrics};
@@ -50,7 +50,7 @@ pub enum RunError {
     #[error(transparent)]
     Folder(#[from] FolderError),
     /// The Raft log.
-    #[error("the log: {0}")]
+    #[error("the log: {0}{remedy}", remedy = remedy_for(.0))]
     Log(#[from] OpenLogError),
     /// The log failed while the host ran: what is acknowledged is safe, and nothing more can be.
     #[error(transparent)]
@@ -79,6 +79,13 @@ pub enum RunError {
     /// The listener.
     #[error("serving: {0}")]
     Serve(#[from] tonic::transport::Error),
+}
+
+fn remedy_for(error: &OpenLogError) -> String {
+    match error {
+        OpenLogError::Io(_) | OpenLogError::NewerFormat { .. } | OpenLogError::FormerFormat => String::new(),
+        _ => format!(". {REMEDY}"),
+    }
 }
 
 /// Runs a host until `shutdown` is cancelled. `address` is what others are told; `ready` is called once it serves.
@@ -167,14 +174,21 @@ fn open(config: HostConfig, address: String, mut env: HostEnv) -> Result<(Host, 
     let measured = MeasuredDisk::new(env.disk, log, env.raft.context.clone(), &metrics);
     env.disk = Arc::new(measured);
     let folder = DataFolder::open(env.disk.clone(), &config.data_dir)?;
-    let identity = match folder.identity()? {
+    let identity = match folder.checked_identity()? {
         Some(identity) => identity,
         None => new_identity(&folder, &address, &env)?,
     };
     folder.check_log(&identity)?;
     let identity = folder.upgrade(identity)?;
-    let auth = folder.auth(&identity, certificates.is_some())?;
-    if auth.mode > Mode::Off && certificates.is_none() {
+    let start = Start {
+        has_certificates: certificates.is_some(),
+        lease_ms: config.raft.election_max_ms,
+    };
+    let (identity, auth) = folder.check_files(identity, start)?;
+    if let StoredAuth::Found(auth) = &auth
+        && auth.mode > Mode::Off
+        && certificates.is_none()
+    {
         return Err(RunError::NoCertificates(auth.mode));
     }
     let security = Security::new(config.security.clone(), certificates, auth, env.connector.clone());
@@ -220,6 +234,7 @@ fn new_identity(folder: &DataFolder, address: &str, env: &HostEnv) -> Result<Ide
         cluster_id: None,
         host_id: 0,
         bootstrap: None,
+        record: None,
     };
     folder.write_identity(&identity)?;
     Ok(identity)

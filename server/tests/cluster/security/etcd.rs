@@ -29,7 +29,7 @@ fn nested(op: Op) -> pb::TxnRequest {
     wrap(Op::RequestTxn(wrap(op)))
 }
 
-async fn add_user(root: &Client, name: &str) {
+pub(super) async fn add_user(root: &Client, name: &str) {
     root.call(pb::UserAddRequest {
         name: name.into(),
         password: PASSWORD.into(),

@@ -8,6 +8,7 @@ mod etcd;
 mod grants;
 mod joining;
 mod logins;
+mod lost_files;
 mod messages;
 mod methods;
 mod relays;

@@ -32,7 +32,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// Longer than a seed searches for the placement leader.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
 /// The replica of the placement group on the first host.
-const FIRST_REPLICA: ReplicaId = ReplicaId(1);
+pub(in crate::host) const FIRST_REPLICA: ReplicaId = ReplicaId(1);
 
 /// Why a cluster was not made.
 #[derive(Debug, thiserror::Error)]

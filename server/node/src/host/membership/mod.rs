@@ -26,7 +26,7 @@ pub(super) struct State {
     claim: founding::Claim,
     discovery: discovery::Discovery,
     fencing: fencing::Fencing,
-    polled: polled::Polled,
+    pub(super) polled: polled::Polled,
     round_trips: round_trips::RoundTrips,
 }
 

@@ -13,7 +13,17 @@ use crate::sync;
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
-pub(crate) struct Polled(Mutex<LastPoll>);
+pub(crate) struct Polled {
+    last: Mutex<LastPoll>,
+    controller_address: Mutex<String>,
+}
+
+impl Polled {
+    /// Where the last poll came from.
+    pub(in crate::host) fn controller_address(&self) -> Option<String> {
+        Some(sync::lock(&self.controller_address).clone()).filter(|address| !address.is_empty())
+    }
+}
 
 #[derive(Default, Clone, Copy)]
 struct LastPoll {
@@ -31,6 +41,7 @@ impl Host {
         {
             raft.shorten_elections();
         }
+        sync::lock(&self.shared.membership.polled.controller_address).clone_from(&request.from_address);
         let mut last = self.last_poll();
         *last = LastPoll {
             at: self.uptime(),
@@ -61,6 +72,6 @@ impl Host {
     }
 
     fn last_poll(&self) -> MutexGuard<'_, LastPoll> {
-        sync::lock(&self.shared.membership.polled.0)
+        sync::lock(&self.shared.membership.polled.last)
     }
 }

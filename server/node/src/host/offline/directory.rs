@@ -115,22 +115,23 @@ impl Directory {
             Err(FolderError::LogLost(log)) => Wal::salvage(&log, OpenLogError::GuardLost),
             checked => checked.map(|()| Wal::open(&copy.log())).map_err(unusable)?,
         };
+        let files = RealDisk.list(&path.join("replicas")).map_err(uncopied)?;
+        let mut replicas = Vec::from_iter(
+            files
+                .iter()
+                .filter_map(|file| parse_replica(file.file_name()?.to_str()?)),
+        );
         let mut damaged_files = Vec::new();
-        let orders = unless_damaged(copy.orders(), path, &mut damaged_files)?;
-        let auth = unless_damaged(copy.auth(&identity, false), path, &mut damaged_files)?;
+        let orders = unless_damaged(copy.orders_of(&identity, &replicas), path, &mut damaged_files)?;
+        let auth = unless_damaged(copy.auth_of(&identity), path, &mut damaged_files)?;
         let map = unless_damaged(copy.peers(), path, &mut damaged_files)?;
         let (has_lost_fences, has_lost_map) = (orders.is_none(), map.is_none());
         let orders = orders.unwrap_or_default();
-        let files = RealDisk.list(&path.join("replicas")).map_err(uncopied)?;
-        let replicas = files
-            .iter()
-            .filter_map(|file| parse_replica(file.file_name()?.to_str()?))
-            .filter(|(_, replica)| !orders.tombstones.contains(&replica.0))
-            .collect();
+        replicas.retain(|(_, replica)| !orders.tombstones.contains(&replica.0));
         Ok(Self {
             path: path.to_owned(),
             cluster_id,
-            auth: auth.unwrap_or_default(),
+            auth: auth.flatten().unwrap_or_default(),
             map: map.flatten().and_then(|map| ShardMap::decode(&map)),
             orders,
             damaged_files,

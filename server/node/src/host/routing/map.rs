@@ -410,6 +410,8 @@ impl Host {
             .filter_map(|host| map.hosts.get(host).map(|at| at.address.clone()))
             .collect();
         addresses.extend(self.config().join.iter().cloned());
+        // A host that has lost `peers` may know no other.
+        addresses.extend(self.shared.membership.polled.controller_address());
         for address in addresses {
             let streamed = self.stream_map_from(&address).await;
             self.channels().follow(None);

@@ -81,6 +81,10 @@ impl KvService {
 pub(in crate::service) fn check_cluster(host: &Host, hello: &Hello) -> Result<(), Status> {
     match host.cluster_id() {
         None => Err(Status::unavailable("this host belongs to no cluster yet")),
+        // Grants on entities and the prefixes of collections are checked against the map.
+        Some(_) if host.map().cluster_id.is_empty() => {
+            Err(Status::unavailable("this host has no shard map yet"))
+        }
         Some(known) if hello.cluster_id.is_empty() || hello.cluster_id == known => Ok(()),
         Some(known) => Err(Status::permission_denied(format!(
             "this is cluster {known}, not {}",
@@ -89,7 +93,7 @@ pub(in crate::service) fn check_cluster(host: &Host, hello: &Hello) -> Result<()
     }
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Kv for KvService {
     async fn call(&self, request: Request<UnaryRequest>) -> Result<Response<Reply>, Status> {
         let timeout = request.metadata().get(TIMEOUT_HEADER);
