@@ -14,7 +14,7 @@ use crate::service::DESCRIPTORS;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Health for Proxy {
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 
@@ -33,7 +33,7 @@ impl Health for Proxy {
     async fn watch(
         &self,
         request: Request<HealthCheckRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    ) -> Result<Response<BoxStream<'static, Result<HealthCheckResponse, Status>>>, Status> {
         let state = (self.clone(), request.into_inner().service, None);
         let changes = stream::unfold(state, |(proxy, service, sent)| async move {
             loop {

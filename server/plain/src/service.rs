@@ -58,7 +58,7 @@ pub fn routes(backend: Backend) -> Routes {
 
 type Reply<T> = Result<Response<T>, Status>;
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Store for Proxy {
     type EntityWatchStream = Messages<proto::EntityWatchResponse>;
     type ObserveStream = Messages<proto::LeaderResponse>;
@@ -92,7 +92,7 @@ impl Store for Proxy {
         self.timed(CallKind::Transaction, request, txn::txn).await
     }
 
-    async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Self::WatchStream> {
+    async fn watch(&self, request: Request<proto::WatchRequest>) -> Reply<Messages<proto::WatchResponse>> {
         Ok(stream_response(watch::open(self, request).await?))
     }
 
@@ -127,7 +127,10 @@ impl Store for Proxy {
         self.timed(CallKind::Get, request, lock::leader).await
     }
 
-    async fn observe(&self, request: Request<proto::LeaderRequest>) -> Reply<Self::ObserveStream> {
+    async fn observe(
+        &self,
+        request: Request<proto::LeaderRequest>,
+    ) -> Reply<Messages<proto::LeaderResponse>> {
         Ok(stream_response(
             self.serve(request, lock::observe).await?.into_inner(),
         ))
@@ -186,7 +189,10 @@ impl Store for Proxy {
         self.timed(CallKind::Transaction, request, entity::txn::txn).await
     }
 
-    async fn entity_watch(&self, request: Request<proto::EntityRequest>) -> Reply<Self::EntityWatchStream> {
+    async fn entity_watch(
+        &self,
+        request: Request<proto::EntityRequest>,
+    ) -> Reply<Messages<proto::EntityWatchResponse>> {
         Ok(stream_response(entity::watch::open(self, request).await?))
     }
 

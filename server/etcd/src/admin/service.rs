@@ -43,7 +43,7 @@ impl Service {
     }
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Keyspaces for Service {
     type SnapshotStream = home::Blobs;
     type ImageStream = home::Blobs;

@@ -227,9 +227,11 @@ impl ControlService {
     }
 }
 
-#[tonic::async_trait]
+type MapUpdates = Pin<Box<dyn Stream<Item = Result<MapUpdate, Status>> + Send>>;
+
+#[godwit_rpc::service]
 impl Control for ControlService {
-    type WatchMapStream = Pin<Box<dyn Stream<Item = Result<MapUpdate, Status>> + Send>>;
+    type WatchMapStream = MapUpdates;
 
     async fn propose(&self, request: Request<ProposeRequest>) -> Result<Response<ProposeReply>, Status> {
         let request = request.into_inner();
@@ -256,10 +258,7 @@ impl Control for ControlService {
         Ok(Response::new(reply))
     }
 
-    async fn watch_map(
-        &self,
-        request: Request<WatchMapRequest>,
-    ) -> Result<Response<Self::WatchMapStream>, Status> {
+    async fn watch_map(&self, request: Request<WatchMapRequest>) -> Result<Response<MapUpdates>, Status> {
         let request = request.into_inner();
         self.check_cluster(&request.cluster_id)?;
         if self.host.live_placement().is_none() {

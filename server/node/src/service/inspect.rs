@@ -31,7 +31,7 @@ pub(super) fn server(host: Host) -> InspectServer<InspectService> {
     InspectServer::new(InspectService { host })
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Inspect for InspectService {
     async fn host_health(&self, _: Request<InspectRequest>) -> Result<Response<HostHealthReply>, Status> {
         let (mut current_shards, missing) = confirm_quorums(&self.host).await;

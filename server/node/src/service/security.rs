@@ -35,7 +35,7 @@ pub(super) fn server(host: Host) -> SecurityServer<SecurityService> {
     SecurityServer::new(SecurityService(host)).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Security for SecurityService {
     async fn login(&self, request: Request<LoginRequest>) -> Reply<LoginReply> {
         let (_, extensions, login) = request.into_parts();

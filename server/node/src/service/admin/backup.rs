@@ -29,7 +29,7 @@ pub(in crate::service) fn server(admin: AdminService) -> BackupAdminServer<Admin
     BackupAdminServer::new(admin).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl BackupAdmin for AdminService {
     async fn export_settings(
         &self,

@@ -26,7 +26,7 @@ pub(in crate::service) fn server(admin: AdminService) -> OverviewServer<AdminSer
     OverviewServer::new(admin)
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Overview for AdminService {
     async fn placement_view(
         &self,

@@ -274,7 +274,7 @@ impl AdminService {
     }
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Admin for AdminService {
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitReply>, Status> {
         // Nobody else would finish it before a restart.

@@ -29,7 +29,7 @@ pub(in crate::service) fn server(admin: AdminService) -> PlacementAdminServer<Ad
     PlacementAdminServer::new(admin)
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl PlacementAdmin for AdminService {
     async fn rules(&self, request: Request<RulesRequest>) -> Result<Response<RulesReply>, Status> {
         let Some(controller) = self.controller.current() else {

@@ -33,14 +33,14 @@ impl WatchService {
     }
 }
 
-#[tonic::async_trait]
+#[godwit_rpc::service]
 impl Watch for WatchService {
     type WatchStream = Messages<WatchReplies>;
 
     async fn watch(
         &self,
         request: Request<Streaming<WatchFrame>>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
+    ) -> Result<Response<Messages<WatchReplies>>, Status> {
         let rights = WatchRights::new(self.host.clone(), Actor::of(request.extensions()));
         let account = Account::of(request.extensions())?;
         let mut frames = request.into_inner();
