@@ -14,13 +14,12 @@ mod security;
 mod usage;
 mod watch;
 
-pub(crate) use data::admission::home_in_map;
 pub use data::commit::{CONFIRM_TIMEOUT, ELECTION_WAIT, commit_batch, turns_max};
 pub(crate) use data::exchange::serve as serve_client;
 pub(crate) use data::kv::KvService;
 pub use data::lane::{Lane, Turn};
 pub use data::reply::key_value;
-pub(crate) use data::reply::{led_elsewhere, problem, unreadable};
+pub(crate) use data::reply::{home_in_map, led_elsewhere, problem, unreadable};
 pub use gate::{Gate, GateLayer};
 use godwit_http::http2;
 use middleware::MiddlewareLayer;

@@ -4,83 +4,132 @@
 //! behind one ReadIndex. Nothing is executed whose deadline has passed, and a mutation that was proposed without an
 //! answer is reported as unknown, never as failed.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
+use client::Feature;
 use client::proto::request::Op;
-use client::proto::{Code, ReadMode, Request};
-use placement::{HostId, ReplicaId, ShardId};
+use client::proto::{Code, ReadMode, Reply, Request};
+use placement::HostId;
+use prost::Message;
+use storage::shard::command::Operation;
+use storage::shard::{LEASES_FORMER_DEFAULT, Rules};
 
 use super::contention::{self, Contention};
 use super::decoded::Decoded;
-use super::fresh::Freshness;
 use super::lane::Lane;
+use super::queues::{Lanes, turns_at_home};
 use super::reads::{is_in_applied_snapshot, read_in_turn};
 use super::spread::Part;
-use super::writes::mutate_in_turn;
-use super::{commit, entry_limits, holder_reads, reply, stale, steps};
-use crate::host::{Extended, Host, LocalShard, adds_data};
+use super::{claims, entry_limits, holder_reads, markers, reply, stale, steps};
+use crate::host::{Host, LocalShard, adds_data};
 
-/// What waits for one shard.
-#[derive(Default)]
-pub(crate) struct Lanes {
-    mutations: Arc<Lane<Part>>,
-    pub(super) reads_by_index: Arc<Lane<Part>>,
-    reads_by_lease: Arc<Lane<Part>>,
-    reads_by_rule: Arc<Lane<Part>>,
-    reads_anywhere: Arc<Lane<Part>>,
-    pub(super) freshness: Freshness,
-    pub(super) contention: Contention,
-    /// A version of the map, and how many turns each lane has by it.
-    turns: Mutex<Option<(u64, usize)>>,
-}
+/// The part of the memory limit for each lease of a shard. A lease takes about a third of it with its timer and its
+/// copy in a checkpoint, so one shard's leases cannot raise NOMEMORY.
+const BYTES_PER_LEASE: u64 = 4 << 10;
 
-impl Extended for LocalShard {
-    type Extension = Lanes;
-}
-
-impl Lanes {
-    pub(super) fn of(local: &LocalShard) -> &Self {
-        local.queues.get_or_init(Box::default)
-    }
-
-    pub(super) fn turns_max(&self, host: &Host, shard: ShardId) -> usize {
-        let (mut turns, version) = (crate::sync::lock(&self.turns), host.map().version);
-        turns.take_if(|(known, _)| *known != version);
-        let compute = || (version, commit::turns_max(host, shard));
-        turns.get_or_insert_with(compute).1
-    }
-}
-
-/// Has a part executed; the answers go where the part says.
+/// Runs a part's guards in their order and queues what passes; the answers go where the part says.
+///
+/// Every part comes from [`spread`](super::spread::spread), which has checked each request's size and form, then its
+/// caller's rights (`authorize`), then its frame's memory. All other guards are here. Each answers and takes out what
+/// it refuses, so the first refusal is the one that the client sees.
 pub(crate) fn submit(host: &Host, mut part: Part) {
-    let Some(local) = host.native_shard(part.shard) else {
-        let home = home_in_map(host, part.shard);
-        if home.is_none() && host.successions().is_pending(part.shard) {
-            return super::stale::await_successor(host, part);
-        }
-        part.answer(|request| reply::not_home(request.id, home.clone()));
-        return;
+    let Some(local) = &host.native_shard(part.shard) else {
+        return redirect(host, part);
     };
-    let (generation, is_frozen) = (local.store.generation(), local.store.is_frozen());
-    if let Some(outdated) = part.split_off(|request| request.r#gen != generation || is_frozen) {
-        stale::refuse(host, &local, outdated);
-    }
+    refuse_outdated(host, local, &mut part);
     if !local.store.accepts_steps() {
         part.refuse(|request| steps::is_premature(host, request).then(|| steps::premature(host, request)));
     }
-    if let Some(past) = part.split_off(|request| is_in_applied_snapshot(&local, request)) {
-        let (owner, local) = (host.clone(), local.clone());
-        host.spawn(async move { contention::serve_reads(&owner, &local, &past) });
+    submit_reads(host, local, &mut part);
+    if part.requests.is_empty() {
+        return;
     }
-    submit_reads(host, &local, &mut part);
-    if !part.requests.is_empty() {
-        submit_mutations(host, &local, part);
+    entry_limits::reject_oversized(host, local, &mut part);
+    if local.rules(host) < Rules::V7 {
+        part.refuse(|request| missing_feature(host, request));
+    }
+    if host.has_collections() {
+        let map = host.map();
+        part.refuse(|request| claims::plain_write(&map.collections, request));
+    }
+    part.refuse(|request| claims::orphan(host, request));
+    part.refuse(|request| no_memory_for_lease(host, local, request));
+    markers::group_request_ids(&mut part);
+    refuse_when_full(host, &mut part);
+    Contention::admit(host, local, part);
+}
+
+/// For a shard that has no replica here.
+fn redirect(host: &Host, part: Part) {
+    let home = reply::home_in_map(host, part.shard);
+    if home.is_none() && host.successions().is_pending(part.shard) {
+        return stale::await_successor(host, part);
+    }
+    part.answer(|request| reply::not_home(request.id, home.clone()));
+}
+
+fn refuse_outdated(host: &Host, local: &LocalShard, part: &mut Part) {
+    let (generation, is_frozen) = (local.store.generation(), local.store.is_frozen());
+    if let Some(outdated) = part.split_off(|request| request.r#gen != generation || is_frozen) {
+        stale::refuse(host, local, outdated);
+    }
+}
+
+fn missing_feature(host: &Host, request: &Decoded) -> Option<Reply> {
+    let feature = match &request.mutation()?.entity {
+        Some(entity) if entity.encoded_len() > 0 => Feature::Entities,
+        _ => request.operation()?.puts().find_map(|put| match put.add {
+            Some(_) => Some(Feature::Add),
+            None => (put.ttl_ms > 0 || put.expires_at_ms > 0).then_some(Feature::Ttl),
+        })?,
+    };
+    let (name, version) = (feature.name(), feature.cluster_version());
+    // Once the version is announced, a retry will soon succeed.
+    let code = match host.prepared_version().0 >= version {
+        true => Code::Overloaded,
+        false => Code::Unimplemented,
+    };
+    let message = format!("`{name}` needs cluster version {version}: finish the upgrade");
+    Some(reply::error(request.id, code, message))
+}
+
+fn no_memory_for_lease(host: &Host, local: &LocalShard, request: &Decoded) -> Option<Reply> {
+    let Operation::GrantLease(grant) = request.operation()? else {
+        return None;
+    };
+    let memory_bytes = host.config().limits.memory_bytes_max;
+    let limit = (memory_bytes / BYTES_PER_LEASE).max(LEASES_FORMER_DEFAULT);
+    let owner = &request.mutation()?.user;
+    let is_full =
+        memory_bytes > 0 && local.group.is_leader() && local.store.exceeds_leases(grant, owner, limit);
+    is_full.then(|| {
+        let message = format!(
+            "the shard has reached the limit of {limit} leases, which follows from limits.memory_bytes_max; \
+             a put with a TTL needs no lease"
+        );
+        reply::error(request.id, Code::NoSpace, message)
+    })
+}
+
+/// Refuses what adds data while a voter is short of disk space or memory.
+fn refuse_when_full(host: &Host, part: &mut Part) {
+    let adds = |request: &Decoded| request.operation().is_some_and(adds_data);
+    if let Some(full) = host.short_of_space(part.shard) {
+        part.refuse(|request| adds(request).then(|| reply::no_space(request.id, full)));
+    }
+    if let Some(HostId(full)) = host.charge_memory(part.shard, part.bytes() as usize) {
+        let message = format!("host {full} is near its memory limit (limits.memory_bytes_max)");
+        part.refuse(|request| adds(request).then(|| reply::error(request.id, Code::Overloaded, &message)));
     }
 }
 
 /// Leaves only the mutations in `part`.
 fn submit_reads(host: &Host, local: &LocalShard, part: &mut Part) {
+    if let Some(past) = part.split_off(|request| is_in_applied_snapshot(local, request)) {
+        let (owner, local) = (host.clone(), local.clone());
+        host.spawn(async move { contention::serve_reads(&owner, &local, &past) });
+    }
     let [mut by_index, mut by_lease, mut by_rule, mut anywhere, mut fresh] = [const { Vec::new() }; 5];
     let mut requests = std::mem::take(&mut part.requests);
     for request in requests.extract_if(.., |request| request.encoded().is_none()) {
@@ -120,45 +169,6 @@ fn submit_reads(host: &Host, local: &LocalShard, part: &mut Part) {
     });
 }
 
-fn submit_mutations(host: &Host, local: &LocalShard, mut part: Part) {
-    entry_limits::reject_oversized(host, local, &mut part);
-    super::preconditions::check(host, local, &mut part);
-    super::markers::group_request_ids(&mut part);
-    let adds = |request: &Decoded| request.operation().is_some_and(adds_data);
-    if let Some(full) = host.short_of_space(part.shard) {
-        part.refuse(|request| adds(request).then(|| reply::no_space(request.id, full)));
-    }
-    if let Some(HostId(full)) = host.charge_memory(part.shard, part.bytes() as usize) {
-        let message = format!("host {full} is near its memory limit (limits.memory_bytes_max)");
-        part.refuse(|request| adds(request).then(|| reply::error(request.id, Code::Overloaded, &message)));
-    }
-    Contention::admit(host, local, part);
-}
-
-/// Queues mutations for the log.
-pub(super) fn queue_mutations(host: &Host, local: &LocalShard, part: Part) {
-    if !part.requests.is_empty()
-        && let Some(turn) = Lanes::of(local).mutations.push(part, turns_at_home(host, local))
-    {
-        host.spawn(mutate_in_turn(host.clone(), local.clone(), turn));
-    }
-}
-
-/// A replica that does not lead refuses at once: there is nothing to wait for.
-fn turns_at_home(host: &Host, local: &LocalShard) -> usize {
-    match local.group.is_leader() {
-        true => Lanes::of(local).turns_max(host, local.group.id()),
-        false => usize::MAX,
-    }
-}
-
-/// Answers and drops what is too late, and says how long the rest may take at most.
-pub(super) fn in_time(mut parts: Vec<Part>) -> (Vec<Part>, Duration) {
-    let longest = parts.iter_mut().map(Part::drop_late).max().unwrap_or_default();
-    parts.retain(|part| !part.requests.is_empty());
-    (parts, longest)
-}
-
 /// Whether a read that may be stale can be served as things stand.
 fn is_fresh_enough(host: &Host, local: &LocalShard, request: &Request) -> bool {
     let most = Duration::from_millis(u64::from(request.staleness_ms));
@@ -166,15 +176,4 @@ fn is_fresh_enough(host: &Host, local: &LocalShard, request: &Request) -> bool {
     Lanes::of(local)
         .freshness
         .is_within(most.min(awake), host.uptime())
-}
-
-/// Where a shard is led, as far as its group knows. While that elects somebody, the map would name whoever was lost.
-pub(super) fn home(host: &Host, leader: Option<(ReplicaId, HostId)>) -> Option<client::proto::HostAddress> {
-    leader.and_then(|(_, leader)| host.map().address(leader))
-}
-
-pub(crate) fn home_in_map(host: &Host, shard: ShardId) -> Option<client::proto::HostAddress> {
-    let map = host.map();
-    let home = HostId(map.route(shard)?.home);
-    (home != host.id()).then(|| map.address(home)).flatten()
 }

@@ -5,7 +5,6 @@ use godwit_http::budget::{NEGLIGIBLE_BYTES, Reservation, Stage};
 use storage::shard::admission::{Field, Rejection, Workload};
 use storage::shard::intents::{StepOutcome, Validity};
 
-use super::admission::{home_in_map, queue_mutations};
 use super::decoded::Decoded;
 use super::spread::Part;
 use super::{reply, results, steps};
@@ -23,14 +22,14 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
     });
 }
 
-/// Leaves in `parts` what one entry has room for, and queues the rest again. The part that fills the entry goes
-/// last, so that a costly frame delays other clients by one entry at a time.
+/// Leaves in `parts` what one entry has room for, and hands the rest to `requeue`. The part that fills the
+/// entry goes last, so that a costly frame delays other clients by one entry at a time.
 ///
 /// Reserves memory for the results, and refuses the mutations whose clients have no room for theirs.
 pub(super) fn fill_entry(
-    host: &Host,
     local: &LocalShard,
     parts: &mut Vec<Part>,
+    requeue: impl FnMut(Part),
 ) -> (Workload, Vec<Reservation>) {
     let (mut workload, mut reserved) = (Workload::new(&local.store), Vec::new());
     let (mut waiting, mut rest) = (std::mem::take(parts).into_iter(), None);
@@ -58,9 +57,7 @@ pub(super) fn fill_entry(
         rest = (!later.is_empty()).then(|| part.of(later));
         parts.extend((taken > 0).then_some(part));
     }
-    waiting
-        .chain(rest)
-        .for_each(|part| queue_mutations(host, local, part));
+    waiting.chain(rest).for_each(requeue);
     (workload, reserved)
 }
 
@@ -80,7 +77,7 @@ fn refusal(host: &Host, local: &LocalShard, request: &Decoded, rejection: Reject
             if local.group.is_leader() {
                 steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 })
             } else {
-                reply::not_home(request.id, home_in_map(host, local.group.id()))
+                reply::not_home(request.id, reply::home_in_map(host, local.group.id()))
             }
         }
         Rejection::TooLarge(..) => reply::error(request.id, Code::TooLarge, rejection.to_string()),

@@ -12,9 +12,10 @@ use client::proto::{ReadMode, Request};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use placement::ShardId;
 
-use super::admission::{Lanes, submit};
+use super::admission::submit;
 use super::commit::TURNS_NEAR;
 use super::lane::{Lane, Turn};
+use super::queues::Lanes;
 use super::reads::read_in_turn;
 use super::spread::Part;
 use crate::host::{Host, LocalShard};

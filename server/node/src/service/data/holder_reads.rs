@@ -10,7 +10,6 @@ use raft::HeldRead;
 use storage::shard::command::KeyRun;
 use storage::shard::intents::may_change;
 
-use super::admission::home_in_map;
 use super::decoded::Decoded;
 use super::spread::Part;
 use super::{contention, reply};
@@ -78,7 +77,7 @@ async fn serve_later(host: Host, local: LocalShard, part: Part, read: HeldRead) 
 
 fn refuse(host: &Host, part: &Part) {
     host.count_local_read(LocalRead::Refused);
-    part.answer(|request| reply::not_home(request.id, home_in_map(host, part.shard)));
+    part.answer(|request| reply::not_home(request.id, reply::home_in_map(host, part.shard)));
 }
 
 fn serve(host: &Host, local: &LocalShard, part: &Part) {

@@ -15,7 +15,7 @@ mod holder_reads;
 pub(super) mod kv;
 pub(super) mod lane;
 mod markers;
-mod preconditions;
+mod queues;
 mod reads;
 pub(super) mod record;
 mod refusal;

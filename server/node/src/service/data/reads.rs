@@ -8,12 +8,12 @@ use storage::seeded_bug;
 use storage::shard::command::KeyRun;
 use storage::shard::{Overflow, ScanContent, ScanOrder, ScanQuery};
 
-use super::admission::{Lanes, home, in_time};
 use super::authorize::Guard;
 use super::commit::ELECTION_WAIT;
 use super::lane::Turn;
+use super::queues::Lanes;
 use super::record::record;
-use super::spread::{Caller, Part};
+use super::spread::{Caller, Part, in_time};
 use super::{contention, markers, reply, steps};
 use crate::host::{Host, LocalShard};
 use crate::profiler;
@@ -45,7 +45,7 @@ async fn read(host: &Host, local: &LocalShard, parts: Vec<Part>) {
         match &confirmed {
             Ok(Ok(())) => contention::serve_reads(host, local, &part),
             Ok(Err(ReadError::NotLeader { leader })) => {
-                part.answer(|request| reply::not_home(request.id, home(host, *leader)));
+                part.answer(|request| reply::not_home(request.id, reply::home(host, *leader)));
             }
             Ok(Err(e)) => part.answer(|request| reply::error(request.id, Code::Unavailable, e.to_string())),
             Err(_) => part.answer(|request| {

@@ -4,9 +4,10 @@ use client::proto::{
     ActionResult, Code, DeleteRangeResult, Error, GetResult, HistoryResult, HostAddress, KeyValue,
     LeaseResult, MutationResult, Reply, ScanResult, TransactionResult, action_result, reply,
 };
-use placement::HostId;
+use placement::{HostId, ReplicaId, ShardId};
 use storage::shard::{Acted, History, Outcome, OutcomeKind, ReadError, Refusal, ScanPage};
 
+use crate::host::Host;
 pub(crate) use crate::machine::feed::problem;
 use crate::security::{Denied, Verb};
 
@@ -20,6 +21,17 @@ pub(crate) fn error(id: u64, code: Code, message: impl Into<String>) -> Reply {
 /// The request was not executed: ask the shard's home.
 pub(crate) fn not_home(id: u64, home: Option<HostAddress>) -> Reply {
     failure(id, led_elsewhere(home))
+}
+
+/// Where a shard is led, as far as its group knows. While that elects somebody, the map would name whoever was lost.
+pub(super) fn home(host: &Host, leader: Option<(ReplicaId, HostId)>) -> Option<HostAddress> {
+    leader.and_then(|(_, leader)| host.map().address(leader))
+}
+
+pub(crate) fn home_in_map(host: &Host, shard: ShardId) -> Option<HostAddress> {
+    let map = host.map();
+    let home = HostId(map.route(shard)?.home);
+    (home != host.id()).then(|| map.address(home)).flatten()
 }
 
 /// A host with a voter of the shard has no space left.

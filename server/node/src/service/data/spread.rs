@@ -155,6 +155,13 @@ impl Part {
     }
 }
 
+/// Answers and drops what is too late, and says how long the rest may take at most.
+pub(super) fn in_time(mut parts: Vec<Part>) -> (Vec<Part>, Duration) {
+    let longest = parts.iter_mut().map(Part::drop_late).max().unwrap_or_default();
+    parts.retain(|part| !part.requests.is_empty());
+    (parts, longest)
+}
+
 /// When a waiting part is refused, so that its client has time to retry.
 pub(super) fn give_up_at(part: &Part) -> tokio::time::Instant {
     part.received + deadline_of(&part.requests[0]) / 2

@@ -6,17 +6,26 @@ use placement::ClusterVersion;
 use raft::{ProposeError, ReadError};
 use storage::shard::{Outcome, OutcomeKind, Refusal, Upkeep, encode_batch};
 
-use super::admission::{home, in_time};
 use super::commit::commit_batch;
 use super::decoded::Decoded;
 use super::lane::Turn;
+use super::queues::{Lanes, turns_at_home};
 use super::reads::confirm_leading;
 use super::record::record_mutation;
-use super::spread::Part;
+use super::spread::{Part, in_time};
 use super::{contention, entry_limits, reply, stale, steps};
 use crate::host::{Host, LocalShard};
 
-pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
+/// Queues mutations for the log.
+pub(super) fn queue_mutations(host: &Host, local: &LocalShard, part: Part) {
+    if !part.requests.is_empty()
+        && let Some(turn) = Lanes::of(local).mutations.push(part, turns_at_home(host, local))
+    {
+        host.spawn(mutate_in_turn(host.clone(), local.clone(), turn));
+    }
+}
+
+async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
     let bytes_max = host.config().limits.batch_bytes_max;
     while let Some(parts) = turn.take(bytes_max, Part::bytes) {
         mutate(&host, &local, parts).await;
@@ -26,7 +35,7 @@ pub(super) async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn
 /// The mutations of some parts as one log entry.
 async fn mutate(host: &Host, local: &LocalShard, parts: Vec<Part>) {
     let (mut parts, timeout) = in_time(parts);
-    let in_flight = entry_limits::fill_entry(host, local, &mut parts);
+    let in_flight = entry_limits::fill_entry(local, &mut parts, |rest| queue_mutations(host, local, rest));
     if parts.is_empty() {
         // A long queue of refusals must not keep the thread.
         return tokio::task::yield_now().await;
@@ -150,7 +159,7 @@ async fn established_term(host: &Host, local: &LocalShard) -> Result<u64, Propos
 
 fn refused(host: &Host, request: &Request, error: &ProposeError) -> Reply {
     match error {
-        ProposeError::NotLeader { leader } => reply::not_home(request.id, home(host, *leader)),
+        ProposeError::NotLeader { leader } => reply::not_home(request.id, reply::home(host, *leader)),
         ProposeError::Unknown(reason) => reply::error(request.id, Code::UnknownOutcome, reason.clone()),
         ProposeError::Stopped(reason) => reply::error(request.id, Code::Unavailable, reason.clone()),
     }

@@ -9,8 +9,7 @@ use storage::shard::intents::{ReadSpan, StepKind, StepOutcome, Validity};
 use super::read_locks::{self, ReadLocks};
 use super::{Reader, gates::Gates, queue::Queue, tickets, waits};
 use crate::host::{Host, LocalShard};
-use crate::service::data::admission::{Lanes, queue_mutations};
-use crate::service::data::{decoded::Decoded, spread::Part, steps};
+use crate::service::data::{decoded::Decoded, queues::Lanes, spread::Part, steps, writes::queue_mutations};
 use crate::sync::lock;
 
 const CLEANUP_DELAY: Duration = Duration::from_millis(3);

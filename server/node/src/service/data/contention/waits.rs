@@ -15,8 +15,8 @@ use super::arbiter::{Contention, conflict, flush_cleanups};
 use super::gates::WRITER_TOKEN_MIN;
 use super::read_locks;
 use crate::host::{Host, LocalShard};
-use crate::service::data::admission::{home_in_map, queue_mutations};
 use crate::service::data::spread::{Part, give_up_at};
+use crate::service::data::writes::queue_mutations;
 use crate::service::data::{authorize::Guard, reads::serve_read, reply, results::answer_reads};
 
 /// From then on a waiting request goes before new prepares.
@@ -137,7 +137,7 @@ async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, 
             return part.answer(locked);
         }
         if now >= part.received + FOLLOWER_WAIT && !local.group.is_leader() {
-            return part.answer(|request| reply::not_home(request.id, home_in_map(host, part.shard)));
+            return part.answer(|request| reply::not_home(request.id, reply::home_in_map(host, part.shard)));
         }
         if now >= starving_at {
             precedence.get_or_insert_with(|| Contention::of(local).gates.claim(spans.clone()));
