@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use client::proto::{MigrationStatus, ShardStatus, ShardsRequest};
 use client::{AdminClient, Client, ClientConfig};
-use godwit_localcluster::{HostSpec, Process};
+use godwit_localcluster::{HostSpec, LocalCluster};
 use tokio::time::{Instant, sleep};
 
 use super::connection::Connection;
@@ -29,7 +29,7 @@ pub(super) struct Cluster {
     pub(super) view: View,
     pub(super) elections: Elections,
     program: Vec<String>,
-    hosts: Vec<Process>,
+    hosts: LocalCluster,
     logged: BTreeSet<u64>,
 }
 
@@ -57,31 +57,31 @@ pub(super) struct CopyRoute {
 impl Cluster {
     /// Starts the hosts and runs `godwit init` with these flags.
     pub(super) async fn start(godwit: &Godwit, flags: &str, directory: &Path) -> anyhow::Result<Self> {
-        let hosts = Site::all(HOST_ZONES).map(|site| {
+        let mut hosts = LocalCluster::start(&godwit.program, &[])?;
+        for site in Site::all(HOST_ZONES) {
             let spec = HostSpec {
                 address: site.address(PORT),
                 directory: directory.join(site.name()),
                 zone: site.name(),
                 region: REGION_NAMES[site.region].to_owned(),
-                join: Some(Site::first_of(0))
-                    .filter(|first| *first != site)
-                    .map(|first| first.address(PORT)),
                 settings: godwit.settings.clone(),
                 flags: vec!["--insecure".to_owned()],
                 ..HostSpec::default()
             };
-            spec.start(&[site.command_prefix(), godwit.program.clone()].concat())
-        });
+            let program = [site.command_prefix(), godwit.program.clone()].concat();
+            hosts.add(&program, &spec, None)?;
+        }
         let mut cluster = Self {
             admin: AdminClient::new(config(0))?,
             view: View::default(),
             elections: Elections::default(),
             program: godwit.program.clone(),
-            hosts: hosts.collect::<Result<_, _>>()?,
+            hosts,
             logged: BTreeSet::new(),
         };
         let initialized = cluster.init(flags).await;
-        cluster.check_running().and(initialized).map(|()| cluster)
+        cluster.hosts.check_running()?;
+        initialized.map(|()| cluster)
     }
 
     /// An SDK client in a region, with default settings.
@@ -117,7 +117,7 @@ impl Cluster {
     ) -> anyhow::Result<bool> {
         let began = Instant::now();
         while began.elapsed() < limit {
-            self.check_running()?;
+            self.hosts.check_running()?;
             match self.poll(traffic).await {
                 Ok(()) if holds(&self.view) => return Ok(true),
                 Ok(()) => {}
@@ -151,7 +151,7 @@ impl Cluster {
             })
             .await?;
         }
-        self.command(&format!("init --hosts {} {flags}", self.hosts.len()))
+        self.command(&format!("init --hosts {} {flags}", addresses().len()))
             .await?;
         until("the first shard has a home", || async {
             let shards = self.admin.shards(ShardsRequest::default()).await?.shards;
@@ -169,10 +169,6 @@ impl Cluster {
         }
         self.elections = Elections::begin(&self.admin, &addresses()).await?;
         Ok(())
-    }
-
-    fn check_running(&mut self) -> anyhow::Result<()> {
-        Ok(self.hosts.iter_mut().try_for_each(Process::check_running)?)
     }
 }
 
