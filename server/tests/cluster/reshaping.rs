@@ -1,11 +1,13 @@
 //! What tests of splits and of merges share.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use client::AdminError;
-use client::proto::{MergeShardRequest, MigrationReply, SplitShardRequest};
+use client::proto::{MergeShardRequest, MigrationReply, MoveReplicaRequest, ShardStatus, SplitShardRequest};
+use client::{AdminError, Client, KeyRange, WatchFrom, WatchOptions};
 
-use super::harness::{Cluster, PATIENCE, check_all, keys, write_all};
+use super::harness::{Cluster, PATIENCE, check_all, eventually, keys, write_all};
+use super::watches::{check_chains, events};
 
 /// A change of ranges.
 #[derive(Clone, Copy)]
@@ -85,6 +87,89 @@ pub(super) async fn ranges(cluster: &Cluster) -> Vec<(String, String)> {
         .iter()
         .map(|shard| (text(&shard.start), text(&shard.end)))
         .collect()
+}
+
+/// Moves a replica from `from_host` to the one host of four that has none of the shard.
+pub(super) async fn move_replica(cluster: &Cluster, shard: &ShardStatus, from_host: u64) {
+    let held: Vec<u64> = shard.replicas.iter().map(|replica| replica.host_id).collect();
+    let request = MoveReplicaRequest {
+        shard_id: shard.shard_id,
+        from_host,
+        to_host: (1..=4).find(|host| !held.contains(host)).unwrap(),
+        reason: "test".into(),
+    };
+    let reply = cluster.admin().move_replica(request).await.unwrap();
+    assert_eq!(reply.refused, "");
+    assert_eq!(cluster.wait_for(reply.migration_id).await.state, "Done");
+}
+
+/// Runs `reshape` beside a writer, a scanner, a watch and a lease on the keys `leased`, and checks that none of them
+/// misses anything.
+pub(super) async fn everything_goes_on_during(
+    reshape: impl Future<Output = ()>,
+    client: &Client,
+    leased: [&'static str; 2],
+) {
+    let options = WatchOptions {
+        from: WatchFrom::Now,
+        previous: true,
+    };
+    let mut watch = client.watch(KeyRange::all(), options).await.unwrap();
+    let lease = client.lease(Duration::from_secs(3));
+    for key in leased {
+        lease.put(key, "kept").await.unwrap();
+    }
+    let mut acknowledged = BTreeMap::from(leased.map(|key| (key.to_owned(), "kept".to_owned())));
+    let keeping = tokio::spawn(async move { lease.keep_alive().await });
+    let written = keys(40);
+    let writer = tokio::spawn({
+        let (client, written) = (client.clone(), written.clone());
+        async move {
+            let mut last = BTreeMap::new();
+            for round in 0..30 {
+                last = write_all(&client, &written, &format!("round {round}")).await;
+            }
+            last
+        }
+    });
+    let scanner = tokio::spawn({
+        let client = client.clone();
+        async move {
+            let mut is_whole = false;
+            loop {
+                let pairs = client.scan(KeyRange::all(), usize::MAX).collect().await.unwrap();
+                let found: Vec<_> = pairs.iter().map(|pair| pair.key.clone()).collect();
+                // The first may run before all keys are there.
+                is_whole |= found.len() == 42;
+                assert!(found.is_sorted() && found.len() <= 42, "{found:?}");
+                assert!(!is_whole || found.len() == 42, "a scan misses keys: {found:?}");
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        }
+    });
+    reshape.await;
+
+    acknowledged.extend(writer.await.unwrap());
+    assert!(!scanner.is_finished(), "{:?}", scanner.await);
+    scanner.abort();
+    check_all(client, &acknowledged).await;
+    let seen = events(&mut watch, 2 + written.len() * 30).await;
+    assert_eq!(seen.len(), 2 + written.len() * 30, "each change once");
+    check_chains(&seen);
+    // Leased keys stay, in whichever shard, for as long as the one lease is kept.
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    assert!(!keeping.is_finished(), "{:?}", keeping.await);
+    check_all(client, &acknowledged).await;
+    keeping.abort();
+    eventually("leased keys go once nobody keeps them", || async {
+        for key in leased {
+            if client.get(key).await.unwrap().pair.is_some() {
+                return Err(key.to_owned());
+            }
+        }
+        Ok(())
+    })
+    .await;
 }
 
 /// Reshapes with hosts armed to die; whoever dies comes back unarmed, and the change ends.

@@ -1,14 +1,9 @@
 //! Splits: reads, writes, scans, watches and leases go on over them, and they end whoever dies.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
-
-use client::proto::MoveReplicaRequest;
-use client::{KeyRange, WatchFrom, WatchOptions};
 
 use super::harness::{Cluster, check_all, eventually, godwit, keys, write_all};
-use super::reshaping::{Change, dies_at, ranges, split};
-use super::watches::{check_chains, events};
+use super::reshaping::{Change, dies_at, everything_goes_on_during, move_replica, ranges, split};
 
 /// Keys that hang on a lease, one on each side of the first split.
 const LEASED: [&str; 2] = ["$leased", "leased"];
@@ -18,82 +13,22 @@ async fn everything_goes_on_while_a_shard_is_split() {
     let cluster = Cluster::start(4, 1).await;
     let client = cluster.client().await;
     let shard = cluster.shards().await.remove(0).shard_id;
-    let options = WatchOptions {
-        from: WatchFrom::Now,
-        previous: true,
+    let splits = async {
+        assert_eq!(split(&cluster, shard, "4key19").await, "");
+        let upper = cluster
+            .shards()
+            .await
+            .into_iter()
+            .find(|known| known.shard_id != shard);
+        let upper = upper.unwrap().shard_id;
+        assert_eq!(split(&cluster, upper, "=key28").await, "");
+        assert_eq!(split(&cluster, shard, "").await, "", "where it has two halves");
+        let ranges = ranges(&cluster).await;
+        assert_eq!(ranges.len(), 4);
+        assert!(ranges.windows(2).all(|pair| pair[0].1 == pair[1].0), "{ranges:?}");
+        assert_ne!(split(&cluster, shard, "zzz").await, "", "a key of another shard");
     };
-    let mut watch = client.watch(KeyRange::all(), options).await.unwrap();
-    let lease = client.lease(Duration::from_secs(3));
-    for key in LEASED {
-        lease.put(key, "kept").await.unwrap();
-    }
-    let mut acknowledged = BTreeMap::from(LEASED.map(|key| (key.to_owned(), "kept".to_owned())));
-    let keeping = tokio::spawn(async move { lease.keep_alive().await });
-    let written = keys(40);
-    let writer = tokio::spawn({
-        let (client, written) = (client.clone(), written.clone());
-        async move {
-            let mut last = BTreeMap::new();
-            for round in 0..30 {
-                last = write_all(&client, &written, &format!("round {round}")).await;
-            }
-            last
-        }
-    });
-    let scanner = tokio::spawn({
-        let client = client.clone();
-        async move {
-            let mut scans = 0;
-            loop {
-                let pairs = client.scan(KeyRange::all(), usize::MAX).collect().await.unwrap();
-                let found: Vec<_> = pairs.iter().map(|pair| pair.key.clone()).collect();
-                assert!(found.is_sorted() && found.len() <= 42, "{found:?}");
-                if scans > 0 && found.len() < 42 {
-                    panic!("a scan misses keys: {found:?}");
-                }
-                // The first may run before all keys are there.
-                scans += u32::from(found.len() == 42);
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        }
-    });
-    assert_eq!(split(&cluster, shard, "4key19").await, "");
-    let upper = cluster
-        .shards()
-        .await
-        .into_iter()
-        .find(|known| known.shard_id != shard);
-    let upper = upper.unwrap().shard_id;
-    assert_eq!(split(&cluster, upper, "=key28").await, "");
-    assert_eq!(split(&cluster, shard, "").await, "", "where it has two halves");
-    let ranges = ranges(&cluster).await;
-    assert_eq!(ranges.len(), 4);
-    assert!(ranges.windows(2).all(|pair| pair[0].1 == pair[1].0), "{ranges:?}");
-    assert_ne!(split(&cluster, shard, "zzz").await, "", "a key of another shard");
-
-    acknowledged.extend(writer.await.unwrap());
-    assert!(!scanner.is_finished(), "{:?}", scanner.await);
-    scanner.abort();
-    check_all(&client, &acknowledged).await;
-    let seen = events(&mut watch, 2 + written.len() * 30).await;
-    assert_eq!(seen.len(), 2 + written.len() * 30, "each change once");
-    check_chains(&seen);
-    // Leased keys stay on both sides for as long as the one lease is kept.
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    assert!(!keeping.is_finished(), "{:?}", keeping.await);
-    check_all(&client, &acknowledged).await;
-    keeping.abort();
-    eventually("leased keys go once nobody keeps them", || async {
-        let left = [
-            client.get("k005").await.unwrap(),
-            client.get("leased").await.unwrap(),
-        ];
-        match left.iter().all(|found| found.pair.is_none()) {
-            true => Ok(()),
-            false => Err(format!("{left:?}")),
-        }
-    })
-    .await;
+    everything_goes_on_during(splits, &client, LEASED).await;
 }
 
 /// The new shard is a shard like any other: its replicas move, and a host that was away gets its own.
@@ -109,29 +44,10 @@ async fn a_new_shard_moves_and_survives_a_power_cut() {
         .iter()
         .find(|known| known.shard_id != parent.shard_id)
         .unwrap();
-    let held: Vec<u64> = made.replicas.iter().map(|replica| replica.host_id).collect();
-    let to = (1..=4).find(|host| !held.contains(host)).unwrap();
-    let request = MoveReplicaRequest {
-        shard_id: made.shard_id,
-        from_host: made.home,
-        to_host: to,
-        reason: "test".into(),
-    };
-    let reply = cluster.admin().move_replica(request).await.unwrap();
-    assert_eq!(reply.refused, "");
-    assert_eq!(cluster.wait_for(reply.migration_id).await.state, "Done");
+    move_replica(&cluster, made, made.home).await;
     check_all(&client, &acknowledged).await;
     // So do the old shard's: a new replica reads the log from before the split.
-    let held: Vec<u64> = parent.replicas.iter().map(|replica| replica.host_id).collect();
-    let request = MoveReplicaRequest {
-        shard_id: parent.shard_id,
-        from_host: parent.home,
-        to_host: (1..=4).find(|host| !held.contains(host)).unwrap(),
-        reason: "test".into(),
-    };
-    let reply = cluster.admin().move_replica(request).await.unwrap();
-    assert_eq!(reply.refused, "");
-    assert_eq!(cluster.wait_for(reply.migration_id).await.state, "Done");
+    move_replica(&cluster, &parent, parent.home).await;
     // It leads afterwards, as the one did that it took over from.
     cluster.wait_until_settled(2).await;
     check_all(&client, &acknowledged).await;
