@@ -1,16 +1,12 @@
 //! Changes in the order of their revisions, wherever their rows lie: none is missing, none comes twice.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
 use proptest::prelude::*;
-use storage::shard::command::{Act, Action, Delete, DeleteRange, Mutation, Operation, Put, Transaction};
-use storage::shard::{ChangePage, ChangeQuery, KeyValue, ReadError, ShardStore};
-use storage::sim_disk::SimDisk;
+use storage::shard::command::{Act, Action, Delete, DeleteRange, Operation, Put, Transaction};
+use storage::shard::{ChangePage, ChangeQuery, KeyValue, ReadError};
 
 use super::support::*;
 
-const PATH: &str = "/shard";
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 
 /// One step of a shard's life.
@@ -42,28 +38,9 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// A shard, and every change that it made.
-struct World {
-    disk: Arc<SimDisk>,
-    store: ShardStore,
-    sequence: u64,
-    stamped_ms: u64,
-    made: Vec<KeyValue>,
-}
+type World = super::world::World<Vec<KeyValue>>;
 
 impl World {
-    fn new() -> World {
-        let disk = Arc::new(SimDisk::new(1));
-        let store = create(disk.clone(), PATH.as_ref());
-        apply(&store, 1, &[open_session(1)]);
-        World {
-            disk,
-            store,
-            sequence: 0,
-            stamped_ms: 1,
-            made: Vec::new(),
-        }
-    }
-
     fn take(&mut self, step: &Step) {
         match step {
             Step::Put(key) => self.mutate(Operation::Put(put_of(*key)), &[*key]),
@@ -85,26 +62,18 @@ impl World {
             }
             Step::Pass(ms) => self.stamped_ms += ms,
             Step::Checkpoint => checkpoint(&self.store),
-            Step::Restart => {
-                checkpoint(&self.store);
-                self.store = reopen(self.disk.clone(), PATH.as_ref());
-            }
+            Step::Restart => self.restart(),
         }
     }
 
     fn mutate(&mut self, operation: Operation, touched: &[usize]) {
         let before = self.store.revision();
-        self.sequence += 1;
-        let mutation = Mutation {
-            low_water: self.sequence,
-            ..mutation(1, self.sequence, operation)
-        };
-        apply(&self.store, self.stamped_ms, &[mutation]);
+        self.execute(operation);
         let mut touched: Vec<_> = touched.iter().map(|key| KEYS[*key]).collect();
         touched.sort_unstable();
         for key in touched {
             if let Some(change) = self.newest(key, before) {
-                self.made.push(change);
+                self.model.push(change);
             }
         }
     }
@@ -122,7 +91,7 @@ impl World {
             for rows_max in [1, 2, 100] {
                 let told = self.told(after, None, rows_max);
                 let made: Vec<_> = self
-                    .made
+                    .model
                     .iter()
                     .filter(|made| made.mod_revision > after)
                     .collect();
@@ -133,15 +102,15 @@ impl World {
                 );
             }
             let told = self.told(after, Some((b"b", b"d")), 2);
-            let made = self.made.iter().filter(|made| made.mod_revision > after);
+            let made = self.model.iter().filter(|made| made.mod_revision > after);
             let made: Vec<_> = made.filter(|made| made.key == "b" || made.key == "c").collect();
             assert_eq!(told.iter().collect::<Vec<_>>(), made, "b and c after {after}");
         }
-        let readable = self.made.iter().filter(|made| made.mod_revision > floor);
+        let readable = self.model.iter().filter(|made| made.mod_revision > floor);
         for change in readable {
             let earlier =
                 |made: &&KeyValue| made.key == change.key && made.mod_revision < change.mod_revision;
-            let before = self.made.iter().rev().find(earlier);
+            let before = self.model.iter().rev().find(earlier);
             let before = before.filter(|before| before.version > 0);
             let told = self
                 .store

@@ -10,7 +10,6 @@ use storage::shard::ttl::Stamp;
 use storage::shard::{EntityWrite, OutcomeKind, Upkeep};
 use storage::sim_disk::SimDisk;
 
-use super::merges::enter;
 use super::support::*;
 
 #[test]

@@ -1,6 +1,5 @@
 //! Copying ahead for a merge: it leaves little for the merge itself, and makes no difference to the state.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -14,8 +13,9 @@ use storage::shard::{
 };
 use storage::sim_disk::SimDisk;
 
-use super::merges::{GEN, LEFT, Pair, enter, of_gen, open_right, pair, right_identity, write};
+use super::merges::{GEN, LEFT, Pair, open_right, pair, right_identity, write};
 use super::support::*;
+use super::world::Log;
 
 const KEYS: [[&str; 4]; 2] = [["a", "b", "c", "d"], ["m", "mm", "n", "w"]];
 const ALWAYS: RewriteLimits = RewriteLimits {
@@ -42,11 +42,7 @@ fn fill(store: &ShardStore, key: &str, versions: u64, value: &[u8]) {
 
 fn install(from: &ShardStore, to: &ShardStore) {
     checkpoint(from);
-    let mut import = to.begin_import().unwrap();
-    for frame in from.export().unwrap() {
-        import.push(frame.unwrap()).unwrap();
-    }
-    to.install(import.finish().unwrap()).unwrap();
+    install_snapshot(from, to);
 }
 
 /// What a watcher of one side's keys gets, in the smallest pages.
@@ -152,7 +148,7 @@ struct World {
     ahead: Pair,
     plain: Pair,
     intake: Option<Arc<Intake>>,
-    logs: [BTreeMap<u64, Bytes>; 2],
+    logs: [Log; 2],
     floors: [u64; 2],
 }
 
@@ -208,9 +204,9 @@ impl World {
 
     fn log(&mut self, on: usize, mutation: Mutation) {
         let payload = batch(1, &[of_gen(GEN, mutation)]);
-        let [ahead, plain] = [&self.ahead, &self.plain].map(|pair| enter(side(pair, on), payload.clone()));
+        let ahead = enter(side(&self.ahead, on), payload.clone());
+        let plain = self.logs[on].enter(side(&self.plain, on), payload);
         assert_eq!(describe(&ahead), describe(&plain));
-        self.logs[on].insert(side(&self.plain, on).applied().unwrap().index, payload);
     }
 
     fn advance(&mut self) {
@@ -231,10 +227,7 @@ impl World {
         self.ahead.left = reopen(self.ahead.disk.clone(), Path::new(LEFT));
         self.ahead.right = open_right(&self.ahead.disk);
         for (on, log) in self.logs.iter().enumerate() {
-            let store = side(&self.ahead, on);
-            for (index, payload) in log.range(store.applied().unwrap().index + 1..) {
-                store.apply(at(*index), Some(payload)).unwrap();
-            }
+            log.replay(side(&self.ahead, on), |_| {});
         }
     }
 

@@ -12,7 +12,7 @@ use storage::shard::keyspace::{Error, Interval, Previous, encode_entry};
 use storage::shard::{Limits, Rules, ShardIdentity, ShardOptions, ShardStore};
 use storage::sim_disk::SimDisk;
 
-use super::support::{at, checkpoint, identity, options, reopen};
+use super::support::{at, checkpoint, identity, install_snapshot, options, reopen};
 
 const PATH: &str = "/keyspace";
 const LOADED: i64 = 50;
@@ -232,12 +232,7 @@ fn observe(store: &ShardStore) -> impl PartialEq + std::fmt::Debug + use<> {
 
 fn install_copy(store: &ShardStore, disk: Arc<SimDisk>) -> ShardStore {
     let copy = create(disk);
-    let mut import = copy.begin_import().unwrap();
-    store
-        .export()
-        .unwrap()
-        .for_each(|frame| import.push(frame.unwrap()).unwrap());
-    copy.install(import.finish().unwrap()).unwrap();
+    install_snapshot(store, &copy);
     copy
 }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use proptest::prelude::*;
@@ -10,11 +9,9 @@ use storage::shard::command::{
     Act, Action, Delete, GrantLease, KeepLease, Operation, Put, RevokeLease, Transaction,
 };
 use storage::shard::{EndedLease, Outcome, OutcomeKind, Refusal, ShardStore, encode_ended_leases};
-use storage::sim_disk::SimDisk;
 
 use super::support::*;
 
-const PATH: &str = "/shard";
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 /// One step of a shard's life; leases are 1 to 4, and a shard takes three at a time.
@@ -53,10 +50,10 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     prop::collection::vec(step, 1..60)
 }
 
-struct World {
-    disk: Arc<SimDisk>,
-    store: ShardStore,
-    sequence: u64,
+type World = super::world::World<Model>;
+
+#[derive(Default)]
+struct Model {
     /// Renewals of each lease.
     leases: BTreeMap<u64, u64>,
     /// The lease of each key that exists; 0: none.
@@ -64,64 +61,52 @@ struct World {
 }
 
 impl World {
-    fn new() -> World {
-        let disk = Arc::new(SimDisk::new(1));
-        let store = create(disk.clone(), PATH.as_ref());
-        apply(&store, 1, &[open_session(1)]);
-        World {
-            disk,
-            store,
-            sequence: 0,
-            leases: BTreeMap::new(),
-            keys: BTreeMap::new(),
-        }
-    }
-
     fn take(&mut self, step: &Step) {
         let before = self.store.revision();
         match *step {
             Step::Grant(id) => {
-                let outcome = self.mutate(grant(id, 100));
-                match (self.leases.contains_key(&id), self.leases.len() >= 3) {
+                let outcome = self.execute(grant(id, 100));
+                match (self.model.leases.contains_key(&id), self.model.leases.len() >= 3) {
                     (true, _) => assert!(matches!(outcome, OutcomeKind::CasFailed { existed: true, .. })),
                     (false, true) => assert_eq!(outcome, OutcomeKind::Refused(Refusal::TooManyLeases)),
                     (false, false) => {
                         assert!(matches!(outcome, OutcomeKind::Applied { .. }));
-                        self.leases.insert(id, 1);
+                        self.model.leases.insert(id, 1);
                     }
                 }
             }
             Step::Keep(id) => {
-                let outcome = self.mutate(keep(id));
-                match self.leases.get_mut(&id) {
+                let outcome = self.execute(keep(id));
+                match self.model.leases.get_mut(&id) {
                     None => assert_eq!(outcome, OutcomeKind::Refused(Refusal::NoLease)),
                     Some(renewals) => *renewals += 1,
                 }
             }
             Step::Revoke(id) => {
-                let outcome = self.mutate(revoke(id));
-                match self.leases.contains_key(&id) {
+                let outcome = self.execute(revoke(id));
+                match self.model.leases.contains_key(&id) {
                     false => assert_eq!(outcome, OutcomeKind::Refused(Refusal::NoLease)),
                     true => self.end(id, before),
                 }
             }
             Step::End(id, ago) => {
                 let renewals = self
+                    .model
                     .leases
                     .get(&id)
                     .map_or(1, |renewals| renewals.saturating_sub(ago));
                 let outcomes = self.end_in_log(id, renewals);
                 assert_eq!(outcomes.len(), 1);
-                if self.leases.get(&id) == Some(&renewals) {
+                if self.model.leases.get(&id) == Some(&renewals) {
                     self.end(id, before);
                 }
             }
             Step::Put(key, on) => {
                 let refused = self.refusal(KEYS[key], on);
-                let outcome = self.mutate(Operation::Put(put_on(KEYS[key], on)));
+                let outcome = self.execute(Operation::Put(put_on(KEYS[key], on)));
                 match refused {
                     Some(refused) => assert_eq!(outcome, OutcomeKind::Refused(refused)),
-                    None => drop(self.keys.insert(KEYS[key], on)),
+                    None => drop(self.model.keys.insert(KEYS[key], on)),
                 }
             }
             Step::Delete(key) => {
@@ -129,15 +114,12 @@ impl World {
                     key: Bytes::from(KEYS[key]),
                     return_previous: false,
                 };
-                self.mutate(Operation::Delete(delete));
-                self.keys.remove(KEYS[key]);
+                self.execute(Operation::Delete(delete));
+                self.model.keys.remove(KEYS[key]);
             }
             Step::Both(put, delete, on) => self.both(KEYS[put], KEYS[delete], on),
             Step::Checkpoint => checkpoint(&self.store),
-            Step::Restart => {
-                checkpoint(&self.store);
-                self.store = reopen(self.disk.clone(), PATH.as_ref());
-            }
+            Step::Restart => self.restart(),
             Step::Snapshot => self.check_snapshot(),
         }
     }
@@ -159,12 +141,12 @@ impl World {
             true => self.refusal(put, on).or(Some(Refusal::Invalid)),
             false => self.refusal(put, on),
         };
-        let outcome = self.mutate(Operation::Transaction(transaction));
+        let outcome = self.execute(Operation::Transaction(transaction));
         match refused {
             Some(refused) => assert_eq!(outcome, OutcomeKind::Refused(refused)),
             None => {
-                self.keys.insert(put, on);
-                self.keys.remove(delete);
+                self.model.keys.insert(put, on);
+                self.model.keys.remove(delete);
             }
         }
     }
@@ -172,35 +154,30 @@ impl World {
     /// Why a key cannot hang on a lease.
     fn refusal(&self, key: &str, on: u64) -> Option<Refusal> {
         let hanging = self
+            .model
             .keys
             .iter()
             .filter(|(other, lease)| **lease == on && **other != key)
             .count();
         match on {
             0 => None,
-            on if !self.leases.contains_key(&on) => Some(Refusal::NoLease),
-            _ if hanging >= 3 && self.keys.get(key) != Some(&on) => Some(Refusal::TooLarge),
+            on if !self.model.leases.contains_key(&on) => Some(Refusal::NoLease),
+            _ if hanging >= 3 && self.model.keys.get(key) != Some(&on) => Some(Refusal::TooLarge),
             _ => None,
         }
     }
 
-    fn mutate(&mut self, operation: Operation) -> OutcomeKind {
-        self.sequence += 1;
-        let mut mutation = mutation(1, self.sequence, operation);
-        mutation.low_water = self.sequence;
-        apply(&self.store, 1, &[mutation]).remove(0).kind
-    }
-
     fn end_in_log(&self, id: u64, renewals: u64) -> Vec<Outcome> {
-        let index = self.store.applied().map_or(0, |applied| applied.index) + 1;
-        let payload = encode_ended_leases(1, vec![EndedLease { id, renewals }]);
-        self.store.apply(at(index), Some(&payload)).unwrap()
+        apply_entry(
+            &self.store,
+            &encode_ended_leases(1, vec![EndedLease { id, renewals }]),
+        )
     }
 
     /// All keys of a lease went at one revision, and nothing else did.
     fn end(&mut self, id: u64, before: u64) {
-        self.leases.remove(&id);
-        let gone = self.keys.extract_if(.., |_, lease| *lease == id).count();
+        self.model.leases.remove(&id);
+        let gone = self.model.keys.extract_if(.., |_, lease| *lease == id).count();
         assert_eq!(self.store.revision(), before + u64::from(gone > 0), "{gone} keys");
     }
 
@@ -210,7 +187,7 @@ impl World {
             .leases()
             .into_iter()
             .map(|lease| (lease.id, lease.renewals));
-        assert_eq!(found.collect::<BTreeMap<_, _>>(), self.leases);
+        assert_eq!(found.collect::<BTreeMap<_, _>>(), self.model.leases);
         for lease in self.store.leases() {
             let hanging: Vec<Bytes> = self.hanging(lease.id);
             let (found, _) = self.store.lease(lease.id, b"a", usize::MAX);
@@ -219,12 +196,16 @@ impl World {
         }
         let page = self.store.scan(b"", None, usize::MAX, usize::MAX).unwrap();
         let found = page.pairs.iter().map(|pair| (pair.key.clone(), pair.lease));
-        let held = self.keys.iter().map(|(key, lease)| (Bytes::from(*key), *lease));
+        let held = self
+            .model
+            .keys
+            .iter()
+            .map(|(key, lease)| (Bytes::from(*key), *lease));
         assert_eq!(found.collect::<Vec<_>>(), held.collect::<Vec<_>>());
     }
 
     fn hanging(&self, id: u64) -> Vec<Bytes> {
-        let hanging = self.keys.iter().filter(|(_, lease)| **lease == id);
+        let hanging = self.model.keys.iter().filter(|(_, lease)| **lease == id);
         hanging.map(|(key, _)| Bytes::from(*key)).collect()
     }
 
@@ -233,11 +214,7 @@ impl World {
         checkpoint(&self.store);
         let path = Path::new("/other");
         let other = ShardStore::create(self.disk.clone(), path, identity(2), options()).unwrap();
-        let mut import = other.begin_import().unwrap();
-        for frame in self.store.export().unwrap() {
-            import.push(frame.unwrap()).unwrap();
-        }
-        other.install(import.finish().unwrap()).unwrap();
+        install_snapshot(&self.store, &other);
         assert_eq!(other.state_hash(), self.store.state_hash());
         assert_eq!(other.leases(), self.store.leases());
         drop(other);
@@ -297,9 +274,9 @@ fn a_lease_without_id_or_length_makes_no_sense() {
     let mut world = World::new();
     for (id, ttl_ms) in [(0, 5), (1, 0), (1, u64::MAX)] {
         assert_eq!(
-            world.mutate(grant(id, ttl_ms)),
+            world.execute(grant(id, ttl_ms)),
             OutcomeKind::Refused(Refusal::Invalid)
         );
     }
-    assert_eq!(world.mutate(keep(0)), OutcomeKind::Refused(Refusal::NoLease));
+    assert_eq!(world.execute(keep(0)), OutcomeKind::Refused(Refusal::NoLease));
 }

@@ -17,6 +17,7 @@ use storage::shard::{
 use storage::sim_disk::SimDisk;
 
 use super::support::*;
+use super::world::{Log, check_values};
 
 pub(super) const LEFT: &str = "/left";
 const RIGHT: &str = "/right";
@@ -45,8 +46,7 @@ pub(super) fn open_right(disk: &Arc<SimDisk>) -> ShardStore {
 }
 
 pub(super) fn pair() -> Pair {
-    let disk = Arc::new(SimDisk::new(1));
-    let left = create(disk.clone(), Path::new(LEFT));
+    let (disk, left) = simulated(LEFT);
     let rows = [put(9, 1, "n", b"old"), put(9, 2, "w", b"gone"), delete(9, 3, "w")];
     apply(&left, 1, &[&[open_session(9)][..], &rows].concat());
     checkpoint(&left);
@@ -64,13 +64,6 @@ pub(super) fn pair() -> Pair {
         .unwrap();
     let right = open_right(&disk);
     Pair { disk, left, right }
-}
-
-/// Applies an entry at the next index.
-pub(super) fn enter(store: &ShardStore, payload: Bytes) -> Outcome {
-    let index = store.applied().map_or(0, |applied| applied.index) + 1;
-    let outcomes = store.apply(at(index), Some(&payload)).unwrap();
-    outcomes.into_iter().next().unwrap()
 }
 
 fn step(store: &ShardStore, step: MergeStep) -> OutcomeKind {
@@ -106,21 +99,10 @@ impl Pair {
     }
 }
 
-pub(super) fn of_gen(generation: u64, mutation: Mutation) -> Mutation {
-    Mutation {
-        r#gen: generation,
-        ..mutation
-    }
-}
-
 /// Applies mutations as clients of after the split send them.
 pub(super) fn write(store: &ShardStore, stamped_ms: u64, mutations: &[Mutation]) -> Vec<Outcome> {
     let mutations: Vec<_> = mutations.iter().cloned().map(|it| of_gen(GEN, it)).collect();
     apply(store, stamped_ms, &mutations)
-}
-
-fn value(store: &ShardStore, key: &str) -> Option<Bytes> {
-    store.get(key.as_bytes()).unwrap().map(|pair| pair.value)
 }
 
 fn changed_keys(store: &ShardStore, start: &'static str, after: u64) -> Vec<Bytes> {
@@ -550,7 +532,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// The logs of both shards, and one replica of each.
 struct World {
     pair: Pair,
-    logs: [Vec<Bytes>; 2],
+    logs: [Log; 2],
     gens: [u64; 2],
     sequence: u64,
     merged: Option<Absorb>,
@@ -565,7 +547,7 @@ impl World {
         checkpoint(&pair.right);
         World {
             pair,
-            logs: [Vec::new(), Vec::new()],
+            logs: Default::default(),
             gens: [GEN, GEN],
             sequence: 10,
             merged: None,
@@ -575,8 +557,7 @@ impl World {
 
     fn enter(&mut self, side: usize, payload: Bytes) {
         let store = [&self.pair.left, &self.pair.right][side];
-        self.logs[side].push(payload.clone());
-        let outcome = enter(store, payload);
+        let outcome = self.logs[side].enter(store, payload);
         assert!(!matches!(outcome.kind, OutcomeKind::Refused(_)), "{outcome:?}");
     }
 
@@ -652,10 +633,9 @@ impl World {
         self.pair.disk.crash();
         self.pair.left = reopen(self.pair.disk.clone(), Path::new(LEFT));
         self.pair.right = open_right(&self.pair.disk);
-        let from = [3, 2];
-        replay_from(&self.pair.right, from[1], &self.logs[1], |_| {});
         let Pair { left, right, .. } = &self.pair;
-        replay_from(left, from[0], &self.logs[0], |payload| {
+        self.logs[1].replay(right, |_| {});
+        self.logs[0].replay(left, |payload| {
             if let Some(absorb) = left.absorbs(payload) {
                 checkpoint(left);
                 left.prepare_absorb(&absorb, right).unwrap();
@@ -668,20 +648,7 @@ impl World {
     }
 
     fn check(&self) {
-        let found: BTreeMap<String, Bytes> = self.stores().flat_map(pairs).collect();
-        let expected = self.model.iter();
-        let expected = expected.map(|(key, value)| ((*key).to_owned(), Bytes::from(vec![*value])));
-        assert_eq!(found, expected.collect());
-    }
-}
-
-/// Applies again what lies above the position; `log` begins at the index `from`.
-fn replay_from(store: &ShardStore, from: u64, log: &[Bytes], before: impl Fn(&Bytes)) {
-    for (index, payload) in (from..).zip(log) {
-        if store.applied().is_none_or(|applied| applied.index < index) {
-            before(payload);
-            store.apply(at(index), Some(payload)).unwrap();
-        }
+        check_values(self.stores(), &self.model);
     }
 }
 

@@ -27,3 +27,4 @@ mod survivor;
 mod sweep;
 mod ttls_and_adds;
 mod upkeep;
+mod world;

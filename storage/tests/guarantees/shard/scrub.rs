@@ -55,11 +55,7 @@ fn equal_replicas_agree_wherever_their_rows_lie() {
     checkpoint(&a);
     drop(a);
     let a = reopen(disk.clone(), Path::new(A));
-    let mut import = b.begin_import().unwrap();
-    for frame in a.export().unwrap() {
-        import.push(frame.unwrap()).unwrap();
-    }
-    b.install(import.finish().unwrap()).unwrap();
+    install_snapshot(&a, &b);
     let (a_scrubbed, b_scrubbed) = (scrub(&a).unwrap(), scrub(&b).unwrap());
     assert_eq!(a_scrubbed, b_scrubbed);
     assert_eq!(before.keys, a_scrubbed.keys);

@@ -17,6 +17,7 @@ use storage::shard::{
 use storage::sim_disk::SimDisk;
 
 use super::support::*;
+use super::world::{Log, check_values};
 
 const PARENT: &str = "/parent";
 const CHILD: &str = "/child";
@@ -41,9 +42,7 @@ fn split_at(key: &str) -> Split {
 }
 
 fn apply_split(store: &ShardStore, split: Split) -> Outcome {
-    let index = store.applied().map_or(0, |applied| applied.index) + 1;
-    let outcomes = store.apply(at(index), Some(&encode_split(1, split))).unwrap();
-    outcomes.into_iter().next().unwrap()
+    enter(store, encode_split(1, split))
 }
 
 fn child_identity() -> ShardIdentity {
@@ -78,21 +77,9 @@ fn open_child(disk: &Arc<SimDisk>) -> ShardStore {
     ShardStore::open(disk.clone(), Path::new(CHILD), &child_identity(), options()).unwrap()
 }
 
-fn of_gen(generation: u64, mutation: Mutation) -> Mutation {
-    Mutation {
-        r#gen: generation,
-        ..mutation
-    }
-}
-
-fn value(store: &ShardStore, key: &str) -> Option<Bytes> {
-    store.get(key.as_bytes()).unwrap().map(|pair| pair.value)
-}
-
 #[test]
 fn the_halves_go_on_where_the_whole_was() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
+    let (disk, parent) = simulated(PARENT);
     let grant = GrantLease {
         key: Bytes::from_static(b"a"),
         lease: 5,
@@ -164,8 +151,7 @@ fn the_halves_go_on_where_the_whole_was() {
 
 #[test]
 fn a_split_is_refused_where_it_makes_no_sense() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk, Path::new(PARENT));
+    let (_, parent) = simulated(PARENT);
     let refused = |split: Split| match apply_split(&parent, split).kind {
         OutcomeKind::Refused(refusal) => refusal,
         other => panic!("{other:?}"),
@@ -193,8 +179,7 @@ fn a_split_is_refused_where_it_makes_no_sense() {
 /// A checkpoint after the split would lose the heir to a crash.
 #[test]
 fn the_parent_stays_before_the_split_until_the_heir_has_a_file() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
+    let (disk, parent) = simulated(PARENT);
     apply(&parent, 1, &[open_session(9), put(9, 1, "n", b"1")]);
     checkpoint(&parent);
     apply(&parent, 1, &[put(9, 2, "w", b"2")]);
@@ -233,15 +218,9 @@ fn the_parent_stays_before_the_split_until_the_heir_has_a_file() {
 /// What was copied ahead is brought up to what the split parts with: later writes, deletions, versions that are forgotten.
 #[test]
 fn what_was_copied_ahead_is_brought_up_to_date() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
-    // Each says that the one before has been answered: a session remembers few replies.
-    let answered = |mutation: &Mutation| Mutation {
-        low_water: mutation.sequence,
-        ..mutation.clone()
-    };
+    let (disk, parent) = simulated(PARENT);
     let enter = |mutations: &[Mutation]| {
-        let mutations: Vec<Mutation> = mutations.iter().map(answered).collect();
+        let mutations: Vec<Mutation> = mutations.iter().cloned().map(answered).collect();
         let refused = |outcome: &Outcome| matches!(outcome.kind, OutcomeKind::Refused(_));
         assert!(!apply(&parent, 1, &mutations).iter().any(refused));
     };
@@ -281,21 +260,12 @@ fn what_was_copied_ahead_is_brought_up_to_date() {
 /// Requests for the upper keys wait for whatever is copied after the split's entry.
 #[test]
 fn a_stage_follows_writes_and_garbage_collection_so_that_the_split_copies_nothing() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
+    let (disk, parent) = simulated(PARENT);
     apply(&parent, 1, &[open_session(9)]);
     let mut sequences = 1..;
     let mut enter = |mutation: Mutation| {
         let sequence = sequences.next().unwrap();
-        let outcomes = apply(
-            &parent,
-            1,
-            &[Mutation {
-                sequence,
-                low_water: sequence,
-                ..mutation
-            }],
-        );
+        let outcomes = apply(&parent, 1, &[answered(Mutation { sequence, ..mutation })]);
         assert!(
             !matches!(outcomes[0].kind, OutcomeKind::Refused(_)),
             "{outcomes:?}"
@@ -334,8 +304,7 @@ fn a_stage_follows_writes_and_garbage_collection_so_that_the_split_copies_nothin
 /// A stage is of one split; without a fitting one, or after an error, everything is copied.
 #[test]
 fn a_stage_that_does_not_fit_is_not_used() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
+    let (disk, parent) = simulated(PARENT);
     apply(
         &parent,
         1,
@@ -423,8 +392,7 @@ fn an_heir_whose_stage_file_is_gone_copies_all_rows() {
 /// A crash leaves a stage's file behind, and the next start removes it.
 #[test]
 fn a_stage_does_not_outlive_its_store() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
+    let (disk, parent) = simulated(PARENT);
     apply(
         &parent,
         1,
@@ -444,19 +412,11 @@ fn a_stage_does_not_outlive_its_store() {
 /// The heir's rows lie in the parent's file until it is rewritten; they belong to nobody there.
 #[test]
 fn what_was_given_away_goes_with_the_next_rewrite() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
+    let (disk, parent) = simulated(PARENT);
     apply(&parent, 1, &[open_session(9), put(9, 1, "a", b"1")]);
     for sequence in 2..200 {
         let value = vec![sequence as u8; 2_000];
-        apply(
-            &parent,
-            1,
-            &[Mutation {
-                low_water: sequence,
-                ..put(9, sequence, "n", &value)
-            }],
-        );
+        apply(&parent, 1, &[answered(put(9, sequence, "n", &value))]);
     }
     checkpoint(&parent);
     let before = parent.state_hash();
@@ -467,12 +427,7 @@ fn what_was_given_away_goes_with_the_next_rewrite() {
     let hash = parent.state_hash();
     // A snapshot has the parent's own rows alone.
     let receiver = ShardStore::create(disk.clone(), Path::new("/other"), identity(2), options()).unwrap();
-    let mut import = receiver.begin_import().unwrap();
-    parent
-        .export()
-        .unwrap()
-        .for_each(|frame| import.push(frame.unwrap()).unwrap());
-    receiver.install(import.finish().unwrap()).unwrap();
+    install_snapshot(&parent, &receiver);
     assert_eq!(receiver.state_hash(), hash);
     let report = parent
         .rewrite_if_sparse()
@@ -492,19 +447,11 @@ fn what_was_given_away_goes_with_the_next_rewrite() {
 #[test]
 fn a_split_at_rest_asks_for_a_checkpoint_and_then_for_a_rewrite() {
     for (key, rows_kept) in [("m100", 98), ("m300", 298)] {
-        let disk = Arc::new(SimDisk::new(1));
-        let parent = create(disk.clone(), Path::new(PARENT));
+        let (disk, parent) = simulated(PARENT);
         apply(&parent, 1, &[open_session(9)]);
         for sequence in 2..500 {
             let put = put(9, sequence, &format!("m{sequence:03}"), &[7; 3_000]);
-            apply(
-                &parent,
-                1,
-                &[Mutation {
-                    low_water: sequence,
-                    ..put
-                }],
-            );
+            apply(&parent, 1, &[answered(put)]);
         }
         checkpoint(&parent);
         parent.rewrite_if_sparse().unwrap();
@@ -521,8 +468,7 @@ fn a_split_at_rest_asks_for_a_checkpoint_and_then_for_a_rewrite() {
 
 #[test]
 fn the_middle_parts_bytes_not_keys() {
-    let disk = Arc::new(SimDisk::new(1));
-    let store = create(disk, Path::new(PARENT));
+    let (_, store) = simulated(PARENT);
     assert_eq!(store.middle_key(), None);
     apply(&store, 1, &[open_session(9), put(9, 1, "a", b"1")]);
     assert_eq!(store.middle_key(), None, "a half needs a key");
@@ -572,22 +518,21 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 /// A log, and the replica that applies it.
 struct World {
     disk: Arc<SimDisk>,
-    log: Vec<Bytes>,
+    log: Log,
     sequence: u64,
     parent: ShardStore,
     /// Once the shard is split: the new shard, what it must hold, and its own log.
-    child: Option<(ShardStore, Vec<Bytes>)>,
+    child: Option<(ShardStore, Log)>,
     model: BTreeMap<&'static str, u8>,
     split: Option<&'static str>,
 }
 
 impl World {
     fn new() -> World {
-        let disk = Arc::new(SimDisk::new(1));
-        let parent = create(disk.clone(), Path::new(PARENT));
+        let (disk, parent) = simulated(PARENT);
         let mut world = World {
             disk,
-            log: Vec::new(),
+            log: Log::default(),
             sequence: 0,
             parent,
             child: None,
@@ -604,12 +549,8 @@ impl World {
             Some((store, log)) if in_child => (&*store, log),
             _ => (&self.parent, &mut self.log),
         };
-        log.push(payload.clone());
-        let outcomes = store.apply(at(log.len() as u64), Some(&payload)).unwrap();
-        let refused = outcomes
-            .iter()
-            .any(|outcome| matches!(outcome.kind, OutcomeKind::Refused(_)));
-        assert!(!refused, "{outcomes:?}");
+        let outcome = log.enter(store, payload);
+        assert!(!matches!(outcome.kind, OutcomeKind::Refused(_)), "{outcome:?}");
     }
 
     fn write(&mut self, key: &'static str, mutation: Mutation) {
@@ -640,7 +581,7 @@ impl World {
                 self.enter(encode_split(1, split_at(key)), false);
                 let child = be_born(&self.disk, &self.parent);
                 assert_eq!(child.state_hash(), self.hash_of_an_unstaged_child());
-                self.child = Some((child, Vec::new()));
+                self.child = Some((child, Log::default()));
             }
             Step::Stage(key) if self.split.is_none() => {
                 self.parent
@@ -655,7 +596,7 @@ impl World {
     fn hash_of_an_unstaged_child(&self) -> u64 {
         let disk = Arc::new(SimDisk::new(2));
         let parent = create(disk.clone(), Path::new(PARENT));
-        replay(&parent, &self.log);
+        self.log.replay(&parent, |_| {});
         be_born(&disk, &parent).state_hash()
     }
 
@@ -667,12 +608,12 @@ impl World {
         let hashes: Vec<u64> = self.stores().map(ShardStore::state_hash).collect();
         self.disk.crash();
         self.parent = reopen(self.disk.clone(), Path::new(PARENT));
-        replay(&self.parent, &self.log);
+        self.log.replay(&self.parent, |_| {});
         // Applied again, the split finds the new replica in place.
         self.parent.heirs().iter().for_each(|heir| heir.renounce());
         if let Some((child, log)) = &mut self.child {
             *child = open_child(&self.disk);
-            replay(child, log);
+            log.replay(child, |_| {});
         }
         assert_eq!(
             hashes,
@@ -681,21 +622,11 @@ impl World {
     }
 
     fn check(&self) {
-        let found: BTreeMap<String, Bytes> = self.stores().flat_map(pairs).collect();
-        let expected = self.model.iter();
-        let expected = expected.map(|(key, value)| ((*key).to_owned(), Bytes::from(vec![*value])));
-        assert_eq!(found, expected.collect());
+        check_values(self.stores(), &self.model);
         if let (Some(split), Some((child, _))) = (self.split, &self.child) {
             assert!(pairs(&self.parent).iter().all(|(key, _)| key.as_str() < split));
             assert!(pairs(child).iter().all(|(key, _)| key.as_str() >= split));
         }
-    }
-}
-
-fn replay(store: &ShardStore, log: &[Bytes]) {
-    let applied = store.applied().map_or(0, |applied| applied.index);
-    for (before, payload) in log.iter().enumerate().skip(usize::try_from(applied).unwrap()) {
-        store.apply(at(before as u64 + 1), Some(payload)).unwrap();
     }
 }
 
@@ -716,8 +647,7 @@ proptest! {
 
 #[test]
 fn a_split_divides_the_memory_of_the_index() {
-    let disk = Arc::new(SimDisk::new(1));
-    let parent = create(disk.clone(), Path::new(PARENT));
+    let (disk, parent) = simulated(PARENT);
     apply(
         &parent,
         1,

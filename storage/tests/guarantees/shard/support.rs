@@ -14,6 +14,7 @@ use storage::shard::{
     Acted, Limits, Outcome, OutcomeKind, Position, Refusal, RewriteLimits, RowCache, ShardIdentity,
     ShardOptions, ShardStore, SweepLimits, encode_batch,
 };
+use storage::sim_disk::SimDisk;
 
 pub(crate) fn identity(replica_id: u64) -> ShardIdentity {
     ShardIdentity {
@@ -58,6 +59,12 @@ pub(crate) fn options() -> ShardOptions {
 
 pub(crate) fn create(disk: Arc<dyn Disk>, path: &Path) -> ShardStore {
     ShardStore::create(disk, path, identity(1), options()).unwrap()
+}
+
+/// A shard on a simulated disk of its own.
+pub(crate) fn simulated(path: &str) -> (Arc<SimDisk>, ShardStore) {
+    let disk = Arc::new(SimDisk::new(1));
+    (disk.clone(), create(disk, Path::new(path)))
 }
 
 pub(crate) fn reopen(disk: Arc<dyn Disk>, path: &Path) -> ShardStore {
@@ -135,11 +142,29 @@ pub(crate) fn batch(stamped_ms: u64, mutations: &[Mutation]) -> Bytes {
     encode_batch(stamped_ms, mutations.iter().map(encode))
 }
 
+/// Applies an entry at the next index.
+pub(crate) fn apply_entry(store: &ShardStore, payload: &Bytes) -> Vec<Outcome> {
+    let index = store.applied().map_or(0, |applied| applied.index) + 1;
+    store.apply(at(index), Some(payload)).unwrap()
+}
+
+/// The same, for an entry with one outcome.
+pub(crate) fn enter(store: &ShardStore, payload: Bytes) -> Outcome {
+    apply_entry(store, &payload).remove(0)
+}
+
 /// Applies one batch at the next index.
 pub(crate) fn apply(store: &ShardStore, stamped_ms: u64, mutations: &[Mutation]) -> Vec<Outcome> {
-    let index = store.applied().map_or(0, |applied| applied.index) + 1;
-    let payload = batch(stamped_ms, mutations);
-    store.apply(at(index), Some(&payload)).unwrap()
+    apply_entry(store, &batch(stamped_ms, mutations))
+}
+
+/// Installs a snapshot of `from` in `to`.
+pub(crate) fn install_snapshot(from: &ShardStore, to: &ShardStore) {
+    let mut import = to.begin_import().unwrap();
+    for frame in from.export().unwrap() {
+        import.push(frame.unwrap()).unwrap();
+    }
+    to.install(import.finish().unwrap()).unwrap();
 }
 
 /// Writes a checkpoint marked with the applied index.
@@ -244,6 +269,25 @@ fn describe_refusal(refusal: Refusal) -> &'static str {
 pub(crate) fn with_request_id(id: u8, mutation: Mutation) -> Mutation {
     Mutation {
         request_id: vec![id; 24].into(),
+        ..mutation
+    }
+}
+
+pub(crate) fn of_gen(generation: u64, mutation: Mutation) -> Mutation {
+    Mutation {
+        r#gen: generation,
+        ..mutation
+    }
+}
+
+pub(crate) fn value(store: &ShardStore, key: &str) -> Option<Bytes> {
+    store.get(key.as_bytes()).unwrap().map(|pair| pair.value)
+}
+
+/// The mutation, saying that all before it were answered: a session remembers few replies.
+pub(crate) fn answered(mutation: Mutation) -> Mutation {
+    Mutation {
+        low_water: mutation.sequence,
         ..mutation
     }
 }

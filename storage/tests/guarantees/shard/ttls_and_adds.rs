@@ -17,7 +17,6 @@ use storage::shard::{
 };
 use storage::sim_disk::SimDisk;
 
-use super::merges::{enter, of_gen};
 use super::support::*;
 
 const KEYS: [&str; 5] = ["a", "b", "c", "d", "e"];
@@ -157,12 +156,7 @@ impl Shard {
         checkpoint(&self.store);
         self.disk = Arc::new(SimDisk::new(1));
         let receiver = create(self.disk.clone(), Path::new("/7"));
-        let mut import = receiver.begin_import().unwrap();
-        self.store
-            .export()
-            .unwrap()
-            .for_each(|frame| import.push(frame.unwrap()).unwrap());
-        receiver.install(import.finish().unwrap()).unwrap();
+        install_snapshot(&self.store, &receiver);
         let hash = self.store.state_hash();
         assert_eq!(receiver.state_hash(), hash);
         drop(receiver);

@@ -13,18 +13,12 @@ use super::support::*;
 
 const PATH: &str = "/shard";
 
-fn shard() -> (Arc<SimDisk>, ShardStore) {
-    let disk = Arc::new(SimDisk::new(1));
-    (disk.clone(), create(disk, Path::new(PATH)))
-}
-
 fn upkeep(store: &ShardStore, ages: &[LeaseAge]) {
-    let index = store.applied().map_or(0, |applied| applied.index) + 1;
     let entry = Upkeep {
         stamped_ms: 0,
         ages: ages.to_vec(),
     };
-    store.apply(at(index), Some(&entry.payload())).unwrap();
+    apply_entry(store, &entry.payload());
 }
 
 fn restart(disk: &Arc<SimDisk>, store: ShardStore) -> ShardStore {
@@ -38,7 +32,7 @@ fn restart(disk: &Arc<SimDisk>, store: ShardStore) -> ShardStore {
 
 #[test]
 fn a_full_session_table_refuses_before_the_upgrade_and_evicts_after_it() {
-    let (_, store) = shard();
+    let (_, store) = simulated(PATH);
     let opened = apply(&store, 1, &[1, 2, 3, 4, 5].map(open_session));
     assert_eq!(opened[4].kind, OutcomeKind::Refused(Refusal::TooManySessions));
     upkeep(&store, &[]);
@@ -57,7 +51,7 @@ proptest! {
     /// Each client repeats its opening and its only write. Step 0 restarts the replica.
     #[test]
     fn a_retry_after_an_eviction_never_runs_twice(steps in prop::collection::vec(0..16_u64, 60)) {
-        let (disk, mut store) = shard();
+        let (disk, mut store) = simulated(PATH);
         upkeep(&store, &[]);
         let mut clients = BTreeSet::new();
         for (now_ms, session) in (1..).zip(steps) {
@@ -74,7 +68,7 @@ proptest! {
 
 #[test]
 fn a_logged_age_survives_a_restart_but_no_renewal_or_new_grant() {
-    let (disk, store) = shard();
+    let (disk, store) = simulated(PATH);
     let grant = Operation::GrantLease(GrantLease {
         key: "k".into(),
         lease: 9,
@@ -113,7 +107,7 @@ fn a_logged_age_survives_a_restart_but_no_renewal_or_new_grant() {
 
 #[test]
 fn skipped_revisions_are_compacted_and_keep_the_data() {
-    let (disk, store) = shard();
+    let (disk, store) = simulated(PATH);
     let skip = |sequence, revision| {
         mutation(
             1,
