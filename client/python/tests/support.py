@@ -1,5 +1,6 @@
 """Faults and waits. Timeouts are long, except where a test expects them to run out."""
 
+import itertools
 import json
 import math
 import os
@@ -69,20 +70,26 @@ def kill(cluster: DevCluster, endpoint: str) -> None:
 
 
 class Proxy(socketserver.ThreadingTCPServer):
-    """Forwards to a host. It discards replies beyond `reply_bytes`, and closes connections while `down`."""
+    """Forwards to hosts in turn. Drops replies beyond `reply_bytes`, and closes connections while `down`."""
 
     daemon_threads = True
 
-    def __init__(self, target: str) -> None:
+    def __init__(self, *targets: str) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.endpoint = f"127.0.0.1:{self.server_address[1]}"
         self.reply_bytes = math.inf
         self.down = False
-        self._target = ("127.0.0.1", int(target.rpartition(":")[2]))
+        self.connections: set[object] = set()
+        self._ports = itertools.cycle([int(target.rpartition(":")[2]) for target in targets])
         threading.Thread(target=self.serve_forever, args=(0.05,), daemon=True).start()
 
     def finish_request(self, request: Any, client_address: object) -> None:
-        with suppress(OSError), socket.create_connection(self._target) as host:
+        self.connections.add(client_address)
+        self._forward(request)
+        self.connections.remove(client_address)
+
+    def _forward(self, request: Any) -> None:
+        with suppress(OSError), socket.create_connection(("127.0.0.1", next(self._ports))) as host:
             while not self.down:
                 for source in select.select([request, host], [], [], 0.05)[0]:
                     chunk = source.recv(1 << 16)

@@ -1,15 +1,12 @@
 """The blocking client. It runs the asyncio client in a background thread, which also renews locks and
 updates caches. Transaction functions run in the caller's thread."""
 
-import asyncio
 import functools
-import os
-import sys
-import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager
 from typing import Generic, ParamSpec, Self, TypeVar
 
+from ._background import Block, run
 from ._cache import Cache
 from ._client import AsyncClient
 from ._credentials import Credentials
@@ -26,10 +23,6 @@ from .store.v1 import store_pb2 as pb
 P = ParamSpec("P")
 T = TypeVar("T")
 
-THREAD_NAME = "godwit-event-loop"
-
-_starting = threading.RLock()
-
 
 class Scope:
     """The blocking form of `AsyncScope`."""
@@ -41,7 +34,7 @@ class Scope:
         self.delete = tx.delete
 
     def get(self, key: str | bytes) -> bytes | None:
-        return _run(self._tx.get(key))
+        return run(self._tx.get(key))
 
     def scan(
         self,
@@ -52,10 +45,10 @@ class Scope:
         limit: int | None = None,
         reverse: bool = False,
     ) -> dict[bytes, bytes]:
-        return _run(self._tx.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
+        return run(self._tx.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
 
     def count(self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b"") -> int:
-        return _run(self._tx.count(prefix, start=start, end=end))
+        return run(self._tx.count(prefix, start=start, end=end))
 
 
 class Transaction(Scope):
@@ -67,7 +60,7 @@ class Transaction(Scope):
         return Scope(self._tx.entity(collection, id))
 
     def require(self, lock: Lock) -> None:
-        _run(self._tx.require(lock))
+        run(self._tx.require(lock))
 
 
 class Stream(Generic[T]):
@@ -85,7 +78,7 @@ class Stream(Generic[T]):
     def next(self, timeout: float | None = None) -> T:
         """Waits for an item. After a `TimeoutError`, the stream can be read again."""
         try:
-            return _run(anext(self._stream), timeout)
+            return run(anext(self._stream), timeout)
         except StopAsyncIteration:
             raise StopIteration from None
 
@@ -129,10 +122,8 @@ class Entity:
     ) -> Iterator[KeyValue]:
         return _iterate(self._entity.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
 
-    @contextmanager
-    def watch(self) -> Iterator[Stream[dict[bytes, bytes]]]:
-        with _enter(self._entity.watch()) as states:
-            yield Stream(states)
+    def watch(self) -> AbstractContextManager[Stream[dict[bytes, bytes]]]:
+        return Block(self._entity.watch(), Stream)
 
 
 class Client:
@@ -154,21 +145,21 @@ class Client:
         self.close()
 
     def close(self) -> None:
-        _run(self._client.close())
+        run(self._client.close())
 
     def get(self, key: str | bytes, *, snapshot: bytes | None = None) -> KeyValue | None:
-        return _run(self._client.get(key, snapshot=snapshot))
+        return run(self._client.get(key, snapshot=snapshot))
 
     def put(
         self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
     ) -> int:
-        return _run(self._client.put(key, value, ttl=ttl, lease=lease))
+        return run(self._client.put(key, value, ttl=ttl, lease=lease))
 
     def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
-        return _run(self._client.add(key, delta, ttl=ttl))
+        return run(self._client.add(key, delta, ttl=ttl))
 
     def delete(self, key: str | bytes) -> bool:
-        return _run(self._client.delete(key))
+        return run(self._client.delete(key))
 
     def scan(
         self,
@@ -192,12 +183,12 @@ class Client:
         end: str | bytes = b"",
         snapshot: bytes | None = None,
     ) -> int:
-        return _run(self._client.count(prefix, start=start, end=end, snapshot=snapshot))
+        return run(self._client.count(prefix, start=start, end=end, snapshot=snapshot))
 
     def snapshot(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
     ) -> bytes:
-        return _run(self._client.snapshot(prefix, start=start, end=end))
+        return run(self._client.snapshot(prefix, start=start, end=end))
 
     def transact(self, function: Callable[[Transaction], T]) -> T:
         backoff = Backoff(self._client._transport.timeout)
@@ -206,26 +197,25 @@ class Client:
             try:
                 result = function(Transaction(tx))
             except Exception:
-                if _run(tx._abort(backoff)):
+                if run(tx._abort(backoff)):
                     raise
             else:
                 refuse_deferred(result)
-                if _run(tx._commit(backoff)):
+                if run(tx._commit(backoff)):
                     return result
 
     def txn(self, request: pb.TxnRequest | pb.EntityTxnRequest) -> pb.TxnResponse:
-        return _run(self._client.txn(request))
+        return run(self._client.txn(request))
 
     def grant(self, ttl: float, *, prefix: str | bytes) -> Lease:
-        return _run(self._client.grant(ttl, prefix=prefix))
+        return run(self._client.grant(ttl, prefix=prefix))
 
     def renew(self, lease: Lease) -> None:
-        _run(self._client.renew(lease))
+        run(self._client.renew(lease))
 
     def revoke(self, lease: Lease) -> None:
-        _run(self._client.revoke(lease))
+        run(self._client.revoke(lease))
 
-    @contextmanager
     def watch(
         self,
         key: str | bytes = b"",
@@ -233,14 +223,12 @@ class Client:
         prefix: str | bytes = b"",
         snapshot: bytes | None = None,
         resume_token: bytes | None = None,
-    ) -> Iterator[Watch]:
-        with _enter(
-            self._client.watch(key, prefix=prefix, snapshot=snapshot, resume_token=resume_token)
-        ) as watch:
-            yield Watch(watch)
+    ) -> AbstractContextManager[Watch]:
+        watch = self._client.watch(key, prefix=prefix, snapshot=snapshot, resume_token=resume_token)
+        return Block(watch, Watch)
 
     def cache(self, prefix: str | bytes) -> AbstractContextManager[Cache]:
-        return _enter(self._client.cache(prefix))
+        return Block(self._client.cache(prefix), lambda cache: cache)
 
     def lock(
         self,
@@ -250,18 +238,16 @@ class Client:
         ttl: float = DEFAULT_TTL_S,
         wait: float | None = None,
     ) -> AbstractContextManager[Lock]:
-        return _enter(self._client.lock(key, value=value, ttl=ttl, wait=wait))
+        return Block(self._client.lock(key, value=value, ttl=ttl, wait=wait), lambda lock: lock)
 
     def proclaim(self, lock: Lock, value: str | bytes) -> None:
-        _run(self._client.proclaim(lock, value))
+        run(self._client.proclaim(lock, value))
 
     def leader(self, key: str | bytes) -> Leader | None:
-        return _run(self._client.leader(key))
+        return run(self._client.leader(key))
 
-    @contextmanager
-    def observe(self, key: str | bytes) -> Iterator[Stream[Leader | None]]:
-        with _enter(self._client.observe(key)) as leaders:
-            yield Stream(leaders)
+    def observe(self, key: str | bytes) -> AbstractContextManager[Stream[Leader | None]]:
+        return Block(self._client.observe(key), Stream)
 
     def entity(self, collection: str, id: str) -> Entity:
         return Entity(self._client.entity(collection, id))
@@ -270,51 +256,14 @@ class Client:
         return _iterate(self._client.entities(collection, start=start))
 
 
-@functools.cache
-def _loop_of(process: int) -> asyncio.AbstractEventLoop:
-    """A forked process does not inherit the thread, and needs its own."""
-    loop = asyncio.new_event_loop()
-    threading.Thread(target=loop.run_forever, name=THREAD_NAME, daemon=True).start()
-    return loop
-
-
-def _run(operation: Awaitable[T], timeout: float | None = None) -> T:
-    async def bounded() -> T:
-        async with asyncio.timeout(timeout):
-            return await operation
-
-    with _starting:
-        loop = _loop_of(os.getpid())
-    future = asyncio.run_coroutine_threadsafe(bounded(), loop)
-    try:
-        return future.result()
-    finally:
-        future.cancel()  # After a KeyboardInterrupt.
-
-
 def _blocking(method: Callable[P, Awaitable[T]]) -> Callable[P, T]:
     @functools.wraps(method)
     def call(*args: P.args, **kwargs: P.kwargs) -> T:
-        return _run(method(*args, **kwargs))
+        return run(method(*args, **kwargs))
 
     return call
 
 
 def _iterate(items: AsyncIterator[T]) -> Iterator[T]:
-    while (item := _run(anext(items, None))) is not None:
+    while (item := run(anext(items, None))) is not None:
         yield item
-
-
-@contextmanager
-def _enter(context: AbstractAsyncContextManager[T]) -> Iterator[T]:
-    value = _run(context.__aenter__())
-    failure: BaseException | None = None
-    try:
-        yield value
-    except BaseException as error:
-        failure = error
-        raise
-    finally:
-        # The garbage collector can end a block at exit or in the loop's thread, where waiting would hang.
-        if not sys.is_finalizing() and threading.current_thread().name != THREAD_NAME:
-            _run(context.__aexit__(type(failure) if failure else None, failure, None))

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import copy
 import threading
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from ._errors import ClosedError, GodwitError, OutOfRangeError, UnavailableError
@@ -65,18 +63,29 @@ class Cache:
             await asyncio.sleep(RELOAD_DELAY_S)
 
 
-@asynccontextmanager
-async def mirror(client: AsyncClient, prefix: bytes) -> AsyncIterator[Cache]:
-    cache, attempted = Cache(prefix), asyncio.Event()
-    following = asyncio.create_task(cache._follow(client, attempted))
-    try:
+class Mirror:
+    """A cache and the task that updates it, as the `Resource` of a block."""
+
+    def __init__(self, client: AsyncClient, prefix: bytes) -> None:
+        self._client = client
+        self._cache = Cache(prefix)
+        self._following: asyncio.Task[None] | None = None
+
+    async def begin(self) -> Cache:
+        attempted = asyncio.Event()
+        self._following = asyncio.create_task(self._cache._follow(self._client, attempted))
         await attempted.wait()
-        cache._pairs()  # Raises if the first load failed.
-        yield cache
-    finally:
-        following.cancel()
-        cache._state = ClosedError("the cache is closed")
-        await asyncio.wait([following])
+        self._cache._pairs()  # Raises if the first load failed.
+        return self._cache
+
+    def loss(self) -> None:
+        return None
+
+    def end(self) -> asyncio.Task[None] | None:
+        if self._following:
+            self._following.cancel()
+        self._cache._state = ClosedError("the cache is closed")
+        return self._following
 
 
 def _apply(pairs: dict[bytes, KeyValue], events: list[Event]) -> None:

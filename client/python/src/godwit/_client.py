@@ -5,10 +5,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Self, TypeVar
 
-from ._cache import Cache, mirror
+from ._block import AsyncBlock
+from ._cache import Cache, Mirror
 from ._credentials import Credentials
 from ._entity import AsyncEntity
-from ._lock import DEFAULT_TTL_S, Lock, Observer, hold
+from ._lock import DEFAULT_TTL_S, Hold, Lock, Observer
 from ._paging import pages
 from ._position import Position
 from ._stream import AsyncStream
@@ -36,7 +37,8 @@ T = TypeVar("T")
 class AsyncClient:
     """A client for one event loop. Keys and values of type `str` are stored as UTF-8.
 
-    `endpoints` are any hosts, as a list or separated by commas. `timeout` bounds a call with its retries.
+    `endpoints` are any hosts, nearest first, as a list or separated by commas. `timeout` bounds a call with
+    its retries.
     """
 
     def __init__(
@@ -55,8 +57,8 @@ class AsyncClient:
         await self.close()
 
     async def close(self) -> None:
-        """Disconnects. Calls in progress raise `ClosedError`."""
-        self._transport.close()
+        """Waits up to 5 s for releases of locks, and disconnects. Other calls raise `ClosedError`."""
+        await self._transport.close()
 
     async def get(self, key: str | bytes, *, snapshot: bytes | None = None) -> KeyValue | None:
         """Reads a key, linearizably or in a snapshot."""
@@ -173,7 +175,7 @@ class AsyncClient:
 
     def cache(self, prefix: str | bytes) -> AbstractAsyncContextManager[Cache]:
         """Loads a prefix into memory, and follows its changes during the block."""
-        return mirror(self, encode(prefix))
+        return AsyncBlock(lambda: Mirror(self, encode(prefix)))
 
     def lock(
         self,
@@ -188,7 +190,7 @@ class AsyncClient:
         Raises `TimeoutError` if it is still taken after `wait`, and `LockLostError` at the end of the block
         unless it is still `held`.
         """
-        return hold(self._transport, encode(key), encode(value), ttl, wait)
+        return AsyncBlock(lambda: Hold(self._transport, encode(key), encode(value), ttl, wait))
 
     async def proclaim(self, lock: Lock, value: str | bytes) -> None:
         """Changes the leader's value, or raises `LockLostError`."""

@@ -4,11 +4,12 @@ import asyncio
 import math
 import time
 import uuid
-from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, suppress
+from collections.abc import Iterator
+from contextlib import suppress
 
 from grpc import StatusCode
 
+from ._connection import Connection
 from ._errors import GodwitError, LockLostError, UnavailableError
 from ._stream import AsyncStream
 from ._transport import TIMEOUT_MAX_S, Transport
@@ -17,6 +18,7 @@ from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
 
 DEFAULT_TTL_S = 15.0
+QUEUE_INFIX = b"\0waiter/"
 
 
 class Lock:
@@ -51,11 +53,6 @@ class Lock:
             except GodwitError:
                 continue  # `held` runs out unless a later renewal succeeds.
 
-    async def _release(self, transport: Transport) -> None:
-        self._held_until = -math.inf
-        with suppress(GodwitError):  # The lock then expires by itself.
-            await transport.call(lambda stub: stub.Unlock, pb.HeldLock(name=self.key, token=self.token))
-
 
 class Observer(AsyncStream[Leader | None]):
     _request: pb.LeaderRequest
@@ -70,37 +67,82 @@ class Observer(AsyncStream[Leader | None]):
             yield decode_leader(response)
 
 
-@asynccontextmanager
-async def hold(
-    transport: Transport, key: bytes, value: bytes, ttl: float, wait: float | None
-) -> AsyncIterator[Lock]:
-    request = pb.LockRequest(name=key, value=value, ttl_ms=ttl_ms(ttl), request_id=str(uuid.uuid4()))
-    try:
-        lock = await _acquire(transport, request, math.inf if wait is None else wait)
-    except asyncio.CancelledError:
-        # Leaves the queue, or releases a lock that was granted meanwhile.
-        with suppress(GodwitError, TimeoutError):
-            await (await _acquire(transport, request, 0))._release(transport)
-        raise
-    renewals = asyncio.create_task(lock._keep(transport, ttl))
-    try:
+class Hold:
+    """One acquisition of a lock, as the `Resource` of a block."""
+
+    def __init__(
+        self, transport: Transport, key: bytes, value: bytes, ttl: float, wait: float | None
+    ) -> None:
+        self._transport = transport
+        self._request = pb.LockRequest(name=key, value=value, request_id=str(uuid.uuid4()))
+        self._ttl = ttl
+        self._wait = math.inf if wait is None else wait
+        self._is_claimed = False
+        self._lock: Lock | None = None
+        self._renewals: asyncio.Task[None] | None = None
+        self._release: asyncio.Task[None] | None = None
+
+    async def begin(self) -> Lock:
+        self._request.ttl_ms = ttl_ms(self._ttl)
+        self._is_claimed = True
+        try:
+            self._lock = await _acquire(self._transport, self._request, self._wait)
+        except GodwitError:
+            self._is_claimed = False  # A release would fail in the same way.
+            raise
+        if self._lock is None:
+            self._is_claimed = False
+            raise TimeoutError(f"the lock {self._request.name!r} is still taken after {self._wait} s")
+        self._renewals = asyncio.create_task(self._lock._keep(self._transport, self._ttl))
         # The time of the host's last renewal is unknown.
-        await lock._renew(transport, ttl)
-        yield lock
-        if not lock.held:
-            raise LockLostError(f"the lock {key!r} was removed, or not renewed in time")
-    finally:
-        renewals.cancel()
-        await lock._release(transport)
+        await self._lock._renew(self._transport, self._ttl)
+        return self._lock
+
+    def loss(self) -> LockLostError | None:
+        if self._lock and not self._lock.held:
+            return LockLostError(f"the lock {self._lock.key!r} was removed, or not renewed in time")
+        return None
+
+    def end(self) -> asyncio.Task[None] | None:
+        if self._renewals:
+            self._renewals.cancel()
+        if self._lock:
+            self._lock._held_until = -math.inf
+        if self._is_claimed and self._release is None:
+            self._release = self._transport.clean_up(self._give_up())
+        return self._release
+
+    async def _give_up(self) -> None:
+        try:
+            await self._unlock()
+        except (Exception, KeyboardInterrupt, SystemExit):
+            # With asyncio in the main thread, a signal handler's exception can strike in any task.
+            await self._unlock()
+            raise
+
+    async def _unlock(self) -> None:
+        with suppress(GodwitError):  # The lock then expires by itself.
+            if lock := self._lock or await self._withdraw():
+                held = pb.HeldLock(name=lock.key, token=lock.token)
+                await self._transport.call(lambda stub: stub.Unlock, held)
+
+    async def _withdraw(self) -> Lock | None:
+        """Leaves the queue after an interrupted acquisition, or learns the token that was granted."""
+        # A place whose write is still being committed would be missed, and block the queue for its TTL.
+        # Deleting a key that never exists waits for the shard's earlier writes.
+        barrier = pb.DeleteRequest(key=self._request.name + QUEUE_INFIX)
+        with suppress(GodwitError):  # The user may have a grant on the name alone.
+            await self._transport.call(lambda stub: stub.Delete, barrier)
+        return await _acquire(self._transport, self._request, 0)
 
 
-async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -> Lock:
+async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -> Lock | None:
     deadline = time.monotonic() + wait
 
-    async def attempt(stub: StoreStub, timeout: float) -> pb.LockResponse | None:
+    async def attempt(connection: Connection, timeout: float) -> pb.LockResponse | None:
         request.wait_ms = math.ceil(1_000 * min(max(deadline - time.monotonic(), 0), TIMEOUT_MAX_S))
         try:
-            return await transport.send(stub.Lock, request, timeout)
+            return await connection.send(connection.stub.Lock, request, timeout)
         except UnavailableError as error:
             if error.code == StatusCode.DEADLINE_EXCEEDED and request.wait_ms:
                 return None
@@ -109,6 +151,4 @@ async def _acquire(transport: Transport, request: pb.LockRequest, wait: float) -
     while (response := await transport.retry(attempt, request)) is None:
         # Waiting and a silent host both end at the deadline. Only the latter makes this call fail over.
         await transport.call(lambda stub: stub.Leader, pb.LeaderRequest(name=request.name))
-    if not response.acquired:
-        raise TimeoutError(f"the lock {request.name!r} is still taken after {wait} s")
-    return Lock(request.name, response.token)
+    return Lock(request.name, response.token) if response.acquired else None

@@ -9,8 +9,9 @@ from typing import Any, Generic, Self, TypeVar
 
 from google.protobuf.message import Message
 
+from ._connection import Connection, settle
 from ._errors import GodwitError, UnavailableError
-from ._transport import Transport, settle
+from ._transport import Transport
 from .store.v1.store_pb2_grpc import StoreStub
 
 T = TypeVar("T")
@@ -52,8 +53,6 @@ class AsyncStream(ABC, Generic[T]):
                 self._disconnect()
                 if not isinstance(error, UnavailableError):
                     raise
-                if not self._closed:
-                    self._transport.fail_over(call.stub)
                 await asyncio.sleep(RESUME_DELAY_S)
         self._disconnect()
         raise StopAsyncIteration
@@ -66,8 +65,8 @@ class AsyncStream(ABC, Generic[T]):
     def _decode(self, response: Any) -> Iterator[T]:
         """The response's items. They are all read before the next response or call."""
 
-    async def _open(self, stub: StoreStub, timeout: float) -> None:
-        call = _Call(stub, self._start(stub))
+    async def _open(self, connection: Connection, timeout: float) -> None:
+        call = _Call(connection, self._start(connection.stub))
         try:
             async with asyncio.timeout(timeout):
                 self._items = self._decode(await call.read())
@@ -87,8 +86,9 @@ class AsyncStream(ABC, Generic[T]):
 class _Call:
     """A read that is cancelled continues in its thread, and the next one gets its result."""
 
-    def __init__(self, stub: StoreStub, responses: Any) -> None:
-        self.stub = stub
+    def __init__(self, connection: Connection, responses: Any) -> None:
+        connection.calls.add(self)
+        self._connection = connection
         self._responses = responses
         self._pending: asyncio.Future[Message | None] | None = None
 
@@ -108,6 +108,7 @@ class _Call:
         return response
 
     def close(self) -> None:
+        self._connection.calls.discard(self)
         if self._pending:
             self._pending.cancel()  # The thread may outlive the event loop.
         self._responses.cancel()

@@ -1,22 +1,18 @@
-"""Connections, failover and retries.
-
-Calls use grpcio's futures, whose channels, unlike those of `grpc.aio`, are not bound to an event loop.
-"""
+"""Calls and their retries."""
 
 import asyncio
 import random
-import re
 import time
 import uuid
-from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from concurrent.futures import Future
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import grpc
 from google.protobuf.message import Message
 
+from ._block import CLEANUP_WAIT_MAX_S, Cleanup
+from ._connection import Connection
 from ._credentials import Credentials
 from ._errors import (
     ClosedError,
@@ -26,16 +22,17 @@ from ._errors import (
     LockLostError,
     UnavailableError,
     UnsupportedError,
-    from_status,
 )
+from ._failover import Failover
 from ._features import needed_by
+from ._green import refuse_green_threads
+from ._routes import Route, Routes
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
 
 T = TypeVar("T")
 Request = TypeVar("Request", bound=Message)
 
-DEFAULT_PORT = 7420
 DEFAULT_TIMEOUT_S = 15.0
 # Hosts remember a request id for five minutes. A later retry could apply a write twice.
 TIMEOUT_MAX_S = 180
@@ -49,16 +46,6 @@ READS = (
     pb.EntityScanRequest,
     pb.EntityLocateRequest,
     pb.EntityListRequest,
-)
-CHANNEL_OPTIONS = (
-    ("grpc.enable_http_proxy", 0),
-    ("grpc.max_receive_message_length", -1),
-    ("grpc.max_reconnect_backoff_ms", 1_000),
-    # Watches have no deadline, so only pings reveal that their host is silent.
-    ("grpc.keepalive_time_ms", 5_000),
-    ("grpc.keepalive_timeout_ms", 5_000),
-    ("grpc.http2.ping_timeout_ms", 5_000),
-    ("grpc.http2.max_pings_without_data", 0),
 )
 
 
@@ -80,35 +67,33 @@ class Backoff:
 
 
 class Transport:
-    """Uses one endpoint until it fails, then the next."""
+    """Repeats each call, at other hosts if need be, until its timeout."""
 
     def __init__(
         self, endpoints: str | Sequence[str], credentials: Credentials | None, timeout: float
     ) -> None:
-        addresses = [
-            each.strip() for each in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)
-        ]
-        if not addresses or not all(addresses):
-            raise ValueError(f"endpoints must be one or more HOST:PORT, not {endpoints!r}")
+        refuse_green_threads()
+        routes = Routes(endpoints)
         if not 0 < timeout <= TIMEOUT_MAX_S:
             raise ValueError(f"timeout must be above 0 and at most {TIMEOUT_MAX_S} seconds, not {timeout}")
         self.timeout = timeout
         login = credentials.authorization if credentials else None
         self.metadata = (("authorization", login),) if login else ()
-        self._channels = [_open_channel(address, credentials) for address in addresses]
-        self._stubs = deque(StoreStub(channel) for channel in self._channels)
-        self._features: dict[StoreStub, set[str]] = {stub: set() for stub in self._stubs}
-        self._closed = False
+        self._failover = Failover(self, routes, credentials)
+        self._cleanups: set[asyncio.Task[None]] = set()
 
-    def close(self) -> None:
-        self._closed = True
-        for channel in self._channels:
-            channel.close()
+    async def close(self) -> None:
+        if self._cleanups:
+            await asyncio.shield(self.clean_up(self._close_after(set(self._cleanups))))
+        else:
+            self._failover.close()
 
-    def fail_over(self, failed: StoreStub) -> None:
-        """Calls that fail together advance by one endpoint."""
-        if self._stubs[0] is failed:
-            self._stubs.rotate(-1)
+    def clean_up(self, calls: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Starts calls that outlast a cancellation, and that `close` waits for."""
+        task = Cleanup(calls)
+        self._cleanups.add(task)
+        task.add_done_callback(self._cleanups.discard)
+        return task
 
     async def call(
         self,
@@ -120,10 +105,10 @@ class Transport:
         is_write = _prepare_write(request)
         unanswered = False
 
-        async def attempt(stub: StoreStub, timeout: float) -> T:
+        async def attempt(connection: Connection, timeout: float) -> T:
             nonlocal unanswered
             try:
-                return await self.send(method(stub), request, timeout)
+                return await connection.send(method(connection.stub), request, timeout)
             except UnavailableError:
                 unanswered = True
                 raise
@@ -140,58 +125,50 @@ class Transport:
             error.maybe_applied = is_write and unanswered
             raise
 
-    async def send(
-        self, method: "grpc.UnaryUnaryMultiCallable[Request, T]", request: Request, timeout: float
-    ) -> T:
-        """Makes one attempt."""
-        call = method.future(request, timeout=timeout, metadata=self.metadata)
-        outcome: Future[T] = Future()
-        call.add_done_callback(lambda _: settle(outcome, call.result))
-        try:
-            return await asyncio.wrap_future(outcome)
-        finally:
-            call.cancel()
-
     async def retry(
         self,
-        attempt: Callable[[StoreStub, float], Awaitable[T]],
+        attempt: Callable[[Connection, float], Awaitable[T]],
         request: Message,
         timeout: float | None = None,
     ) -> T:
         """Repeats `attempt`, which gets a host that understands `request`, and its share of the time."""
+        refuse_green_threads()
         timeout = min(timeout or self.timeout, self.timeout)
-        backoff, needed, outdated = Backoff(timeout), needed_by(request), set()
-        while not self._closed:
-            stub, share = self._stubs[0], min(timeout / ATTEMPTS_MIN, backoff.remaining())
+        backoff, needed = Backoff(timeout), needed_by(request)
+        failed: list[Connection] = []
+        outdated: set[Route] = set()
+        while not self._failover.closed:
+            connection, share = (
+                self._failover.choose(failed),
+                min(timeout / ATTEMPTS_MIN, backoff.remaining()),
+            )
             try:
-                if needed <= self._features[stub]:
-                    return await attempt(stub, share)
-                await self._require(stub, needed, share)
+                if needed <= connection.features:
+                    result = await attempt(connection, share)
+                    self._failover.note_success(connection, failed)
+                    return result
+                await _require(connection, needed, share)
             except (UnavailableError, UnsupportedError, ConflictError) as error:
                 if not isinstance(error, ConflictError):
-                    self.fail_over(stub)
+                    failed.append(connection)
                 if isinstance(error, UnsupportedError):
-                    outdated.add(stub)
-                if len(outdated) == len(self._stubs) or not await backoff.wait():
+                    outdated.add(connection.route)
+                if outdated.issuperset(self._failover.routes.all()) or not await backoff.wait():
                     raise
         raise ClosedError("the client is closed")
 
-    async def _require(self, stub: StoreStub, needed: set[str], timeout: float) -> None:
-        """Each endpoint answers for itself, since an old host may run on after its removal."""
-        with suppress(UnsupportedError):
-            listed = await self.send(stub.Features, pb.FeaturesRequest(), timeout)
-            self._features[stub].update(listed.features)
-        if missing := needed - self._features[stub]:
-            raise UnsupportedError(f"the cluster lacks {', '.join(sorted(missing))}: finish its upgrade")
+    async def _close_after(self, cleanups: set[asyncio.Task[None]]) -> None:
+        await asyncio.wait(cleanups, timeout=CLEANUP_WAIT_MAX_S)
+        self._failover.close()
 
 
-def settle(outcome: Future[T], receive: Callable[[], T]) -> None:
-    """Completes `outcome` with the result of a grpcio call."""
-    if outcome.set_running_or_notify_cancel():
-        try:
-            outcome.set_result(receive())
-        except Exception as error:
-            outcome.set_exception(from_status(error) if isinstance(error, grpc.RpcError) else error)
+async def _require(connection: Connection, needed: set[str], timeout: float) -> None:
+    """Each host answers for itself, since an old one may run on after its removal."""
+    with suppress(UnsupportedError):
+        listed = await connection.send(connection.stub.Features, pb.FeaturesRequest(), timeout)
+        connection.features.update(listed.features)
+    if missing := needed - connection.features:
+        raise UnsupportedError(f"the cluster lacks {', '.join(sorted(missing))}: finish its upgrade")
 
 
 def _prepare_write(request: Message) -> bool:
@@ -205,10 +182,3 @@ def _prepare_write(request: Message) -> bool:
     if hasattr(request, "request_id"):
         request.request_id = request.request_id or str(uuid.uuid4())
     return not isinstance(request, READS)
-
-
-def _open_channel(address: str, credentials: Credentials | None) -> grpc.Channel:
-    target = address if re.search(r":\d+$", address) else f"{address}:{DEFAULT_PORT}"
-    if credentials:
-        return grpc.secure_channel(target, credentials.tls, CHANNEL_OPTIONS)
-    return grpc.insecure_channel(target, CHANNEL_OPTIONS)

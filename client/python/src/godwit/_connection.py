@@ -1,0 +1,111 @@
+"""One gRPC channel, and the health of the host behind it.
+
+Calls use grpcio's futures, whose channels, unlike those of `grpc.aio`, are not bound to an event loop.
+"""
+
+import asyncio
+import enum
+import time
+import weakref
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TypeVar
+
+import grpc
+
+from ._credentials import Credentials
+from ._errors import GodwitError, UnavailableError, from_status
+from ._routes import Route
+from .store.v1.store_pb2_grpc import StoreStub
+
+T = TypeVar("T")
+Request = TypeVar("Request")
+
+HEALTH_TIMEOUT_S = 2
+# The encoded `grpc.health.v1.HealthCheckResponse`, which saves a dependency.
+NOT_SERVING = b"\x08\x02"
+CHANNEL_OPTIONS = (
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+    # Otherwise a new channel shares the old one's TCP connection, and so its host behind a load balancer.
+    ("grpc.use_local_subchannel_pool", 1),
+    # Watches have no deadline, so only pings end them when their host is silent.
+    ("grpc.keepalive_time_ms", 2_000),
+    ("grpc.keepalive_timeout_ms", 5_000),
+    ("grpc.http2.ping_timeout_ms", 5_000),
+    ("grpc.http2.max_pings_without_data", 0),
+)
+
+
+class Health(enum.Enum):
+    READY = enum.auto()
+    UNREADY = enum.auto()
+    SILENT = enum.auto()
+    """The host is down, or the link is broken or only busy."""
+
+
+class Connection:
+    """Connects at the first call."""
+
+    def __init__(self, route: Route, credentials: Credentials | None) -> None:
+        # The host's certificate names the endpoint, not its addresses.
+        authority = [("grpc.default_authority", route.endpoint)] if route.address else []
+        target, options = route.address or route.endpoint, [*CHANNEL_OPTIONS, *authority]
+        if credentials:
+            self._channel = grpc.secure_channel(target, credentials.tls, options)
+        else:
+            self._channel = grpc.insecure_channel(target, options)
+        login = credentials.authorization if credentials else None
+        self._metadata = (("authorization", login),) if login else ()
+        self.route = route
+        self.stub = StoreStub(self._channel)
+        self.opened_at = time.monotonic()
+        self.features: set[str] = set()
+        self.calls: weakref.WeakSet[object] = weakref.WeakSet()
+        """The calls and streams in progress."""
+
+    def close(self) -> None:
+        """Calls in progress raise `UnavailableError`."""
+        self._channel.close()
+
+    async def send(
+        self, method: "grpc.UnaryUnaryMultiCallable[Request, T]", request: Request, timeout: float
+    ) -> T:
+        """Makes one attempt."""
+        call = method.future(request, timeout=timeout, metadata=self._metadata)
+        self.calls.add(call)
+        try:
+            return await _result(call)
+        finally:
+            self.calls.discard(call)
+
+    async def check(self) -> Health:
+        """A host or proxy that refuses the health check counts as ready."""
+        try:
+            method: grpc.UnaryUnaryMultiCallable[bytes, bytes]
+            method = self._channel.unary_unary("/grpc.health.v1.Health/Check")
+            status = await _result(method.future(b"", timeout=HEALTH_TIMEOUT_S))
+        except (UnavailableError, ValueError):  # grpcio raises the latter on a closed channel.
+            return Health.SILENT
+        except GodwitError:
+            return Health.READY
+        return Health.UNREADY if status == NOT_SERVING else Health.READY
+
+
+def settle(outcome: Future[T], receive: Callable[[], T]) -> None:
+    """Completes `outcome` with the result of a grpcio call."""
+    if outcome.set_running_or_notify_cancel():
+        try:
+            outcome.set_result(receive())
+        except Exception as error:
+            outcome.set_exception(from_status(error) if isinstance(error, grpc.RpcError) else error)
+
+
+async def _result(call: "grpc.Future[T]") -> T:
+    outcome: Future[T] = Future()
+    call.add_done_callback(lambda _: settle(outcome, call.result))
+    try:
+        return await asyncio.wrap_future(outcome)
+    finally:
+        call.cancel()

@@ -1,0 +1,68 @@
+"""The ways to reach a host, in order of preference: the endpoints, and the addresses of their names.
+
+gRPC would keep to whichever address of a name it has reached, so each address is a route of its own.
+"""
+
+import re
+import socket
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+DEFAULT_PORT = 7420
+LOOKUP_INTERVAL_S = 10
+
+
+class Route(NamedTuple):
+    endpoint: str
+    address: str | None = None
+    """Without one, gRPC resolves the endpoint."""
+
+
+class Routes:
+    def __init__(self, endpoints: str | Sequence[str]) -> None:
+        names = [each.strip() for each in (endpoints.split(",") if isinstance(endpoints, str) else endpoints)]
+        if not names or not all(names):
+            raise ValueError(f"endpoints must be one or more HOST:PORT, not {endpoints!r}")
+        self._addresses: dict[str, list[str]] = {
+            name if re.search(r":\d+$", name) else f"{name}:{DEFAULT_PORT}": [] for name in names
+        }
+        self._lookup: threading.Thread | None = None
+        self._lookup_due = 0.0
+
+    def all(self) -> list[Route]:
+        """A name follows its addresses, since they may be outdated."""
+        return [Route(name, each) for name, known in self._addresses.items() for each in (*known, None)]
+
+    def before(self, route: Route) -> list[Route]:
+        routes = self.all()
+        return routes[: routes.index(route)] if route in routes else routes
+
+    def after(self, route: Route) -> Route:
+        routes = self.all()
+        return routes[(routes.index(route) + 1) % len(routes)] if route in routes else routes[0]
+
+    def refresh(self) -> None:
+        """Resolves the names in a thread, so that a silent name server delays nothing."""
+        if time.monotonic() >= self._lookup_due and not (self._lookup and self._lookup.is_alive()):
+            self._lookup_due = time.monotonic() + LOOKUP_INTERVAL_S
+            self._lookup = threading.Thread(target=self._resolve, daemon=True)
+            self._lookup.start()
+
+    def _resolve(self) -> None:
+        for name, known in self._addresses.items():
+            with suppress(OSError, UnicodeError):
+                found = _addresses_of(name)
+                # A name server that rotates its answers must not move the client.
+                ordered = [each for each in dict.fromkeys(known + found) if each in found]
+                self._addresses[name] = ordered if len(ordered) > 1 else []
+
+
+def _addresses_of(endpoint: str) -> list[str]:
+    """Of one family, since a host often has both and listens on IPv4 alone."""
+    host, _, port = endpoint.rpartition(":")
+    found = socket.getaddrinfo(host.strip("[]"), port, type=socket.SOCK_STREAM)
+    ipv4 = [f"{at[0]!s}:{at[1]!s}" for family, *_, at in found if family == socket.AF_INET]
+    return ipv4 or [f"[{at[0]!s}]:{at[1]!s}" for *_, at in found]
