@@ -11,7 +11,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::{Cli, Command, HostNames, KvVerb, with_hint, with_units};
 use crate::output::{Stdout, ignore_closed_pipe, notice};
-use crate::verbs::{self, Exit, VerbError, security};
+use crate::verbs::{self, Exit, VerbError, security, supervise};
 
 /// What the shell hears when the arguments make no sense (`EX_USAGE` of sysexits.h): 2 means that a key is absent.
 const USAGE: u8 = 64;
@@ -28,6 +28,11 @@ pub fn main_with_version(version: &'static str, arguments: impl IntoIterator<Ite
 
 /// Not generic, so that the subcommands are compiled here and not in each binary.
 fn run_to_exit(version: &'static str, arguments: Vec<OsString>) -> ExitCode {
+    if let [_, first, parent, program, rest @ ..] = arguments.as_slice()
+        && first == supervise::EXEC
+    {
+        return supervise::exec(parent, program, rest).into();
+    }
     let outcome = match runtime() {
         Ok(runtime) => {
             runtime.block_on(async { Box::pin(run(parse(version, &arguments).await?, version)).await })

@@ -2,19 +2,17 @@
 //!
 //! The holder stops its command when no renewal has been confirmed for a whole time to live.
 
-use std::io::{self, IsTerminal, Write};
+use std::io::Write;
 use std::ops::ControlFlow::{self, Break, Continue};
-use std::os::unix::process::ExitStatusExt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use client::{Client, LockError, LockGuard};
-use rustix::process::{Pid, Signal, kill_process, kill_process_group};
-use tokio::process::Command;
-use tokio::signal::unix::{self, SignalKind};
+use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::kv::{unread, unwritten};
+use super::supervise::{Signals, Supervised, signal_code};
 use super::text::{abridged, escaped};
 use super::{VerbError, connect};
 use crate::cli::{ConnectArgs, LockArgs};
@@ -23,6 +21,8 @@ use crate::output::notice;
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a waiter that gives up tries to leave the queue. Otherwise its place expires.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+/// After a suspension, the time in which the renewals notice that the lock has expired.
+const RESUME_PAUSE: Duration = Duration::from_millis(200);
 
 /// Takes the lock, runs the command, releases the lock, and returns the exit code.
 pub(crate) async fn lock(
@@ -108,102 +108,48 @@ impl Lock {
         signals: &mut Signals,
         out: &mut dyn Write,
     ) -> Result<u8, VerbError> {
-        let Some((program, arguments)) = self.args.command.split_first() else {
+        if self.args.command.is_empty() {
             writeln!(out, "{}", escaped(&self.key))?;
             return tokio::select! {
                 error = held.lost() => Err(failed(&self.key, error)),
                 _ = signals.next() => Ok(0),
             };
-        };
-        let mut command = Command::new(program);
-        command.args(arguments).env("GODWIT_LOCK_KEY", &self.args.name);
-        command.env("GODWIT_LOCK_REVISION", held.token().to_string());
+        }
+        let environment = [
+            ("GODWIT_LOCK_KEY", self.args.name.clone().into()),
+            ("GODWIT_LOCK_REVISION", held.token().to_string().into()),
+        ];
+        signals.listen_for_suspension().map_err(VerbError::Process)?;
+        let command = Supervised::start(&self.args.command, environment).map_err(VerbError::Process)?;
         self.supervise(command, held, signals).await
     }
 
     async fn supervise(
         &self,
-        mut command: Command,
+        mut command: Supervised,
         held: &LockGuard,
         signals: &mut Signals,
     ) -> Result<u8, VerbError> {
-        // In a process group of its own, signals reach the command's children, but it cannot read a terminal.
-        let is_group = !io::stdin().is_terminal();
-        if is_group {
-            command.process_group(0);
-        }
-        let mut child = match command.spawn() {
-            Ok(child) => child,
-            Err(error) => {
-                notice(format!(
-                    "cannot run {}: {error}",
-                    command.as_std().get_program().display()
-                ));
-                return Ok(if error.kind() == io::ErrorKind::NotFound {
-                    127
-                } else {
-                    126
-                });
-            }
-        };
-        let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-        let kill = if is_group {
-            kill_process_group
-        } else {
-            kill_process
-        };
-        // An error means that the process has exited.
-        let send = |signal| {
-            let _ = pid.map(|pid| kill(pid, signal));
-        };
         let mut lost = Box::pin(held.lost());
         let error = loop {
-            tokio::select! {
+            let signal = tokio::select! {
                 biased;
-                error = &mut lost => break failed(&self.key, error),
-                signal = signals.next() => send(signal),
-                status = child.wait() => {
-                    let status = status.map_err(VerbError::Process)?;
-                    let code = status.code().and_then(|code| u8::try_from(code).ok());
-                    return Ok(code.or(status.signal().map(signal_code)).unwrap_or(1));
-                }
+                error = &mut lost => break error,
+                signal = signals.next() => signal,
+                code = command.wait() => return code.map_err(VerbError::Process),
+            };
+            if signal != Signal::TSTP {
+                command.send(signal);
+                continue;
+            }
+            command.suspend();
+            match timeout(RESUME_PAUSE, &mut lost).await {
+                Ok(error) => break error,
+                Err(_) => command.send(Signal::CONT),
             }
         };
         // The home expires a lease an eighth of its time to live late. The command must be gone by then.
-        send(Signal::TERM);
-        if timeout(self.ttl / 16, child.wait()).await.is_err() || is_group {
-            send(Signal::KILL);
-        }
-        child.wait().await.map_err(VerbError::Process)?;
-        Err(error)
+        command.stop(self.ttl / 16).await.map_err(VerbError::Process)?;
+        Err(failed(&self.key, error))
     }
-}
-
-struct Signals {
-    interrupt: unix::Signal,
-    terminate: unix::Signal,
-    hangup: unix::Signal,
-}
-
-impl Signals {
-    fn listen() -> io::Result<Self> {
-        Ok(Self {
-            interrupt: unix::signal(SignalKind::interrupt())?,
-            terminate: unix::signal(SignalKind::terminate())?,
-            hangup: unix::signal(SignalKind::hangup())?,
-        })
-    }
-
-    async fn next(&mut self) -> Signal {
-        tokio::select! {
-            _ = self.interrupt.recv() => Signal::INT,
-            _ = self.terminate.recv() => Signal::TERM,
-            _ = self.hangup.recv() => Signal::HUP,
-        }
-    }
-}
-
-/// The shell's exit code for a process that a signal ended.
-fn signal_code(signal: i32) -> u8 {
-    u8::try_from(128 + signal).unwrap_or(u8::MAX)
 }

@@ -49,6 +49,7 @@ mod scan;
 pub(crate) mod security;
 mod simulate;
 mod slips;
+pub(crate) mod supervise;
 mod text;
 mod top;
 mod training_log;

@@ -66,7 +66,7 @@ impl Shell {
     }
 }
 
-async fn one_host() -> (Cluster, Shell) {
+pub(crate) async fn one_host() -> (Cluster, Shell) {
     let cluster = Cluster::start(1, 2).await;
     let shell = Shell::new(&cluster.addresses());
     (cluster, shell)

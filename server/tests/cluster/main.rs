@@ -43,6 +43,7 @@ mod kills;
 mod leases;
 mod leaving;
 mod local_reads;
+mod lock_signals;
 mod membership;
 mod memory;
 mod merges;

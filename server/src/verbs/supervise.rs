@@ -1,0 +1,186 @@
+//! The command of `godwit lock`, which must not outlive the lock.
+//!
+//! Every signal that would end this process and can be caught goes to the command instead. For the others, the command
+//! starts through [`exec`], which asks the kernel to kill it when this process dies.
+
+use std::ffi::OsString;
+use std::future::poll_fn;
+use std::io::{self, IsTerminal};
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::task::Poll;
+use std::time::Duration;
+
+use rustix::process::{self, Pid, Signal, WaitOptions};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::time::{sleep, timeout};
+
+use crate::output::notice;
+
+/// The first argument of the process that becomes the command. The parent's id and the command follow it.
+pub(crate) const EXEC: &str = "--exec-for-parent";
+const GROUP_POLL: Duration = Duration::from_millis(20);
+
+const FORWARDED: &[Signal] = &[
+    Signal::INT,
+    Signal::TERM,
+    Signal::HUP,
+    Signal::QUIT,
+    Signal::USR1,
+    Signal::USR2,
+    Signal::ALARM,
+    Signal::VTALARM,
+    Signal::PROF,
+    Signal::XCPU,
+    Signal::XFSZ,
+    Signal::IO,
+    Signal::ABORT,
+    Signal::TRAP,
+    Signal::SYS,
+    #[cfg(target_os = "linux")]
+    Signal::POWER,
+    #[cfg(target_os = "linux")]
+    Signal::STKFLT,
+];
+/// Real-time signals have no name to send them by, and are forwarded as SIGTERM.
+const REAL_TIME: std::ops::RangeInclusive<i32> = 34..=64;
+
+/// Catches the signals whose default action ends a process.
+pub(super) struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
+
+impl Signals {
+    pub(super) fn listen() -> io::Result<Self> {
+        let listen = |raw, sent| Ok((sent, signal(SignalKind::from_raw(raw))?));
+        let named = FORWARDED.iter().map(|it| listen(it.as_raw(), *it));
+        // The C library keeps some for itself, and not every system has them.
+        let real_time = REAL_TIME.map(|raw| listen(raw, Signal::TERM));
+        named
+            .chain(real_time.filter(io::Result::is_ok))
+            .collect::<io::Result<_>>()
+            .map(Self)
+    }
+
+    /// Also catches Ctrl-Z, which would stop the renewals and not a command in its own process group.
+    pub(super) fn listen_for_suspension(&mut self) -> io::Result<()> {
+        self.0
+            .push((Signal::TSTP, signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?));
+        Ok(())
+    }
+
+    pub(super) async fn next(&mut self) -> Signal {
+        poll_fn(|context| {
+            let mut all = self.0.iter_mut();
+            let caught = all.find_map(|(sent, caught)| caught.poll_recv(context).is_ready().then_some(*sent));
+            caught.map_or(Poll::Pending, Poll::Ready)
+        })
+        .await
+    }
+}
+
+/// A running command.
+pub(super) struct Supervised {
+    child: Child,
+    pid: Pid,
+    /// In a process group of its own, signals reach the command's children, but it cannot read a terminal.
+    is_group: bool,
+    was_signaled: bool,
+}
+
+impl Supervised {
+    /// Call it on the main thread: the command is killed when the thread that started it ends.
+    pub(super) fn start(line: &[OsString], environment: [(&str, OsString); 2]) -> io::Result<Self> {
+        let own = godwit_node::process::own_command()?;
+        // The file may have been replaced while this process waited for the lock.
+        let mut command = match std::fs::exists("/proc/self/exe") {
+            Ok(true) => Command::new("/proc/self/exe"),
+            _ => Command::new(&own[0]),
+        };
+        command
+            .args(&own[1..])
+            .arg(EXEC)
+            .arg(std::process::id().to_string());
+        command.args(line).envs(environment);
+        let is_group = !io::stdin().is_terminal();
+        if is_group {
+            command.process_group(0);
+        }
+        let child = command.spawn()?;
+        let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        Ok(Self {
+            pid: pid.ok_or(io::ErrorKind::NotFound)?,
+            child,
+            is_group,
+            was_signaled: false,
+        })
+    }
+
+    pub(super) fn send(&mut self, signal: Signal) {
+        self.was_signaled = true;
+        // Orphans become this process's children, so that it can collect them where no init does.
+        #[cfg(target_os = "linux")]
+        let _ = process::set_child_subreaper(Some(process::getpid()));
+        // An error means that the process has exited.
+        let _ = match self.is_group {
+            true => process::kill_process_group(self.pid, signal),
+            false => process::kill_process(self.pid, signal),
+        };
+    }
+
+    /// Returns the command's exit code. After a signal it also waits for the command's children: a shell may die of one
+    /// that its service handles. Cancel safe.
+    pub(super) async fn wait(&mut self) -> io::Result<u8> {
+        let status = self.child.wait().await?;
+        while self.was_signaled && self.is_group && self.has_survivors() {
+            sleep(GROUP_POLL).await;
+        }
+        let code = status.code().and_then(|code| u8::try_from(code).ok());
+        Ok(code.or(status.signal().map(signal_code)).unwrap_or(1))
+    }
+
+    /// Stops the command, then this process, and returns when this process is continued.
+    pub(super) fn suspend(&mut self) {
+        self.send(Signal::STOP);
+        let _ = process::kill_process(process::getpid(), Signal::STOP);
+    }
+
+    fn has_survivors(&self) -> bool {
+        while let Ok(Some(_)) = process::waitpgid(self.pid, WaitOptions::NOHANG) {}
+        process::test_kill_process_group(self.pid).is_ok()
+    }
+
+    /// Sends SIGTERM, and SIGKILL to what is left after `grace`.
+    pub(super) async fn stop(mut self, grace: Duration) -> io::Result<()> {
+        self.send(Signal::TERM);
+        if timeout(grace, self.wait()).await.is_err() {
+            self.send(Signal::KILL);
+        }
+        self.child.wait().await.map(drop)
+    }
+}
+
+/// Replaces this process with a command that dies with its parent. Returns the shell's exit code if that fails.
+///
+/// Setting the parent-death signal between `fork` and `exec` would need `unsafe`.
+pub(crate) fn exec(parent: &OsString, program: &OsString, arguments: &[OsString]) -> u8 {
+    #[cfg(target_os = "linux")]
+    if let Err(error) = process::set_parent_process_death_signal(Some(Signal::KILL)) {
+        notice(format!(
+            "{} would survive a kill of godwit: {error}",
+            program.display()
+        ));
+    }
+    if parent.to_str() != Some(&std::os::unix::process::parent_id().to_string()) {
+        return signal_code(Signal::KILL.as_raw());
+    }
+    let error = std::process::Command::new(program).args(arguments).exec();
+    notice(format!("cannot run {}: {error}", program.display()));
+    match error.kind() {
+        io::ErrorKind::NotFound => 127,
+        _ => 126,
+    }
+}
+
+/// The shell's exit code for a process that a signal ended.
+pub(super) fn signal_code(signal: i32) -> u8 {
+    u8::try_from(128 + signal).unwrap_or(u8::MAX)
+}
