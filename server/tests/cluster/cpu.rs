@@ -1,14 +1,15 @@
 //! Limits how many tests run beside one that needs CPU time.
 //!
-//! Most tests wait for their hosts, so four run at once (`.cargo/config.toml`). A test holds its permits until its
-//! thread ends, however many clusters it starts.
+//! Most tests wait for their hosts, so eight may run at once. `run-tests` gives this binary more threads than that,
+//! since a queued test occupies one. A test holds its permits until its thread ends, however many clusters it starts.
 
-use std::sync::{Condvar, Mutex};
+use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-const PERMITS: usize = 4;
+const PERMITS: usize = 8;
+const DEMANDING_PERMITS: usize = 5;
 
 /// Prefixes of the tests that saturate the CPUs, train at low priority or need a steady request rate.
-/// Only one other test runs beside each.
+/// They run one at a time.
 const DEMANDING: &[&str] = &[
     "affinity::",
     "control::a_restarted_host",
@@ -29,12 +30,17 @@ static FREE: Mutex<usize> = Mutex::new(PERMITS);
 static RELEASED: Condvar = Condvar::new();
 /// Held while waiting, so that small requests do not starve a large one.
 static NEXT: Mutex<()> = Mutex::new(());
+/// Demanding tests wait for each other here, where they do not hold up the rest.
+static DEMANDING_QUEUE: Mutex<()> = Mutex::new(());
 
-struct Permits(usize);
+struct Permits {
+    count: usize,
+    _turn: Option<MutexGuard<'static, ()>>,
+}
 
 impl Drop for Permits {
     fn drop(&mut self) {
-        *FREE.lock().unwrap() += self.0;
+        *FREE.lock().unwrap() += self.count;
         RELEASED.notify_one();
     }
 }
@@ -49,11 +55,12 @@ fn acquire() -> Permits {
     let thread = std::thread::current();
     let test = thread.name().unwrap_or_default();
     let is_demanding = DEMANDING.iter().any(|prefix| test.starts_with(prefix));
-    let count = if is_demanding { PERMITS - 1 } else { 1 };
+    let count = if is_demanding { DEMANDING_PERMITS } else { 1 };
+    let _turn = is_demanding.then(|| DEMANDING_QUEUE.lock().unwrap_or_else(PoisonError::into_inner));
     let _next = NEXT.lock().unwrap();
     let free = RELEASED.wait_while(FREE.lock().unwrap(), |free| *free < count);
     *free.unwrap() -= count;
-    Permits(count)
+    Permits { count, _turn }
 }
 
 #[test]
