@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use client::{Client, ClientConfig, ConnectError, Connector};
+use futures_util::future::BoxFuture;
 use placement::{Command, HostId, Refusal, ReplicaId, Response, ShardId};
 use storage::clock::Clock;
 use storage::disk::Disk;
@@ -79,20 +80,28 @@ pub(crate) trait Extended {
 }
 
 /// Where membership and proposals need the security layer, which lies above the host.
-#[tonic::async_trait]
 pub(crate) trait AuthHooks: Send + Sync {
     /// What a new cluster's first entry must also do.
     fn founding_command(&self, host: &Host) -> Option<Command>;
     /// Takes a cluster's rights before this host becomes its member.
-    async fn adopt(&self, host: &Host, seed: &str, cluster_id: String) -> Result<(), Status>;
+    fn adopt<'f>(
+        &'f self,
+        host: &'f Host,
+        seed: &'f str,
+        cluster_id: String,
+    ) -> BoxFuture<'f, Result<(), Status>>;
     /// Whether this host refuses clients until it has fetched the rights again.
     fn lacks_rights(&self) -> bool;
     /// Reports a seed that does not accept this host's credentials.
     fn refused_by(&self, seed: &str, status: &Status);
     /// Asks a host that refuses this one's certificate which hosts have left the cluster.
-    async fn departures_at(&self, address: &str) -> Option<crate::control::Departures>;
+    fn departures_at<'f>(&'f self, address: &'f str) -> BoxFuture<'f, Option<crate::control::Departures>>;
     /// Proposes a command, and audits it if a caller asked for it.
-    async fn propose(&self, host: &Host, command: &Command) -> Result<Response, ProposeFailure>;
+    fn propose<'f>(
+        &'f self,
+        host: &'f Host,
+        command: &'f Command,
+    ) -> BoxFuture<'f, Result<Response, ProposeFailure>>;
 }
 
 /// Why a host stops by itself.

@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::{BoxFuture, ByteStream, Connector};
+use client::{ByteStream, Connector};
+use futures_util::future::BoxFuture;
 use http::HeaderMap;
 use placement::auth::{AuthChange, ClusterRole, Mode, Secret};
 use placement::{Command, Response};
@@ -21,15 +22,19 @@ impl Extended for Host {
     type Extension = Arc<Security>;
 }
 
-#[tonic::async_trait]
 impl AuthHooks for Arc<Security> {
     fn founding_command(&self, host: &Host) -> Option<Command> {
         let (from, to) = (Mode::Off, Mode::Require);
         (self.mode() == to).then(|| replicate::auth_command(host, AuthChange::SetMode { from, to }))
     }
 
-    async fn adopt(&self, host: &Host, seed: &str, cluster_id: String) -> Result<(), Status> {
-        replicate::adopt_auth(host, seed, cluster_id).await
+    fn adopt<'f>(
+        &'f self,
+        host: &'f Host,
+        seed: &'f str,
+        cluster_id: String,
+    ) -> BoxFuture<'f, Result<(), Status>> {
+        Box::pin(async move { replicate::adopt_auth(host, seed, cluster_id).await })
     }
 
     fn lacks_rights(&self) -> bool {
@@ -40,15 +45,21 @@ impl AuthHooks for Arc<Security> {
         self.warn(format_args!("{seed} refuses this host: {}", status.message()));
     }
 
-    async fn departures_at(&self, address: &str) -> Option<crate::control::Departures> {
-        super::dial::departures_at(self, address).await.ok()?
+    fn departures_at<'f>(&'f self, address: &'f str) -> BoxFuture<'f, Option<crate::control::Departures>> {
+        Box::pin(async move { super::dial::departures_at(self, address).await.ok()? })
     }
 
-    async fn propose(&self, host: &Host, command: &Command) -> Result<Response, ProposeFailure> {
-        match Actor::current() {
-            Some(actor) => audit::propose_for(host, actor, command).await,
-            None => host.propose_to_leader(command).await,
-        }
+    fn propose<'f>(
+        &'f self,
+        host: &'f Host,
+        command: &'f Command,
+    ) -> BoxFuture<'f, Result<Response, ProposeFailure>> {
+        Box::pin(async move {
+            match Actor::current() {
+                Some(actor) => audit::propose_for(host, actor, command).await,
+                None => host.propose_to_leader(command).await,
+            }
+        })
     }
 }
 
@@ -65,7 +76,7 @@ impl Host {
         stream: Box<dyn ByteStream>,
         remote: SocketAddr,
         port: Port,
-    ) -> BoxFuture<io::Result<Secured>> {
+    ) -> BoxFuture<'static, io::Result<Secured>> {
         accept::accept(self, stream, remote, port)
     }
 
@@ -109,7 +120,11 @@ impl Host {
     }
 
     /// Commits a change for a caller who may make it, and waits until the hosts enforce it.
-    pub fn change_auth(&self, actor: Actor, change: AuthChange) -> BoxFuture<Result<Changed, ChangeError>> {
+    pub fn change_auth(
+        &self,
+        actor: Actor,
+        change: AuthChange,
+    ) -> BoxFuture<'static, Result<Changed, ChangeError>> {
         replicate::change_auth(self, actor, change)
     }
 
