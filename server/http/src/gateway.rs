@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::{self, Stream, StreamExt};
-use http::StatusCode;
+use http::{HeaderValue, StatusCode};
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::body::Frame;
 use prost::Message;
@@ -153,7 +153,12 @@ where
         line.push(b'\n');
         Some((Ok::<_, Infallible>(Frame::data(Bytes::from(line))), rest))
     });
-    crate::response(StatusCode::OK, content_type, "").map(|_| Body::new(StreamBody::new(frames)))
+    let mut response = crate::response(StatusCode::OK, content_type, "");
+    // By default nginx passes a response on only when its buffer is full.
+    response
+        .headers_mut()
+        .insert("x-accel-buffering", HeaderValue::from_static("no"));
+    response.map(|_| Body::new(StreamBody::new(frames)))
 }
 
 /// Returns a future that discards what the handler has left of `body`. Await it before sending an error over

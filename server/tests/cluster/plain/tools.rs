@@ -35,7 +35,11 @@ fn output(command: &mut Command) -> String {
 #[tokio::test]
 async fn json_works_over_http_1_but_not_from_web_pages() {
     let (_cluster, address) = one_host().await;
-    let mut watch = open(&address, "POST /v1/Watch", &[], "").await.into_body();
+    let (head, mut watch) = open(&address, "POST /v1/Watch", &[], "").await.into_parts();
+    assert_eq!(
+        head.headers["x-accel-buffering"], "no",
+        "nginx would hold events back"
+    );
     let key = r#"{"key": "aw=="}"#;
     assert_eq!(
         fetch(&address, "POST /v1/Put", &[("origin", "null")], key)
