@@ -7,7 +7,7 @@ CARGO_TARGET_DIR ?= target
 verify:
 	cargo fmt --all --check
 	cargo clippy --locked --workspace --all-targets -- -D warnings
-	cargo test --locked --workspace --no-fail-fast
+	./run-tests --locked
 	$(MAKE) simulations
 	RUSTDOCFLAGS="-D warnings" cargo doc --locked --workspace --no-deps
 	cargo deny check bans licenses sources
