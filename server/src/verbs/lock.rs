@@ -12,7 +12,7 @@ use rustix::process::Signal;
 use tokio::time::timeout;
 
 use super::kv::{unread, unwritten};
-use super::supervise::{Signals, Supervised, signal_code};
+use super::supervise::{SUSPENDING, Signals, Supervised, signal_code};
 use super::text::{abridged, escaped};
 use super::{VerbError, connect};
 use crate::cli::{ConnectArgs, LockArgs};
@@ -138,7 +138,7 @@ impl Lock {
                 signal = signals.next() => signal,
                 code = command.wait() => return code.map_err(VerbError::Process),
             };
-            if signal != Signal::TSTP {
+            if !SUSPENDING.contains(&signal) {
                 command.send(signal);
                 continue;
             }

@@ -13,18 +13,20 @@ use std::time::Duration;
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::process::{Child, Command};
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::output::notice;
 
 /// The first argument of the process that becomes the command. The parent's id and the command follow it.
 pub(crate) const EXEC: &str = "--exec-for-parent";
 const GROUP_POLL: Duration = Duration::from_millis(20);
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
-const FORWARDED: &[Signal] = &[
-    Signal::INT,
-    Signal::TERM,
-    Signal::HUP,
+/// They would stop the renewals, and not a command in a process group of its own.
+pub(super) const SUSPENDING: [Signal; 3] = [Signal::TSTP, Signal::TTIN, Signal::TTOU];
+const ENDING: [Signal; 3] = [Signal::INT, Signal::TERM, Signal::HUP];
+/// The other signals whose default action ends a process.
+const OTHERS: &[Signal] = &[
     Signal::QUIT,
     Signal::USR1,
     Signal::USR2,
@@ -50,20 +52,29 @@ pub(super) struct Signals(Vec<(Signal, tokio::signal::unix::Signal)>);
 
 impl Signals {
     pub(super) fn listen() -> io::Result<Self> {
+        // A handler would make the command die of a signal that it should inherit as ignored.
+        let ignored = ignored_signals().unwrap_or(0);
+        let is_heeded = |raw: i32| ignored >> (raw - 1) & 1 == 0;
         let listen = |raw, sent| Ok((sent, signal(SignalKind::from_raw(raw))?));
-        let named = FORWARDED.iter().map(|it| listen(it.as_raw(), *it));
+        let named = ENDING
+            .iter()
+            .chain(OTHERS.iter().filter(|it| is_heeded(it.as_raw())));
+        let named = named.map(|it| listen(it.as_raw(), *it));
         // The C library keeps some for itself, and not every system has them.
-        let real_time = REAL_TIME.map(|raw| listen(raw, Signal::TERM));
+        let real_time = REAL_TIME
+            .filter(|raw| is_heeded(*raw))
+            .map(|raw| listen(raw, Signal::TERM));
         named
             .chain(real_time.filter(io::Result::is_ok))
             .collect::<io::Result<_>>()
             .map(Self)
     }
 
-    /// Also catches Ctrl-Z, which would stop the renewals and not a command in its own process group.
+    /// Also catches [`SUSPENDING`].
     pub(super) fn listen_for_suspension(&mut self) -> io::Result<()> {
-        self.0
-            .push((Signal::TSTP, signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?));
+        for it in SUSPENDING {
+            self.0.push((it, signal(SignalKind::from_raw(it.as_raw()))?));
+        }
         Ok(())
     }
 
@@ -75,6 +86,13 @@ impl Signals {
         })
         .await
     }
+}
+
+/// One bit for each signal, from 1 on.
+fn ignored_signals() -> Option<u64> {
+    let status = std::fs::read_to_string("/proc/self/status").ok()?;
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
+    u64::from_str_radix(mask.trim(), 16).ok()
 }
 
 /// A running command.
@@ -115,22 +133,39 @@ impl Supervised {
     }
 
     pub(super) fn send(&mut self, signal: Signal) {
-        self.was_signaled = true;
-        // Orphans become this process's children, so that it can collect them where no init does.
-        #[cfg(target_os = "linux")]
-        let _ = process::set_child_subreaper(Some(process::getpid()));
+        if signal != Signal::STOP && signal != Signal::CONT {
+            self.was_signaled = true;
+            // Orphans become this process's children, so that it can find and collect them.
+            #[cfg(target_os = "linux")]
+            let _ = process::set_child_subreaper(Some(process::getpid()));
+        }
         // An error means that the process has exited.
-        let _ = match self.is_group {
-            true => process::kill_process_group(self.pid, signal),
-            false => process::kill_process(self.pid, signal),
-        };
+        if self.is_group {
+            let _ = process::kill_process_group(self.pid, signal);
+            return;
+        }
+        for child in self.children() {
+            let _ = process::kill_process(child, signal);
+        }
+    }
+
+    /// The command, and the orphans that this process has adopted.
+    fn children(&self) -> Vec<Pid> {
+        let file = format!("/proc/self/task/{}/children", std::process::id());
+        match std::fs::read_to_string(file) {
+            Ok(ids) => ids
+                .split_whitespace()
+                .filter_map(|id| Pid::from_raw(id.parse().ok()?))
+                .collect(),
+            Err(_) => Vec::from_iter(self.child.id().map(|_| self.pid)),
+        }
     }
 
     /// Returns the command's exit code. After a signal it also waits for the command's children: a shell may die of one
     /// that its service handles. Cancel safe.
     pub(super) async fn wait(&mut self) -> io::Result<u8> {
         let status = self.child.wait().await?;
-        while self.was_signaled && self.is_group && self.has_survivors() {
+        while self.was_signaled && self.has_survivors() {
             sleep(GROUP_POLL).await;
         }
         let code = status.code().and_then(|code| u8::try_from(code).ok());
@@ -144,15 +179,22 @@ impl Supervised {
     }
 
     fn has_survivors(&self) -> bool {
-        while let Ok(Some(_)) = process::waitpgid(self.pid, WaitOptions::NOHANG) {}
-        process::test_kill_process_group(self.pid).is_ok()
+        while let Ok(Some(_)) = process::wait(WaitOptions::NOHANG) {}
+        match self.is_group {
+            true => process::test_kill_process_group(self.pid).is_ok(),
+            false => process::wait(WaitOptions::NOHANG).is_ok(),
+        }
     }
 
     /// Sends SIGTERM, and SIGKILL to what is left after `grace`.
     pub(super) async fn stop(mut self, grace: Duration) -> io::Result<()> {
         self.send(Signal::TERM);
-        if timeout(grace, self.wait()).await.is_err() {
+        let mut has_ended = timeout(grace, self.wait()).await.is_ok();
+        // Without a process group, each round reaches one more generation.
+        let deadline = Instant::now() + KILL_TIMEOUT;
+        while !has_ended && Instant::now() < deadline {
             self.send(Signal::KILL);
+            has_ended = timeout(GROUP_POLL, self.wait()).await.is_ok();
         }
         self.child.wait().await.map(drop)
     }

@@ -46,11 +46,13 @@ async fn the_command_stops_and_dies_with_godwit() {
     let (_cluster, sh) = one_host().await;
     let script = r#"
     start sh service
-    kill -TSTP $wrapper
-    retry is_in $wrapper T
-    retry is_in $service T
-    kill -CONT $wrapper
-    retry is_in $service S
+    for signal in TSTP TTIN TTOU; do
+        kill -$signal $wrapper
+        retry is_in $wrapper T
+        retry is_in $service T
+        kill -CONT $wrapper
+        retry is_in $service S
+    done
     kill -KILL $wrapper
     retry is_in $service Z"#;
     sh.run(&format!("{SERVICE}{script}"));

@@ -76,7 +76,7 @@ pub enum FolderError {
     },
     /// The identity or the orders are missing or damaged.
     #[error(
-        "{path} is corrupt: {reason}. Without it this host could break its promises as a voter. {REMEDY}"
+        "cannot use {path}: {reason}. Without it this host could break its promises as a voter. {REMEDY}"
     )]
     PromisesLost {
         /// The file.
@@ -84,11 +84,8 @@ pub enum FolderError {
         /// What is wrong.
         reason: String,
     },
-    /// The rights are missing or damaged, and so are the certificates that the host had.
-    #[error(
-        "{0} is missing or damaged, and this host last ran with certificates: start it with --certs-dir, or copy that \
-         file from another host"
-    )]
+    /// The rights are missing or damaged, and the host lacks the certificates to fetch them.
+    #[error("{0} is missing or damaged, and this host's cluster uses TLS: start it with --certs-dir")]
     AuthLost(PathBuf),
     /// It was written by a newer godwit.
     #[error("{path} has format {found}; this godwit reads format {FORMAT_MAX}. Nothing was changed")]
@@ -165,7 +162,7 @@ impl FencedBy {
 
 /// A locked data folder.
 pub struct DataFolder {
-    disk: Arc<dyn Disk>,
+    pub(super) disk: Arc<dyn Disk>,
     path: PathBuf,
     is_hung: AtomicBool,
     _lock: Box<dyn Send + Sync>,
@@ -370,7 +367,7 @@ impl DataFolder {
         self.path.join(name)
     }
 
-    pub(super) fn has(&self, name: &str) -> Result<bool, FolderError> {
+    pub(crate) fn has(&self, name: &str) -> Result<bool, FolderError> {
         let path = self.file(name);
         self.disk
             .exists(&path)

@@ -12,17 +12,17 @@ use serde::{Deserialize, Serialize};
 use super::folder::{DataFolder, FolderError, Identity, Orders};
 use super::membership::join::FIRST_REPLICA;
 use crate::config::RaftTimings;
+use crate::machine::PlacementMachine;
 
 /// What to do with a data directory that a host must not use again.
-pub(crate) const REMEDY: &str = "Start this host with an empty data directory and WAL, and it joins with a new id. \
+pub(crate) const REMEDY: &str = "Start this host with an empty data directory and WAL, and with --join; it gets a new id. \
     If no other host has its data, keep this directory, and see docs/reference/data-directory.md";
 
-/// What earlier starts have left in a data directory. An identity with a record implies that `auth` and `orders`
-/// exist. Earlier releases ignore it.
+/// What earlier runs have left in a data directory. An identity with a record implies that `orders` exists. Earlier
+/// releases ignore it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// At the last start with `auth`. A host without certificates is always in the security mode `off`.
-    had_certificates: bool,
+    transport: Transport,
     /// The longest leader lease that this host's voters have promised.
     lease_ms_max: u64,
 }
@@ -34,13 +34,42 @@ pub(crate) enum StoredAuth {
     Lost(Transport),
 }
 
-/// What is known about a cluster's connections without its rights.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+/// What `auth` said of the cluster's connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Transport {
-    /// This host has run with certificates, so it must not believe a peer that has none.
-    Tls,
-    /// The cluster may not have begun to use TLS.
+    /// There has been no such file, as far as is known.
     Unknown,
+    /// The security mode is `off`.
+    Plaintext,
+    /// Hosts use TLS, so this one must not believe a peer that does not.
+    Tls,
+}
+
+impl Transport {
+    pub(crate) fn of(auth: &Auth) -> Self {
+        match auth.mode {
+            Mode::Off => Self::Plaintext,
+            _ => Self::Tls,
+        }
+    }
+}
+
+impl Identity {
+    pub(crate) fn transport(&self) -> Transport {
+        self.record.map_or(Transport::Unknown, |record| record.transport)
+    }
+
+    /// `None` if it has no record to change.
+    pub(super) fn with_transport(&self, transport: Transport) -> Option<Self> {
+        let record = Some(Record {
+            transport,
+            ..self.record?
+        });
+        Some(Self {
+            record,
+            ..self.clone()
+        })
+    }
 }
 
 /// The settings of this start that the checks depend on.
@@ -72,20 +101,20 @@ impl DataFolder {
             .map_err(with_remedy)?;
         let lease_ms_max = self.repair_lease(identity.record)?.max(start.lease_ms);
         let auth = self.auth_at_start(&identity, start)?;
-        let had_certificates = match (&auth, identity.record) {
-            (StoredAuth::Lost(_), Some(record)) => record.had_certificates,
-            // It may be a plaintext cluster's, which must still open without certificates.
-            (StoredAuth::Lost(_), None) if !self.has("auth")? => return Ok((identity, auth)),
-            _ => start.has_certificates,
+        let transport = match &auth {
+            StoredAuth::Lost(transport) => *transport,
+            // A guess is stored only once the placement group has confirmed it.
+            StoredAuth::Found(_) if !self.has("auth")? => Transport::Unknown,
+            StoredAuth::Found(auth) => Transport::of(auth),
         };
         let recorded = Identity {
             record: Some(Record {
-                had_certificates,
+                transport,
                 lease_ms_max,
             }),
             ..identity.clone()
         };
-        match self.store_record(&identity, &recorded, &orders, &auth) {
+        match self.store_record(&identity, &recorded, &orders) {
             Ok(()) => Ok((recorded, auth)),
             // A member must start on a full disk, to be able to free it.
             Err(error) if identity.cluster_id.is_some() => {
@@ -113,7 +142,7 @@ impl DataFolder {
     /// A member's rights; `None` if it may never have stored any. Otherwise a missing file counts as corrupt.
     pub(super) fn auth_of(&self, identity: &Identity) -> Result<Option<Auth>, FolderError> {
         match self.read("auth")? {
-            None if identity.record.is_some() => Err(self.missing("auth")),
+            None if identity.transport() != Transport::Unknown => Err(self.missing("auth")),
             auth => Ok(auth),
         }
     }
@@ -129,25 +158,47 @@ impl DataFolder {
             }
             return Ok(StoredAuth::Found(fresh));
         }
-        let transport = match identity.record.is_some_and(|record| record.had_certificates) {
-            true => Transport::Tls,
-            false => Transport::Unknown,
+        let lost = match self.auth_of(identity) {
+            Ok(Some(auth)) => return Ok(StoredAuth::Found(auth)),
+            Ok(None) => match self.checkpointed_transport() {
+                Transport::Unknown if !start.has_certificates => {
+                    return Ok(StoredAuth::Found(Auth::default()));
+                }
+                transport => transport,
+            },
+            Err(FolderError::Corrupt { .. }) => match identity.transport() {
+                Transport::Unknown if start.has_certificates => Transport::Tls,
+                Transport::Unknown => match self.checkpointed_transport() {
+                    Transport::Tls => Transport::Tls,
+                    _ => Transport::Plaintext,
+                },
+                transport => transport,
+            },
+            Err(error) => return Err(error),
         };
-        match self.auth_of(identity) {
-            Ok(Some(auth)) => Ok(StoredAuth::Found(auth)),
-            Ok(None) if !start.has_certificates => Ok(StoredAuth::Found(Auth::default())),
-            Ok(None) => Ok(StoredAuth::Lost(transport)),
-            Err(FolderError::Corrupt { path, .. })
-                if transport == Transport::Tls && !start.has_certificates =>
-            {
-                Err(FolderError::AuthLost(path))
-            }
-            Err(error @ FolderError::Corrupt { .. }) => {
-                tracing::warn!(%error, "the rights are lost");
-                Ok(StoredAuth::Lost(transport))
-            }
-            Err(error) => Err(error),
+        match lost == Transport::Tls && !start.has_certificates {
+            true => Err(FolderError::AuthLost(self.file("auth"))),
+            false => Ok(StoredAuth::Lost(lost)),
         }
+    }
+
+    /// What the local placement replica shows of an `auth` file that is gone.
+    fn checkpointed_transport(&self) -> Transport {
+        let Some(machine) = self.placement_checkpoint() else {
+            return Transport::Unknown;
+        };
+        let state = machine.state();
+        match state.auth().revision {
+            0 => Transport::Unknown,
+            _ => Transport::of(state.auth()),
+        }
+    }
+
+    /// The state in the file of this host's placement replica, if it has a readable one.
+    pub(super) fn placement_checkpoint(&self) -> Option<PlacementMachine> {
+        let replicas = self.replicas().ok()?.into_iter();
+        let (shard, replica) = replicas.filter(|(shard, _)| shard.is_placement()).max()?;
+        PlacementMachine::open(self.disk.clone(), &self.replica(shard, replica)).ok()
     }
 
     /// Replaces a lost `lease` with the longest one that it can have held. Returns the longest ever promised.
@@ -168,21 +219,10 @@ impl DataFolder {
         self.write_promised_lease_ms(lease_ms).map(|()| lease_ms)
     }
 
-    /// The files come first, since the record says that they exist.
-    fn store_record(
-        &self,
-        before: &Identity,
-        after: &Identity,
-        orders: &Orders,
-        auth: &StoredAuth,
-    ) -> Result<(), FolderError> {
+    /// The orders come first, since the record says that they exist.
+    fn store_record(&self, before: &Identity, after: &Identity, orders: &Orders) -> Result<(), FolderError> {
         if !self.has("orders")? {
             self.write_orders(orders)?;
-        }
-        if let StoredAuth::Found(auth) = auth
-            && !self.has("auth")?
-        {
-            self.write_auth(auth)?;
         }
         match before == after {
             true => Ok(()),
@@ -260,14 +300,25 @@ mod tests {
     }
 
     #[test]
-    fn a_released_directory_without_auth_opens_and_notices_a_later_loss() {
+    fn a_released_directory_without_auth_opens_and_stores_no_guess() {
         let (_temp, folder) = released();
         assert_eq!(start(&folder, PLAIN).unwrap(), StoredAuth::Found(Auth::default()));
+        assert_eq!(
+            start(&folder, SECURE).unwrap(),
+            StoredAuth::Lost(Transport::Unknown)
+        );
+    }
+
+    #[test]
+    fn a_plaintext_cluster_notices_the_loss_of_auth() {
+        let (_temp, folder) = released();
+        folder.write_auth(&Auth::default()).unwrap();
+        start(&folder, SECURE).unwrap();
         remove(&folder, "auth");
         for settings in [PLAIN, SECURE, PLAIN] {
             assert_eq!(
                 start(&folder, settings).unwrap(),
-                StoredAuth::Lost(Transport::Unknown)
+                StoredAuth::Lost(Transport::Plaintext)
             );
         }
     }

@@ -29,6 +29,7 @@ pub use folder_check::Record;
 pub(crate) use folder_check::{REMEDY, Start, StoredAuth, Transport, placeholder_auth};
 pub(crate) use membership::join::{DECOMMISSIONED, InitError, OtherCluster};
 pub use membership::restart::CloneError;
+pub(crate) use membership::restart::record_transport;
 pub(crate) use membership::version::version_of_joiner;
 pub use profiling::accesses::AccessOf;
 pub use propose::ProposeFailure;

@@ -140,7 +140,7 @@ impl Host {
             stop: CancellationToken::new(),
             failure: OnceLock::new(),
             membership: membership::State::new(identity, env.raft.context.next_u64()),
-            routing: routing::State::open(folder, &env.disk)?,
+            routing: routing::State::open(folder)?,
             replicas: replicas::State::open(folder, &config)?,
             upkeep: Default::default(),
             resources: resources::State::new(&config),

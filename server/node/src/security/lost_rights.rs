@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use client::Connector;
 use futures_util::FutureExt;
@@ -16,7 +17,11 @@ use tonic::transport::Endpoint;
 use super::replicate::{client_on, fetch_auth, unavailable};
 use super::{Actor, Denied, Security};
 use crate::control::FetchAuthRequest;
-use crate::host::{Host, Transport};
+use crate::host::{Host, Transport, record_transport};
+use crate::sync::lock;
+
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether a host still lacks the rights that it had.
 pub(super) struct Loss {
@@ -28,7 +33,7 @@ impl Loss {
     pub(super) fn new(transport: Transport) -> Self {
         tracing::warn!(
             "this host has no usable `auth` file, and refuses clients until it has fetched the rights from the \
-             placement group; if that has no quorum, stop this host and copy `auth` from another"
+             placement group; if it cannot, stop this host and copy `auth` from another"
         );
         Self {
             is_pending: AtomicBool::new(true),
@@ -59,6 +64,35 @@ impl Security {
             false => Ok(()),
         }
     }
+}
+
+/// Keeps what a later start needs to notice that `auth` is lost: that file, and the identity's record of it.
+pub(crate) async fn record_rights(host: Host) {
+    let mut changes = host.security().changes();
+    loop {
+        changes.mark_unchanged();
+        if record(&host).await.is_none() {
+            tokio::time::sleep(RETRY_PAUSE).await;
+        } else if changes.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn record(host: &Host) -> Option<()> {
+    let security = host.security();
+    if security.has_lost_rights() {
+        return None;
+    }
+    // The directory is of a release that stored no empty rights, or it had lost them by then.
+    if !host.folder().has("auth").ok()? {
+        let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, host.refresh_auth(true));
+        confirmed.await.ok()?.ok()?;
+        let _installing = lock(&security.installing);
+        host.folder().write_auth(&security.rights().auth).ok()?;
+    }
+    let transport = Transport::of(&security.rights().auth);
+    record_transport(host, transport).await.ok()
 }
 
 /// The cluster's newest rights, from the first source that has them. The local replica does not suffice: in the mode
@@ -109,7 +143,7 @@ fn may_be_plaintext(host: &Host) -> bool {
         && security
             .loss
             .as_ref()
-            .is_some_and(|loss| loss.transport == Transport::Unknown)
+            .is_some_and(|loss| loss.transport != Transport::Tls)
         && has_seen_tls != Some(true)
 }
 

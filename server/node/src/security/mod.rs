@@ -46,6 +46,7 @@ pub use connection::{Connection, Secured};
 pub use hashes::{BCRYPT_COST_MAX, HashScheme};
 pub(crate) use layer::{authorize, pass_actor_on};
 pub use listener::ListenerTls;
+pub(crate) use lost_rights::record_rights;
 pub use passwords::PasswordError;
 pub use principal::{Actor, Denied, Principal, User};
 pub use replicate::{ChangeError, Changed};

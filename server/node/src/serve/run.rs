@@ -329,6 +329,7 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     }
     host.set_member(true);
     tracing::info!(host = %host.id(), cluster = host.cluster_id(), "member of a cluster");
+    host.spawn(security::record_rights(host.clone()));
     host.spawn(host.clone().make_successors());
     host.spawn(host.clone().keep_files_dense());
     host.spawn(host.clone().scrub_by_the_clock());

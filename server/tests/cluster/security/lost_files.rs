@@ -297,6 +297,11 @@ async fn the_first_host_of_a_released_plaintext_cluster_may_get_certificates() {
     as_released(&data(&secure.cluster, 0));
     secure.start_with_certificate(0);
     secure.until_ok("kv put k v").await;
+    // It loses the rights again while the others still have no certificates.
+    secure.cluster.hosts[0].kill();
+    std::fs::remove_file(data(&secure.cluster, 0).join("auth")).unwrap();
+    secure.cluster.hosts[0].start("");
+    secure.until_ok("kv put k v").await;
     assert_eq!(
         godwit(&["kv", "get", "k", "--connect", secure.address()])
             .1
@@ -316,4 +321,24 @@ async fn a_host_without_seeds_or_a_placement_replica_gets_its_peers_from_the_con
     cluster.hosts[1].start("");
     let put = ["kv", "put", "k", "v", "--connect", &cluster.hosts[1].address];
     until("it serves", || godwit(&put).0 == Some(0)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_released_secure_directory_does_not_pass_for_a_plaintext_one() {
+    let mut secure = Secure::describe(1).start().await;
+    let directory = data(&secure.cluster, 0);
+    let placement = newest(&directory, "replicas/s0-", "").unwrap();
+    let has_mode = || {
+        String::from_utf8_lossy(&std::fs::read(&placement).unwrap())
+            .to_lowercase()
+            .contains("\"require\"")
+    };
+    until("the mode is checkpointed", has_mode).await;
+    let host = &mut secure.cluster.hosts[0];
+    host.kill();
+    as_released(&directory);
+    host.settings.retain(|setting| !setting.starts_with("security."));
+    host.start("");
+    assert_eq!(host.wait_for_end().code(), Some(1));
+    assert!(host.log().contains("start it with --certs-dir"), "{}", host.log());
 }

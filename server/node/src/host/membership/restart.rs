@@ -11,8 +11,8 @@ use storage::seeded_bug;
 use super::discovery::{PROBE_TIMEOUT, Survey};
 use crate::config::RaftTimings;
 use crate::control::IdentifyReply;
-use crate::host::Host;
 use crate::host::folder::FolderError;
+use crate::host::{Host, Transport};
 
 /// An ordinary restart does not wait long for members that are down.
 const QUICK_TIMEOUT: Duration = Duration::from_millis(500);
@@ -40,6 +40,21 @@ pub enum CloneError {
         /// Records that were durable in the original's.
         reported: u64,
     },
+}
+
+/// Records what `auth` says of TLS, for a start without that file.
+pub(crate) async fn record_transport(host: &Host, transport: Transport) -> Result<(), FolderError> {
+    let identities = &host.shared.membership.identity;
+    if identities.borrow().transport() == transport {
+        return Ok(());
+    }
+    let _changing = host.shared.changing.lock().await;
+    let Some(identity) = identities.borrow().with_transport(transport) else {
+        return Ok(());
+    };
+    host.folder().write_identity(&identity)?;
+    identities.send_replace(identity);
+    Ok(())
 }
 
 impl Host {

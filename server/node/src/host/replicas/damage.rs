@@ -83,7 +83,12 @@ impl Host {
         replica: ReplicaId,
         error: ReplicaError,
     ) -> Result<(), ReplicaError> {
-        let is_only_placement = shard.is_placement() && self.map().placement.keys().all(|id| *id == replica);
+        let is_only_placement = shard.is_placement() && self.map().placement.keys().eq([&replica]);
+        if is_only_placement && error.is_damage() {
+            tracing::error!(
+                "the placement group's only replica is damaged; see docs/reference/data-directory.md"
+            );
+        }
         // Seeded bug B94: one damaged replica stops its host.
         if is_only_placement || !error.is_damage() || storage::seeded_bug::is_on("B94") {
             return Err(error);

@@ -6,11 +6,9 @@ pub(super) mod read_leases;
 
 use std::sync::{Arc, Mutex};
 
-use storage::disk::Disk;
 use tokio::sync::watch;
 
 use super::{DataFolder, FolderError, Host, ShardMap};
-use crate::machine::PlacementMachine;
 
 pub(super) struct State {
     map: watch::Sender<Arc<ShardMap>>,
@@ -20,7 +18,7 @@ pub(super) struct State {
 }
 
 impl State {
-    pub(super) fn open(folder: &DataFolder, disk: &Arc<dyn Disk>) -> Result<Self, FolderError> {
+    pub(super) fn open(folder: &DataFolder) -> Result<Self, FolderError> {
         let stored = match folder.peers() {
             Err(error @ FolderError::Corrupt { .. }) => {
                 tracing::warn!(%error, "rebuilding the shard map");
@@ -28,7 +26,7 @@ impl State {
             }
             stored => stored?.and_then(|encoded| ShardMap::decode(&encoded)),
         };
-        let stored = stored.or_else(|| rebuild(folder, disk));
+        let stored = stored.or_else(|| rebuild(folder));
         Ok(Self {
             map: watch::Sender::new(Arc::new(stored.unwrap_or_default())),
             collection_changes: watch::Sender::new(()),
@@ -38,10 +36,8 @@ impl State {
 }
 
 /// The map of the local placement replica's checkpoint. The check for clones needs one before any replica runs.
-fn rebuild(folder: &DataFolder, disk: &Arc<dyn Disk>) -> Option<ShardMap> {
-    let replicas = folder.replicas().ok()?.into_iter();
-    let (shard, replica) = replicas.filter(|(shard, _)| shard.is_placement()).max()?;
-    let machine = PlacementMachine::open(disk.clone(), &folder.replica(shard, replica)).ok()?;
+fn rebuild(folder: &DataFolder) -> Option<ShardMap> {
+    let machine = folder.placement_checkpoint()?;
     let map = ShardMap::of(&machine.state());
     if let Err(error) = folder.write_peers(&map.encode()) {
         tracing::warn!(%error, "the shard map was not saved");
