@@ -1,12 +1,13 @@
 //! Limits how many tests run beside one that needs CPU time.
 //!
-//! Most tests wait for their hosts, so eight may run at once. `run-tests` gives this binary more threads than that,
-//! since a queued test occupies one. A test holds its permits until its thread ends, however many clusters it starts.
+//! Most tests wait for their hosts, so five may run at once. More saturate two cores, and a restart then takes so
+//! long that its host is marked down. `run-tests` gives this binary more threads than permits, since a queued test
+//! occupies one. A test holds its permits until its thread ends, however many clusters it starts.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
-const PERMITS: usize = 8;
-const DEMANDING_PERMITS: usize = 5;
+const PERMITS: usize = 5;
+const DEMANDING_PERMITS: usize = 3;
 
 /// Prefixes of the tests that saturate the CPUs, train at low priority or need a steady request rate.
 /// They run one at a time.

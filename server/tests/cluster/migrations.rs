@@ -1,6 +1,6 @@
 //! Migrations by hand, and resumed wherever the controller dies.
 
-use super::harness::{Cluster, check_all, eventually, keys, write_all};
+use super::harness::{Cluster, check_all, eventually, keys, until, write_all};
 
 /// How often a move is tried until it passes through the state that a test is about.
 const ATTEMPTS: u32 = 5;
@@ -135,6 +135,9 @@ async fn controller_dies_at(point: &str) {
     for host in 0..4 {
         cluster.hosts[host].kill();
         cluster.hosts[host].start(point);
+        // Until then the cluster may yet mark it down, and reject a move to it.
+        let has_rejoined = || cluster.hosts[host].log().matches("member of a cluster").count() == 2;
+        until("the host is a member again", has_rejoined).await;
         cluster.wait_until_settled(2).await;
     }
     // An election since the restarts may have taken the home elsewhere; then the move skips states, the point among

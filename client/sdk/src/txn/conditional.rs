@@ -92,6 +92,9 @@ fn over_shards<'f>(
     })
 }
 
+/// Whether the comparisons hold, and the results of the chosen branch's reads.
+type Evaluated = (bool, Vec<Option<Acted>>);
+
 /// A transaction whose lists are checked.
 pub(crate) struct Plan<'a> {
     compares: &'a [Compare],
@@ -149,7 +152,7 @@ impl<'a> Plan<'a> {
         attempt: &'f Attempt,
         ranges_hold: bool,
         unchecked: Option<Footprint>,
-    ) -> BoxFuture<'f, Result<(bool, Vec<Option<Acted>>), Failure>> {
+    ) -> BoxFuture<'f, Result<Evaluated, Failure>> {
         Box::pin(async move {
             let permitted = check_rights(&attempt.budget, &self.first_key, unchecked.unwrap_or_default());
             let compared = async { Ok(ranges_hold && all_hold(attempt, self.compares).await?) };
