@@ -134,10 +134,11 @@ async fn controller_dies_at(point: &str) {
     // Whoever is in control later must be armed; restarting one at a time moves nothing.
     for host in 0..4 {
         cluster.hosts[host].kill();
+        let joins = |cluster: &Cluster| cluster.hosts[host].log().matches("member of a cluster").count();
+        let before = joins(&cluster);
         cluster.hosts[host].start(point);
         // Until then the cluster may yet mark it down, and reject a move to it.
-        let has_rejoined = || cluster.hosts[host].log().matches("member of a cluster").count() == 2;
-        until("the host is a member again", has_rejoined).await;
+        until("the host is a member again", || joins(&cluster) > before).await;
         cluster.wait_until_settled(2).await;
     }
     // An election since the restarts may have taken the home elsewhere; then the move skips states, the point among
