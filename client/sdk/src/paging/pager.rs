@@ -15,7 +15,6 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use tokio::task::{JoinError, JoinSet};
 
 use super::page::{At, Content, Order, Page, PageRequest};
@@ -131,8 +130,8 @@ impl Pager {
         next.map_or_else(Bytes::new, |slot| self.order.entry(&slot.range).clone())
     }
 
-    pub(crate) fn next(&mut self, wanted: usize) -> BoxFuture<'_, Result<Option<Page>, Failure>> {
-        Box::pin(async move { poll_fn(|cx| self.poll_next(cx, wanted)).await })
+    pub(crate) async fn next(&mut self, wanted: usize) -> Result<Option<Page>, Failure> {
+        poll_fn(|cx| self.poll_next(cx, wanted)).await
     }
 
     /// The next page, which may be empty or have more than `wanted` pairs. After an error it is requested again.

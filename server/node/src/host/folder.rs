@@ -375,14 +375,14 @@ impl DataFolder {
     }
 
     pub(super) fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, FolderError> {
-        let path = self.path.join(name);
+        if !self.has(name)? {
+            return Ok(None);
+        }
+        let path = self.file(name);
         let failed = |source| FolderError::Io {
             path: path.clone(),
             source,
         };
-        if !self.disk.exists(&path).map_err(failed)? {
-            return Ok(None);
-        }
         let content = self.disk.read(&path).map_err(failed)?;
         let corrupt = |reason: &str| FolderError::Corrupt {
             path: path.clone(),
@@ -408,7 +408,7 @@ impl DataFolder {
     }
 
     fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), FolderError> {
-        let path = self.path.join(name);
+        let path = self.file(name);
         if self.is_hung.load(Ordering::Relaxed) {
             let source = io::ErrorKind::TimedOut.into();
             return Err(FolderError::Io { path, source });

@@ -34,7 +34,7 @@ impl AuthHooks for Arc<Security> {
         seed: &'f str,
         cluster_id: String,
     ) -> BoxFuture<'f, Result<(), Status>> {
-        Box::pin(async move { replicate::adopt_auth(host, seed, cluster_id).await })
+        Box::pin(replicate::adopt_auth(host, seed, cluster_id))
     }
 
     fn lacks_rights(&self) -> bool {

@@ -5,7 +5,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use client::Connector;
 use futures_util::FutureExt;
@@ -14,14 +13,11 @@ use placement::auth::{Auth, Mode};
 use tonic::Status;
 use tonic::transport::Endpoint;
 
-use super::replicate::{client_on, fetch_auth, unavailable};
+use super::replicate::{HOST_TIMEOUT, POLL_INTERVAL, client_on, fetch_auth, unavailable};
 use super::{Actor, Denied, Security};
 use crate::control::FetchAuthRequest;
 use crate::host::{Host, Transport, record_transport};
 use crate::sync::lock;
-
-const RETRY_PAUSE: Duration = Duration::from_secs(1);
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Whether a host still lacks the rights that it had.
 pub(super) struct Loss {
@@ -72,7 +68,7 @@ pub(crate) async fn record_rights(host: Host) {
     loop {
         changes.mark_unchanged();
         if record(&host).await.is_none() {
-            tokio::time::sleep(RETRY_PAUSE).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         } else if changes.changed().await.is_err() {
             return;
         }
@@ -86,7 +82,7 @@ async fn record(host: &Host) -> Option<()> {
     }
     // The directory is of a release that stored no empty rights, or it had lost them by then.
     if !host.folder().has("auth").ok()? {
-        let confirmed = tokio::time::timeout(CONFIRM_TIMEOUT, host.refresh_auth(true));
+        let confirmed = tokio::time::timeout(HOST_TIMEOUT, host.refresh_auth(true));
         confirmed.await.ok()?.ok()?;
         let _installing = lock(&security.installing);
         host.folder().write_auth(&security.rights().auth).ok()?;
@@ -102,9 +98,10 @@ pub(super) async fn fetch(host: &Host) -> Result<Auth, Status> {
     let others = map.placement.values().filter(|id| **id != host.id());
     let others = others.filter_map(|id| Some(&map.hosts.get(id)?.address));
     let mut sources = vec![from_own_replica(host).boxed()];
+    let may_be_plaintext = may_be_plaintext(host);
     for address in others.chain(&host.config().join) {
         sources.push(from_peer(host, address, host.connector()).boxed());
-        if may_be_plaintext(host) {
+        if may_be_plaintext {
             sources.push(from_plaintext_peer(host, address).boxed());
         }
     }

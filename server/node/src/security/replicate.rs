@@ -21,10 +21,10 @@ use crate::control::auth_sync_server::{AuthSync, AuthSyncServer};
 use crate::control::{CatchUpReply, CatchUpRequest, FetchAuthReply, FetchAuthRequest};
 use crate::host::{FolderError, Host, ProposeFailure};
 
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Below the five seconds that etcdctl waits for a change.
-const HOST_TIMEOUT: Duration = Duration::from_secs(3);
+pub(super) const HOST_TIMEOUT: Duration = Duration::from_secs(3);
 /// For calls on the connections that the next mode ends.
 const DRAIN_PAUSE: Duration = Duration::from_secs(2);
 
