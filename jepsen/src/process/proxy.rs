@@ -220,7 +220,9 @@ async fn deliver(
     while let Some(piece) = pieces.recv().await {
         tokio::time::sleep_until(piece.due).await;
         let Ok(limit) = conditions
-            .wait_for(|now| !now.on(way).blocked)
+            .wait_for(|now| {
+                !now.on(way).blocked && now.on(way).mtu_bytes.is_none_or(|mtu| piece.bytes.len() <= mtu)
+            })
             .await
             .map(|now| now.on(way).bytes_per_second)
         else {

@@ -41,7 +41,7 @@ pub(super) fn address_of(end: End) -> Ipv4Addr {
 
 /// Whether a switch can do it.
 pub(super) fn offers(effect: Effect) -> bool {
-    !matches!(effect, Effect::Limit { .. } | Effect::Reset)
+    !matches!(effect, Effect::Limit { .. } | Effect::Reset | Effect::Mtu { .. })
 }
 
 impl Switchboard {
