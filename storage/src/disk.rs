@@ -88,6 +88,15 @@ pub trait Disk: Send + Sync + Debug {
     }
 }
 
+/// Whether a [`Disk::rename`] of `from` has failed for lack of space and changed nothing. If `from` is gone, it was the
+/// directory's sync that failed, and the outcome is unknown.
+pub fn was_refused_for_space(disk: &dyn Disk, from: &Path, error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
+    ) && disk.exists(from).unwrap_or(false)
+}
+
 /// One open file, read and written by offset. Its methods may be called from several threads.
 pub trait BlockFile: Send + Sync + Debug {
     /// The file's length in bytes.

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use storage::disk::{BlockFile, Disk, OpenMode};
+use storage::disk::{BlockFile, Disk, OpenMode, was_refused_for_space};
 use tokio_util::sync::CancellationToken;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -77,7 +77,15 @@ impl Disk for PatientDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.disk.rename(from, to)
+        let has_extension = |path: &Path, end: &str| path.extension() == Some(end.as_ref());
+        // These callers do without the new name.
+        if has_extension(from, "rewrite") || has_extension(to, "spare") || has_extension(to, "damaged") {
+            return self.disk.rename(from, to);
+        }
+        self.retry(to, || match self.disk.rename(from, to) {
+            Err(error) if was_refused_for_space(&*self.disk, from, &error) => Err(error),
+            outcome => Ok(outcome),
+        })?
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {

@@ -252,7 +252,13 @@ impl ShardStore {
             ..
         } = &*self.shared;
         failpoint!(failpoints, "shard.rewrite.before_replace").map_err(WriteEngineError::Io)?;
-        let replaced = disk.rename(&beside(path, "rewrite"), path);
+        let source = beside(path, "rewrite");
+        let replaced = match disk.rename(&source, path) {
+            Err(error) if crate::disk::was_refused_for_space(&**disk, &source, &error) => {
+                return Err(WriteEngineError::Io(error).into());
+            }
+            replaced => replaced,
+        };
         let replaced = replaced.and_then(|()| failpoint!(failpoints, "shard.rewrite.after_replace"));
         let mut inner = self.shared.write();
         if let Err(error) = replaced {

@@ -194,6 +194,10 @@ impl Disk for SimDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.lock();
         state.operate()?;
+        // A name takes space too.
+        if state.bytes_left == Some(0) {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
         let file = state.files.remove(from).ok_or(io::ErrorKind::NotFound)?;
         state.files.insert(to.to_owned(), file);
         Ok(())

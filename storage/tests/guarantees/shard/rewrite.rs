@@ -328,6 +328,32 @@ fn a_damaged_file_is_not_copied_and_a_full_disk_leaves_the_old_one() {
     assert_eq!(names(&*disk, Path::new("/")), ["shard"]);
 }
 
+#[test]
+fn a_disk_that_is_full_at_the_rename_stops_nothing() {
+    let (disk, points) = (Arc::new(SimDisk::new(1)), Failpoints::new(1));
+    let filled = disk.clone();
+    points.when_fired(move |_| filled.limit_writes(Some(0)));
+    points.arm(
+        0,
+        "shard.rewrite.before_replace",
+        Action::Continue,
+        Firing::Nth(1),
+    );
+    let options = ShardOptions {
+        failpoints: points.host(0),
+        ..options()
+    };
+    let store = ShardStore::create(disk.clone(), Path::new(PATH), identity(1), options).unwrap();
+    fill_and_delete(&store, 1_000, 400);
+    let refused = store.rewrite_if_sparse().unwrap_err();
+    assert!(matches!(refused, RewriteError::Write(_)), "{refused}");
+    assert_eq!(names(&*disk, Path::new("/")), ["shard"]);
+    disk.limit_writes(None);
+    apply(&store, 2_000, &[put(1, 5_000, "fresh", b"value")]);
+    checkpoint(&store);
+    assert!(store.rewrite_if_sparse().unwrap().is_some());
+}
+
 /// Creates, deletes, rewrites, goes on. Answers with the states that a restart may find, or the error.
 fn work(disk: &Arc<SimDisk>, cut_after: Option<u64>) -> (Vec<u64>, Result<u64, String>) {
     let store = create(disk.clone(), Path::new(PATH));
