@@ -134,7 +134,7 @@ impl fmt::Display for Condition {
         f.write_str(match self {
             Self::Sound => "has enough disk space and memory",
             Self::Tight => "is short of disk space",
-            Self::Impaired => "is short of memory or has a slow disk",
+            Self::Impaired => "is degraded, is short of memory or has a slow disk",
             Self::Full => "has no disk space left",
         })
     }

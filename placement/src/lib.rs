@@ -93,7 +93,7 @@ pub use model::{
 pub use models::{KeptModel, MODEL_BYTES_MAX, MODELS_MAX, ModelChange, ModelRecord, Models, ROLLBACKS_MAX};
 pub use procedure::{
     Action, Fenced, HostView, LeaderView, Membership, MergeStep, Observation, Pacer, ReplicaProgress,
-    next_actions, strays,
+    WaitReason, next_actions, strays,
 };
 pub use reads::{Holders, ReadRule};
 pub use recovery::{LogEnd, Recovery, Succession, recovery_refusal};

@@ -29,6 +29,8 @@ pub struct RaftOptions {
     pub snapshot_timeout: Duration,
     /// Requests queued in front of one group; when full, callers wait.
     pub queue_max: u64,
+    /// Bytes of commands that all followers may apply ahead of their checkpoints. Beyond it, they wait for them.
+    pub unsaved_bytes_max: u64,
     /// What snapshots may take from a host.
     pub snapshots: SnapshotLimits,
 }
@@ -45,6 +47,7 @@ impl Default for RaftOptions {
             append_entries_max: 512,
             snapshot_timeout: Duration::from_secs(600),
             queue_max: 4096,
+            unsaved_bytes_max: u64::MAX,
             snapshots: SnapshotLimits::default(),
         }
     }

@@ -317,7 +317,10 @@ impl<'a> Round<'a> {
         }
         for (host, (asked, claims)) in by_host {
             let message = proto::Message {
-                body: Some(Body::Claims(proto::Claims { claims })),
+                body: Some(Body::Claims(proto::Claims {
+                    claims,
+                    ..Default::default()
+                })),
                 ..Default::default()
             };
             let (link, timeout) = (self.of.peers.link(host), self.of.timeout);
@@ -397,10 +400,7 @@ pub(crate) fn check(host: &RaftHost, claims: &proto::Claims) -> proto::ClaimsRep
     proto::ClaimsReply {
         confirmed: claims.claims.iter().map(confirms).collect(),
         has_promised: claims.claims.iter().any(|claim| claim.promise_ms > 0),
-        uptime_us: claims
-            .claims
-            .is_empty()
-            .then(|| host.env().context.uptime().as_micros() as u64),
+        ..Default::default()
     }
 }
 

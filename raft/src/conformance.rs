@@ -182,11 +182,18 @@ struct Builder;
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, Stores> for Builder {
     async fn build(&self) -> Result<(Stores, LogStore, StateMachine), StorageError<TypeConfig>> {
         let stores = Stores::new();
-        let cell = Cell::open(stores.shard(), FlushGate::Open, test_env()).expect("a new cell");
+        let cell = Cell::open(
+            stores.shard(),
+            FlushGate::Open,
+            test_env(),
+            crate::backlog::UnsavedBudget::new(u64::MAX),
+        )
+        .expect("a new cell");
         let log = stores.log();
         let machine = StateMachine {
             cell,
             replica: 0,
+            log: log.clone(),
             put_off: None,
         };
         Ok((stores, log, machine))

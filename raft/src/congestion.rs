@@ -30,7 +30,8 @@ impl Congestion {
         self.peak() * HOPS
     }
 
-    fn peak(&self) -> Duration {
+    /// How late timers have run within the last seconds.
+    pub(crate) fn peak(&self) -> Duration {
         Duration::from_micros(self.peak_micros.load(Relaxed))
     }
 }

@@ -66,6 +66,11 @@ pub(crate) fn decode_record(mut record: Bytes) -> Result<Entry, Malformed> {
 }
 
 pub(crate) fn entry_to_proto(entry: &Entry) -> proto::Entry {
+    assert!(
+        entry.payload.unloaded_until.is_none(),
+        "entry {} would be sent or stored without its command",
+        entry.log_id
+    );
     proto::Entry {
         id: Some(log_id_to_proto(&entry.log_id)),
         command: entry.payload.command.as_ref().map(|command| command.0.clone()),
@@ -80,6 +85,7 @@ pub(crate) fn entry_from_proto(entry: proto::Entry) -> Result<Entry, Malformed> 
         command: entry.command.map(Command),
         membership: entry.membership.map(membership_from_proto).transpose()?,
         stamp: entry.stamp.map(stamp_from_proto),
+        unloaded_until: None,
     };
     Ok(Entry {
         log_id: log_id_from_proto(&id),
@@ -256,6 +262,7 @@ mod tests {
             log_id: LogId::new(LeaderId { term: 3, node_id: 2 }, 17),
             payload: Payload {
                 command: Some(Command(Bytes::from_static(b"put"))),
+                unloaded_until: None,
                 membership: Some(membership.unwrap()),
                 stamp: Some(ConfStamp {
                     conf_ver: 5,

@@ -1,4 +1,4 @@
-//! What the groups of a host do while its disk is slow or hangs.
+//! What the groups of a host do while its disk is slow or hangs. A [degraded](crate::probe) host takes the same steps.
 //!
 //! A leader commits through its followers, so Raft alone would let it lead on while unwritten entries fill its
 //! memory. Nor can it hand over: openraft waits for the disk when it records its successor's vote. A host whose disk
@@ -8,7 +8,7 @@ use crate::core::is_alone;
 use crate::group::Group;
 use crate::host::RaftHost;
 
-pub(crate) const HUNG: &str = "the host's disk hangs";
+pub(crate) const HUNG: &str = "the host has withdrawn: its disk hangs, or it is degraded";
 
 /// How a host's disk responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,7 +36,7 @@ impl RaftHost {
 }
 
 impl Group {
-    /// Whether the disk hangs, and the group has other voters to go on with.
+    /// Whether the host has withdrawn, as it does for a hung disk, and the group has other voters to go on with.
     pub fn is_withdrawn(&self) -> bool {
         self.raft_host().disk_health() == DiskHealth::Hung && !self.registered().core.see(is_alone)
     }

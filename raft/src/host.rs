@@ -15,6 +15,7 @@ use storage::seeded_bug;
 use tokio::sync::{Semaphore, oneshot, watch};
 
 use crate::activity::Activity;
+use crate::backlog::UnsavedBudget;
 use crate::cadence::Cadence;
 use crate::config::{RaftOptions, RaftOptionsError};
 use crate::confirm::Confirmations;
@@ -24,13 +25,13 @@ use crate::distance::Distance;
 use crate::env::Env;
 use crate::failover::{self, Campaigns, QUEUED_ELECTIONS_MAX};
 use crate::group::Group;
-use crate::lease::drift::Sample;
 use crate::lease::exchange::Upkeep;
 use crate::lease::fence::Fence;
 use crate::local_acks::LocalAcks;
 use crate::log_store::{LogStore, Told};
 use crate::machine::Machine;
 use crate::peer::{CallError, Link, NetworkFactory, Peers};
+use crate::probe::Probes;
 use crate::proto;
 use crate::proto::message::Body;
 use crate::pulse;
@@ -138,6 +139,8 @@ pub(crate) struct Shared {
     hibernations: Arc<Semaphore>,
     has_short_lease: AtomicBool,
     lease_upkeep: Upkeep,
+    unsaved: Arc<UnsavedBudget>,
+    pub(crate) probes: Probes,
 }
 
 /// Runs the groups of one host. A cheap handle.
@@ -153,6 +156,8 @@ impl RaftHost {
         let peers = Peers::new(identity.clone(), env.clone());
         let shared = Shared {
             confirmations: Confirmations::new(peers.clone(), options.election_min),
+            unsaved: UnsavedBudget::new(options.unsaved_bytes_max),
+            probes: Probes::default(),
             peers,
             identity,
             options,
@@ -209,8 +214,13 @@ impl RaftHost {
                 .map_err(|e| failed(e.to_string()))?;
             let (told, fence) = (log.told(), log.fence());
             let gate = FlushGate::Closed(log.flushed());
-            let cell = Cell::open(start.machine, gate, self.shared.env.clone())
-                .map_err(|e| failed(e.to_string()))?;
+            let cell = Cell::open(
+                start.machine,
+                gate,
+                self.shared.env.clone(),
+                self.shared.unsaved.clone(),
+            )
+            .map_err(|e| failed(e.to_string()))?;
             #[cfg(feature = "seeded-bugs")]
             let log = log.applying_to(cell.clone());
             let config = self.shared.options.to_openraft(group)?;
@@ -242,6 +252,7 @@ impl RaftHost {
             let machine = StateMachine {
                 replica,
                 cell: cell.clone(),
+                log: log.clone(),
                 put_off: Some(put_off.clone()),
             };
             let parts = CoreParts {
@@ -278,7 +289,6 @@ impl RaftHost {
         self.activity().leaderships.subscribe()
     }
 
-    #[cfg(test)]
     pub(crate) fn peers(&self) -> &Peers {
         &self.shared.peers
     }
@@ -432,26 +442,6 @@ impl RaftHost {
 
     pub(crate) fn log_of(&self, group: LogGroup) -> storage::log::GroupLog {
         self.shared.log.group(group)
-    }
-
-    /// Times one empty message on the stream to a peer, and compares clocks; `None` without a reply within `timeout`.
-    pub async fn ping(&self, host: HostId, timeout: Duration) -> Option<Duration> {
-        let message = proto::Message {
-            body: Some(Body::Claims(proto::Claims::default())),
-            ..Default::default()
-        };
-        let (began, sent) = (tokio::time::Instant::now(), self.env().context.uptime());
-        let reply = self.link(host).call(message, timeout).await.ok()?;
-        if let Body::ClaimsReply(reply) = reply
-            && let Some(peer) = reply.uptime_us.map(Duration::from_micros)
-        {
-            let received = self.env().context.uptime();
-            self.shared
-                .peers
-                .drift()
-                .record(host.0, Sample { sent, peer, received });
-        }
-        Some(began.elapsed())
     }
 
     /// By how much this host's clock runs fast (positive) or slow, if it is over 5 % off most of the peers that it
@@ -741,7 +731,15 @@ mod tests {
             leader: leader.1,
             promise_ms: 0,
         };
-        confirm::check(host, &proto::Claims { claims: vec![claim] }).confirmed == [true]
+        confirm::check(
+            host,
+            &proto::Claims {
+                claims: vec![claim],
+                ..Default::default()
+            },
+        )
+        .confirmed
+            == [true]
     }
 
     /// It may have been promised in another life.

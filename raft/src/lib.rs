@@ -12,6 +12,7 @@
 compile_error!("seeded bugs are built with debug assertions only, never for release");
 
 mod activity;
+mod backlog;
 mod cadence;
 mod change;
 mod channel;
@@ -40,6 +41,7 @@ mod local_acks;
 mod log_store;
 mod machine;
 mod peer;
+mod probe;
 mod pulse;
 mod quorum;
 mod read;
@@ -74,6 +76,7 @@ pub use machine::{
     Captured, Imported, Machine, MachineFault, Preparation, Release, Response, SnapshotSink, SnapshotSource,
 };
 pub use peer::{COMMAND_BYTES_MAX, PeerService, serve_peer};
+pub use probe::{Degradation, Symptom};
 pub use read::ReadError;
 pub use runtime::{ClockSkew, HostContext};
 pub use snapshot::failures::FailingSnapshot;

@@ -19,6 +19,7 @@ use prost::Message;
 use storage::log::{FoundRecords, GroupLog, LogFault, LogRecord};
 use tokio::sync::{oneshot, watch};
 
+use crate::backlog;
 use crate::convert;
 use crate::election_pause::ElectionPause;
 use crate::env::Env;
@@ -227,17 +228,27 @@ pub(crate) async fn durable(start: impl FnOnce(storage::log::Done)) -> io::Resul
 }
 
 impl RaftLogReader<TypeConfig> for LogStore {
+    /// openraft calls this to apply entries and to find memberships, never to replicate. See [`backlog`].
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> Result<Vec<Entry>, io::Error>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let after_last = self.log.last_index().map_or(0, |last| last + 1);
         let (from, to) = range_ends(&range, after_last);
-        let from = from.max(self.log.purged().map_or(0, |(index, _)| index + 1));
-        if from >= to {
-            return Ok(Vec::new());
+        let mut from = from.max(self.log.purged().map_or(0, |(index, _)| index + 1));
+        let (mut entries, mut loaded_bytes) = (Vec::new(), 0);
+        while from < to {
+            let mut part = self.read(from, to, READ_BYTES_MAX).await?;
+            from = part.last().map_or(to, |last| last.log_id.index() + 1);
+            for entry in &mut part {
+                backlog::unload(entry, to, &mut loaded_bytes);
+            }
+            match entries.is_empty() {
+                true => entries = part,
+                false => entries.append(&mut part),
+            }
         }
-        self.read(from, to, usize::MAX).await
+        Ok(entries)
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {

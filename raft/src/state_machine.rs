@@ -22,8 +22,10 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, S
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::backlog::{Loader, Unsaved, UnsavedBudget, command_bytes};
 use crate::convert::Mark;
 use crate::env::Env;
+use crate::log_store::LogStore;
 use crate::machine::{Captured, Imported, Machine, MachineFault, Preparation, Release, Response};
 use crate::snapshot::put_off::PutOff;
 use crate::types::{ConfStamp, Entry, LeaderId, LogId, Membership, Position, StoredMembership, TypeConfig};
@@ -37,6 +39,8 @@ type Frozen = (Box<dyn Captured>, Mark);
 /// The most entries that are applied in one piece in the background, and the fewest: what comes a few at a time is no log to go
 /// through, and would wait for the processor each time.
 const BACKGROUND_ENTRIES: RangeInclusive<usize> = 32..=256;
+/// A piece also ends at this size.
+const PIECE_BYTES_MAX: usize = 1 << 20;
 
 /// Whether anything waits for a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -91,6 +95,8 @@ pub(crate) struct Cell {
     pub(crate) closed: CancellationToken,
     gate: FlushGate,
     env: Env,
+    /// Commands that no client of this host waited for. A leader's are bounded where it admits writes.
+    unsaved: Unsaved,
     /// The newest membership received gives this replica a vote. Sets the priority of applying only.
     is_promoted: AtomicBool,
     /// Seeded bug B4: the answers of entries that were applied before they were committed.
@@ -99,7 +105,12 @@ pub(crate) struct Cell {
 }
 
 impl Cell {
-    pub(crate) fn open(machine: Arc<dyn Machine>, gate: FlushGate, env: Env) -> io::Result<Arc<Self>> {
+    pub(crate) fn open(
+        machine: Arc<dyn Machine>,
+        gate: FlushGate,
+        env: Env,
+        budget: Arc<UnsavedBudget>,
+    ) -> io::Result<Arc<Self>> {
         let durable = machine.mark().map(Mark::decode).transpose()?;
         Ok(Arc::new(Self {
             machine,
@@ -109,6 +120,7 @@ impl Cell {
             closed: CancellationToken::new(),
             gate,
             env,
+            unsaved: Unsaved::of(budget),
             is_promoted: AtomicBool::new(false),
             #[cfg(feature = "seeded-bugs")]
             early: Mutex::default(),
@@ -215,6 +227,7 @@ impl Cell {
                 Err(release) => self.wait_for(release).await?,
             }
         };
+        let _captured = self.unsaved.take();
         if let Some(applied) = &mark.applied {
             self.flushed_to(applied.index()).await?;
         }
@@ -274,6 +287,7 @@ impl Cell {
             .await?;
         self.set_durable(&mark);
         *self.lock_mark() = mark;
+        drop(self.unsaved.take());
         Ok(())
     }
 
@@ -289,6 +303,22 @@ impl Cell {
             .clone()
     }
 
+    /// Writes a checkpoint if the host's followers still exceed their budget after the one that is in progress.
+    async fn make_room(&self) -> Result<(), MachineFault> {
+        // A checkpoint that holds the lock may be waiting for the same cause.
+        if self.machine.detained().is_some() {
+            return Ok(());
+        }
+        let _writing = self.writing.lock().await;
+        if !self.unsaved.is_over_budget() || self.machine.detained().is_some() {
+            return Ok(());
+        }
+        match self.write_checkpoint(Urgency::Awaited).await {
+            Ok(_) | Err(MachineFault::Busy) => Ok(()),
+            Err(fault) => Err(fault),
+        }
+    }
+
     /// Applies an entry once what it needs is there.
     async fn apply_prepared(&self, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
         let Some(preparation) = self.preparation(&item) else {
@@ -299,6 +329,21 @@ impl Cell {
         let prepared = self.closed.run_until_cancelled(preparation).await;
         prepared.ok_or(MachineFault::Closed)??;
         self.apply(item)
+    }
+
+    /// Applies entries of a replica that had no vote when they came.
+    async fn apply_piece(
+        self: &Arc<Self>,
+        replica: u64,
+        items: Vec<EntryResponder<TypeConfig>>,
+    ) -> Result<(), MachineFault> {
+        if items.len() >= *BACKGROUND_ENTRIES.start() && !self.has_priority(replica) {
+            return self.apply_in_background(items).await;
+        }
+        for item in items {
+            self.apply_prepared(item).await?;
+        }
+        Ok(())
     }
 
     /// Applies entries behind what requests wait for. Whether one needs anything first is asked when all before it are applied.
@@ -359,6 +404,7 @@ impl Cell {
             true => self.machine.apply(at, command)?,
             false => {
                 self.machine.apply_unheard(at, command)?;
+                self.unsaved.add(command_bytes(&entry));
                 Response::default()
             }
         };
@@ -413,6 +459,7 @@ pub(crate) struct StateMachine {
     pub(crate) cell: Arc<Cell>,
     /// Whose state it is.
     pub(crate) replica: u64,
+    pub(crate) log: LogStore,
     /// What puts snapshots off; nothing in openraft's own storage suite.
     pub(crate) put_off: Option<Arc<PutOff>>,
 }
@@ -437,25 +484,28 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        if self.cell.has_priority(self.replica) {
-            while let Some(item) = entries.next().await {
-                self.cell.apply_prepared(item?).await?;
-            }
-            return Ok(());
-        }
+        let (cell, mut loader) = (&self.cell, Loader::new(&mut self.log));
         // Nobody waits for a replica that has no vote, and it may have a long log to go through.
-        let mut entries = entries.ready_chunks(*BACKGROUND_ENTRIES.end());
-        while let Some(items) = entries.next().await {
-            if items.len() >= *BACKGROUND_ENTRIES.start() && !self.cell.has_priority(self.replica) {
-                let items = items.into_iter().collect::<Result<Vec<_>, _>>()?;
-                self.cell.apply_in_background(items).await?;
+        let has_priority = cell.has_priority(self.replica);
+        let (mut piece, mut piece_bytes) = (Vec::new(), 0);
+        while let Some(item) = entries.next().await {
+            let mut item = item?;
+            if item.1.is_none() && cell.unsaved.is_over_budget() {
+                Box::pin(cell.make_room()).await?;
+            }
+            loader.load(&mut item.0).await?;
+            if has_priority {
+                cell.apply_prepared(item).await?;
                 continue;
             }
-            for item in items {
-                self.cell.apply_prepared(item?).await?;
+            piece_bytes += command_bytes(&item.0);
+            piece.push(item);
+            if piece.len() == *BACKGROUND_ENTRIES.end() || piece_bytes >= PIECE_BYTES_MAX {
+                piece_bytes = 0;
+                cell.apply_piece(self.replica, std::mem::take(&mut piece)).await?;
             }
         }
-        Ok(())
+        Ok(cell.apply_piece(self.replica, piece).await?)
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
@@ -564,7 +614,13 @@ mod tests {
     async fn a_checkpoint_waits_until_the_log_is_flushed_so_far() {
         let stores = Stores::new();
         let (flush, flushed) = watch::channel(Some(6));
-        let cell = Cell::open(stores.shard(), FlushGate::Closed(flushed), test_env()).unwrap();
+        let cell = Cell::open(
+            stores.shard(),
+            FlushGate::Closed(flushed),
+            test_env(),
+            UnsavedBudget::new(u64::MAX),
+        )
+        .unwrap();
         cell.apply(entry(7)).unwrap();
         let early = tokio::time::timeout(Duration::from_secs(5), cell.checkpoint(Urgency::Awaited)).await;
         assert!(early.is_err(), "entry 7 was checkpointed before it was flushed");
@@ -597,7 +653,7 @@ mod tests {
             executor: executor.clone(),
             ..test_env()
         };
-        let cell = Cell::open(stores.shard(), FlushGate::Open, env).unwrap();
+        let cell = Cell::open(stores.shard(), FlushGate::Open, env, UnsavedBudget::new(u64::MAX)).unwrap();
         let mut background = Vec::new();
         for (index, urgency) in [(7, Urgency::Background), (8, Urgency::Awaited)] {
             cell.apply(entry(index)).unwrap();
@@ -677,13 +733,15 @@ mod tests {
                 executor: executor.clone(),
                 ..test_env()
             };
-            let cell = Cell::open(fussy.clone(), FlushGate::Open, env).unwrap();
+            let cell = Cell::open(fussy.clone(), FlushGate::Open, env, UnsavedBudget::new(u64::MAX)).unwrap();
             let mut first = entry(1);
             first.0.payload.membership = Some(members.clone().unwrap());
             cell.apply(first).unwrap();
+            let stores = Stores::new();
             let mut machine = StateMachine {
                 cell,
                 replica,
+                log: stores.log(),
                 put_off: None,
             };
             let last = 1 + *BACKGROUND_ENTRIES.start() as u64;
@@ -705,11 +763,18 @@ mod tests {
         let _sending = transfer.begin().await;
         let put_off = Arc::new(PutOff::new(7, LogGroup(1), transfers, stores.hub()));
         let (flush, flushed) = watch::channel(None);
-        let cell = Cell::open(stores.shard(), FlushGate::Closed(flushed), test_env()).unwrap();
+        let cell = Cell::open(
+            stores.shard(),
+            FlushGate::Closed(flushed),
+            test_env(),
+            UnsavedBudget::new(u64::MAX),
+        )
+        .unwrap();
         cell.apply(entry(7)).unwrap();
         let mut machine = StateMachine {
             cell,
             replica: 1,
+            log: stores.log(),
             put_off: Some(put_off.clone()),
         };
 
@@ -732,7 +797,13 @@ mod tests {
     async fn a_closed_replica_is_left_alone() {
         let stores = Stores::new();
         let (_flush, flushed) = watch::channel(None);
-        let cell = Cell::open(stores.shard(), FlushGate::Closed(flushed), test_env()).unwrap();
+        let cell = Cell::open(
+            stores.shard(),
+            FlushGate::Closed(flushed),
+            test_env(),
+            UnsavedBudget::new(u64::MAX),
+        )
+        .unwrap();
         cell.apply(entry(7)).unwrap();
         let waiting = tokio::spawn({
             let cell = cell.clone();

@@ -199,6 +199,7 @@ fn replay(log: &GroupLog, host: u64, succession: Succession) -> Result<(LogId, B
             command: Some(Command(command)),
             membership: Some(membership),
             stamp: Some(stamp),
+            unloaded_until: None,
         },
     };
     apply(&*machine, &mut mark, first)?;

@@ -95,6 +95,8 @@ pub(crate) struct Payload {
     pub(crate) command: Option<Command>,
     pub(crate) membership: Option<Membership>,
     pub(crate) stamp: Option<ConfStamp>,
+    /// The command was [left in the log](crate::backlog) by a read that ends before this index.
+    pub(crate) unloaded_until: Option<u64>,
 }
 
 impl fmt::Display for Payload {

@@ -113,12 +113,19 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} is stalled."
           description: "Check the volume, and replace the host if it does not recover."
+      - alert: GodwitHostDegraded
+        expr: godwit_alarms{kind="degraded"} > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} reports a degraded host."
+          description: "`godwit admin alarms` names the host and the evidence."
       - alert: GodwitClockRate
         expr: godwit_alarms{kind="clock"} > 0
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The clock of {{ $labels.instance }} runs at the wrong rate."
+          summary: "The clock of {{ $labels.instance }} runs at the wrong rate, or shows the wrong time."
           description: "Check its time source and its hypervisor."
       - alert: GodwitMergeStuck
         expr: godwit_alarms{kind="stuck"} > 0

@@ -42,6 +42,10 @@ impl Alarms {
         }
         let order = |alarm: &Alarm| (!alarm.critical, alarm.kind.clone(), alarm.shard_id, alarm.host_id);
         merged.listed.sort_by_cached_key(order);
+        // The controller repeats a degraded host's own alarm.
+        merged
+            .listed
+            .dedup_by(|a, b| a.kind == "DEGRADED" && a.kind == b.kind && a.host_id == b.host_id);
         merged
     }
 

@@ -46,6 +46,7 @@ pub(crate) struct Cluster {
     pub(crate) coordinator: Coordinator,
     pub(crate) watches: WatchStreams,
     pub(crate) versions: ReportedVersions,
+    pub(crate) clock: crate::saved_expiry::ReportedClock,
     pub(crate) slot_cache: SlotCache,
     /// Held by the operation that fetches the map.
     refreshing: tokio::sync::Mutex<()>,
@@ -69,6 +70,7 @@ impl Cluster {
                 coordinator: Coordinator::default(),
                 watches: WatchStreams::default(),
                 versions: ReportedVersions::default(),
+                clock: Default::default(),
                 slot_cache: SlotCache::default(),
                 refreshing: tokio::sync::Mutex::default(),
                 shared,
@@ -251,6 +253,7 @@ impl Cluster {
             && self.shared.belongs_to(&response.get_ref().cluster_id).is_ok()
         {
             self.versions.record(response.metadata());
+            self.clock.record(response.metadata(), config.clock.now());
             self.directory.record(response.get_ref());
         }
         match answer {

@@ -18,6 +18,13 @@ pub enum Expiry {
     After(Duration),
     /// At this Unix time in milliseconds. The shard's leader converts it to a TTL once, by its wall clock.
     AtUnixMs(u64),
+    /// A TTL, and the Unix time in milliseconds that reads show for it. See [`Client::restored_expiry`].
+    Restored {
+        /// As in [`Expiry::After`].
+        ttl: Duration,
+        /// It has no effect on the deletion.
+        unix_ms: u64,
+    },
 }
 
 impl From<Duration> for Expiry {
@@ -29,12 +36,12 @@ impl From<Duration> for Expiry {
 impl Expiry {
     pub(crate) fn put(self, key: Bytes, value: Bytes) -> Put {
         // On the wire, 0 means never.
+        let millis =
+            |ttl: Duration| u64::try_from(ttl.as_nanos().div_ceil(1_000_000).max(1)).unwrap_or(u64::MAX);
         let (ttl_ms, expires_at_ms) = match self {
             Self::Never => (0, 0),
-            Self::After(ttl) => (
-                u64::try_from(ttl.as_nanos().div_ceil(1_000_000).max(1)).unwrap_or(u64::MAX),
-                0,
-            ),
+            Self::After(ttl) => (millis(ttl), 0),
+            Self::Restored { ttl, unix_ms } => (millis(ttl), unix_ms.max(1)),
             Self::AtUnixMs(unix_ms) => (0, unix_ms.max(1)),
         };
         Put {

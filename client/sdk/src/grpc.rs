@@ -18,6 +18,8 @@ pub const MAP_SINCE_HEADER: &str = "godwit-map-since";
 pub const ACTIVE_VERSION_HEADER: &str = "godwit-active-version";
 /// Metadata of a shard map: the cluster version that the host's data directory is ready for.
 pub const ANNOUNCED_VERSION_HEADER: &str = "godwit-announced-version";
+/// Metadata of a shard map: the Unix time in milliseconds, by the host's clock unless its peers outvote it.
+pub const UNIX_MS_HEADER: &str = "godwit-unix-ms";
 /// In the response to `ShardMap`: the id of the host that answers, which its address does not reveal behind a proxy.
 pub const HOST_ID_HEADER: &str = "godwit-host-id";
 

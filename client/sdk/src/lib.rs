@@ -53,6 +53,7 @@ mod request;
 mod resolve;
 mod retry;
 mod routes;
+mod saved_expiry;
 mod scan;
 mod seam;
 mod security_admin;
@@ -80,6 +81,7 @@ pub use lease::{Lease, LeaseStatus};
 pub use lock::{Leader, Lock, LockError, LockGuard, Observer};
 pub use operation::{Expect, Fetched, KeyRange, Previous, Swapped, Versions, Written};
 pub use proto::KeyValue;
+pub use saved_expiry::SavingScan;
 pub use scan::Scan;
 pub use seam::{
     BoxFuture, ByteStream, Clock, Connector, TcpConnector, TokioClock, TraceContext, TraceSource,

@@ -22,6 +22,12 @@ pub trait Clock: Send + Sync + 'static {
 
     /// Completes once `length` has passed on this clock.
     fn sleep(&self, length: Duration) -> BoxFuture<()>;
+
+    /// The wall clock. Only copies of keys with a TTL use it.
+    fn unix_ms(&self) -> u64 {
+        let since_epoch = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+        u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX)
+    }
 }
 
 /// The clock of the tokio runtime: real time in a program, virtual time in a runtime that is paused or simulated.

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::evidence::{caught_up, heirs, lag_now};
 use super::observation::{LeaderView, Observation};
 use super::recovery;
+use super::wait::WaitReason;
 use crate::command::{Advance, Command};
 use crate::condition::Condition;
 use crate::ids::{ControllerTerm, HostId, MigrationId, ReplicaId, ShardId};
@@ -157,6 +158,8 @@ pub enum Action {
     Wait {
         /// Mechanism time.
         until_ms: u64,
+        /// What it waits for.
+        reason: WaitReason,
     },
 }
 
@@ -267,9 +270,17 @@ impl Look<'_> {
             MigrationKind::Recover => MigrationState::Collecting,
         };
         match self.placement.start_refusal(self.migration, self.now_ms) {
-            None if self.must_yield() || self.may_lack_replicas() || self.waits_for_lag() => self.wait(),
-            None => self.advance(next, Evidence::Start),
-            Some(Refusal::LimitReached(_) | Refusal::Paused(_)) => self.wait(),
+            None | Some(Refusal::LimitReached(_) | Refusal::Paused(_)) if self.has_lost_merge_replica() => {
+                self.give_up(MigrationState::Rejected, AbortReason::DestinationLost)
+            }
+            None if self.must_yield() => self.wait(WaitReason::UrgentMigration),
+            None => match (self.host_without_merge_replicas(), self.lagging_host()) {
+                (Some(host), _) => self.wait_for_host(host, WaitReason::Replica),
+                (None, Some(host)) => self.wait_for_host(host, WaitReason::Lag),
+                (None, None) => self.advance(next, Evidence::Start),
+            },
+            Some(Refusal::LimitReached(slot)) => self.wait(WaitReason::Slot(slot)),
+            Some(Refusal::Paused(origin)) => self.wait(WaitReason::Paused(origin)),
             Some(Refusal::Expired { .. }) => self.give_up(MigrationState::Rejected, AbortReason::Deadline),
             Some(Refusal::HostUnfit(..)) => self.give_up(MigrationState::Rejected, AbortReason::NoRoom),
             Some(_) => self.give_up(MigrationState::Rejected, AbortReason::TargetGone),
@@ -298,7 +309,7 @@ impl Look<'_> {
 
     fn add(&self) -> Action {
         let Some(dst) = self.migration.dst else {
-            return self.wait();
+            return self.wait(WaitReason::Cancellation);
         };
         if let Some(leader) = self.leader.filter(|leader| leader.membership.has(dst.replica)) {
             let membership_index = leader.membership.log_index;
@@ -319,13 +330,14 @@ impl Look<'_> {
                 replica: dst.replica,
                 host: dst.host,
             },
-            _ => self.wait(),
+            Some(_) => self.wait(WaitReason::Membership),
+            None => self.wait_for_leader(),
         }
     }
 
     fn catch_up(&self) -> Action {
         let Some(dst) = self.migration.dst else {
-            return self.wait();
+            return self.wait(WaitReason::Cancellation);
         };
         let limits = self.placement.limits();
         if let Some(leader) = self.leader
@@ -352,6 +364,12 @@ impl Look<'_> {
         }
         Action::Wait {
             until_ms: self.now_ms.saturating_add(limits.catch_up_gap_ms.max(1)),
+            reason: match self.leader {
+                None => WaitReason::Leader(self.shard.id),
+                _ if !self.placement.is_up(dst.host) => WaitReason::SilentHost(dst.host),
+                _ if self.condition_of(dst).is_alarm() => WaitReason::Alarm(dst.host),
+                _ => WaitReason::Lag(dst.host),
+            },
         }
     }
 
@@ -392,7 +410,7 @@ impl Look<'_> {
                 self.give_up(aborted, AbortReason::Deadline)
             }
             Some(leader) => self.hand_over(leader),
-            None => self.wait(),
+            None => self.wait_for_leader(),
         }
     }
 
@@ -422,12 +440,15 @@ impl Look<'_> {
         let chosen = spell
             .checked_rem(count)
             .and_then(|turn| heirs.get(usize::try_from(turn).ok()?));
-        chosen.map_or_else(|| self.wait(), |to| Action::TransferLeader { to: *to })
+        chosen.map_or_else(
+            || self.wait(WaitReason::Successor),
+            |to| Action::TransferLeader { to: *to },
+        )
     }
 
     fn move_home(&self) -> Action {
         let Some(dst) = self.migration.dst else {
-            return self.wait();
+            return self.wait(WaitReason::Cancellation);
         };
         match self.leader {
             Some(leader) if leader.replica == dst.replica => {
@@ -442,23 +463,23 @@ impl Look<'_> {
             }
             _ if self.is_overdue() => self.give_up(MigrationState::Aborted, AbortReason::Deadline),
             Some(leader) => self.hand_over_to(leader, dst.replica),
-            None => self.wait(),
+            None => self.wait_for_leader(),
         }
     }
 
     pub(super) fn hand_over_to(&self, leader: &LeaderView, to: ReplicaId) -> Action {
         let limit = self.placement.limits().transfer_lag_max;
         let close = lag_now(leader, to, self.observation).is_some_and(|lag| lag <= limit);
-        if close {
-            Action::TransferLeader { to }
-        } else {
-            self.wait()
+        match self.shard.replicas.get(&to) {
+            _ if close => Action::TransferLeader { to },
+            Some(target) => self.wait_for_host(target.host, WaitReason::Lag),
+            None => self.wait(WaitReason::Successor),
         }
     }
 
     fn switch(&self) -> Action {
         let Some(leader) = self.leader else {
-            return self.wait();
+            return self.wait_for_leader();
         };
         if let Some(step) = self.switched(leader) {
             return step;
@@ -482,8 +503,8 @@ impl Look<'_> {
             return self.give_up(MigrationState::Aborting, AbortReason::WouldWeaken);
         }
         // A lost learner of an idle shard shows no lag. Promoting it beside a lone voter would cost the quorum.
-        if dst.is_some_and(|dst| self.observation.lacks(dst)) {
-            return self.wait();
+        if let Some(dst) = dst.filter(|dst| self.observation.lacks(*dst)) {
+            return self.wait_for_host(dst.host, WaitReason::Replica);
         }
         self.order_switch()
     }
@@ -539,7 +560,7 @@ impl Look<'_> {
 
     fn remove(&self) -> Action {
         let (Some(leader), Some(src)) = (self.leader, self.migration.src) else {
-            return self.wait();
+            return self.wait_for_leader();
         };
         if let Some(step) = self.dropped(leader, src, MigrationState::Cleaning) {
             return step;
@@ -559,7 +580,7 @@ impl Look<'_> {
 
     fn abort(&self) -> Action {
         let (Some(leader), Some(dst)) = (self.leader, self.migration.dst) else {
-            return self.wait();
+            return self.wait_for_leader();
         };
         // The switch may have committed after it was given up: what is committed decides.
         if let Some(step) = self.switched(leader) {
@@ -579,7 +600,7 @@ impl Look<'_> {
                 self.advance(MigrationState::Settling, Evidence::Split { generation })
             }
             Some(_) => self.order_split(),
-            None => self.wait(),
+            None => self.wait_for_leader(),
         }
     }
 
@@ -589,7 +610,7 @@ impl Look<'_> {
                 generation: self.migration.basis.generation,
                 plan,
             },
-            None => self.wait(),
+            None => self.wait(WaitReason::Cancellation),
         }
     }
 
@@ -605,9 +626,9 @@ impl Look<'_> {
         let missing: Vec<_> = successors
             .filter(|(made, _)| !is_lost(made.host) && !self.observation.exists(*made))
             .collect();
-        if missing.is_empty() {
+        let Some((first, _)) = missing.first() else {
             return self.advance(MigrationState::Done, Evidence::Settled);
-        }
+        };
         let is_overdue = self.now_ms >= self.migration.since_ms.saturating_add(SUCCESSOR_PATIENCE_MS);
         let mut reachable = missing.iter().filter(|(made, _)| self.placement.is_up(made.host));
         match (reachable.next(), self.migration.other_shard()) {
@@ -616,7 +637,7 @@ impl Look<'_> {
                 of: *of,
                 made: *made,
             },
-            _ => self.wait(),
+            _ => self.wait_for_host(first.host, WaitReason::Replica),
         }
     }
 
@@ -642,12 +663,14 @@ impl Look<'_> {
                 replica: doomed.replica,
             }
         } else {
-            self.wait()
+            self.wait(WaitReason::Membership)
         }
     }
 
     fn destroy(&self, doomed: Option<Placed>, next: MigrationState) -> Action {
-        let Some(doomed) = doomed else { return self.wait() };
+        let Some(doomed) = doomed else {
+            return self.wait(WaitReason::Cancellation);
+        };
         let Placed { host, replica } = doomed;
         if self.observation.is_destroyed(doomed) {
             return self.advance(next, Evidence::Tombstone { host, replica });
@@ -705,7 +728,19 @@ impl Look<'_> {
         Action::Propose(Box::new(Command::Advance(step)))
     }
 
-    pub(super) fn wait(&self) -> Action {
+    pub(super) fn wait_for_leader(&self) -> Action {
+        self.wait(WaitReason::Leader(self.shard.id))
+    }
+
+    /// `reason` holds if the host answers.
+    pub(super) fn wait_for_host(&self, host: HostId, reason: fn(HostId) -> WaitReason) -> Action {
+        self.wait(match self.placement.is_up(host) {
+            true => reason(host),
+            false => WaitReason::SilentHost(host),
+        })
+    }
+
+    pub(super) fn wait(&self, reason: WaitReason) -> Action {
         let look_again_ms = self.now_ms.saturating_add(LOOK_AGAIN_MS);
         let deadline_ms = self
             .migration
@@ -713,6 +748,7 @@ impl Look<'_> {
             .filter(|deadline_ms| *deadline_ms > self.now_ms);
         Action::Wait {
             until_ms: deadline_ms.map_or(look_again_ms, |deadline_ms| deadline_ms.min(look_again_ms)),
+            reason,
         }
     }
 }

@@ -13,8 +13,10 @@ mod pacer;
 mod recovery;
 mod shift;
 mod strays;
+mod wait;
 
 pub use actions::{Action, MergeStep, next_actions};
 pub use observation::{Fenced, HostView, LeaderView, Membership, Observation, ReplicaProgress};
 pub use pacer::Pacer;
 pub use strays::strays;
+pub use wait::WaitReason;

@@ -158,6 +158,7 @@ impl Look<'_> {
     fn wait(&self) -> Action {
         Action::Wait {
             until_ms: self.now_ms.saturating_add(TURN_MS),
+            reason: super::wait::WaitReason::Survivor,
         }
     }
 }

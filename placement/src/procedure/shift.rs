@@ -5,14 +5,15 @@ use std::collections::BTreeSet;
 use super::actions::{Action, Look, leads};
 use super::evidence::{heirs, lag_now};
 use super::observation::LeaderView;
-use crate::ids::ReplicaId;
+use super::wait::WaitReason;
+use crate::ids::{HostId, ReplicaId};
 use crate::migration::{AbortReason, Evidence, MigrationState};
 
 impl Look<'_> {
-    /// Whether the start must wait for a lagging replica: one that is to get a vote, or any voter if the move
+    /// The host of a lagging replica that the start must wait for: one that is to get a vote, or any voter if the move
     /// is speculative. The shard's leader checks again when it promotes.
-    pub(super) fn waits_for_lag(&self) -> bool {
-        let Some(leader) = self.leader else { return false };
+    pub(super) fn lagging_host(&self) -> Option<HostId> {
+        let leader = self.leader?;
         let lag_max = self.placement.limits().catch_up_lag_max;
         let tolerates_down = self
             .placement
@@ -26,12 +27,14 @@ impl Look<'_> {
             false => self.migration.voters.contains(replica),
         };
         let mut replicas = self.shard.replicas.keys().filter(counts);
-        replicas.any(|replica| lag_now(leader, *replica, self.observation) > Some(lag_max))
+        let lagging =
+            replicas.find(|replica| lag_now(leader, **replica, self.observation) > Some(lag_max))?;
+        Some(self.shard.replicas.get(lagging)?.host)
     }
 
     pub(super) fn shift(&self) -> Action {
         let Some(leader) = self.leader else {
-            return self.wait();
+            return self.wait_for_leader();
         };
         let (membership, conf_ver) = (&leader.membership, self.shard.epoch.conf_ver);
         let committed = |conf_ver: u64| membership.is_switched(self.migration.id, conf_ver);
@@ -51,7 +54,7 @@ impl Look<'_> {
                 self.set_voters(self.shard.voters().map(|(id, _)| id).collect(), conf_ver)
             }
             // A later controller has fenced the shift.
-            _ if committed(conf_ver) => self.wait(),
+            _ if committed(conf_ver) => self.wait(WaitReason::Membership),
             _ => self.begin_shift(leader),
         }
     }
@@ -85,7 +88,10 @@ impl Look<'_> {
                 .is_some_and(|at| self.placement.is_up(at.host))
         };
         let staying = heirs.into_iter().find(|id| voters.contains(id) && is_up(id));
-        staying.map_or_else(|| self.wait(), |to| Action::TransferLeader { to })
+        staying.map_or_else(
+            || self.wait(WaitReason::Successor),
+            |to| Action::TransferLeader { to },
+        )
     }
 
     fn move_home_after_shift(&self, leader: &LeaderView) -> Action {

@@ -33,7 +33,7 @@ fn next(cluster: &Cluster, observation: &Observation) -> Option<MigrationState> 
             Command::Advance(Advance { next, .. }) => Some(next),
             command => panic!("unexpected {command:?}"),
         },
-        Some(Action::Wait { until_ms }) => {
+        Some(Action::Wait { until_ms, .. }) => {
             assert!(until_ms > cluster.now_ms, "waiting must end in the future");
             None
         }

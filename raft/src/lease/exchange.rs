@@ -288,7 +288,8 @@ pub(crate) fn promise(host: &RaftHost, replica: &Registered, leader: Leader, len
 
 fn ticket(host: &RaftHost, replica: &Registered) -> Option<Ticket> {
     let ticket = replica.fence.read(LeaseState::ticket);
-    ticket.filter(|_| host.clock_drift_percent().is_none())
+    // Writes wait for every holder, however slow.
+    ticket.filter(|_| host.clock_drift_percent().is_none() && host.disk_health() == crate::DiskHealth::Sound)
 }
 
 /// The last index of a replica's log, purged or not.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, VoteRequest};
+use placement::HostId;
 use storage::log::LogGroup;
 use storage::seeded_bug;
 use tokio::io::{AsyncRead, AsyncWrite, split};
@@ -100,6 +101,7 @@ async fn converse(
     let (replies, queue) = mpsc::channel(REPLIES_MAX);
     let incoming = Incoming {
         host: host.clone(),
+        from: HostId(from_host),
         replies: replies.clone(),
         feeds: BTreeMap::new(),
     };
@@ -137,6 +139,7 @@ async fn send_replies(
 /// One peer's stream.
 struct Incoming {
     host: RaftHost,
+    from: HostId,
     replies: Replies,
     feeds: BTreeMap<(u64, u64, u64), Feed>,
 }
@@ -160,8 +163,11 @@ impl Incoming {
             call: message.call,
             replies: self.replies.clone(),
         };
-        if let Some(Body::Claims(claims)) = &message.body {
-            return to.send(Body::ClaimsReply(confirm::check(&self.host, claims)));
+        if let Some(Body::Claims(claims)) = message.body {
+            return to.send(Body::ClaimsReply(match claims.claims.is_empty() {
+                true => self.host.answer_ping(self.from, claims),
+                false => confirm::check(&self.host, &claims),
+            }));
         }
         if let Some(Body::Keepalives(batch)) = &message.body {
             return to.send(Body::KeepalivesReply(keepalive::receive(&self.host, batch)));
@@ -445,7 +451,7 @@ async fn accept_transfer(
     let obstacle = if !replica.core.may_vote() {
         Some("restarted a moment ago: it does not campaign yet".to_owned())
     } else if transfer.only_asks && host.disk_health() != DiskHealth::Sound {
-        Some("its disk is slow".to_owned())
+        Some("it is degraded, or its disk is slow".to_owned())
     } else if transfer.only_asks && unapplied > UNAPPLIED_MAX {
         Some(format!("it has {unapplied} entries to apply"))
     } else {

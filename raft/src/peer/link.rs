@@ -61,6 +61,8 @@ pub(super) enum Purpose {
     Bulk,
     /// Bulk that is committed already, so that no write waits for it.
     CatchUp,
+    /// [Padded pings](crate::probe) alone. Its owner replaces it when one is lost.
+    Probe,
 }
 
 /// A handle to the stream to one peer.
@@ -266,7 +268,7 @@ impl LinkActor {
             };
             tracing::debug!(peer = self.host, reason, "peer stream down");
             self.fail_pending(&reason);
-            if !self.refuse_calls_for(&mut queue, pause, &reason).await {
+            if self.purpose == Purpose::Probe || !self.refuse_calls_for(&mut queue, pause, &reason).await {
                 return;
             }
             pause = (pause * 2).min(RECONNECT_PAUSE_MAX);
@@ -276,7 +278,7 @@ impl LinkActor {
     /// Logs each cause once in an outage, and the outage's end.
     fn log_attempt(&self, failure: Option<&String>, logged: &mut Vec<String>) {
         let (peer, stream) = (self.host, self.purpose);
-        let Some(address) = self.peers.address(peer) else {
+        let Some(address) = self.peers.address(peer).filter(|_| stream != Purpose::Probe) else {
             return;
         };
         match failure {
@@ -343,8 +345,10 @@ impl LinkActor {
     /// longer while the main stream shows that the peer is there.
     async fn silence(&self, pulse: &wire::Pulse) {
         let ask = |_| self.ask();
-        if self.purpose == Purpose::Main {
-            return wire::silence(pulse, SIGN_OF_LIFE, PATIENCE, ask).await;
+        match self.purpose {
+            Purpose::Main => return wire::silence(pulse, SIGN_OF_LIFE, PATIENCE, ask).await,
+            Purpose::Probe => return std::future::pending().await,
+            Purpose::Bulk | Purpose::CatchUp => {}
         }
         let with_main = async {
             loop {

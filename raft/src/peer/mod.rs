@@ -116,6 +116,11 @@ impl Peers {
         self.streams(host).main.clone()
     }
 
+    /// A new stream to a host, which ends with its last handle or its first failure.
+    pub(crate) fn open_for_probes(&self, host: u64) -> Link {
+        Link::open(self.clone(), host, link::Purpose::Probe)
+    }
+
     fn streams(&self, host: u64) -> Arc<Streams> {
         if let Some(streams) = self
             .shared

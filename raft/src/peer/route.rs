@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use openraft::raft::AppendEntriesRequest;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::link::Purpose;
@@ -25,6 +25,8 @@ use crate::types::TypeConfig;
 const MAIN_BYTES_MAX: usize = 96 << 10;
 /// With this much in flight, the bulk stream is opened ahead of its use.
 const OPEN_BYTES: usize = MAIN_BYTES_MAX / 8;
+/// Bytes in flight on the catch-up stream. Both hosts hold them in memory, however many groups are behind.
+const CATCH_UP_BYTES_MAX: usize = 8 << 20;
 /// About what an entry takes beside its command.
 const ENTRY_BYTES: usize = 16;
 /// How long a sender stays on the bulk stream after it last needed it. Each change costs up to a round trip.
@@ -38,6 +40,7 @@ pub(super) struct Streams {
     bulk: OnceLock<Link>,
     catch_up: OnceLock<Link>,
     main_bytes: AtomicUsize,
+    catch_up_room: Arc<Semaphore>,
 }
 
 impl Streams {
@@ -47,6 +50,7 @@ impl Streams {
             bulk: OnceLock::new(),
             catch_up: OnceLock::new(),
             main_bytes: AtomicUsize::new(0),
+            catch_up_room: Arc::new(Semaphore::new(CATCH_UP_BYTES_MAX)),
         }
     }
 
@@ -76,6 +80,8 @@ struct State {
     bytes: usize,
     needed_bulk_at: Option<Instant>,
     lagged_at: Option<Instant>,
+    /// On the catch-up stream, for the append that was admitted last.
+    room: Option<OwnedSemaphorePermit>,
 }
 
 impl Route {
@@ -96,6 +102,11 @@ impl Route {
             while !self.try_change(wanted) {
                 self.drained.notified().await;
             }
+            if wanted == Purpose::CatchUp {
+                let bytes = entry_bytes(&append).min(CATCH_UP_BYTES_MAX) as u32;
+                let room = self.streams.catch_up_room.clone().acquire_many_owned(bytes).await;
+                self.lock().room = room.ok();
+            }
         } else if self.streams.lacks_bulk() {
             self.try_change(Purpose::Main);
         }
@@ -114,6 +125,7 @@ impl Route {
             route: self,
             purpose: state.current,
             bytes,
+            _room: state.room.take(),
         }
     }
 
@@ -123,7 +135,7 @@ impl Route {
         let total = self.streams.main_bytes.load(Relaxed)
             + match state.current {
                 Purpose::Main => bytes,
-                Purpose::Bulk | Purpose::CatchUp => own,
+                Purpose::Bulk | Purpose::CatchUp | Purpose::Probe => own,
             };
         if total > OPEN_BYTES {
             self.link(Purpose::Bulk);
@@ -155,7 +167,7 @@ impl Route {
     fn link(&self, purpose: Purpose) -> &Link {
         let open = || Link::open(self.peers.clone(), self.host, purpose);
         match purpose {
-            Purpose::Main => &self.streams.main,
+            Purpose::Main | Purpose::Probe => &self.streams.main,
             Purpose::Bulk => self.streams.bulk.get_or_init(open),
             Purpose::CatchUp => self.streams.catch_up.get_or_init(open),
         }
@@ -171,6 +183,7 @@ pub(super) struct Slot<'a> {
     route: &'a Route,
     purpose: Purpose,
     bytes: usize,
+    _room: Option<OwnedSemaphorePermit>,
 }
 
 impl Slot<'_> {
@@ -264,6 +277,27 @@ mod tests {
         backlog.leader_commit = last_of(&backlog);
         assert_eq!(c.occupy(&c.admit(backlog).await).purpose, Purpose::CatchUp);
         assert_eq!(purpose(&b, 500_000), Some(Purpose::Bulk));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn groups_that_catch_up_share_the_bytes_in_flight_and_hold_up_no_writer() {
+        let identity = HostIdentity {
+            cluster_id: "c".into(),
+            host: 1,
+        };
+        let peers = Peers::new(identity, test_env());
+        let [a, b, writer] = [(); 3].map(|()| Route::new(peers.clone(), 2));
+        let backlog = || {
+            let mut append = append(CATCH_UP_BYTES_MAX * 2 / 3);
+            append.leader_commit = last_of(&append);
+            append
+        };
+        let first = a.occupy(&a.admit(backlog()).await);
+        let mut second = std::pin::pin!(b.admit(backlog()));
+        assert!(second.as_mut().now_or_never().is_none());
+        assert!(send(&writer, CATCH_UP_BYTES_MAX).is_some());
+        drop(first);
+        assert!(second.now_or_never().is_some());
     }
 
     #[tokio::test(flavor = "multi_thread")]

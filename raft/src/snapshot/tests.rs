@@ -169,7 +169,13 @@ fn outgoing(stores: &Stores, term: u64, script: Vec<Far>) -> Outgoing {
         from: 2,
         to: 1,
         vote: Vote::new_committed(term, 2),
-        cell: Cell::open(shard, FlushGate::Open, test_env()).unwrap(),
+        cell: Cell::open(
+            shard,
+            FlushGate::Open,
+            test_env(),
+            crate::backlog::UnsavedBudget::new(u64::MAX),
+        )
+        .unwrap(),
         transfers: test_transfers(),
         log: stores.hub(),
         known: applied,

@@ -37,6 +37,8 @@ pub(super) enum ChangesError {
     #[error("its home has sent nothing for {} s", SILENCE_MAX.as_secs())]
     Silent,
     #[error(transparent)]
+    Read(#[from] client::ReadError),
+    #[error(transparent)]
     Write(#[from] std::io::Error),
 }
 
@@ -68,10 +70,10 @@ pub(super) async fn write_changes(
             |change: &KeyValue| change.mod_revision <= span.through && span.keys.contains(&change.key);
         changes.filter(is_wanted).for_each(|change| gathered.add(change));
         if gathered.bytes >= RUN_BYTES {
-            std::mem::take(&mut gathered).write(writer)?;
+            std::mem::take(&mut gathered).save(client, writer).await?;
         }
     }
-    Ok(gathered.write(writer)?)
+    gathered.save(client, writer).await
 }
 
 /// The last change of each key.
@@ -102,15 +104,23 @@ impl Gathered {
         }
     }
 
-    fn write(self, writer: &mut FrameWriter) -> std::io::Result<()> {
-        if self.by_key.is_empty() {
-            return Ok(());
-        }
-        writer.begin_run()?;
-        self.by_key
-            .into_values()
-            .try_for_each(|change| writer.push(change))
+    async fn save(self, client: &Client, writer: &mut FrameWriter) -> Result<(), ChangesError> {
+        let mut run = self.into_run();
+        client.correct_expiries(&mut run).await?;
+        Ok(write_run(run, writer)?)
     }
+
+    fn into_run(self) -> Vec<KeyValue> {
+        self.by_key.into_values().collect()
+    }
+}
+
+fn write_run(run: Vec<KeyValue>, writer: &mut FrameWriter) -> std::io::Result<()> {
+    if run.is_empty() {
+        return Ok(());
+    }
+    writer.begin_run()?;
+    run.into_iter().try_for_each(|change| writer.push(change))
 }
 
 #[cfg(test)]
@@ -135,8 +145,8 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let path = temp.path().join("file");
         let mut writer = FrameWriter::create(&path).unwrap();
-        Gathered::default().write(&mut writer).unwrap();
-        gathered.write(&mut writer).unwrap();
+        write_run(Vec::new(), &mut writer).unwrap();
+        write_run(gathered.into_run(), &mut writer).unwrap();
         let written = writer.finish(4).unwrap();
         assert_eq!(
             (written.versions, written.deletions, written.runs.len()),

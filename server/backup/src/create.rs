@@ -514,7 +514,7 @@ impl<'a> Job<'a> {
         }
         let began = Instant::now();
         let scan = self.client.scan_at(rest, usize::MAX, revision);
-        let mut scan = scan.map_err(|error| self.unread(error))?;
+        let mut scan = client::SavingScan::new(self.client, scan.map_err(|error| self.unread(error))?);
         let mut pairs = 0;
         while let Some(pair) = scan.next().await.map_err(|error| self.unread(error))? {
             let key = pair.key.clone();

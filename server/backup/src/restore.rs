@@ -12,7 +12,7 @@ use std::iter::Peekable;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
-use client::{Action, Client, KeyRange, KeyValue, MutationError, ReadError, Transaction};
+use client::{Action, Client, Expiry, KeyRange, KeyValue, MutationError, ReadError, Transaction};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::{
@@ -33,7 +33,9 @@ const BATCH_BYTES_MAX: usize = 256 << 10;
 const ATTEMPTS_MAX: u32 = 3;
 /// A line of progress after so many pairs.
 const PAIRS_A_LINE: u64 = 100_000;
-/// How far a leader's wall clock, by which restored keys expire, may be ahead of this machine's.
+/// A key that is absent this long before its time may have expired by a clock that runs a little faster.
+const EARLY_EXPIRY_MAX: Duration = Duration::from_secs(5);
+/// How far the wall clock of a leader before release 0.5, by which restored keys expire, may be ahead of this machine's.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// How to restore.
@@ -242,7 +244,7 @@ impl Restore<'_> {
             transaction.then(Action::put_with_ttl(
                 pair.key.clone(),
                 pair.value.clone(),
-                pair.expiry(),
+                self.client.restored_expiry(pair.expiry()),
             ))
         });
         // The cluster may allow only smaller transactions. Single puts also name the key that fails.
@@ -264,7 +266,11 @@ impl Restore<'_> {
         loop {
             match self
                 .client
-                .put_with_ttl(pair.key.clone(), pair.value.clone(), pair.expiry())
+                .put_with_ttl(
+                    pair.key.clone(),
+                    pair.value.clone(),
+                    self.client.restored_expiry(pair.expiry()),
+                )
                 .await
             {
                 Ok(_) => return Ok(()),
@@ -294,7 +300,7 @@ impl Restore<'_> {
                 held = scan.next().await?;
             }
             let found = held.take_if(|held| held.key == pair.key);
-            compared.add_pair(&pair, found.as_ref());
+            compared.add_pair(&pair, self.client.restored_expiry(pair.expiry()), found.as_ref());
             if found.is_some() {
                 held = scan.next().await?;
             }
@@ -325,7 +331,7 @@ struct Compared {
 }
 
 impl Compared {
-    fn add_pair(&mut self, pair: &KeyValue, found: Option<&KeyValue>) {
+    fn add_pair(&mut self, pair: &KeyValue, expiry: Expiry, found: Option<&KeyValue>) {
         match found {
             Some(found) if found.value == pair.value && found.expires_at_ms == pair.expires_at_ms => {
                 self.keys += 1;
@@ -334,7 +340,7 @@ impl Compared {
                 return;
             }
             Some(_) => self.different += 1,
-            None if may_have_expired(pair) => {
+            None if may_have_expired(expiry) => {
                 self.skipped += 1;
                 return;
             }
@@ -385,9 +391,14 @@ impl Compared {
     }
 }
 
-fn may_have_expired(pair: &KeyValue) -> bool {
-    let latest = UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_SKEW_MAX;
-    pair.expires_at_ms > 0 && Duration::from_millis(pair.expires_at_ms) <= latest
+fn may_have_expired(expiry: Expiry) -> bool {
+    match expiry {
+        Expiry::Restored { ttl, .. } => ttl <= EARLY_EXPIRY_MAX,
+        Expiry::AtUnixMs(unix_ms) => {
+            Duration::from_millis(unix_ms) <= UNIX_EPOCH.elapsed().unwrap_or_default() + CLOCK_SKEW_MAX
+        }
+        _ => false,
+    }
 }
 
 #[cfg(test)]
@@ -396,14 +407,20 @@ mod tests {
 
     #[test]
     fn an_absent_key_is_missing_unless_it_is_due() {
-        for (expires_at_ms, missing) in [(0, 1), (1, 0), (u64::MAX, 1)] {
-            let pair = KeyValue {
-                expires_at_ms,
-                ..KeyValue::default()
-            };
+        let left = |seconds| Expiry::Restored {
+            ttl: Duration::from_secs(seconds),
+            unix_ms: 1,
+        };
+        for (expiry, missing) in [
+            (Expiry::Never, 1),
+            (left(0), 0),
+            (left(30), 1),
+            (Expiry::AtUnixMs(1), 0),
+            (Expiry::AtUnixMs(u64::MAX), 1),
+        ] {
             let mut compared = Compared::default();
-            compared.add_pair(&pair, None);
-            assert_eq!(compared.missing, missing, "{expires_at_ms}");
+            compared.add_pair(&KeyValue::default(), expiry, None);
+            assert_eq!(compared.missing, missing, "{expiry:?}");
         }
     }
 }

@@ -50,6 +50,7 @@ function migration({ status, reason, steps, trial, predicted_gain_micros }, topo
       el("small", `#${status.migration_id} · ${clock(status.started_ms)}`)),
     el("div.toolbar", el("ol.steps", steps.map(step)), el("span", gain)),
     status.copy && copyProgress(status.copy),
+    status.waits_for && note(`Waiting for ${status.waits_for}`),
     note(why(status.origin, reason)));
 }
 

@@ -33,9 +33,7 @@ use crate::serve::SystemClock;
 const LOOK: &str = "godwit admin migrations --all";
 const LOOK_AT_HOSTS: &str = "godwit admin hosts";
 const MIGRATION_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// `--wait` says so if its migration has not started after this long.
-const NOT_STARTED_NOTICE: Duration = Duration::from_secs(5);
-/// How often `--wait` reports the progress of a copy.
+/// `--wait` reports the progress this often, if it has changed.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Makes the call and prints its answer.
@@ -268,32 +266,24 @@ impl Operator<'_> {
             limit: u32::MAX,
         };
         let unknown = |cause| VerbError::Unconfirmed { cause, look: LOOK };
-        let mut notice_at = Some(tokio::time::Instant::now() + NOT_STARTED_NOTICE);
-        let mut reported_at = tokio::time::Instant::now();
+        let (mut reported, mut reported_at) = (None, tokio::time::Instant::now());
         loop {
             tokio::time::sleep(MIGRATION_POLL_INTERVAL).await;
             let reply = self.calls.migrations(request).await;
             let known = reply.map_err(|error| unknown(error.to_string()))?.migrations;
             match known.iter().find(|migration| migration.migration_id == id) {
-                Some(migration) if migration.state == "Proposed" => {
-                    if notice_at
-                        .take_if(|at| *at <= tokio::time::Instant::now())
-                        .is_some()
-                    {
-                        crate::output::notice(format!(
-                            "migration {id} has not started: it may be waiting for a host that is down, a limit, or \
-                             rows that are copied ahead. `godwit admin cancel {id}` ends it"
-                        ));
-                    }
-                }
                 Some(migration) if migration.ended_ms == 0 => {
-                    if let Some(copy) = migration
-                        .copy
-                        .filter(|_| reported_at.elapsed() >= PROGRESS_INTERVAL)
-                    {
-                        reported_at = tokio::time::Instant::now();
-                        let progress = super::wording::copy_progress(&copy);
-                        crate::output::notice(format!("migration {id}: {progress}"));
+                    let report = match (super::wording::progress(migration), migration.state == "Proposed") {
+                        (Some(progress), false) => format!("migration {id}: {progress}"),
+                        (Some(progress), true) => format!(
+                            "migration {id} has not started: {progress}. `godwit admin cancel {id}` ends it"
+                        ),
+                        // The controller does not answer, or is of an earlier release.
+                        (None, _) => format!("migration {id} is in the state {}", migration.state),
+                    };
+                    if reported_at.elapsed() >= PROGRESS_INTERVAL && reported.as_ref() != Some(&report) {
+                        crate::output::notice(&report);
+                        (reported, reported_at) = (Some(report), tokio::time::Instant::now());
                     }
                 }
                 Some(migration) if migration.state == "Done" => {

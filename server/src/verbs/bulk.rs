@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use client::entity::layout::{self, KeyKind};
 use client::{
-    Action, ActionResult, Client, KeyRange, KeyValue, MutationError, ReadError, SnapshotToken, Transaction,
+    Action, ActionResult, Client, KeyRange, KeyValue, MutationError, ReadError, SavingScan, SnapshotToken,
+    Transaction,
 };
 use futures_util::{Stream, TryStreamExt};
 use serde_json::{Value, json};
@@ -82,14 +83,14 @@ pub(super) async fn export(
     let failed = |error| unread(text::range(&range.start, &range.end), error);
     let present = |rest: &KeyRange, cause: &str| {
         notice(format!("warning: the export is not of one instant: {cause}"));
-        client.scan(rest.clone(), usize::MAX)
+        SavingScan::new(client, client.scan(rest.clone(), usize::MAX))
     };
     let snapshot = match &token {
         Some(token) => Ok(snapshot_at(client, token, range)?),
         None => client.snapshot(range.clone()).await,
     };
     let mut scan = match snapshot {
-        Ok(snapshot) => snapshot.scan(range.clone(), usize::MAX),
+        Ok(snapshot) => SavingScan::new(client, snapshot.scan(range.clone(), usize::MAX)),
         Err(error @ (ReadError::Incompatible { .. } | ReadError::Deadline { .. })) => {
             present(range, &error.to_string())
         }

@@ -444,6 +444,7 @@ mod tests {
             started_ms: 1_709_210_096_000,
             ended_ms: 1_709_210_098_350,
             copy: None,
+            waits_for: String::new(),
             reason: "manual: drain\u{1b}[2J".into(),
         }
     }

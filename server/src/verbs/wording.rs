@@ -13,13 +13,24 @@ pub(super) fn plain(text: &str) -> String {
 
 pub(super) fn migration_reason(migration: &MigrationStatus) -> String {
     let reason = escaped(wording::migration_reason(migration).as_bytes());
-    match &migration.copy {
-        Some(copy) => format!("{}; {reason}", copy_progress(copy)),
+    match progress(migration) {
+        Some(progress) => format!("{progress}; {reason}"),
         None => reason,
     }
 }
 
-pub(super) fn copy_progress(copy: &CopyProgress) -> String {
+/// How far its copy is, or what else it waits for.
+pub(super) fn progress(migration: &MigrationStatus) -> Option<String> {
+    let copy = migration.copy.as_ref().map(copy_progress);
+    let is_copying = copy.is_some() && migration.waits_for.ends_with("to catch up");
+    let wait = (!migration.waits_for.is_empty() && !is_copying)
+        .then(|| format!("waiting for {}", escaped(migration.waits_for.as_bytes())));
+    copy.into_iter()
+        .chain(wait)
+        .reduce(|copy, wait| format!("{copy}, {wait}"))
+}
+
+fn copy_progress(copy: &CopyProgress) -> String {
     let done = format!("copied {} of {}", bytes(copy.done_bytes), bytes(copy.total_bytes));
     match copy.left_ms {
         None | Some(0) => done,

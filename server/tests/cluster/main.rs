@@ -35,6 +35,7 @@ mod following;
 mod forming;
 mod garbage;
 mod growth;
+mod half_broken;
 mod harness;
 mod hot_ranges;
 mod http;

@@ -176,7 +176,7 @@ async fn accept(
             Some(tls) => tls.accept(&host, Box::new(stream), peer),
             None => host.accept(Box::new(stream), peer, Port::Etcd),
         };
-        let served = serve(opening, peer, bound, binding.clone());
+        let served = serve(opening, peer, bound, binding.clone(), host.until_unready());
         host.spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%error, "an etcd client's connection failed");
@@ -190,6 +190,7 @@ async fn serve(
     peer: SocketAddr,
     bound: SocketAddr,
     binding: Arc<Binding>,
+    unready: BoxFuture<()>,
 ) -> std::io::Result<()> {
     let stream = opening.await?;
     let selector = Selector::new(binding, bound, stream.connection());
@@ -212,8 +213,18 @@ async fn serve(
         .max_header_list_size(http2::HEADER_BYTES_MAX);
     let service = service_fn(move |request| route(selector.admit(&request, peer), request).boxed());
     let (socket, cork) = cork::cork(stream);
-    let connection = builder.serve_connection(TokioIo::new(socket), service).boxed();
-    cork.run(connection).await?.map_err(std::io::Error::other)
+    let mut connection = Box::pin(builder.serve_connection(TokioIo::new(socket), service));
+    let connection = async move {
+        tokio::select! {
+            biased;
+            ended = &mut connection => return ended,
+            () = unready => {}
+        }
+        // A GOAWAY lets a client behind a balancer reach another host. Calls in progress go on.
+        connection.as_mut().graceful_shutdown();
+        connection.await
+    };
+    cork.run(connection.boxed()).await?.map_err(std::io::Error::other)
 }
 
 async fn route(

@@ -9,6 +9,7 @@ use placement::{
 use storage::seeded_bug;
 
 use super::Controller;
+use super::waits::Wait;
 use crate::control::change_members_order::Change;
 use crate::control::{
     Absorber, ChangeMembersOrder, CreateReplicaOrder, DestroyReplicaOrder, Order, OrderReply,
@@ -34,10 +35,14 @@ impl Controller {
     /// Does what is due for a migration and says how long to rest; `None` when it has ended.
     pub(super) async fn step(&self, migration: MigrationId, pacer: &mut Pacer) -> Option<Duration> {
         let (known, actions, decided_on) = self.decide(migration)?;
-        let mut rest = Duration::ZERO;
+        let (mut rest, is_alone) = (Duration::ZERO, actions.len() == 1);
         for action in actions {
             let now_ms = self.clock.now_ms();
-            if let Action::Wait { until_ms } = &action {
+            if let Action::Wait { until_ms, reason } = &action {
+                // An order that is refused beside it says more.
+                if is_alone {
+                    self.note_wait(migration, Wait::Step(*reason));
+                }
                 rest = Duration::from_millis(until_ms.saturating_sub(now_ms)).min(REST_MAX);
             } else if pacer.is_due(migration, &action, now_ms, REPEAT_MS) {
                 self.act(&known, action, decided_on).await;
@@ -108,9 +113,11 @@ impl Controller {
     /// Carries out one action. A failure is only logged: the next step looks again and decides anew.
     async fn act(&self, migration: &Migration, action: Action, decided_on: u64) {
         if let Action::Propose(command) = action {
-            if !self.is_staging_merge(migration, &command).await {
-                self.advance(migration, &command).await;
+            if self.is_staging_merge(migration, &command).await {
+                return self.note_wait(migration.id, Wait::Staging);
             }
+            self.forget_wait(migration.id);
+            self.advance(migration, &command).await;
             return;
         }
         if seeded_bug::is_on("B13")
@@ -132,9 +139,11 @@ impl Controller {
             );
         }
         let order = self.carry_out(migration.shard, Some(migration), &action, decided_on);
-        if let Err(reason) = order.await {
+        let failure = order.await.err();
+        if let Some(reason) = &failure {
             tracing::debug!(migration = %migration.id, ?action, reason, "an order was not obeyed");
         }
+        self.note_order(migration, &action, failure);
     }
 
     async fn advance(&self, migration: &Migration, command: &Command) {

@@ -48,6 +48,7 @@ mod splits;
 mod status;
 mod tend;
 mod upgrade;
+mod waits;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -147,6 +148,7 @@ pub(crate) struct Controller {
     affinity_gain: Arc<Mutex<Option<cuts::AffinityGain>>>,
     models: Arc<Mutex<ModelKeeper>>,
     distances: Arc<Mutex<distances::Distances>>,
+    waits: Arc<Mutex<waits::Waits>>,
 }
 
 impl Controller {
@@ -181,6 +183,7 @@ impl Controller {
             affinity_gain: Arc::default(),
             models: Arc::default(),
             distances: Arc::default(),
+            waits: Arc::default(),
         }
     }
 
@@ -268,6 +271,7 @@ impl Controller {
         }
         while self.in_control() {
             let Some(wait) = self.step(migration, &mut pacer).await else {
+                self.forget_wait(migration);
                 return self.log_end(migration);
             };
             self.rest(wait).await;

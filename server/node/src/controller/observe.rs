@@ -473,7 +473,7 @@ impl Observer {
 
     fn take(&self, host: HostId, reply: ObserveReply, took: Duration) {
         self.host.note_wal_records(host, reply.wal_records);
-        self.host.note_cut_off(host, &reply.cut_off);
+        self.host.note_report(host, &reply);
         if let Some(controller) = self.controller.current() {
             controller.note_round_trips(host, &reply.round_trips);
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use placement::{
     AbortReason, Action, ClusterVersion, Command, Condition, DiskSpace, Evidence, HostState, Memory,
-    Migration, MigrationState, Origin, Placement, Proposal, Reading, Room,
+    Migration, MigrationState, Origin, Placement, Proposal, Reading, Room, WaitReason,
 };
 use tokio::time::Instant;
 
@@ -111,17 +111,26 @@ impl Controller {
         let (Command::Advance(step), Some(shard)) = (&mut **command, state.shard(migration.shard)) else {
             return;
         };
-        let is_unconfirmed = |id| {
+        let is_unconfirmed = |&id: &placement::HostId| {
             state.host(id).is_some_and(|host| host.state == HostState::Up)
                 && self.observer.reading(id).is_none_or(|reading| reading.is_silent)
         };
         let switches = step.next == MigrationState::Switching;
-        let must_wait = match migration.dst {
-            Some(dst) => (switches || step.evidence == Evidence::Start) && is_unconfirmed(dst.host),
-            None => switches && shard.voters().any(|(_, host)| is_unconfirmed(host)),
+        let awaited = match migration.dst {
+            Some(dst) => (switches || step.evidence == Evidence::Start)
+                .then_some(dst.host)
+                .filter(is_unconfirmed),
+            None => shard
+                .voters()
+                .map(|(_, host)| host)
+                .filter(|_| switches)
+                .find(is_unconfirmed),
         };
-        if must_wait {
-            *action = Action::Wait { until_ms: u64::MAX };
+        if let Some(host) = awaited {
+            *action = Action::Wait {
+                until_ms: u64::MAX,
+                reason: WaitReason::SilentHost(host),
+            };
         } else if let Some(dst) = migration.dst.filter(|_| step.next == MigrationState::Adding)
             && !Room::at_start(state, &self.observer.readings_of_moves(state, [])).may_take(
                 shard,

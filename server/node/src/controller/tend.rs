@@ -1,6 +1,7 @@
 //! What needs no migration under way: starting new shards, noticing hosts that come and go, proposing repairs, letting go
 //! of emptied hosts, clearing debris, making replicas that are missing, and keeping the placement group itself at its size.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
@@ -17,6 +18,8 @@ const DOWN_AFTER: Duration = Duration::from_secs(3);
 const SHARDS_PAUSE: Duration = Duration::from_secs(5);
 /// How long the start of a shard may take before it is tried again.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long shards may fail to start without an alarm.
+const UNSTARTED_ALARM_AFTER: Duration = Duration::from_secs(2);
 /// Shards that are started, or get missing replicas, at once.
 const STARTS_MAX: usize = 16;
 /// How long a new cluster's shards wait for its placement group. It is half of a client's default deadline, so that a
@@ -132,15 +135,24 @@ impl Controller {
     }
 
     async fn tend_starts(&self) {
+        self.host.note_unstarted(BTreeMap::new());
         self.wait_for_placement_group().await;
         let mut reminder = Reminder::default();
-        let mut scans = ScanPacer::default();
+        let (mut scans, mut failing_since) = (ScanPacer::default(), None);
         loop {
-            if self.is_scan_due(&mut scans)
-                && let Some(reason) = self.start_shards().await
-                && reminder.is_due(&reason, self.host.uptime())
-            {
-                tracing::info!(reason, "a shard is not started yet");
+            if self.is_scan_due(&mut scans) {
+                let (mut failures, now) = (self.start_shards().await, self.host.uptime());
+                if let Some(reason) = failures
+                    .values()
+                    .min()
+                    .filter(|reason| reminder.is_due(reason, now))
+                {
+                    tracing::info!(reason, "a shard is not started yet");
+                }
+                failing_since = failing_since.or(Some(now)).filter(|_| !failures.is_empty());
+                failures
+                    .retain(|_, _| failing_since.is_some_and(|since| now >= since + UNSTARTED_ALARM_AFTER));
+                self.host.note_unstarted(failures);
             }
             tokio::time::sleep(ROUND_PAUSE).await;
         }
@@ -194,8 +206,8 @@ impl Controller {
         }
     }
 
-    /// Makes the replicas of new shards and initialises their groups; tries each once. Returns why one failed.
-    async fn start_shards(&self) -> Option<String> {
+    /// Makes the replicas of new shards and initialises their groups; tries each once. Returns why some failed.
+    async fn start_shards(&self) -> BTreeMap<ShardId, String> {
         let waiting: Vec<Shard> = {
             let state = self.local.machine.state();
             state
@@ -206,17 +218,16 @@ impl Controller {
         };
         let start = async |shard: Shard| {
             // One silent host must not keep the others' shards waiting.
-            tokio::time::timeout(START_TIMEOUT, self.start_shard(&shard))
-                .await
-                .ok()?
-                .err()
+            let started = tokio::time::timeout(START_TIMEOUT, self.start_shard(&shard)).await;
+            let started = started.unwrap_or_else(|_| Err(format!("its hosts took over {START_TIMEOUT:?}")));
+            Some((shard.id, started.err()?))
         };
         let failures: Vec<_> = stream::iter(waiting)
             .map(start)
             .buffer_unordered(STARTS_MAX)
             .collect()
             .await;
-        failures.into_iter().flatten().min()
+        failures.into_iter().flatten().collect()
     }
 
     async fn start_shard(&self, shard: &Shard) -> Result<(), String> {
@@ -235,16 +246,26 @@ impl Controller {
     /// Each of them writes, not the home alone: what only one host knows goes with its disk, and the others could never
     /// elect anyone. They all write the same entry, so the group is the same whoever begins it.
     async fn begin_group(&self, shard: &Shard) -> Result<(), String> {
-        let founders = {
-            let state = self.local.machine.state();
-            // A host that returns gets its replica from `clear_strays`.
-            shard.founders(|host| state.host(host).is_none_or(|host| host.state != HostState::Up))
+        // A host that is down or refuses gets its replica from `clear_strays`, once it can.
+        let mut absent = BTreeMap::new();
+        let founders = |absent: &BTreeMap<HostId, String>| {
+            let reasons = || Vec::from_iter(absent.values().map(String::as_str)).join("; ");
+            shard
+                .founders(|host| absent.contains_key(&host))
+                .ok_or_else(reasons)
         };
-        let founders = founders.ok_or("most of its first hosts are down")?;
-        for (replica, host) in &founders {
-            let made = self.create(shard.id, *host, *replica, None).await;
-            made.map_err(|reason| format!("no first replica on host {host}: {reason}"))?;
+        for (_, id) in shard.voters() {
+            let state = self.local.machine.state();
+            if state.host(id).is_none_or(|host| host.state != HostState::Up) {
+                absent.insert(id, format!("host {} is down", id.0));
+            }
         }
+        for (replica, host) in founders(&absent)? {
+            if let Err(reason) = self.create(shard.id, host, replica, None).await {
+                absent.insert(host, format!("host {} creates no replica: {reason}", host.0));
+            }
+        }
+        let founders = founders(&absent)?;
         for (_, host) in &founders {
             let begun = self.initialize(shard, *host, founders[0].1).await;
             begun.map_err(|reason| format!("no first members on host {host}: {reason}"))?;

@@ -85,7 +85,10 @@ pub enum FolderError {
         reason: String,
     },
     /// The rights are missing or damaged, and the host lacks the certificates to fetch them.
-    #[error("{0} is missing or damaged, and this host's cluster uses TLS: start it with --certs-dir")]
+    #[error(
+        "{0} is missing or damaged, and this host's cluster may use TLS: start it with --certs-dir, or copy the file \
+         from another host"
+    )]
     AuthLost(PathBuf),
     /// It was written by a newer godwit.
     #[error("{path} has format {found}; this godwit reads format {FORMAT_MAX}. Nothing was changed")]
@@ -407,9 +410,13 @@ impl DataFolder {
             .store(health == raft::DiskHealth::Hung, Ordering::Relaxed);
     }
 
+    pub(super) fn is_disk_hung(&self) -> bool {
+        self.is_hung.load(Ordering::Relaxed)
+    }
+
     fn write<T: Serialize>(&self, name: &str, value: &T) -> Result<(), FolderError> {
         let path = self.file(name);
-        if self.is_hung.load(Ordering::Relaxed) {
+        if self.is_disk_hung() {
             let source = io::ErrorKind::TimedOut.into();
             return Err(FolderError::Io { path, source });
         }

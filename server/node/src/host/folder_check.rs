@@ -169,8 +169,9 @@ impl DataFolder {
             Err(FolderError::Corrupt { .. }) => match identity.transport() {
                 Transport::Unknown if start.has_certificates => Transport::Tls,
                 Transport::Unknown => match self.checkpointed_transport() {
-                    Transport::Tls => Transport::Tls,
-                    _ => Transport::Plaintext,
+                    Transport::Plaintext => Transport::Plaintext,
+                    // A guess of plaintext would open the calls between hosts to anyone.
+                    _ => Transport::Tls,
                 },
                 transport => transport,
             },
@@ -333,6 +334,13 @@ mod tests {
             );
         }
         assert_eq!(start(&folder, PLAIN).unwrap(), StoredAuth::Found(Auth::default()));
+    }
+
+    #[test]
+    fn a_damaged_auth_of_unknown_mode_needs_certificates() {
+        let (_temp, folder) = released();
+        std::fs::write(folder.file("auth"), "damaged").unwrap();
+        assert!(matches!(start(&folder, PLAIN), Err(FolderError::AuthLost(_))));
     }
 
     #[test]

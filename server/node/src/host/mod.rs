@@ -36,12 +36,12 @@ pub use propose::ProposeFailure;
 pub(crate) use readiness::{Check, checks, strict_checks};
 pub use replicas::local::{LocalShard, ReplicaError};
 pub(crate) use replicas::{LocalPlacement, inventory::CONFIRM_TIMEOUT, local::Beginning, merges::Absorber};
-pub(crate) use resources::{descriptors::open_files_max, space::adds_data};
+pub(crate) use resources::{degraded::resign_while_degraded, descriptors::open_files_max, space::adds_data};
 pub use routing::map::{KeyspaceRoute, MapHost, ShardMap};
 pub use routing::read_leases::LocalRead;
 pub(crate) use state::{AuthHooks, Extended, Machinery};
 pub use state::{Host, HostEnv, HostFailure};
-pub(crate) use upkeep::scrub;
+pub(crate) use upkeep::{expiry::agreed_unix_ms, scrub};
 
 // Released under this path. Nothing in this layer uses them.
 pub use crate::serve::run::{RunError, run, run_with};

@@ -8,6 +8,9 @@ use placement::ShardId;
 
 use crate::host::{AlarmKind, Host};
 
+/// Bounds how often a client reconnects if it finds no other host.
+const CONNECTION_AGE_MIN: std::time::Duration = std::time::Duration::from_secs(1);
+
 /// One thing that readiness rests on.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Check {
@@ -46,6 +49,7 @@ fn checks_with(host: &Host, replicas: Option<String>, quorum: Option<String>) ->
         check("replicas", replicas),
         check("log", host.log().check().err().map(|fault| fault.to_string())),
         check("quorum", quorum),
+        check("service", degraded(host)),
     ]
 }
 
@@ -62,12 +66,26 @@ impl Host {
     pub fn unready_reason(&self) -> Option<String> {
         checks(self).into_iter().find_map(|check| check.problem)
     }
+
+    /// Completes when a client's connection should be asked to go elsewhere, since the host stays unready.
+    pub fn until_unready(&self) -> client::BoxFuture<()> {
+        let mut is_unready = self.quorums().is_unready.subscribe();
+        Box::pin(async move {
+            tokio::time::sleep(CONNECTION_AGE_MIN).await;
+            drop(is_unready.wait_for(|is_unready| *is_unready).await);
+        })
+    }
 }
 
 fn stopping(host: &Host) -> Option<String> {
     host.stop()
         .is_cancelled()
         .then(|| "the host is stopping".to_owned())
+}
+
+/// Only the blame of peers counts, which cannot fall on most hosts at once.
+fn degraded(host: &Host) -> Option<String> {
+    Some(format!("the host is degraded: {}", host.raft()?.degradation()?))
 }
 
 fn no_quorum(host: &Host) -> Option<String> {

@@ -1,5 +1,6 @@
 //! The counters and histograms that all layers update. `monitor` exports them.
 
+mod cpu;
 mod disk;
 mod kinds;
 mod registry;
@@ -7,6 +8,7 @@ mod requests;
 mod traffic;
 mod transactions;
 
+pub(crate) use cpu::cpu_time;
 pub(crate) use disk::MeasuredDisk;
 pub use kinds::Kind as RequestKind;
 pub(crate) use registry::Metrics;

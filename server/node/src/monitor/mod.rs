@@ -23,4 +23,3 @@ pub(crate) use endpoint::serve;
 pub use etcd::Monitored;
 pub use families::{Families, Labels};
 pub(crate) use metrics::text as metrics_text;
-pub(crate) use resources::cpu_time;

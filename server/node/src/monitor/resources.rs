@@ -1,9 +1,6 @@
 //! Resources that can run out, with their limits, and Prometheus' standard process metrics.
 
-use std::time::Duration;
-
 use godwit_http::budget::Stage;
-use rustix::time::{ClockId, clock_gettime};
 
 use super::families::Families;
 use crate::host::{Host, open_files_max};
@@ -99,17 +96,12 @@ fn budget(host: &Host, into: &mut Families) {
     );
 }
 
-/// User and system time of the process.
-pub(crate) fn cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
-}
-
 pub(super) fn process(host: &Host, into: &mut Families) {
     into.counter(
         "process_cpu_seconds_total",
         "User and system CPU time.",
         &[],
-        cpu_time().as_secs_f64(),
+        crate::metrics::cpu_time().as_secs_f64(),
     );
     into.gauge(
         "process_start_time_seconds",

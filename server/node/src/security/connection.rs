@@ -20,6 +20,7 @@ use godwit_tls::Certificate;
 use godwit_tls::rustls::pki_types::CertificateDer;
 use placement::auth::{Auth, Mode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::transport::server::Connected;
 
@@ -46,6 +47,8 @@ pub struct Connection {
     is_peer: AtomicBool,
     /// It carries one request for metrics or the console.
     pub(super) is_web: AtomicBool,
+    /// It has carried a call for data, so it is neither a peer's nor an operator's.
+    pub(crate) is_application: AtomicBool,
     is_closed: AtomicBool,
     requests: AtomicU32,
     transferred_bytes: AtomicU64,
@@ -102,6 +105,7 @@ impl Connection {
             is_authenticated: remote.is_none().into(),
             is_peer: false.into(),
             is_web: false.into(),
+            is_application: false.into(),
             is_closed: false.into(),
             requests: 0.into(),
             transferred_bytes: 0.into(),
@@ -337,6 +341,7 @@ pub struct Secured {
     first: Option<u8>,
     connection: Arc<Connection>,
     stranger_bytes: usize,
+    on_drop: Option<oneshot::Sender<()>>,
 }
 
 impl Secured {
@@ -346,12 +351,20 @@ impl Secured {
             first,
             connection,
             stranger_bytes: 0,
+            on_drop: None,
         }
     }
 
     /// What is known of the caller.
     pub fn connection(&self) -> Arc<Connection> {
         self.connection.clone()
+    }
+
+    /// Completes when this is dropped.
+    pub(crate) fn dropped(&mut self) -> oneshot::Receiver<()> {
+        let (sender, dropped) = oneshot::channel();
+        self.on_drop = Some(sender);
+        dropped
     }
 
     /// Consumes the first byte if it begins a framed stream.

@@ -2,21 +2,21 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use client::{BoxFuture, ByteStream};
-use tokio::sync::mpsc;
+use futures_util::{StreamExt, stream};
 
 use crate::host::Host;
 use crate::net::Rank;
 use crate::security::{Port, Secured};
-use crate::service::{KvService, serve_client};
+use crate::service::{KvService, Router, serve_client};
 
 pub(super) struct Dispatcher {
     pub(super) host: Host,
     pub(super) kv: KvService,
     pub(super) keyspaces: Box<dyn Fn(Box<dyn ByteStream>) + Send + Sync>,
-    /// To the HTTP server. Connections wait when it is full.
-    pub(super) http: mpsc::Sender<Secured>,
+    pub(super) http: Router,
 }
 
 impl Dispatcher {
@@ -28,10 +28,37 @@ impl Dispatcher {
         );
     }
 
+    /// An application's connection gets a GOAWAY once the host stays unready. gRPC clients and TCP balancers keep a
+    /// connection that answers pings, whatever its calls return. Calls in progress go on.
+    async fn serve_http(&self, mut stream: Secured) {
+        let (connection, dropped) = (stream.connection(), stream.dropped());
+        let dismissed = async {
+            loop {
+                self.host.until_unready().await;
+                if connection.is_application.load(Relaxed) {
+                    return;
+                }
+            }
+        };
+        let ended = async {
+            tokio::select! {
+                biased;
+                _ = dropped => {}
+                () = dismissed => {}
+            }
+        };
+        // tonic can shut down only a whole server, so each connection has its own.
+        let Router { server, routes } = self.http.clone();
+        let incoming = stream::iter([std::io::Result::Ok(stream)]).chain(stream::pending());
+        if let Err(error) = server.serve_with_incoming_shutdown(routes, incoming, ended).await {
+            tracing::debug!(%error, "a connection was not served");
+        }
+    }
+
     async fn dispatch(self: Arc<Self>, opening: BoxFuture<std::io::Result<Secured>>, remote: SocketAddr) {
         let Ok(mut stream) = opening.await else { return };
         let Some((mark, name, need)) = stream.take_mark() else {
-            return drop(self.http.send(stream).await);
+            return self.serve_http(stream).await;
         };
         let (host, connection) = (&self.host, stream.connection());
         let actor = connection.begin_request().and_then(|actor| {

@@ -7,14 +7,13 @@
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::{self, BoxStream};
+use futures_util::stream::BoxStream;
 use futures_util::{StreamExt, TryFutureExt, TryStreamExt};
 use placement::auth::Mode;
 use storage::log::{LogFault, LogHub, LogOptions, OpenLogError};
 use storage::seeded_bug;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
 use crate::config::HostConfig;
@@ -250,30 +249,21 @@ fn serve(
         accept,
         ..
     }: FrontEnd,
-) -> tokio::task::JoinHandle<Result<(), tonic::transport::Error>> {
+) -> tokio::task::JoinHandle<()> {
     host.spawn(host.clone().budget_descriptors());
     host.spawn(host.clone().evict_stalled_clients());
     let kv = KvService::new(host.clone());
-    let router = service::router(
-        Server::builder(),
-        host,
-        controller,
-        kv.clone(),
-        routes,
-        schemas.into(),
-    );
-    let (http, mut opened) = tokio::sync::mpsc::channel(1);
+    let router = service::router(host, controller, kv.clone(), routes, schemas.into());
     let dispatcher = Arc::new(super::listen::Dispatcher {
         host: host.clone(),
         kv,
         keyspaces: accept,
-        http,
+        http: router,
     });
     let accepting = accepted.try_for_each(move |(remote, stream)| {
         dispatcher.take(stream, remote);
         std::future::ready(Ok(()))
     });
-    let connections = stream::poll_fn(move |context| opened.poll_recv(context)).map(std::io::Result::Ok);
     if host.security().certificates.is_some() {
         host.spawn(security::watch_certificates(host.clone()));
     }
@@ -281,9 +271,9 @@ fn serve(
     // Streams of clients never end by themselves: the server is stopped with the host, not drained.
     host.env().spawn(async move {
         tokio::select! {
-            served = router.serve_with_incoming(connections) => served,
-            _ = accepting => Ok(()),
-            () = stop => Ok(()),
+            biased;
+            () = stop => {}
+            _ = accepting => {}
         }
     })
 }
@@ -357,7 +347,7 @@ fn start_upkeep(host: &Host) {
     host.spawn(host.clone().expire_versions());
     host.spawn(host.clone().watch_space());
     host.spawn(host.clone().watch_disk());
-    host.spawn(host.clone().resign_while_disk_is_slow());
+    host.spawn(crate::host::resign_while_degraded(host.clone()));
     host.spawn(host.clone().watch_for_corruption());
     host.spawn(host.clone().run_scrubs());
     host.spawn(host.clone().announce_homes());

@@ -128,6 +128,7 @@ impl ControlService {
                 self.host.create_successor(shard, replica, beginning, of).await
             }
         };
+        self.host.service().note_creation(&created, self.host.uptime());
         created.map_err(|e| e.to_string())
     }
 
@@ -316,6 +317,7 @@ impl Control for ControlService {
         let asked = request.doomed.into_iter();
         let tombstones = asked.filter(|replica| self.host.has_tombstone(ReplicaId(*replica)));
         let (disk, short_since_ms) = self.host.space().own();
+        let degraded = self.host.service().evidence();
         Ok(Response::new(ObserveReply {
             short_of_space: short_since_ms.is_some(),
             room_bytes: disk.room_bytes(&self.host.config().storage),
@@ -323,7 +325,9 @@ impl Control for ControlService {
             memory_used_bytes: self.host.uncached_memory_bytes(),
             memory_alarm_bytes: self.host.memory_alarm_bytes(),
             impaired: self.host.memory().own().1.is_some()
-                || self.host.has_alarm(crate::host::AlarmKind::SlowDisk),
+                || self.host.has_alarm(crate::host::AlarmKind::SlowDisk)
+                || degraded.is_some(),
+            degraded,
             clock_ms: self.host.now_ms(),
             wal_records: self.host.log().stats().records,
             tombstone_count: self.host.tombstone_count(),

@@ -5,6 +5,7 @@
 //! browser call any gRPC method.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use client::BoxFuture;
@@ -21,6 +22,7 @@ use crate::host::Host;
 use crate::security::{Connection, Denied, authorize};
 
 pub(super) const GATEWAY_PREFIX: &str = "/v1/";
+const STORE_PREFIX: &str = "/godwit.store.v1.";
 
 #[derive(Clone)]
 pub(crate) struct MiddlewareLayer(pub(super) Host, pub(super) Schemas);
@@ -68,6 +70,11 @@ where
                  see --listen-etcd\n"
             );
             return Box::pin(async { Ok(response(StatusCode::NOT_FOUND, TEXT, text)) });
+        }
+        if (is_gateway || request.uri().path().starts_with(STORE_PREFIX))
+            && let Some(connection) = request.extensions().get::<Arc<Connection>>()
+        {
+            connection.is_application.store(true, Relaxed);
         }
         let header = request.headers().get(TIMEOUT_HEADER);
         let timeout = header.and_then(|value| parse_timeout(value.as_bytes()));

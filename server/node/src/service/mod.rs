@@ -27,7 +27,6 @@ use raft::PeerService;
 use tonic::Status;
 use tonic::service::Routes;
 use tonic::transport::Server;
-use tonic::transport::server::Router;
 use tower::layer::util::{Identity, Stack};
 
 use crate::controller::ControllerSlot;
@@ -45,15 +44,20 @@ async fn carry_out<T: Send + 'static>(
 
 type Layers = Stack<GateLayer, Stack<MiddlewareLayer, Identity>>;
 
-/// All services of a host.
+/// The HTTP server of a host's own port, with all services.
+#[derive(Clone)]
+pub(crate) struct Router {
+    pub(crate) server: Server<Layers>,
+    pub(crate) routes: Routes,
+}
+
 pub(crate) fn router(
-    server: Server,
     host: &Host,
     controller: &ControllerSlot,
     kv: KvService,
     extra: Routes,
     schemas: metering::Schemas,
-) -> Router<Layers> {
+) -> Router {
     let admin = admin::rpc::AdminService {
         host: host.clone(),
         controller: controller.clone(),
@@ -62,7 +66,7 @@ pub(crate) fn router(
         host: host.clone(),
         controller: controller.clone(),
     };
-    server
+    let server = Server::builder()
         .initial_stream_window_size(http2::STREAM_WINDOW_BYTES)
         .initial_connection_window_size(http2::CONNECTION_WINDOW_BYTES)
         .max_frame_size(http2::FRAME_BYTES_MAX)
@@ -72,8 +76,8 @@ pub(crate) fn router(
         .http2_keepalive_interval(Some(std::time::Duration::from_secs(10)))
         .accept_http1(true)
         .layer(MiddlewareLayer(host.clone(), schemas))
-        .layer(GateLayer(host.clone()))
-        .add_routes(extra)
+        .layer(GateLayer(host.clone()));
+    let routes = extra
         .add_service(PeerService::server(host.raft_slot()))
         .add_service(control.server())
         .add_service(inspect::server(host.clone()))
@@ -85,4 +89,6 @@ pub(crate) fn router(
         .add_service(kv.server())
         .add_service(data::watch::WatchService::server(host.clone()))
         .add_service(admin.server())
+        .prepare();
+    Router { server, routes }
 }

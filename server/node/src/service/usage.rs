@@ -34,7 +34,7 @@ pub(super) fn usage(host: &Host) -> UsageReply {
         alarms_omitted: truncate(&mut alarms),
         alarms,
         is_controller: host.leads_placement(),
-        cpu_micros: crate::monitor::cpu_time().as_micros() as u64,
+        cpu_micros: crate::metrics::cpu_time().as_micros() as u64,
         memory_bytes: host.used_memory_bytes().unwrap_or(0),
         memory_bytes_max: host.config().limits.memory_bytes_max,
         keyspaces: host.keyspace_usage(),

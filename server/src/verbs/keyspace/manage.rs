@@ -27,7 +27,14 @@ pub async fn keyspace(
     };
     let admin = connect(hosts).await?;
     warn_of_slips(hosts, &args.verb).await;
-    let (document, text) = Box::pin(run(&admin, args.verb)).await?;
+    let created = match &args.verb {
+        KeyspaceVerb::Create { name, .. } => Some(name.clone()),
+        _ => None,
+    };
+    let (document, text) = tokio::select! {
+        output = Box::pin(run(&admin, args.verb)) => output?,
+        never = Box::pin(super::start::report_wait(hosts, created.as_deref())) => match never {},
+    };
     if reads.is_some_and(|rule| rule != crate::cli::ReadsArg::Index) {
         crate::output::notice(crate::verbs::read_rules::ASSUMPTION);
     }

@@ -8,6 +8,7 @@ mod list;
 mod manage;
 mod progress;
 mod source;
+mod start;
 mod users;
 
 pub use error::KeyspaceError;

@@ -1,5 +1,6 @@
-//! No client takes a host beyond its memory limit, or keeps others from being served.
+//! Neither a client nor a backlog takes a host beyond its memory limit, or keeps others from being served.
 
+mod catch_up;
 mod requests;
 mod slow_clients;
 mod support;

@@ -104,11 +104,14 @@ impl Small {
 
     /// The highest resident size so far.
     pub(super) fn peak_bytes(&self) -> usize {
-        let status =
-            std::fs::read_to_string(format!("/proc/{}/status", self.cluster.hosts[0].pid())).unwrap();
-        let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
-        words.nth(1).unwrap().parse::<usize>().unwrap() << 10
+        peak_bytes(&self.cluster.hosts[0])
     }
+}
+
+pub(super) fn peak_bytes(host: &crate::harness::Host) -> usize {
+    let status = std::fs::read_to_string(format!("/proc/{}/status", host.pid())).unwrap();
+    let mut words = status.split_whitespace().skip_while(|word| *word != "VmHWM:");
+    words.nth(1).unwrap().parse::<usize>().unwrap() << 10
 }
 
 pub(super) fn prefixed(first: u8, message: &[u8]) -> Vec<u8> {

@@ -13,6 +13,7 @@ pub(super) fn alarms(host: &Host) -> Vec<Alarm> {
         let liveness = host.liveness();
         let mut alarms = survey(host, &liveness);
         alarms.extend(placement_group(host, &liveness));
+        add_reports(host, &liveness, &mut alarms);
         alarms.extend(host.look_at_placement(|state| shard_cap(host, state)).flatten());
         let now_ms = host.cluster_now_ms();
         alarms.extend(
@@ -31,6 +32,28 @@ pub(super) fn alarms(host: &Host) -> Vec<Alarm> {
         alarm.set_scope(AlarmScope::Unconfirmed);
     }
     alarms
+}
+
+/// Adds what only the controller has heard. A degraded host raises its own alarm too, which may not reach an operator.
+fn add_reports(host: &Host, liveness: &Liveness, alarms: &mut Vec<Alarm>) {
+    let (map, reports) = (host.map(), crate::sync::lock(&host.shared.alarms.reports));
+    for (id, evidence) in &reports.degraded {
+        if *id != host.id() && map.hosts.contains_key(id) && !liveness.down.contains(id) {
+            alarms.push(Alarm {
+                scope: AlarmScope::Cluster.into(),
+                ..AlarmKind::Degraded.at(*id, evidence.clone())
+            });
+        }
+    }
+    for (shard, reason) in &reports.unstarted {
+        let alarm = AlarmKind::Unavailable.of(*shard, format!("the shard has not started: {reason}"));
+        if !alarms
+            .iter()
+            .any(|known| known.shard_id == shard.0 && known.kind == alarm.kind)
+        {
+            alarms.push(alarm);
+        }
+    }
 }
 
 /// One alarm for each rule that cannot be met, naming the first of its shards.

@@ -16,6 +16,7 @@ pub(crate) enum AlarmKind {
     NoSpace,
     NoMemory,
     SlowDisk,
+    Degraded,
     Clock,
     Corrupt,
     Stuck,
@@ -26,7 +27,7 @@ pub(crate) enum AlarmKind {
 }
 
 impl AlarmKind {
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::NoController,
         Self::Unavailable,
         Self::HostDown,
@@ -38,6 +39,7 @@ impl AlarmKind {
         Self::NoSpace,
         Self::NoMemory,
         Self::SlowDisk,
+        Self::Degraded,
         Self::Clock,
         Self::Corrupt,
         Self::Stuck,
@@ -61,6 +63,7 @@ impl AlarmKind {
             Self::NoSpace => "no_space",
             Self::NoMemory => "no_memory",
             Self::SlowDisk => "slow_disk",
+            Self::Degraded => "degraded",
             Self::Clock => "clock",
             Self::Corrupt => "corrupt",
             Self::Stuck => "stuck",
@@ -120,6 +123,7 @@ impl AlarmKind {
             Self::NoSpace
             | Self::NoMemory
             | Self::SlowDisk
+            | Self::Degraded
             | Self::Clock
             | Self::Corrupt
             | Self::Stuck
@@ -171,8 +175,13 @@ impl AlarmKind {
                 "Check the host's volume. If it does not recover, add another host and run `godwit admin \
                  decommission HOST`."
             }
+            Self::Degraded => {
+                "The host gives up its homes until it recovers. Check its CPU quota and other load, the MTU of its \
+                 link, or the limit that is named."
+            }
             Self::Clock => {
-                "Reads at this host use no lease, and are slower. Check its time source and its hypervisor."
+                "Check the host's time source and its hypervisor. A wrong rate turns off its read leases. A clock \
+                 that is ahead expires old versions early."
             }
             Self::Corrupt => {
                 "Replace the replica with `godwit admin move`, after adding a host if all have the shard. \

@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use placement::{HostId, HostState, ShardId};
 
+use crate::control::ObserveReply;
 use crate::host::Host;
 use crate::sync;
 
@@ -34,6 +35,10 @@ pub(super) struct Reports {
     discrepancies: BTreeSet<(ShardId, Discrepancy)>,
     /// From the polls of this host's last term as the controller.
     cut_off: CutOff,
+    /// Likewise: why hosts are degraded.
+    pub(super) degraded: BTreeMap<HostId, String>,
+    /// Likewise: why new shards have not started.
+    pub(super) unstarted: BTreeMap<ShardId, String>,
     /// The peers that missed the last ping; `None` while none are sent.
     silent: Option<BTreeSet<HostId>>,
 }
@@ -75,11 +80,19 @@ impl Host {
     }
 
     /// Records a host's answer to the controller's poll.
-    pub(crate) fn note_cut_off(&self, host: HostId, shards: &[u64]) {
-        let shards = shards.iter().copied().map(ShardId).collect();
-        sync::lock(&self.shared.alarms.reports)
+    pub(crate) fn note_report(&self, host: HostId, reply: &ObserveReply) {
+        let mut reports = sync::lock(&self.shared.alarms.reports);
+        reports
             .cut_off
-            .insert(host, shards);
+            .insert(host, reply.cut_off.iter().copied().map(ShardId).collect());
+        match &reply.degraded {
+            Some(evidence) => reports.degraded.insert(host, evidence.clone()),
+            None => reports.degraded.remove(&host),
+        };
+    }
+
+    pub(crate) fn note_unstarted(&self, reasons: BTreeMap<ShardId, String>) {
+        sync::lock(&self.shared.alarms.reports).unstarted = reasons;
     }
 
     pub(crate) fn note_discrepancies(&self, found: BTreeSet<(ShardId, Discrepancy)>) {

@@ -81,11 +81,17 @@ fn capacity(host: &Host) -> Option<Alarm> {
 }
 
 fn clock(host: &Host) -> Option<Alarm> {
-    let percent = host.raft()?.clock_drift_percent()?;
-    Some(AlarmKind::Clock.at(
-        host.id(),
-        format!("the clock's rate differs by {percent:+}% from that of its peers"),
-    ))
+    let raft = host.raft()?;
+    let rate = raft
+        .clock_drift_percent()
+        .map(|percent| format!("the clock's rate differs by {percent:+}% from that of its peers"));
+    let offset = raft.clock_offset_ms().map(|offset_ms| {
+        let direction = if offset_ms > 0 { "ahead of" } else { "behind" };
+        let seconds = (offset_ms.unsigned_abs() + 500) / 1_000;
+        format!("the wall clock is {seconds} s {direction} those of its peers")
+    });
+    let details = Vec::from_iter(rate.into_iter().chain(offset));
+    (!details.is_empty()).then(|| AlarmKind::Clock.at(host.id(), details.join("; ")))
 }
 
 fn stuck(host: &Host) -> impl Iterator<Item = Alarm> {

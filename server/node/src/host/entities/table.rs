@@ -182,6 +182,11 @@ impl Table {
         self.slots.get(&hash((collection, slot)))?.failover_ms
     }
 
+    /// For a closed slot, whose shards follow no clients: its entities must leave one by one.
+    pub(super) fn forget_absence(&mut self, entity: Stored<'_>) {
+        self.slots.remove(&entity.slot_key());
+    }
+
     /// The slot that an entity tends to, and the accesses that count for it.
     pub(super) fn lead(&self, entity: Stored<'_>) -> Option<(u32, u32)> {
         let entry = self.entry(hash(entity)).filter(|entry| entry.lead > 0)?;

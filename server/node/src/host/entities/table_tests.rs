@@ -261,4 +261,19 @@ fn only_an_open_slot_that_is_led_nearer_attracts() {
         [Source::Native, Source::Slot(1), Source::Other, Source::Other]
     );
     assert_eq!(source(&route, 2, "b", "b"), Source::Other);
+    assert_eq!(source(&route, 3, "b", "b"), Source::Slot(1));
+}
+
+#[test]
+fn all_users_of_a_closed_slot_leave_although_its_region_is_silent() {
+    for (is_closed, expected) in [(false, 0), (true, 20)] {
+        let mut world = World::default();
+        for user in (0..20).cycle().take(200) {
+            if is_closed {
+                world.table.forget_absence(stored("any", 0));
+            }
+            world.access(user, 1, 50);
+        }
+        assert_eq!((0..20).filter(|user| world.slot(*user) == 1).count(), expected);
+    }
 }

@@ -127,6 +127,9 @@ impl Tracker {
             .route(access.shard)
             .is_some_and(|shard| shard.home == host.id().0);
         let source = origin.map_or(Source::Other, |origin| source(route, entity.slot, origin, here));
+        if is_closed(route, entity.slot) {
+            self.table.forget_absence(entity);
+        }
         if is_home && self.table.record(entity, source, host.uptime_ms()) {
             host.shared.entities.queued.notify_one();
         }
@@ -137,7 +140,13 @@ impl Tracker {
 pub(super) fn source(route: &CollectionRoute, slot: u32, origin: &str, here: &str) -> Source {
     match route.slot_of(origin) {
         Some(own) if own == slot => Source::Native,
+        // Wherever a closed slot is led now, it will not stay with these users.
+        Some(own) if is_closed(route, slot) => Source::Slot(own),
         Some(own) if origin != here && route.slots[own as usize].home_region == origin => Source::Slot(own),
         _ => Source::Other,
     }
+}
+
+fn is_closed(route: &CollectionRoute, slot: u32) -> bool {
+    route.slots.get(slot as usize).is_some_and(|slot| slot.closed)
 }

@@ -358,7 +358,8 @@ impl Host {
         self.shared.membership.identity.send_replace(identity);
         let env = self.env().clone();
         self.raft_slot()
-            .get_or_init(|| RaftHost::new(raft_identity, self.raft_options(), env, self.log().clone()));
+            .get_or_init(|| RaftHost::new(raft_identity, self.raft_options(), env, self.log().clone()))
+            .set_wall_clock(self.clock());
         let seed = self.env().context.next_u64();
         self.shared
             .profiling
@@ -376,6 +377,11 @@ impl Host {
             snapshot_entries: timings.snapshot_entries,
             keep_entries: timings.keep_entries,
             snapshots: self.snapshot_limits(),
+            unsaved_bytes_max: match self.config().limits.memory_bytes_max {
+                0 => u64::MAX,
+                // A checkpoint holds further copies of what it writes.
+                memory_bytes => memory_bytes / 16,
+            },
             ..RaftOptions::default()
         }
     }

@@ -1,26 +1,26 @@
-//! Round-trip measurement: each host pings one host of every other zone once a second.
+//! Whom a host [probes](raft::RaftHost::probe) about once a second: one host of every other zone, and the hosts with the
+//! next ids. So every host has several witnesses of its service and its clock, in a cluster of any size.
 //!
-//! Queues and busy CPUs only ever add time, so a zone's distance is the minimum of its recent samples. Pings
-//! use the Raft streams and the runtime's clock and draw no random numbers, so simulations stay deterministic.
+//! Queues and busy CPUs only ever add time, so a zone's distance is the minimum of its recent round trips. Probes
+//! use the runtime's clock and draw no random numbers, so simulations stay deterministic.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Mutex;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
 use placement::HostId;
 
 use crate::control::ZoneRoundTrip;
 use crate::host::Host;
 use crate::sync;
 
-const PING_PAUSE: Duration = Duration::from_secs(1);
-const PING_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pauses between rounds vary from this to half a second more.
+const PAUSE_MS_MIN: u64 = 750;
 /// Fewer samples may all have been delayed.
 const SAMPLES_MIN: usize = 10;
 const SAMPLES_MAX: usize = 30;
-/// With fewer peers to compare clocks with, a host cannot know whose is wrong.
-const CLOCK_WITNESSES: usize = 2;
+/// Two must agree on a judgment, and two more may be down.
+const NEIGHBOURS: usize = 4;
 
 /// This host's samples, by zone.
 #[derive(Default)]
@@ -50,12 +50,13 @@ impl RoundTrips {
         least.collect()
     }
 
-    fn record(&self, zone: String, sample: Option<Duration>) {
+    /// `failures` are the zone's when the probe was sent. Those in flight to one host count as one.
+    fn record(&self, zone: String, failures: u64, sample: Option<Duration>) {
         let mut zones = sync::lock(&self.0);
         let samples = zones.entry(zone).or_default();
         match sample {
             Some(sample) => samples.recent.push_front(sample),
-            None => samples.failures += 1,
+            None => samples.failures = samples.failures.max(failures + 1),
         }
         samples.recent.truncate(SAMPLES_MAX);
     }
@@ -69,37 +70,35 @@ impl Host {
         distances.max().copied().unwrap_or_default()
     }
 
-    /// Samples the round trips to other zones for as long as the host runs.
+    /// Probes peers for as long as the host runs.
     pub(crate) async fn measure_round_trips(self) {
         let Some(raft) = self.raft() else { return };
-        let round_trips = &self.shared.membership.round_trips;
-        loop {
-            tokio::time::sleep(PING_PAUSE).await;
-            let pings = self.ping_targets().into_iter().map(|(zone, host)| async move {
-                round_trips.record(zone, raft.ping(host, PING_TIMEOUT).await);
-            });
-            let witnesses = self.clock_witnesses(pings.len()).into_iter();
-            let checks = witnesses.map(|host| raft.ping(host, PING_TIMEOUT));
-            join(join_all(pings), join_all(checks)).await;
-            raft.note_round_trip(self.longest_round_trip());
+        for round in 1.. {
+            // Steps of the golden ratio spread evenly, and fall into step with no period.
+            tokio::time::sleep(Duration::from_millis(PAUSE_MS_MIN + round * 309 % 500)).await;
+            for (peer, sampled) in self.probe_targets() {
+                let (host, raft) = (self.clone(), raft.clone());
+                self.spawn(async move {
+                    let round_trip = raft.probe(peer).await;
+                    if let Some((zone, failures)) = sampled {
+                        host.shared
+                            .membership
+                            .round_trips
+                            .record(zone, failures, round_trip);
+                        raft.note_round_trip(host.longest_round_trip());
+                    }
+                });
+            }
         }
     }
 
-    /// Further hosts to ping, if read leases are in use and there are too few other zones for the clock check.
-    fn clock_witnesses(&self, other_zones: usize) -> Vec<HostId> {
+    /// The peers to probe, and the zone that each stands for, if any. Drops the samples of zones that have no host any more.
+    fn probe_targets(&self) -> BTreeMap<HostId, Option<(String, u64)>> {
         let map = self.map();
-        if other_zones >= CLOCK_WITNESSES || !map.routes().any(|route| route.lease_reads) {
-            return Vec::new();
-        }
-        let others = map.hosts.keys().copied().filter(|id| *id != self.id());
-        // One more, since one may be down.
-        others.take(CLOCK_WITNESSES + 1).collect()
-    }
-
-    /// One host of each other zone. Drops the samples of zones that have no host any more.
-    fn ping_targets(&self) -> Vec<(String, HostId)> {
+        let (lower, higher): (Vec<HostId>, Vec<HostId>) = map.hosts.keys().partition(|id| **id <= self.id());
+        let neighbours = higher.into_iter().chain(lower).filter(|id| *id != self.id());
         let mut by_zone: BTreeMap<String, Vec<HostId>> = BTreeMap::new();
-        for (id, host) in &self.map().hosts {
+        for (id, host) in &map.hosts {
             by_zone.entry(host.zone.clone()).or_default().push(*id);
         }
         by_zone.remove(&self.config().zone);
@@ -107,9 +106,14 @@ impl Host {
         samples.retain(|zone, _| by_zone.contains_key(zone));
         let targets = by_zone.into_iter().map(|(zone, hosts)| {
             let failures = samples.get(&zone).map_or(0, |samples| samples.failures);
-            (zone, hosts[(self.id().0 + failures) as usize % hosts.len()])
+            (
+                hosts[(self.id().0 + failures) as usize % hosts.len()],
+                Some((zone, failures)),
+            )
         });
-        targets.collect()
+        let mut peers = BTreeMap::from_iter(neighbours.take(NEIGHBOURS).map(|id| (id, None)));
+        peers.extend(targets);
+        peers
     }
 }
 
@@ -122,7 +126,7 @@ mod tests {
         let round_trips = RoundTrips::default();
         let after = |count, micros| {
             for _ in 0..count {
-                round_trips.record("z".to_owned(), Some(Duration::from_micros(micros)));
+                round_trips.record("z".to_owned(), 0, Some(Duration::from_micros(micros)));
             }
             round_trips.report().first().map(|known| known.micros)
         };

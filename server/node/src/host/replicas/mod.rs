@@ -81,7 +81,7 @@ impl Host {
         sync::read(&self.shared.replicas.placement).clone()
     }
 
-    /// The same, unless a hung disk keeps it from following its group. The host then relies on the other replicas.
+    /// The same, unless the host has withdrawn from its groups. The host then relies on the other replicas.
     pub(crate) fn live_placement(&self) -> Option<LocalPlacement> {
         self.placement().filter(|local| !local.group.is_withdrawn())
     }

@@ -13,8 +13,8 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(500);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Standard streams, listeners, monitoring, and files that are open briefly.
 const FIXED: usize = 128;
-/// Connections to each peer, and as many from it: Raft, control, snapshots and forwarded requests.
-const PER_PEER: usize = 4;
+/// Connections to each peer, and as many from it: Raft, probes, control, snapshots and forwarded requests.
+const PER_PEER: usize = 5;
 const OPERATORS: usize = 32;
 /// What clients leave for new replicas, and replicas for clients.
 const HEADROOM: usize = 32;

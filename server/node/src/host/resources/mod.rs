@@ -1,6 +1,7 @@
-//! Limits on disk space, memory, descriptors and watches.
+//! Limits on disk space, memory, descriptors and watches, and the judgment of a degraded host.
 
 mod capacity;
+pub(super) mod degraded;
 pub(super) mod descriptors;
 pub(super) mod memory_guard;
 mod memory_relief;
@@ -28,6 +29,7 @@ pub(super) struct State {
     /// Memory that the key indexes have freed and the allocator may still hold.
     reusable_bytes: std::sync::atomic::AtomicU64,
     connections: ConnectionLimit,
+    service: degraded::Service,
 }
 
 impl State {
@@ -45,6 +47,7 @@ impl State {
             write_budget: Default::default(),
             reusable_bytes: Default::default(),
             connections: Default::default(),
+            service: Default::default(),
         }
     }
 }
@@ -69,6 +72,10 @@ impl Host {
                 Err(TooManyWatches::Count(self.config().watch.host_watches_max))
             }
         }
+    }
+
+    pub(crate) fn service(&self) -> &degraded::Service {
+        &self.shared.resources.service
     }
 
     pub(crate) fn memory(&self) -> &Space {

@@ -1,13 +1,14 @@
-//! The SLOWDISK alarm: a host whose disk crawls or hangs gives up its homes (see [`DiskHealth`]).
+//! The SLOWDISK alarm: a host whose disk crawls or hangs gives up its homes, like any [degraded](super::degraded) host.
 //!
 //! The WAL is probed, so an idle host notices a stall and its end. Time is counted in ticks that this task has run:
 //! a process that is paused or starved of CPU gets few of them, and does not blame its disk.
 
 use std::time::Duration;
 
-use raft::{DiskHealth, RaftHost};
+use raft::DiskHealth;
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
+use super::degraded::Judge;
 use crate::host::{AlarmKind, Host};
 
 const TICK: Duration = Duration::from_millis(250);
@@ -23,8 +24,6 @@ const HANG_TICKS: u32 = 20;
 const FILE_HANG_TICKS: u32 = 60;
 /// Quick probes in a row that end the alarm.
 const QUICK_PROBES: u32 = 3;
-/// Attempts to hand over wake hibernating groups, and are futile while the other disks are slow too.
-const HANDOVER_PAUSE_MAX: Duration = Duration::from_secs(16);
 
 /// Judges the WAL's disk by its probes.
 #[derive(Default)]
@@ -72,17 +71,14 @@ enum Probe {
 }
 
 impl Host {
-    pub(crate) fn disk_health(&self) -> DiskHealth {
-        self.raft().map(RaftHost::disk_health).unwrap_or_default()
-    }
-
     pub(crate) fn is_disk_hung(&self) -> bool {
-        self.disk_health() == DiskHealth::Hung
+        self.folder().is_disk_hung()
     }
 
     pub(crate) async fn watch_disk(self) {
         let (mut detector, mut probe) = (Detector::default(), Probe::DueIn(PAUSE_TICKS));
         let (mut file_sync, mut file_ticks) = (None, 0);
+        let (mut judge, mut reported) = (Judge::new(&self), DiskHealth::Sound);
         loop {
             tokio::time::sleep(TICK).await;
             self.advance_probe(&mut probe, &mut detector);
@@ -92,11 +88,15 @@ impl Host {
             } else {
                 0
             };
-            self.set_disk_health(match detector.health {
+            let health = match detector.health {
                 _ if file_ticks >= FILE_HANG_TICKS => DiskHealth::Hung,
                 DiskHealth::Slow if self.holds_up_writes() => DiskHealth::Hung,
                 health => health,
-            });
+            };
+            if std::mem::replace(&mut reported, health) != health {
+                self.report_disk_health(health);
+            }
+            judge.update(&self, health);
         }
     }
 
@@ -125,11 +125,7 @@ impl Host {
         }
     }
 
-    fn set_disk_health(&self, health: DiskHealth) {
-        let Some(raft) = self.raft().filter(|raft| raft.disk_health() != health) else {
-            return;
-        };
-        raft.set_disk_health(health);
+    fn report_disk_health(&self, health: DiskHealth) {
         self.folder().note_disk_health(health);
         let detail = match health {
             DiskHealth::Sound => None,
@@ -140,19 +136,6 @@ impl Host {
             DiskHealth::Hung => Some("the disk has stalled: the host has stopped replicating".to_owned()),
         };
         self.set_alarm(AlarmKind::SlowDisk, detail);
-    }
-
-    pub(crate) async fn resign_while_disk_is_slow(self) {
-        let mut pause = TICK;
-        loop {
-            tokio::time::sleep(pause).await;
-            if self.disk_health() == DiskHealth::Slow {
-                self.hand_over().await;
-                pause = HANDOVER_PAUSE_MAX.min(pause * 2);
-            } else {
-                pause = TICK;
-            }
-        }
     }
 }
 

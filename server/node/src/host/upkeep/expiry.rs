@@ -50,6 +50,12 @@ impl TtlTimer {
     }
 }
 
+/// The Unix time that converts between TTLs and expiry times: this host's, unless its peers outvote it.
+pub(crate) fn agreed_unix_ms(host: &Host) -> u64 {
+    let own_ms = host.now_ms();
+    host.raft().map_or(own_ms, |raft| raft.agreed_unix_ms(own_ms))
+}
+
 impl LocalShard {
     /// A batch under the newest rules that are active, from cluster version 5 on.
     pub(crate) fn encode_batch(
@@ -65,7 +71,7 @@ impl LocalShard {
     }
 
     pub(crate) fn stamp(&self, host: &Host) -> Stamp {
-        let (term, unix_ms) = (self.group.leading_term().unwrap_or(0), host.now_ms());
+        let (term, unix_ms) = (self.group.leading_term().unwrap_or(0), agreed_unix_ms(host));
         let mut state = sync::lock(&self.ttl_timer.0);
         Stamp {
             term,

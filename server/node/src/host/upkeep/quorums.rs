@@ -13,7 +13,11 @@ use crate::sync::lock;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub(crate) struct Quorums(Mutex<State>);
+pub(crate) struct Quorums {
+    state: Mutex<State>,
+    /// Whether the last two checks have found the host unready.
+    pub(in crate::host) is_unready: tokio::sync::watch::Sender<bool>,
+}
 
 #[derive(Default)]
 struct State {
@@ -27,15 +31,15 @@ struct State {
 impl Quorums {
     /// The groups whose local voter has been out of contact for longer than an election takes.
     pub(crate) fn lost(&self) -> BTreeSet<ShardId> {
-        lock(&self.0).lost.clone()
+        lock(&self.state).lost.clone()
     }
 
     pub(crate) fn note_stale_read(&self, now: Duration) {
-        lock(&self.0).stale_read_at = Some(now);
+        lock(&self.state).stale_read_at = Some(now);
     }
 
     pub(crate) fn was_placement_stale_since(&self, began: Duration) -> bool {
-        let state = lock(&self.0);
+        let state = lock(&self.state);
         state.lost.contains(&ShardId::PLACEMENT) || state.stale_read_at > Some(began)
     }
 }
@@ -49,12 +53,12 @@ impl Host {
 
     /// False once the local voter of `shard` has been cut off for a few seconds. No guarantee rests on it.
     pub fn has_quorum(&self, shard: ShardId) -> bool {
-        !lock(&self.shared.upkeep.quorums.0).lost.contains(&shard)
+        !lock(&self.shared.upkeep.quorums.state).lost.contains(&shard)
     }
 
     /// Whether the placement state's totals are at least what they were before a restart.
     pub(crate) fn has_replayed_placement(&self) -> bool {
-        let caught_up = lock(&self.shared.upkeep.quorums.0).caught_up;
+        let caught_up = lock(&self.shared.upkeep.quorums.state).caught_up;
         self.placement()
             .is_some_and(|local| Some(local.group.replica()) == caught_up)
     }
@@ -63,6 +67,7 @@ impl Host {
         let patience = Duration::from_millis(self.config().raft.election_max_ms).max(2 * CHECK_INTERVAL);
         let mut silent_since: BTreeMap<ShardId, Duration> = BTreeMap::new();
         let (mut worklist, mut unresponsive) = (Worklist::default(), BTreeSet::new());
+        let mut was_unready = false;
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
             let now = self.uptime();
@@ -83,11 +88,16 @@ impl Host {
                 .collect();
             let lost = silent_since.iter().filter(|(_, since)| now >= **since + patience);
             self.publish_lost(lost.map(|(shard, _)| *shard).collect());
+            let is_unready = self.unready_reason().is_some();
+            let stays_unready = std::mem::replace(&mut was_unready, is_unready) && is_unready;
+            self.quorums()
+                .is_unready
+                .send_if_modified(|known| std::mem::replace(known, stays_unready) != stays_unready);
         }
     }
 
     fn publish_lost(&self, lost: BTreeSet<ShardId>) {
-        let mut state = lock(&self.shared.upkeep.quorums.0);
+        let mut state = lock(&self.shared.upkeep.quorums.state);
         match (state.lost.first(), lost.first()) {
             (None, Some(first)) => tracing::error!(groups = lost.len(), %first, "lost contact with a quorum"),
             (Some(_), None) => tracing::info!("every group has a quorum again"),
@@ -103,7 +113,7 @@ impl Host {
                 && let Ok(Ok(())) =
                     tokio::time::timeout(10 * CHECK_INTERVAL, local.group.read_index_here()).await
             {
-                lock(&self.shared.upkeep.quorums.0).caught_up = Some(local.group.replica());
+                lock(&self.shared.upkeep.quorums.state).caught_up = Some(local.group.replica());
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }

@@ -36,7 +36,7 @@ impl Overview for AdminService {
         let local =
             local.ok_or_else(|| Status::unavailable("this host has no replica of the placement group"))?;
         let confirmation = tokio::time::timeout(QUORUM_TIMEOUT, local.group.read_index_here());
-        let (confirmation, copies) = tokio::join!(confirmation, self.copies(request));
+        let (confirmation, progress) = tokio::join!(confirmation, self.progress(request));
         let status = Admin::status(self, Request::new(StatusRequest {})).await?;
         let mut view = self.look(|state| PlacementViewReply {
             confirmed: matches!(confirmation, Ok(Ok(()))),
@@ -54,10 +54,9 @@ impl Overview for AdminService {
             trust: Some(trust::told(state, MIGRATIONS_MAX as u32)),
             models: Some(models::told(state, &ModelsRequest::default())),
         })?;
+        let progress = progress.unwrap_or_default();
         for status in view.migrations.iter_mut().filter_map(|it| it.status.as_mut()) {
-            status.copy = copies
-                .as_ref()
-                .and_then(|copies| copies.get(&status.migration_id).copied());
+            progress.add_to(status);
         }
         view.shards.sort_by(|a, b| a.start.cmp(&b.start));
         Ok(Response::new(view))

@@ -420,10 +420,14 @@ impl Admin for AdminService {
         request: Request<MigrationsRequest>,
     ) -> Result<Response<MigrationsReply>, Status> {
         answer_or_forward!(self, request, migrations);
-        let (request, copies) = (*request.get_ref(), self.copies(request).await.unwrap_or_default());
-        let status = |migration: &placement::Migration| MigrationStatus {
-            copy: copies.get(&migration.id.0).copied(),
-            ..migration_status(migration)
+        let (request, progress) = (
+            *request.get_ref(),
+            self.progress(request).await.unwrap_or_default(),
+        );
+        let status = |migration: &placement::Migration| {
+            let mut status = migration_status(migration);
+            progress.add_to(&mut status);
+            status
         };
         let migrations = self.look(|state| {
             let known = state.migrations().values().rev();
@@ -889,6 +893,7 @@ pub(super) fn migration_status(migration: &placement::Migration) -> MigrationSta
         },
         reason: format!("{}{model}: {}{outcome}", reasons.policy, reasons.text),
         copy: None,
+        waits_for: String::new(),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use client::grpc::{
     ACTIVE_VERSION_HEADER, ANNOUNCED_VERSION_HEADER, HOST_ID_HEADER, MAP_SINCE_HEADER, TIMEOUT_HEADER,
-    fit_message, parse_timeout,
+    UNIX_MS_HEADER, fit_message, parse_timeout,
 };
 use client::proto::kv_server::{Kv, KvServer};
 use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
@@ -51,6 +51,7 @@ impl KvService {
         let metadata = response.metadata_mut();
         metadata.insert(ACTIVE_VERSION_HEADER, self.host.cluster_version().0.into());
         metadata.insert(ANNOUNCED_VERSION_HEADER, self.host.prepared_version().0.into());
+        metadata.insert(UNIX_MS_HEADER, crate::host::agreed_unix_ms(&self.host).into());
         response
     }
 
