@@ -65,6 +65,7 @@ class FakeHost:
         return pb.PutResponse(revision=self.number).SerializeToString()
 
     def _delete(self, request: object, context: grpc.ServicerContext) -> bytes:
+        self._serve(context)
         if self.place == "proposed":
             self.place = "committed"
         return b""

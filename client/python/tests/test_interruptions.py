@@ -4,6 +4,7 @@ import asyncio
 import itertools
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from types import FrameType
@@ -185,3 +186,29 @@ def test_a_lock_decorates_a_coroutine(db: Client, godwit_cluster: DevCluster) ->
             assert (await leader("a")).token < (await leader("a")).token
 
     asyncio.run(main())
+
+
+def test_a_lock_decorates_a_function(db: Client) -> None:
+    locked: Any = db.lock("a", ttl=TTL_S)
+    leader = locked(db.leader)
+    assert leader("a").token < leader("a").token
+
+
+def test_a_cancelled_waiter_does_not_wait_for_silent_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def main() -> None:
+        client = AsyncClient(host.endpoint, timeout=TIMEOUT_S)
+        waiter = asyncio.create_task(client.lock("a").__aenter__())
+        await asyncio.to_thread(eventually, lambda: host.place == "proposed")
+        host.stalls = True
+        waiter.cancel()
+        began = time.monotonic()
+        await asyncio.wait([waiter])
+        assert time.monotonic() - began < TIMEOUT_S / 2
+        host.heal()
+        await asyncio.to_thread(eventually, lambda: host.place == "none")
+        await client.close()
+
+    monkeypatch.setattr("godwit._block.CLEANUP_WAIT_MAX_S", 0.1)
+    host = FakeHost(0)
+    asyncio.run(main())
+    host.stop()

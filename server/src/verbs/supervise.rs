@@ -20,6 +20,7 @@ use crate::output::notice;
 /// The first argument of the process that becomes the command. The parent's id and the command follow it.
 pub(crate) const EXEC: &str = "--exec-for-parent";
 const GROUP_POLL: Duration = Duration::from_millis(20);
+const ORPHAN_POLL: Duration = Duration::from_secs(1);
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// They would stop the renewals, and not a command in a process group of its own.
@@ -99,7 +100,7 @@ fn ignored_signals() -> Option<u64> {
 pub(super) struct Supervised {
     child: Child,
     pid: Pid,
-    /// In a process group of its own, signals reach the command's children, but it cannot read a terminal.
+    /// A process group gets a signal atomically, even while it forks, but only the foreground one can read a terminal.
     is_group: bool,
     was_signaled: bool,
 }
@@ -122,6 +123,9 @@ impl Supervised {
         if is_group {
             command.process_group(0);
         }
+        // Orphans stay this process's descendants, so that it can signal them and wait for them.
+        #[cfg(target_os = "linux")]
+        let _ = process::set_child_subreaper(Some(process::getpid()));
         let child = command.spawn()?;
         let pid = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         Ok(Self {
@@ -132,40 +136,43 @@ impl Supervised {
         })
     }
 
+    /// Signals the command and all its descendants. Errors mean that a process has exited.
     pub(super) fn send(&mut self, signal: Signal) {
-        if signal != Signal::STOP && signal != Signal::CONT {
-            self.was_signaled = true;
-            // Orphans become this process's children, so that it can find and collect them.
-            #[cfg(target_os = "linux")]
-            let _ = process::set_child_subreaper(Some(process::getpid()));
+        self.was_signaled |= signal != Signal::STOP && signal != Signal::CONT;
+        let mut targets = descendants_of(process::getpid());
+        if targets.is_empty() {
+            // Without `/proc`, only the command is known.
+            targets.extend(self.child.id().map(|_| self.pid));
         }
-        // An error means that the process has exited.
         if self.is_group {
+            targets.retain(|pid| process::getpgid(Some(*pid)) != Ok(self.pid));
             let _ = process::kill_process_group(self.pid, signal);
-            return;
         }
-        for child in self.children() {
-            let _ = process::kill_process(child, signal);
-        }
-    }
-
-    /// The command, and the orphans that this process has adopted.
-    fn children(&self) -> Vec<Pid> {
-        let file = format!("/proc/self/task/{}/children", std::process::id());
-        match std::fs::read_to_string(file) {
-            Ok(ids) => ids
-                .split_whitespace()
-                .filter_map(|id| Pid::from_raw(id.parse().ok()?))
-                .collect(),
-            Err(_) => Vec::from_iter(self.child.id().map(|_| self.pid)),
+        for pid in targets {
+            let _ = process::kill_process(pid, signal);
         }
     }
 
     /// Returns the command's exit code. After a signal it also waits for the command's children: a shell may die of one
     /// that its service handles. Cancel safe.
     pub(super) async fn wait(&mut self) -> io::Result<u8> {
-        let status = self.child.wait().await?;
+        let status = loop {
+            match timeout(ORPHAN_POLL, self.child.wait()).await {
+                Ok(status) => break status?,
+                Err(_) => self.reap_orphans(),
+            }
+        };
+        let mut notice_at = Some(Instant::now() + ORPHAN_POLL);
         while self.was_signaled && self.has_survivors() {
+            if notice_at.take_if(|at| *at <= Instant::now()).is_some() {
+                let ids = descendants_of(process::getpid())
+                    .into_iter()
+                    .map(|pid| pid.as_raw_nonzero());
+                notice(format!(
+                    "holding the lock until these processes end: {:?}",
+                    Vec::from_iter(ids)
+                ));
+            }
             sleep(GROUP_POLL).await;
         }
         let code = status.code().and_then(|code| u8::try_from(code).ok());
@@ -178,19 +185,25 @@ impl Supervised {
         let _ = process::kill_process(process::getpid(), Signal::STOP);
     }
 
+    fn reap_orphans(&self) {
+        for child in children_of(process::getpid()) {
+            if child != self.pid {
+                let _ = process::waitpid(Some(child), WaitOptions::NOHANG);
+            }
+        }
+    }
+
     fn has_survivors(&self) -> bool {
         while let Ok(Some(_)) = process::wait(WaitOptions::NOHANG) {}
-        match self.is_group {
-            true => process::test_kill_process_group(self.pid).is_ok(),
-            false => process::wait(WaitOptions::NOHANG).is_ok(),
-        }
+        process::wait(WaitOptions::NOHANG).is_ok()
+            || self.is_group && process::test_kill_process_group(self.pid).is_ok()
     }
 
     /// Sends SIGTERM, and SIGKILL to what is left after `grace`.
     pub(super) async fn stop(mut self, grace: Duration) -> io::Result<()> {
         self.send(Signal::TERM);
         let mut has_ended = timeout(grace, self.wait()).await.is_ok();
-        // Without a process group, each round reaches one more generation.
+        // A process that forks meanwhile escapes one round.
         let deadline = Instant::now() + KILL_TIMEOUT;
         while !has_ended && Instant::now() < deadline {
             self.send(Signal::KILL);
@@ -198,6 +211,27 @@ impl Supervised {
         }
         self.child.wait().await.map(drop)
     }
+}
+
+fn children_of(parent: Pid) -> Vec<Pid> {
+    let threads = std::fs::read_dir(format!("/proc/{}/task", parent.as_raw_nonzero()));
+    let threads = threads.into_iter().flatten().flatten();
+    let lists = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("children")).ok());
+    let ids = lists.collect::<Vec<_>>().join(" ");
+    ids.split_whitespace()
+        .filter_map(|id| Pid::from_raw(id.parse().ok()?))
+        .collect()
+}
+
+/// Parents come before their children.
+fn descendants_of(ancestor: Pid) -> Vec<Pid> {
+    let mut found = children_of(ancestor);
+    let mut next = 0;
+    while let Some(&parent) = found.get(next) {
+        found.extend(children_of(parent));
+        next += 1;
+    }
+    found
 }
 
 /// Replaces this process with a command that dies with its parent. Returns the shell's exit code if that fails.

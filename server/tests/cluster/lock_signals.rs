@@ -57,3 +57,36 @@ async fn the_command_stops_and_dies_with_godwit() {
     retry is_in $service Z"#;
     sh.run(&format!("{SERVICE}{script}"));
 }
+
+#[tokio::test]
+async fn a_service_in_another_process_group_keeps_the_lock_until_it_ends() {
+    let (_cluster, sh) = one_host().await;
+    // The second service is an orphan before any signal.
+    let script = r#"
+    for command in 'setsid sh service; true' '(setsid sh service &); exec sleep 600'; do
+        start sh -c "$command"
+        kill -USR1 $wrapper
+        retry test -s signaled
+        is_held
+        kill -TERM $wrapper
+        wait $wrapper || :
+        is_in $service Z
+    done"#;
+    sh.run(&format!("{SERVICE}{script}"));
+}
+
+#[tokio::test]
+async fn in_a_terminal_a_signal_reaches_the_service_too() {
+    let (_cluster, sh) = one_host().await;
+    let script = r#"
+    export G
+    sleep 600 | script -qec 'echo $$ >wrapper.pid; exec "$G" lock l -- sh -c "sh service; true"' /dev/null &
+    retry test -s service.pid
+    kill -USR1 $(cat wrapper.pid)
+    retry test -s signaled
+    is_held
+    kill -TERM $(cat wrapper.pid)
+    retry is_in $(cat service.pid) Z
+    g lock l -- true"#;
+    sh.run(&format!("{SERVICE}{script}"));
+}

@@ -13,9 +13,9 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, ContextDecorator
-from typing import Any, Generic, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
-from ._block import CLEANUP_WAIT_MAX_S, Cleanup, Guarded, exit_method
+from ._block import CLEANUP_WAIT_MAX_S, AsyncBlock, Cleanup, Guarded, exit_method
 from ._green import refuse_green_threads
 
 T = TypeVar("T")
@@ -66,6 +66,11 @@ class Block(Guarded, ContextDecorator, Generic[T]):
     def __init__(self, context: AbstractAsyncContextManager[Any], wrap: Callable[[Any], T]) -> None:
         self._context = context
         self._wrap = wrap
+
+    def _recreate_cm(self) -> Self:
+        """Each decorated call gets a block of its own."""
+        context = self._context
+        return type(self)(context._recreate_cm(), self._wrap) if isinstance(context, AsyncBlock) else self
 
     def __enter__(self) -> T:
         context = self._context

@@ -106,13 +106,14 @@ class AsyncBlock(Guarded, AsyncContextDecorator, Generic[T_co]):
         loss = None if kind else self._resource.loss()
         ending = self._resource.end()
         self._disarm()
-        return _finish(ending, loss)
+        is_interrupted = kind is not None and not issubclass(kind, Exception)
+        return _finish(ending, loss, CLEANUP_WAIT_MAX_S if is_interrupted else None)
 
 
-async def _finish(ending: asyncio.Task[None] | None, loss: Exception | None) -> None:
+async def _finish(ending: asyncio.Task[None] | None, loss: Exception | None, timeout: float | None) -> None:
     if ending:
-        await asyncio.wait([ending])
-        if not ending.cancelled():
+        await asyncio.wait([ending], timeout=timeout)
+        if ending.done() and not ending.cancelled():
             ending.result()
     if loss:
         raise loss

@@ -12,7 +12,7 @@ from ._client import AsyncClient
 from ._credentials import Credentials
 from ._entity import AsyncEntity
 from ._lock import DEFAULT_TTL_S, Lock
-from ._paging import pages
+from ._paging import location_pages, pages
 from ._stream import AsyncStream
 from ._transaction import AsyncScope, AsyncTransaction, refuse_deferred
 from ._transport import DEFAULT_TIMEOUT_S, Backoff
@@ -120,7 +120,9 @@ class Entity:
         limit: int | None = None,
         reverse: bool = False,
     ) -> Iterator[KeyValue]:
-        return _iterate(self._entity.scan(prefix, start=start, end=end, limit=limit, reverse=reverse))
+        request = self._entity._scan_request(prefix, start, end, reverse=reverse)
+        for page in _iterate(pages(self._entity._transport, request, limit)):
+            yield from page.pairs
 
     def watch(self) -> AbstractContextManager[Stream[dict[bytes, bytes]]]:
         return Block(self._entity.watch(), Stream)
@@ -253,7 +255,8 @@ class Client:
         return Entity(self._client.entity(collection, id))
 
     def entities(self, collection: str, *, start: str = "") -> Iterator[Location]:
-        return _iterate(self._client.entities(collection, start=start))
+        for page in _iterate(location_pages(self._client._transport, collection, start)):
+            yield from page
 
 
 def _blocking(method: Callable[P, Awaitable[T]]) -> Callable[P, T]:

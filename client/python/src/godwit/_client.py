@@ -10,7 +10,7 @@ from ._cache import Cache, Mirror
 from ._credentials import Credentials
 from ._entity import AsyncEntity
 from ._lock import DEFAULT_TTL_S, Hold, Lock, Observer
-from ._paging import pages
+from ._paging import location_pages, pages
 from ._position import Position
 from ._stream import AsyncStream
 from ._transaction import AsyncTransaction, refuse_deferred
@@ -21,7 +21,6 @@ from ._types import (
     Lease,
     Location,
     decode_leader,
-    decode_location,
     decode_pair,
     encode,
     put_request,
@@ -212,10 +211,6 @@ class AsyncClient:
 
     async def entities(self, collection: str, *, start: str = "") -> AsyncIterator[Location]:
         """The entities of a collection in order of id, from `start`."""
-        while True:
-            request = pb.EntityListRequest(collection=collection, start=start)
-            page = await self._transport.call(lambda stub: stub.EntityList, request)
-            for location in page.entities:
-                yield decode_location(location)
-            if not (start := page.next):
-                return
+        async for page in location_pages(self._transport, collection, start):
+            for location in page:
+                yield location

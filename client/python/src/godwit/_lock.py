@@ -131,8 +131,12 @@ class Hold:
         # A place whose write is still being committed would be missed, and block the queue for its TTL.
         # Deleting a key that never exists waits for the shard's earlier writes.
         barrier = pb.DeleteRequest(key=self._request.name + QUEUE_INFIX)
-        with suppress(GodwitError):  # The user may have a grant on the name alone.
+        try:
             await self._transport.call(lambda stub: stub.Delete, barrier)
+        except UnavailableError:
+            return None
+        except GodwitError:
+            pass  # The user may have a grant on the name alone.
         return await _acquire(self._transport, self._request, 0)
 
 

@@ -1,11 +1,11 @@
-"""Scans of plain keys or of an entity, page by page."""
+"""Scans of plain keys or of an entity, and lists of entities, page by page."""
 
 import math
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
 from ._transport import Transport
-from ._types import KeyValue, decode_pair
+from ._types import KeyValue, Location, decode_location, decode_pair
 from .store.v1 import store_pb2 as pb
 
 PAGE_PAIRS_MAX = 1_000
@@ -41,3 +41,12 @@ async def pages(
             request.end = bound
         else:
             request.start = bound
+
+
+async def location_pages(transport: Transport, collection: str, start: str) -> AsyncIterator[list[Location]]:
+    while True:
+        request = pb.EntityListRequest(collection=collection, start=start)
+        page = await transport.call(lambda stub: stub.EntityList, request)
+        yield [decode_location(location) for location in page.entities]
+        if not (start := page.next):
+            return
