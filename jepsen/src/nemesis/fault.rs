@@ -6,8 +6,8 @@ use anyhow::bail;
 
 use super::field::Field;
 use super::{
-    clocks, controllers, departures, disk_errors, disks, floods, memory, network, power, processes, proof,
-    shards,
+    clocks, controllers, degraded, departures, disk_errors, disks, floods, memory, network, power, processes,
+    proof, shards,
 };
 use crate::process::{Cluster, Condition, Signal};
 
@@ -31,6 +31,8 @@ pub(super) enum Cure {
     StartAnew(Vec<usize>),
     /// These hosts go on.
     Continue(Vec<usize>),
+    /// The host is stopped for most of the time that this holds.
+    Starve(usize),
     /// The network's condition of the fault's name is lifted.
     Lift,
     /// The condition comes and goes until it is lifted.
@@ -68,10 +70,11 @@ pub(super) enum Class {
     Floods,
     Departures,
     Memory,
+    Degraded,
 }
 
 /// Classes by the names that stand for all of their faults.
-const CLASSES: [(Class, &str, &[&str]); 13] = [
+const CLASSES: [(Class, &str, &[&str]); 14] = [
     (Class::Processes, "process", &processes::NAMES),
     (Class::Network, "network", &network::NAMES),
     (Class::Shards, "shards", &shards::NAMES),
@@ -82,6 +85,7 @@ const CLASSES: [(Class, &str, &[&str]); 13] = [
     (Class::Disks, "replacement", &disks::REPEATED),
     (Class::Departures, "operator", &departures::NAMES),
     (Class::Memory, "memory", &memory::NAMES),
+    (Class::Degraded, "degraded", &degraded::NAMES),
     (Class::Floods, "flood", &floods::NAMES),
     (Class::Clocks, "clock", &clocks::NAMES),
     (Class::Clocks, "clock-wild", &clocks::WILD),
@@ -133,7 +137,12 @@ pub fn available(cluster: &Cluster, name: &str) -> Option<String> {
         Class::Controllers => controllers::unavailable(name),
         Class::Shards => shards::unavailable(cluster, name),
         Class::DiskErrors | Class::Power | Class::Clocks => proof::unavailable(cluster),
-        Class::Processes | Class::Disks | Class::Floods | Class::Departures | Class::Memory => None,
+        Class::Processes
+        | Class::Disks
+        | Class::Floods
+        | Class::Departures
+        | Class::Memory
+        | Class::Degraded => None,
     }
 }
 
@@ -149,6 +158,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
         Some(Class::Power) => power::strike(name, field).await,
         Some(Class::Departures) => departures::strike(name, field).await,
         Some(Class::Memory) => memory::strike(name, field).await,
+        Some(Class::Degraded) => degraded::strike(name, field).await,
         Some(Class::Floods) => floods::strike(name, field).await,
         Some(Class::Clocks) => clocks::strike(name, field).await,
         None => bail!("there is no fault {name}"),
@@ -174,6 +184,7 @@ pub(super) async fn hold(struck: &Struck, field: &Field<'_>, length: Duration) -
                 clocks::flip(field, *host, *ahead).await?;
             }
         }
+        Cure::Starve(host) => degraded::starve(field, *host, length).await?,
         _ => tokio::time::sleep_until(ends).await,
     }
     Ok(())
@@ -183,7 +194,7 @@ pub(super) async fn hold(struck: &Struck, field: &Field<'_>, length: Duration) -
 pub(super) async fn relent(struck: Struck, field: &Field<'_>) -> anyhow::Result<()> {
     let cluster = field.cluster;
     match &struck.cure {
-        Cure::Nothing => {}
+        Cure::Nothing | Cure::Starve(_) => {}
         Cure::Start(hosts) => hosts.iter().try_for_each(|host| cluster.start_host(*host))?,
         Cure::StartAnew(hosts) => {
             for host in hosts {

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 mod clocks;
 mod controllers;
+mod degraded;
 mod departures;
 mod disk_errors;
 mod disks;

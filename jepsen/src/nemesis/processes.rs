@@ -4,8 +4,9 @@ use super::fault::{Cure, Struck};
 use super::field::{Field, host_names};
 use crate::placement_change::region_of;
 use crate::process::Signal;
+use crate::swarm::Part;
 
-pub(super) const NAMES: [&str; 8] = [
+pub(super) const NAMES: [&str; 9] = [
     "kill-random",
     "kill-leader",
     "kill-minority",
@@ -14,6 +15,7 @@ pub(super) const NAMES: [&str; 8] = [
     "pause-random",
     "pause-leader",
     "restart",
+    "lost-file",
 ];
 
 pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Option<Struck>> {
@@ -42,6 +44,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
     let cure = match name {
         "pause-random" | "pause-leader" => pause(name, field, &taken)?,
         "restart" => restart(name, field, &taken).await?,
+        "lost-file" => lose_file(name, field, &taken)?,
         _ => kill(name, field, &taken)?,
     };
     let name = name.to_owned();
@@ -49,7 +52,7 @@ pub(super) async fn strike(name: &str, field: &Field<'_>) -> anyhow::Result<Opti
 }
 
 /// The home of a random shard.
-async fn leader(field: &Field<'_>) -> Vec<usize> {
+pub(super) async fn leader(field: &Field<'_>) -> Vec<usize> {
     let Some(layout) = field.layout().await else {
         return Vec::new();
     };
@@ -70,6 +73,28 @@ fn kill(name: &str, field: &Field<'_>, hosts: &[usize]) -> anyhow::Result<Cure> 
         field.count(name);
     }
     Ok(Cure::Start(hosts.to_vec()))
+}
+
+/// A killed host loses one of the files that it can fetch again, or its contents.
+fn lose_file(name: &str, field: &Field<'_>, hosts: &[usize]) -> anyhow::Result<Cure> {
+    let cure = kill(name, field, hosts)?;
+    // The previous release does not recover from it.
+    if field.cluster.options().parts.has(Part::PreviousRelease) {
+        return Ok(cure);
+    }
+    for host in hosts {
+        let file = field
+            .cluster
+            .data_folder(*host)
+            .join(["auth", "peers"][field.index(2)]);
+        match field.below(3) {
+            _ if !file.exists() => {}
+            0 => std::fs::remove_file(file)?,
+            1 => std::fs::write(file, "")?,
+            _ => std::fs::write(file, "{}\n0\n")?,
+        }
+    }
+    Ok(cure)
 }
 
 /// Faults last longer than an election takes, so a paused leader wakes up deposed.

@@ -51,6 +51,11 @@ pub enum Effect {
         /// Drawn anew for each piece.
         jitter: Duration,
     },
+    /// Packets of more bytes disappear in silence.
+    Mtu {
+        /// The longest packet that arrives.
+        bytes: usize,
+    },
     /// No more than so much arrives in a second.
     Limit {
         /// Bytes in a second.
@@ -87,6 +92,7 @@ pub(super) struct Treatment {
     pub(super) delay: Duration,
     pub(super) jitter: Duration,
     pub(super) bytes_per_second: Option<u64>,
+    pub(super) mtu_bytes: Option<usize>,
 }
 
 impl Conditions {
@@ -118,6 +124,9 @@ impl Treatment {
             Effect::Delay { delay, jitter } => {
                 self.delay += delay;
                 self.jitter += jitter;
+            }
+            Effect::Mtu { bytes } => {
+                self.mtu_bytes = Some(self.mtu_bytes.map_or(bytes, |mtu| mtu.min(bytes)))
             }
             Effect::Limit { bytes_per_second } => {
                 let narrowest = self.bytes_per_second.unwrap_or(u64::MAX);

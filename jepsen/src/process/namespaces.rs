@@ -10,7 +10,7 @@
 //! runs beside each other do not meet, and a run that died is recognised and cleared away by the next.
 //!
 //! The switch cuts, loses, delays and reorders packets by ordered pairs of ends. Resets must come from the receiving
-//! end: each host's namespace has a small table of its own for them. The kernel's own means to delay packets (netem)
+//! end: each host's namespace has a small table of its own for them, which also drops full packets. The kernel's own means to delay packets (netem)
 //! are not needed; a machine may lack them.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,7 +21,7 @@ use std::sync::{Mutex, MutexGuard};
 use anyhow::ensure;
 use godwit_testnet::{Wan, compiler, namespace};
 
-use super::condition::{Conditions, Effect, End, Way};
+use super::condition::{Conditions, Effect, End, Treatment};
 use super::shell;
 use super::switchboard::{self, HOSTS_MAX, Switchboard, address_of};
 
@@ -91,7 +91,7 @@ fn name_of(prefix: &str, end: End) -> String {
 
 /// Whether it can be done here.
 pub(super) fn offers(effect: Effect) -> bool {
-    effect == Effect::Reset || switchboard::offers(effect)
+    matches!(effect, Effect::Reset | Effect::Mtu { .. }) || switchboard::offers(effect)
 }
 
 /// Whether there is a plug for host `number`.
@@ -198,11 +198,14 @@ impl Namespaces {
         if let Some(board) = &*self.lock_board() {
             board.apply(conditions)?;
         }
-        let broken = conditions.ways_with(|effect| effect == Effect::Reset);
-        let mut receivers: BTreeMap<usize, Vec<Way>> = BTreeMap::new();
-        for way in &broken {
+        let filtered = conditions.ways_with(|effect| matches!(effect, Effect::Reset | Effect::Mtu { .. }));
+        let mut receivers: BTreeMap<usize, Vec<(End, Treatment)>> = BTreeMap::new();
+        for way in filtered {
             if let End::Host(number) = way.1 {
-                receivers.entry(number).or_default().push(*way);
+                receivers
+                    .entry(number)
+                    .or_default()
+                    .push((way.0, conditions.on(way)));
             }
         }
         let mut resetting = self.resetting.lock().expect("no panic with the lock held");
@@ -211,8 +214,8 @@ impl Namespaces {
             self.replace_filter(*number, &rejecting(&[]))?;
             resetting.remove(number);
         }
-        for (number, ways) in receivers {
-            self.replace_filter(number, &rejecting(&ways))?;
+        for (number, senders) in receivers {
+            self.replace_filter(number, &rejecting(&senders))?;
             resetting.insert(number);
         }
         Ok(())
@@ -248,25 +251,32 @@ impl Drop for Namespaces {
     }
 }
 
-/// A host's table: whose packets are answered with a reset.
-fn rejecting(ways: &[Way]) -> String {
+/// A host's table: whose packets are answered with a reset, and whose full packets are dropped.
+fn rejecting(senders: &[(End, Treatment)]) -> String {
     // One transaction, whether there was a table or not.
     let mut script = format!("add table inet {TABLE}\ndelete table inet {TABLE}\n");
-    if !ways.is_empty() {
-        let senders: BTreeSet<String> = ways
-            .iter()
-            .map(|(from, _)| address_of(*from).to_string())
-            .collect();
-        let senders: Vec<String> = senders.into_iter().collect();
-        writeln!(
-            script,
-            "table inet {TABLE} {{\n chain entering {{\n  type filter hook input priority 0\n  \
-             ip saddr {{ {} }} meta l4proto tcp reject with tcp reset\n }}\n}}",
-            senders.join(", ")
-        )
-        .ok();
+    if senders.is_empty() {
+        return script;
     }
-    script
+    writeln!(
+        script,
+        "table inet {TABLE} {{\n chain entering {{\n  type filter hook input priority 0"
+    )
+    .ok();
+    for (from, treatment) in senders {
+        let address = address_of(*from);
+        if treatment.reset {
+            writeln!(
+                script,
+                "  ip saddr {address} meta l4proto tcp reject with tcp reset"
+            )
+            .ok();
+        }
+        if let Some(bytes) = treatment.mtu_bytes {
+            writeln!(script, "  ip saddr {address} ip length > {bytes} drop").ok();
+        }
+    }
+    script + " }\n}\n"
 }
 
 #[cfg(test)]
@@ -283,11 +293,22 @@ mod tests {
 
     #[test]
     fn a_table_rejects_the_senders_it_is_for() {
-        let script = rejecting(&[(End::Host(1), End::Host(2)), (End::Clients, End::Host(2))]);
-        assert!(
-            script.contains("ip saddr { 10.77.0.1, 10.77.0.250 } meta l4proto tcp reject"),
-            "{script}"
-        );
+        let reset = Treatment {
+            reset: true,
+            ..Treatment::default()
+        };
+        let mtu = Treatment {
+            mtu_bytes: Some(1_450),
+            ..Treatment::default()
+        };
+        let script = rejecting(&[(End::Host(1), reset), (End::Clients, reset), (End::Host(3), mtu)]);
+        for rule in [
+            "ip saddr 10.77.0.1 meta l4proto tcp reject",
+            "ip saddr 10.77.0.250 meta l4proto tcp reject",
+            "ip saddr 10.77.0.3 ip length > 1450 drop",
+        ] {
+            assert!(script.contains(rule), "{script}");
+        }
         assert!(!rejecting(&[]).contains("reject"));
     }
 }

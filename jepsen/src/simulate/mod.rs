@@ -21,6 +21,7 @@ mod plan;
 mod schedule;
 mod script;
 mod seams;
+mod small_mtu;
 mod spoil;
 mod survival;
 mod watchdog;

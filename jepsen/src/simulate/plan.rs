@@ -72,6 +72,8 @@ pub enum FaultClass {
     RepeatedWipe,
     /// A host is near its memory limit for a while, and raises `NOMEMORY`.
     NoMemory,
+    /// The link of a host that leads some group loses full packets, for long enough that its homes must leave.
+    SmallMtu,
 }
 
 impl FaultClass {
@@ -102,7 +104,8 @@ impl FaultClass {
     pub const LOCAL: [Self; 2] = [Self::ProcessKill, Self::ClockJump];
 
     /// Never drawn for a preset.
-    pub const ON_REQUEST: [Self; 4] = [
+    pub const ON_REQUEST: [Self; 5] = [
+        Self::SmallMtu,
         Self::NoMemory,
         Self::WildClockRates,
         Self::RepeatedWipe,
@@ -146,6 +149,7 @@ impl FaultClass {
             Self::StalledDisk => "stalled-disk",
             Self::DiskFull => "disk-full",
             Self::NoMemory => "no-memory",
+            Self::SmallMtu => "small-mtu",
             Self::Wipe => "wipe",
             Self::RepeatedWipe => "repeated-wipe",
             Self::BitRot => "bit-rot",
@@ -307,6 +311,10 @@ impl Plan {
         }
         if parts.has(Part::LittleMemory) {
             plan.faults.insert(pick(&mut chance, 2), FaultClass::NoMemory);
+        }
+        if Parts::draws(seed, FaultClass::SmallMtu.name(), 150) {
+            plan.faults.insert(0, FaultClass::SmallMtu);
+            plan.faults_for += super::weather::HOMES_LEFT;
         }
         if parts.has(Part::SlowLinks) {
             plan.latency_max += SLOW_LINK;

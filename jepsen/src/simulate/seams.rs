@@ -205,3 +205,20 @@ impl Clock for SimWallClock {
             + elapsed_us * self.rate_ppm / 1_000_000 / 1_000
     }
 }
+
+/// A client's clock, whose wall time is that of a host without a skew.
+pub(super) struct SimClientClock(pub(super) client::TokioClock);
+
+impl client::Clock for SimClientClock {
+    fn now(&self) -> Duration {
+        self.0.now()
+    }
+
+    fn sleep(&self, length: Duration) -> BoxFuture<()> {
+        self.0.sleep(length)
+    }
+
+    fn unix_ms(&self) -> u64 {
+        EPOCH_MS + turmoil::sim_elapsed().unwrap_or_default().as_millis() as u64
+    }
+}

@@ -28,6 +28,9 @@ const AIMED_HOPS_MAX: u64 = 12;
 /// How long a host may take to notice that its disk hangs.
 const STALL_NOTICED: Duration = Duration::from_secs(7);
 
+/// How long a degraded host may keep its homes.
+pub(super) const HOMES_LEFT: Duration = Duration::from_secs(20);
+
 /// How often one machine is wiped at most, and for how long it is off each time.
 const WIPES_MAX: u64 = 4;
 const WIPE_LENGTH: Duration = Duration::from_millis(200);
@@ -77,6 +80,8 @@ struct Active {
     stalled: Option<usize>,
     /// The host that is short of memory.
     starved: Option<usize>,
+    /// The host whose link loses full packets.
+    degraded: Option<usize>,
 }
 
 impl Active {
@@ -92,6 +97,7 @@ impl Active {
             ahead: None,
             stalled: None,
             starved: None,
+            degraded: None,
         }
     }
 
@@ -112,6 +118,7 @@ impl Active {
             .chain(&self.ahead)
             .chain(&self.stalled)
             .chain(&self.starved)
+            .chain(&self.degraded)
             .map(|host| name(*host));
         let links = self.links.iter().map(|(a, b)| format!("{a}-{b}"));
         hosts.chain(links).chain(points).collect()
@@ -274,6 +281,13 @@ impl Weather {
                 let leader = leader(&mut self.chance, world).unwrap_or(victim);
                 world.hosts[leader].stall.begin();
                 (fault.stalled, fault.until) = (Some(leader), now + STALL_NOTICED + lasts / 2);
+            }
+            // Once, since it is long.
+            FaultClass::SmallMtu if self.tally.contains_key(class.name()) => return,
+            FaultClass::SmallMtu => {
+                let leader = leader(&mut self.chance, world).unwrap_or(victim);
+                world.hosts[leader].small_mtu.begin();
+                (fault.degraded, fault.until) = (Some(leader), now + HOMES_LEFT);
             }
             FaultClass::NoMemory => {
                 world.hosts[victim]
@@ -474,6 +488,17 @@ impl Weather {
                 *self.tally.entry(fault.class.name().to_owned()).or_default() += 1;
             }
             host.used_memory.store(0, Ordering::Relaxed);
+        }
+        if let Some(host) = fault.degraded.map(|host| &world.hosts[host]) {
+            host.small_mtu.end();
+            host.on_its_clock(|host| {
+                let is_relieved = |raft: &raft::RaftHost| {
+                    raft.degradation().is_some() && !raft.groups().iter().any(raft::Group::is_leader)
+                };
+                if host.raft().is_some_and(is_relieved) {
+                    self.tally.insert(format!("{}/homes-left", fault.class.name()), 1);
+                }
+            });
         }
         if let Some(host) = fault.ahead {
             world.hosts[host].set_clock_jump(0);

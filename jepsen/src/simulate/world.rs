@@ -17,7 +17,10 @@ use turmoil::{Builder, Sim};
 
 use super::broken_copies::{Breaker, Breaks};
 use super::plan::{FaultClass, Plan};
-use super::seams::{ETCD_PORT, PORT, SimConnector, SimExecutor, SimListener, SimTime, SimWallClock, Stall};
+use super::seams::{
+    ETCD_PORT, PORT, SimClientClock, SimConnector, SimExecutor, SimListener, SimTime, SimWallClock, Stall,
+};
+use super::small_mtu::{FilteredListener, SmallMtu};
 use crate::generate::Chance;
 use crate::swarm::Part;
 
@@ -40,6 +43,7 @@ pub(super) struct SimHost {
     pub(super) name: String,
     pub(super) disk: SimDisk,
     pub(super) stall: Stall,
+    pub(super) small_mtu: SmallMtu,
     pub(super) used_memory: Arc<AtomicU64>,
     pub(super) has_flipped_bits: bool,
     /// Its fail points. The power goes off where one fires.
@@ -75,6 +79,7 @@ impl SimHost {
             name,
             disk,
             stall: Stall::default(),
+            small_mtu: SmallMtu::default(),
             used_memory: Arc::default(),
             has_flipped_bits: false,
             points,
@@ -176,6 +181,7 @@ impl<'a> World<'a> {
                     .then(|| broken_copies.clone()),
                 disk: host.disk.clone(),
                 stall: host.stall.clone(),
+                small_mtu: host.small_mtu.clone(),
                 used_memory: host.used_memory.clone(),
                 points: host.points.clone(),
                 time: time.clone(),
@@ -342,6 +348,7 @@ struct Start {
     broken_copies: Option<Arc<Breaks>>,
     disk: SimDisk,
     stall: Stall,
+    small_mtu: SmallMtu,
     used_memory: Arc<AtomicU64>,
     points: Failpoints,
     time: SimTime,
@@ -366,13 +373,13 @@ impl Start {
             self.disk = disk;
             self.config.join.clear();
         }
-        let listener = SimListener::bind(PORT).await?;
+        let listener = FilteredListener(SimListener::bind(PORT).await?, self.small_mtu.clone());
         let etcd = match self.has_keyspace && !is_guest {
             true => Some(SimListener::bind(ETCD_PORT).await?),
             false => None,
         };
         let seed = self.seed.wrapping_add(starts);
-        let connector: Arc<dyn client::Connector> = Arc::new(SimConnector);
+        let connector: Arc<dyn client::Connector> = Arc::new(self.small_mtu.clone());
         let mut to_peers: Arc<dyn raft::Connector> = Arc::new(PeerConnector(connector.clone()));
         if let Some(breaks) = self.broken_copies {
             to_peers = Arc::new(Breaker {
@@ -445,7 +452,7 @@ pub(super) fn client_config(hosts: usize, seed: u64, number: u64) -> ClientConfi
         seed: Some(Chance::new(seed ^ number.wrapping_mul(0x9e37_79b9)).draw()),
         deadline: Duration::from_secs(2),
         connector: Arc::new(SimConnector),
-        clock: Arc::new(TokioClock::start()),
+        clock: Arc::new(SimClientClock(TokioClock::start())),
         ..ClientConfig::new(addresses(hosts))
     };
     config.retry.attempt_timeout = Duration::from_millis(700);

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio_util::sync::CancellationToken;
 
-use super::applications::{self, Run, adds, copy, entities, locks, ttls};
+use super::applications::{self, Run, adds, copy, entities, locks, python, ttls};
 use super::{Part, Parts};
 use crate::record::Recorder;
 use crate::workload::{self, Connect, Encoding, ReadAll, Used, WorkloadPlan};
@@ -71,6 +71,7 @@ impl Load<'_> {
             Part::EntityRegisters => Run::complete(self, part, entities::registers::work).boxed_local(),
             Part::EntityTransfers => Run::complete(self, part, entities::transfers::work).boxed_local(),
             Part::EntityRetries => Run::complete(self, part, entities::retries::work).boxed_local(),
+            Part::Python => Run::complete(self, part, python::work).boxed_local(),
             _ => return None,
         })
     }

@@ -18,6 +18,7 @@ mod operator;
 mod parts;
 
 pub(crate) use applications::entities::{create_collection, split_key_in_slot};
+pub(crate) use applications::python::has_python_client;
 pub use coverage::Coverage;
 pub(crate) use coverage::mechanisms;
 pub(crate) use disaster::Disaster;

@@ -72,6 +72,8 @@ pub enum Part {
     EntityTransfers,
     /// Adds to entities, retried after a move by the SDK, and through JSON at another host
     EntityRetries,
+    /// Adds and locks through the Python client (processes only, if $PYTHON or python3 has the package)
+    Python,
 }
 
 /// The first needs the second.
@@ -84,8 +86,8 @@ const NEEDS: [(Part, Part); 5] = [
 ];
 
 /// A draw that has both keeps the first. The previous release does not fence hosts that wake,
-/// and lacks what the application parts need.
-pub(super) const CONFLICTS: [(Part, Part); 9] = [
+/// and lacks what the application parts need. The Python clients are given no certificates.
+pub(super) const CONFLICTS: [(Part, Part); 11] = [
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::ForcedRecovery),
     (Part::PreviousRelease, Part::Ttls),
@@ -95,6 +97,8 @@ pub(super) const CONFLICTS: [(Part, Part); 9] = [
     (Part::PreviousRelease, Part::EntityRegisters),
     (Part::PreviousRelease, Part::EntityTransfers),
     (Part::PreviousRelease, Part::EntityRetries),
+    (Part::PreviousRelease, Part::Python),
+    (Part::Tls, Part::Python),
 ];
 
 /// The parts of one run.
@@ -119,7 +123,7 @@ impl Part {
     pub fn is_simulated(self) -> bool {
         !matches!(
             self,
-            Self::PlainGrpc | Self::Json | Self::Tls | Self::PreviousRelease
+            Self::PlainGrpc | Self::Json | Self::Tls | Self::PreviousRelease | Self::Python
         )
     }
 

@@ -227,6 +227,15 @@ fn a_seed_gives_the_same_trace_in_two_processes() {
 }
 
 #[test]
+fn a_host_whose_link_loses_full_packets_is_blamed_and_loses_its_homes() {
+    let summary = all_hold(&Campaign {
+        faults: vec![jepsen::simulate::FaultClass::SmallMtu],
+        ..schedules(vec![1])
+    });
+    assert!(summary.to_string().contains("small-mtu/homes-left"), "{summary}");
+}
+
+#[test]
 fn a_schedule_with_a_stalled_disk_holds() {
     let summary = all_hold(&Campaign {
         transactions: true,

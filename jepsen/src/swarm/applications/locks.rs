@@ -13,19 +13,32 @@ use futures_util::future::join_all;
 use super::run::{PLACES, Run, earliest_end};
 
 const CLIENTS: usize = 3;
-const TTL: Duration = Duration::from_millis(1_500);
-const WAIT: Duration = Duration::from_secs(3);
+pub(super) const TTL: Duration = Duration::from_millis(1_500);
+pub(super) const WAIT: Duration = Duration::from_secs(3);
 const STALL_MS_MAX: usize = 3_000;
 
 /// One acquisition.
 #[derive(Clone, Copy, Debug)]
-struct Hold {
+pub(super) struct Hold {
     token: u64,
     requested: Duration,
     acquired: Duration,
     /// Until its release was sent, or its lease could end. May precede `acquired`.
     certain_until: Duration,
     write: Fenced,
+}
+
+impl Hold {
+    /// An acquisition without a write, which is about to be released.
+    pub(super) fn idle(run: &Run<'_>, token: u64, requested: Duration, acquired: Duration) -> Self {
+        Self {
+            token,
+            requested,
+            acquired,
+            certain_until: run.now().min(earliest_end(requested, TTL)),
+            write: Fenced::Unknown,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -104,7 +117,7 @@ async fn increment(run: &Run<'_>, client: &Client, place: usize, token: u64) -> 
     }
 }
 
-fn check(holds: &[Hold]) -> anyhow::Result<()> {
+pub(super) fn check(holds: &[Hold]) -> anyhow::Result<()> {
     let mut holds = holds.to_vec();
     holds.sort_by_key(|hold| hold.token);
     for (index, a) in holds.iter().enumerate() {

@@ -8,6 +8,7 @@ pub(super) mod copy;
 pub(super) mod entities;
 pub(super) mod locks;
 mod lossy;
+pub(super) mod python;
 mod run;
 pub(super) mod ttls;
 
