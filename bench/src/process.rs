@@ -8,10 +8,6 @@ use std::process::Command;
 use anyhow::Context;
 use serde::{Deserialize, Serialize};
 
-/// Fields of `/proc/PID/stat`, counted after the name.
-const OWN_TICKS: usize = 11;
-const CHILDREN_TICKS: usize = 13;
-
 /// How a process is started.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Launch {
@@ -132,10 +128,10 @@ pub fn usage_of(pid: u32) -> anyhow::Result<Usage> {
         let path = format!("/proc/{pid}/{file}");
         fs::read_to_string(&path).with_context(|| path)
     };
-    let ticks = cpu_ticks(&read("stat")?, OWN_TICKS).with_context(|| format!("/proc/{pid}/stat"))?;
+    let cpu = godwit_localcluster::cpu_time(pid).with_context(|| format!("/proc/{pid}/stat"))?;
     let (resident_bytes, anonymous_bytes) = memory(&read("status")?);
     Ok(Usage {
-        cpu_s: ticks as f64 / rustix::param::clock_ticks_per_second() as f64,
+        cpu_s: cpu.as_secs_f64(),
         written_bytes: field(&read("io")?, "write_bytes:").unwrap_or(0),
         resident_bytes,
         anonymous_bytes,
@@ -162,17 +158,8 @@ pub fn peak_bytes_of(pid: u32) -> anyhow::Result<u64> {
 
 /// The CPU time in seconds of this process's children that have ended and were waited for.
 pub(crate) fn children_cpu_s() -> anyhow::Result<f64> {
-    let path = "/proc/self/stat";
-    let ticks = cpu_ticks(&fs::read_to_string(path)?, CHILDREN_TICKS).context(path)?;
-    Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
-}
-
-/// User and kernel time in a line of `/proc/PID/stat`. The program's name may hold anything; it ends with the last `)`.
-fn cpu_ticks(stat: &str, user_field: usize) -> Option<u64> {
-    let (_, after_name) = stat.rsplit_once(')')?;
-    let fields: Vec<&str> = after_name.split_whitespace().collect();
-    let ticks = |field: usize| fields.get(field)?.parse::<u64>().ok();
-    Some(ticks(user_field)? + ticks(user_field + 1)?)
+    let cpu = godwit_localcluster::children_cpu_time().context("/proc/self/stat")?;
+    Ok(cpu.as_secs_f64())
 }
 
 fn field(text: &str, name: &str) -> Option<u64> {
@@ -197,13 +184,6 @@ mod tests {
         let given: std::collections::BTreeSet<_> =
             (0..500).map(|_| free_address().expect("a free port")).collect();
         assert_eq!(given.len(), 500);
-    }
-
-    #[test]
-    fn times_are_read_behind_any_name() {
-        let stat = "7 (a) b) R 1 7 7 0 -1 4194304 1 0 0 0 250 50 0 0 20 0 1 0 1 1 1";
-        assert_eq!(cpu_ticks(stat, OWN_TICKS), Some(300));
-        assert_eq!(cpu_ticks("7 (a", OWN_TICKS), None);
     }
 
     #[test]

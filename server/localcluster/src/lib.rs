@@ -7,6 +7,7 @@
 mod address;
 mod certificates;
 mod cluster;
+mod cpu;
 mod host;
 mod process;
 mod skip;
@@ -14,6 +15,7 @@ mod skip;
 pub use address::{NoFreePort, free_address};
 pub use certificates::Certificates;
 pub use cluster::{ClusterError, LocalCluster};
+pub use cpu::{children_cpu_time, cpu_time};
 pub use host::HostSpec;
 pub use process::{Process, ProcessError};
 pub use skip::skip_test;

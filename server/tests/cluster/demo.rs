@@ -94,6 +94,8 @@ fn a_cold_start_is_compared_with_the_fixed_placement_day_by_day() {
         report["policies"]["last-window"],
         report["details"]["cold"]["days"]["last-window"][0]["result"]
     );
+    let cpu_s = &report["details"]["cold"]["days"]["last-window"][0]["cpu_s"];
+    assert!(cpu_s.as_f64() > Some(0.0), "{cpu_s}");
     assert!(
         out.contains("the fixed placement have the read rule local"),
         "{out}"

@@ -21,6 +21,7 @@ use placement::planner::RttMatrix;
 use placement::{WindowId, Zone};
 
 use super::store::Clients;
+use super::usage::Counters;
 use super::{DEADLINE, DemoError, Prepared, REPLICATION_FACTOR, Site, host_settings};
 
 /// Longer than a host takes to learn a policy's history and reach its steady state.
@@ -47,20 +48,6 @@ pub struct Launch<'a> {
     pub survive: Survive,
     /// As `field=value`, beside those of the emulated network.
     pub settings: Vec<String>,
-}
-
-/// The microseconds that each host has spent in stalled WAL syncs.
-pub(super) struct Stalls(Vec<u64>);
-
-impl Stalls {
-    /// The most that one host has added. Hosts share a disk, so a sum would count one stall several times.
-    pub(super) fn micros_since(&self, earlier: &Self) -> u64 {
-        let hosts = self.0.iter().zip(&earlier.0);
-        hosts
-            .map(|(now, then)| now.saturating_sub(*then))
-            .max()
-            .unwrap_or(0)
-    }
 }
 
 impl Cluster {
@@ -148,15 +135,16 @@ impl Cluster {
             .await
     }
 
-    /// The hosts' disk stalls so far.
-    pub(super) async fn stalls(&self) -> Result<Stalls, DemoError> {
+    /// The hosts' disk stalls and CPU time so far.
+    pub(super) async fn counters(&self) -> Result<Counters, DemoError> {
         let loads = self
             .hosts
             .addresses()
             .iter()
             .map(|host| self.retry(|| self.admin.load_of(host)));
         let loads = try_join_all(loads).await?;
-        Ok(Stalls(loads.iter().map(|load| load.wal_stall_micros).collect()))
+        let stalls = loads.iter().map(|load| load.wal_stall_micros);
+        Ok(Counters::read(stalls.collect(), &self.hosts.pids()))
     }
 
     /// The processes, in the order of the sites.

@@ -2,6 +2,8 @@
 
 use hdrhistogram::Histogram;
 
+use super::usage::Usage;
+
 const LATENCY_MAX_US: u64 = 60_000_000;
 
 /// Successful operations.
@@ -16,8 +18,8 @@ pub struct Measured {
     /// Those whose leader was in the client's zone.
     pub(super) local: u64,
     pub(super) rtt_sum_us: u64,
-    /// How long the disk stalled meanwhile.
-    pub(super) disk_stall_us: u64,
+    /// What the cluster and the machine used meanwhile.
+    pub(super) usage: Usage,
 }
 
 impl Default for Measured {
@@ -29,7 +31,7 @@ impl Default for Measured {
             accesses: 0,
             local: 0,
             rtt_sum_us: 0,
-            disk_stall_us: 0,
+            usage: Usage::default(),
         }
     }
 }
@@ -40,7 +42,7 @@ impl Measured {
         self.accesses += other.accesses;
         self.local += other.local;
         self.rtt_sum_us += other.rtt_sum_us;
-        self.disk_stall_us += other.disk_stall_us;
+        self.usage.add(&other.usage);
         self.reads += &other.reads;
         self.writes += &other.writes;
     }

@@ -26,6 +26,7 @@ mod store;
 mod topology;
 mod trial;
 mod untrained;
+mod usage;
 
 pub use cluster::{Cluster, Launch};
 pub use error::DemoError;

@@ -83,11 +83,11 @@ impl<'a> Trial<'a> {
                 .iter()
                 .map(|shard| shard.replicas.len())
                 .sum::<usize>();
-            let stalls = cluster.stalls().await?;
+            let counters = cluster.counters().await?;
             let window_start = Instant::now();
             let mut measured = self.replayer.replay(window).await;
             replaying += window_start.elapsed();
-            measured.disk_stall_us = cluster.stalls().await?.micros_since(&stalls);
+            measured.usage = cluster.counters().await?.since(&counters);
             let outcome = cluster.close_window(window.window).await?;
             if outcome.proposed > 0 {
                 cluster.clients.refresh_maps().await;
@@ -102,6 +102,10 @@ impl<'a> Trial<'a> {
         let moving = started.elapsed() - setup - replaying;
         println!("  {}", run.summary());
         println!("  {setup:.1?} to set up, {replaying:.1?} to replay, {moving:.1?} to plan and move");
+        println!(
+            "  {:.1?} of CPU time on all hosts while replaying",
+            run.measured.usage.cpu
+        );
         Ok(run)
     }
 }
@@ -166,6 +170,8 @@ fn point(starts_at_ms: u64, measured: &Measured, outcome: &PlanOutcome) -> Windo
         migrations_started: u64::from(outcome.proposed),
         migrations_done: u64::from(outcome.done),
         migrations_aborted: u64::from(outcome.aborted),
-        disk_stall_us: measured.disk_stall_us,
+        disk_stall_us: measured.usage.disk_stall_us,
+        cpu_ms: measured.usage.cpu.as_millis() as u64,
+        machine_busy_percent: measured.usage.machine_busy_percent(),
     }
 }

@@ -29,6 +29,9 @@ pub struct Day {
     pub price: Price,
     /// Shards at its end.
     pub shards: u32,
+    /// CPU time of all hosts.
+    #[serde(default)]
+    pub cpu_s: f64,
 }
 
 impl ColdStart {
@@ -68,10 +71,11 @@ impl ColdStart {
 pub(crate) fn day_header() -> String {
     [
         line([
-            "", "", "latency", "fixed", "", "RTT to", "fixed", "", "home", "replicas",
+            "", "", "latency", "fixed", "", "RTT to", "fixed", "", "home", "replicas", "", "fixed",
         ]),
         line([
-            "day", "policy", "ms", "ms", "ratio", "home ms", "RTT ms", "shards", "moves", "copied",
+            "day", "policy", "ms", "ms", "ratio", "home ms", "RTT ms", "shards", "moves", "copied", "CPU s",
+            "CPU s",
         ]),
     ]
     .join("\n")
@@ -90,10 +94,12 @@ pub(crate) fn day_line(number: usize, policy: PolicyName, day: &Day, fixed: &Day
         &day.shards.to_string(),
         &day.price.home_moves().to_string(),
         &day.price.replicas_copied.to_string(),
+        &format!("{:.1}", day.cpu_s),
+        &format!("{:.1}", fixed.cpu_s),
     ])
 }
 
-fn line([day, policy, figures @ ..]: [&str; 10]) -> String {
+fn line([day, policy, figures @ ..]: [&str; 12]) -> String {
     format!(
         "{day:>3}  {policy:<15}{}",
         figures.map(|figure| format!("{figure:>9}")).concat()

@@ -178,6 +178,12 @@ pub struct WindowPoint {
     /// The longest that one host spent in WAL syncs of 100 ms or more, in total.
     #[serde(default)]
     pub disk_stall_us: u64,
+    /// CPU time of all hosts.
+    #[serde(default)]
+    pub cpu_ms: u64,
+    /// How busy the CPUs were on which the demo may run, with any process.
+    #[serde(default)]
+    pub machine_busy_percent: u64,
 }
 
 /// How long home moves held up the writes of their shard, beyond the emulated round trip.
@@ -314,7 +320,7 @@ pub(super) mod tests {
                 migrations_started: 1,
                 migrations_done: 1,
                 migrations_aborted: 0,
-                disk_stall_us: 0,
+                ..WindowPoint::default()
             }
         };
         let ranked = || PolicyName::ALL.into_iter().zip(0_u64..);

@@ -1,30 +1,43 @@
-//! Disk stalls that distort a result. A policy runs for seconds, so one slow sync can outweigh its whole gain.
+//! Disk stalls and saturated CPUs that distort a result. A policy runs for seconds, so one slow sync can outweigh its
+//! whole gain.
 
 use super::table::millis;
 use super::{DemoReport, SCORED_HOURS, WindowPoint};
 
-/// Stalls are named if their hours raise the mean latency by this factor.
+/// A cause is named if its hours raise the mean latency by this factor.
 const DISTORTION_MIN: f64 = 1.02;
+/// Above this, requests wait for a CPU most of the time.
+const SATURATED_PERCENT: u64 = 80;
 
 impl DemoReport {
-    /// A warning for each policy whose result the disk has distorted.
+    /// A warning for each policy whose result the disk or a lack of CPU has distorted.
     pub(crate) fn stalls(&self) -> Vec<String> {
-        let warnings = self.details.windows.iter().filter_map(|(policy, hours)| {
-            let unscored = match self.details.cold {
-                Some(_) => hours.len().saturating_sub(SCORED_HOURS),
-                None => 0,
+        let mut warnings = Vec::new();
+        for (policy, hours) in self.details.windows.iter() {
+            let hours = match self.details.cold {
+                Some(_) => &hours[hours.len().saturating_sub(SCORED_HOURS)..],
+                None => hours,
             };
-            Some(format!(
-                "DISK STALL under {policy}: {}",
-                distortion(&hours[unscored..])?
-            ))
-        });
-        warnings.collect()
+            warnings.extend(distortion(hours, |hour| hour.disk_stall_us > 0).map(|effect| {
+                format!(
+                    "DISK STALL under {policy}: slow WAL syncs took {} ms in {effect}. \
+                     Repeat the run on an idle disk (--data-dir).",
+                    hours.iter().map(|hour| hour.disk_stall_us).sum::<u64>() / 1_000,
+                )
+            }));
+            let is_saturated = |hour: &WindowPoint| hour.machine_busy_percent > SATURATED_PERCENT;
+            warnings.extend(distortion(hours, is_saturated).map(|effect| {
+                format!(
+                    "SATURATED under {policy}: the CPUs were over {SATURATED_PERCENT} % busy in {effect}."
+                )
+            }));
+        }
+        warnings
     }
 }
 
-fn distortion(hours: &[WindowPoint]) -> Option<String> {
-    let (stalled, others): (Vec<_>, Vec<_>) = hours.iter().partition(|hour| hour.disk_stall_us > 0);
+fn distortion(hours: &[WindowPoint], is_affected: impl Fn(&WindowPoint) -> bool) -> Option<String> {
+    let (affected, others): (Vec<_>, Vec<_>) = hours.iter().partition(|hour| is_affected(hour));
     let mean = latency_mean_us(hours)?;
     let without = match latency_mean_us(others) {
         Some(without) if mean <= DISTORTION_MIN * without => return None,
@@ -32,10 +45,8 @@ fn distortion(hours: &[WindowPoint]) -> Option<String> {
         None => String::new(),
     };
     Some(format!(
-        "slow WAL syncs took {} ms in {} of {} measured hours. Mean latency is {} ms{without}. \
-         Repeat the run on an idle disk (--data-dir).",
-        stalled.iter().map(|hour| hour.disk_stall_us).sum::<u64>() / 1_000,
-        stalled.len(),
+        "{} of {} measured hours. Mean latency is {} ms{without}",
+        affected.len(),
         hours.len(),
         millis(mean)
     ))
@@ -70,6 +81,19 @@ mod tests {
         let mut report = DemoReport::default();
         report.details.windows.insert(PolicyName::BurnModel, hours);
         report
+    }
+
+    #[test]
+    fn saturated_hours_are_named_with_their_cost() {
+        let mut report = report(110_000, 0, 49);
+        let mut hours = report.details.windows.get(PolicyName::BurnModel).unwrap().clone();
+        hours[0].machine_busy_percent = 95;
+        report.details.windows.insert(PolicyName::BurnModel, hours);
+        let warning = report.stalls().concat();
+        assert!(
+            warning.starts_with("SATURATED under burn-model") && warning.contains("1 of 50"),
+            "{warning}"
+        );
     }
 
     #[test]

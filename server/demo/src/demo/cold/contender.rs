@@ -7,9 +7,9 @@ use godwit_node::config::PolicyName;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use crate::demo::cluster::Stalls;
 use crate::demo::scenario::Scenario;
 use crate::demo::store::Clients;
+use crate::demo::usage::{Counters, Usage};
 use crate::demo::{Cluster, DemoError, Measured, PolicyRun, Replayer};
 use crate::replay::{Row, RowKind, Trace};
 use crate::report::Day;
@@ -22,7 +22,7 @@ pub(super) struct Contender<'a> {
     trace: &'a Trace,
     seen: Mutex<Seen<'a>>,
     /// At the end of the last hour.
-    stalls: Mutex<Stalls>,
+    counters: Mutex<Counters>,
 }
 
 #[derive(Default)]
@@ -57,7 +57,7 @@ impl<'a> Contender<'a> {
             cluster,
             trace: &scenario.trace,
             seen: Mutex::default(),
-            stalls: Mutex::new(cluster.stalls().await?),
+            counters: Mutex::new(cluster.counters().await?),
         };
         // The migrations of the start belong to no hour.
         contender.observe(&[]).await?;
@@ -73,7 +73,7 @@ impl<'a> Contender<'a> {
     ) -> Result<Hour, DemoError> {
         let mut measured = self.replayer.replay_at(&rows).await;
         sleep_until(end).await;
-        measured.disk_stall_us = self.new_stall_micros().await?;
+        measured.usage = self.new_usage().await?;
         Ok(Hour {
             starts_at_ms,
             measured,
@@ -81,10 +81,10 @@ impl<'a> Contender<'a> {
         })
     }
 
-    async fn new_stall_micros(&self) -> Result<u64, DemoError> {
-        let mut stalls = self.stalls.lock().await;
-        let earlier = std::mem::replace(&mut *stalls, self.cluster.stalls().await?);
-        Ok(stalls.micros_since(&earlier))
+    async fn new_usage(&self) -> Result<Usage, DemoError> {
+        let mut counters = self.counters.lock().await;
+        let earlier = std::mem::replace(&mut *counters, self.cluster.counters().await?);
+        Ok(counters.since(&earlier))
     }
 
     async fn observe(&self, rows: &[(Instant, Row)]) -> Result<Hour, DemoError> {
@@ -172,6 +172,7 @@ pub(super) fn day(hours: &[Hour]) -> Day {
     Day {
         result: run.result(),
         price: run.price,
+        cpu_s: run.measured.usage.cpu.as_secs_f64(),
         shards: hours.last().map_or(0, |hour| hour.shards),
     }
 }
