@@ -182,6 +182,7 @@ pub(super) fn migration(migration: &MigrationStatus) -> Value {
         "started_ms": migration.started_ms,
         "ended_ms": nonzero(migration.ended_ms),
         "reason": migration.reason,
+        "waits_for": Some(&migration.waits_for).filter(|reason| !reason.is_empty()),
         "copy": migration.copy.map(|copy| json!({
             "done_bytes": copy.done_bytes,
             "total_bytes": copy.total_bytes,
@@ -300,10 +301,11 @@ mod tests {
             ended_ms: 0,
             reason: "repair: host 2 is dead".into(),
             copy: None,
+            waits_for: String::new(),
         };
         let expected = json!({
             "migration_id": 9, "shard_id": 0, "kind": "add", "state": "CatchingUp", "origin": "repair",
-            "from_host": null, "to_host": 4, "started_ms": 1_000, "ended_ms": null, "copy": null,
+            "from_host": null, "to_host": 4, "started_ms": 1_000, "ended_ms": null, "copy": null, "waits_for": null,
             "reason": "repair: host 2 is dead",
         });
         assert_eq!(migration(&running), expected);

@@ -1,4 +1,4 @@
-//! `godwit kv import`: writes the pairs of CSV or JSON Lines, in bounded memory.
+//! `godwit kv import`: writes the pairs of CSV or JSON, in bounded memory.
 //!
 //! Of two lines with the same key the later one wins.
 
@@ -45,11 +45,14 @@ pub(super) async fn import(
         bytes: 0,
         progress: Progress::new("imported", "row"),
     };
-    let mut leased = 0;
+    let (mut leased, mut remarks) = (0, BTreeSet::new());
     while let Some(record) = records
         .next()
         .map_err(|error| batch.progress.interrupted(error))?
     {
+        if let Some(remark) = record.remark.filter(|remark| remarks.insert(*remark)) {
+            notice(format!("line {}: {remark}", record.line));
+        }
         leased += u64::from(record.is_leased);
         if !(record.is_leased && args.skip_leased) {
             batch.push(record).await?;
@@ -113,7 +116,7 @@ async fn put(client: &Client, record: &Record) -> Result<(), VerbError> {
     let failed = |error| failed_write(format!("{} (line {})", abridged(&record.key), record.line), error);
     let Some(name) = &record.entity else {
         return client
-            .put_with_ttl(key, value, record.expiry)
+            .put_with_ttl(key, value, client.restored_expiry(record.expiry))
             .await
             .map(drop)
             .map_err(failed);
@@ -121,7 +124,7 @@ async fn put(client: &Client, record: &Record) -> Result<(), VerbError> {
     let write = async {
         client
             .entity_named(name)?
-            .put_with_ttl(key, value, record.expiry)
+            .put_with_ttl(key, value, client.restored_expiry(record.expiry))
             .await
     };
     Box::pin(write).await.map_err(|error| match error {

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use client::Expiry;
 use ml::table::{Input, Object, Objects, Options, Reporter, excerpt};
@@ -23,6 +24,16 @@ pub(super) struct Record {
     /// The key had a lease when it was exported.
     pub(super) is_leased: bool,
     pub(super) expiry: Expiry,
+    pub(super) remark: Option<Remark>,
+}
+
+/// What the user should know of how rows were read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub(super) enum Remark {
+    #[error("this is an export of Consul: values are decoded from base64, and flags are dropped")]
+    Consul,
+    #[error("the field `entity` selects no entity beside --key-field or --value-field")]
+    IgnoredEntity,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +54,10 @@ enum RowError {
     Expiry(String),
     #[error("the entity {} differs from --entity; change it in the file, or leave the flag out", excerpt(.0))]
     OtherEntity(String),
+    #[error(
+        "the row has the fields of Consul's export, but its value is not base64; --value-field value stores it as it is"
+    )]
+    Base64,
 }
 
 /// The records of a file, in bounded memory.
@@ -64,7 +79,15 @@ impl<'a> Records<'a> {
         };
         let stream = input::open(&args.file).map_err(VerbError::in_file(&args.file))?;
         let required = Vec::from_iter(std::iter::once(key_field(args)).chain(value_field(args)));
-        let objects = Objects::open(Input::new(stream, &args.file, &options), &required)
+        let headers: &[&[&str]] = match is_export(args) {
+            true => &[
+                &["entity", "entity_key", "value"],
+                &["entity", "key", "value"],
+                &required,
+            ],
+            false => &[&required],
+        };
+        let objects = Objects::open_any(Input::new(stream, &args.file, &options), headers)
             .map_err(|error| unreadable(&args.file, error))?;
         Ok(Self {
             entity,
@@ -100,6 +123,11 @@ fn key_field(args: &ImportArgs) -> &str {
     args.key_field.as_deref().unwrap_or("key")
 }
 
+/// Otherwise the rows are an application's own, in which "hex", "lease" and "entity" are fields like any other.
+fn is_export(args: &ImportArgs) -> bool {
+    args.key_field.is_none() && args.value_field.is_none()
+}
+
 /// `None` if the whole row is the value.
 fn value_field(args: &ImportArgs) -> Option<&str> {
     args.value_field
@@ -110,11 +138,10 @@ fn value_field(args: &ImportArgs) -> Option<&str> {
 fn record_of(object: &Object<'_>, target: Option<&str>, args: &ImportArgs) -> Result<Record, RowError> {
     let fields = fields_of(&object.json)?;
     let field = |name: &str| {
-        let found = fields.get(name).copied().filter(|json| *json != "null");
+        let found = nested_field(&fields, name).filter(|json| *json != "null");
         found.ok_or_else(|| RowError::Missing(name.to_owned()))
     };
-    // In an application's own rows, "hex" and "lease" are fields like any other.
-    let is_export = args.key_field.is_none() && args.value_field.is_none();
+    let is_export = is_export(args);
     let is_octets = |json: &str| {
         json.starts_with('"') || is_export && fields_of(json).is_ok_and(|inner| inner.keys().eq(["hex"]))
     };
@@ -122,15 +149,21 @@ fn record_of(object: &Object<'_>, target: Option<&str>, args: &ImportArgs) -> Re
         true => serde_json::from_str::<Octets>(json).map(Bytes::from),
         false => Ok(json.to_owned().into()),
     };
-    let (entity, key) = match (field(key_field(args)), field("entity_key")) {
-        (Err(_), Ok(key)) if is_export => {
-            let name: String = serde_json::from_str(field("entity")?)?;
+    // An empty cell of CSV is an absent field.
+    let filled = |name: &str| field(name).ok().filter(|json| *json != r#""""#);
+    let named = filled("entity");
+    let (entity, key) = match (named, filled("entity_key")) {
+        (Some(name), entity_key) if is_export => {
+            let name: String = serde_json::from_str(name)?;
             if target.is_some_and(|target| target != name.as_str()) {
                 return Err(RowError::OtherEntity(name));
             }
-            (Some(name), key)
+            (Some(name), entity_key.map_or_else(|| field("key"), Ok)?)
         }
-        (key, _) => (target.map(str::to_owned), key?),
+        (None, Some(_)) if is_export && filled("key").is_none() => {
+            return Err(RowError::Missing("entity".to_owned()));
+        }
+        _ => (target.map(str::to_owned), field(key_field(args))?),
     };
     if !is_octets(key) && !key.starts_with(|first: char| first == '-' || first.is_ascii_digit()) {
         return Err(RowError::KeyType(key.to_owned()));
@@ -144,13 +177,41 @@ fn record_of(object: &Object<'_>, target: Option<&str>, args: &ImportArgs) -> Re
         None | Some("" | "0") => Expiry::Never,
         Some(text) => Expiry::AtUnixMs(text.parse().map_err(|_| RowError::Expiry(text.to_owned()))?),
     };
+    let mut value = bytes_of(value_field(args).map_or(Ok(&*object.json), field)?)?;
+    let mut remark = (named.is_some() && !is_export).then_some(Remark::IgnoredEntity);
+    if is_export && is_consuls(&fields) {
+        value = BASE64_STANDARD
+            .decode(value)
+            .map_err(|_| RowError::Base64)?
+            .into();
+        remark = Some(Remark::Consul);
+    }
     Ok(Record {
         entity,
+        remark,
         expiry,
         line: object.line,
         key: [args.prefix.as_bytes(), &key].concat().into(),
-        value: bytes_of(value_field(args).map_or(Ok(&*object.json), field)?)?,
+        value,
         is_leased: is_export && field("lease").is_ok_and(|id| !matches!(id.trim_matches('"'), "" | "0")),
+    })
+}
+
+/// Whether this is a row of `consul kv export`.
+fn is_consuls(fields: &BTreeMap<String, &str>) -> bool {
+    let is_known =
+        |name: &String| ["key", "flags", "value", "namespace", "partition"].contains(&name.as_str());
+    fields
+        .get("flags")
+        .is_some_and(|flags| flags.parse::<u64>().is_ok())
+        && fields.keys().all(is_known)
+}
+
+/// A field by its name, or else by a path such as `_id.$oid`.
+fn nested_field<'a>(fields: &BTreeMap<String, &'a str>, name: &str) -> Option<&'a str> {
+    fields.get(name).copied().or_else(|| {
+        let (outer, inner) = name.split_once('.')?;
+        nested_field(&fields_of(fields.get(outer)?).ok()?, inner)
     })
 }
 

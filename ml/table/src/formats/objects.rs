@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use serde_json::Value;
 
+use super::array::Array;
 use crate::columns::list;
 use crate::input::Context;
 use crate::lines::Lines;
@@ -17,12 +18,13 @@ use crate::{Error, Input, Problem, excerpt, find_name};
 /// Fits the largest value of any cluster, with every byte written as `\u0000`.
 const JSON_LINE_BYTES_MAX: usize = 288 << 20;
 
-/// The rows of CSV or JSON Lines of any length.
+/// The rows of CSV, JSON Lines or a JSON array of any length.
 pub struct Objects {
     lines: Lines,
     context: Context,
-    /// `None` for JSON Lines.
+    /// `None` for JSON.
     header: Option<Header>,
+    array: Option<Array>,
     /// The current line is data that has not been returned.
     is_pending: bool,
 }
@@ -44,16 +46,24 @@ struct Header {
 impl Objects {
     /// Reads up to the first row. The header of CSV is the first line that names all `required` columns, in any case.
     pub fn open(input: Input, required: &[&str]) -> Result<Self, Error> {
+        Self::open_any(input, &[required])
+    }
+
+    /// The same with several sets of columns, of which a header needs one. An error names the last.
+    pub fn open_any(input: Input, required: &[&[&str]]) -> Result<Self, Error> {
         let mut objects = Self {
             lines: Lines::new(input.stream, u64::MAX)?.with_long_lines(JSON_LINE_BYTES_MAX),
             context: input.context,
             header: None,
+            array: None,
             is_pending: false,
         };
         if objects.lines.advance_to_content()? {
             match objects.lines.text.trim_ascii() {
                 [b'{', ..] => objects.is_pending = true,
-                [b'['] | [b'[', b'{', ..] => return Err(Problem::JsonArray.at(objects.lines.number)),
+                [b'[', rest @ ..] if matches!(rest.trim_ascii_start(), [] | [b']'] | [b'{', ..]) => {
+                    objects.array = Some(Array::new());
+                }
                 _ => objects.header = Some(objects.find_header(required)?),
             }
         }
@@ -62,6 +72,13 @@ impl Objects {
 
     /// The next row that holds data.
     pub fn next_object(&mut self) -> Result<Option<Object<'_>>, Error> {
+        if let Some(array) = &mut self.array {
+            let Some((line, text)) = array.next(&mut self.lines, JSON_LINE_BYTES_MAX)? else {
+                return Ok(None);
+            };
+            let json = utf8(&text).map_err(|problem| problem.at(line))?.to_owned().into();
+            return Ok(Some(Object { line, json }));
+        }
         while std::mem::take(&mut self.is_pending) || self.lines.advance_to_content()? {
             let line = self.lines.number;
             let Some(header) = &self.header else {
@@ -91,14 +108,14 @@ impl Objects {
         Ok(None)
     }
 
-    fn find_header(&mut self, required: &[&str]) -> Result<Header, Error> {
+    fn find_header(&mut self, required: &[&[&str]]) -> Result<Header, Error> {
         let (mut widest, mut widest_line) = (Record::default(), self.lines.number);
         for _ in 0..TITLE_LINES_MAX {
             let (text, line) = (&self.lines.text, self.lines.number);
             if text.len() > crate::lines::LINE_BYTES_MAX {
                 return Err(Problem::LongLine.at(line));
             }
-            if let Some(header) = Header::parse(text, required) {
+            if let Some(header) = required.iter().find_map(|names| Header::parse(text, names)) {
                 // The wide line is the real header, and this one is data that happens to hold the names.
                 if widest.filled() >= header.record.filled() {
                     break;
@@ -115,7 +132,8 @@ impl Objects {
                 break;
             }
         }
-        let wanted = Vec::from_iter(required.iter().map(|name| excerpt(name))).join(" and ");
+        let wanted = required.last().copied().unwrap_or_default();
+        let wanted = Vec::from_iter(wanted.iter().map(|name| excerpt(name))).join(" and ");
         let found = list(widest.texts().iter());
         Err(Problem::MissingFields { wanted, found }.at(widest_line))
     }
@@ -223,12 +241,36 @@ mod tests {
     }
 
     #[test]
+    fn an_array_is_read_in_any_layout_and_no_part_of_it_passes_for_the_whole() {
+        let alphabet = Vec::from_iter("a {}[],\"\\\né".chars());
+        for seed in 0..200 {
+            let mut rng = rand_chacha::ChaCha8Rng::seed_from_u64(seed);
+            let mut text =
+                || String::from_iter((0..5).map(|_| alphabet[rng.random_range(0..alphabet.len())]));
+            let rows = Vec::from_iter(
+                (0..seed % 4).map(|id| json!({ "id": id, text(): [{ "a": text() }, 1, true] })),
+            );
+            let written = [serde_json::to_string(&rows), serde_json::to_string_pretty(&rows)];
+            for written in written.map(Result::unwrap) {
+                assert_eq!(read(written.as_bytes()).unwrap(), rows, "{written}");
+                let cut = rng.random_range(1..written.len());
+                assert!(read(&written.as_bytes()[..cut]).is_err(), "{written} up to {cut}");
+            }
+        }
+    }
+
+    #[test]
     fn rows_that_could_be_misread_are_errors() {
         for (text, message) in [
             (&b"id,name\n1,Doe, Jane\n"[..], "line 2: 3 columns, not 2"),
             (b"id,name\n1,a\n2", "line 3: 1 columns, not 2"),
             (b"id,name\n1,\"a\n2,b\n", "never closed"),
             (b"id,name\n1,Ren\xe9\n", "not valid UTF-8"),
+            (
+                b"[{},\n2]",
+                "line 2: invalid JSON at character 1: expected an object",
+            ),
+            (b"[{}] x", "text follows the array"),
             (b"id,name,name\n", "two columns are named \"name\""),
             (b"user,country\n1,us\n2,id\n3,de\n", "found \"user\", \"country\""),
         ] {
