@@ -9,7 +9,7 @@ use clap::{CommandFactory, FromArgMatches};
 pub use godwit_node::process::background_command;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{Cli, Command, HostNames, KvVerb, with_hint, with_units};
+use crate::cli::{Cli, Command, HostNames, KvVerb, grouped_by_task, require_units, with_hint, with_units};
 use crate::output::{Stdout, ignore_closed_pipe, notice};
 use crate::verbs::{self, Exit, VerbError, security, supervise};
 
@@ -43,12 +43,13 @@ fn run_to_exit(version: &'static str, arguments: Vec<OsString>) -> ExitCode {
 }
 
 async fn parse(version: &'static str, arguments: &[OsString]) -> Result<Cli, Box<dyn std::error::Error>> {
+    require_units(arguments)?;
     let names = HostNames::default();
     let parse = || {
         let command = with_units(Cli::command())
             .version(version)
             .mut_subcommands(|child| match child.get_name() {
-                "admin" => names.accept_in(child),
+                "admin" => grouped_by_task(names.accept_in(child)),
                 _ => child,
             });
         Cli::from_arg_matches(&command.try_get_matches_from(arguments)?)

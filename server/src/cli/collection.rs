@@ -43,7 +43,7 @@ pub enum CollectionVerb {
         /// The region to move it to
         region: String,
     },
-    /// Stop an entity from moving by itself
+    /// Stop an entity from moving by itself; its replicas may still lie in other regions
     Pin {
         /// The entity.
         #[command(flatten)]

@@ -8,6 +8,8 @@ use clap::{Command, CommandFactory, Error};
 
 use super::Cli;
 
+const HINTS_MAX: usize = 4;
+
 /// Replaces clap's suggestions where a better one is known.
 pub(crate) fn with_hint(mut error: Error, arguments: &[OsString]) -> Error {
     let hints = hints(&error, arguments);
@@ -26,7 +28,17 @@ fn hints(error: &Error, arguments: &[OsString]) -> Vec<String> {
     let has = |word: &str| arguments.iter().any(|argument| argument == word);
     match error.kind() {
         InvalidSubcommand => {
-            let paths = paths_to(&Cli::command(), &context(ContextKind::InvalidSubcommand));
+            let paths = match context(ContextKind::InvalidSubcommand).as_str() {
+                // etcdctl's commands.
+                "member" => vec!["godwit admin hosts".to_owned()],
+                "endpoint" => vec!["godwit admin health".to_owned()],
+                "snapshot" => vec!["godwit backup".to_owned()],
+                name => paths_to(&Cli::command(), name),
+            };
+            // A name such as `list` is too common to suggest anything.
+            if paths.len() > HINTS_MAX {
+                return Vec::new();
+            }
             paths
                 .iter()
                 .map(|path| format!("did you mean '{path}'?"))

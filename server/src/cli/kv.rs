@@ -15,7 +15,13 @@ pub struct KvArgs {
     #[arg(long, global = true, value_name = "ID", default_value = "")]
     pub user: String,
     /// Zone the access comes from [default: the zone of the host reached first]
-    #[arg(long, global = true, value_name = "ZONE", default_value = "")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "ZONE",
+        default_value = "",
+        hide_default_value = true
+    )]
     pub origin: String,
     /// Use the keys of this entity; see `godwit collection`
     #[arg(long, global = true, value_name = "COLLECTION/ID")]
@@ -164,9 +170,10 @@ pub struct KeyHistoryArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "A comparison has a key and one of value, exists, version, create_revision, mod_revision \
-                  and lease; \"is\" may be =, !=, < or >. The actions are put (with value, and optionally lease or \
+                  and lease; \"is\" may be =, !=, < or >. Or it has unchanged, the token of a scan, and \
+                  optionally start and end. The actions are put (with value, and optionally lease or \
                   ttl_ms), add (with delta, and optionally ttl_ms), \
-                  get, delete, scan (with end, limit and reverse) and delete_range (with end). \
+                  get, delete, scan (with end, limit and reverse), count and delete_range (with end). \
                   Each comparison and action may name an entity."
 )]
 pub struct TxnArgs {
@@ -243,7 +250,7 @@ pub struct WatchArgs {
     /// Also print what each key held before
     #[arg(long)]
     pub previous: bool,
-    /// Also print progress notifications while nothing changes
+    /// Also print progress notifications while only other keys of the shard change
     #[arg(long)]
     pub progress: bool,
     /// Exit after this many changes

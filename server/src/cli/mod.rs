@@ -4,6 +4,7 @@
 //! `GODWIT_CONNECT`, which clap reads. Flags nobody knows end the program before anything happens.
 
 mod admin;
+mod admin_help;
 mod backup;
 mod cluster;
 mod collection;
@@ -33,6 +34,7 @@ pub use admin::{
     LimitsArgs, MergeArgs, MigrationsArgs, MoveArgs, MoveHomeArgs, OriginArg, PauseArgs, PlanArgs, RateArg,
     RecoverArgs, ReplicasArgs, ScrubArgs, ShadowArgs, ShardsArgs, SplitArgs, TrustArgs,
 };
+pub(crate) use admin_help::grouped_by_task;
 pub use backup::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, BackupVerifyArgs};
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
 pub use collection::{CollectionArgs, CollectionVerb, EntityArg};
@@ -64,5 +66,5 @@ pub use serve::ServeArgs;
 pub use tools::{BundleArgs, CanStopArgs, HotArgs, ImportArgs, LockArgs, RangeArgs, VersionArgs};
 pub use top::TopArgs;
 pub use units::parse_with_units;
-pub(crate) use units::with_units;
+pub(crate) use units::{require_units, with_units};
 pub use windows::{DayArg, WindowAddArgs, WindowArgs, WindowRemoveArgs, WindowVerb};

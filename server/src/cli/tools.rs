@@ -37,13 +37,13 @@ pub struct CanStopArgs {
 /// Flags of `kv import`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ImportArgs {
-    /// CSV with a header, or JSON Lines; - is standard input
+    /// CSV with a header, JSON Lines or a JSON array; - is standard input
     #[arg(default_value = "-")]
     pub file: PathBuf,
     /// Skip keys that were attached to a lease, instead of making them permanent
     #[arg(long)]
     pub skip_leased: bool,
-    /// The column or field that holds the key [default: key]
+    /// The column or field that holds the key, such as id or _id.$oid [default: key]
     #[arg(long, value_name = "NAME")]
     pub key_field: Option<String>,
     /// The column or field that holds the value [default: value; with --key-field, the whole row as JSON]

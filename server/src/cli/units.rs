@@ -7,12 +7,18 @@ use std::error::Error;
 use std::ffi::OsString;
 use std::time::Duration;
 
+use clap::error::ErrorKind;
 use clap::{Arg, Command, Parser};
 
 use crate::config::Unit;
 
+/// The flags that may omit `-ms`.
+const SHORTENED: [&str; 5] = ["ttl", "deadline", "staleness", "retention", "piece"];
+
 /// As [`Parser::parse_from`], with units. For the workspace's other programs.
 pub fn parse_with_units<P: Parser>(arguments: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> P {
+    let arguments = Vec::from_iter(arguments.into_iter().map(Into::into));
+    require_units(&arguments).unwrap_or_else(|error| error.exit());
     let matches = with_units(P::command()).get_matches_from(arguments);
     P::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
 }
@@ -22,7 +28,33 @@ pub(crate) fn with_units(command: Command) -> Command {
     command.mut_args(accept).mut_subcommands(with_units)
 }
 
-fn accept(arg: Arg) -> Arg {
+/// Refuses `--ttl 30`, which would mean milliseconds. A value parser cannot see which of a flag's names was used.
+pub(crate) fn require_units(arguments: &[OsString]) -> Result<(), clap::Error> {
+    let words = arguments.iter().filter_map(|word| word.to_str());
+    let words = words.take_while(|word| *word != "--");
+    let words = Vec::from_iter(words.flat_map(|word| word.splitn(2, '=')));
+    let is_shortened = |flag: &str| {
+        flag.strip_prefix("--")
+            .is_some_and(|name| SHORTENED.contains(&name))
+    };
+    let is_bare = |value: &str| value.parse::<u64>().is_ok_and(|number| number > 0);
+    match words
+        .windows(2)
+        .find(|pair| is_shortened(pair[0]) && is_bare(pair[1]))
+    {
+        Some([flag, value]) => Err(clap::Error::raw(
+            ErrorKind::ValueValidation,
+            format!("{flag} expects a duration with a unit, such as {value}s or {value}ms\n"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+fn accept(mut arg: Arg) -> Arg {
+    let stem = arg.get_long().and_then(|name| name.strip_suffix("-ms"));
+    if let Some(alias) = SHORTENED.into_iter().find(|name| Some(*name) == stem) {
+        arg = arg.visible_alias(alias);
+    }
     let name = arg.get_value_names().and_then(<[_]>::first);
     let (unit, example) = match name.map(|name| name.as_str()) {
         Some("BYTES") => (Unit::Bytes, "8MiB"),
@@ -72,9 +104,33 @@ mod tests {
     use crate::cli::Cli;
 
     fn parse(line: &str) -> Result<String, clap::Error> {
-        let words = ["godwit"].into_iter().chain(line.split(' '));
+        let words = Vec::from_iter(["godwit"].into_iter().chain(line.split(' ')).map(OsString::from));
+        require_units(&words)?;
         let matches = with_units(Cli::command()).try_get_matches_from(words)?;
         Ok(format!("{:?}", Cli::from_arg_matches(&matches)?))
+    }
+
+    #[test]
+    fn a_flag_without_its_suffix_needs_a_unit() {
+        for flag in [
+            "lock l --ttl",
+            "kv lease grant k --ttl",
+            "kv get k --deadline",
+            "kv get k --staleness",
+            "keyspace create a --retention",
+            "backup create b --piece",
+        ] {
+            let command = if flag.starts_with("lock") {
+                " -- sleep --ttl 1"
+            } else {
+                ""
+            };
+            let parse = |rest| parse(&format!("{flag}{rest}{command}"));
+            assert_eq!(parse(" 30s").unwrap(), parse("-ms 30000").unwrap());
+            for bare in [" 3000", "=3000"] {
+                assert!(parse(bare).unwrap_err().to_string().contains("such as 3000s"));
+            }
+        }
     }
 
     #[test]

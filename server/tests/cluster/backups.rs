@@ -324,3 +324,12 @@ async fn a_backup_is_restored_into_a_cluster_of_another_size() {
     let refused = refusal(&target, &["create", &foreign, "--incremental-from", &next]);
     assert!(refused.contains("of cluster"), "{refused}");
 }
+
+#[test]
+fn a_url_is_not_taken_for_a_directory() {
+    for verb in ["create", "verify", "restore"] {
+        let (code, _, error) = godwit(&["backup", verb, "s3://bucket/daily"]);
+        assert_eq!(code, Some(1), "{error}");
+        assert!(error.contains("s3:// URLs are not supported"), "{error}");
+    }
+}

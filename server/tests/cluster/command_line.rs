@@ -278,6 +278,33 @@ async fn an_import_takes_csv_and_an_applications_own_json() {
 }
 
 #[tokio::test]
+async fn an_import_takes_entities_from_csv_and_the_exports_of_mongodb_and_consul() {
+    let (_cluster, sh) = one_host().await;
+    sh.run(
+        r"g collection create users
+          printf 'entity,entity_key,value\nusers/a,name,Ann\n' | g kv import
+          printf 'Entity;Key;Value\nusers/b;name;Bob\n;name;nobody\n' | g kv import",
+    );
+    let names = "for user in a b; do g kv --entity users/$user get name; echo; done; g kv get name";
+    assert!(sh.run(names).split_whitespace().eq(["Ann", "Bob", "nobody"]));
+    let own_rows = r"printf 'entity,id\nusers/c,7\n' | g kv import --key-field id";
+    sh.expect(0, "selects no entity", own_rows);
+
+    sh.run(
+        r#"echo '[{"_id": {"$oid": "5f"}, "n": 1}]' | g kv import --key-field '_id.$oid' --value-field n"#,
+    );
+    assert_eq!(sh.run("g kv get 5f").trim(), "1");
+    let consul = |value| {
+        format!(
+            r#"printf '[\n\t{{\n\t\t"key": "c",\n\t\t"flags": 0,\n\t\t"value": "{value}"\n\t}}\n]\n' | g kv import"#
+        )
+    };
+    sh.expect(0, "decoded from base64", &consul("aGk="));
+    sh.expect(1, "not base64", &consul("h i"));
+    assert_eq!(sh.run("g kv get c").trim(), "hi");
+}
+
+#[tokio::test]
 async fn an_import_takes_any_line_ends() {
     let (_cluster, sh) = one_host().await;
     for end in [r"\r", r"\r\n", r"\n"] {

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::error::{BackupError, listed};
 use super::offline;
-use super::scratch::{STDIO, Scratch, refuse_terminal};
+use super::scratch::{STDIO, Scratch, refuse_terminal, refuse_url};
 use super::settings::{self, Cluster};
 use crate::backup::{
     self, Backup, Chain, ChainError, CreateError, Manifest, Order, RestoreOptions, Restored, Source, Verified,
@@ -120,6 +120,7 @@ async fn make(
     create: BackupCreateArgs,
     scratch: &mut Scratch,
 ) -> Result<Manifest, VerbError> {
+    refuse_url(&create.folder)?;
     let base = scratch.directories(create.incremental_from.as_slice())?.pop();
     let order = Order {
         base: base.as_deref().map(Backup::open).transpose()?,

@@ -29,6 +29,10 @@ pub enum BackupError {
     Settings(#[from] serde_json::Error),
     #[error("{0}: {1}")]
     Stream(PathBuf, StreamError),
+    #[error(
+        "{0}:// URLs are not supported: name a directory, or `-` to pipe the backup through another tool"
+    )]
+    Url(String),
     #[error("`-` needs a pipe or a file, not a terminal")]
     Terminal,
     #[error("the backup was not written to standard output completely: {0}")]

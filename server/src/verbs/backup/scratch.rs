@@ -33,6 +33,7 @@ impl Scratch {
     pub(super) fn directories(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, VerbError> {
         let mut directories = Vec::new();
         for path in paths {
+            refuse_url(path)?;
             let found = if path.as_os_str() == STDIO {
                 refuse_terminal(&io::stdin())?;
                 unpack(io::stdin().lock(), self.path()?)
@@ -46,6 +47,15 @@ impl Scratch {
             directories.extend(found.map_err(|error| BackupError::Stream(path.clone(), error))?);
         }
         Ok(directories)
+    }
+}
+
+/// `s3://bucket/daily` is also a valid relative path.
+pub(super) fn refuse_url(path: &Path) -> Result<(), BackupError> {
+    let is_in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+    match path.to_string_lossy().split_once("://") {
+        Some((scheme, _)) if scheme.chars().all(is_in_scheme) => Err(BackupError::Url(scheme.to_owned())),
+        _ => Ok(()),
     }
 }
 
