@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{KeyRange, Placement, Region, Shard};
+use crate::{ClusterVersion, KeyRange, Placement, Region, Shard};
 
 pub(crate) const COLLECTIONS_MAX: usize = 64;
 pub(crate) const SLOTS_MAX: usize = 64;
@@ -184,10 +184,34 @@ impl Placement {
         self.intent.is_bound(key) || self.collections().bounds().any(|bound| bound == key)
     }
 
-    /// Whether a shard lies under one rule and in at most one slot, and is led where they ask.
+    /// Whether a shard lies under one rule and in at most one slot, and is held and led where they ask.
     pub fn is_in_place(&self, shard: &Shard) -> bool {
         self.bound_within(&shard.range).is_none()
             && shard.home_host().is_some_and(|home| self.may_lead(shard, home))
+            && shard.replicas.values().all(|it| self.may_hold(shard, it.host))
+    }
+
+    /// Whether no host outside the regions of its prefix rule would get a write to a collection of this name.
+    pub fn is_confined(&self, name: &str) -> bool {
+        let (start, end) = (format!("{name}/").into_bytes(), end_of(name));
+        let overlaps =
+            |shard: &&Shard| shard.range.contains(&start) || (&start..&end).contains(&&shard.range.start);
+        let mut shards = self.native_shards().filter(overlaps);
+        shards.all(|shard| shard.active.is_none() && self.is_in_place(shard))
+    }
+
+    /// Whether a shard holds locators for three or more regions. Each of them needs it for new and for distant users, so
+    /// it must outlast any one.
+    pub(crate) fn is_shared_directory(&self, shard: &Shard) -> bool {
+        self.supports(ClusterVersion::LARGE_ENTITIES)
+            && self
+                .collections()
+                .owner_of(&shard.range.start)
+                .is_some_and(|name| {
+                    let slots = &self.collections().0[name];
+                    slots.iter().filter(|slot| !slot.is_closed).count() >= 3
+                        && shard.range.start >= slot_start(name, slots.len())
+                })
     }
 
     /// Whether [`CollectionChange::Refresh`] would change anything.

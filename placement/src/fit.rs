@@ -102,7 +102,7 @@ impl Placement {
             && after.zone_crowding <= before.zone_crowding
     }
 
-    /// The rule of a shard. The placement group is spread over regions under any goal.
+    /// The rule of a shard. The placement group and the directories of collections are spread over regions under any goal.
     pub fn rule_of<'a>(&'a self, shard: &'a Shard) -> ShardRule<'a> {
         match shard.id.is_placement() {
             true => ShardRule {
@@ -114,6 +114,9 @@ impl Placement {
                 rule.home = rule
                     .home
                     .or(self.slot_home(shard).filter(|home| rule.allows(home)));
+                if rule.survive == Some(Survival::Zone) && self.is_shared_directory(shard) {
+                    rule.survive = Some(Survival::Region);
+                }
                 shard
                     .keyspace
                     .as_ref()

@@ -36,8 +36,10 @@ impl ClusterVersion {
     pub const ADOPTION: Self = Self(7);
     /// Collections of entities.
     pub const COLLECTIONS: Self = Self(7);
+    /// Release 0.5: entities of any size, and directories of collections that survive a region.
+    pub const LARGE_ENTITIES: Self = Self(8);
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self::ADOPTION;
+    pub const LATEST: Self = Self::LARGE_ENTITIES;
 }
 
 impl Default for ClusterVersion {

@@ -46,6 +46,8 @@ pub struct Client {
     pub(crate) is_unconfirmed: bool,
     /// Accompanies its mutations.
     pub(crate) entity_write: Option<Arc<EntityWrite>>,
+    /// The entities for which its requests are passive.
+    pub(crate) passive: Option<Arc<crate::entity::Passive>>,
     /// Aborted when the last handle is dropped.
     background: Arc<JoinSet<()>>,
 }
@@ -72,6 +74,7 @@ impl Client {
             timing: Timing::Strict,
             is_unconfirmed: false,
             entity_write: None,
+            passive: None,
             background: Arc::new(background),
         })
     }
@@ -131,6 +134,7 @@ impl Client {
             timing: self.timing,
             is_unconfirmed: self.is_unconfirmed,
             entity_write: self.entity_write.clone(),
+            passive: self.passive.clone(),
             background: Arc::clone(&self.background),
         }
     }
@@ -507,6 +511,7 @@ impl Client {
         let mut call = Call::new(&self.cluster, &self.options, operation).with_timing(self.timing);
         call.is_unconfirmed = self.is_unconfirmed;
         call.entity_write = self.entity_write.as_deref();
+        call.passive = self.passive.as_deref();
         if self.follows_read_rule {
             call.by_read_rule()
         } else {

@@ -48,6 +48,7 @@ pub(crate) struct Cluster {
     pub(crate) versions: ReportedVersions,
     pub(crate) clock: crate::saved_expiry::ReportedClock,
     pub(crate) slot_cache: SlotCache,
+    pub(crate) copies: crate::entity::CopyPermits,
     /// Held by the operation that fetches the map.
     refreshing: tokio::sync::Mutex<()>,
 }
@@ -72,6 +73,7 @@ impl Cluster {
                 versions: ReportedVersions::default(),
                 clock: Default::default(),
                 slot_cache: SlotCache::default(),
+                copies: Default::default(),
                 refreshing: tokio::sync::Mutex::default(),
                 shared,
             };

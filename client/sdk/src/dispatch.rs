@@ -59,6 +59,7 @@ pub(crate) struct Call<'a> {
     /// See [`Request::in_entity`].
     pub(crate) is_in_entity: bool,
     pub(crate) entity_write: Option<&'a proto::EntityWrite>,
+    pub(crate) passive: Option<&'a crate::entity::Passive>,
     timing: Timing,
     /// On the client's clock.
     deadline: Duration,
@@ -109,6 +110,7 @@ impl<'a> Call<'a> {
             is_unconfirmed: false,
             is_in_entity: false,
             entity_write: None,
+            passive: None,
             timing: Timing::Strict,
             deadline: now.saturating_add(options.deadline),
             attempts: 0,
@@ -531,6 +533,7 @@ impl<'a> Call<'a> {
             in_snapshot: self.is_in_snapshot,
             unconfirmed: self.is_unconfirmed,
             in_entity: self.is_in_entity,
+            passive: self.passive.map(|it| it.hashes()).unwrap_or_default(),
         }
     }
 

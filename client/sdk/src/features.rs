@@ -39,6 +39,10 @@ pub enum Feature {
     RangeCompare,
     /// Collections of entities.
     Entities,
+    /// Entities that move and are deleted at any size, also within conditional transactions.
+    LargeEntities,
+    /// Calls that do not count as the use of an entity.
+    Passive,
 }
 
 impl Feature {
@@ -52,6 +56,8 @@ impl Feature {
         Self::ConsistentWatch,
         Self::RangeCompare,
         Self::Entities,
+        Self::LargeEntities,
+        Self::Passive,
     ];
 
     /// Its name in errors and in the `Features` call of plain gRPC.
@@ -66,6 +72,8 @@ impl Feature {
             Self::ConsistentWatch => "consistent_watch",
             Self::RangeCompare => "range_compare",
             Self::Entities => "entities",
+            Self::LargeEntities => "large_entities",
+            Self::Passive => "passive",
         }
     }
 
@@ -95,7 +103,10 @@ impl Feature {
     /// The cluster version that introduced it.
     #[must_use]
     pub fn cluster_version(self) -> u32 {
-        7
+        match self {
+            Self::LargeEntities | Self::Passive => 8,
+            _ => 7,
+        }
     }
 }
 

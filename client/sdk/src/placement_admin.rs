@@ -7,14 +7,17 @@ use crate::error::AdminError;
 use crate::proto::placement_admin_client::PlacementAdminClient;
 use crate::proto::{
     ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
-    CollectionRequest, CollectionsReply, CollectionsRequest, ExplainEntityReply, ExplainEntityRequest,
-    MigrationReply, RecoverPlacementReply, RecoverPlacementRequest, RulesReply, RulesRequest,
+    CheckCollectionReply, CheckCollectionRequest, CollectionRequest, CollectionsReply, CollectionsRequest,
+    ConfinedCollectionReply, ConfinedCollectionRequest, EntityCounts, EraseReply, EraseRequest,
+    ExplainEntityReply, ExplainEntityRequest, MigrationReply, RecoverPlacementReply, RecoverPlacementRequest,
+    RulesReply, RulesRequest,
 };
 
 type Stub = PlacementAdminClient<Channel>;
 
 /// For finding out which hosts are silent.
 const SURVEY_TIME: std::time::Duration = std::time::Duration::from_secs(20);
+const SCAN_TIME: std::time::Duration = std::time::Duration::from_secs(60);
 
 impl AdminClient {
     /// The placement rules, those that cannot be met, and the cluster version.
@@ -75,6 +78,57 @@ impl AdminClient {
         };
         self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
             .await
+    }
+
+    /// The same, with a prefix rule that keeps all replicas in `regions`. Repeat it while the reply is `waiting`.
+    pub async fn create_confined_collection(
+        &self,
+        name: &str,
+        regions: &[String],
+    ) -> Result<ConfinedCollectionReply, AdminError> {
+        let request = ConfinedCollectionRequest {
+            name: name.into(),
+            regions: regions.to_vec(),
+        };
+        let ask = |channel, request: ConfinedCollectionRequest| async move {
+            Stub::new(channel).create_confined_collection(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
+    }
+
+    /// The number of entities in each slot of a collection. May take a minute longer than the deadline.
+    pub async fn count_entities(&self, name: &str) -> Result<EntityCounts, AdminError> {
+        let request = CollectionRequest { name: name.into() };
+        let ask = |channel, request: CollectionRequest| async move {
+            Stub::new(channel).count_entities(request).await
+        };
+        let limit = self.shared.config.deadline.saturating_add(SCAN_TIME);
+        self.call_service(limit, Effect::Looks, request, ask).await
+    }
+
+    /// Checks a page of a collection's entities against its directory. May take a minute longer than the deadline.
+    pub async fn check_collection(
+        &self,
+        request: CheckCollectionRequest,
+    ) -> Result<CheckCollectionReply, AdminError> {
+        let ask = |channel, request: CheckCollectionRequest| async move {
+            Stub::new(channel).check_collection(request).await
+        };
+        let limit = self.shared.config.deadline.saturating_add(SCAN_TIME);
+        self.call_service(limit, Effect::Looks, request, ask).await
+    }
+
+    /// Has every host erase what is past its retention. Choose `id` at random, and repeat the call while any is running.
+    pub async fn erase(&self, id: u64) -> Result<EraseReply, AdminError> {
+        let ask = |channel, request: EraseRequest| async move { Stub::new(channel).erase(request).await };
+        self.call_service(
+            self.shared.config.deadline,
+            Effect::Looks,
+            EraseRequest { id },
+            ask,
+        )
+        .await
     }
 
     /// Releases the prefix of a collection that has no entities.

@@ -12,6 +12,7 @@ use client::{Client, Feature};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use crate::Progress;
 use crate::chain::Chain;
 use crate::merge::Merged;
 use crate::restore::RestoreError;
@@ -66,6 +67,40 @@ pub(crate) async fn merge_copies(client: &Client, markers: &[Vec<u8>]) -> Result
                 .map(Saved::merge),
         );
         try_join_all(merges).await?;
+    }
+    Ok(())
+}
+
+/// Reconciles markers and locators, of which a partial backup may have only one. The keys are restored even if that fails.
+pub(crate) async fn repair_all(client: &Client, progress: Progress<'_>) -> Result<(), RestoreError> {
+    client.refresh_map().await.map_err(EntityError::Read)?;
+    for name in client.collection_names() {
+        if let Err(error) = repair(client, &name, progress).await {
+            progress(format!(
+                "warning: the collection {name} was not checked: {error}; run `godwit collection check {name} --repair`"
+            ));
+        }
+    }
+    Ok(())
+}
+
+async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> Result<(), EntityError> {
+    let (collection, mut next) = (client.collection(name)?, Some(String::new()));
+    while let Some(start) = next {
+        let checked = collection.check(&start).await?;
+        for (id, mismatch) in checked.mismatches {
+            let warn = |text: String| {
+                progress(format!(
+                    "warning: the entity {name}/{}: {text}",
+                    id.escape_debug()
+                ))
+            };
+            match collection.repair(&id).await {
+                Ok(repairs) => repairs.iter().for_each(|repair| warn(repair.to_string())),
+                Err(error) => warn(format!("{mismatch}; it was not repaired: {error}")),
+            }
+        }
+        next = checked.next;
     }
     Ok(())
 }

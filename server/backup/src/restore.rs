@@ -175,6 +175,7 @@ pub async fn restore_with<E: From<RestoreError>>(
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
     Box::pin(crate::entities::merge_copies(client, &total.other_markers)).await?;
+    Box::pin(crate::entities::repair_all(client, progress)).await?;
     if total.leased > 0 {
         progress(format!(
             "warning: keys that had a lease are now permanent: {}. A lock among them cannot be acquired until its \

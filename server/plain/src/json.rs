@@ -65,6 +65,10 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
         "EntityMove" => call.reply(proxy.entity_move(call.request()?).await?),
         "EntityPin" => call.reply(proxy.entity_pin(call.request()?).await?),
         "EntityUnpin" => call.reply(proxy.entity_unpin(call.request()?).await?),
+        "CollectionScan" => call.reply(proxy.collection_scan(call.request()?).await?),
+        "CollectionWatch" => {
+            Ok(call.stream(Box::pin(entity::collection::open(proxy, call.request()?)).await?))
+        }
         "EntityList" => call.reply(proxy.entity_list(call.request()?).await?),
         name => Err(Status::unimplemented(format!("{name} is served over gRPC only"))),
     }

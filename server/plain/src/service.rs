@@ -60,6 +60,7 @@ type Reply<T> = Result<Response<T>, Status>;
 
 #[godwit_rpc::service]
 impl Store for Proxy {
+    type CollectionWatchStream = Messages<proto::CollectionWatchResponse>;
     type EntityWatchStream = Messages<proto::EntityWatchResponse>;
     type ObserveStream = Messages<proto::LeaderResponse>;
     type WatchStream = Messages<proto::WatchResponse>;
@@ -238,6 +239,21 @@ impl Store for Proxy {
     async fn entity_unpin(&self, request: Request<proto::EntityRequest>) -> Reply<proto::EntityMoveResponse> {
         self.timed(CallKind::Transaction, request, entity::manage::unpin)
             .await
+    }
+
+    async fn collection_scan(
+        &self,
+        request: Request<proto::CollectionScanRequest>,
+    ) -> Reply<proto::CollectionScanResponse> {
+        self.timed(CallKind::Scan, request, entity::collection::scan)
+            .await
+    }
+
+    async fn collection_watch(
+        &self,
+        request: Request<proto::CollectionWatchRequest>,
+    ) -> Reply<Messages<proto::CollectionWatchResponse>> {
+        Ok(stream_response(entity::collection::open(self, request).await?))
     }
 
     async fn entity_list(

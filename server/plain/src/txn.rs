@@ -31,7 +31,11 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
     }
     let id = request_id::of(&call, &request.request_id, &request).await?;
     let TxnRequest { success, failure, .. } = request;
-    let branches = Branches { success, failure };
+    let branches = Branches {
+        success,
+        failure,
+        destroys: false,
+    };
     let attempt = || async {
         let executed = execute(&call.client(), &transaction, id.clone()).await?;
         let mut response = branches.response(executed.result, |index, operation, acted| {
@@ -48,6 +52,8 @@ pub(crate) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, 
 pub(crate) struct Branches {
     pub(crate) success: Vec<Operation>,
     pub(crate) failure: Vec<Operation>,
+    /// Entities are destroyed after `success`.
+    pub(crate) destroys: bool,
 }
 
 impl Branches {
@@ -67,10 +73,11 @@ impl Branches {
         let _room = call.reserve_values(values).await?;
         loop {
             let response = attempt().await?;
-            let is_read_only = self
-                .taken(response.succeeded)
-                .iter()
-                .all(|op| matches!(op.kind, Some(Kind::Get(_) | Kind::Scan(_))));
+            let is_read_only = !(self.destroys && response.succeeded)
+                && self
+                    .taken(response.succeeded)
+                    .iter()
+                    .all(|op| matches!(op.kind, Some(Kind::Get(_) | Kind::Scan(_))));
             // The SDK's own retry lost the results. Nothing was changed, so the transaction can run again.
             if response.results_omitted && is_read_only && request_id.is_empty() {
                 continue;

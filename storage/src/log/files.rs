@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use super::hub::LogOptions;
@@ -26,6 +27,8 @@ pub(super) struct LogFiles {
     segment_bytes: u64,
     segments: Mutex<BTreeMap<u64, Arc<SegmentFile>>>,
     pub(super) spares: Spares,
+    /// The files of segments before this sequence are deleted, not recycled.
+    recycled_from: AtomicU64,
 }
 
 impl LogFiles {
@@ -36,6 +39,7 @@ impl LogFiles {
             dir: dir.to_owned(),
             segment_bytes: options.segment_bytes,
             segments: Mutex::default(),
+            recycled_from: AtomicU64::new(0),
         }
     }
 
@@ -47,6 +51,12 @@ impl LogFiles {
     /// Takes an opened segment in.
     pub(super) fn insert(&self, first: u64, segment: SegmentFile) {
         self.lock().insert(first, Arc::new(segment));
+    }
+
+    /// A recycled file keeps its old bytes, so after this none of the present ones is used again.
+    pub(super) fn stop_recycling_before(&self, first: u64) -> io::Result<()> {
+        self.recycled_from.store(first, Relaxed);
+        self.spares.release()
     }
 
     /// Begins a segment, durably.
@@ -78,7 +88,7 @@ impl LogFiles {
         let path = path_of(&self.dir, first);
         let retired = self.lock().remove(&first);
         let is_closed = retired.and_then(Arc::into_inner).is_some();
-        match is_closed {
+        match is_closed && first >= self.recycled_from.load(Relaxed) {
             true => self.spares.offer(&path),
             false => self.disk.remove(&path),
         }

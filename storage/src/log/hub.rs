@@ -154,6 +154,20 @@ impl LogHub {
         state.segments.pinning(newest_bytes).into_iter().collect()
     }
 
+    /// Starts a segment in a new file, and returns its first sequence. Once [`Self::groups_before`] finds nothing before
+    /// that, and a [probe](Self::probe) has followed, no file holds an entry that was purged before the call.
+    pub fn seal(&self) -> u64 {
+        let first = self.hub.lock().seal();
+        self.hub.wake();
+        first
+    }
+
+    /// The groups to purge so that the segments before `sequence` go; `None` once they have left the log.
+    pub fn groups_before(&self, sequence: u64) -> Option<Vec<LogGroup>> {
+        let groups = self.hub.lock().segments.groups_before(sequence)?;
+        Some(groups.into_iter().collect())
+    }
+
     /// Bytes of the payloads that were appended to a group's log since this one was opened; 0 for an unknown group.
     pub fn appended_bytes(&self, group: LogGroup) -> u64 {
         let state = self.hub.lock();

@@ -148,6 +148,13 @@ impl Segments {
         groups
     }
 
+    /// The groups with live entries in the segments before `sequence`; `None` if there is no such segment.
+    pub(super) fn groups_before(&self, sequence: u64) -> Option<BTreeSet<LogGroup>> {
+        let older = self.by_first.range(..sequence);
+        let groups = older.flat_map(|(_, segment)| segment.live.keys().copied());
+        (self.oldest()? < sequence).then(|| groups.collect())
+    }
+
     /// How many segments there are.
     pub(super) fn count(&self) -> usize {
         self.by_first.len()

@@ -53,6 +53,8 @@ struct Queue {
     guarded: bool,
     /// A callback waits for a sync even if there are no records.
     probed: bool,
+    /// The next batch begins a segment, in a new file.
+    sealed: bool,
 }
 
 /// The payloads held in memory, by sequence, up to a limit.
@@ -69,6 +71,8 @@ pub(super) struct Batch {
     pub(super) segment: u64,
     /// The segment is new.
     pub(super) rolled: bool,
+    /// The files of the earlier segments must not be recycled.
+    pub(super) sealed: bool,
     /// The first sequence of the oldest segment that counts once the batch is durable.
     pub(super) oldest: u64,
     /// Segments that do not count any more then.
@@ -258,6 +262,14 @@ impl LogState {
         (self.queue.urgent, self.queue.probed) = (true, true);
     }
 
+    /// Closes the newest segment with the next commit, and returns the first sequence of the one after it.
+    pub(super) fn seal(&mut self) -> u64 {
+        // A segment must begin with a record, also on a host that has no group left.
+        self.enqueue(Kind::Destroyed, LogGroup(u64::MAX), 0, Bytes::new());
+        (self.queue.sealed, self.queue.urgent) = (true, true);
+        self.drained_sequence
+    }
+
     /// Makes a commit due if a callback waits for one. Returns whether the writer must be woken.
     pub(super) fn request_commit(&mut self) -> bool {
         !self.queue.dones.is_empty() && !std::mem::replace(&mut self.queue.urgent, true)
@@ -305,10 +317,11 @@ impl LogState {
             return Some(Batch::without_records(std::mem::take(&mut self.queue)));
         }
         let requested_bytes = self.queue.records.iter().map(Record::bytes).sum();
+        let sealed = self.queue.sealed;
         let rolled = self
             .segments
             .newest()
-            .is_none_or(|(_, bytes)| bytes >= segment_bytes);
+            .is_none_or(|(_, bytes)| sealed || bytes >= segment_bytes);
         if rolled {
             self.segments.open(self.drained_sequence);
         }
@@ -340,6 +353,7 @@ impl LogState {
         Some(Batch {
             segment,
             rolled,
+            sealed,
             oldest,
             dead,
             records,
@@ -522,6 +536,7 @@ impl Batch {
         Batch {
             segment: 0,
             rolled: false,
+            sealed: false,
             oldest: 0,
             dead: Vec::new(),
             records: Vec::new(),

@@ -223,6 +223,9 @@ impl LogWriter {
         let points = &self.options.failpoints;
         pass_before_commit(points, batch).map_err(fault)?;
         self.last_batch_bytes = batch.requested_bytes;
+        if batch.sealed {
+            self.files.stop_recycling_before(batch.segment).map_err(fault)?;
+        }
         if batch.rolled {
             self.files.begin(batch.segment).map_err(fault)?;
         }

@@ -1,4 +1,5 @@
-//! What a shard does for entities: it checks their markers, and hands over their request ids.
+//! What a shard does for entities: it checks their markers, deletes any number of their keys, and hands over their
+//! request ids.
 //!
 //! A marker is an ordinary key that exists while its entity is here. It needs no lock check of its own: a
 //! transaction that removes it locks all of the entity's keys.
@@ -6,8 +7,18 @@
 use bytes::Bytes;
 use prost::Message;
 
+use super::command::{DeleteRange, KeyRun};
 use super::machine::State;
+use super::mvcc::key::Key;
+use super::rules::Rules;
+use super::staged::{StagedKeys, is_hidden};
 use super::store::ShardStore;
+
+/// A watcher gets each revision in one frame, of at most 64 MiB.
+pub(super) const REVISION_KEYS_MAX: usize = 1 << 16;
+pub(super) const REVISION_BYTES_MAX: usize = 48 << 20;
+/// A deletion in an entity does not join a revision with more changes, which only another such deletion makes.
+pub(super) const SHARED_REVISION_KEYS_MAX: usize = 2_048;
 
 /// Accompanies every write to entities.
 #[derive(Clone, PartialEq, Message)]
@@ -21,6 +32,9 @@ pub struct EntityWrite {
     /// From [`ShardStore::export_request_ids`]. The shard adopts them if the transaction is executed.
     #[prost(bytes = "bytes", tag = "3")]
     pub request_ids: Bytes,
+    /// The keys of `owner`, in a commit that puts it. Ignored before [`Rules::V8`].
+    #[prost(message, optional, tag = "4")]
+    pub staged: Option<StagedKeys>,
 }
 
 impl State {
@@ -32,9 +46,45 @@ impl State {
                 .live(marker)
                 .is_some_and(|head| head.create_revision <= revision)
     }
+
+    /// Whether a range lies within an entity that is here. Deleting it then has no limit.
+    pub(super) fn is_in_entity(&self, range: &DeleteRange) -> bool {
+        let marker = range.start.split(|byte| *byte == 0).next().unwrap_or_default();
+        self.rules >= Rules::V8
+            && matches!(range.end.strip_prefix(marker), Some([0, ..] | [1]))
+            && self.keys.live(marker).is_some_and(|head| head.value_len == 0)
+    }
+}
+
+/// Divides the keys that are deleted from an entity among revisions. The first keys go last, and so does the marker.
+pub(super) fn by_revision(mut keys: &[Key]) -> impl Iterator<Item = &[Key]> {
+    std::iter::from_fn(move || {
+        let mut bytes = 0;
+        let fitting = keys.iter().rev().take(REVISION_KEYS_MAX).take_while(|key| {
+            bytes += key.len();
+            bytes <= REVISION_BYTES_MAX
+        });
+        let last;
+        (keys, last) = keys.split_at(keys.len() - fitting.count());
+        (!last.is_empty()).then_some(last)
+    })
 }
 
 impl ShardStore {
+    /// The number of keys in a range, up to 65,536, and the bytes of these keys and their values.
+    pub fn size_of(&self, range: &KeyRun) -> (u64, u64) {
+        let state = &self.shared.read().state;
+        let visible = state
+            .keys
+            .live_range(&range.start, range.limit())
+            .filter(|(key, _)| !is_hidden(key));
+        visible
+            .take(REVISION_KEYS_MAX)
+            .fold((0, 0), |(keys, bytes), (key, head)| {
+                (keys + 1, bytes + key.len() as u64 + u64::from(head.value_len))
+            })
+    }
+
     /// Whether the marker has existed ever since a read at `revision`.
     pub fn has_marker(&self, marker: &[u8], revision: u64) -> bool {
         self.shared.read().state.has_marker(marker, revision)

@@ -352,7 +352,7 @@ impl State {
         // Scrubs must agree with older builds while those can be members.
         let print = match self.rules {
             Rules::V5 => print,
-            Rules::V6 | Rules::V7 => print.number(self.rules as u64),
+            Rules::V6 | Rules::V7 | Rules::V8 => print.number(self.rules as u64),
         };
         let print = self.retention.fingerprint(print);
         let limits = LimitsBody::from(self.limits);
@@ -548,8 +548,25 @@ impl State {
         if !self.request_ids.has_room_for(&entity.request_ids) {
             return OutcomeKind::Refused(Refusal::TooManyRequestIds);
         }
+        let unpacked = match (entity.staged.as_ref().filter(|_| self.rules >= Rules::V8), change) {
+            (None, _) => None,
+            (
+                Some(staged),
+                Change::Step(super::intents::Step {
+                    kind: Some(super::intents::StepKind::Commit(commit)),
+                    ..
+                }),
+            ) => match self.unpack(staged, &entity.owner, &commit.part, stored) {
+                Ok(unpacked) => Some(unpacked),
+                Err(outcome) => return outcome,
+            },
+            (Some(_), _) => return OutcomeKind::Refused(Refusal::Invalid),
+        };
         let outcome = self.execute(change, stored, results);
         if let OutcomeKind::Transacted { .. } = outcome {
+            if let Some(unpacked) = unpacked {
+                self.write_unpacked(unpacked);
+            }
             self.request_ids
                 .import(&entity.request_ids, self.request_clock_ms());
         }

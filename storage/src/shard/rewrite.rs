@@ -151,6 +151,18 @@ impl ShardStore {
 
     /// The same, by other limits than the store's own.
     pub fn rewrite_if_sparser(&self, limits: RewriteLimits) -> Result<Option<RewriteReport>, RewriteError> {
+        self.rewrite_if(|size| self.is_sparse(size, limits))
+    }
+
+    /// Rewrites the file however dense it is, which leaves no bytes of removed rows in it.
+    pub fn rewrite(&self) -> Result<Option<RewriteReport>, RewriteError> {
+        if self.shared.read().has_unsaved_split {
+            return Err(CaptureError::InProgress.into());
+        }
+        self.rewrite_if(|_| true)
+    }
+
+    fn rewrite_if(&self, is_due: impl Fn(FileSize) -> bool) -> Result<Option<RewriteReport>, RewriteError> {
         let file = self.shared.try_file().ok_or(CaptureError::InProgress)?;
         let (engine, before) = {
             let inner = self.shared.read();
@@ -160,7 +172,7 @@ impl ShardStore {
                 inner.file_size().map_err(RewriteError::Size)?,
             )
         };
-        if !self.is_sparse(before, limits) {
+        if !is_due(before) {
             return Ok(None);
         }
         failpoint!(self.shared.failpoints, "shard.rewrite.begin").map_err(WriteEngineError::Io)?;

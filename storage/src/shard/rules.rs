@@ -20,6 +20,8 @@ pub enum Rules {
     V6 = 6,
     /// Those of cluster version 7: TTLs and adds.
     V7 = 7,
+    /// Those of cluster version 8: staged keys, and deletions of any size within an entity.
+    V8 = 8,
 }
 
 impl Rules {

@@ -217,6 +217,8 @@ pub(crate) struct Inner {
     pub(crate) live_bytes: u64,
     /// The size right after the last rewrite.
     pub(crate) rewritten: Option<FileSize>,
+    /// Versions that have left the index since the replica was opened.
+    pub(crate) swept_rows: u64,
     pub(super) cache_use: CacheUse,
     pub(crate) durable: Durable,
     pub(crate) activity: Activity,
@@ -571,6 +573,7 @@ impl Inner {
             engine: Arc::new(engine),
             live_bytes: loaded.live_bytes,
             rewritten: None,
+            swept_rows: 0,
             cache_use: CacheUse::default(),
             activity: Activity::Idle,
             importing: false,

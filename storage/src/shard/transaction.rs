@@ -9,7 +9,8 @@
 //! What must hold: a transaction is refused as a whole, before any of it is done, and equally on every replica; what it
 //! answers with is not remembered, only which list was taken. An answer is bounded: a transaction whose gets would give
 //! more bytes is refused, and its scans end where the bytes left for them end. So is one whose ranges hold more keys than
-//! a scan may give: they leave at one revision, which watchers are told whole.
+//! a scan may give: they leave at one revision, which watchers are told whole. A range within an entity has no such limit,
+//! and takes further revisions if it is very large. Nobody who reads the present sees those in between.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +18,13 @@ use bytes::Bytes;
 
 use super::bounds;
 use super::command::{Act, Action, Compare, DeleteRange, Operand, Relation, Scan, Transaction};
+use super::entity::{SHARED_REVISION_KEYS_MAX, by_revision};
 use super::machine::{KeyValue, OutcomeKind, Refusal, State};
 use super::mvcc::index::Head;
 use super::mvcc::key::Key;
 use super::mvcc::values::StoredValues;
 use super::results::Results;
+use super::staged::is_hidden;
 use crate::seeded_bug;
 
 /// What one action of a transaction did.
@@ -246,7 +249,8 @@ impl State {
     /// The keys in the ranges that a list deletes: no more than one above what it may delete is counted of each.
     fn range_keys(&self, actions: &[Action]) -> usize {
         let enough = number(self.limits.transaction_pairs_max).saturating_add(1);
-        let keys = ranges_deleted(actions).map(|range| {
+        let limited = ranges_deleted(actions).filter(|range| !self.is_in_entity(range));
+        let keys = limited.map(|range| {
             self.keys
                 .live_range(&range.start, range.end())
                 .take(enough)
@@ -258,15 +262,26 @@ impl State {
     fn delete_range(&mut self, range: &DeleteRange, revision: u64) -> Acted {
         let keys = self.keys.live_range(&range.start, range.end());
         let keys: Vec<Key> = keys.map(|(key, _)| key.clone()).collect();
-        for key in &keys {
-            self.remove_at(revision, key);
+        let (first, groups) = match self.is_in_entity(range) {
+            true => {
+                let is_full = self.fresh.has_more_than(SHARED_REVISION_KEYS_MAX, revision);
+                (revision + u64::from(is_full), by_revision(&keys).collect())
+            }
+            false => (revision, vec![&keys[..]]),
+        };
+        for (revision, group) in (first..).zip(groups) {
+            for key in group {
+                self.remove_at(revision, key);
+            }
         }
         Acted::RangeDeleted {
-            keys: keys.len() as u64,
+            keys: keys.iter().filter(|key| !is_hidden(key)).count() as u64,
         }
     }
 
     pub(super) fn act(&mut self, act: &Act, revision: u64, scan_bytes: &mut u64) -> Acted {
+        // A deletion in an entity may have taken several.
+        let revision = revision.max(self.revision);
         match act {
             Act::Put(put) => {
                 let previous = self.pair_if(put.return_previous, &put.key);
@@ -289,7 +304,8 @@ impl State {
         let limit = self.scan_limit(scan);
         let end = bounds::end(&scan.end);
         let mut pairs = Vec::new();
-        for (key, head) in self.keys.live_range(&scan.start, end) {
+        let keys = self.keys.live_range(&scan.start, end);
+        for (key, head) in keys.filter(|(key, _)| !is_hidden(key)) {
             let left = bytes.checked_sub(key.len() as u64 + u64::from(head.value_len));
             let (true, Some(left)) = (pairs.len() < limit, left) else {
                 let next = Some(Bytes::copy_from_slice(key));

@@ -5,15 +5,15 @@ use std::sync::Arc;
 use super::layout::{self, COLLECTION_BYTES_MAX, Locator, State};
 use super::{Entity, EntityError};
 use crate::proto::{CollectionRoute, KeyValue};
-use crate::{Client, Feature, KeyRange};
+use crate::{Client, Feature, KeyRange, Scan, Snapshot};
 
 const LISTED_MAX: u32 = 1_000;
 
 /// The entities under one prefix. An operator creates it.
 #[derive(Debug, Clone)]
 pub struct Collection {
-    client: Client,
-    name: String,
+    pub(super) client: Client,
+    pub(super) name: String,
 }
 
 /// Where an entity is.
@@ -89,28 +89,85 @@ impl Collection {
     /// Lists up to `limit` entities (0 or more than 1,000: 1,000) whose ids are not before `from`.
     pub async fn list(&self, from: &str, limit: u32) -> Result<Listing, EntityError> {
         self.client.known_collection(&self.name).await?;
-        let limit = if limit == 0 {
-            LISTED_MAX
-        } else {
-            limit.min(LISTED_MAX)
-        } as usize;
-        let range = KeyRange {
-            start: layout::locator_key(&self.name, from),
-            ..KeyRange::prefix(layout::locator_prefix(&self.name))
-        };
-        let pairs = self.client.scan(range, limit + 1).collect().await?;
-        let id_of = |pair: &KeyValue| Some(layout::parse(&pair.key)?.id.to_owned());
+        let page = self.locators(from.as_bytes(), page_limit(limit), None).await?;
         let mut entities = Vec::new();
-        for pair in pairs.iter().take(limit) {
-            if let Some((id, locator)) = id_of(pair).zip(Locator::live(pair)) {
-                entities.push((id, self.client.location(&self.name, locator).await?));
-            }
+        for (id, locator) in page.live {
+            entities.push((id, self.client.location(&self.name, locator).await?));
         }
         Ok(Listing {
             entities,
+            next: page.next,
+        })
+    }
+
+    /// The number of entities in each slot. It reads the whole directory, though not at one instant.
+    pub async fn count_by_slot(&self) -> Result<Vec<u64>, EntityError> {
+        let mut counts = vec![0; self.client.known_collection(&self.name).await?.slots.len()];
+        let locators = KeyRange::prefix(layout::locator_prefix(&self.name));
+        let mut pairs = self.client.scan(locators, usize::MAX);
+        while let Some(pair) = pairs.next().await? {
+            if let Some(count) = Locator::live(&pair).and_then(|it| counts.get_mut(it.slot as usize)) {
+                *count += 1;
+            }
+        }
+        Ok(counts)
+    }
+
+    /// Reads `limit` locators, tombstones included.
+    pub(super) async fn locators(
+        &self,
+        from: &[u8],
+        limit: usize,
+        snapshot: Option<&Snapshot>,
+    ) -> Result<Locators, EntityError> {
+        let prefix = layout::locator_prefix(&self.name);
+        let range = KeyRange {
+            start: [&prefix, from].concat().into(),
+            ..KeyRange::prefix(prefix)
+        };
+        let pairs = self.scan_in(snapshot, range, limit + 1).collect().await?;
+        let id_of = |pair: &KeyValue| Some(layout::parse(&pair.key)?.id.to_owned());
+        let live = pairs.iter().take(limit);
+        Ok(Locators {
+            live: live
+                .filter_map(|pair| id_of(pair).zip(Locator::live(pair)))
+                .collect(),
             next: pairs.get(limit).and_then(id_of),
         })
     }
+
+    pub(super) fn scan_in(&self, snapshot: Option<&Snapshot>, range: KeyRange, limit: usize) -> Scan {
+        match snapshot {
+            Some(snapshot) => snapshot.scan(range, limit),
+            None => self.client.scan(range, limit),
+        }
+    }
+
+    /// The stored keys of a slot from `start`, which follows the slot's prefix, up to the entity `end`.
+    pub(super) fn in_slot(&self, slot: u32, start: &[u8], end: Option<&str>) -> KeyRange {
+        let prefix = layout::slot_prefix(&self.name, slot);
+        KeyRange {
+            start: [&prefix, start].concat().into(),
+            end: match end {
+                Some(id) => [&prefix, id.as_bytes()].concat().into(),
+                None => KeyRange::prefix(prefix).end,
+            },
+        }
+    }
+}
+
+/// A page of the directory.
+pub(super) struct Locators {
+    pub(super) live: Vec<(String, Locator)>,
+    pub(super) next: Option<String>,
+}
+
+pub(super) fn page_limit(asked: u32) -> usize {
+    (if asked == 0 {
+        LISTED_MAX
+    } else {
+        asked.min(LISTED_MAX)
+    }) as usize
 }
 
 impl Entity {

@@ -42,9 +42,9 @@ impl Client {
             return Err(EntityError::invalid(message));
         }
         self.shared().counters.transactions.add(1);
-        let (budget, mut entities) = (Budget::new(self), Vec::new());
+        let (budget, mut entities) = (Budget::new(&self.with_own_passive()), Vec::new());
         for entity in std::mem::take(&mut transaction.entities) {
-            let entity = entity.through(self);
+            let entity = entity.through(&budget.client);
             let own = entity.guess().await?.own;
             entities.push((entity, own));
         }
@@ -52,6 +52,7 @@ impl Client {
         self.grant_own(leased).await?;
         let first_write = transaction.acts().find(|(_, act)| written_by(act).is_some());
         let owner = first_write.map(|(index, _)| index);
+        let owner = owner.or(transaction.destroyed.first().copied().map(Some));
         // Reads can run again, and a replay would lack their results.
         if owner.is_none() {
             transaction.request_id.clear();
@@ -104,6 +105,7 @@ impl Execution {
             let markers = Vec::from_iter(guesses.iter().map(|(entity, guess)| entity.marker(guess.best())));
             let stored = self.transaction.stored(&markers);
             if !self.transaction.ranges.is_empty()
+                || !self.transaction.destroyed.is_empty()
                 || stored.compares.iter().any(is_range)
                 || stored.has_client_scans()
             {
@@ -114,7 +116,7 @@ impl Execution {
                 owner: self
                     .owner
                     .map_or_else(Bytes::new, |index| markers[index].key.clone()),
-                request_ids: Bytes::new(),
+                ..EntityWrite::default()
             });
             let counts = Counts::of(&stored);
             let whole = Operation::Mutation(mutation::Op::Transaction(stored));
@@ -168,7 +170,7 @@ impl Execution {
                     let (succeeded, read) = plan
                         .evaluate(&attempt, may_hold && !has_changed, plan.unchecked_keys())
                         .await?;
-                    self.create_written(&entities, succeeded);
+                    self.create_and_destroy(&entities, succeeded);
                     let done = retries.commit(&attempt, Terms { succeeded, ..terms() }).await?;
                     Ok(done.map(|done| (done, read)))
                 };
@@ -213,7 +215,10 @@ impl Execution {
         Ok(true)
     }
 
-    fn create_written(&self, entities: &[TxEntity], succeeded: bool) {
+    fn create_and_destroy(&self, entities: &[TxEntity], succeeded: bool) {
+        for index in self.transaction.destroyed.iter().filter(|_| succeeded) {
+            entities[*index].destroy();
+        }
         for (index, action) in self.transaction.branch(succeeded) {
             if let (Some(index), Some(Act::Put(_))) = (index, &action.act) {
                 entities[*index].create();

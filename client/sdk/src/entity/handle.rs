@@ -19,6 +19,7 @@ pub struct Entity {
     name: Arc<str>,
     /// The position of the `/` in the name.
     slash: usize,
+    pub(super) is_passive: bool,
 }
 
 /// Where an entity is likely to be.
@@ -45,6 +46,7 @@ impl Client {
             client: self.clone(),
             name: [collection, "/", id].concat().into(),
             slash: collection.len(),
+            is_passive: false,
         })
     }
 
@@ -77,7 +79,9 @@ impl Entity {
 
     /// The same entity through the client that runs a transaction.
     pub(super) fn through(&self, client: &Client) -> Self {
+        client.note_passive(self);
         Self {
+            is_passive: self.is_passive,
             client: client.clone(),
             name: Arc::clone(&self.name),
             slash: self.slash,

@@ -80,6 +80,14 @@ pub fn marker_of(stored: &[u8]) -> &[u8] {
     stored.split(|byte| *byte == 0).next().unwrap_or_default()
 }
 
+/// What stands for an entity in `Request.passive`.
+#[must_use]
+pub fn name_hash(collection: &str, id: &str) -> u32 {
+    [collection, "/", id]
+        .iter()
+        .fold(0, |hash, part| crc32c::crc32c_append(hash, part.as_bytes()))
+}
+
 /// The prefix of all entities in a slot.
 #[must_use]
 pub fn slot_prefix(collection: &str, slot: u32) -> Bytes {

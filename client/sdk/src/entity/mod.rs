@@ -11,26 +11,38 @@
 
 pub mod layout;
 
+mod carry;
 mod collection;
 mod conditional;
 mod error;
+mod feed;
 mod handle;
 mod moves;
+mod passive;
 mod read;
+mod reconcile;
+mod reorder;
 mod slot_cache;
+mod staged;
+mod table;
 mod token;
 mod transaction;
 mod tx;
 mod watch;
 mod write;
 
+pub(crate) use carry::carry_request_ids;
 pub use collection::{Collection, Listing, Location};
 pub use error::EntityError;
+pub use feed::{CollectionFrom, CollectionWatch};
 pub use handle::Entity;
 pub use moves::Moved;
-pub(crate) use moves::carry_request_ids;
+pub(crate) use passive::Passive;
 pub use read::{Page, Pair};
+pub use reconcile::{Checked, Mismatch, Repair};
 pub(crate) use slot_cache::SlotCache;
+pub(crate) use staged::{CopyPermits, StagedCopy};
+pub use table::CollectionPage;
 pub use token::Token;
 pub use transaction::{EntityTransaction, Outcome};
 pub use tx::TxEntity;

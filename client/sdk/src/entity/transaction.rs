@@ -37,6 +37,8 @@ pub struct EntityTransaction {
     pub(super) ranges: Vec<(usize, KeyRange, Token)>,
     pub(super) then: Branch,
     pub(super) otherwise: Branch,
+    /// After the actions of `then`.
+    pub(super) destroyed: Vec<usize>,
     pub(super) request_id: Bytes,
 }
 
@@ -99,6 +101,13 @@ impl EntityTransaction {
         self
     }
 
+    /// Deletes an entity with its keys if all comparisons hold. The actions of that case may read it, but not write to it.
+    pub fn then_destroy(mut self, entity: &Entity) -> Self {
+        let index = self.index(entity);
+        self.destroyed.push(index);
+        self
+    }
+
     /// Adds an action on plain keys for the case that a comparison fails.
     pub fn otherwise(mut self, action: Action) -> Self {
         self.otherwise.push((None, action.0));
@@ -118,10 +127,12 @@ impl EntityTransaction {
     }
 
     fn index(&mut self, entity: &Entity) -> usize {
-        *self.indexes.entry(entity.name().to_owned()).or_insert_with(|| {
+        let index = *self.indexes.entry(entity.name().to_owned()).or_insert_with(|| {
             self.entities.push(entity.clone());
             self.entities.len() - 1
-        })
+        });
+        self.entities[index].is_passive |= entity.is_passive;
+        index
     }
 
     /// The actions of both branches.
@@ -145,6 +156,13 @@ impl EntityTransaction {
                 ));
             }
             check_key(&compare.key)?;
+        }
+        let is_destroyed = |index: &Option<usize>| index.is_some_and(|it| self.destroyed.contains(&it));
+        let mut acts = self.then.iter().filter(|(index, _)| is_destroyed(index));
+        if acts.any(|(_, action)| action.act.as_ref().and_then(crate::txn::written_by).is_some()) {
+            return Err(EntityError::invalid(
+                "a transaction cannot write to an entity that it destroys",
+            ));
         }
         self.tokens.iter().try_for_each(|(_, key, _)| check_key(key))?;
         self.acts()

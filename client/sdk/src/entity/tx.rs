@@ -124,10 +124,19 @@ impl TxEntity {
         Ok(check_act(&act).map(|()| self.write(act))?)
     }
 
-    /// Deletes the entity with its keys, of which it may have 999.
+    /// Removes all keys of a range. Before cluster version 8, it may have 1,000.
+    pub fn delete_range(&self, KeyRange { start, end }: KeyRange) {
+        self.write(Act::DeleteRange(DeleteRange { start, end }));
+    }
+
+    /// Deletes the entity with its keys. Before cluster version 8, it may have 999.
     pub fn destroy(&self) {
         if self.exists() {
-            let KeyRange { start, end } = self.marker.whole();
+            let KeyRange { start, mut end } = self.marker.whole();
+            // Seeded bug B96: a destroyed entity leaves keys behind.
+            if crate::seeded_bug::is_on("B96") {
+                end = self.marker.stored(&[0x80]);
+            }
             self.attempt.write(Act::DeleteRange(DeleteRange { start, end }));
             self.write_locator(State::Deleted);
         }
@@ -250,6 +259,23 @@ impl TxEntity {
 impl Visited {
     pub(crate) fn is_empty(&self) -> bool {
         self.lock().places.is_empty()
+    }
+
+    /// The whole entity that a stored key lies in, if the attempt has visited that.
+    pub(crate) fn around(&self, key: &[u8]) -> Option<KeyRange> {
+        let layout::StoredKey {
+            collection,
+            id,
+            kind: layout::KeyKind::Data { slot, .. },
+        } = layout::parse(key)?
+        else {
+            return None;
+        };
+        let is_visited = self
+            .lock()
+            .places
+            .contains_key(&layout::locator_key(collection, id));
+        is_visited.then(|| Marker::new(collection, slot, id).whole())
     }
 
     pub(crate) fn note_plain_write(&self, client: &Client, first_key: &[u8]) {

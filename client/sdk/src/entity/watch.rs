@@ -12,7 +12,7 @@ use super::{Entity, EntityError, Page, Pair, Token};
 use crate::txn::{Budget, single};
 use crate::{Event, KeyRange, ReadError, Watch, WatchError, WatchFrom, WatchOptions};
 
-const STATE_BYTES_MAX: usize = 4 << 20;
+const STATE_BYTES_MAX: usize = 48 << 20;
 
 /// What a watch of an entity delivers.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +43,7 @@ struct Watcher {
 }
 
 impl Entity {
-    /// Watches an entity of at most 4 MiB, which need not exist.
+    /// Watches an entity of at most 48 MiB, which need not exist.
     pub async fn watch(&self) -> Result<EntityWatch, EntityError> {
         // A stale read could deliver a state from before earlier updates.
         let entity = self.through(&Budget::new(&self.client).caller());
@@ -82,7 +82,8 @@ impl Watcher {
                 None => Locator::live(&event.pair).is_some(),
             });
             let before = events.into_iter().take(end.unwrap_or(usize::MAX));
-            let changes = Vec::from_iter(before.filter_map(|event| Some(change(marker.as_ref()?, event))));
+            let changes =
+                Vec::from_iter(before.filter_map(|event| Some(change(marker.as_ref()?.slot, event))));
             self.source = end.is_none().then_some((watch, marker));
             if !changes.is_empty() {
                 return Ok(EntityUpdate::Changes(changes));
@@ -147,9 +148,9 @@ async fn complete(
     Ok(pairs)
 }
 
-fn change(marker: &Marker, event: Event) -> Change {
+pub(super) fn change(slot: u32, event: Event) -> Change {
     match event.is_deletion() {
         true => Change::Delete(own_key(&event.pair.key)),
-        false => Change::Put(Pair::of(marker.slot, event.pair)),
+        false => Change::Put(Pair::of(slot, event.pair)),
     }
 }

@@ -10,14 +10,14 @@ use futures_util::future::BoxFuture;
 
 use super::handle::Guess;
 use super::transaction::{check_act, stored_act};
-use super::{Entity, EntityError, TxEntity};
+use super::{Entity, EntityError, EntityTransaction, TxEntity};
 use crate::add::adding;
 use crate::error::{End, Failure};
 use crate::proto::action::Act;
 use crate::proto::{Delete, EntityWrite, MutationResult, mutation, reply};
 use crate::request::Operation;
 use crate::txn::{Budget, Contender, Retries, Terms};
-use crate::{Client, Expiry, seeded_bug};
+use crate::{Action, ActionResult, Client, Expiry, KeyRange, seeded_bug};
 
 impl Client {
     /// The user of a restore's requests. Hosts with collections do not count them, so they move no entity or slot.
@@ -85,6 +85,20 @@ impl Entity {
             .existed)
     }
 
+    /// Removes all keys of a range at one instant, and returns their number, or `None` if the reply that had it was lost.
+    /// Before cluster version 8, the range may have 1,000 keys.
+    pub async fn delete_range(&self, range: KeyRange) -> Result<Option<u64>, EntityError> {
+        if !range.contains(&range.start) {
+            return Ok(Some(0));
+        }
+        let deletion = EntityTransaction::new().then_in(self, Action::delete_range(range));
+        let results = self.client.transact_entities(deletion).await?.results();
+        Ok(match results.as_deref() {
+            Some([ActionResult::RangeDeleted { keys }]) => Some(*keys),
+            _ => None,
+        })
+    }
+
     /// Like [`Client::execute`], for a put or a delete.
     pub async fn execute(&self, op: mutation::Op, request_id: Bytes) -> Result<MutationResult, EntityError> {
         let act = match op {
@@ -119,7 +133,8 @@ impl Entity {
         Ok(!self.change(TxEntity::create, Bytes::new()).await?)
     }
 
-    /// Deletes the entity with its keys, of which it may have 999; false if it did not exist.
+    /// Deletes the entity with its keys at one instant; false if it did not exist. Before cluster version 8, it may
+    /// have 999 keys.
     pub async fn destroy(&self) -> Result<bool, EntityError> {
         self.destroy_once(Bytes::new()).await
     }

@@ -136,7 +136,7 @@ impl Client {
         })
     }
 
-    pub(super) fn cleanup_budget(&self) -> Budget {
+    pub(crate) fn cleanup_budget(&self) -> Budget {
         Budget::new(&self.with_deadline(CLEANUP_DEADLINE))
     }
 

@@ -19,7 +19,7 @@ use super::renewal::Renewal;
 use super::revisions::{Revisions, Wait};
 use super::spans::{RangeMap, between, pieces, reads_by_shard, single, written_by};
 use super::tx::Attempt;
-use crate::entity::carry_request_ids;
+use crate::entity::{StagedCopy, carry_request_ids};
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
 use crate::proto::action::Act;
@@ -59,6 +59,8 @@ pub(crate) struct Terms {
     pub(crate) mark: Option<EntityWrite>,
     /// The former keys of an entity that moves to the anchor.
     pub(crate) moved_from: Option<KeyRange>,
+    /// A copy of such keys, which the commit must first bring up to date.
+    pub(crate) staged: Option<StagedCopy>,
 }
 
 impl Terms {
@@ -99,6 +101,12 @@ pub(super) fn commit(
         let Some((request_id, anchor)) = terms.request.or(first_written) else {
             return Ok(attempt.is_consistent().await?.then_some(done));
         };
+        // The anchor and the ranges reach other shards, which may lie outside an entity's jurisdiction. So they name no key of it.
+        let widen = |KeyRange { start, end }: KeyRange| KeyRange {
+            start: attempt.entities.around(&start).map_or(start, |it| it.start),
+            end: attempt.entities.around(&end).map_or(end, |it| it.end),
+        };
+        let anchor = widen(single(&anchor)).start;
         let mark = terms
             .mark
             .or_else(|| (!attempt.entities.is_empty()).then(EntityWrite::default));
@@ -107,7 +115,7 @@ pub(super) fn commit(
         let cluster = &budget.client.cluster;
         let table = cluster.routes.table();
         let mut parts = divide(&table, &reads, writes)?;
-        let own = parts.remove(&table.shard_of(&anchor).id).unwrap_or_default();
+        let mut own = parts.remove(&table.shard_of(&anchor).id).unwrap_or_default();
         let id = TxnId {
             fence: cluster.coordinator.fence(table.shard_of(&anchor)),
             nonce: [cluster.shared.random(), cluster.shared.random()]
@@ -117,7 +125,7 @@ pub(super) fn commit(
             anchor,
             owner: 0,
         };
-        let ranges = Vec::from_iter(parts.values().map(hull));
+        let ranges = Vec::from_iter(parts.values().map(hull).map(widen));
         let others = ranges
             .iter()
             .cloned()
@@ -127,6 +135,17 @@ pub(super) fn commit(
         let mut prepared = Prepared::new(&budget.client, &id, ranges);
         let preparing = prepare(budget, &id, gate, parts.into_values().collect(), &mut done);
         let is_prepared = renewal.during(preparing).await?;
+        let mut staged = None;
+        if let Some(copy) = terms.staged.filter(|_| is_prepared) {
+            let (marked, read) = renewal.during(copy.complete(budget)).await?;
+            // There the source is not locked.
+            if table.shard_of(&read.start).id == table.shard_of(&id.anchor).id {
+                let at = own.reads.partition_point(|other| other.start < read.start);
+                own.reads.insert(at, read);
+            }
+            staged = Some(marked);
+        }
+        let budget = staged.as_ref().unwrap_or(budget);
         let budget = &match terms.moved_from.filter(|_| is_prepared) {
             Some(source) => {
                 renewal

@@ -58,7 +58,7 @@ impl Failure {
         }
     }
 
-    pub(super) fn is_outcome_unknown(&self) -> bool {
+    pub(crate) fn is_outcome_unknown(&self) -> bool {
         matches!(self.end, End::UnknownOutcome | End::SessionExpired)
     }
 }

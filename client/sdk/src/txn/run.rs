@@ -77,7 +77,7 @@ impl Client {
         F: Future<Output = Result<T, TxError>>,
     {
         self.shared().counters.transactions.add(1);
-        let mut retries = Retries::new(Budget::new(self), Contender::Queuing);
+        let mut retries = Retries::new(Budget::new(&self.with_own_passive()), Contender::Queuing);
         let (predictor, closure) = (&self.cluster.coordinator.predictor, std::any::type_name::<F>());
         retries.prediction = predictor.predict(closure);
         loop {

@@ -91,8 +91,9 @@ impl WatchPosition {
     /// The revision up to which the part with a key was told; `None`: the position is of other keys.
     #[must_use]
     pub fn revision_of(&self, key: &[u8]) -> Option<u64> {
-        let holds = |part: &&proto::WatchedPart| range_of(part).contains(key);
-        self.0.parts.iter().find(holds).map(|part| part.revision)
+        let after = self.0.parts.partition_point(|part| part.start <= key);
+        let part = self.0.parts[..after].last()?;
+        range_of(part).contains(key).then_some(part.revision)
     }
 
     /// The revision up to which every part was told. Of parts that were one shard's when the watch began, and are several by now.
@@ -105,12 +106,23 @@ impl WatchPosition {
     /// Takes back what was told and not handed out: a part has come to before the first change of it.
     pub(super) fn take_back<'a>(&mut self, updates: impl Iterator<Item = &'a WatchUpdate>) {
         for event in updates.flat_map(|update| &update.events) {
-            // The part that had it may have been cut since, or be told by another shard.
-            let after = self.0.parts.partition_point(|part| part.start <= event.pair.key);
-            if let Some(part) = after.checked_sub(1).map(|at| &mut self.0.parts[at]) {
-                part.revision = part.revision.min(event.pair.mod_revision.saturating_sub(1));
-            }
+            self.rewind(&event.pair.key, event.pair.mod_revision);
         }
+    }
+
+    /// Sets the part with a key back to before its change at `revision`.
+    pub(crate) fn rewind(&mut self, key: &[u8], revision: u64) {
+        // The part that had it may have been cut since, or be told by another shard.
+        let after = self.0.parts.partition_point(|part| part.start <= key);
+        if let Some(part) = after.checked_sub(1).map(|at| &mut self.0.parts[at]) {
+            part.revision = part.revision.min(revision.saturating_sub(1));
+        }
+    }
+
+    /// Whether it has come at least as far as another position of the same keys.
+    pub(crate) fn has_reached(&self, other: &Self) -> bool {
+        let mut starts = self.0.parts.iter().chain(&other.0.parts).map(|part| &part.start);
+        starts.all(|start| self.revision_of(start) >= other.revision_of(start))
     }
 
     /// The parts of a range with their revisions; `None`: there are other keys in the range.

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use godwit_node::host::LocalShard;
+use godwit_node::host::erasure::{EraseError, erase_replica};
 use placement::HostId;
 use raft::Urgency;
 use storage::shard::keyspace::Revisions;
-use storage::shard::{RewriteError, RewriteLimits};
 use tonic::Status;
 
 use crate::error::Error;
@@ -22,10 +22,6 @@ pub(crate) const ETCD_VERSION: &str = "3.5.30";
 const STORAGE_VERSION: &str = "3.5.0";
 /// Time for the feeds of other hosts to fetch the events that are about to be removed.
 const FEED_GRACE: Duration = Duration::from_millis(250);
-const DEFRAGMENT: RewriteLimits = RewriteLimits {
-    file_bytes_min: 0,
-    live_percent_min: 90,
-};
 
 /// The host on which the keyspace is over its quota, or which is exhausted.
 pub(super) fn full_host(store: &Store, local: &LocalShard) -> Option<HostId> {
@@ -136,25 +132,20 @@ pub(super) async fn reclaim(store: &Store, local: &LocalShard) {
     }
 }
 
-/// Rewrites this host's file of the keyspace, if it has one.
+/// Rewrites this host's file of the keyspace, if it has one, and erases compacted versions from its WAL.
 pub(crate) async fn defragment(store: &Store) -> Result<(), Error> {
     let host = &store.front.host;
     let Some(local) = host.shard(store.shard) else {
         return Ok(());
     };
-    reclaim(store, &local).await;
-    loop {
-        let shard = local.store.clone();
-        match host
-            .env()
-            .background(move || shard.rewrite_if_sparser(DEFRAGMENT))
-            .await
-        {
-            Ok(_) => return Ok(()),
-            Err(RewriteError::Busy(storage::shard::CaptureError::InProgress)) => {
-                tokio::time::sleep(FEED_GRACE).await
-            }
-            Err(error) => return Err(Status::internal(error.to_string()).into()),
+    tokio::time::sleep(FEED_GRACE).await;
+    match erase_replica(host, local).await {
+        Ok(()) => Ok(()),
+        // The file is rewritten, which is all that etcd promises, also without a quorum or with little space.
+        Err(error @ (EraseError::Behind(_) | EraseError::Pinned(_) | EraseError::Wal(_))) => {
+            tracing::warn!(shard = %store.shard, %error, "defragmented, but compacted data may remain");
+            Ok(())
         }
+        Err(error) => Err(Status::internal(error.to_string()).into()),
     }
 }

@@ -38,6 +38,7 @@ mod phased;
 mod poll_timer;
 mod progress;
 mod react;
+mod reconcile;
 mod recover;
 mod refill;
 mod reshape;

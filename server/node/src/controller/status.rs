@@ -38,6 +38,7 @@ pub(super) struct Published {
     pub(super) backlog: Vec<Backlog>,
     pub(super) hot_shards: Vec<HotShard>,
     pub(super) scattered_keys: Option<ScatteredKeys>,
+    pub(super) reconciliation: String,
 }
 
 /// The status that a host last received.
@@ -87,11 +88,13 @@ impl Controller {
             backlog,
             hot_shards,
             scattered_keys,
+            reconciliation,
         } = lock(&self.published).clone();
         let status = BalancerStatus {
             backlog,
             hot_shards,
             scattered_keys,
+            reconciliation,
             policy: keeper.policy.map_or("", PolicyName::as_str).to_owned(),
             forecaster: keeper.serving,
             reason,

@@ -47,6 +47,7 @@ impl Controller {
             self.tend_starts(),
             self.tend_shards(),
             self.adopt_shards(),
+            self.reconcile_entities(),
             self.audit_replicas(),
             self.publish_backlog(),
             self.make_splits(),

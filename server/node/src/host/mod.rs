@@ -41,6 +41,7 @@ pub use routing::map::{KeyspaceRoute, MapHost, ShardMap};
 pub use routing::read_leases::LocalRead;
 pub(crate) use state::{AuthHooks, Extended, Machinery};
 pub use state::{Host, HostEnv, HostFailure};
+pub use upkeep::erasure;
 pub(crate) use upkeep::{expiry::agreed_unix_ms, scrub};
 
 // Released under this path. Nothing in this layer uses them.

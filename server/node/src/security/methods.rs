@@ -56,6 +56,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
         "Lock", "LockKeepAlive", "Unlock", "Campaign", "Proclaim", "Resign", "Leader", "Observe",
         "EntityGet", "EntityPut", "EntityAdd", "EntityDelete", "EntityScan", "EntityTxn", "EntityWatch",
         "EntityCreate", "EntityDestroy", "EntityLocate", "EntityMove", "EntityPin", "EntityUnpin", "EntityList",
+        "CollectionScan", "CollectionWatch",
     ]),
     ("godwit.v1.Admin", Need::AdminUser, &["Init"]),
     ("godwit.v1.Admin", Need::JoiningHost, &["Join"]),
@@ -72,8 +73,11 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ]),
     ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["ChangeRules", "ChangeSplitting", "ChangeReads", "ChangeReplicas"]),
     // They reveal whether keys exist.
-    ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["CreateCollection", "DeleteCollection", "ExplainEntity"]),
-    ("godwit.v1.PlacementAdmin", Need::Role(Viewer), &["Rules", "Collections"]),
+    ("godwit.v1.PlacementAdmin", Need::Role(Operator), &[
+        "CreateCollection", "CreateConfinedCollection", "DeleteCollection", "ExplainEntity", "CheckCollection",
+    ]),
+    ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["Erase"]),
+    ("godwit.v1.PlacementAdmin", Need::Role(Viewer), &["Rules", "Collections", "CountEntities"]),
     ("godwit.v1.Overview", Need::Role(Viewer), &["PlacementView", "AccessCounts"]),
     ("godwit.v1.Inspect", Need::Role(Viewer), &["HostHealth", "ShardLoads", "Diagnostics"]),
     ("godwit.v1.Inspect", Need::Role(Viewer), &["HostTransactions"]),

@@ -322,6 +322,7 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(security::record_rights(host.clone()));
     host.spawn(host.clone().make_successors());
     host.spawn(host.clone().keep_files_dense());
+    host.spawn(crate::host::erasure::erase_periodically(host.clone()));
     host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().ping_while_cut_off());
     host.spawn(host.clone().log_alarms());

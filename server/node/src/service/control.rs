@@ -16,12 +16,13 @@ use crate::control::control_server::{Control, ControlServer};
 use crate::control::{
     AccessTotal, AccessTotalsReply, AccessTotalsRequest, ChangeMembersOrder, ClaimReply, ClaimRequest,
     CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DestroyReplicaOrder, EraReply, EraRequest,
-    FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest, InitializeGroupOrder, InventoryReply,
-    InventoryRequest, ListWindowsReply, ListWindowsRequest, MapUpdate, MiddleKeyReply, MiddleKeyRequest,
-    ObserveReply, ObserveRequest, Order, OrderReply, Progress, ProposeReply, ProposeRequest,
-    ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply,
-    SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply,
-    TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest, Voters, WatchMapRequest,
+    EraseOrder, EraseProgress, FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest,
+    InitializeGroupOrder, InventoryReply, InventoryRequest, ListWindowsReply, ListWindowsRequest, MapUpdate,
+    MiddleKeyReply, MiddleKeyRequest, ObserveReply, ObserveRequest, Order, OrderReply, Progress,
+    ProposeReply, ProposeRequest, ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay,
+    SpaceNotice, SpaceNoticeReply, SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply,
+    StepMergeOrder, TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest,
+    Voters, WatchMapRequest,
 };
 use crate::host::{Absorber, Beginning, Host};
 
@@ -515,6 +516,20 @@ impl Control for ControlService {
         };
         resource.note_other(from, notice.is_short, self.host.uptime());
         Ok(Response::new(SpaceNoticeReply {}))
+    }
+
+    async fn erase(&self, request: Request<EraseOrder>) -> Result<Response<EraseProgress>, Status> {
+        let order = request.into_inner();
+        self.check_cluster(&order.cluster_id)?;
+        self.check_host(order.to_host)?;
+        let outcome = crate::host::erasure::request(&self.host, order.id);
+        Ok(Response::new(EraseProgress {
+            has_ended: outcome.is_some(),
+            failure: outcome
+                .and_then(Result::err)
+                .map(|it| it.to_string())
+                .unwrap_or_default(),
+        }))
     }
 
     async fn scrub_outcome(&self, request: Request<ScrubQuery>) -> Result<Response<ScrubOutcome>, Status> {

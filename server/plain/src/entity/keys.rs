@@ -22,12 +22,18 @@ impl Call {
             false => Ok(self.client().entity_named(name)?),
         }
     }
+
+    /// A handle that is passive if the request's flag is set.
+    pub(super) fn entity_for(&self, name: &str, passive: bool) -> Result<Entity, CallError> {
+        let entity = self.entity(name)?;
+        Ok(if passive { entity.passive() } else { entity })
+    }
 }
 
 pub(crate) async fn get(call: Call, request: EntityGetRequest) -> Result<EntityGetResponse, CallError> {
     let read = || async {
         let pair = call
-            .entity(&request.entity)?
+            .entity_for(&request.entity, request.passive)?
             .get(range::key(&request.key)?)
             .await?;
         Ok(EntityGetResponse {
@@ -47,7 +53,11 @@ pub(crate) async fn put(call: Call, request: EntityPutRequest) -> Result<EntityW
         ..PutRequest::default()
     };
     let op = Op::Put(put.to_wire()?);
-    let existed = call.entity(&request.entity)?.execute(op, id).await?.existed;
+    let existed = call
+        .entity_for(&request.entity, request.passive)?
+        .execute(op, id)
+        .await?
+        .existed;
     Ok(EntityWriteResponse { existed })
 }
 
@@ -59,7 +69,11 @@ pub(crate) async fn add(call: Call, request: EntityAddRequest) -> Result<EntityA
         ttl_ms: request.ttl_ms,
         ..wire::Put::default()
     });
-    let sum = call.entity(&request.entity)?.execute(op, id).await?.sum;
+    let sum = call
+        .entity_for(&request.entity, request.passive)?
+        .execute(op, id)
+        .await?
+        .sum;
     let value = sum.ok_or(CallError::UnexpectedResult)?;
     Ok(EntityAddResponse { value })
 }
@@ -73,7 +87,11 @@ pub(crate) async fn delete(
         key: range::key(&request.key)?,
         return_previous: false,
     });
-    let existed = call.entity(&request.entity)?.execute(op, id).await?.existed;
+    let existed = call
+        .entity_for(&request.entity, request.passive)?
+        .execute(op, id)
+        .await?
+        .existed;
     Ok(EntityWriteResponse { existed })
 }
 
@@ -86,7 +104,10 @@ pub(crate) async fn scan(call: Call, request: EntityScanRequest) -> Result<Entit
 
 async fn read_page(call: &Call, request: &EntityScanRequest) -> Result<EntityScanResponse, CallError> {
     let range = range::select_within(KeyRange::all(), &request.prefix, &request.start, &request.end)?;
-    let (entity, mut response) = (call.entity(&request.entity)?, EntityScanResponse::default());
+    let (entity, mut response) = (
+        call.entity_for(&request.entity, request.passive)?,
+        EntityScanResponse::default(),
+    );
     if request.count_only {
         response.count = entity.count(range).await?;
         return Ok(response);

@@ -1,7 +1,9 @@
 //! Transactions over entities and plain keys.
 
+use std::collections::BTreeSet;
+
 use client::KeyRange;
-use client::entity::{EntityTransaction, Outcome, Token};
+use client::entity::{Entity, EntityTransaction, Outcome, Token};
 use client::grpc::fit_transaction;
 use client::proto as wire;
 
@@ -13,7 +15,11 @@ use crate::txn::{Branches, action, compare, result_of};
 use crate::{range, request_id};
 
 pub(crate) async fn txn(call: Call, request: EntityTxnRequest) -> Result<TxnResponse, CallError> {
-    if request.compare.is_empty() && request.success.is_empty() && request.failure.is_empty() {
+    if request.compare.is_empty()
+        && request.success.is_empty()
+        && request.failure.is_empty()
+        && request.destroy.is_empty()
+    {
         return Err(InvalidRequest::Missing("a comparison or an operation").into());
     }
     let id = request_id::of(&call, &request.request_id, &request).await?;
@@ -21,6 +27,7 @@ pub(crate) async fn txn(call: Call, request: EntityTxnRequest) -> Result<TxnResp
     let branches = Branches {
         success: request.success.iter().map(operation).collect(),
         failure: request.failure.iter().map(operation).collect(),
+        destroys: !request.destroy.is_empty(),
     };
     let attempt = || async {
         let transaction = build(&call, &request, &branches)?.with_request_id(id.clone());
@@ -35,36 +42,41 @@ fn build(
     request: &EntityTxnRequest,
     branches: &Branches,
 ) -> Result<EntityTransaction, CallError> {
+    let passive = BTreeSet::from_iter(request.passive_entities.iter().map(String::as_str));
+    let entity = |name: &str| call.entity_for(name, request.passive || passive.contains(name));
     let mut built = EntityTransaction::new();
+    for name in &request.destroy {
+        built = built.then_destroy(&entity(name)?);
+    }
     for scoped in &request.compare {
-        built = with_compare(call, built, scoped)?;
+        built = with_compare(entity, built, scoped)?;
     }
     for (scoped, operation) in request.success.iter().zip(&branches.success) {
         built = match scoped.entity.as_str() {
             "" => built.then(action(operation)?.into()),
-            name => built.then_in(&call.entity(name)?, action(operation)?.into()),
+            name => built.then_in(&entity(name)?, action(operation)?.into()),
         };
     }
     for (scoped, operation) in request.failure.iter().zip(&branches.failure) {
         built = match scoped.entity.as_str() {
             "" => built.otherwise(action(operation)?.into()),
-            name => built.otherwise_in(&call.entity(name)?, action(operation)?.into()),
+            name => built.otherwise_in(&entity(name)?, action(operation)?.into()),
         };
     }
     Ok(built)
 }
 
 fn with_compare(
-    call: &Call,
+    entity: impl Fn(&str) -> Result<Entity, CallError>,
     built: EntityTransaction,
     scoped: &EntityCompare,
 ) -> Result<EntityTransaction, CallError> {
     Ok(match (&scoped.kind, scoped.entity.as_str()) {
         (None, _) => return Err(InvalidRequest::Missing("compare or unchanged").into()),
         (Some(Kind::Compare(plain)), "") => built.when(compare(plain)?.into()),
-        (Some(Kind::Compare(inner)), name) => built.when_in(&call.entity(name)?, compare(inner)?.into()),
+        (Some(Kind::Compare(inner)), name) => built.when_in(&entity(name)?, compare(inner)?.into()),
         (Some(Kind::Unchanged(keys)), name) => {
-            let (entity, token) = (call.entity(name)?, Token::from_bytes(&keys.token)?);
+            let (entity, token) = (entity(name)?, Token::from_bytes(&keys.token)?);
             match range::select(&keys.prefix, &keys.start, &keys.end)? {
                 range if keys.key.is_empty() => built.when_unchanged(&entity, range, token),
                 range if range == KeyRange::all() => built.when_token(&entity, keys.key.clone(), token),

@@ -66,7 +66,7 @@ fn responses(update: EntityUpdate) -> Vec<EntityWatchResponse> {
     pages.into_iter().enumerate().map(response).collect()
 }
 
-fn event_of(change: Change) -> Event {
+pub(super) fn event_of(change: Change) -> Event {
     let (kind, pair) = match change {
         Change::Put(pair) => (event::Type::Put, pair.into()),
         Change::Delete(key) => (

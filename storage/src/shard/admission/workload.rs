@@ -74,6 +74,9 @@ impl Workload {
     /// The same for a decoded mutation.
     pub fn add_decoded(&mut self, mutation: &Mutation) {
         self.cost = self.estimate(self.cost, ENTRY_VISITS, |estimate| estimate.mutation(mutation));
+        if mutation.entity.as_ref().is_some_and(|it| it.staged.is_some()) {
+            self.cost.row_bytes += ENTRY_BYTES;
+        }
     }
 
     /// Adds the end of a lease.

@@ -74,6 +74,10 @@ impl State {
             .is_some_and(|locks| locks.block_write(&KeyRun::single(key)))
     }
 
+    pub(in crate::shard) fn blocks_writes(&self, keys: &KeyRun) -> bool {
+        self.intents.locks().is_some_and(|locks| locks.block_write(keys))
+    }
+
     /// Ends a lease that was not renewed, at once or when its locks are released. True if it has ended now.
     pub(in crate::shard) fn expire_lease(&mut self, lease: u64, renewals: u64) -> bool {
         if !self.is_lease_locked(lease) {
@@ -178,7 +182,8 @@ impl State {
     /// The result that a write will have. Its lock keeps that true.
     fn foresee(&self, act: &Act) -> Acted {
         let span = act.keys();
-        let keys = self.keys.live_range(&span.start, span.limit()).count() as u64;
+        let keys = self.keys.live_range(&span.start, span.limit());
+        let keys = keys.filter(|(key, _)| !crate::shard::is_hidden(key)).count() as u64;
         let previous = match act {
             Act::Put(put) => match put.sum() {
                 Some(sum) => return Acted::Added(sum),

@@ -70,7 +70,7 @@ impl KeyRun {
             .then(|| KeyRun::new((&self.start).max(&other.start), end))
     }
 
-    pub(super) fn limit(&self) -> Option<&[u8]> {
+    pub(in crate::shard) fn limit(&self) -> Option<&[u8]> {
         bounds::end(&self.end)
     }
 
@@ -80,7 +80,7 @@ impl KeyRun {
 }
 
 impl Act {
-    pub(super) fn keys(&self) -> KeyRun {
+    pub(in crate::shard) fn keys(&self) -> KeyRun {
         match self {
             Act::Put(put) => KeyRun::single(&put.key),
             Act::Delete(delete) => KeyRun::single(&delete.key),

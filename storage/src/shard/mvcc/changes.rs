@@ -53,6 +53,7 @@ impl ShardStore {
         let (rows, in_file, newest) = {
             let inner = self.shared.read();
             page.range = inner.state.range.clone();
+            page.hides_chunks = !inner.state.limits.is_keyspace();
             inner.check_complete(query.start, query.end, query.after)?;
             let newest = inner.state.revision;
             if query.after >= newest {
@@ -142,6 +143,7 @@ struct Page<'a> {
     /// The revision of the row looked at last.
     at: u64,
     is_cut: bool,
+    hides_chunks: bool,
 }
 
 impl<'a> Page<'a> {
@@ -158,11 +160,14 @@ impl<'a> Page<'a> {
             bytes: 0,
             at: query.after,
             is_cut: false,
+            hides_chunks: false,
         }
     }
 
     fn wants(&self, key: &[u8]) -> bool {
-        self.query.wants(key) && self.range.contains(key)
+        self.query.wants(key)
+            && self.range.contains(key)
+            && !(self.hides_chunks && crate::shard::is_hidden(key))
     }
 
     fn take_from_memory(&mut self, inner: &Inner) {

@@ -144,6 +144,19 @@ impl DyingQueue {
         Some(dead)
     }
 
+    /// Takes all that are dead at `floor`, except the deletions.
+    pub(in crate::shard) fn pop_replaced(&mut self, floor: u64) -> Vec<Dying> {
+        let dead = std::iter::from_fn(|| self.pop_dead(floor));
+        let (deletions, replaced): (Vec<_>, _) = dead.partition(Dying::is_deletion);
+        if !deletions.is_empty() {
+            let amount = deletions.iter().map(Dying::amount).sum();
+            let versions = deletions.into_iter().map(Queued::new).collect();
+            self.pieces.push_front(Piece { versions, amount });
+            self.amount += amount;
+        }
+        replaced
+    }
+
     /// Whether [`DyingQueue::pop_dead`] would give one.
     pub(in crate::shard) fn has_dead(&self, floor: u64) -> bool {
         let first = self.pieces.front().and_then(|piece| piece.versions.front());

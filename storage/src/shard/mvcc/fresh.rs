@@ -80,6 +80,12 @@ impl FreshRows {
         found.map(|fresh| &fresh.row)
     }
 
+    pub(crate) fn has_more_than(&self, rows: usize, revision: u64) -> bool {
+        self.further
+            .get(&revision)
+            .is_some_and(|further| further.len() >= rows)
+    }
+
     /// Forgets a row; false if it was not here.
     pub(crate) fn remove(&mut self, revision: u64, key: &[u8]) -> bool {
         let Some(row) = self.take(revision, key) else {

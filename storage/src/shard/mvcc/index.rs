@@ -310,6 +310,14 @@ impl KeyIndex {
         }
     }
 
+    /// Condemns the values that were replaced or deleted up to `revision`. The deletions themselves stay.
+    pub(crate) fn condemn_replaced(&mut self, revision: u64) {
+        for replaced in self.dying.pop_replaced(revision) {
+            self.dead.push(replaced);
+            self.condemned += 1;
+        }
+    }
+
     /// Drops condemned versions until at most `left_max` are left or at least `rows_max` were visited, and names them.
     pub(crate) fn sweep(&mut self, left_max: Amount, rows_max: u64) -> Vec<(u64, Key)> {
         let (mut gone, mut visited) = (Vec::new(), 0);

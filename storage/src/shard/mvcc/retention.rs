@@ -140,10 +140,15 @@ impl Retention {
     pub(crate) fn due_ms(&self, clock_ms: u64, revision: u64) -> Option<u64> {
         clock_ms.checked_add(self.retention_ms)?;
         let earliest_ms = clock_ms + self.retention_ms / IDLE_ENTRIES_MAX;
+        Some(earliest_ms.max(self.expiry_ms(clock_ms, revision)?))
+    }
+
+    /// The time from which an entry makes the floor pass `revision`; `None` if none does.
+    pub(crate) fn expiry_ms(&self, clock_ms: u64, revision: u64) -> Option<u64> {
         let age = self.ages.iter().find(|age| age.revision >= revision);
         // Without an age yet, it gets this one from `resume`.
         let written_ms = age.map_or(clock_ms, |age| age.at_ms);
-        Some(earliest_ms.max(written_ms.saturating_add(self.retention_ms)))
+        written_ms.checked_add(self.retention_ms)
     }
 
     /// Forgets what was superseded at or before `revision`, whatever its age. Nothing is remembered again.

@@ -241,6 +241,7 @@ fn select(inner: &Inner, query: &ScanQuery) -> Result<(ScanPage, Vec<Selected>),
     };
     let (mut selected, mut used) = (Vec::new(), 0);
     let keys = inner.state.keys.scan(start, end, query.order, page.revision);
+    let keys = keys.filter(|(key, ..)| !crate::shard::staged::is_hidden(key));
     for (taken, (key, revision, head)) in keys.enumerate() {
         let bytes = match (query.content, head) {
             (ScanContent::Count, _) => 0,

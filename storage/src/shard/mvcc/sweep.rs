@@ -33,6 +33,22 @@ pub struct SweepLimits {
     pub dead_percent_max: u64,
 }
 
+/// The result of [`ShardStore::sweep_all`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sweep {
+    /// More may be left.
+    Progress,
+    /// A merge is copying the shard.
+    Busy,
+    /// No expired version is left in the index.
+    Done(Removals),
+}
+
+/// Changes whenever data may have left an open replica, whose bytes then remain in free pages of its file. Any entry can do
+/// that, by ending a session or a prepared transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Removals(Option<crate::shard::Position>, u64);
+
 impl Default for SweepLimits {
     fn default() -> SweepLimits {
         SweepLimits {
@@ -77,6 +93,35 @@ impl ShardStore {
             .retention
             .due_ms(state.clock_ms, revision)
             .filter(|_| !state.is_frozen)
+    }
+
+    /// The time on the shard's clock at which the oldest superseded version that is still readable expires.
+    pub fn next_expiry_ms(&self) -> Option<u64> {
+        let state = &self.shared.read().state;
+        let revision = state
+            .keys
+            .first_death_above(state.retention.floor().max(state.compacted))?;
+        state.retention.expiry_ms(state.clock_ms, revision)
+    }
+
+    /// Takes a slice of the expired versions out of the index, however busy the shard is. The next checkpoint removes them
+    /// from the file. Waits for no disk.
+    pub fn sweep_all(&self) -> Sweep {
+        let mut inner = self.shared.write();
+        if inner.copied_by.strong_count() > 0 {
+            return Sweep::Busy;
+        }
+        inner.reclaimed = inner.state.retention.floor();
+        if inner.sweep(Amount::NONE, SLICE_ROWS) {
+            return Sweep::Progress;
+        }
+        // A keyspace keeps the events of the compacted revision. As in etcd, they need not have their previous values.
+        let compacted = inner.state.compacted;
+        if compacted == inner.reclaimed + 1 {
+            inner.state.keys.condemn_replaced(compacted);
+            inner.sweep(Amount::NONE, u64::MAX);
+        }
+        Sweep::Done(Removals(inner.state.applied, inner.swept_rows))
     }
 
     /// Does a slice of what the next capture would do while requests wait; false if there was nothing to do. Waits for no disk.
@@ -146,6 +191,7 @@ impl Inner {
         let gone = keys.sweep(left_max, rows_max);
         let swept = stored_before - keys.stored();
         self.swept_bytes += swept.bytes;
+        self.swept_rows += swept.rows;
         if let Some(staged) = &self.staged {
             staged.note_collected(&gone);
         }

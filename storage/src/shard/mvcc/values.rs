@@ -15,6 +15,7 @@ use crate::shard::command::{Batch, Expectation, Operand, Operation};
 use crate::shard::machine::{KeyValue, Outcome, OutcomeKind, State};
 use crate::shard::put::NUMBER_BYTES_MAX;
 use crate::shard::results::Results;
+use crate::shard::staged::{CHUNK_BYTES_MAX, StagedKeys};
 use crate::shard::store::{Inner, ShardStore};
 use crate::shard::transaction::Acted;
 
@@ -101,10 +102,14 @@ impl Acted {
     }
 }
 
-/// The versions that a batch adds to or compares by their values, as far as they exist before it, and how many bytes decide: one more than
+/// The versions that a batch unpacks, adds to or compares by their values, as far as they exist before it, and how many bytes decide: one more than
 /// they are compared with.
 fn versions_compared(state: &State, batch: &Batch) -> BTreeMap<(Key, u64), usize> {
     let mutations = batch.mutations.iter().flatten();
+    let staged = mutations
+        .clone()
+        .filter_map(|it| it.entity.as_ref()?.staged.as_ref());
+    let chunks = Vec::from_iter(staged.flat_map(StagedKeys::keys));
     let operations = mutations.filter_map(|mutation| mutation.operation.as_ref());
     let mut compared = BTreeMap::new();
     let adds = operations
@@ -114,6 +119,7 @@ fn versions_compared(state: &State, batch: &Batch) -> BTreeMap<(Key, u64), usize
     let operands = operations
         .flat_map(comparisons)
         .map(|(key, operand)| (key, operand.len()));
+    let operands = operands.chain(chunks.iter().map(|key| (key, CHUNK_BYTES_MAX)));
     for (key, length) in operands.chain(adds.map(|put| (&put.key, NUMBER_BYTES_MAX))) {
         if let Some(head) = state.keys.live(key) {
             let version = (Key::from(&key[..]), head.mod_revision);

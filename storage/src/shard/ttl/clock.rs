@@ -68,10 +68,20 @@ pub(crate) struct Clock {
 impl Stamp {
     /// Like [`Rules::encode_batch`], once cluster version 7 is active.
     pub fn encode_batch(self, stamped_ms: u64, mutations: impl IntoIterator<Item = Bytes>) -> Bytes {
+        self.encode_under(Rules::V7, stamped_ms, mutations)
+    }
+
+    /// The same under these or later rules.
+    pub fn encode_under(
+        self,
+        rules: Rules,
+        stamped_ms: u64,
+        mutations: impl IntoIterator<Item = Bytes>,
+    ) -> Bytes {
         let body = BatchBody {
             stamped_ms,
             mutations: mutations.into_iter().collect(),
-            rules: Rules::V7.into(),
+            rules: rules.into(),
             stamp: Some(self),
         };
         seal(Kind::StepBatch, b"", &body)

@@ -118,3 +118,40 @@ fn spares_that_stay_unused_are_released() {
         assert_eq!(spares(&disk), left);
     }
 }
+
+#[test]
+fn no_file_keeps_a_purged_record_from_before_a_seal() {
+    let disk = SimDisk::new(1);
+    let (hub, mut writer) = purged(&disk, 2);
+    let has_filler = || {
+        images(&disk)
+            .values()
+            .any(|file| file.windows(64).any(|it| it == &FILLER[..64]))
+    };
+    hub.group(GROUP).save_vote(Bytes::from_static(b"vote"), ignore());
+    drive(&mut writer);
+    let first = hub.seal();
+    drive(&mut writer);
+    assert_eq!(hub.groups_before(first), Some(vec![GROUP]));
+    assert!(has_filler());
+    hub.group(GROUP).purge(5, Bytes::new(), ignore());
+    hub.probe(ignore());
+    drive(&mut writer);
+    assert_eq!((hub.groups_before(first), spares(&disk)), (None, 0));
+    assert!(!has_filler());
+}
+
+#[test]
+fn a_seal_also_replaces_a_log_without_groups() {
+    let disk = SimDisk::new(1);
+    let (hub, mut writer) = purged(&disk, 2);
+    hub.group(GROUP).destroy(ignore());
+    drive(&mut writer);
+    let first = hub.seal();
+    drive(&mut writer);
+    assert_eq!((hub.groups_before(first), spares(&disk)), (None, 0));
+    let has_filler = |file: &[u8]| file.windows(64).any(|it| it == &FILLER[..64]);
+    assert!(!images(&disk).values().any(|file| has_filler(file)));
+    drop((hub, writer));
+    open(&disk, small_options(&Arc::new(ManualClock::at(0)))).unwrap();
+}

@@ -95,6 +95,28 @@ fn a_compaction_at_a_mass_deletion_frees_it_under_the_new_rules() {
 }
 
 #[test]
+fn an_erasure_keeps_the_deletions_of_the_compacted_revision_without_their_values() {
+    let store = deleted(Rules::V6, 1);
+    let compaction = pb::CompactionRequest {
+        revision: 7,
+        physical: false,
+    };
+    write(&store, Rules::V6, Write::Compact(compaction));
+    checkpoint(&store);
+    while !matches!(store.sweep_all(), storage::shard::Sweep::Done(_)) {}
+    checkpoint(&store);
+    let copy = install_copy(&store, Arc::new(SimDisk::new(2)));
+    for store in [store, copy] {
+        let page = store.events(&Interval::new(&[1], &[6]), 6, Previous::Included);
+        let previous = Vec::from_iter(page.unwrap().events.into_iter().map(|event| event.prev_kv));
+        assert_eq!(
+            (previous, store.stats().versions, store.used_bytes()),
+            (vec![None; 5], 5, 0)
+        );
+    }
+}
+
+#[test]
 fn an_idle_keyspace_keeps_the_events_of_its_current_revision_under_the_new_rules() {
     for (rules, entries, floor) in [(Rules::V6, 1, 6), (Rules::V5, 2, 7)] {
         let store = deleted(rules, 1);

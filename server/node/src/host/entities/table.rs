@@ -36,6 +36,10 @@ const NATIVE_WEIGHT: u32 = 9;
 /// More than the evidence of eight travellers is a failover.
 const ABSENCE_FAILOVER: u32 = 8 * THRESHOLD_MIN;
 const ABSENCE_MAX: u32 = 200;
+/// A job comes to each entity once. So a failover is confirmed only when this many are used again, after [`SPAN_MS`].
+const RETURNS_MIN: u32 = 8;
+/// For so long, entities stay while a failover is only suspected.
+const SUSPICION_HOLD_MS: u64 = 10_000;
 /// By then the slot's shards have followed, and entities that are still remote may leave.
 pub(super) const FAILOVER_HOLD_MS: u64 = 15 * 60_000;
 
@@ -104,6 +108,8 @@ struct Entry {
     /// Whether the last access was the candidate's.
     is_rising: bool,
     is_queued: bool,
+    /// It has counted among its slot's [`Absence::returns`].
+    has_returned: bool,
     /// What kept it from moving, and when to try again.
     obstacle: Option<(Verdict, u64)>,
 }
@@ -112,6 +118,8 @@ struct Entry {
 #[derive(Default)]
 struct Absence {
     level: u32,
+    /// The entities that were used again from elsewhere since the bucket was last empty.
+    returns: u32,
     failover_ms: Option<u64>,
 }
 
@@ -124,7 +132,7 @@ impl Table {
             if let Some(entry) = self.entry_mut(key) {
                 entry.oppose();
                 if source == Source::Native {
-                    entry.news = 0;
+                    (entry.news, entry.has_returned) = (0, false);
                 }
             }
             if let Some(absence) = self.slots.get_mut(&entity.slot_key()) {
@@ -141,10 +149,11 @@ impl Table {
         let news = u32::from(entry.lead > before && entry.news < THRESHOLD_MIN);
         entry.news += news;
         let may_queue = !entry.is_queued && entry.candidate == to && self.queue.len() < QUEUED_MAX;
-        self.slots
-            .entry(entity.slot_key())
-            .or_default()
-            .record(source, news, now_ms);
+        let returns =
+            entry.last_ms >= entry.first_ms + SPAN_MS && !std::mem::replace(&mut entry.has_returned, true);
+        let absence = self.slots.entry(entity.slot_key()).or_default();
+        absence.returns += u32::from(returns);
+        absence.record(source, news, now_ms);
         let is_due = may_queue && self.verdict(entity, now_ms) == Verdict::Due;
         if is_due {
             self.young.entry(key).and_modify(|entry| entry.is_queued = true);
@@ -162,14 +171,15 @@ impl Table {
         let Some(entry) = self.entry(hash(entity)).filter(|entry| entry.lead > 0) else {
             return Verdict::Settled;
         };
-        let failover_ms = self.failover_ms(entity.collection, entity.slot);
+        let held_until_ms = self
+            .slots
+            .get(&entity.slot_key())
+            .and_then(Absence::held_until_ms);
         let threshold = entry.threshold;
         match entry.obstacle {
             Some((obstacle, retry_ms)) if entry.last_ms < retry_ms => obstacle,
             _ if self.is_paused => Verdict::Paused,
-            _ if failover_ms.is_some_and(|since_ms| now_ms < since_ms + FAILOVER_HOLD_MS) => {
-                Verdict::Failover
-            }
+            _ if held_until_ms.is_some_and(|until_ms| now_ms < until_ms) => Verdict::Failover,
             _ if entry.lead < threshold || entry.last_ms < entry.first_ms + SPAN_MS => {
                 Verdict::Gathering { threshold }
             }
@@ -177,9 +187,10 @@ impl Table {
         }
     }
 
-    /// Since when a slot's own region has been silent while many of its entities are used from others.
+    /// Since when a slot's own region has been silent while many of its entities are used repeatedly from others.
     pub(super) fn failover_ms(&self, collection: &str, slot: u32) -> Option<u64> {
-        self.slots.get(&hash((collection, slot)))?.failover_ms
+        let absence = self.slots.get(&hash((collection, slot)))?;
+        absence.failover_ms.filter(|_| absence.returns >= RETURNS_MIN)
     }
 
     /// For a closed slot, whose shards follow no clients: its entities must leave one by one.
@@ -286,6 +297,14 @@ impl Entry {
 }
 
 impl Absence {
+    fn held_until_ms(&self) -> Option<u64> {
+        let hold_ms = match self.returns {
+            RETURNS_MIN.. => FAILOVER_HOLD_MS,
+            _ => SUSPICION_HOLD_MS,
+        };
+        Some(self.failover_ms? + hold_ms)
+    }
+
     /// Only the first few accesses of each entity are `news`, so one busy traveller is no failover.
     fn record(&mut self, source: Source, news: u32, now_ms: u64) {
         self.level = match source {
@@ -294,7 +313,7 @@ impl Absence {
             _ => self.level + news,
         };
         if self.level == 0 {
-            self.failover_ms = None;
+            (self.failover_ms, self.returns) = (None, 0);
         } else if self.level > ABSENCE_FAILOVER {
             self.failover_ms.get_or_insert(now_ms);
         }
@@ -322,7 +341,7 @@ impl std::fmt::Display for Verdict {
         f.write_str(match self {
             Self::Settled => "no other region would serve its recent accesses better",
             Self::Pinned => "it was pinned when a move was last tried",
-            Self::TooLarge => "it is used from another region, but is too large to move in one transaction",
+            Self::TooLarge => "it is used from another region, but is too large to move",
             Self::Paused => "it is used from another region, but automatic moves are paused",
             Self::Failover => "its whole region's clients have left, so its shard follows them instead",
             Self::Due => "it is used from another region, and is due to move there",

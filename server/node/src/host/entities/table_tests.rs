@@ -123,6 +123,20 @@ fn a_failover_of_users_who_come_one_by_one_moves_only_the_first_eight() {
 }
 
 #[test]
+fn a_job_that_comes_to_each_user_once_is_no_failover() {
+    for accesses in [1, 4] {
+        let mut world = World::default();
+        for user in 0..2_000 {
+            (0..accesses).for_each(|_| world.access(user, 1, 100));
+        }
+        assert_eq!((world.attempts, world.table.failover_ms("users", 0)), (0, None));
+        // Nor does it hold back a traveller.
+        world.visit(2, 10);
+        assert_eq!(world.slot(0), 2);
+    }
+}
+
+#[test]
 fn stray_accesses_move_nothing() {
     let mut world = World::default();
     for _ in 0..100 {

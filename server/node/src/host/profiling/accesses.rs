@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use client::entity::layout;
 use client::proto::Code;
 use ml::AccessLogEntry;
 use placement::ShardId;
@@ -80,13 +81,18 @@ impl Host {
     }
 
     /// Counts one served request. `workload_ms` 0 means now.
-    pub fn record_access(&self, access: AccessOf<'_>, workload_ms: u64) {
+    pub fn record_access(&self, mut access: AccessOf<'_>, workload_ms: u64) {
         if self.has_collections() && !access.is_keyspace {
             // Their writes would make a slot look as if it were used from the region that they run in.
             if [MOVER_USER, client::Client::RESTORE_USER].contains(&access.user) {
                 return;
             }
             self.record_entity_access(&access);
+            // Samples leave the host and outlive the data, so they name an entity and none of its keys.
+            access.key = without_own_key(access.key);
+            access.span = access
+                .span
+                .map(|(first, last)| (without_own_key(first), without_own_key(last)));
         }
         let Some(profiler) = self.profiler() else { return };
         let at_ms = if workload_ms == 0 {
@@ -146,6 +152,13 @@ impl Host {
             }
             Err(e) => tracing::error!(error = %e, "no access log"),
         }
+    }
+}
+
+fn without_own_key(stored: &[u8]) -> &[u8] {
+    match layout::parse(stored) {
+        Some(_) => layout::marker_of(stored),
+        None => stored,
     }
 }
 

@@ -139,6 +139,7 @@ impl LocalShard {
     /// The rules for a new batch. A restarted host may know them from the shard alone.
     pub fn rules(&self, host: &Host) -> Rules {
         match self.store.rules() {
+            _ if host.cluster_version() >= ClusterVersion::LARGE_ENTITIES => Rules::V8,
             Rules::V5 | Rules::V6 if host.cluster_version() >= ClusterVersion::ADOPTION => Rules::V7,
             Rules::V5 if host.cluster_version() >= ClusterVersion::LOCALITY => Rules::V6,
             rules => rules,

@@ -65,7 +65,7 @@ impl LocalShard {
         mutations: impl IntoIterator<Item = Bytes>,
     ) -> Bytes {
         match self.rules(host) {
-            Rules::V7 => self.stamp(host).encode_batch(stamped_ms, mutations),
+            rules @ (Rules::V7 | Rules::V8) => self.stamp(host).encode_under(rules, stamped_ms, mutations),
             rules @ (Rules::V5 | Rules::V6) => rules.encode_batch(stamped_ms, mutations),
         }
     }

@@ -195,7 +195,7 @@ impl Host {
     }
 
     /// Reports a file that takes no more writes. An idle shard has no next checkpoint that would.
-    async fn file_failed(&self, local: &LocalShard, reason: String) {
+    pub(super) async fn file_failed(&self, local: &LocalShard, reason: String) {
         if !self.has_tombstone(local.group.replica()) {
             self.replica_failed(local.group.id(), reason).await;
         }

@@ -1,6 +1,7 @@
 //! Periodic tasks over the running replicas.
 
 pub(super) mod checkpoints;
+pub mod erasure;
 pub(super) mod expiry;
 pub(super) mod homes;
 pub(super) mod lease_ages;
@@ -20,6 +21,7 @@ use scrub::Scrubs;
 pub(super) struct State {
     quorums: quorums::Quorums,
     scrubs: Scrubs,
+    erasures: erasure::Erasures,
 }
 
 impl Host {

@@ -69,7 +69,7 @@ impl Host {
 
     /// Under the earlier rules, a keyspace whose history has all expired refuses a watch from its current revision.
     /// Only a host that is out of space or memory justifies that.
-    fn waits_for_upgrade(&self, local: &LocalShard) -> bool {
+    pub(super) fn waits_for_upgrade(&self, local: &LocalShard) -> bool {
         let shard = local.group.id();
         local.store.limits().is_keyspace()
             && local.rules(self) < Rules::V6
@@ -79,7 +79,7 @@ impl Host {
                 .is_none()
     }
 
-    async fn propose_empty_entry(&self, local: LocalShard) {
+    pub(super) async fn propose_empty_entry(&self, local: LocalShard) {
         let stamped_ms = local.next_timestamp_ms(self);
         let entry = match local.rules(self) {
             // Release 0.1 knows only the plain batch.

@@ -66,7 +66,7 @@ impl AdminService {
     }
 
     /// Returns the refusal, or an empty text.
-    async fn check_and_change(&self, name: &str, claim: Claim) -> Result<String, Status> {
+    pub(super) async fn check_and_change(&self, name: &str, claim: Claim) -> Result<String, Status> {
         let client = self.client().await?;
         if let Some(obstacle) = obstacle(&client, name, claim).await? {
             return Ok(obstacle.to_string());
@@ -132,7 +132,11 @@ impl AdminService {
 }
 
 /// A new collection adopts entities that were restored without their settings, and the tombstones of deleted ones.
-async fn obstacle(client: &Client, name: &str, claim: Claim) -> Result<Option<CollectionError>, Status> {
+pub(super) async fn obstacle(
+    client: &Client,
+    name: &str,
+    claim: Claim,
+) -> Result<Option<CollectionError>, Status> {
     let [all, slots, locators] = ["", "at/", "where/"].map(|part| KeyRange::prefix(format!("{name}/{part}")));
     if claim == Claim::Delete {
         let entity = first_pair(client, slots).await?;

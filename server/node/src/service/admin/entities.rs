@@ -1,6 +1,6 @@
 //! Explains where an entity is. Only the home of its shard knows why.
 
-use client::entity::{EntityError, Location, layout};
+use client::entity::{EntityError, Location, Moved, layout};
 use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::{ExplainEntityReply, ExplainEntityRequest, RegionAccesses};
 use placement::HostId;
@@ -46,6 +46,8 @@ impl AdminService {
             return Ok(admin.explain_entity(passed).await?.into_inner());
         }
         let (verdict, lead) = self.host.judge_entity(Stored { collection, slot, id });
+        let measuring = async { client.entity(collection, id)?.is_too_large(slot).await };
+        let is_too_large = measuring.await.unwrap_or(false);
         let accesses = lead.and_then(|(candidate, accesses)| {
             let route = map.collections.iter().find(|route| route.name == *collection)?;
             Some(RegionAccesses {
@@ -64,6 +66,7 @@ impl AdminService {
             accesses: Vec::from_iter(accesses),
             reason: match is_pinned {
                 true => "it is pinned".to_owned(),
+                false if is_too_large => Moved::TooLarge.to_string(),
                 false => verdict.to_string(),
             },
         })

@@ -2,8 +2,11 @@
 
 pub(super) mod backup;
 mod collections;
+mod confinement;
 mod copies;
+mod directory;
 mod entities;
+mod erase;
 pub(super) mod explain;
 pub(super) mod hosts;
 pub(super) mod limits;

@@ -145,6 +145,41 @@ impl PlacementAdmin for AdminService {
         self.list_collections().await.map(Response::new)
     }
 
+    async fn create_confined_collection(
+        &self,
+        request: Request<proto::ConfinedCollectionRequest>,
+    ) -> Result<Response<proto::ConfinedCollectionReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::create_confined_collection);
+        self.create_confined(request.into_inner())
+            .await
+            .map(Response::new)
+    }
+
+    async fn count_entities(
+        &self,
+        request: Request<proto::CollectionRequest>,
+    ) -> Result<Response<proto::EntityCounts>, Status> {
+        let counts = super::directory::count(&self.client().await?, &request.get_ref().name).await;
+        counts.map(Response::new)
+    }
+
+    async fn check_collection(
+        &self,
+        request: Request<proto::CheckCollectionRequest>,
+    ) -> Result<Response<proto::CheckCollectionReply>, Status> {
+        let checked = super::directory::check(&self.client().await?, request.get_ref()).await;
+        checked.map(Response::new)
+    }
+
+    async fn erase(
+        &self,
+        request: Request<proto::EraseRequest>,
+    ) -> Result<Response<proto::EraseReply>, Status> {
+        super::erase::erase(&self.host, request.get_ref().id)
+            .await
+            .map(Response::new)
+    }
+
     async fn explain_entity(
         &self,
         request: Request<proto::ExplainEntityRequest>,

@@ -46,14 +46,14 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
         return;
     }
     entry_limits::reject_oversized(host, local, &mut part);
-    if local.rules(host) < Rules::V7 {
-        part.refuse(|request| missing_feature(host, request));
+    if let rules @ (Rules::V5 | Rules::V6 | Rules::V7) = local.rules(host) {
+        part.refuse(|request| missing_feature(host, rules, request));
     }
     if host.has_collections() {
         let map = host.map();
         part.refuse(|request| claims::plain_write(&map.collections, request));
     }
-    part.refuse(|request| claims::orphan(host, request));
+    part.refuse(|request| claims::orphan(host, request).or_else(|| claims::misstaged(host, request)));
     part.refuse(|request| no_memory_for_lease(host, local, request));
     markers::group_request_ids(&mut part);
     refuse_when_full(host, &mut part);
@@ -76,8 +76,10 @@ fn refuse_outdated(host: &Host, local: &LocalShard, part: &mut Part) {
     }
 }
 
-fn missing_feature(host: &Host, request: &Decoded) -> Option<Reply> {
+fn missing_feature(host: &Host, rules: Rules, request: &Decoded) -> Option<Reply> {
     let feature = match &request.mutation()?.entity {
+        Some(entity) if entity.staged.is_some() => Feature::LargeEntities,
+        _ if rules >= Rules::V7 => return None,
         Some(entity) if entity.encoded_len() > 0 => Feature::Entities,
         _ => request.operation()?.puts().find_map(|put| match put.add {
             Some(_) => Some(Feature::Add),

@@ -5,6 +5,7 @@
 use client::entity::layout::{self, KeyKind, StoredKey};
 use client::proto::{Code, CollectionRoute, Reply};
 use storage::shard::command::{Act, Action, Operation};
+use storage::shard::is_hidden;
 
 use super::decoded::Decoded;
 use super::reply;
@@ -84,6 +85,31 @@ pub(super) fn orphan(host: &Host, request: &Decoded) -> Option<Reply> {
         Code::Invalid,
         format!("there is no collection {name:?}"),
     ))
+}
+
+/// Refuses a hidden key that is no chunk of a staged move, and staged keys for anything but an entity. Grants do not see those.
+pub(super) fn misstaged(host: &Host, request: &Decoded) -> Option<Reply> {
+    let (mark, operation) = (request.mutation()?.entity.as_ref(), request.operation()?);
+    let kind_of = |key| {
+        let key = layout::parse(key)?;
+        let is_known = host.map().collections.iter().any(|it| it.name == key.collection);
+        is_known.then_some(key.kind)
+    };
+    let has_forged_key = match operation {
+        Operation::Put(put) if mark.is_some_and(|it| it.markers.is_empty()) && put.ttl_ms > 0 => {
+            is_hidden(&put.key) && !matches!(kind_of(&put.key), Some(KeyKind::Data { .. }))
+        }
+        Operation::CompareAndSet(swap) => is_hidden(&swap.key),
+        _ => operation.puts().any(|put| is_hidden(&put.key)),
+    };
+    let message = match mark.filter(|it| it.staged.is_some()) {
+        _ if has_forged_key => r"keys that end in \xff\x00godwit-staged are reserved",
+        Some(mark) if !matches!(kind_of(&mark.owner), Some(KeyKind::Marker { .. })) => {
+            "only an entity can have staged keys"
+        }
+        _ => return None,
+    };
+    Some(reply::error(request.id, Code::Invalid, message))
 }
 
 /// The collection in which an action puts a marker.

@@ -1,6 +1,7 @@
 //! What is served, as the profiler counts it.
 
 use bytes::Bytes;
+use client::entity::layout;
 use client::proto::{ReadMode, Request};
 use storage::shard::command::{Act, Action, Operation as Change};
 use storage::shard::intents::{Step, StepKind, StepOutcome};
@@ -90,8 +91,10 @@ fn record_actions(
             Act::Scan(scan) => (profiler::Op::Scan, &scan.start, scan.start.len()),
             Act::DeleteRange(range) => (profiler::Op::Delete, &range.start, range.start.len()),
         };
-        let access = access_of(local, caller, request, op, key, bytes);
-        host.record_access(AccessOf { span, ..access }, request.workload_ms);
+        if !is_passive(request, key) {
+            let access = access_of(local, caller, request, op, key, bytes);
+            host.record_access(AccessOf { span, ..access }, request.workload_ms);
+        }
     }
 }
 
@@ -105,10 +108,34 @@ pub(in crate::service) fn record(
     key: &[u8],
     bytes: usize,
 ) {
-    host.record_access(
-        access_of(local, caller, request, op, key, bytes),
-        request.workload_ms,
-    );
+    if !is_passive(request, key) && !is_scan_of_collection(host, request) {
+        let access = access_of(local, caller, request, op, key, bytes);
+        host.record_access(access, request.workload_ms);
+    }
+}
+
+fn is_passive(request: &Request, key: &[u8]) -> bool {
+    let is_named = |key: layout::StoredKey<'_>| {
+        request
+            .passive
+            .contains(&layout::name_hash(key.collection, key.id))
+    };
+    !request.passive.is_empty() && layout::parse(key).is_some_and(is_named)
+}
+
+/// As exports and backups make them. Their pages begin at some entity's key, and are no use of it.
+fn is_scan_of_collection(host: &Host, request: &Request) -> bool {
+    let Some(client::proto::request::Op::Scan(scan)) = request.op.as_ref().filter(|_| host.has_collections())
+    else {
+        return false;
+    };
+    let is_claimed = |name: &str| {
+        scan.start
+            .strip_prefix(name.as_bytes())
+            .is_some_and(|rest| rest.starts_with(b"/"))
+    };
+    layout::parse_range(&scan.start, &scan.end).is_none()
+        && host.map().collections.iter().any(|it| is_claimed(&it.name))
 }
 
 fn access_of<'a>(

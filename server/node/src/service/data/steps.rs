@@ -65,7 +65,11 @@ pub(super) fn validate(
     }
     let timed = spans.first().filter(|_| request.with_ttl);
     let ttl_ms = timed.and_then(|span| local.store.ttl_left_ms(&span.start, &local.stamp(host)));
+    let sized = spans.first().filter(|_| request.with_size).map(ReadSpan::keys);
+    let (keys, bytes) = sized.map_or((0, 0), |span| local.store.size_of(&span));
     let result = ValidateResult {
+        keys,
+        bytes,
         ttl_ms: ttl_ms.unwrap_or(0),
         current: validity == Validity::Current,
         locked: validity == Validity::Locked,

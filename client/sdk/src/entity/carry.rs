@@ -1,0 +1,184 @@
+//! Carrying an entity's keys, TTLs and request ids to another marker, in one transaction.
+//!
+//! A small entity travels in the transaction itself, and a large one as a [staged copy](super::staged).
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+
+use super::layout::{Marker, own_key};
+use super::staged::{StagedCopy, too_large};
+use crate::client::misread;
+use crate::error::{End, Failure};
+use crate::paging::Order;
+use crate::proto::action::Act;
+use crate::proto::{DeleteRange, EntityWrite, KeyValue, Put, ReadSpan, Validate, reply};
+use crate::request::Operation;
+use crate::txn::{Attempt, Budget, Contender, Retries, Terms, bytes_of, single};
+use crate::{Client, Expiry, Feature, KeyRange};
+
+/// A shard takes 128 writes, and may also get the marker, the locator and the deletion of the source.
+const INLINE_KEYS_MAX: usize = 125;
+const INLINE_BYTES_MAX: usize = 1 << 20;
+/// A copy is in vain if another client moves the entity meanwhile.
+const COPIES_MAX: u32 = 3;
+
+/// The attempts of one transaction that may carry an entity, and the copy that they share.
+pub(super) struct Carrier {
+    client: Client,
+    pub(super) retries: Retries,
+    /// Discarded on drop, unless it has been unpacked.
+    copy: Option<StagedCopy>,
+    copies: u32,
+}
+
+impl Carrier {
+    pub(super) fn new(client: &Client) -> Self {
+        Self {
+            client: client.clone(),
+            retries: Retries::new(Budget::new(client), Contender::Queuing),
+            copy: None,
+            copies: 0,
+        }
+    }
+
+    /// Buffers the writes, and returns the terms of their commit. `None`: it has made a copy first, so the attempt is
+    /// outdated, and the next one has a new deadline.
+    pub(super) async fn carry(
+        &mut self,
+        attempt: &Attempt,
+        source: &Marker,
+        target: &Marker,
+    ) -> Result<Option<Terms>, Failure> {
+        let staged = self.copy.clone().filter(|copy| copy.is_of(source, target));
+        if staged.is_none() && !copy_inline(attempt, source, target).await? {
+            return self.stage(source, target).await.map(|()| None);
+        }
+        attempt.write(Act::Put(Expiry::Never.put(target.key.clone(), Bytes::new())));
+        let KeyRange { start, end } = source.whole();
+        attempt.write(Act::DeleteRange(DeleteRange { start, end }));
+        Ok(Some(Terms {
+            staged,
+            ..Terms::owned_by(&target.key, Bytes::new())
+        }))
+    }
+
+    /// False: the attempt conflicts.
+    pub(super) async fn commit(&mut self, attempt: &Attempt, terms: Terms) -> Result<bool, Failure> {
+        let unpacks = terms.staged.is_some();
+        let is_done = self.retries.commit(attempt, terms).await?.is_some();
+        self.copy.take_if(|_| is_done && unpacks);
+        Ok(is_done)
+    }
+
+    async fn stage(&mut self, source: &Marker, target: &Marker) -> Result<(), Failure> {
+        if !self.client.cluster.has(Feature::LargeEntities) {
+            // The version may have risen since the last shard map.
+            let required = self.client.require(Feature::LargeEntities).await;
+            required.map_err(|failure| match failure.end {
+                End::Refused(_) => too_large(),
+                _ => failure,
+            })?;
+        }
+        if self.copies == COPIES_MAX {
+            return Err(Failure {
+                end: End::Conflict,
+                attempts: self.copies,
+                cause: "other clients moved the entity during each copy".to_owned(),
+            });
+        }
+        self.copies += 1;
+        // Others must not wait behind its place in the queues, or behind its gates.
+        self.retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+        self.discard();
+        let copy = self.copy.insert(StagedCopy::new(&self.client, source, target));
+        copy.fill().await?;
+        self.retries = Retries::new(Budget::new(&self.client), Contender::Queuing);
+        Ok(())
+    }
+
+    fn discard(&mut self) {
+        if let Some(copy) = self.copy.take() {
+            copy.discard();
+        }
+    }
+}
+
+impl Drop for Carrier {
+    fn drop(&mut self) {
+        self.discard();
+    }
+}
+
+/// False if the keys do not fit.
+async fn copy_inline(attempt: &Attempt, source: &Marker, target: &Marker) -> Result<bool, Failure> {
+    let keys = source.stored_range(b"", b"");
+    let pairs = attempt
+        .scan(keys, Order::Ascending, INLINE_KEYS_MAX + 1, INLINE_BYTES_MAX)
+        .await?;
+    if pairs.len() > INLINE_KEYS_MAX || pairs.iter().map(bytes_of).sum::<usize>() > INLINE_BYTES_MAX {
+        return Ok(false);
+    }
+    for (pair, put) in with_ttls(&attempt.budget, pairs).await? {
+        let key = target.stored(&own_key(&pair.key));
+        attempt.write(Act::Put(Put { key, ..put }));
+    }
+    Ok(true)
+}
+
+/// Each pair with the put that stores it again, for no less than what is left of its TTL.
+pub(super) async fn with_ttls(
+    budget: &Budget,
+    pairs: Vec<KeyValue>,
+) -> Result<Vec<(KeyValue, Put)>, Failure> {
+    let calls = Vec::from_iter(pairs.iter().map(|pair| ttl_left_ms(budget, pair)));
+    let ttls_ms = try_join_all(calls).await?;
+    let with_put = |(pair, ttl_ms): (KeyValue, u64)| {
+        let put = pair.expiry().put(pair.key.clone(), pair.value.clone());
+        (pair, Put { ttl_ms, ..put })
+    };
+    Ok(pairs.into_iter().zip(ttls_ms).map(with_put).collect())
+}
+
+/// What the source's home has measured, or 0. The expiry time alone would depend on wall clocks.
+/// If the key has changed since it was read, the move does not commit this version.
+async fn ttl_left_ms(budget: &Budget, pair: &KeyValue) -> Result<u64, Failure> {
+    if pair.expiry() == Expiry::Never {
+        return Ok(0);
+    }
+    let KeyRange { start, end } = single(&pair.key);
+    let request = Operation::Validate(Validate {
+        spans: vec![ReadSpan {
+            start,
+            end,
+            revision: pair.mod_revision,
+        }],
+        with_ttl: true,
+        ..Validate::default()
+    });
+    match budget.send(request).await?.result {
+        reply::Result::Validate(result) => Ok(result.ttl_ms),
+        _ => Err(misread()),
+    }
+}
+
+/// The budget for a move's commit, with the request ids of its source. Call it only once the source is prepared.
+/// If the source is in the anchor's shard instead, its ids are there already.
+pub(crate) async fn carry_request_ids(
+    budget: &Budget,
+    KeyRange { start, end }: KeyRange,
+) -> Result<Budget, Failure> {
+    let export = Operation::Validate(Validate {
+        spans: vec![ReadSpan {
+            start,
+            end,
+            revision: 0,
+        }],
+        with_request_ids: true,
+        ..Validate::default()
+    });
+    let reply::Result::RequestIds(request_ids) = budget.send(export).await?.result else {
+        return Err(misread());
+    };
+    let mark = budget.client.entity_write.as_deref().cloned().unwrap_or_default();
+    Ok(budget.marked(EntityWrite { request_ids, ..mark }))
+}

@@ -1,0 +1,313 @@
+//! Orders the changes of entities across their moves. Pure.
+//!
+//! Each slot's events come in order, but those of different slots do not. An entity's locator gives the order of its
+//! creations, moves and deletions, and each of those is one revision in which a slot puts or deletes the marker. So
+//! a slot's events wait at such a revision until the locator's change and the other slot's revision have come too.
+//! Those of a move then cancel out. Only the entity concerned waits: holding back a whole shard could deadlock.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Change;
+use super::layout::{self, KeyKind, Locator, State, marker_of};
+use super::watch::change;
+use crate::txn::bytes_of;
+use crate::{Event, seeded_bug};
+
+/// The entities whose events wait, and the changes that are in order.
+#[derive(Default)]
+pub(super) struct Reorder {
+    waiting: BTreeMap<String, Waiting>,
+    ready: Vec<(String, Change)>,
+    /// Of both.
+    bytes: usize,
+    ready_bytes: usize,
+}
+
+#[derive(Default)]
+struct Waiting {
+    locator: VecDeque<Transition>,
+    slots: BTreeMap<u32, VecDeque<Revision>>,
+    /// When it began to wait, or last went on.
+    since: Duration,
+}
+
+/// A change of the slot that a locator names.
+struct Transition {
+    key: Bytes,
+    revision: u64,
+    from: Origin,
+    to: Option<u32>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Absent,
+    Slot(u32),
+    /// The host has omitted the previous value, as it does beside the keys of a large entity that leaves.
+    Omitted,
+}
+
+/// The events of one entity in one revision of a slot. Never empty.
+struct Revision(Vec<Event>);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edge {
+    Arrival,
+    Departure,
+}
+
+impl Reorder {
+    /// Takes whole revisions of one part of a watch. Locators must come with their previous values.
+    pub(super) fn push(&mut self, events: Vec<Event>, now: Duration) {
+        let mut events = events.into_iter().peekable();
+        while let Some(first) = events.next() {
+            let (key, revision) = (first.pair.key.clone(), first.pair.mod_revision);
+            let is_same = |next: &Event| {
+                next.pair.mod_revision == revision && marker_of(&next.pair.key) == marker_of(&key)
+            };
+            let mut group = vec![first];
+            group.extend(std::iter::from_fn(|| events.next_if(is_same)));
+            let Some(stored) = layout::parse(&key) else {
+                continue;
+            };
+            let (id, mut waiting) = self.waiting.remove_entry(stored.id).unwrap_or_else(|| {
+                let waiting = Waiting {
+                    since: now,
+                    ..Waiting::default()
+                };
+                (stored.id.to_owned(), waiting)
+            });
+            match stored.kind {
+                KeyKind::Locator => waiting.locator.extend(Transition::of(&group[0])),
+                KeyKind::Marker { slot } | KeyKind::Data { slot, .. } => {
+                    let group = Revision(group);
+                    self.bytes += group.bytes();
+                    waiting.slots.entry(slot).or_default().push_back(group);
+                }
+            }
+            self.advance(&id, &mut waiting, now);
+            if !waiting.locator.is_empty() || !waiting.slots.is_empty() {
+                self.waiting.insert(id, waiting);
+            }
+        }
+    }
+
+    pub(super) fn take_ready(&mut self) -> Vec<(String, Change)> {
+        self.bytes -= std::mem::take(&mut self.ready_bytes);
+        std::mem::take(&mut self.ready)
+    }
+
+    /// For each marker and locator with events that wait, the revision of the first.
+    pub(super) fn held(&self) -> impl Iterator<Item = (Bytes, u64)> {
+        self.waiting.values().flat_map(|waiting| {
+            let slots = waiting
+                .slots
+                .values()
+                .filter_map(|queue| queue.front()?.0.first());
+            let slots = slots.map(|it| {
+                (
+                    it.pair.key.slice_ref(marker_of(&it.pair.key)),
+                    it.pair.mod_revision,
+                )
+            });
+            slots.chain(waiting.locator.front().map(|it| (it.key.clone(), it.revision)))
+        })
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// The entity that has waited longest, and since when.
+    pub(super) fn oldest(&self) -> Option<(Duration, &str)> {
+        self.waiting.iter().map(|(id, it)| (it.since, id.as_str())).min()
+    }
+
+    fn advance(&mut self, id: &str, waiting: &mut Waiting, now: Duration) {
+        loop {
+            for (slot, queue) in &mut waiting.slots {
+                // Seeded bug B97: a collection's watch reports moves.
+                let is_free = |first: &mut Revision| first.edge().is_none() || seeded_bug::is_on("B97");
+                while let Some(revision) = queue.pop_front_if(is_free) {
+                    self.emit(id, *slot, revision);
+                }
+            }
+            waiting.slots.retain(|_, queue| !queue.is_empty());
+            let Some(slots) = waiting.matched() else { return };
+            waiting.locator.pop_front();
+            waiting.since = now;
+            let is_move = slots.iter().all(Option::is_some);
+            for slot in slots.into_iter().flatten() {
+                match waiting.slots.get_mut(&slot).and_then(VecDeque::pop_front) {
+                    Some(revision) if is_move => self.bytes -= revision.bytes(),
+                    Some(revision) => self.emit(id, slot, revision),
+                    None => {}
+                }
+            }
+        }
+    }
+
+    fn emit(&mut self, id: &str, slot: u32, revision: Revision) {
+        self.ready_bytes += revision.bytes();
+        let keys = revision.0.into_iter().filter(|event| event.pair.key.contains(&0));
+        self.ready
+            .extend(keys.map(|event| (id.to_owned(), change(slot, event))));
+    }
+}
+
+impl Waiting {
+    /// The slots that the entity leaves and enters in the next transition, once both have reported that.
+    fn matched(&self) -> Option<[Option<u32>; 2]> {
+        let next = self.locator.front()?;
+        let has = |slot: &u32, edge| {
+            let first = self.slots.get(slot).and_then(VecDeque::front);
+            first.and_then(Revision::edge) == Some(edge)
+        };
+        let from = match next.from {
+            Origin::Absent => None,
+            Origin::Slot(slot) => Some(Some(slot).filter(|it| has(it, Edge::Departure))?),
+            Origin::Omitted => Some(*self.slots.keys().find(|it| has(it, Edge::Departure))?),
+        };
+        let has_arrived = next.to.is_none_or(|slot| has(&slot, Edge::Arrival));
+        has_arrived.then_some([from, next.to])
+    }
+}
+
+impl Transition {
+    /// `None` for a pin, or for a tombstone that is renewed or expires.
+    fn of(event: &Event) -> Option<Self> {
+        let new = Locator::decode(&event.pair).filter(|_| !event.is_deletion());
+        let to = new.filter(|it| it.state != State::Deleted).map(|it| it.slot);
+        let from = match event.previous.as_ref().and_then(Locator::live) {
+            Some(old) if Some(old.slot) == to => return None,
+            Some(old) => Origin::Slot(old.slot),
+            None if event.previous_omitted && new.is_some() => Origin::Omitted,
+            None => to.and(Some(Origin::Absent))?,
+        };
+        Some(Self {
+            key: event.pair.key.clone(),
+            revision: event.pair.mod_revision,
+            from,
+            to,
+        })
+    }
+}
+
+impl Revision {
+    /// A marker is the first key of its revision. One that is put again stays.
+    fn edge(&self) -> Option<Edge> {
+        let marker = &self.0.first().filter(|event| !event.pair.key.contains(&0))?.pair;
+        match marker.version {
+            0 => Some(Edge::Departure),
+            1 => Some(Edge::Arrival),
+            _ => None,
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        let bytes = |event: &Event| size_of::<Event>() + bytes_of(&event.pair);
+        self.0.iter().map(bytes).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::entity::layout::{Marker, locator_key};
+    use crate::proto::KeyValue;
+
+    const DIRECTORY: usize = 3;
+
+    /// The revisions of three slots and of the directory, and the values that a watch must report; 0 is a deletion.
+    #[derive(Default)]
+    struct History {
+        streams: [VecDeque<Vec<Event>>; 4],
+        expected: BTreeMap<String, Vec<u8>>,
+        revision: u64,
+    }
+
+    impl History {
+        fn log(&mut self, stream: usize, changes: &[(&Bytes, Bytes, u64)], previous: Option<Bytes>) {
+            self.revision += 1;
+            let events = changes.iter().map(|(key, value, version)| Event {
+                pair: KeyValue {
+                    key: (*key).clone(),
+                    value: value.clone(),
+                    version: *version,
+                    mod_revision: self.revision,
+                    ..KeyValue::default()
+                },
+                previous: previous.clone().map(|value| KeyValue {
+                    value,
+                    ..KeyValue::default()
+                }),
+                previous_omitted: false,
+            });
+            self.streams[stream].push_back(events.collect());
+        }
+
+        /// Writes `value`, or moves or destroys the entity if `to` is another slot or none.
+        fn change(&mut self, id: &str, from: Option<u32>, to: Option<u32>, value: u8) {
+            for slot in (0..3).filter(|slot| [from, to].contains(&Some(*slot))) {
+                let (marker, version) = (Marker::new("u", slot, id), u64::from(to == Some(slot)));
+                let changes = [
+                    (&marker.key, Bytes::new(), version),
+                    (&marker.stored(b"k"), vec![value].into(), version),
+                ];
+                self.log(slot as usize, &changes[usize::from(from == to)..], None);
+            }
+            let locator = |slot: Option<u32>| {
+                let state = slot.map_or(State::Deleted, |_| State::Free);
+                let slot = slot.unwrap_or(0);
+                Locator { slot, state }.encode()
+            };
+            self.log(
+                DIRECTORY,
+                &[(&locator_key("u", id), locator(to), 2)],
+                Some(locator(from)),
+            );
+            let expected = self.expected.entry(id.to_owned()).or_default();
+            match (from, to) {
+                (Some(_), None) => expected.push(0),
+                (_, Some(_)) if from.is_none() || from == to => expected.push(value),
+                _ => {}
+            }
+        }
+    }
+
+    #[test]
+    fn any_interleaving_of_the_streams_gives_each_entitys_changes_in_order() {
+        for seed in 0..300_u64 {
+            let mut state = seed;
+            let mut below = |bound: u64| {
+                state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                (state >> 33) % bound
+            };
+            let (mut history, mut places) = (History::default(), [None; 3]);
+            for value in 1..60 {
+                let (entity, to) = (below(3) as usize, below(4) as u32);
+                let to = (to < 3).then_some(to);
+                let from = std::mem::replace(&mut places[entity], to);
+                history.change(&entity.to_string(), from, to, value);
+            }
+            let mut reorder = Reorder::default();
+            while history.streams.iter().any(|stream| !stream.is_empty()) {
+                let stream = &mut history.streams[below(4) as usize];
+                let count = stream.len().min(below(20) as usize);
+                reorder.push(stream.drain(..count).flatten().collect(), Duration::ZERO);
+            }
+            let mut found = BTreeMap::from_iter(history.expected.keys().map(|id| (id.clone(), Vec::new())));
+            for (id, change) in reorder.take_ready() {
+                found.entry(id).or_default().push(match change {
+                    Change::Put(pair) => pair.value[0],
+                    Change::Delete(_) => 0,
+                });
+            }
+            assert_eq!(found, history.expected, "seed {seed}");
+            assert_eq!((reorder.held().count(), reorder.bytes()), (0, 0), "seed {seed}");
+        }
+    }
+}

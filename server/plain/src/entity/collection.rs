@@ -1,0 +1,151 @@
+//! Scans and watches of a whole collection. A watch whose queue is full resumes later from its token.
+
+use std::convert::Infallible;
+
+use client::SnapshotToken;
+use client::entity::{Change, Collection, CollectionFrom, CollectionPage, CollectionWatch};
+use client::grpc::{PageBudget, paginate};
+use godwit_http::budget::{Stage, Window};
+use godwit_http::grpc::Messages;
+use prost::Message;
+use tonic::{Request, Status};
+
+use super::watch::event_of;
+use crate::backend::{Call, Proxy};
+use crate::error::{CallError, InvalidRequest};
+use crate::outbox::Outbox;
+use crate::proto::collection_watch_request::Position;
+use crate::proto::{
+    CollectionEvent, CollectionPair, CollectionScanRequest, CollectionScanResponse, CollectionWatchRequest,
+    CollectionWatchResponse,
+};
+
+pub(crate) async fn scan(
+    call: Call,
+    request: CollectionScanRequest,
+) -> Result<CollectionScanResponse, CallError> {
+    let snapshot = match request.snapshot.is_empty() {
+        false => Some(parse(&request.snapshot)?),
+        true if request.return_snapshot => {
+            Some(call.client().collection(&request.collection)?.snapshot().await?)
+        }
+        true => None,
+    };
+    let read = || async {
+        let collection = call.client().collection(&request.collection)?;
+        let page = collection.scan(request.start.clone(), request.limit, snapshot.as_ref());
+        Ok(CollectionScanResponse {
+            snapshot: snapshot.as_ref().map(SnapshotToken::to_bytes).unwrap_or_default(),
+            ..fitted(page.await?)
+        })
+    };
+    Ok(call.read(read, Message::encoded_len).await?.0)
+}
+
+fn parse(token: &[u8]) -> Result<SnapshotToken, InvalidRequest> {
+    Ok(SnapshotToken::from_bytes(token)?)
+}
+
+fn fitted(page: CollectionPage) -> CollectionScanResponse {
+    let (mut response, mut budget) = (CollectionScanResponse::default(), PageBudget::default());
+    response.next = page.next.unwrap_or_default();
+    for (id, pair) in page.pairs {
+        let key = pair.key.clone();
+        let pair = CollectionPair {
+            id,
+            pair: Some(pair.into()),
+        };
+        if !budget.admit(&pair) {
+            response.next = CollectionPage::start_at(&pair.id, &key);
+            break;
+        }
+        response.pairs.push(pair);
+    }
+    response
+}
+
+/// The encoded responses of a watch.
+pub(crate) async fn open(
+    proxy: &Proxy,
+    request: Request<CollectionWatchRequest>,
+) -> Result<Messages, Status> {
+    let bytes_max = proxy.backend.watch_bytes_max;
+    let opened = proxy.serve(request, |call, request| watch(call, request, bytes_max));
+    Ok(opened.await?.into_inner())
+}
+
+async fn watch(call: Call, request: CollectionWatchRequest, bytes_max: u64) -> Result<Messages, CallError> {
+    let from = match request.position {
+        None => CollectionFrom::Now,
+        Some(Position::ResumeToken(token)) => CollectionFrom::Token(token),
+        Some(Position::Snapshot(token)) => CollectionFrom::Snapshot(parse(&token)?),
+    };
+    let collection = call.client().collection(&request.collection)?;
+    let watch = collection.watch(from).await?;
+    let window = Window::new(call.account, Stage::Response, bytes_max);
+    let (outbox, responses) = Outbox::new();
+    let created = CollectionWatchResponse {
+        created: true,
+        resume_token: watch.token(),
+        ..CollectionWatchResponse::default()
+    };
+    outbox.send(&[created], None);
+    tokio::spawn(async move { outbox.fill(forward(&collection, watch, &window, &outbox)).await });
+    Ok(responses)
+}
+
+async fn forward(
+    collection: &Collection,
+    mut watch: CollectionWatch,
+    window: &Window,
+    outbox: &Outbox,
+) -> Result<Infallible, CallError> {
+    let (mut sent, mut reserved) = (watch.token(), None);
+    loop {
+        let changes = watch.next().await?;
+        let is_progress = changes.is_empty();
+        let (batch, token) = (responses(changes, &watch), watch.token());
+        let bytes = Outbox::bytes_of(&batch);
+        // What was reserved is for the batch that did not fit.
+        match reserved
+            .take_if(|_| !is_progress)
+            .or_else(|| window.try_reserve(bytes))
+        {
+            Some(room) => {
+                outbox.send(&batch, Some(room));
+                sent = token;
+            }
+            None if is_progress => {}
+            None => {
+                drop((batch, watch));
+                window.drained().await;
+                reserved = Some(window.reserve(bytes).await);
+                watch = collection.watch(CollectionFrom::Token(sent.clone())).await?;
+            }
+        }
+    }
+}
+
+fn responses(changes: Vec<(String, Change)>, watch: &CollectionWatch) -> Vec<CollectionWatchResponse> {
+    let events = changes.into_iter().map(|(id, change)| {
+        let event = event_of(change);
+        CollectionEvent {
+            id,
+            r#type: event.r#type,
+            pair: event.pair,
+        }
+    });
+    let mut batch = Vec::from_iter(
+        paginate(events)
+            .into_iter()
+            .map(|events| CollectionWatchResponse {
+                events,
+                fragment: true,
+                ..CollectionWatchResponse::default()
+            }),
+    );
+    if let Some(last) = batch.last_mut() {
+        (last.fragment, last.resume_token) = (false, watch.token());
+    }
+    batch
+}

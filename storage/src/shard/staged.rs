@@ -1,0 +1,142 @@
+//! Staged keys: how an entity arrives that does not fit one log entry.
+//!
+//! The client encodes the entity's keys as a list of actions, cuts that into *chunks*, and puts each under a hidden key
+//! with a TTL. The commit that puts the entity's marker names the chunks. The shard unpacks them at that commit's
+//! revision, so readers, watchers and backups see one ordinary transaction. Abandoned chunks expire.
+//!
+//! Must hold: scans and watches skip hidden keys, and a commit unpacks all of its keys or has no effect.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, Bytes};
+use prost::Message;
+
+use super::command::{Act, Action, KeyRun, Put};
+use super::entity::{REVISION_BYTES_MAX, REVISION_KEYS_MAX};
+use super::intents::{Part, StepOutcome};
+use super::machine::{OutcomeKind, Refusal, State};
+use super::mvcc::values::StoredValues;
+
+/// The end of every chunk's key. The SDK has the same bytes.
+const HIDDEN_SUFFIX: &[u8] = b"\xff\0godwit-staged";
+pub(super) const CHUNK_BYTES_MAX: usize = 64 << 10;
+const CHUNKS_MAX: u32 = 1_000;
+
+/// The keys that a commit brings, wire-identical to `godwit.v1.StagedKeys`.
+#[derive(Clone, PartialEq, Message)]
+pub struct StagedKeys {
+    /// What the chunks' keys begin with. It must lie within the entity.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: Bytes,
+    /// Their number.
+    #[prost(uint32, tag = "2")]
+    pub chunks: u32,
+    /// Follows the last chunk.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub tail: Bytes,
+}
+
+/// The writes that replace the chunks. All of them have been checked.
+pub(super) struct Unpacked {
+    puts: BTreeMap<Bytes, Put>,
+    chunks: Vec<Bytes>,
+}
+
+/// Whether scans and watches skip this key. Hosts refuse it unless it is a chunk's.
+#[must_use]
+pub fn is_hidden(key: &[u8]) -> bool {
+    key.ends_with(HIDDEN_SUFFIX)
+}
+
+impl StagedKeys {
+    /// The key of a chunk.
+    pub fn key(&self, number: u32) -> Bytes {
+        [&self.prefix, &number.to_be_bytes()[..], HIDDEN_SUFFIX]
+            .concat()
+            .into()
+    }
+
+    /// The keys whose values the commit needs.
+    pub(super) fn keys(&self) -> impl Iterator<Item = Bytes> {
+        (0..self.chunks.min(CHUNKS_MAX)).map(|number| self.key(number))
+    }
+}
+
+impl State {
+    /// Decodes and checks the keys of the entity whose `marker` a commit's `part` puts. The error is the commit's outcome.
+    pub(super) fn unpack(
+        &self,
+        staged: &StagedKeys,
+        marker: &[u8],
+        part: &Part,
+        stored: &StoredValues,
+    ) -> Result<Unpacked, OutcomeKind> {
+        let [start, end] = [0, 1].map(|byte| Bytes::from([marker, &[byte]].concat()));
+        let keys = KeyRun { start, end };
+        let mut acts = part.writes.iter().filter_map(|action| action.act.as_ref());
+        let is_valid = staged.chunks <= CHUNKS_MAX
+            && staged.prefix.starts_with(&keys.start)
+            && acts.clone().any(|act| matches!(act, Act::Put(put) if put.key == marker))
+            // A key changes once in a revision.
+            && acts.all(|act| act.keys().intersection(&keys).is_none());
+        if !is_valid {
+            return Err(OutcomeKind::Refused(Refusal::Invalid));
+        }
+        let chunks = Vec::from_iter(staged.keys());
+        let is_free = self.range.covers(&keys.start, keys.limit()) && !self.blocks_writes(&keys);
+        let encoded = is_free.then(|| self.join(&chunks, &staged.tail, stored));
+        let conflict = OutcomeKind::Step(StepOutcome::Conflict { fence: 0 });
+        let puts = self.last_puts(&keys.start, encoded.flatten().ok_or(conflict)?);
+        Ok(Unpacked {
+            puts: puts.map_err(OutcomeKind::Refused)?,
+            chunks,
+        })
+    }
+
+    /// Call it directly after the commit, whose revision it shares.
+    pub(super) fn write_unpacked(&mut self, Unpacked { puts, chunks }: Unpacked) {
+        for put in puts.values() {
+            self.put_at(self.revision, put);
+        }
+        for key in chunks {
+            self.remove_at(self.revision, &key);
+        }
+    }
+
+    /// `None` if a chunk has expired, or is none.
+    fn join(&self, chunks: &[Bytes], tail: &[u8], stored: &StoredValues) -> Option<Bytes> {
+        let values = chunks.iter().map(|key| {
+            let value = self.value(key, stored)?;
+            (value.len() <= CHUNK_BYTES_MAX).then_some(&value[..])
+        });
+        let values: Option<Vec<&[u8]>> = values.chain([Some(tail)]).collect();
+        Some(values?.concat().into())
+    }
+
+    /// What is left when the actions are applied in order to an empty entity.
+    fn last_puts(&self, prefix: &[u8], mut encoded: Bytes) -> Result<BTreeMap<Bytes, Put>, Refusal> {
+        let stored_key = |key: &[u8]| Bytes::from([prefix, key].concat());
+        let mut puts = BTreeMap::new();
+        while encoded.has_remaining() && puts.len() <= REVISION_KEYS_MAX {
+            match Action::decode_length_delimited(&mut encoded).map(|action| action.act) {
+                Ok(Some(Act::Put(mut put))) if put.lease == 0 && put.add.is_none() => {
+                    put.key = stored_key(&put.key);
+                    puts.insert(put.key.clone(), put)
+                }
+                Ok(Some(Act::Delete(delete))) => puts.remove(&stored_key(&delete.key)),
+                _ => return Err(Refusal::Invalid),
+            };
+        }
+        let bytes: usize = puts.values().map(Message::encoded_len).sum();
+        if puts.len() > REVISION_KEYS_MAX || bytes > REVISION_BYTES_MAX {
+            return Err(Refusal::TooLarge);
+        }
+        for (key, put) in &puts {
+            self.check_pair(key, Some(&put.value))?;
+            if is_hidden(key) || put.ttl_ms > super::ttl::TTL_MS_MAX {
+                return Err(Refusal::Invalid);
+            }
+        }
+        Ok(puts)
+    }
+}
