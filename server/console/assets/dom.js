@@ -67,8 +67,8 @@ export const badge = (tone, ...text) => el(`span.badge.${tone}`, text);
 export const note = (...text) => el("p.muted", text);
 export const link = (href, text) => Object.assign(el("a", text), { href });
 export const shardLink = (id) => (id ? link(`#shard=${id}`, `Shard ${id}`) : "Placement group");
-export const keyRange = ({ start, end, keyspace }) =>
-  keyspace ? `keyspace ${keyspace}` : `${start || "(first key)"} – ${end || "(last key)"}`;
+export const keyRange = ({ start, end, keyspace, name }) =>
+  keyspace ? `keyspace ${keyspace}` : name ?? `${start || "(first key)"} – ${end || "(last key)"}`;
 
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 export const amount = (number) => compact.format(Math.round(number * 10) / 10 || 0);

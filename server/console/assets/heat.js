@@ -45,7 +45,9 @@ export class HeatMap {
   describe({ band, rate }) {
     if (!band) return HINT;
     const shards = band.count > 1 ? count(band.count, "shard") : `Shard ${band.shard_id}`;
-    return [shards, rate != null && ` · ${amount(rate)} accesses/s`, ` · ${keyRange(band)}`];
+    // A band has the name of its first shard.
+    const keys = band.count > 1 ? { ...band, name: null } : band;
+    return [shards, rate != null && ` · ${amount(rate)} accesses/s`, ` · ${keyRange(keys)}`];
   }
 
   draw({ bands, step_s }, topology) {
@@ -85,7 +87,7 @@ export class HeatMap {
     pen.font = "11px ui-monospace, monospace";
     pen.textBaseline = "middle";
     for (let row = 0; row < bands.length; row += Math.ceil(LINE_PX / rowPx)) {
-      const key = bands[row].start || "(first key)";
+      const key = bands[row].name || bands[row].start || "(first key)";
       const label = key.length > LABEL_CHARS_MAX ? `${key.slice(0, 9)}…${key.slice(-9)}` : key;
       pen.fillText(label, 0, Math.max(6, (row + 0.5) * rowPx), LABELS_PX - 8);
     }

@@ -16,6 +16,8 @@ let zoom = ALL_SHARDS;
 let confirmedAt = null;
 let latestRefresh = 0;
 let plan = { shard: null, reply: null };
+let entity = null;
+let latestSearch = 0;
 
 const selectedShard = () => location.hash.match(/^#shard=(\d+)$/)?.[1];
 
@@ -46,7 +48,8 @@ async function refresh() {
     showBalancer(overview, topology);
     heatMap.draw(heat, topology);
     byId("shard").hidden = !id;
-    if (id) showShard(id, shard, plan.shard === id ? plan.reply : null, topology);
+    const found = entity && String(entity.shard_id) === id ? entity : null;
+    if (id) showShard(id, shard, plan.shard === id ? plan.reply : null, found, topology);
     confirmedAt = overview.age_s === null ? null : Date.now() - overview.age_s * 1000;
     showFreshness(overview.stale);
   } catch (error) {
@@ -85,6 +88,16 @@ function keyToHex(text) {
   return text.split(/\\x([0-9a-f]{2})/i).flatMap((part, index) => (index % 2 ? part : hex(part))).join("");
 }
 
+/** The `shard_id` of a key, an entity or "#id". An entity comes with its explanation. */
+async function find(query) {
+  const hex = keyToHex(query);
+  const id = query.match(/^#(\d+)$/)?.[1] ?? await api(`locate/${hex}`);
+  if (id !== "entity") return { shard_id: id };
+  const reply = await api(`entity/${hex}`, PLAN_TIMEOUT_MS) ?? { refused: "there is no such collection" };
+  if (reply.refused || !reply.shard_id) throw new Error(reply.refused || "the cluster did not answer");
+  return { ...reply, name: query, at_ms: Date.now() };
+}
+
 async function repeat(task) {
   for (;;) {
     if (!document.hidden) await task();
@@ -96,9 +109,13 @@ byId("span").onchange = refresh;
 byId("zoom-out").onclick = () => zoomTo(ALL_SHARDS);
 byId("find").onsubmit = async (event) => {
   event.preventDefault();
-  const query = event.target.elements.query.value;
-  const id = query.match(/^#(\d+)$/)?.[1] ?? await api(`locate/${keyToHex(query)}`);
-  if (id) location.hash = `shard=${id}`;
+  const [number, query] = [++latestSearch, event.target.elements.query.value];
+  const result = await find(query).catch((error) => ({ problem: error.message }));
+  if (number !== latestSearch) return;
+  entity = result.name ? result : null;
+  show("find-problem", "problem" in result && ["Cannot find ", el("code", query), `: ${result.problem}`]);
+  // After a failure, the shard of an earlier search must not pass for the answer.
+  location.hash = result.shard_id ? `shard=${result.shard_id}` : "all";
 };
 document.onvisibilitychange = refresh;
 window.onhashchange = async () => {

@@ -2,7 +2,7 @@
 
 import { kindName, trialGain } from "./balancer.js";
 import { health } from "./cluster.js";
-import { amount, duration, el, keyRange, link, note, sentence, shardLink, shares, show, sum, table }
+import { amount, clock, duration, el, keyRange, link, note, sentence, shardLink, shares, show, sum, table }
   from "./dom.js";
 
 const ALTERNATIVES_MAX = 4;
@@ -10,27 +10,32 @@ const ALTERNATIVES_MAX = 4;
 export function showBusiest({ busiest }, topology) {
   show("busiest", table(["Shard", "First key", "Home", "Per s"], busiest.map((shard) => [
     shardLink(shard.shard_id),
-    el("code", shard.keyspace ? keyRange(shard) : shard.start || "(first key)"),
+    el("code", shard.keyspace || shard.name ? keyRange(shard) : shard.start || "(first key)"),
     topology.label(topology.placeOf(shard.home), shard.home ? `Host ${shard.home}` : "none"),
     amount(shard.rate),
   ])));
 }
 
-/** `shard` is null if it does not exist, and `plan` until the planner has answered. */
-export function showShard(id, shard, plan, topology) {
+/** `shard` is null if it does not exist, `plan` until the planner has answered, and `entity` unless one was found. */
+export function showShard(id, shard, plan, entity, topology) {
   const title = el("div.toolbar",
     el("h2", `Shard ${id} `, shard && el("code.muted", keyRange(shard))), link("#all", "Close"));
   if (!shard) return show("shard", title, note("There is no such shard. It may have been merged."));
   const pending = (!plan || plan.error !== undefined) &&
     note(plan ? `The planner did not answer: ${plan.error}` : "Asking the planner…");
   const scores = plan?.affinities?.length ? plan.affinities : shard.affinities;
-  show("shard", title, el("div.columns",
+  show("shard", title, entity && found(entity), el("div.columns",
     el("div", el("h3", "Replicas"), replicas(shard, topology),
       shard.holders_reason && note(sentence(`Read leases: ${shard.holders_reason}`)),
       el("h3", "Accesses now"), origins(shard, topology), splits(plan)),
     el("div", el("h3", "Forecast"), pending || forecast(plan),
       el("h3", "Affinity scores ", el("small", "expected share of accesses")), affinities(scores, topology)),
     el("div", el("h3", "Planner"), pending ? pending.cloneNode(true) : explanation(plan, topology))));
+}
+
+function found({ name, region, pinned, reason, at_ms }) {
+  return el("p.entity", el("code", name), " is in ", el("strong", el("bdi", region)),
+    pinned ? ", pinned. " : ", not pinned. ", sentence(reason), el("small", ` As of ${clock(at_ms)}`));
 }
 
 function replicas(shard, topology) {

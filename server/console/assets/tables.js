@@ -32,14 +32,22 @@ export function showTables(overview, topology) {
 }
 
 function collections({ collections }) {
-  const rows = collections.map(({ name, local, remote, moves, too_large }) => [
+  const rows = collections.map(({ name, local, remote, moves, too_large, ...census }) => [
     name,
+    entities(census),
     (local + remote).toLocaleString("en"),
     local + remote ? `${(100 * local / (local + remote)).toFixed(1)}%` : "",
     moves.toLocaleString("en"),
     too_large.toLocaleString("en"),
   ]);
-  return table(["Collection", "Accesses", "Served locally", "Moves", "Refused as too large"], rows);
+  return table(["Collection", "Entities by region", "Accesses", "Served locally", "Moves", "Refused as too large"], rows);
+}
+
+function entities({ regions, count_error }) {
+  if (count_error !== null) return el("span.warn", `Not counted: ${count_error}`);
+  if (!regions) return el("span.muted", "Counting…");
+  return regions.map(({ region, closed, entities }) =>
+    el("div", el("bdi", region), closed && " (closed)", `: ${entities.toLocaleString("en")}`));
 }
 
 function event(entry) {

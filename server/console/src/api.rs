@@ -7,16 +7,14 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use client::Alarms;
-use client::proto::{
-    Alarm, CollectionUsage, ExplainReply, HostStatus, RecentEvent, RulesReply, ShardStatus, TrustReply,
-};
+use client::proto::{Alarm, ExplainReply, HostStatus, RecentEvent, RulesReply, ShardStatus, TrustReply};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, SerializeOptions};
 use serde_json::{Value, json};
 
 use crate::heat::STEPS_S;
 use crate::state::State;
-use crate::wording;
+use crate::{collections, wording};
 
 /// Rows of the heat map. More shards share rows.
 const BANDS_MAX: usize = 64;
@@ -44,7 +42,7 @@ pub(crate) fn overview(state: &State, now: Duration) -> Value {
         "rules": view.rules.as_ref().map(rules),
         "keyspace_count": view.keyspaces.len(),
         "keyspaces": keyspaces(state),
-        "collections": collections(state),
+        "collections": collections::rows(state),
         "flows": Value::from_iter(flows),
         "busiest": busiest(state),
         "migrations": migrations(state, &trust),
@@ -72,6 +70,7 @@ pub(crate) fn heat(state: &State, resolution: usize, positions: Range<usize>) ->
             "first": first,
             "count": end - first,
             "shard_id": shards[first].shard_id,
+            "name": collections::shard_name(state, &shards[first]),
             "start": key_text(&shards[first].start),
             "end": key_text(&shards[end - 1].end),
             "homes": homes,
@@ -93,10 +92,17 @@ pub(crate) fn shard(state: &State, id: u64) -> Option<Value> {
     Some(document)
 }
 
-/// The id of the shard that holds a key, which is given in hexadecimal.
-pub(crate) fn locate(state: &State, hex: &str) -> Option<Value> {
+pub(crate) fn from_hex(hex: &str) -> Option<Vec<u8>> {
     let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-    let key: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+    (0..hex.len()).step_by(2).map(byte).collect()
+}
+
+/// The id of the shard that holds a key, which is given in hexadecimal; `"entity"` if it is an entity's name instead.
+pub(crate) fn locate(state: &State, hex: &str) -> Option<Value> {
+    let key = from_hex(hex)?;
+    if collections::entity_named(state, &key).is_some() {
+        return Some("entity".into());
+    }
     let shard = state.view.shards.iter().rfind(|shard| shard.start <= key)?;
     Some(shard.shard_id.into())
 }
@@ -196,22 +202,6 @@ fn rules(rules: &RulesReply) -> Value {
     document
 }
 
-/// Sums over the hosts that answer, since each was started.
-fn collections(state: &State) -> Value {
-    let mut rows = Vec::from_iter(state.hosts.values().flat_map(|host| &host.usage.collections));
-    rows.sort_by_key(|row| &row.name);
-    Value::from_iter(rows.chunk_by(|a, b| a.name == b.name).map(|rows| {
-        let sum = |count: fn(&CollectionUsage) -> u64| rows.iter().copied().map(count).sum::<u64>();
-        json!({
-            "name": rows[0].name,
-            "local": sum(|row| row.local_accesses),
-            "remote": sum(|row| row.remote_accesses),
-            "moves": sum(|row| row.moves),
-            "too_large": sum(|row| row.too_large),
-        })
-    }))
-}
-
 /// Those that no home reports come first, then the fullest.
 fn keyspaces(state: &State) -> Value {
     let sizes = state.hosts.values().flat_map(|host| &host.usage.keyspaces);
@@ -272,6 +262,7 @@ fn shard_json(state: &State, shard: &ShardStatus) -> Value {
         .iter()
         .find(|it| it.shard.as_ref() == Some(shard));
     document["keyspace"] = keyspace.map(|it| it.name.as_str()).into();
+    document["name"] = collections::shard_name(state, shard).into();
     document["start"] = key_text(&shard.start).into();
     document["end"] = key_text(&shard.end).into();
     document
@@ -282,7 +273,7 @@ fn rounded(rate: f32) -> f64 {
 }
 
 /// Letters, digits and visible ASCII as they are, and all other bytes as `\xNN`.
-fn key_text(key: &[u8]) -> String {
+pub(crate) fn key_text(key: &[u8]) -> String {
     let escaped = |byte: u8| format!("\\x{byte:02x}");
     let mut text = String::new();
     for chunk in key[..key.len().min(KEY_BYTES_MAX)].utf8_chunks() {

@@ -8,8 +8,17 @@ use client::{BoxFuture, ByteStream, Connector, TcpConnector};
 use http::{HeaderMap, StatusCode};
 use tokio::net::TcpStream;
 
+/// What a request needs in a secure cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// For all but the search for an entity.
+    Viewer,
+    /// For that search, which reveals whether the entity exists.
+    Operator,
+}
+
 /// Admits one request of a connection, or gives the status and text of its refusal.
-pub type Check = Box<dyn Fn(HeaderMap) -> BoxFuture<Result<(), (StatusCode, String)>> + Send + Sync>;
+pub type Check = Box<dyn Fn(HeaderMap, Role) -> BoxFuture<Result<(), (StatusCode, String)>> + Send + Sync>;
 /// A connection that is ready for HTTP.
 pub type Opened = (Box<dyn ByteStream>, Check);
 
@@ -18,7 +27,7 @@ pub trait Gate: Send + Sync {
     /// Does what precedes HTTP on a new connection.
     fn open(&self, stream: TcpStream, remote: SocketAddr) -> BoxFuture<io::Result<Opened>>;
 
-    /// For the console's own calls, all of which a viewer may make. No request chooses a call.
+    /// For the console's own calls. It has the host's rights, so a request must have the [`Role`] for the call it causes.
     fn connector(&self) -> Arc<dyn Connector>;
 }
 
@@ -27,7 +36,7 @@ pub(crate) struct OpenGate;
 
 impl Gate for OpenGate {
     fn open(&self, stream: TcpStream, _: SocketAddr) -> BoxFuture<io::Result<Opened>> {
-        let opened: Opened = (Box::new(stream), Box::new(|_| Box::pin(async { Ok(()) })));
+        let opened: Opened = (Box::new(stream), Box::new(|_, _| Box::pin(async { Ok(()) })));
         Box::pin(async { Ok(opened) })
     }
 

@@ -9,6 +9,7 @@
 
 mod access;
 mod api;
+mod collections;
 mod gate;
 mod heat;
 mod history;
@@ -18,6 +19,6 @@ mod server;
 mod state;
 pub mod wording;
 
-pub use gate::{Check, Gate, Opened};
+pub use gate::{Check, Gate, Opened, Role};
 pub use served::Served;
 pub use server::Console;

@@ -8,9 +8,11 @@ use client::Connector;
 use client::proto::admin_client::AdminClient;
 use client::proto::kv_client::KvClient;
 use client::proto::overview_client::OverviewClient;
+use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::{
-    AccessCountsRequest, ExplainReply, ExplainRequest, LoadRequest, PlacementViewReply, PlacementViewRequest,
-    ShardMapRequest, UsageRequest,
+    AccessCountsRequest, CollectionRequest, ExplainEntityReply, ExplainEntityRequest, ExplainReply,
+    ExplainRequest, LoadRequest, PlacementViewReply, PlacementViewRequest, ShardMapReply, ShardMapRequest,
+    UsageRequest,
 };
 use futures_util::StreamExt;
 use futures_util::future::join_all;
@@ -20,6 +22,7 @@ use tokio::time::sleep;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
+use crate::collections::{self, Census};
 use crate::state::{HostSample, Stale, State};
 
 /// The time between polls while a page is open, and otherwise. Both are shorter than a heat map column.
@@ -29,6 +32,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// An explanation runs the planner on the controller, so one is requested at a time, and then reused.
 const EXPLANATION_LIFE: Duration = Duration::from_secs(10);
 const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const COUNT_TIMEOUT: Duration = Duration::from_secs(60);
 const REPLY_BYTES_MAX: usize = 64 << 20;
 
 type Explanation = Result<ExplainReply, Status>;
@@ -40,6 +44,7 @@ pub(crate) struct Poller {
     state: Mutex<State>,
     channels: Mutex<BTreeMap<String, Channel>>,
     viewed: Notify,
+    counts_viewed: Notify,
     explanations: tokio::sync::Mutex<BTreeMap<u64, (Instant, Explanation)>>,
 }
 
@@ -52,6 +57,7 @@ impl Poller {
             state: Mutex::default(),
             channels: Mutex::default(),
             viewed: Notify::new(),
+            counts_viewed: Notify::new(),
             explanations: tokio::sync::Mutex::default(),
         }
     }
@@ -66,6 +72,7 @@ impl Poller {
 
     pub(crate) fn note_viewer(&self) {
         self.viewed.notify_one();
+        self.counts_viewed.notify_one();
     }
 
     pub(crate) async fn run(&self) {
@@ -92,6 +99,43 @@ impl Poller {
         explanation
     }
 
+    pub(crate) async fn explain_entity(
+        &self,
+        collection: String,
+        id: String,
+    ) -> Result<ExplainEntityReply, Status> {
+        let mut admin = PlacementAdminClient::new(self.channel(&self.source())?);
+        within(
+            EXPLAIN_TIMEOUT,
+            admin.explain_entity(ExplainEntityRequest { collection, id }),
+        )
+        .await
+    }
+
+    /// A count reads a whole directory, so one runs at a time, and only after a page has asked for data.
+    pub(crate) async fn count_entities(&self) {
+        loop {
+            self.counts_viewed.notified().await;
+            let due = collections::next_to_count(&self.state(), self.now());
+            let Some(name) = due else { continue };
+            let by_slot = self.count(name.clone()).await;
+            let census = Census {
+                at: self.now(),
+                by_slot: by_slot.map_err(|status| status.message().to_owned()),
+            };
+            self.state().censuses.insert(name, census);
+        }
+    }
+
+    async fn count(&self, name: String) -> Result<Vec<u64>, Status> {
+        let mut admin = PlacementAdminClient::new(self.channel(&self.source())?);
+        let reply = within(COUNT_TIMEOUT, admin.count_entities(CollectionRequest { name })).await?;
+        match reply.refused.is_empty() {
+            true => Ok(reply.by_slot),
+            false => Err(Status::failed_precondition(reply.refused)),
+        }
+    }
+
     async fn poll(&self) {
         let view = self.best_view().await;
         let hosts = view
@@ -102,12 +146,19 @@ impl Poller {
             true => self.addresses().await,
             false => hosts.into_iter().map(|host| host.address).collect(),
         };
-        let samples = join_all(addresses.iter().map(|address| self.sample(address))).await;
+        let known_version = self.state().map_version;
+        let samples = join_all(addresses.iter().map(|address| self.sample(address)));
+        let (samples, map) = tokio::join!(samples, self.shard_map(known_version));
         let samples = samples
             .into_iter()
             .flatten()
             .map(|sample| (sample.usage.host_id, sample));
         let mut state = self.state();
+        if let Some(map) = map.ok().filter(|map| !map.hosts.is_empty()) {
+            let exists = |name: &String| map.collections.iter().any(|route| route.name == *name);
+            state.censuses.retain(|name, _| exists(name));
+            (state.collections, state.map_version) = (map.collections, map.version);
+        }
         state.update_view(self.now(), view);
         state.update_hosts(self.now(), samples.collect());
     }
@@ -145,14 +196,16 @@ impl Poller {
     async fn addresses(&self) -> Vec<String> {
         let mut addresses = self.seeds.clone();
         addresses.extend(self.state().view.hosts.iter().map(|host| host.address.clone()));
-        if let Ok(channel) = self.channel(&self.source()) {
-            let mut kv = KvClient::new(channel).max_decoding_message_size(REPLY_BYTES_MAX);
-            let map = within(CALL_TIMEOUT, kv.shard_map(ShardMapRequest::default())).await;
-            addresses.extend(map.unwrap_or_default().hosts.into_iter().map(|host| host.address));
-        }
+        let map = self.shard_map(0).await.unwrap_or_default();
+        addresses.extend(map.hosts.into_iter().map(|host| host.address));
         addresses.sort();
         addresses.dedup();
         addresses
+    }
+
+    async fn shard_map(&self, known_version: u64) -> Result<ShardMapReply, Status> {
+        let mut kv = KvClient::new(self.channel(&self.source())?).max_decoding_message_size(REPLY_BYTES_MAX);
+        within(CALL_TIMEOUT, kv.shard_map(ShardMapRequest { known_version })).await
     }
 
     async fn view_at(&self, address: String) -> Result<PlacementViewReply, Status> {

@@ -12,9 +12,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
 use crate::access::Access;
-use crate::api;
-use crate::gate::{Check, Gate, OpenGate};
+use crate::gate::{Check, Gate, OpenGate, Role};
 use crate::poll::Poller;
+use crate::{api, collections};
 
 const CONNECTIONS_MAX: usize = 64;
 
@@ -94,7 +94,7 @@ impl Console {
         });
         let serve = |stream, remote| site.clone().serve_connection(stream, remote);
         let accepting = server::accept(self.listener, CONNECTIONS_MAX, server::WhenFull::Wait, serve);
-        tokio::join!(site.poller.run(), accepting);
+        tokio::join!(site.poller.run(), site.poller.count_entities(), accepting);
     }
 }
 
@@ -110,14 +110,18 @@ impl Site {
         if let Err(denied) = self.access.check(&request) {
             return response(denied.status(), TEXT, denied.to_string());
         }
-        if let Err((status, text)) = check(request.headers().clone()).await {
+        let path = request.uri().path();
+        let role = match path.starts_with("/api/entity/") {
+            true => Role::Operator,
+            false => Role::Viewer,
+        };
+        if let Err((status, text)) = check(request.headers().clone(), role).await {
             let mut refusal = response(status, TEXT, text);
             refusal
                 .headers_mut()
                 .insert(header::WWW_AUTHENTICATE, HeaderValue::from_static(CHALLENGE));
             return refusal;
         }
-        let path = request.uri().path();
         if let Some((_, kind, content)) = ASSETS.iter().find(|asset| asset.0 == path) {
             return response(StatusCode::OK, kind, *content);
         }
@@ -139,6 +143,13 @@ impl Site {
                 first.parse().ok()?..end.parse().ok()?,
             ),
             ["locate", key] => api::locate(&poller.state(), key),
+            ["entity", name] => {
+                let (collection, id) = collections::entity_named(&poller.state(), &api::from_hex(name)?)?;
+                Some(match poller.explain_entity(collection, id).await {
+                    Ok(reply) => api::message("ExplainEntityReply", &reply),
+                    Err(status) => json!({"refused": status.message()}),
+                })
+            }
             ["shard", id] => api::shard(&poller.state(), id.parse().ok()?),
             ["plan", id] => Some(match poller.explain(id.parse().ok()?).await {
                 Ok(explanation) => api::plan(explanation),

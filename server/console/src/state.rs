@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use client::proto::{AccessCount, LoadReply, PlacementViewReply, ShardStatus, UsageReply};
+use client::proto::{AccessCount, CollectionRoute, LoadReply, PlacementViewReply, ShardStatus, UsageReply};
 
+use crate::collections::Census;
 use crate::heat::Heat;
 use crate::history::History;
 use crate::served::Served;
@@ -57,6 +58,11 @@ pub(crate) struct State {
     pub(crate) history: History,
     /// The cores that each host kept busy between the last two polls.
     pub(crate) cores: BTreeMap<u64, f32>,
+    pub(crate) collections: Vec<CollectionRoute>,
+    /// Of the shard map that `collections` came with.
+    pub(crate) map_version: u64,
+    /// By the collection's name.
+    pub(crate) censuses: BTreeMap<String, Census>,
     problem: Option<Stale>,
 }
 
