@@ -1,5 +1,7 @@
 //! Binding, accepting and bounding connections.
 
+use super::dismissal::Dismissal;
+use futures_util::TryFutureExt;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -176,7 +178,7 @@ async fn accept(
             Some(tls) => tls.accept(&host, Box::new(stream), peer),
             None => host.accept(Box::new(stream), peer, Port::Etcd),
         };
-        let served = serve(opening, peer, bound, binding.clone(), host.until_unready());
+        let served = serve(opening, peer, bound, binding.clone(), host.clone());
         host.spawn(async move {
             if let Err(error) = served.await {
                 tracing::debug!(%error, "an etcd client's connection failed");
@@ -190,7 +192,7 @@ async fn serve(
     peer: SocketAddr,
     bound: SocketAddr,
     binding: Arc<Binding>,
-    unready: BoxFuture<()>,
+    host: Host,
 ) -> std::io::Result<()> {
     let stream = opening.await?;
     let selector = Selector::new(binding, bound, stream.connection());
@@ -211,14 +213,20 @@ async fn serve(
         .max_concurrent_streams(http2::STREAMS_MAX)
         .max_pending_accept_reset_streams(http2::STREAMS_MAX as usize)
         .max_header_list_size(http2::HEADER_BYTES_MAX);
-    let service = service_fn(move |request| route(selector.admit(&request, peer), request).boxed());
+    let dismissal = Dismissal::default();
+    let dismissed = dismissal.clone().until_due(host);
+    let service = service_fn(move |request| {
+        let call = dismissal.begin_call(request.uri().path());
+        let routed = route(selector.admit(&request, peer), request);
+        routed.inspect_ok(|response| call.end(response.headers())).boxed()
+    });
     let (socket, cork) = cork::cork(stream);
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(socket), service));
     let connection = async move {
         tokio::select! {
             biased;
             ended = &mut connection => return ended,
-            () = unready => {}
+            () = dismissed => {}
         }
         // A GOAWAY lets a client behind a balancer reach another host. Calls in progress go on.
         connection.as_mut().graceful_shutdown();

@@ -30,10 +30,12 @@ async fn a_host_without_a_quorum_ends_the_connections_of_applications_and_keeps_
     let address = &cluster.hosts[0].address;
     let applications = [
         after_call(address, "/godwit.store.v1.Store/Scan").await,
-        after_call(&etcd, "/etcdserverpb.KV/Range").await,
+        after_call(&etcd, "/etcdserverpb.Lease/LeaseKeepAlive").await,
     ];
     let operator = after_call(address, "/godwit.v1.Admin/Status").await;
+    // No call of it has failed, so it may need only serializable reads.
+    let reader = after_call(&etcd, "/etcdserverpb.KV/Range").await;
     cluster.hosts[1..].iter().for_each(|host| host.signal("STOP"));
     until("they end", || applications.iter().all(SendRequest::is_closed)).await;
-    assert!(!operator.is_closed());
+    assert!(!operator.is_closed() && !reader.is_closed());
 }
