@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use client::{BoxFuture, ByteStream, ClientConfig, Connector};
-use godwit_console::{Check, Console, Gate, Opened};
+use godwit_console::{Check, Console, Gate, Opened, Role};
 use godwit_node::config::HostConfig;
 use godwit_node::host::Host;
 use godwit_node::keyspace::{FrontEnd, RequestKind};
@@ -103,11 +103,15 @@ impl Gate for ViewersOnly {
         Box::pin(async move {
             let stream = host.accept(Box::new(stream), remote, Port::Web).await?;
             let connection = stream.connection();
-            let check: Check = Box::new(move |headers| {
+            let check: Check = Box::new(move |headers, role| {
+                let role = match role {
+                    Role::Viewer => ClusterRole::Viewer,
+                    Role::Operator => ClusterRole::Operator,
+                };
                 let (host, connection) = (host.clone(), connection.clone());
                 Box::pin(async move {
                     let admitted = host
-                        .admit_http(&connection, &headers, "console", Some(ClusterRole::Viewer))
+                        .admit_http(&connection, &headers, "console", Some(role))
                         .await;
                     admitted.map_err(|denied| (denied.http_status(), denied.to_string()))
                 })

@@ -9,7 +9,9 @@ use clap::{CommandFactory, FromArgMatches};
 pub use godwit_node::process::background_command;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::cli::{Cli, Command, HostNames, KvVerb, grouped_by_task, require_units, with_hint, with_units};
+use crate::cli::{
+    Cli, CollectionVerb, Command, HostNames, KvVerb, grouped_by_task, require_units, with_hint, with_units,
+};
 use crate::output::{Stdout, ignore_closed_pipe, notice};
 use crate::verbs::{self, Exit, VerbError, security, supervise};
 
@@ -82,7 +84,11 @@ fn report(error: &(dyn std::error::Error + 'static)) -> u8 {
     let code = match error.downcast_ref() {
         Some(VerbError::Print(error)) if error.kind() == io::ErrorKind::BrokenPipe => return 0,
         Some(
-            VerbError::Encoding(_) | VerbError::NoValue | VerbError::DeletesAll | VerbError::NotInEntity(_),
+            VerbError::Encoding(_)
+            | VerbError::NoValue
+            | VerbError::DeletesAll
+            | VerbError::NotInEntity(_)
+            | VerbError::PassiveWithoutEntity,
         ) => USAGE,
         _ => 1,
     };
@@ -111,6 +117,7 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
         // Without the flush below, which would wait for a reader that hangs.
         Command::Serve(mut args) => {
             args.assignments.splice(..0, cli.credentials.assignments());
+            crate::serve::restart_if_memory_is_small(&args);
             return Ok(crate::serve::serve(*args).await.map(|()| 0)?);
         }
         Command::Cert(args) => Ok(security::cert(&cli.connect, &cli.credentials, &args)
@@ -132,6 +139,11 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
             Ok(verbs::kv(&cli.connect, args, &mut io::stdout()).await?)
         }
         Command::Kv(args) => Ok(verbs::kv(&cli.connect, args, &mut out).await?),
+        Command::Collection(args)
+            if matches!(args.verb, CollectionVerb::Scan(_) | CollectionVerb::Watch(_)) =>
+        {
+            Ok(Box::pin(verbs::collection(&cli.connect, args, &mut io::stdout())).await?)
+        }
         Command::Collection(args) => Ok(Box::pin(verbs::collection(&cli.connect, args, &mut out)).await?),
         Command::Keyspace(args) => Ok(verbs::keyspace(&cli.connect, args, &mut out).await?),
         Command::Admin(args) => Ok(verbs::admin(&cli.connect, args, &mut out).await?),

@@ -44,9 +44,12 @@ pub enum AdminVerb {
     Replicas(ReplicasArgs),
     /// List what is wrong and what to do about it: unavailable shards, unmet rules, full disks and more
     Alarms,
-    /// Compare the full contents of each shard's replicas at one log index; raises CORRUPT on a mismatch, and
-    /// exits with 0 only if all match
+    /// Compare the full contents of each shard's replicas at one log index, and check the collections; raises
+    /// CORRUPT if replicas differ, and exits with 0 only if all is sound
     Scrub(ScrubArgs),
+    /// Remove deleted and overwritten data that is past its retention from every host's files now; exits with 1 if
+    /// a host fails or is not reached
+    Erase(EraseArgs),
     /// List migrations in progress and their reasons
     Migrations(MigrationsArgs),
     /// Move one replica of a shard to another host; returns once the migration is accepted
@@ -355,12 +358,24 @@ pub struct ReplicasArgs {
 /// Flags of `admin scrub`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct ScrubArgs {
-    /// Only this shard
+    /// Only this shard, and no collection
     #[arg(long, value_name = "ID")]
     pub shard: Option<u64>,
     /// How long to wait for each shard; the scrub continues after a timeout
     #[arg(long, value_name = "SECONDS", default_value_t = 600,
           value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    pub timeout: u64,
+}
+
+/// Flags of `admin erase`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct EraseArgs {
+    /// Wait until every host that answers has finished
+    #[arg(long)]
+    pub wait: bool,
+    /// How long to wait; the erasure continues after a timeout
+    #[arg(long, value_name = "SECONDS", default_value_t = 3_600, requires = "wait",
+          value_parser = clap::value_parser!(u64).range(1..=604_800))]
     pub timeout: u64,
 }
 

@@ -9,7 +9,7 @@ const TASKS: [(&str, &str); 5] = [
     ),
     (
         "Maintain hosts",
-        "can-stop cordon uncordon drain decommission recover",
+        "can-stop cordon uncordon drain decommission erase recover",
     ),
     (
         "Move shards by hand",

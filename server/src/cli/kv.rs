@@ -26,6 +26,9 @@ pub struct KvArgs {
     /// Use the keys of this entity; see `godwit collection`
     #[arg(long, global = true, value_name = "COLLECTION/ID")]
     pub entity: Option<String>,
+    /// Do not count the access as a use of its entities, so that it moves none
+    #[arg(long, global = true)]
+    pub passive: bool,
     /// Timeout of the operation; in bulk operations, of each request
     #[arg(long, global = true, value_name = "MS", default_value_t = 10_000,
           value_parser = clap::value_parser!(u64).range(1..=600_000))]
@@ -174,7 +177,8 @@ pub struct KeyHistoryArgs {
                   optionally start and end. The actions are put (with value, and optionally lease or \
                   ttl_ms), add (with delta, and optionally ttl_ms), \
                   get, delete, scan (with end, limit and reverse), count and delete_range (with end). \
-                  Each comparison and action may name an entity."
+                  Each comparison and action may name an entity. \
+                  \"then\" may end with actions such as {\"destroy\": \"users/ann\"}, which delete an entity."
 )]
 pub struct TxnArgs {
     /// The document, as {"if": [{"key": "a", "exists": true}], "then": [{"put": "a", "value": "1"}], "else":
@@ -271,7 +275,7 @@ pub struct CompactArgs {
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(
     after_help = "A prefix or range is deleted atomically if it has at most 1,000 keys in each shard, \
-                  and key by key otherwise."
+                  and key by key otherwise. From cluster version 8, any range of an entity is deleted atomically."
 )]
 pub struct DeleteArgs {
     /// The key

@@ -30,14 +30,14 @@ mod units;
 mod windows;
 
 pub use admin::{
-    AdminArgs, AdminVerb, BetArg, CancelArgs, ExplainArgs, HistoryArgs, HostArgs, HostsArgs, LeaveArgs,
-    LimitsArgs, MergeArgs, MigrationsArgs, MoveArgs, MoveHomeArgs, OriginArg, PauseArgs, PlanArgs, RateArg,
-    RecoverArgs, ReplicasArgs, ScrubArgs, ShadowArgs, ShardsArgs, SplitArgs, TrustArgs,
+    AdminArgs, AdminVerb, BetArg, CancelArgs, EraseArgs, ExplainArgs, HistoryArgs, HostArgs, HostsArgs,
+    LeaveArgs, LimitsArgs, MergeArgs, MigrationsArgs, MoveArgs, MoveHomeArgs, OriginArg, PauseArgs, PlanArgs,
+    RateArg, RecoverArgs, ReplicasArgs, ScrubArgs, ShadowArgs, ShardsArgs, SplitArgs, TrustArgs,
 };
 pub(crate) use admin_help::grouped_by_task;
 pub use backup::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, BackupVerifyArgs};
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
-pub use collection::{CollectionArgs, CollectionVerb, EntityArg};
+pub use collection::{CollectionArgs, CollectionScanArgs, CollectionVerb, CollectionWatchArgs, EntityArg};
 pub use demo::DemoArgs;
 pub use dev::DevArgs;
 pub use elect::{ElectVerb, LeaderArgs, TermArgs};

@@ -20,7 +20,7 @@ use super::{
     Exit, VerbError, connect,
     health::are_sound,
     leaving::Wish,
-    listing::{Listing, SilentHost},
+    listing::{Listing, Report, SilentHost},
     probe,
 };
 use crate::cli::{
@@ -73,7 +73,6 @@ pub async fn admin(connect: &ConnectArgs, args: AdminArgs, out: &mut dyn Write) 
         false => writeln!(out, "{}", listing.text())?,
     }
     Ok(match &listing {
-        Listing::Scrubbed(shards) if !are_sound(shards) => Exit::Unsound,
         Listing::Report(report) => report.exit,
         _ => Exit::Ok,
     })
@@ -115,6 +114,7 @@ impl Operator<'_> {
             AdminVerb::Alarms => Box::pin(self.alarms()).await.map(Listing::Report),
             AdminVerb::CanStop(args) => Box::pin(self.can_stop(&args)).await.map(Listing::Report),
             AdminVerb::Scrub(args) => self.scrub(args).await,
+            AdminVerb::Erase(args) => Box::pin(self.erase(args)).await.map(Listing::Report),
             AdminVerb::Migrations(args) => self.migrations(args).await,
             AdminVerb::Move(args) => self.move_replica(args).await,
             AdminVerb::Home(args) => self.move_home(args).await,
@@ -239,7 +239,21 @@ impl Operator<'_> {
             };
             scrubbed.push((shard.shard_id, reply));
         }
-        Ok(Listing::Scrubbed(scrubbed))
+        let exit = if are_sound(&scrubbed) {
+            Exit::Ok
+        } else {
+            Exit::Unsound
+        };
+        let listing = Listing::Scrubbed(scrubbed);
+        let report = Report {
+            text: listing.text(),
+            document: listing.document(),
+            exit,
+        };
+        Ok(Listing::Report(match args.shard {
+            Some(_) => report,
+            None => Box::pin(self.with_collections(report)).await,
+        }))
     }
 
     /// Asks each of these hosts that has not left for good what it uses: what they said, and who did not answer.

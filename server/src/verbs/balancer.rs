@@ -64,6 +64,14 @@ pub(super) fn balancer_text(status: Option<&BalancerStatus>) -> String {
     escaped(text.as_bytes())
 }
 
+/// The result of a reconciliation, as a paragraph to append; empty if there was none.
+pub(super) fn remarks_text(status: Option<&BalancerStatus>) -> String {
+    match status.map(|status| status.reconciliation.as_bytes()) {
+        None | Some([]) => String::new(),
+        Some(result) => format!("\n\nReconciliation of entities: {}", escaped(result)),
+    }
+}
+
 /// Advice for keys that ranges cannot make local, as a paragraph to append; empty if there are none.
 pub(super) fn scattered_text(status: Option<&BalancerStatus>) -> String {
     let Some(keys) = status.and_then(|status| status.scattered_keys) else {
@@ -96,5 +104,6 @@ pub(super) fn balancer_document(status: &BalancerStatus) -> Value {
         "reason": status.reason,
         "round_trips": pairs.collect::<Vec<_>>(),
         "scattered_keys": scattered,
+        "reconciliation": (!status.reconciliation.is_empty()).then_some(&status.reconciliation),
     })
 }

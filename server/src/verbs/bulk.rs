@@ -180,7 +180,7 @@ pub(super) async fn delete(client: &Client, range: &KeyRange) -> Result<Option<u
     Ok(Some(progress.keys))
 }
 
-pub(super) fn keys_deleted(results: Option<Vec<ActionResult>>) -> Option<u64> {
+fn keys_deleted(results: Option<Vec<ActionResult>>) -> Option<u64> {
     match results?[..] {
         [ActionResult::RangeDeleted { keys }] => Some(keys),
         _ => None,

@@ -1,26 +1,43 @@
 //! `godwit collection`: collections, and where their entities are.
 
-use std::io::Write;
+use std::io::{self, Write};
 use std::time::Duration;
 
-use client::AdminClient;
 use client::entity::{Entity, EntityError, Location, Moved};
 use client::proto::{CollectionStatus, SlotStatus};
 use serde_json::{Value, json};
 
+use super::collection_check::{Check, Mode};
+use super::collection_create::create;
 use super::connect::{client_of, failed, responsive_operator};
 use super::text::{self, escaped, numbers, words};
-use super::{Exit, VerbError};
+use super::{Exit, VerbError, collection_table};
 use crate::cli::{CollectionArgs, CollectionVerb, ConnectArgs, EntityArg};
-use crate::output::notice;
 
-const DEADLINE: Duration = Duration::from_secs(30);
-const READY_POLL: Duration = Duration::from_millis(200);
+pub(super) const DEADLINE: Duration = Duration::from_secs(30);
 /// The command that shows whether a change took effect.
-const LIST: &str = "godwit collection list";
+pub(super) const LIST: &str = "godwit collection list";
 
 /// A result for scripts, and for people.
-type Output = (Value, String);
+pub(super) type Output = (Value, String);
+
+/// Prints results in the form that was asked for.
+pub(super) struct Printer<'a> {
+    pub(super) json: bool,
+    pub(super) out: &'a mut dyn Write,
+}
+
+impl Printer<'_> {
+    pub(super) fn print(&mut self, (document, text): Output) -> io::Result<()> {
+        match self.json {
+            true => writeln!(self.out, "{document}"),
+            false => writeln!(self.out, "{text}"),
+        }
+    }
+}
+
+/// A collection with the number of entities in each slot, if they were counted.
+type Listed = (CollectionStatus, Option<Vec<u64>>);
 
 /// Runs a subcommand of `godwit collection` and prints its result.
 pub(crate) async fn collection(
@@ -28,37 +45,50 @@ pub(crate) async fn collection(
     args: CollectionArgs,
     out: &mut dyn Write,
 ) -> Result<Exit, VerbError> {
-    let mut print = |(document, text): Output| match args.json {
-        true => writeln!(out, "{document}"),
-        false => writeln!(out, "{text}"),
-    };
+    let mut printer = Printer { json: args.json, out };
     match args.verb {
-        CollectionVerb::Create { name } => print(create(connect, &name).await?)?,
-        CollectionVerb::List => print(list(connect).await?)?,
-        CollectionVerb::Delete { name } => print(delete(connect, &name).await?)?,
+        CollectionVerb::Create { name, regions } => printer.print(create(connect, &name, &regions).await?)?,
+        CollectionVerb::List { count: false } => printer.print(listing(&list(connect).await?))?,
+        CollectionVerb::List { count: true } => printer.print(listing(&list_counted(connect).await?))?,
+        CollectionVerb::Scan(scan) => {
+            collection_table::scan(&client_of(connect, None, DEADLINE).await?, scan, &mut printer).await?;
+        }
+        CollectionVerb::Watch(watch) => {
+            collection_table::watch(&client_of(connect, None, DEADLINE).await?, watch, &mut printer).await?;
+        }
+        CollectionVerb::Check { name, repair } => {
+            let mode = if repair { Mode::Repair } else { Mode::Look };
+            let admin = responsive_operator(connect).await?;
+            let report = Check::run(connect, &admin, &name, mode).await.into_report()?;
+            printer.print((report.document, report.text))?;
+            return Ok(report.exit);
+        }
+        CollectionVerb::Delete { name } => printer.print(delete(connect, &name).await?)?,
         CollectionVerb::Entities { name } => {
             let collection = client_of(connect, None, DEADLINE).await?.collection(&name)?;
             let mut next = Some(String::new());
             while let Some(start) = next {
                 let page = collection.list(&start, 0).await?;
                 for (id, location) in page.entities {
-                    print(located(&format!("{name}/{id}"), &location))?;
+                    printer.print(located(&format!("{name}/{id}"), &location))?;
                 }
                 next = page.next;
             }
         }
-        CollectionVerb::Explain(entity) => print(explain(connect, &entity).await?)?,
+        CollectionVerb::Explain(entity) => printer.print(explain(connect, &entity).await?)?,
         CollectionVerb::Move { entity, region } => {
-            print(place(connect, &entity, async |it| it.move_to(&region).await).await?)?;
+            printer.print(place(connect, &entity, async |it| it.move_to(&region).await).await?)?;
         }
         CollectionVerb::Pin { entity, region } => {
-            print(place(connect, &entity, async |it| it.pin(region.as_deref()).await).await?)?;
+            printer.print(place(connect, &entity, async |it| it.pin(region.as_deref()).await).await?)?;
         }
-        CollectionVerb::Unpin(entity) => print(place(connect, &entity, async |it| it.unpin().await).await?)?,
+        CollectionVerb::Unpin(entity) => {
+            printer.print(place(connect, &entity, async |it| it.unpin().await).await?)?
+        }
         CollectionVerb::Destroy(entity) => {
             let existed = with_entity(connect, &entity, async |it| it.destroy().await).await?;
             let text = if existed { "deleted" } else { "absent" };
-            print((
+            printer.print((
                 json!({ "entity": entity.name, "existed": existed }),
                 text.to_owned(),
             ))?;
@@ -67,44 +97,30 @@ pub(crate) async fn collection(
     Ok(Exit::Ok)
 }
 
-async fn create(connect: &ConnectArgs, name: &str) -> Result<Output, VerbError> {
-    let admin = responsive_operator(connect).await?;
-    let reply = admin.create_collection(name).await;
-    VerbError::check_refusal(reply.map_err(failed(connect, LIST))?.refused)?;
-    let is_ready = tokio::time::timeout(DEADLINE, wait_until_ready(&admin, name))
-        .await
-        .is_ok();
-    if !is_ready {
-        notice(format!(
-            "the collection is usable, but its shards are not in their regions yet; see `{LIST}`"
-        ));
-    }
-    Ok((
-        json!({ "name": name, "ready": is_ready }),
-        format!("created the collection {name}"),
-    ))
-}
-
-async fn wait_until_ready(admin: &AdminClient, name: &str) {
-    let is_ready = |status: &CollectionStatus| status.name == name && status.ready;
-    while !admin
-        .collections()
-        .await
-        .is_ok_and(|reply| reply.collections.iter().any(is_ready))
-    {
-        tokio::time::sleep(READY_POLL).await;
-    }
-}
-
 async fn delete(connect: &ConnectArgs, name: &str) -> Result<Output, VerbError> {
     let reply = responsive_operator(connect).await?.delete_collection(name).await;
     VerbError::check_refusal(reply.map_err(failed(connect, LIST))?.refused)?;
     Ok((json!({ "name": name }), format!("deleted the collection {name}")))
 }
 
-async fn list(connect: &ConnectArgs) -> Result<Output, VerbError> {
+async fn list(connect: &ConnectArgs) -> Result<Vec<Listed>, VerbError> {
     let reply = responsive_operator(connect).await?.collections().await;
     let collections = reply.map_err(failed(connect, LIST))?.collections;
+    Ok(collections.into_iter().map(|status| (status, None)).collect())
+}
+
+async fn list_counted(connect: &ConnectArgs) -> Result<Vec<Listed>, VerbError> {
+    let (mut collections, admin) = (list(connect).await?, responsive_operator(connect).await?);
+    for (status, counts) in &mut collections {
+        let reply = admin.count_entities(&status.name).await;
+        let reply = reply.map_err(failed(connect, LIST))?;
+        VerbError::check_refusal(reply.refused)?;
+        *counts = Some(reply.by_slot);
+    }
+    Ok(collections)
+}
+
+fn listing(collections: &[Listed]) -> Output {
     let columns = [
         words("collection"),
         words("regions"),
@@ -117,18 +133,30 @@ async fn list(connect: &ConnectArgs) -> Result<Output, VerbError> {
         true => "no collections; `godwit collection create` makes one".to_owned(),
         false => text::table(columns, collections.iter().map(row)),
     };
-    Ok((
+    (
         json!({ "collections": Vec::from_iter(collections.iter().map(document)) }),
         text,
-    ))
+    )
 }
 
-fn row(status: &CollectionStatus) -> [String; 6] {
-    let open = status.slots.iter().filter(|slot| !slot.closed);
+fn entities_in(slot: &SlotStatus, counts: Option<&[u64]>) -> Option<u64> {
+    counts.map(|counts| counts.get(slot.slot as usize).copied().unwrap_or(0))
+}
+
+fn row((status, counts): &Listed) -> [String; 6] {
+    let regions = status.slots.iter().filter_map(|slot| {
+        let region = escaped(slot.region.as_bytes());
+        match (entities_in(slot, counts.as_deref()), slot.closed) {
+            (None | Some(0), true) => None,
+            (None, false) => Some(region),
+            (Some(count), false) => Some(format!("{region}: {count}")),
+            (Some(count), true) => Some(format!("{region} (closed): {count}")),
+        }
+    });
     let local = (100 * status.local_accesses).checked_div(status.local_accesses + status.remote_accesses);
     [
         status.name.clone(),
-        Vec::from_iter(open.map(|slot| escaped(slot.region.as_bytes()))).join(", "),
+        Vec::from_iter(regions).join(", "),
         if status.ready { "ready" } else { "placing" }.to_owned(),
         local.map_or_else(|| "-".to_owned(), |percent| format!("{percent}%")),
         status.moves.to_string(),
@@ -136,14 +164,18 @@ fn row(status: &CollectionStatus) -> [String; 6] {
     ]
 }
 
-fn document(status: &CollectionStatus) -> Value {
+fn document((status, counts): &Listed) -> Value {
     let slot = |slot: &SlotStatus| {
-        json!({
+        let mut document = json!({
             "region": slot.region,
             "home_region": slot.home_region,
             "closed": slot.closed,
             "shard_ids": slot.shard_ids,
-        })
+        });
+        if let Some(count) = entities_in(slot, counts.as_deref()) {
+            document["entities"] = count.into();
+        }
+        document
     };
     json!({
         "name": status.name,

@@ -14,6 +14,23 @@ use super::{Exit, VerbError, bulk, watch};
 use crate::cli::{AddArgs, CasArgs, DeleteArgs, GetArgs, KvVerb, PutArgs, RangeArgs, WatchArgs};
 use crate::output::notice;
 
+/// Whether accesses count as the use of an entity, which can make it move.
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    Active,
+    Passive,
+}
+
+impl Access {
+    pub(super) fn entity(self, client: &Client, name: &str) -> Result<Entity, EntityError> {
+        let entity = client.entity_named(name)?;
+        Ok(match self {
+            Self::Active => entity,
+            Self::Passive => entity.passive(),
+        })
+    }
+}
+
 /// Refuses what rests on a shard's revisions or leases, or on previous values.
 pub(super) fn check(verb: &KvVerb) -> Result<(), VerbError> {
     use KvVerb::{
@@ -49,7 +66,7 @@ impl Verb<'_> {
         operation: impl AsyncFnOnce(&Client, &Entity) -> Result<T, EntityError>,
     ) -> Result<T, VerbError> {
         let client = self.open().await?.client;
-        let result = Box::pin(operation(&client, &client.entity_named(name)?)).await;
+        let result = Box::pin(operation(&client, &self.access.entity(&client, name)?)).await;
         client.flush().await;
         Ok(result?)
     }
@@ -90,7 +107,7 @@ impl Verb<'_> {
         if args.prefix || args.end.is_some() {
             let range = self.range_to_delete(args)?;
             let keys = self
-                .with_entity(name, async |client, it| delete_range(client, it, range).await)
+                .with_entity(name, async |_, it| delete_range(it, range).await)
                 .await?;
             return self.print_deleted(keys);
         }
@@ -129,7 +146,7 @@ impl Verb<'_> {
 
     pub(super) async fn export_in(&mut self, name: &str, args: RangeArgs) -> Result<Exit, VerbError> {
         let range = range_of(&args.start, &args.end, args.prefix.as_deref(), self.encoding)?;
-        let entity = self.open().await?.client.entity_named(name)?;
+        let entity = self.open().await?.client.entity_named(name)?.passive();
         let (mut pairs, mut keys) = (scan(entity, range, Order::Ascending), 0);
         while let Some(pair) = pairs.try_next().await? {
             writeln!(self.out, "{}", bulk::exported(Some(name), &pair.key, &pair))?;
@@ -203,11 +220,10 @@ pub(super) fn scan(
     pages.try_flatten().boxed_local()
 }
 
-/// Atomic if one transaction can delete the range, as for plain keys.
-async fn delete_range(client: &Client, entity: &Entity, range: KeyRange) -> Result<Option<u64>, EntityError> {
-    let transaction = EntityTransaction::new().then_in(entity, Action::delete_range(range.clone()));
-    match client.transact_entities(transaction).await {
-        Ok(outcome) => return Ok(bulk::keys_deleted(outcome.results())),
+/// Atomic, except for over 1,000 keys before cluster version 8.
+async fn delete_range(entity: &Entity, range: KeyRange) -> Result<Option<u64>, EntityError> {
+    match entity.delete_range(range.clone()).await {
+        Ok(keys) => return Ok(keys),
         Err(EntityError::Write(MutationError::TooLarge { .. } | MutationError::Invalid { .. })) => {}
         Err(error) => return Err(error),
     }
@@ -247,7 +263,7 @@ pub(super) fn transacted(outcome: &Outcome) -> Transacted {
     }
 }
 
-fn unversioned(pair: Pair) -> KeyValue {
+pub(super) fn unversioned(pair: Pair) -> KeyValue {
     KeyValue {
         key: pair.key,
         value: pair.value,

@@ -13,6 +13,7 @@ use ml::table::Reporter;
 
 use super::VerbError;
 use super::bulk::{IN_FLIGHT_MAX, Progress};
+use super::entity::Access;
 use super::import_rows::{Record, Records};
 use super::input::STDIN;
 use super::kv::failed_write;
@@ -36,11 +37,13 @@ pub(super) fn check(entity: Option<&str>, args: &ImportArgs) -> Result<(), VerbE
 pub(super) async fn import(
     client: &Client,
     entity: Option<&str>,
+    access: Access,
     args: &ImportArgs,
 ) -> Result<u64, VerbError> {
     let mut records = Records::open(entity, args, Reporter::stderr())?;
     let mut batch = Batch {
         client,
+        access,
         pairs: BTreeMap::new(),
         bytes: 0,
         progress: Progress::new("imported", "row"),
@@ -73,6 +76,7 @@ pub(super) async fn import(
 /// Records of distinct keys, to be written concurrently.
 struct Batch<'a> {
     client: &'a Client,
+    access: Access,
     /// By entity and key.
     pairs: BTreeMap<(Option<String>, Bytes), Record>,
     bytes: usize,
@@ -100,7 +104,12 @@ impl Batch<'_> {
             .partition(|record| record.entity.as_ref().is_none_or(|name| seen.insert(name)));
         for mut records in [first, rest] {
             records.sort_by_key(|record| record.line);
-            let results = join_all(records.into_iter().map(|record| put(self.client, record))).await;
+            let results = join_all(
+                records
+                    .into_iter()
+                    .map(|record| put(self.client, self.access, record)),
+            )
+            .await;
             self.client.flush().await;
             self.progress.add(results.iter().flatten().count() as u64);
             if let Some(error) = results.into_iter().find_map(Result::err) {
@@ -111,7 +120,7 @@ impl Batch<'_> {
     }
 }
 
-async fn put(client: &Client, record: &Record) -> Result<(), VerbError> {
+async fn put(client: &Client, access: Access, record: &Record) -> Result<(), VerbError> {
     let (key, value) = (record.key.clone(), record.value.clone());
     let failed = |error| failed_write(format!("{} (line {})", abridged(&record.key), record.line), error);
     let Some(name) = &record.entity else {
@@ -122,8 +131,8 @@ async fn put(client: &Client, record: &Record) -> Result<(), VerbError> {
             .map_err(failed);
     };
     let write = async {
-        client
-            .entity_named(name)?
+        access
+            .entity(client, name)?
             .put_with_ttl(key, value, client.restored_expiry(record.expiry))
             .await
     };

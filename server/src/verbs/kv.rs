@@ -16,7 +16,8 @@ use serde_json::{Value, json};
 use super::{
     Exit, VerbError, bulk,
     connect::{Caller, Connected},
-    entity, import,
+    entity::{self, Access},
+    import,
     input::{self, STDIN},
     lease, pairs,
     scan::{Scanner, snapshot_at},
@@ -49,10 +50,17 @@ pub async fn kv(connect: &ConnectArgs, args: KvArgs, out: &mut dyn Write) -> Res
         caller,
         json: args.json,
         encoding: args.encoding,
+        access: if args.passive {
+            Access::Passive
+        } else {
+            Access::Active
+        },
         out,
     };
     if args.entity.is_some() {
         entity::check(&args.verb)?;
+    } else if args.passive && !matches!(args.verb, KvVerb::Txn(_) | KvVerb::Import(_)) {
+        return Err(VerbError::PassiveWithoutEntity);
     }
     match (args.verb, args.entity.as_deref()) {
         (KvVerb::Put(put), None) => verb.traced_put(put).await,
@@ -90,6 +98,7 @@ pub(super) struct Verb<'a> {
     caller: Caller,
     json: bool,
     pub(super) encoding: Encoding,
+    pub(super) access: Access,
     pub(super) out: &'a mut dyn Write,
 }
 
@@ -226,6 +235,7 @@ impl Verb<'_> {
             range: range_of(&scan.start, &scan.end, scan.prefix.as_deref(), self.encoding)?,
             args: scan,
             entity: entity.map(str::to_owned),
+            access: self.access,
             json: self.json,
             deadline: self.caller.deadline,
         };
@@ -251,7 +261,7 @@ impl Verb<'_> {
 
     async fn import(&mut self, entity: Option<&str>, args: ImportArgs) -> Result<Exit, VerbError> {
         import::check(entity, &args)?;
-        let rows = import::import(&self.open().await?.client.for_bulk(), entity, &args).await?;
+        let rows = import::import(&self.open().await?.client.for_bulk(), entity, self.access, &args).await?;
         self.print_either(
             &json!({ "imported": rows }),
             &format!("imported {}", text::counted(rows, "row")),
@@ -322,7 +332,7 @@ impl Verb<'_> {
             reason,
         })?;
         let client = self.open().await?.client;
-        let transacted = transaction.run(&client, entity).await;
+        let transacted = transaction.run(&client, entity, self.access).await;
         client.flush().await;
         let (transacted, revisions) = transacted?;
         if self.json {

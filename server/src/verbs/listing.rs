@@ -13,7 +13,7 @@ use client::proto::{
 use serde_json::{Value, json};
 
 use super::{
-    balancer::{backlog_text, balancer_document, balancer_text, scattered_text},
+    balancer::{backlog_text, balancer_document, balancer_text, remarks_text, scattered_text},
     departure::{counts, host_state},
     documents,
     explain::{explained_document, explained_text, planned_document, planned_text},
@@ -223,7 +223,8 @@ fn status_text(status: &StatusReply, limits: Option<&PlacementLimits>) -> String
         ("active migrations", status.migrations_active.to_string()),
         ("moves left", backlog_text(status.balancer.as_ref())),
         ("paused", paused),
-    ]) + &scattered_text(status.balancer.as_ref())
+    ]) + &remarks_text(status.balancer.as_ref())
+        + &scattered_text(status.balancer.as_ref())
 }
 
 fn hosts_text(hosts: &[HostStatus], usage: &BTreeMap<u64, UsageReply>) -> String {

@@ -282,6 +282,21 @@ pub enum VerbError {
     /// A flag or subcommand is for plain keys only.
     #[error("--entity cannot be used with {0}")]
     NotInEntity(&'static str),
+    /// Plain keys do not move by themselves.
+    #[error("--passive needs --entity, except in `kv txn` and `kv import`")]
+    PassiveWithoutEntity,
+    /// Replicas of a new collection's prefix are still outside its regions.
+    #[error(
+        "the collection was not created: replicas of {name}/ are still outside its regions after {seconds} s. The rule \
+         for that prefix stays, and they keep moving. `godwit admin rules` and `godwit admin migrations` show what \
+         holds them up; repeat this command to go on"
+    )]
+    NotConfined {
+        /// The collection.
+        name: String,
+        /// How long was waited.
+        seconds: u64,
+    },
     /// The system refused a signal handler, or a wait for a child.
     #[error("cannot supervise the process: {0}")]
     Process(io::Error),

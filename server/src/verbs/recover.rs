@@ -60,6 +60,7 @@ impl Operator<'_> {
         let reply = self.calls.recover_shard(request).await.map_err(self.failed())?;
         VerbError::check_refusal(reply.refused)?;
         crate::output::notice(WARNING);
+        Box::pin(self.mention_reconciliation()).await;
         Ok(Listing::Accepted(reply.migration_id))
     }
 

@@ -73,6 +73,9 @@ impl Operator<'_> {
                 more.retain(|shard| found.shards.iter().all(|known| known.shard_id != shard.shard_id));
                 found.shards.extend(more);
             }
+            if done > 0 {
+                self.mention_reconciliation().await;
+            }
         }
         Ok(Outcome {
             args,

@@ -8,7 +8,7 @@ use futures_util::stream::LocalBoxStream;
 use futures_util::{StreamExt, TryStreamExt};
 
 use super::VerbError;
-use super::entity::{self, Order};
+use super::entity::{self, Access, Order};
 use super::kv::unread;
 use super::pairs::pair_document;
 use super::text::{self, counted, escaped, octets};
@@ -24,6 +24,7 @@ type Pairs<'a> = LocalBoxStream<'a, Result<KeyValue, VerbError>>;
 pub(super) struct Scanner {
     pub(super) args: ScanArgs,
     pub(super) entity: Option<String>,
+    pub(super) access: Access,
     pub(super) range: KeyRange,
     pub(super) json: bool,
     pub(super) deadline: Duration,
@@ -90,7 +91,7 @@ impl Scanner {
                 Order::Ascending
             };
             return Ok((
-                entity::scan(client.entity_named(name)?, range.clone(), order),
+                entity::scan(self.access.entity(client, name)?, range.clone(), order),
                 None,
             ));
         }

@@ -13,6 +13,7 @@ use client::{
 use serde::Deserialize;
 
 use super::VerbError;
+use super::entity::Access;
 use super::input::{Octets, without_bom};
 use super::kv::failed_write;
 use super::text::{self, counted, escaped, quoted};
@@ -23,9 +24,20 @@ struct Document {
     #[serde(default, rename = "if")]
     compares: Vec<CompareDocument>,
     #[serde(default)]
-    then: Vec<ScopedAction>,
+    then: Vec<ThenDocument>,
     #[serde(default, rename = "else")]
     otherwise: Vec<ScopedAction>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(
+    untagged,
+    deny_unknown_fields,
+    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, delete, delete_range, get, scan, count, or destroy with only an entity's name"
+)]
+enum ThenDocument {
+    Destroy { destroy: String },
+    Action(ScopedAction),
 }
 
 #[derive(Debug, Deserialize)]
@@ -123,6 +135,7 @@ pub(super) struct Outline {
     is_conditional: bool,
     then: Vec<Subject>,
     otherwise: Vec<Subject>,
+    destroyed: Vec<String>,
 }
 
 impl Outline {
@@ -133,7 +146,7 @@ impl Outline {
             (true, true) => ("the comparisons held,", &self.then),
             (false, _) => ("the comparisons did not hold,", &self.otherwise),
         };
-        let results: String = match &transacted.results {
+        let mut results: String = match &transacted.results {
             Some(results) => subjects
                 .iter()
                 .zip(results)
@@ -144,6 +157,9 @@ impl Outline {
                 .collect(),
             None => "the results are unavailable after a retry\n".to_owned(),
         };
+        for name in self.destroyed.iter().filter(|_| transacted.succeeded) {
+            results += &format!("destroyed {}\n", escaped(name.as_bytes()));
+        }
         match transacted.revision {
             0 => format!("{}\n{results}", outcome.trim_end_matches(',')),
             revision => format!("{outcome} at revision {revision}\n{results}"),
@@ -207,9 +223,19 @@ impl Subject {
 /// The transaction that the text describes, or what is wrong with it.
 pub(super) fn parse(text: &[u8]) -> Result<(Steps, Outline), String> {
     let document: Document = serde_json::from_slice(without_bom(text)).map_err(|e| e.to_string())?;
+    let (mut then, mut destroyed) = (Vec::new(), Vec::new());
+    for step in document.then {
+        match step {
+            ThenDocument::Destroy { destroy } => destroyed.push(destroy),
+            ThenDocument::Action(action) if destroyed.is_empty() => then.push(action),
+            // It takes effect last and has no result, so elsewhere it would shift the positions of the results.
+            ThenDocument::Action(_) => return Err("destroy must follow all other actions".to_owned()),
+        }
+    }
     let outline = Outline {
+        destroyed: destroyed.clone(),
         is_conditional: !document.compares.is_empty(),
-        then: document.then.iter().map(Subject::of).collect(),
+        then: then.iter().map(Subject::of).collect(),
         otherwise: document.otherwise.iter().map(Subject::of).collect(),
     };
     let mut compares = Vec::new();
@@ -224,7 +250,8 @@ pub(super) fn parse(text: &[u8]) -> Result<(Steps, Outline), String> {
         |list: Vec<ScopedAction>| Vec::from_iter(list.into_iter().map(|it| (it.entity, it.action.into())));
     let steps = Steps {
         compares,
-        then: actions(document.then),
+        then: actions(then),
+        destroyed,
         otherwise: actions(document.otherwise),
     };
     Ok((steps, outline))
@@ -236,6 +263,7 @@ pub(super) struct Steps {
     compares: Vec<(Option<String>, Compare)>,
     then: Vec<(Option<String>, Action)>,
     otherwise: Vec<(Option<String>, Action)>,
+    destroyed: Vec<String>,
 }
 
 impl Steps {
@@ -244,8 +272,10 @@ impl Steps {
         self,
         client: &Client,
         entity: Option<&str>,
+        access: Access,
     ) -> Result<(Transacted, Vec<Option<u64>>), VerbError> {
         let is_plain = entity.is_none()
+            && self.destroyed.is_empty()
             && self.compares.iter().all(|(name, _)| name.is_none())
             && self
                 .then
@@ -257,7 +287,9 @@ impl Steps {
             return transacted.map_err(|error| failed_write("the transaction".to_owned(), error));
         }
         let revisions = vec![None; self.then.len().max(self.otherwise.len())];
-        let outcome = client.transact_entities(self.into_mixed(client, entity)?).await?;
+        let outcome = client
+            .transact_entities(self.into_mixed(client, entity, access)?)
+            .await?;
         Ok((super::entity::transacted(&outcome), revisions))
     }
 
@@ -275,25 +307,33 @@ impl Steps {
         built
     }
 
-    fn into_mixed(self, client: &Client, default: Option<&str>) -> Result<EntityTransaction, VerbError> {
+    fn into_mixed(
+        self,
+        client: &Client,
+        default: Option<&str>,
+        access: Access,
+    ) -> Result<EntityTransaction, VerbError> {
         let mut built = EntityTransaction::new();
         for (name, compare) in self.compares {
             built = match name.as_deref().or(default) {
-                Some(name) => built.when_in(&client.entity_named(name)?, compare),
+                Some(name) => built.when_in(&access.entity(client, name)?, compare),
                 None => built.when(compare),
             };
         }
         for (name, action) in self.then {
             built = match name.as_deref().or(default) {
-                Some(name) => built.then_in(&client.entity_named(name)?, action),
+                Some(name) => built.then_in(&access.entity(client, name)?, action),
                 None => built.then(action),
             };
         }
         for (name, action) in self.otherwise {
             built = match name.as_deref().or(default) {
-                Some(name) => built.otherwise_in(&client.entity_named(name)?, action),
+                Some(name) => built.otherwise_in(&access.entity(client, name)?, action),
                 None => built.otherwise(action),
             };
+        }
+        for name in &self.destroyed {
+            built = built.then_destroy(&access.entity(client, name)?);
         }
         Ok(built)
     }
@@ -420,6 +460,9 @@ mod tests {
             (r#"{"if": [{"unchanged": "AAAA"}]}"#, "not a snapshot token"),
             (r#"{"if": [{"unchanged": "AAAA", "is": "!="}]}"#, "either key"),
             (r#"{"then": [{"get": "a", "entty": "users/ann"}]}"#, "an action"),
+            (r#"{"then": [{"destroy": "u/a"}, {"get": "a"}]}"#, "must follow"),
+            (r#"{"then": [{"destroy": "u/a", "entity": "u/b"}]}"#, "an action"),
+            (r#"{"else": [{"destroy": "u/a"}]}"#, "an action"),
             ("[", "EOF"),
         ] {
             let error = parse(text.as_bytes()).expect_err(text);

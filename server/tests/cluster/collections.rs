@@ -134,7 +134,7 @@ async fn a_traveller_moves_its_entity_and_a_failover_moves_the_slot() {
     }
     a.entity("users", "pinned").unwrap().pin(None).await.unwrap();
     let large = a.entity("users", "large").unwrap();
-    try_join_all((0..130).map(|key| large.put(key.to_string(), "v")))
+    try_join_all((0..42).map(|key| large.put(key.to_string(), vec![0; 1 << 20])))
         .await
         .unwrap();
     let read = async |client: &client::Client, id: &str| client.entity("users", id)?.get("k").await;

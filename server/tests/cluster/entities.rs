@@ -66,7 +66,10 @@ async fn entities_keep_their_guarantees_while_they_move() {
     Box::pin(transactions_mix_entities_and_plain_keys(&clients)).await;
     Box::pin(concurrent_creations_and_moves_lose_nothing(&clients)).await;
     Box::pin(a_watch_delivers_the_state_again(&clients)).await;
-    Box::pin(pinned_and_large_entities_stay(&clients)).await;
+    Box::pin(pinned_entities_stay_and_those_beyond_one_transaction_move(
+        &clients,
+    ))
+    .await;
     Box::pin(bad_requests_are_refused(&clients)).await;
 }
 
@@ -286,7 +289,7 @@ async fn a_watch_delivers_the_state_again(clients: &Clients) {
     assert_eq!(next(watch).await, EntityUpdate::State(vec![]));
 }
 
-async fn pinned_and_large_entities_stay(clients: &Clients) {
+async fn pinned_entities_stay_and_those_beyond_one_transaction_move(clients: &Clients) {
     let [a, ..] = clients.user("large");
     assert_eq!(
         (a.pin(None).await, a.create().await, a.create().await),
@@ -303,7 +306,7 @@ async fn pinned_and_large_entities_stay(clients: &Clients) {
     assert_eq!(a.move_between(second, first).await, Ok(Moved::Pinned));
     assert_eq!(a.unpin().await, Ok(Moved::AlreadyThere));
     a.put("one more", "").await.unwrap();
-    assert_eq!(a.move_between(second, first).await, Ok(Moved::TooLarge));
+    assert_eq!(a.move_between(second, first).await, Ok(Moved::Done));
     assert_eq!(a.count(KeyRange::all()).await, Ok(126));
 }
 

@@ -82,6 +82,7 @@ mod transactions;
 mod trust;
 mod ttls_and_adds;
 mod upgrades;
+mod users;
 mod versions;
 mod watches;
 mod windows;

@@ -183,6 +183,7 @@ async fn metrics_and_the_console_need_their_roles() {
         ("", &console, "/api/overview", 401),
         ("client.monitor", &console, "/api/overview", 403),
         ("client.viewer", &console, "/api/overview", 200),
+        ("client.viewer", &console, "/api/entity/00", 403),
     ] {
         assert_eq!(
             secure.https(stem, address, &format!("GET {path}"), &[]).await.0,

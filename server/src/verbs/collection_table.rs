@@ -1,0 +1,110 @@
+//! `godwit collection scan` and `watch`: the keys of all entities, a line each.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use bytes::Bytes;
+use client::Client;
+use client::entity::{Change, CollectionFrom, Pair};
+use serde_json::json;
+
+use super::VerbError;
+use super::collection::{Output, Printer};
+use super::entity::unversioned;
+use super::pairs::pair_document;
+use super::text::{counted, escaped, octets, quoted};
+use crate::cli::{CollectionScanArgs, CollectionWatchArgs};
+use crate::output::{notice, to_stderr};
+
+pub(super) async fn scan(
+    client: &Client,
+    args: CollectionScanArgs,
+    printer: &mut Printer<'_>,
+) -> Result<(), VerbError> {
+    let collection = client.collection(&args.name)?;
+    let snapshot = match args.print_snapshot {
+        true => Some(collection.snapshot().await?),
+        false => args.snapshot,
+    };
+    let mut left = if args.limit == 0 { u64::MAX } else { args.limit };
+    let mut next = Some(Bytes::from(args.from.unwrap_or_default()));
+    while let Some(start) = next {
+        // One more than is shown, to learn whether there are more.
+        let limit = u32::try_from(left.saturating_add(1)).unwrap_or(u32::MAX);
+        let page = collection.scan(start, limit, snapshot.as_ref()).await?;
+        next = page.next;
+        for (id, pair) in page.pairs {
+            if left == 0 {
+                let (shown, id) = (counted(args.limit, "key"), quoted(id.as_bytes()));
+                notice(format!(
+                    "stopped after {shown}; there are more, from the entity {id}. --limit 0 prints all"
+                ));
+                next = None;
+                break;
+            }
+            printer.print(row(&format!("{}/{id}", args.name), pair))?;
+            left -= 1;
+        }
+    }
+    match snapshot.filter(|_| args.print_snapshot) {
+        Some(token) if printer.json => writeln!(printer.out, "{}", json!({ "snapshot": token.to_string() }))?,
+        Some(token) => to_stderr(&format!("snapshot {token}")),
+        None => {}
+    }
+    Ok(())
+}
+
+/// A batch that `--count` cuts short has no token, since that would skip the rest of the batch.
+pub(super) async fn watch(
+    client: &Client,
+    args: CollectionWatchArgs,
+    printer: &mut Printer<'_>,
+) -> Result<(), VerbError> {
+    let from = match (args.snapshot, args.resume) {
+        (Some(token), _) => CollectionFrom::Snapshot(token),
+        (None, Some(token)) => CollectionFrom::Token(token),
+        (None, None) => CollectionFrom::Now,
+    };
+    let collection = client.collection(&args.name)?;
+    let mut watch = collection.watch(from).await?;
+    let mut left = usize::try_from(args.count.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
+    while left > 0 {
+        let changes = watch.next().await?;
+        let total = changes.len();
+        for (index, (id, change)) in changes.into_iter().take(left).enumerate() {
+            let (mut document, mut text) = event(&format!("{}/{id}", args.name), change);
+            if index + 1 == total {
+                let token = BASE64_STANDARD.encode(watch.token());
+                if args.print_tokens {
+                    text += &format!("\ntoken\t{token}");
+                }
+                document["resume_token"] = token.into();
+            }
+            printer.print((document, text))?;
+        }
+        printer.out.flush()?;
+        left = left.saturating_sub(total);
+    }
+    Ok(())
+}
+
+fn row(entity: &str, pair: Pair) -> Output {
+    let text = [entity.as_bytes(), &pair.key[..], &pair.value[..]]
+        .map(escaped)
+        .join("\t");
+    (
+        json!({ "entity": entity, "pair": pair_document(&unversioned(pair)) }),
+        text,
+    )
+}
+
+fn event(entity: &str, change: Change) -> Output {
+    let (event, (mut document, fields)) = match change {
+        Change::Put(pair) => ("put", row(entity, pair)),
+        Change::Delete(key) => {
+            let fields = [entity.as_bytes(), &key[..]].map(escaped).join("\t");
+            let document = json!({ "entity": entity, "pair": { "key": octets(&key) } });
+            ("delete", (document, fields))
+        }
+    };
+    document["event"] = event.into();
+    (document, format!("{event}\t{fields}"))
+}
