@@ -104,7 +104,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 71] = [
+const MUTANTS: [Mutant; 74] = [
     of(
         "B1",
         &[
@@ -266,6 +266,9 @@ const MUTANTS: [Mutant; 71] = [
     of("B92", &[Recipe::Script("applications")]),
     of("B93", &[Recipe::Script("applications")]),
     of("B94", &[Recipe::Script("a-damaged-replica-is-replaced")]),
+    of("B95", &[Recipe::Entities]),
+    of("B96", &[Recipe::Entities]),
+    of("B97", &[Recipe::Entities]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

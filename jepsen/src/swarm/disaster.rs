@@ -13,10 +13,11 @@ use client::proto::{
     RecoverPlacementRequest, RecoverShardRequest, ShardStatus, ShardsRequest, SplitShardRequest,
 };
 use client::{AdminClient, Client, ClientConfig};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::{join, join_all, try_join_all};
 use serde::Deserialize;
 use tokio::time::sleep;
 
+use super::drill_entities::DrillEntities;
 use super::drills::{DEADLINE, Drill, Machines, Order, keys_of};
 use super::health::SILENT_OUTAGE_MAX;
 use super::operator::retry;
@@ -217,7 +218,9 @@ impl<M: Machines> Drill<'_, M> {
     async fn lose(&self, victims: &Victims, disaster: Disaster) -> anyhow::Result<()> {
         let laggard = Vec::from_iter(disaster.survivor_lags.then_some(victims.laggard));
         self.machines.order(Order::Kill, &laggard).await?;
-        self.write("last", |key| victims.may_lose(key)).await?;
+        let changes = join_all(self.entities.iter().map(DrillEntities::change));
+        let (written, _) = join(self.write("last", |key| victims.may_lose(key)), changes).await;
+        written?;
         // Another survivor would know of the new shard, which cannot be recovered without a replica.
         if victims.survivors == laggard {
             retry(async || self.split(victims).await).await?;

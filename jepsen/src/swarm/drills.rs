@@ -16,6 +16,7 @@ use server::backup::{self, RestoreOptions};
 use tokio::time::{sleep, timeout};
 
 use super::contents::{Expected, Pairs};
+use super::drill_entities::{DrillEntities, is_of_drill_entity};
 use super::operator::retry;
 use super::{Disaster, KEYSPACE_PREFIX, Operator, Part};
 use crate::transactions;
@@ -55,6 +56,7 @@ pub(super) struct Drill<'a, M> {
     pub(super) client: Client,
     keyspace: Option<EtcdClient>,
     pub(super) expected: RefCell<Expected>,
+    pub(super) entities: Option<DrillEntities>,
 }
 
 impl Operator {
@@ -62,6 +64,12 @@ impl Operator {
     pub(crate) async fn conclude(&self, machines: &impl Machines, disaster: Disaster) {
         if let Err(error) = Box::pin(self.settle()).await {
             return self.found.borrow_mut().unhealthy.push(format!("{error:#}"));
+        }
+        if self.parts.has(Part::Erasure)
+            && let Err(error) = Box::pin(self.erase_everywhere()).await
+        {
+            let finding = format!("no erasure completes: {error:#}");
+            self.found.borrow_mut().unhealthy.push(finding);
         }
         // What cannot be counted shows as a mechanism that did not run.
         drop(Box::pin(self.count_effects()).await);
@@ -88,6 +96,7 @@ impl Operator {
             client,
             keyspace: self.keyspace(),
             expected: expected.into(),
+            entities: Box::pin(DrillEntities::create(self)).await?,
         };
         drill.write("before", |_| false).await?;
         if self.parts.has(Part::ForcedRecovery) {
@@ -184,6 +193,10 @@ impl<M: Machines> Drill<'_, M> {
     }
 
     pub(super) async fn check(&self) -> anyhow::Result<()> {
+        // First, so that the comparison sees what a repair has done to other entities.
+        if let Some(entities) = &self.entities {
+            Box::pin(entities.check()).await?;
+        }
         let found = self.operator.contents(&self.client).await?;
         self.expected.borrow_mut().check(found)
     }
@@ -251,11 +264,11 @@ pub(super) fn keys_of(stage: &str) -> impl Iterator<Item = Bytes> {
     places.flat_map(move |place| [stage, "shared"].map(|name| format!("{place}/drill-{name}").into()))
 }
 
-/// Keys with a lease or a TTL may expire at any time.
+/// Keys with a lease or a TTL may expire at any time, and the drill's entities have their own check.
 fn lasting(pairs: Vec<KeyValue>) -> Pairs {
     pairs
         .into_iter()
-        .filter(|pair| pair.lease == 0 && pair.expires_at_ms == 0)
+        .filter(|pair| pair.lease == 0 && pair.expires_at_ms == 0 && !is_of_drill_entity(&pair.key))
         .map(|pair| (pair.key, pair.value))
         .collect()
 }

@@ -71,6 +71,8 @@ impl Load<'_> {
             Part::EntityRegisters => Run::complete(self, part, entities::registers::work).boxed_local(),
             Part::EntityTransfers => Run::complete(self, part, entities::transfers::work).boxed_local(),
             Part::EntityRetries => Run::complete(self, part, entities::retries::work).boxed_local(),
+            Part::EntityLarge => Run::complete(self, part, entities::large::work).boxed_local(),
+            Part::EntityWatch => Run::complete(self, part, entities::watch::work).boxed_local(),
             Part::Python => Run::complete(self, part, python::work).boxed_local(),
             _ => return None,
         })

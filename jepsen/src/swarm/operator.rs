@@ -1,4 +1,4 @@
-//! The operator of a swarm run, who uses only the public API. `health`, `model`, `drills` and `disaster` add to it.
+//! The operator of a swarm run, who uses only the public API. `health`, `model`, `erasure`, `drills` and `disaster` add to it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ impl Operator {
 
     /// What the operator does during the faults, until it is dropped.
     pub(crate) async fn interfere(&self) {
-        futures_util::future::join(self.keep_draining(), self.keep_forecasting()).await;
+        futures_util::future::join3(self.keep_draining(), self.keep_forecasting(), self.keep_erasing()).await;
     }
 
     /// Drains one host after another for some seconds, until it is dropped. `settle` reopens the last one.

@@ -74,6 +74,12 @@ pub enum Part {
     EntityRetries,
     /// Adds and locks through the Python client (processes only, if $PYTHON or python3 has the package)
     Python,
+    /// Entities of hundreds of keys that are moved by staged copies, cut by range deletions and destroyed
+    EntityLarge,
+    /// A copy of moving entities that follows their collection's watch
+    EntityWatch,
+    /// Hosts erase their files during the faults, and all must complete an erasure afterwards
+    Erasure,
 }
 
 /// The first needs the second.
@@ -86,8 +92,8 @@ const NEEDS: [(Part, Part); 5] = [
 ];
 
 /// A draw that has both keeps the first. The previous release does not fence hosts that wake,
-/// and lacks what the application parts need. The Python clients are given no certificates.
-pub(super) const CONFLICTS: [(Part, Part); 11] = [
+/// and lacks what the application parts and erasure need. The Python clients are given no certificates.
+pub(super) const CONFLICTS: [(Part, Part); 14] = [
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::ForcedRecovery),
     (Part::PreviousRelease, Part::Ttls),
@@ -98,6 +104,9 @@ pub(super) const CONFLICTS: [(Part, Part); 11] = [
     (Part::PreviousRelease, Part::EntityTransfers),
     (Part::PreviousRelease, Part::EntityRetries),
     (Part::PreviousRelease, Part::Python),
+    (Part::PreviousRelease, Part::EntityLarge),
+    (Part::PreviousRelease, Part::EntityWatch),
+    (Part::PreviousRelease, Part::Erasure),
     (Part::Tls, Part::Python),
 ];
 
@@ -117,7 +126,13 @@ pub enum PartsError {
 
 impl Part {
     /// The parts of `--entities`.
-    pub const ENTITIES: [Self; 3] = [Self::EntityRegisters, Self::EntityTransfers, Self::EntityRetries];
+    pub const ENTITIES: [Self; 5] = [
+        Self::EntityRegisters,
+        Self::EntityTransfers,
+        Self::EntityRetries,
+        Self::EntityLarge,
+        Self::EntityWatch,
+    ];
 
     /// Whether the simulator has it.
     pub fn is_simulated(self) -> bool {
@@ -132,6 +147,7 @@ impl Part {
             Self::Keys => 800,
             Self::Tenants | Self::ReadsLocal | Self::Model | Self::OfflineBackup | Self::Restore => 200,
             Self::EntityRegisters | Self::EntityTransfers | Self::EntityRetries => 250,
+            Self::EntityLarge | Self::EntityWatch | Self::Erasure => 250,
             _ => 350,
         }
     }

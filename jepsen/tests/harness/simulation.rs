@@ -139,7 +139,13 @@ fn schedules_of_entities_hold() {
         flags: vec!["--entities".to_owned()],
         ..schedules(vec![1, 2])
     });
-    for event in ["registers-cas", "transfers-commits", "retries-json-replays"] {
+    for event in [
+        "registers-cas",
+        "transfers-commits",
+        "retries-json-replays",
+        "large-moves",
+        "watch-events",
+    ] {
         assert!(
             summary.transactions.contains_key(&format!("entity-{event}")),
             "{summary}"
@@ -155,6 +161,7 @@ fn scripted_swarm_schedules_hold() {
         "leases-across-splits-and-merges",
         "backup-after-a-missed-split",
         "applications",
+        "entities-in-a-disaster",
     ] {
         let flags = vec![format!(
             "--script={}/schedules/{name}.json",

@@ -1,10 +1,12 @@
 //! The workloads of entities. Each has a client in every region, and moves its entities all the time.
 
 mod history;
+pub(in crate::swarm) mod large;
 mod regions;
 pub(in crate::swarm) mod registers;
 pub(in crate::swarm) mod retries;
 pub(in crate::swarm) mod transfers;
+pub(in crate::swarm) mod watch;
 
 pub(in crate::swarm) use regions::COLLECTION;
 pub(crate) use regions::{create_collection, split_key_in_slot};

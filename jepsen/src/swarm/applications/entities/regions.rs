@@ -68,10 +68,14 @@ impl<'a> Regions<'a> {
         client.entity(COLLECTION, &id).expect("the names are valid")
     }
 
+    pub(super) fn any_client(&self) -> &Client {
+        &self.clients[self.run.below(self.clients.len())]
+    }
+
     /// Has a random client move the entity to a random region, or to the next if it is there.
     pub(super) async fn move_away(&self, name: impl Display) {
         let run = self.run;
-        let entity = self.entity(&self.clients[run.below(self.clients.len())], name);
+        let entity = self.entity(self.any_client(), name);
         for region in self
             .names
             .iter()
