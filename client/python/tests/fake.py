@@ -23,7 +23,7 @@ class FakeHost:
         """Keys whose puts fail."""
         self.place = "none"
         """That of a lock's only waiter. It is `proposed` until a later write commits it."""
-        self.puts = self.checks = 0
+        self.puts = self.checks = self.moves = 0
         health: dict[str, grpc.RpcMethodHandler[Any, Any]] = {
             "Check": grpc.unary_unary_rpc_method_handler(self._check)
         }
@@ -31,6 +31,8 @@ class FakeHost:
             "Put": grpc.unary_unary_rpc_method_handler(self._put, pb.PutRequest.FromString),
             "Delete": grpc.unary_unary_rpc_method_handler(self._delete),
             "Lock": grpc.unary_unary_rpc_method_handler(self._lock, pb.LockRequest.FromString),
+            "Features": grpc.unary_unary_rpc_method_handler(self._features),
+            "EntityMove": grpc.unary_unary_rpc_method_handler(self._move),
             "Observe": grpc.unary_stream_rpc_method_handler(self._observe),
         }
         services = {"grpc.health.v1.Health": health, "godwit.store.v1.Store": store}
@@ -68,6 +70,15 @@ class FakeHost:
         self._serve(context)
         if self.place == "proposed":
             self.place = "committed"
+        return b""
+
+    def _features(self, request: object, context: grpc.ServicerContext) -> bytes:
+        """It lacks those of cluster version 8."""
+        return pb.FeaturesResponse(features=["add", "count", "entities"]).SerializeToString()
+
+    def _move(self, request: object, context: grpc.ServicerContext) -> bytes:
+        self.moves += 1
+        self._serve(context)
         return b""
 
     def _lock(self, request: pb.LockRequest, context: grpc.ServicerContext) -> bytes:

@@ -1,11 +1,22 @@
 """Entities, with moves at chosen moments. Each test moves its own, since a reused id keeps its region."""
 
-from collections.abc import Iterator
+import threading
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from godwit import Client, InvalidError, Location, PreconditionError, Transaction
+from fake import FakeHost
+from godwit import (
+    Client,
+    InvalidError,
+    Location,
+    PreconditionError,
+    Transaction,
+    UnavailableError,
+    UnsupportedError,
+)
+from godwit.store.v1 import store_pb2 as pb
 from godwit.testing import DevCluster, dev_cluster
 from support import TIMEOUT_S, Proxy, eventually
 
@@ -38,7 +49,7 @@ def test_keys_and_ttls_survive_a_move(db: Client) -> None:
     assert (ann.destroy(), ann.destroy(), ann.get("b")) == (True, False, None)
 
 
-def test_a_large_entity_is_read_in_parts_and_stays(db: Client) -> None:
+def test_a_large_entity_is_read_in_parts(db: Client) -> None:
     ann = db.entity("users", "large")
     for key in "abcd":
         ann.put(key, bytes(900_000))
@@ -46,8 +57,110 @@ def test_a_large_entity_is_read_in_parts_and_stays(db: Client) -> None:
     assert [b"".join(pair.key for pair in scan) for scan in scans] == [b"abcd", b"dcba", b"b"]
     with ann.watch() as states:
         assert b"".join(next(states)) == b"abcd"
+
+
+def test_an_entity_of_32_mb_is_moved_watched_and_destroyed(db: Client, godwit_cluster: DevCluster) -> None:
+    ann, values = db.entity("users", "huge"), {b"%05d" % n: b"%1590d" % n for n in range(20_000)}
+    puts = [pb.Operation(put=pb.PutRequest(key=key, value=value)) for key, value in values.items()]
+    for first in range(0, len(puts), 100):
+        steps = [pb.EntityOperation(entity=ann.name, operation=put) for put in puts[first : first + 100]]
+        db.txn(pb.EntityTxnRequest(success=steps))
+    with ann.watch() as states, Client(godwit_cluster.endpoints, timeout=1) as impatient:
+        assert next(states) == values
+        impatient.entity("users", "huge").pin("eu")
+        assert (ann.locate(), ann.delete_range(end="05000")) == (Location("huge", "eu", pinned=True), 5_000)
+        eventually(lambda: len(states.next(TIMEOUT_S)) == 15_000)
+        db.transact(lambda tx: tx.entity("users", "huge").destroy())
+        eventually(lambda: states.next(TIMEOUT_S) == {})
+    assert ann.locate() is None
+
+
+def test_an_entity_beyond_40_mib_stays(db: Client) -> None:
+    ann = db.entity("users", "immovable")
+    for key in range(48):
+        ann.put(str(key), bytes(900_000))
     with pytest.raises(PreconditionError, match="MiB"):
         ann.move_to("eu")
+
+
+def test_a_slow_move_is_one_attempt_with_its_own_timeout() -> None:
+    host = FakeHost(1)
+    host.stalls = True
+    with Client(host.endpoint, timeout=0.5) as client:
+        ann = client.entity("users", "ann")
+        with pytest.raises(ValueError, match="timeout"):
+            ann.pin(timeout=0)
+        with pytest.raises(UnavailableError):
+            ann.move_to("eu", timeout=2)
+        threading.Timer(2, host.heal).start()
+        ann.move_to("eu")
+    host.stop()
+    assert host.moves == 2
+
+
+def test_a_range_of_keys_is_deleted(db: Client) -> None:
+    ann = db.entity("users", "ranges")
+    assert (ann.delete_range(), ann.locate()) == (0, None)
+    for key in b"\0", "a", "b1", "b2", "b3", "c", b"\xff\xff":
+        ann.put(key, "")
+    assert (ann.delete_range("b", start="b2"), ann.delete_range(start="c", end="a")) == (2, 0)
+    assert [pair.key for pair in ann.scan()] == [b"\0", b"a", b"b1", b"c", b"\xff\xff"]
+    assert (ann.delete_range(b"\xff"), ann.delete_range(), ann.count()) == (1, 4, 0)
+    assert ann.locate()
+
+
+def test_a_retried_destruction_spares_a_new_entity(
+    db: Client, proxy: Proxy, proxied: Client, pool: ThreadPoolExecutor
+) -> None:
+    ann = db.entity("users", "reborn")
+    proxied.entity("users", "reborn").put("old", "")
+    proxy.reply_bytes = 0
+    destroying = pool.submit(proxied.transact, lambda tx: tx.entity("users", "reborn").destroy())
+    eventually(lambda: ann.locate() is None)
+    ann.put("new", "")
+    proxy.down = True
+    destroying.result()
+    assert [pair.key for pair in ann.scan()] == [b"new"]
+
+
+def test_deleted_keys_are_not_read_and_do_not_conflict(db: Client) -> None:
+    def replace(tx: Transaction) -> None:
+        user = tx.entity("users", "replaced")
+        user.destroy()
+        user.add("b")
+        seen.append((user.get("a"), user.scan()))
+        db.entity("users", "replaced").add("a")
+
+    seen: list[object] = []
+    db.entity("users", "replaced").put("b", "not a number")
+    db.transact(replace)
+    assert seen == [(None, {b"b": b"1"})]
+    assert [pair.key for pair in db.entity("users", "replaced").scan()] == [b"b"]
+
+
+def test_passive_calls_move_no_entity(db: Client, godwit_cluster: DevCluster) -> None:
+    def visit(tx: Transaction) -> None:
+        user = tx.entity("users", "resident", passive=True)
+        user.put("copy", user.get("n") or str(user.count()))
+
+    def has_traveller_moved() -> bool:
+        resident = abroad.entity("users", "resident", passive=True)
+        resident.put("a", str(resident.add("n")))
+        assert [*resident.scan("a")] == [resident.get("a")]
+        assert (resident.delete("a"), resident.delete_range("a")) == (True, 0)
+        abroad.transact(visit)
+        abroad.entity("users", "traveller").add("n")
+        return Location("traveller", "eu", pinned=False) in db.entities("users")
+
+    for id in "resident", "traveller":
+        db.entity("users", id).create()
+    godwit_cluster.run("admin", "resume", "balance")
+    try:
+        with Client(godwit_cluster.endpoints[1], timeout=TIMEOUT_S) as abroad:
+            eventually(has_traveller_moved)
+    finally:
+        godwit_cluster.run("admin", "pause", "balance")
+    assert db.entity("users", "resident").locate() == Location("resident", "us", pinned=False)
 
 
 @pytest.mark.parametrize("read", ["get", "scan"])
@@ -106,3 +219,26 @@ def test_bad_names_are_refused(db: Client) -> None:
         db.entity("users", "a/b").put("a", "")
     with pytest.raises(TypeError, match="NoneType"):
         db.entity("users", None)  # type: ignore[arg-type]
+
+
+def test_an_old_host_gets_no_new_field() -> None:
+    host = FakeHost(1)
+    with Client(host.endpoint) as client:
+        ann, users = client.entity("users", "ann", passive=True), client.collection("users")
+        calls: list[tuple[str, Callable[[], object]]] = [
+            ("passive", lambda: ann.get("a")),
+            ("passive", lambda: ann.put("a", "")),
+            ("passive", lambda: ann.add("a")),
+            ("passive", lambda: ann.delete("a")),
+            ("passive", ann.delete_range),
+            ("passive", ann.count),
+            ("passive", lambda: client.transact(lambda tx: tx.entity("users", "ann", passive=True).get("a"))),
+            ("passive", lambda: client.transact(lambda tx: tx.entity("users", "ann", passive=True).add("a"))),
+            ("large_entities", lambda: client.transact(lambda tx: tx.entity("users", "ann").destroy())),
+            ("large_entities", users.snapshot),
+            ("large_entities", lambda: users.watch().__enter__()),
+        ]
+        for feature, call in calls:
+            with pytest.raises(UnsupportedError, match=f"lacks {feature}:"):
+                call()
+    host.stop()

@@ -1,8 +1,19 @@
 """Godwit's Python client: `Client` blocks, and `AsyncClient` is for asyncio. Durations are in seconds."""
 
-from ._blocking import Client, Entity, Scope, Stream, Transaction, Watch
+from ._blocking import (
+    Client,
+    Collection,
+    CollectionWatch,
+    Entity,
+    EntityScope,
+    Scope,
+    Stream,
+    Transaction,
+    Watch,
+)
 from ._cache import Cache
 from ._client import AsyncClient
+from ._collection import AsyncCollection, AsyncCollectionWatch
 from ._credentials import Credentials
 from ._entity import AsyncEntity
 from ._errors import (
@@ -20,14 +31,17 @@ from ._errors import (
 )
 from ._lock import Lock
 from ._stream import AsyncStream
-from ._transaction import AsyncScope, AsyncTransaction
-from ._types import Event, KeyValue, Leader, Lease, Location
+from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction
+from ._types import CollectionEvent, CollectionPair, Event, KeyValue, Leader, Lease, Location
 from ._watch import AsyncWatch
 
 __all__ = [
     "AccessError",
     "AsyncClient",
+    "AsyncCollection",
+    "AsyncCollectionWatch",
     "AsyncEntity",
+    "AsyncEntityScope",
     "AsyncScope",
     "AsyncStream",
     "AsyncTransaction",
@@ -35,9 +49,14 @@ __all__ = [
     "Cache",
     "Client",
     "ClosedError",
+    "Collection",
+    "CollectionEvent",
+    "CollectionPair",
+    "CollectionWatch",
     "ConflictError",
     "Credentials",
     "Entity",
+    "EntityScope",
     "Event",
     "GodwitError",
     "InvalidError",

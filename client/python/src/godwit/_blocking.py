@@ -9,14 +9,15 @@ from typing import Generic, ParamSpec, Self, TypeVar
 from ._background import Block, run
 from ._cache import Cache
 from ._client import AsyncClient
+from ._collection import AsyncCollection, AsyncCollectionWatch
 from ._credentials import Credentials
 from ._entity import AsyncEntity
 from ._lock import DEFAULT_TTL_S, Lock
-from ._paging import location_pages, pages
+from ._paging import collection_pages, location_pages, pages
 from ._stream import AsyncStream
-from ._transaction import AsyncScope, AsyncTransaction, refuse_deferred
+from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction, refuse_deferred
 from ._transport import DEFAULT_TIMEOUT_S, Backoff
-from ._types import Event, KeyValue, Leader, Lease, Location, scan_request
+from ._types import CollectionEvent, CollectionPair, Event, KeyValue, Leader, Lease, Location, scan_request
 from ._watch import AsyncWatch
 from .store.v1 import store_pb2 as pb
 
@@ -32,6 +33,7 @@ class Scope:
         self.put = tx.put
         self.add = tx.add
         self.delete = tx.delete
+        self.delete_range = tx.delete_range
 
     def get(self, key: str | bytes) -> bytes | None:
         return run(self._tx.get(key))
@@ -51,13 +53,21 @@ class Scope:
         return run(self._tx.count(prefix, start=start, end=end))
 
 
+class EntityScope(Scope):
+    """The blocking form of `AsyncEntityScope`."""
+
+    def __init__(self, tx: AsyncEntityScope) -> None:
+        super().__init__(tx)
+        self.destroy = tx.destroy
+
+
 class Transaction(Scope):
     """The blocking form of `AsyncTransaction`."""
 
     _tx: AsyncTransaction
 
-    def entity(self, collection: str, id: str) -> Scope:
-        return Scope(self._tx.entity(collection, id))
+    def entity(self, collection: str, id: str, *, passive: bool = False) -> EntityScope:
+        return EntityScope(self._tx.entity(collection, id, passive=passive))
 
     def require(self, lock: Lock) -> None:
         run(self._tx.require(lock))
@@ -93,6 +103,16 @@ class Watch(Stream[Event]):
         return self._stream.resume_token
 
 
+class CollectionWatch(Stream[list[CollectionEvent]]):
+    """The blocking form of `AsyncCollectionWatch`."""
+
+    _stream: AsyncCollectionWatch
+
+    @property
+    def resume_token(self) -> bytes:
+        return self._stream.resume_token
+
+
 class Entity:
     """The blocking form of `AsyncEntity`."""
 
@@ -103,6 +123,7 @@ class Entity:
         self.put = _blocking(entity.put)
         self.add = _blocking(entity.add)
         self.delete = _blocking(entity.delete)
+        self.delete_range = _blocking(entity.delete_range)
         self.count = _blocking(entity.count)
         self.create = _blocking(entity.create)
         self.destroy = _blocking(entity.destroy)
@@ -126,6 +147,27 @@ class Entity:
 
     def watch(self) -> AbstractContextManager[Stream[dict[bytes, bytes]]]:
         return Block(self._entity.watch(), Stream)
+
+
+class Collection:
+    """The blocking form of `AsyncCollection`."""
+
+    def __init__(self, collection: AsyncCollection) -> None:
+        self._collection = collection
+        self.name = collection.name
+        self.snapshot = _blocking(collection.snapshot)
+
+    def scan(
+        self, start: str = "", limit: int | None = None, snapshot: bytes | None = None
+    ) -> Iterator[CollectionPair]:
+        transport = self._collection._transport
+        for page in _iterate(collection_pages(transport, self.name, start, limit, snapshot)):
+            yield from page
+
+    def watch(
+        self, snapshot: bytes | None = None, resume_token: bytes | None = None
+    ) -> AbstractContextManager[CollectionWatch]:
+        return Block(self._collection.watch(snapshot=snapshot, resume_token=resume_token), CollectionWatch)
 
 
 class Client:
@@ -251,8 +293,11 @@ class Client:
     def observe(self, key: str | bytes) -> AbstractContextManager[Stream[Leader | None]]:
         return Block(self._client.observe(key), Stream)
 
-    def entity(self, collection: str, id: str) -> Entity:
-        return Entity(self._client.entity(collection, id))
+    def entity(self, collection: str, id: str, *, passive: bool = False) -> Entity:
+        return Entity(self._client.entity(collection, id, passive=passive))
+
+    def collection(self, name: str) -> Collection:
+        return Collection(self._client.collection(name))
 
     def entities(self, collection: str, *, start: str = "") -> Iterator[Location]:
         for page in _iterate(location_pages(self._client._transport, collection, start)):

@@ -7,6 +7,7 @@ from typing import Self, TypeVar
 
 from ._block import AsyncBlock
 from ._cache import Cache, Mirror
+from ._collection import AsyncCollection
 from ._credentials import Credentials
 from ._entity import AsyncEntity
 from ._lock import DEFAULT_TTL_S, Hold, Lock, Observer
@@ -205,9 +206,16 @@ class AsyncClient:
         """The holder of a lock, then its changes. After a reconnection it skips to the current holder."""
         return Observer(self._transport, pb.LeaderRequest(name=encode(key)))
 
-    def entity(self, collection: str, id: str) -> AsyncEntity:
-        """An entity, which need not exist. Its calls raise `PreconditionError` unless the collection does."""
-        return AsyncEntity(self._transport, collection, id)
+    def entity(self, collection: str, id: str, *, passive: bool = False) -> AsyncEntity:
+        """An entity, which need not exist. Its calls raise `PreconditionError` unless the collection does.
+
+        The calls of a `passive` handle do not count as uses of the entity, so they cannot make it move.
+        """
+        return AsyncEntity(self._transport, collection, id, passive=passive)
+
+    def collection(self, name: str) -> AsyncCollection:
+        """All entities of a collection. Its calls raise `PreconditionError` unless it exists."""
+        return AsyncCollection(self._transport, name)
 
     async def entities(self, collection: str, *, start: str = "") -> AsyncIterator[Location]:
         """The entities of a collection in order of id, from `start`."""

@@ -1,43 +1,64 @@
-"""Entities: small key spaces that follow their users between regions."""
+"""Entities: key spaces that follow their users between regions."""
 
+import math
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager
 
 from ._paging import pages
+from ._ranges import bounds_of
 from ._stream import AsyncStream
 from ._transport import Transport
-from ._types import KeyValue, Location, decode_location, decode_pair, encode, ttl_ms
+from ._types import KeyValue, Location, decode_location, decode_pair, delete_range_operation, encode, ttl_ms
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
+
+MOVE_TIMEOUT_S = 180.0
 
 
 class AsyncEntity:
     """The client's methods for the keys of one entity. A put or add creates it, in the endpoint's region."""
 
-    def __init__(self, transport: Transport, collection: str, id: str) -> None:
+    def __init__(self, transport: Transport, collection: str, id: str, *, passive: bool = False) -> None:
         # Formatting would give all users whose id is None the same entity.
         self.name = "/".join((collection, id))
         self._transport = transport
+        self._passive = passive
         self._request = pb.EntityRequest(entity=self.name)
 
     async def get(self, key: str | bytes) -> KeyValue | None:
-        request = pb.EntityGetRequest(entity=self.name, key=encode(key))
+        request = pb.EntityGetRequest(entity=self.name, key=encode(key), passive=self._passive)
         found = await self._transport.call(lambda stub: stub.EntityGet, request)
         return decode_pair(found.pair) if found.HasField("pair") else None
 
     async def put(self, key: str | bytes, value: str | bytes, *, ttl: float | None = None) -> None:
         request = pb.EntityPutRequest(
-            entity=self.name, key=encode(key), value=encode(value), ttl_ms=ttl_ms(ttl)
+            entity=self.name, key=encode(key), value=encode(value), ttl_ms=ttl_ms(ttl), passive=self._passive
         )
         await self._transport.call(lambda stub: stub.EntityPut, request)
 
     async def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
-        request = pb.EntityAddRequest(entity=self.name, key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl))
+        request = pb.EntityAddRequest(
+            entity=self.name, key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl), passive=self._passive
+        )
         return (await self._transport.call(lambda stub: stub.EntityAdd, request)).value
 
     async def delete(self, key: str | bytes) -> bool:
-        request = pb.EntityDeleteRequest(entity=self.name, key=encode(key))
+        request = pb.EntityDeleteRequest(entity=self.name, key=encode(key), passive=self._passive)
         return (await self._transport.call(lambda stub: stub.EntityDelete, request)).existed
+
+    async def delete_range(
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+    ) -> int:
+        """Removes the keys that `scan` would return, at one instant. The entity stays.
+
+        Returns their number, or 0 if the reply was lost and a retry found the deletion done.
+        """
+        if (bounds := bounds_of(encode(prefix), encode(start), encode(end))) is None:
+            return 0
+        request = pb.EntityTxnRequest(passive=self._passive)
+        request.success.add(entity=self.name, operation=delete_range_operation(*bounds))
+        response = await self._transport.call(lambda stub: stub.EntityTxn, request)
+        return sum(result.delete_range.deleted for result in response.results)
 
     async def scan(
         self,
@@ -80,15 +101,18 @@ class AsyncEntity:
         found = await self._transport.call(lambda stub: stub.EntityLocate, request)
         return decode_location(found.location) if found.HasField("location") else None
 
-    async def move_to(self, region: str) -> None:
-        """Moves the entity, even a pinned one. Raises `PreconditionError` if it is missing or too large."""
-        request = pb.EntityMoveRequest(entity=self.name, region=region)
-        await self._transport.call(lambda stub: stub.EntityMove, request)
+    async def move_to(self, region: str, *, timeout: float = MOVE_TIMEOUT_S) -> None:
+        """Moves the entity, even a pinned one. Raises `PreconditionError` if it is missing or too large.
 
-    async def pin(self, region: str | None = None) -> None:
-        """Keeps the entity in `region`, or where it is."""
+        `timeout` replaces the client's, since a large entity takes a while to copy.
+        """
+        request = pb.EntityMoveRequest(entity=self.name, region=region)
+        await self._transport.call(lambda stub: stub.EntityMove, request, _checked(timeout))
+
+    async def pin(self, region: str | None = None, *, timeout: float = MOVE_TIMEOUT_S) -> None:
+        """Keeps the entity in `region`, or where it is. `timeout` is as in `move_to`."""
         request = pb.EntityMoveRequest(entity=self.name, region=region or "")
-        await self._transport.call(lambda stub: stub.EntityPin, request)
+        await self._transport.call(lambda stub: stub.EntityPin, request, _checked(timeout))
 
     async def unpin(self) -> None:
         """Lets the entity follow its accesses again."""
@@ -98,7 +122,12 @@ class AsyncEntity:
         self, prefix: str | bytes, start: str | bytes, end: str | bytes, *, reverse: bool = False
     ) -> pb.EntityScanRequest:
         return pb.EntityScanRequest(
-            entity=self.name, prefix=encode(prefix), start=encode(start), end=encode(end), reverse=reverse
+            entity=self.name,
+            prefix=encode(prefix),
+            start=encode(start),
+            end=encode(end),
+            reverse=reverse,
+            passive=self._passive,
         )
 
 
@@ -119,3 +148,9 @@ class _States(AsyncStream[dict[bytes, bytes]]):
                 self._values.pop(event.pair.key, None)
         if not response.fragment:
             yield dict(self._values)
+
+
+def _checked(timeout: float) -> float:
+    if not 0 < timeout < math.inf:
+        raise ValueError(f"timeout must be a positive number of seconds, not {timeout}")
+    return timeout

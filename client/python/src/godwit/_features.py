@@ -1,4 +1,4 @@
-"""The features that a request needs. A host of release 0.3 would ignore their fields without an error.
+"""The features that a request needs. An older host would ignore their fields without an error.
 
 `periodic_tokens` needs none: a host that ignores it only sends more tokens.
 """
@@ -17,6 +17,16 @@ _BY_FIELD = {
     "WatchRequest.snapshot": "snapshot_token",
     "WatchRequest.consistent": "consistent_watch",
     "Compare.unchanged": "range_compare",
+    "CollectionScanRequest.collection": "large_entities",
+    "CollectionWatchRequest.collection": "large_entities",
+    "EntityTxnRequest.destroy": "large_entities",
+    "EntityTxnRequest.passive": "passive",
+    "EntityTxnRequest.passive_entities": "passive",
+    "EntityGetRequest.passive": "passive",
+    "EntityPutRequest.passive": "passive",
+    "EntityAddRequest.passive": "passive",
+    "EntityDeleteRequest.passive": "passive",
+    "EntityScanRequest.passive": "passive",
 }
 
 

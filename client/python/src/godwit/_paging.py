@@ -1,11 +1,11 @@
-"""Scans of plain keys or of an entity, and lists of entities, page by page."""
+"""Scans of plain keys, an entity or a collection, and lists of entities, page by page."""
 
 import math
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
 from ._transport import Transport
-from ._types import KeyValue, Location, decode_location, decode_pair
+from ._types import CollectionPair, KeyValue, Location, decode_location, decode_pair, encode
 from .store.v1 import store_pb2 as pb
 
 PAGE_PAIRS_MAX = 1_000
@@ -21,9 +21,7 @@ async def pages(
     transport: Transport, request: pb.ScanRequest | pb.EntityScanRequest, limit: int | None
 ) -> AsyncIterator[Page]:
     """Advances `request`."""
-    if limit is not None and limit < 0:
-        raise ValueError(f"limit must be at least 0, not {limit}")
-    wanted = math.inf if limit is None else limit
+    wanted = _wanted(limit)
     while wanted > 0:
         request.limit = int(min(wanted, PAGE_PAIRS_MAX))
         if isinstance(request, pb.ScanRequest):
@@ -43,6 +41,21 @@ async def pages(
             request.start = bound
 
 
+async def collection_pages(
+    transport: Transport, collection: str, start: str, limit: int | None, snapshot: bytes | None
+) -> AsyncIterator[list[CollectionPair]]:
+    request = pb.CollectionScanRequest(collection=collection, start=encode(start), snapshot=snapshot or b"")
+    wanted = _wanted(limit)
+    while wanted > 0:
+        request.limit = int(min(wanted, PAGE_PAIRS_MAX))
+        page = await transport.call(lambda stub: stub.CollectionScan, request)
+        wanted -= len(page.pairs)
+        yield [CollectionPair(each.id, decode_pair(each.pair)) for each in page.pairs]
+        if not page.next:
+            return
+        request.start = page.next
+
+
 async def location_pages(transport: Transport, collection: str, start: str) -> AsyncIterator[list[Location]]:
     while True:
         request = pb.EntityListRequest(collection=collection, start=start)
@@ -50,3 +63,9 @@ async def location_pages(transport: Transport, collection: str, start: str) -> A
         yield [decode_location(location) for location in page.entities]
         if not (start := page.next):
             return
+
+
+def _wanted(limit: int | None) -> float:
+    if limit is not None and limit < 0:
+        raise ValueError(f"limit must be at least 0, not {limit}")
+    return math.inf if limit is None else limit

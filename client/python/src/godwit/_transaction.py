@@ -12,8 +12,9 @@ from ._entity import AsyncEntity
 from ._errors import ConflictError, LockLostError, OutOfRangeError, PreconditionError
 from ._lock import Lock
 from ._paging import pages
+from ._ranges import Ranges, bounds_of
 from ._transport import Backoff
-from ._types import KeyValue, Lease, encode, put_request, scan_request, ttl_ms
+from ._types import KeyValue, Lease, delete_range_operation, encode, put_request, scan_request, ttl_ms
 from .store.v1 import store_pb2 as pb
 
 if TYPE_CHECKING:
@@ -30,11 +31,14 @@ class AsyncScope:
         self._reads: dict[bytes, KeyValue | None] = {}
         self._ranges: list[pb.Unchanged] = []
         self._writes: dict[bytes, pb.Operation] = {}
+        # The deleted ranges. A write of one of their keys is always a put, and came later.
+        self._deleted = Ranges()
 
     async def get(self, key: str | bytes) -> bytes | None:
         """The key's value, with this transaction's writes applied."""
         write = self._writes.get(encode(key))
-        pair = None if write and not write.HasField("add") else await self._read(encode(key))
+        is_replaced = not write.HasField("add") if write else encode(key) in self._deleted
+        pair = None if is_replaced else await self._read(encode(key))
         return self._with_write(encode(key), pair.value if pair else None)
 
     async def scan(
@@ -47,31 +51,12 @@ class AsyncScope:
         reverse: bool = False,
     ) -> dict[bytes, bytes]:
         """Values in key order, with this transaction's writes applied. Inserts by others conflict too."""
-        request: pb.ScanRequest | pb.EntityScanRequest
-        if self._entity:
-            request = self._entity._scan_request(prefix, start, end, reverse=reverse)
-        else:
-            request = scan_request(prefix, start, end, reverse=reverse)
-            request.return_snapshot = True
-        keys = pb.Unchanged(prefix=request.prefix, start=request.start, end=request.end)
-        if limit == 0 or not _contains(keys, max(keys.prefix, keys.start)):
-            return {}
-        written = [key for key in self._writes if _contains(keys, key)]
-        wanted = limit + len(written) if limit and limit > 0 else limit
-        read = [page async for page in pages(self._client._transport, request, wanted)]
-        stored = {pair.key: pair.value for page in read for pair in page.pairs}
-        found: list[tuple[bytes, bytes]] = []
-        for key in sorted({*stored, *written}, reverse=reverse):
-            if len(found) != limit and (value := self._with_write(key, stored.get(key))) is not None:
-                found.append((key, value))
-        # Keys beyond the limit may change.
-        if len(found) == limit and reverse:
-            keys.start = found[-1][0]
-        elif len(found) == limit:
-            keys.end = found[-1][0] + b"\0"
-        keys.snapshot = read[0].token
-        self._ranges.append(keys)
-        return dict(found)
+        found: dict[bytes, bytes] = {}
+        pieces = self._pieces(prefix, start, end)
+        for keys in reversed(pieces) if reverse else pieces:
+            if len(found) != limit:
+                found |= await self._scan_piece(keys, limit and limit - len(found), reverse=reverse)
+        return found
 
     async def count(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
@@ -89,22 +74,72 @@ class AsyncScope:
         """Adds to a number at the commit. Unless the function reads the key, others may change it."""
         request = pb.AddRequest(key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl))
         # A Txn may write each key only once.
-        if (earlier := self._writes.get(request.key)) is None:
+        earlier = self._writes.get(request.key)
+        if earlier is None and request.key not in self._deleted:
             self._writes[request.key] = pb.Operation(add=request)
-        elif earlier.HasField("add"):
+        elif earlier and earlier.HasField("add"):
             earlier.add.delta += delta
-        elif earlier.HasField("put"):
+        elif earlier and earlier.HasField("put"):
             earlier.put.value = _sum(earlier.put.value, delta)
         else:
             self.put(key, str(delta), ttl=ttl)
 
     def delete(self, key: str | bytes) -> None:
         """Removes a key at the commit."""
-        self._writes[encode(key)] = pb.Operation(delete=pb.DeleteRequest(key=encode(key)))
+        if encode(key) in self._deleted:
+            self._writes.pop(encode(key), None)
+        else:
+            self._writes[encode(key)] = pb.Operation(delete=pb.DeleteRequest(key=encode(key)))
+
+    def delete_range(
+        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+    ) -> None:
+        """Removes the keys that `scan` would select, at the commit. Others may change them until then."""
+        bounds = bounds_of(encode(prefix), encode(start), encode(end))
+        if bounds == (b"", b"") and not self._entity:
+            raise ValueError("delete_range of plain keys needs a prefix, a start or an end")
+        if bounds:
+            self._deleted.add(*bounds)
+            keys = pb.Unchanged(start=bounds[0], end=bounds[1])
+            self._writes = {key: write for key, write in self._writes.items() if not _contains(keys, key)}
+
+    def _pieces(self, prefix: str | bytes, start: str | bytes, end: str | bytes) -> list[pb.Unchanged]:
+        """The selected keys in ascending parts, each wholly deleted or not at all. None is empty."""
+        cut = self._deleted.cut(encode(start), encode(end))
+        pieces = (pb.Unchanged(prefix=encode(prefix), start=low, end=high) for low, high in cut)
+        return [keys for keys in pieces if _contains(keys, max(keys.prefix, keys.start))]
+
+    async def _scan_piece(
+        self, keys: pb.Unchanged, limit: int | None, *, reverse: bool
+    ) -> dict[bytes, bytes]:
+        request: pb.ScanRequest | pb.EntityScanRequest
+        if self._entity:
+            request = self._entity._scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
+        else:
+            request = scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
+            request.return_snapshot = True
+        written = [key for key in self._writes if _contains(keys, key)]
+        wanted = limit + len(written) if limit and limit > 0 else limit
+        is_deleted = keys.start in self._deleted
+        read = [] if is_deleted else [page async for page in pages(self._client._transport, request, wanted)]
+        stored = {pair.key: pair.value for page in read for pair in page.pairs}
+        found: list[tuple[bytes, bytes]] = []
+        for key in sorted({*stored, *written}, reverse=reverse):
+            if len(found) != limit and (value := self._with_write(key, stored.get(key))) is not None:
+                found.append((key, value))
+        # Keys beyond the limit may change.
+        if len(found) == limit and reverse:
+            keys.start = found[-1][0]
+        elif len(found) == limit:
+            keys.end = found[-1][0] + b"\0"
+        if read:
+            keys.snapshot = read[0].token
+            self._ranges.append(keys)
+        return dict(found)
 
     def _with_write(self, key: bytes, stored: bytes | None) -> bytes | None:
         if (write := self._writes.get(key)) is None:
-            return stored
+            return None if key in self._deleted else stored
         if write.HasField("add"):
             return _sum(b"0" if stored is None else stored, write.add.delta)
         return write.put.value if write.HasField("put") else None
@@ -134,34 +169,67 @@ class AsyncScope:
             else:
                 yield compare(compare=pb.Compare(unchanged=keys))
 
+    def _add_writes(self, request: pb.EntityTxnRequest) -> None:
+        # A Txn may change each key only once.
+        deletions = (delete_range_operation(*bounds) for bounds in self._deleted.without(self._writes))
+        for write in *deletions, *self._writes.values():
+            request.success.add(entity=self._name, operation=write)
+
+    def _discard_writes(self) -> None:
+        self._writes, self._deleted = {}, Ranges()
+
+
+class AsyncEntityScope(AsyncScope):
+    """A transaction's view of one entity."""
+
+    _entity: AsyncEntity
+    _is_destroyed = False
+
+    def destroy(self) -> None:
+        """Removes the entity with its keys at the commit. After a later put or add, only those keys go."""
+        self.delete_range()
+        self._is_destroyed = True
+
+    def put(
+        self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
+    ) -> None:
+        super().put(key, value, ttl=ttl, lease=lease)
+        self._is_destroyed = False
+
+    def _add_writes(self, request: pb.EntityTxnRequest) -> None:
+        if self._is_destroyed:
+            request.destroy.append(self._name)
+        else:
+            super()._add_writes(request)
+
+    def _discard_writes(self) -> None:
+        super()._discard_writes()
+        self._is_destroyed = False
+
 
 class AsyncTransaction(AsyncScope):
     """The argument of a transaction function. Writes are buffered until the function returns."""
 
     def __init__(self, client: AsyncClient) -> None:
         super().__init__(client, None)
-        self._entities: dict[str, AsyncScope] = {}
+        self._entities: dict[str, AsyncEntityScope] = {}
 
-    def entity(self, collection: str, id: str) -> AsyncScope:
-        """The keys of an entity in this transaction. They take no leases."""
-        entity = self._client.entity(collection, id)
-        return self._entities.setdefault(entity.name, AsyncScope(self._client, entity))
+    def entity(self, collection: str, id: str, *, passive: bool = False) -> AsyncEntityScope:
+        """The keys of an entity in this transaction. They take no leases.
+
+        After a call with `passive`, the entity's further reads and the commit do not count as its uses.
+        """
+        entity = self._client.entity(collection, id, passive=passive)
+        scope = self._entities.setdefault(entity.name, AsyncEntityScope(self._client, entity))
+        if passive:
+            scope._entity = entity
+        return scope
 
     async def count(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
     ) -> int:
         """The number of values that `scan` would return, without fetching them."""
-        keys = pb.Unchanged(prefix=encode(prefix), start=encode(start), end=encode(end))
-        if not _contains(keys, max(keys.prefix, keys.start)):
-            return 0
-        keys.snapshot = await self._client.snapshot(prefix, start=start, end=end)
-        self._ranges.append(keys)
-        count = await self._client.count(prefix, start=start, end=end, snapshot=keys.snapshot)
-        for key, write in list(self._writes.items()):
-            if _contains(keys, key):
-                existed = await self._client.count(start=key, end=key + b"\0", snapshot=keys.snapshot)
-                count += (not write.HasField("delete")) - existed
-        return count
+        return sum([await self._count_piece(keys) for keys in self._pieces(prefix, start, end)])
 
     async def require(self, lock: Lock) -> None:
         """Commits only while `lock` is held, whatever the clocks do. Raises `LockLostError`."""
@@ -169,10 +237,22 @@ class AsyncTransaction(AsyncScope):
         if pair is None or pair.create_revision != lock.token:
             raise LockLostError(f"the lock {lock.key!r} is no longer held")
 
+    async def _count_piece(self, keys: pb.Unchanged) -> int:
+        if keys.start in self._deleted:
+            return sum(_contains(keys, key) for key in self._writes)
+        keys.snapshot = await self._client.snapshot(keys.prefix, start=keys.start, end=keys.end)
+        self._ranges.append(keys)
+        count = await self._client.count(keys.prefix, start=keys.start, end=keys.end, snapshot=keys.snapshot)
+        for key, write in list(self._writes.items()):
+            if _contains(keys, key):
+                existed = await self._client.count(start=key, end=key + b"\0", snapshot=keys.snapshot)
+                count += (not write.HasField("delete")) - existed
+        return count
+
     async def _abort(self, backoff: Backoff) -> bool:
         """Returns whether the reads were consistent. If not, they may have caused the function's error."""
         for scope in self, *self._entities.values():
-            scope._writes.clear()
+            scope._discard_writes()
         return await self._commit(backoff)
 
     async def _commit(self, backoff: Backoff) -> bool:
@@ -180,11 +260,14 @@ class AsyncTransaction(AsyncScope):
         request = pb.EntityTxnRequest()
         for scope in self, *self._entities.values():
             request.compare.extend(scope._compares())
-            for write in scope._writes.values():
-                request.success.add(entity=scope._name, operation=write)
+            scope._add_writes(request)
+        used = {*request.destroy, *(each.entity for each in request.compare)}
+        used.update(each.entity for each in request.success)
+        passive = (name for name, scope in self._entities.items() if scope._entity._passive)
+        request.passive_entities.extend(name for name in passive if name in used)
         # One read is consistent by itself, except for the pages of an entity, which share no snapshot.
         has_pages = any(scope._ranges for scope in self._entities.values())
-        if not request.success and len(request.compare) <= 1 and not has_pages:
+        if not request.success and not request.destroy and len(request.compare) <= 1 and not has_pages:
             return True
         response = await self._client.txn(request if self._entities else _without_entities(request))
         if not response.succeeded and not await backoff.wait():

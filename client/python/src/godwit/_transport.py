@@ -46,6 +46,7 @@ READS = (
     pb.EntityScanRequest,
     pb.EntityLocateRequest,
     pb.EntityListRequest,
+    pb.CollectionScanRequest,
 )
 
 
@@ -133,15 +134,17 @@ class Transport:
     ) -> T:
         """Repeats `attempt`, which gets a host that understands `request`, and its share of the time."""
         refuse_green_threads()
-        timeout = min(timeout or self.timeout, self.timeout)
+        if timeout and isinstance(request, pb.EntityMoveRequest):
+            # Another attempt would copy the entity anew. Pings and health checks still end one at a bad host.
+            share_max = timeout
+        else:
+            timeout = min(timeout or self.timeout, self.timeout)
+            share_max = timeout / ATTEMPTS_MIN
         backoff, needed = Backoff(timeout), needed_by(request)
         failed: list[Connection] = []
         outdated: set[Route] = set()
         while not self._failover.closed:
-            connection, share = (
-                self._failover.choose(failed),
-                min(timeout / ATTEMPTS_MIN, backoff.remaining()),
-            )
+            connection, share = self._failover.choose(failed), min(share_max, backoff.remaining())
             try:
                 if needed <= connection.features:
                     result = await attempt(connection, share)
@@ -177,7 +180,8 @@ def _prepare_write(request: Message) -> bool:
         # With an id, the retry of a read would come back without results.
         steps: list[Message] = [*request.success, *request.failure]
         operations = [step.operation if isinstance(step, pb.EntityOperation) else step for step in steps]
-        if {operation.WhichOneof("kind") for operation in operations} <= {"get", "scan"}:
+        destroys = isinstance(request, pb.EntityTxnRequest) and request.destroy
+        if not destroys and {operation.WhichOneof("kind") for operation in operations} <= {"get", "scan"}:
             return False
     if hasattr(request, "request_id"):
         request.request_id = request.request_id or str(uuid.uuid4())

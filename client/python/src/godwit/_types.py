@@ -56,6 +56,23 @@ class Location:
     pinned: bool
 
 
+@dataclass(frozen=True, slots=True)
+class CollectionPair:
+    """A key of the entity `id`."""
+
+    id: str
+    pair: KeyValue
+
+
+@dataclass(frozen=True, slots=True)
+class CollectionEvent:
+    """A change of a key of the entity `id`. `pair` is None for a deletion."""
+
+    id: str
+    key: bytes
+    pair: KeyValue | None
+
+
 def encode(text: str | bytes) -> bytes:
     # protobuf would take None for an empty value, or for the prefix of all keys.
     if not isinstance(text, str | bytes):
@@ -96,6 +113,16 @@ def decode_location(location: pb.EntityLocation) -> Location:
 def decode_event(event: pb.Event) -> Event:
     pair = decode_pair(event.pair) if event.type == pb.Event.PUT else None
     return Event(event.pair.key, event.pair.mod_revision, pair)
+
+
+def decode_collection_event(event: pb.CollectionEvent) -> CollectionEvent:
+    pair = decode_pair(event.pair) if event.type == pb.Event.PUT else None
+    return CollectionEvent(event.id, event.pair.key, pair)
+
+
+def delete_range_operation(start: bytes, end: bytes) -> pb.Operation:
+    # A host refuses a range without bounds. No key is empty, so none precedes a zero byte.
+    return pb.Operation(delete_range=pb.DeleteRangeRequest(start=start if start or end else b"\0", end=end))
 
 
 def put_request(

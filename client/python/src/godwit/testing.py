@@ -63,18 +63,17 @@ def godwit_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevClus
 def godwit_client(godwit_cluster: DevCluster) -> Iterator[Client]:
     """A client of `godwit_cluster`, whose keys and entities are deleted before the test."""
     with Client(godwit_cluster.endpoints, timeout=60) as client:
-        collections = set()
+        collections: set[bytes] = set()
         for pair in client.scan():
+            name, slash, _ = pair.key.partition(b"/")
             try:
-                client.delete(pair.key)
+                if not (slash and name in collections):
+                    client.delete(pair.key)
             except InvalidError:  # The key belongs to a collection.
-                collections.add(pair.key.partition(b"/")[0].decode())
-        for collection in collections:
+                collections.add(name)
+        for collection in map(bytes.decode, collections):
             for location in client.entities(collection):
-                entity = client.entity(collection, location.id)
-                for pair in entity.scan():  # There may be more than `destroy` takes.
-                    entity.delete(pair.key)
-                entity.destroy()
+                client.entity(collection, location.id).destroy()
         yield client
 
 
