@@ -13,6 +13,7 @@
 mod access_log;
 mod affinity;
 mod baselines;
+pub mod entities;
 mod evaluate;
 mod forecaster;
 pub mod partition;

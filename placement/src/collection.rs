@@ -33,6 +33,22 @@ pub struct RegionSlot {
     pub is_closed: bool,
 }
 
+/// The rule by which a collection's entities move, and the replay that chose it. `ml::entities` interprets it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct MoverChoice {
+    /// `None` is the fixed rule.
+    pub weights: Option<[u16; 3]>,
+    /// Between the slots' regions.
+    pub round_trips_ms: Vec<Vec<u16>>,
+    /// The sampled entities that had remote accesses.
+    pub entities: u64,
+    /// Their mean latency under this rule, beyond that of a local access.
+    pub latency_micros: u64,
+    /// The same under the fixed rule.
+    pub fixed_latency_micros: u64,
+}
+
 /// A change of the collections.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CollectionChange {
@@ -52,6 +68,13 @@ pub enum CollectionChange {
         slot: usize,
         /// A region with an open slot.
         home: Region,
+    },
+    /// Sets the rule by which its entities move.
+    ChooseRule {
+        /// The collection.
+        name: String,
+        /// The rule.
+        choice: MoverChoice,
     },
     /// Undoes a deletion. `Create` would number the slots anew.
     Reinstate {
@@ -177,6 +200,11 @@ impl Placement {
     /// Whether hosts must leave entities where they are.
     pub fn is_mover_paused(&self) -> bool {
         self.is_mover_paused
+    }
+
+    /// By collection. One that has learned nothing yet is absent.
+    pub fn mover_choices(&self) -> &BTreeMap<String, MoverChoice> {
+        &self.mover_choices
     }
 
     /// Whether a prefix rule or a slot begins or ends at `key`.

@@ -71,7 +71,7 @@ pub use apply::rebuild::{Era, Rebuild};
 pub use backlog::{Work, backlog};
 pub use check::{Invariant, Violation};
 pub use codec::{DecodeError, FORMAT_VERSION, decode, decode_state, encode, encode_state};
-pub use collection::{CollectionChange, CollectionError, Collections, RegionSlot};
+pub use collection::{CollectionChange, CollectionError, Collections, MoverChoice, RegionSlot};
 pub use command::{Advance, Bootstrap, Command, NewHost, Partition, SHARDS_MAX};
 pub use condition::{Condition, DiskSpace, Memory, Reading, Readings};
 pub use departure::{Holdup, Remnant, emptied_hosts, remnants};

@@ -117,6 +117,8 @@ pub struct Placement {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) is_mover_paused: bool,
     #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) mover_choices: BTreeMap<String, crate::MoverChoice>,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) auth: crate::auth::Auth,
     /// Those whose tombstones may still be owed.
     #[serde(default, skip_serializing_if = "is_default")]

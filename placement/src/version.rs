@@ -69,6 +69,10 @@ impl Command {
     pub fn version_required(&self) -> ClusterVersion {
         use ProposalKind::{AddStandby, RemoveStandby, Shift};
         match self {
+            Command::ChangeCollection {
+                change: crate::CollectionChange::ChooseRule { .. },
+                ..
+            } => ClusterVersion::LARGE_ENTITIES,
             Command::ChangeCollection { .. } => ClusterVersion::COLLECTIONS,
             Command::RestorePolicy { policy, .. } if !policy.splitting.collections.is_empty() => {
                 ClusterVersion::COLLECTIONS

@@ -114,6 +114,16 @@ impl Client {
         })
     }
 
+    /// A handle whose reads the home answers without asking its quorum. They are NOT linearizable, so use them only if a
+    /// later transaction compares what they have read.
+    #[must_use]
+    pub fn with_unconfirmed_reads(&self) -> Self {
+        // Hosts of release 0.3 serve them by lease.
+        let mut client = self.with_read_mode(ReadMode::Lease);
+        client.is_unconfirmed = true;
+        client
+    }
+
     /// A handle whose reads follow the cluster's read rules, as those of a new client do. That is
     /// [`ReadMode::Index`] unless an operator has chosen leases (`--reads local`).
     #[must_use]

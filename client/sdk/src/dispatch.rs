@@ -58,6 +58,8 @@ pub(crate) struct Call<'a> {
     pub(crate) is_unconfirmed: bool,
     /// See [`Request::in_entity`].
     pub(crate) is_in_entity: bool,
+    /// See [`Request::is_guess`].
+    pub(crate) is_guess: bool,
     pub(crate) entity_write: Option<&'a proto::EntityWrite>,
     pub(crate) passive: Option<&'a crate::entity::Passive>,
     timing: Timing,
@@ -109,6 +111,7 @@ impl<'a> Call<'a> {
             is_in_snapshot: false,
             is_unconfirmed: false,
             is_in_entity: false,
+            is_guess: false,
             entity_write: None,
             passive: None,
             timing: Timing::Strict,
@@ -533,6 +536,7 @@ impl<'a> Call<'a> {
             in_snapshot: self.is_in_snapshot,
             unconfirmed: self.is_unconfirmed,
             in_entity: self.is_in_entity,
+            is_guess: self.is_guess,
             passive: self.passive.map(|it| it.hashes()).unwrap_or_default(),
         }
     }

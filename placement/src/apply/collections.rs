@@ -16,7 +16,10 @@ impl Placement {
                 format!("collection {name} was created")
             }
             CollectionChange::Delete(name) => match self.splitting.collections.0.remove(&name) {
-                Some(_) => format!("collection {name} was deleted"),
+                Some(_) => {
+                    self.mover_choices.remove(&name);
+                    format!("collection {name} was deleted")
+                }
                 None => return Err(CollectionError::Unknown(name).into()),
             },
             CollectionChange::Reinstate { name, slots } => {
@@ -36,6 +39,22 @@ impl Placement {
                     if is_paused { "paused" } else { "resumed" }
                 )
             }
+            CollectionChange::ChooseRule { name, choice } => {
+                if !self.collections().0.contains_key(&name) {
+                    return Err(CollectionError::Unknown(name).into());
+                }
+                let weights = choice.weights;
+                let before = self.mover_choices.insert(name.clone(), choice);
+                match weights {
+                    // Only the figures have changed.
+                    _ if weights == before.and_then(|it| it.weights) => {
+                        self.map_version += 1;
+                        return Ok(Accepted::Applied);
+                    }
+                    Some(_) => format!("collection {name} has learned a new rule for moving its entities"),
+                    None => format!("collection {name} is back at the fixed rule for moving its entities"),
+                }
+            }
             CollectionChange::Rehome { name, slot, home } => {
                 let RegionSlot { region, home, .. } =
                     self.rehome(&name, slot, home).ok_or(CollectionError::NoSlot)?;
@@ -51,6 +70,7 @@ impl Placement {
     pub(super) fn restore_collections(&mut self, saved: &Collections) -> Result<(), Refusal> {
         for (name, slots) in saved.iter() {
             self.splitting.collections.0.remove(name);
+            self.mover_choices.remove(name);
             self.add_collection(name, slots)?;
             self.map_version += 1;
         }

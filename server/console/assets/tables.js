@@ -32,15 +32,16 @@ export function showTables(overview, topology) {
 }
 
 function collections({ collections }) {
-  const rows = collections.map(({ name, local, remote, moves, too_large, ...census }) => [
+  const rows = collections.map(({ name, local, remote, moves, too_large, rule, ...census }) => [
     name,
     entities(census),
     (local + remote).toLocaleString("en"),
     local + remote ? `${(100 * local / (local + remote)).toFixed(1)}%` : "",
     moves.toLocaleString("en"),
     too_large.toLocaleString("en"),
+    rule ?? "",
   ]);
-  return table(["Collection", "Entities by region", "Accesses", "Served locally", "Moves", "Refused as too large"], rows);
+  return table(["Collection", "Entities by region", "Accesses", "Served locally", "Moves", "Refused as too large", "Rule"], rows);
 }
 
 function entities({ regions, count_error }) {

@@ -65,10 +65,9 @@ pub(crate) fn shard_name(state: &State, shard: &ShardStatus) -> Option<String> {
 /// Accesses and moves are sums over the hosts that answer, since each was started.
 pub(crate) fn rows(state: &State) -> Value {
     Value::from_iter(state.collections.iter().map(|route| {
-        let sum = |count: fn(&CollectionUsage) -> u64| {
-            let usages = state.hosts.values().flat_map(|host| &host.usage.collections);
-            usages.filter(|it| it.name == route.name).map(count).sum::<u64>()
-        };
+        let usages = state.hosts.values().flat_map(|host| &host.usage.collections);
+        let usages = usages.filter(|it| it.name == route.name);
+        let sum = |count: fn(&CollectionUsage) -> u64| usages.clone().map(count).sum::<u64>();
         let counts = state.censuses.get(&route.name).map(|census| &census.by_slot);
         json!({
             "name": route.name,
@@ -78,6 +77,7 @@ pub(crate) fn rows(state: &State) -> Value {
             "remote": sum(|row| row.remote_accesses),
             "moves": sum(|row| row.moves),
             "too_large": sum(|row| row.too_large),
+            "rule": usages.clone().map(|row| &row.rule).find(|rule| !rule.is_empty()),
         })
     }))
 }

@@ -174,6 +174,14 @@ impl Call {
         self.client.with_deadline(self.time_left())
     }
 
+    /// The call, with reads that skip the quorum if the request's flag is set.
+    pub(crate) fn unconfirmed_if(mut self, unconfirmed: bool) -> Self {
+        if unconfirmed {
+            self.client = self.client.with_unconfirmed_reads();
+        }
+        self
+    }
+
     pub(crate) fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }

@@ -11,12 +11,14 @@
 
 #![allow(missing_docs, reason = "error variants are described by their messages")]
 
+mod entities;
 mod fixed;
 mod hosts;
 mod play;
 mod score;
 mod trace;
 
+pub use entities::{EntityStudy, Regions, TooManyRegions};
 pub use fixed::best_fixed;
 pub use hosts::{HostsError, Site, read_hosts};
 pub use play::{Placed, Player, Settings, Simulation, play};

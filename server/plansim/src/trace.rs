@@ -67,6 +67,14 @@ pub enum TraceError {
     },
     #[error("{}: line {line}: the log exceeds the limit of {DISTINCT_KEYS_MAX} keys or 1 PiB of values", path.display())]
     Large { path: PathBuf, line: u64 },
+    #[error("{}: line {line}: --entities replays at most {rows_max} rows; pass a part of the log", path.display())]
+    Long {
+        path: PathBuf,
+        line: u64,
+        rows_max: usize,
+    },
+    #[error("{}: the log must span some time, with accesses in its middle and in its last third", .0.display())]
+    NoThirds(PathBuf),
 }
 
 /// What to do with accesses whose origin has no zone. Any that are skipped are reported.
@@ -194,6 +202,11 @@ impl TraceFile<'_> {
         })
     }
 
+    /// Checks the trace, and returns the zones that its accesses come from.
+    pub fn origins(&self) -> Result<BTreeSet<Zone>, TraceError> {
+        Ok(self.survey()?.origins.into_iter().cloned().collect())
+    }
+
     fn survey(&self) -> Result<Survey<'_>, TraceError> {
         let (mut survey, mut example) = (Survey::default(), None);
         for row in self.rows("checking the log")? {
@@ -261,7 +274,7 @@ impl TraceFile<'_> {
         Ok(shards)
     }
 
-    fn placed_rows(&self, stage: &'static str) -> Result<impl Iterator<Item = Row>, TraceError> {
+    pub(crate) fn placed_rows(&self, stage: &'static str) -> Result<impl Iterator<Item = Row>, TraceError> {
         Ok(self
             .rows(stage)?
             .filter(|row| !matches!(row, Ok((_, entry)) if self.zones.zone_of(&entry.origin).is_none())))

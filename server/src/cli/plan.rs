@@ -78,6 +78,13 @@ pub struct SimulateArgs {
     /// Let policies move only homes, among the first voters
     #[arg(long, conflicts_with = "replicas")]
     pub homes_only: bool,
+    /// Treat each key as an entity, and compare rules for moving entities. The middle third of the trace chooses the
+    /// learned rule, and the last third is scored
+    #[arg(long, conflicts_with_all = ["model", "shards", "split_at", "voters", "window_min", "history", "lease_reads", "replicas", "homes_only"])]
+    pub entities: bool,
+    /// Replay each row as a session of this many accesses, 0.5 s apart
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "entities", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub accesses_per_row: u32,
     /// Print one JSON document
     #[arg(long)]
     pub json: bool,

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use client::entity::{Entity, EntityError, Location, Moved};
-use client::proto::{CollectionStatus, SlotStatus};
+use client::proto::{CollectionStatus, MoverRule, SlotStatus};
 use serde_json::{Value, json};
 
 use super::collection_check::{Check, Mode};
@@ -128,6 +128,8 @@ fn listing(collections: &[Listed]) -> Output {
         numbers("local"),
         numbers("moves"),
         numbers("too large"),
+        words("rule"),
+        numbers("saves"),
     ];
     let text = match collections.is_empty() {
         true => "no collections; `godwit collection create` makes one".to_owned(),
@@ -143,7 +145,7 @@ fn entities_in(slot: &SlotStatus, counts: Option<&[u64]>) -> Option<u64> {
     counts.map(|counts| counts.get(slot.slot as usize).copied().unwrap_or(0))
 }
 
-fn row((status, counts): &Listed) -> [String; 6] {
+fn row((status, counts): &Listed) -> [String; 8] {
     let regions = status.slots.iter().filter_map(|slot| {
         let region = escaped(slot.region.as_bytes());
         match (entities_in(slot, counts.as_deref()), slot.closed) {
@@ -161,7 +163,36 @@ fn row((status, counts): &Listed) -> [String; 6] {
         local.map_or_else(|| "-".to_owned(), |percent| format!("{percent}%")),
         status.moves.to_string(),
         status.too_large.to_string(),
+        status
+            .rule
+            .as_ref()
+            .map_or_else(|| "-".to_owned(), |rule| escaped(rule.name.as_bytes())),
+        status
+            .rule
+            .as_ref()
+            .and_then(saved_percent)
+            .map_or_else(|| "-".to_owned(), |percent| format!("{percent}%")),
     ]
+}
+
+/// Of the latency that distance adds under the fixed rule. A rule that saves moves instead can have less than 0.
+fn saved_percent(rule: &MoverRule) -> Option<i64> {
+    let percent = rule
+        .latency_micros
+        .saturating_mul(100)
+        .checked_div(rule.fixed_latency_micros)?;
+    rule.learned.then(|| 100_i64.saturating_sub_unsigned(percent))
+}
+
+fn rule_document(rule: &MoverRule) -> Value {
+    json!({
+        "name": rule.name,
+        "description": rule.description,
+        "learned": rule.learned,
+        "sampled_entities": rule.sampled_entities,
+        "latency_micros": rule.latency_micros,
+        "fixed_latency_micros": rule.fixed_latency_micros,
+    })
 }
 
 fn document((status, counts): &Listed) -> Value {
@@ -185,6 +216,7 @@ fn document((status, counts): &Listed) -> Value {
         "remote_accesses": status.remote_accesses,
         "moves": status.moves,
         "too_large": status.too_large,
+        "rule": status.rule.as_ref().map(rule_document),
     })
 }
 
@@ -204,6 +236,7 @@ async fn explain(connect: &ConnectArgs, EntityArg { name }: &EntityArg) -> Resul
         "home_region": found.home_region,
         "accesses": Value::from_iter(accesses.clone()),
         "reason": found.reason,
+        "rule": found.rule.as_ref().map(rule_document),
     });
     let accesses =
         Vec::from_iter(accesses.map(|(region, count)| format!("{count} from {region}"))).join(", ");
@@ -223,6 +256,10 @@ async fn explain(connect: &ConnectArgs, EntityArg { name }: &EntityArg) -> Resul
             },
         ),
         ("reason", found.reason),
+        (
+            "rule",
+            found.rule.map_or_else(|| "-".to_owned(), |rule| rule.description),
+        ),
     ];
     Ok((
         document,

@@ -2,8 +2,8 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use client::Client;
-use client::entity::{Change, CollectionFrom, Pair};
+use client::entity::{Change, CollectionFrom, EntityError, Pair};
+use client::{Client, ReadError, WatchError};
 use serde_json::json;
 
 use super::VerbError;
@@ -25,11 +25,17 @@ pub(super) async fn scan(
         false => args.snapshot,
     };
     let mut left = if args.limit == 0 { u64::MAX } else { args.limit };
-    let mut next = Some(Bytes::from(args.from.unwrap_or_default()));
+    // The output names entities with their collection, and an id has no slash.
+    let from = args.from.unwrap_or_default();
+    let id = from.strip_prefix(&format!("{}/", args.name)).unwrap_or(&from);
+    let mut next = Some(Bytes::from(id.to_owned()));
     while let Some(start) = next {
         // One more than is shown, to learn whether there are more.
         let limit = u32::try_from(left.saturating_add(1)).unwrap_or(u32::MAX);
-        let page = collection.scan(start, limit, snapshot.as_ref()).await?;
+        let page = collection
+            .scan(start, limit, snapshot.as_ref())
+            .await
+            .inspect_err(advise)?;
         next = page.next;
         for (id, pair) in page.pairs {
             if left == 0 {
@@ -52,6 +58,16 @@ pub(super) async fn scan(
     Ok(())
 }
 
+fn advise(error: &EntityError) {
+    if let EntityError::Read(ReadError::Compacted { .. }) | EntityError::Watch(WatchError::Compacted { .. }) =
+        error
+    {
+        notice(
+            "this position is older than the retention period or a restore; scan again with --print-snapshot",
+        );
+    }
+}
+
 /// A batch that `--count` cuts short has no token, since that would skip the rest of the batch.
 pub(super) async fn watch(
     client: &Client,
@@ -64,10 +80,10 @@ pub(super) async fn watch(
         (None, None) => CollectionFrom::Now,
     };
     let collection = client.collection(&args.name)?;
-    let mut watch = collection.watch(from).await?;
+    let mut watch = collection.watch(from).await.inspect_err(advise)?;
     let mut left = usize::try_from(args.count.unwrap_or(u64::MAX)).unwrap_or(usize::MAX);
     while left > 0 {
-        let changes = watch.next().await?;
+        let changes = watch.next().await.inspect_err(advise)?;
         let total = changes.len();
         for (index, (id, change)) in changes.into_iter().take(left).enumerate() {
             let (mut document, mut text) = event(&format!("{}/{id}", args.name), change);

@@ -52,6 +52,7 @@ mod rules;
 mod scan;
 pub(crate) mod security;
 mod simulate;
+mod simulate_entities;
 mod slips;
 pub(crate) mod supervise;
 mod text;

@@ -15,14 +15,15 @@ use serde_json::{Value, json};
 
 use super::init::read_split_keys;
 use super::outcome::Exit;
+use super::simulate_entities;
 use super::text::{self, numbers, words};
 use crate::cli::{OfflinePlanArgs, OfflinePlanVerb, SimulateArgs};
 use crate::config::{BalancerConfig, PolicyName};
 use crate::net::{DistanceError, read_rtt_matrix_for};
 use godwit_node::controller::{plan_options, slow_average};
 use godwit_plansim::{
-    Player, Score, Settings, Simulation, Site, Trace, TraceError, TraceFile, UnknownOrigins, best_fixed,
-    read_hosts,
+    EntityStudy, Player, Regions, Score, Settings, Simulation, Site, Trace, TraceError, TraceFile,
+    UnknownOrigins, best_fixed, read_hosts,
 };
 
 const BEST_FIXED: &str = "best-fixed";
@@ -73,6 +74,14 @@ pub enum SimulateError {
 pub fn plan(args: &OfflinePlanArgs, out: &mut dyn Write) -> Result<Exit, SimulateError> {
     let OfflinePlanVerb::Simulate(args) = &args.verb;
     let stage = Stage::read(args)?;
+    if args.entities {
+        let study = stage.study_entities(args)?;
+        match args.json {
+            true => writeln!(out, "{:#}", simulate_entities::document(&study))?,
+            false => writeln!(out, "{}", simulate_entities::listing(&study))?,
+        }
+        return Ok(Exit::Ok);
+    }
     let trace = match &args.split_at {
         Some(path) => {
             let keys = read_split_keys(path).map_err(|error| input(path, error))?;
@@ -184,6 +193,23 @@ impl Stage {
                 false => UnknownOrigins::SkipFew,
             },
         }
+    }
+
+    fn study_entities(&self, args: &SimulateArgs) -> Result<EntityStudy, SimulateError> {
+        if args.survive.map(Survival::from) == Some(Survival::Region) {
+            let message =
+                "--entities assumes --survive zone; a second region would add a round trip to every row";
+            self.options.reporter.warn(&args.hosts, message);
+        }
+        let origins = self.file(args).origins()?;
+        self.require_rtt(args, origins.iter())?;
+        let regions =
+            Regions::of(&self.sites, &origins, &self.rtt).map_err(|error| input(&args.hosts, error))?;
+        Ok(EntityStudy::of(
+            &self.file(args),
+            &regions,
+            args.accesses_per_row,
+        )?)
     }
 
     fn play(&self, args: &SimulateArgs, trace: &Trace) -> Result<Vec<(String, Score)>, SimulateError> {
@@ -435,6 +461,8 @@ mod tests {
             history: 50,
             lease_reads: 1_000_000,
             replicas: false,
+            entities: false,
+            accesses_per_row: 1,
             json: true,
         }
     }

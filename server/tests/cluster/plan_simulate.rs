@@ -130,3 +130,33 @@ fn an_unreachable_goal_and_bad_boundaries_are_reported() {
     let (code, _, errors) = files.run(&[]);
     assert!(code == Some(1) && errors.contains("split-at: line 2"), "{errors}");
 }
+
+#[test]
+fn entities_that_travel_in_sessions_learn_to_move_at_once() {
+    // Each visit comes from the next region.
+    let visits = (0..90).map(|hour| (hour * HOUR_S, "ann", ZONES[hour as usize * 2 % 6]));
+    let files = Files::new(1 << 30, visits);
+    let paths = ["trace", "hosts", "rtt-matrix"]
+        .map(|flag| format!("--{flag}={}", files.0.path().join(flag).display()));
+    let run = |flags: &[&str]| {
+        godwit(
+            &[
+                &["plan", "simulate"],
+                &paths.each_ref().map(String::as_str)[..],
+                flags,
+            ]
+            .concat(),
+        )
+    };
+    let (_, output, errors) = run(&["--entities", "--accesses-per-row=10", "--json"]);
+    let report: Value = serde_json::from_str(&output).expect(&errors);
+    let means = [0, 1, 2, 3].map(|policy| report["policies"][policy]["mean_ms"].as_f64().unwrap());
+    assert!(means.is_sorted_by(|a, b| a > b) && means[3] == 0.0, "{report}");
+    assert_eq!(
+        (&report["accesses"], &report["rule_adopted"]),
+        (&300.into(), &false.into())
+    );
+    assert!(run(&["--entities"]).1.contains("never-move"));
+    let (code, _, errors) = run(&["--accesses-per-row=10"]);
+    assert!(code != Some(0) && errors.contains("--entities"), "{errors}");
+}

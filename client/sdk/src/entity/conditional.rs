@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::future::{BoxFuture, join_all, try_join_all};
 
 use super::layout::Marker;
 use super::tx::check_plain_write;
@@ -97,18 +97,18 @@ impl Execution {
     /// `None`: nothing was done.
     fn in_one_shard(&self) -> BoxFuture<'_, Result<Option<Outcome>, Failure>> {
         Box::pin(async move {
-            let guesses = Vec::from_iter(
-                self.entities
-                    .iter()
-                    .map(|(entity, own)| (entity, entity.guess_from(*own))),
-            );
+            if !self.transaction.ranges.is_empty() || !self.transaction.destroyed.is_empty() {
+                return Ok(None);
+            }
+            let checks = self
+                .entities
+                .iter()
+                .map(|(entity, own)| entity.checked(entity.guess_from(*own)));
+            let checked = join_all(Vec::from_iter(checks)).await;
+            let guesses = Vec::from_iter(self.entities.iter().map(|(entity, _)| entity).zip(checked));
             let markers = Vec::from_iter(guesses.iter().map(|(entity, guess)| entity.marker(guess.best())));
             let stored = self.transaction.stored(&markers);
-            if !self.transaction.ranges.is_empty()
-                || !self.transaction.destroyed.is_empty()
-                || stored.compares.iter().any(is_range)
-                || stored.has_client_scans()
-            {
+            if stored.compares.iter().any(is_range) || stored.has_client_scans() {
                 return Ok(None);
             }
             let budget = self.budget.marked(EntityWrite {

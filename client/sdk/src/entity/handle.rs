@@ -1,6 +1,7 @@
 //! The handle of an entity, and the slots at which an operation looks for it first.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -8,6 +9,12 @@ use super::EntityError;
 use super::collection::check_collection;
 use super::layout::{self, ID_BYTES_MAX, Marker};
 use crate::Client;
+use crate::proto::{Get, reply};
+use crate::request::Operation;
+use crate::seam::within;
+
+/// The own slot is near. If it does not answer at once, it must not delay an access to another.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(25);
 
 /// A small key space of its own, such as one user's data. Its first put or add creates it in the caller's region.
 ///
@@ -99,6 +106,32 @@ impl Entity {
     pub(super) async fn guess(&self) -> Result<Guess, EntityError> {
         let route = self.client.known_collection(self.collection()).await?;
         Ok(self.guess_from(self.client.own_slot(&route)))
+    }
+
+    /// The same for an access. An entity that this region uses may have come here since its slot was cached, and the own
+    /// slot's home can say so without a round trip to another region.
+    pub(super) async fn checked(&self, mut guess: Guess) -> Guess {
+        if guess.cached.is_some() {
+            let (probe, marker) = (
+                self.passive().client.with_unconfirmed_reads(),
+                self.marker(guess.own),
+            );
+            let probing = Box::pin(
+                probe
+                    .call(Operation::Get(Get {
+                        key: marker.key,
+                        revision: 0,
+                    }))
+                    .run(),
+            );
+            if let Ok(Ok(answer)) = within(&self.client.config().clock, PROBE_TIMEOUT, probing).await
+                && matches!(answer.result, reply::Result::Get(found) if found.pair.is_some())
+            {
+                self.remember(guess, None);
+                guess.cached = None;
+            }
+        }
+        guess
     }
 
     pub(super) fn guess_from(&self, own: u32) -> Guess {

@@ -1,6 +1,7 @@
 //! Reads of one entity. A slot answers only if it holds the entity's marker; otherwise the locator says where to ask.
 
 use bytes::Bytes;
+use futures_util::future::{Either, select};
 
 use super::handle::{Guess, check_key};
 use super::layout::{Locator, Marker, own_key};
@@ -152,8 +153,11 @@ impl Entity {
 
     /// `None`: the entity does not exist.
     async fn read(&self, operation: impl Fn(Marker) -> Operation) -> Result<Found, EntityError> {
-        let (budget, guess) = (Budget::new(&self.client), self.guess().await?);
-        let found = match self.read_at(&self.client, guess, guess.best(), &operation).await {
+        let (budget, guess) = (Budget::new(&self.client), self.checked(self.guess().await?).await);
+        let found = match self
+            .read_at(&self.client, Some(guess), guess.best(), &operation)
+            .await
+        {
             Ok(None) => Box::pin(self.search(&budget, guess, &operation)).await,
             first => first,
         };
@@ -175,22 +179,17 @@ impl Entity {
             _ => budget.caller(),
         };
         if guess.cached.is_some()
-            && let Some(found) = self.read_at(&reader(0), guess, guess.own, operation).await?
+            && let Some(found) = self
+                .read_at(&reader(0), Some(guess), guess.own, operation)
+                .await?
         {
             return Ok(Some(found));
         }
         while !budget.left().is_zero() {
-            let get = Operation::Get(Get {
-                key: self.locator_key(),
-                revision: 0,
-            });
-            let reply::Result::Get(stored) = reader(attempts).call(get).run().await?.result else {
-                return Err(misread());
-            };
-            let Some(Locator { slot, .. }) = stored.pair.as_ref().and_then(Locator::live) else {
+            let Some(slot) = self.listed_slot(&reader(attempts), attempts == 0).await? else {
                 return Ok(None);
             };
-            if let Some(found) = self.read_at(&reader(attempts), guess, slot, operation).await? {
+            if let Some(found) = self.read_at(&reader(attempts), None, slot, operation).await? {
                 return Ok(Some(found));
             }
             attempts += 1;
@@ -204,17 +203,40 @@ impl Entity {
         })
     }
 
-    /// `None`: the entity is not in this slot.
+    /// The slot that the locator names. Only its absence must be confirmed, so a hint need not wait for the quorum.
+    async fn listed_slot(&self, client: &Client, takes_hint: bool) -> Result<Option<u32>, Failure> {
+        let read = async |client: Client| {
+            let get = Operation::Get(Get {
+                key: self.locator_key(),
+                revision: 0,
+            });
+            let reply::Result::Get(stored) = client.call(get).run().await?.result else {
+                return Err(misread());
+            };
+            Ok(stored.pair.as_ref().and_then(Locator::live).map(|it| it.slot))
+        };
+        let confirmed = Box::pin(read(client.clone()));
+        if !takes_hint || client.is_unconfirmed {
+            return confirmed.await;
+        }
+        match select(confirmed, Box::pin(read(client.with_unconfirmed_reads()))).await {
+            Either::Right((Ok(None) | Err(_), confirmed)) => confirmed.await,
+            Either::Left((slot, _)) | Either::Right((slot, _)) => slot,
+        }
+    }
+
+    /// `None`: the entity is not in this slot. After a guess, that answer may be stale.
     async fn read_at(
         &self,
         client: &Client,
-        guess: Guess,
+        guess: Option<Guess>,
         slot: u32,
         operation: &impl Fn(Marker) -> Operation,
     ) -> Result<Found, Failure> {
         let mut call = client.call(operation(self.marker(slot)));
         // Seeded bug B87: a read trusts the cached slot.
-        call.is_in_entity = !(guess.cached == Some(slot) && seeded_bug::is_on("B87"));
+        call.is_in_entity = !(guess.is_some_and(|it| it.cached == Some(slot)) && seeded_bug::is_on("B87"));
+        call.is_guess = guess.is_some();
         let answer = call.run().await?;
         Ok(match answer.result {
             reply::Result::Step(_) => None,

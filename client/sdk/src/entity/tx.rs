@@ -153,7 +153,7 @@ impl TxEntity {
             if let Some(place) = known {
                 return Ok(Self::at(attempt, entity, place));
             }
-            let guess = entity.guess_from(own);
+            let guess = entity.checked(entity.guess_from(own)).await;
             let marker = attempt.stored(entity.marker(guess.best()).key).await;
             if marker.inspect_err(|_| entity.remember(guess, None))?.is_some() {
                 return Ok(Self::at(

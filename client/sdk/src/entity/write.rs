@@ -111,7 +111,7 @@ impl Entity {
             }
         };
         check_act(&act)?;
-        let (budget, guess) = (Budget::new(&self.client), self.guess().await?);
+        let (budget, guess) = (Budget::new(&self.client), self.checked(self.guess().await?).await);
         let write = Write {
             entity: self,
             budget,

@@ -34,12 +34,10 @@ impl Budget {
         }
     }
 
-    /// For reads that are validated later. Hosts of release 0.3 serve them by lease.
+    /// For reads that are validated later.
     pub(super) fn unconfirmed(&self) -> Self {
-        let mut client = self.client.with_read_mode(ReadMode::Lease);
-        client.is_unconfirmed = true;
         Self {
-            client,
+            client: self.client.with_unconfirmed_reads(),
             until: self.until,
         }
     }

@@ -32,6 +32,7 @@ mod loads;
 mod merges;
 mod model_ranges;
 mod models;
+mod mover_rules;
 mod observe;
 mod outcome;
 mod phased;

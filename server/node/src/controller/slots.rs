@@ -85,7 +85,7 @@ impl Controller {
             && self.may_propose(Origin::Model)
     }
 
-    async fn change_collection(&self, change: CollectionChange) {
+    pub(super) async fn change_collection(&self, change: CollectionChange) {
         let now_ms = self.clock.now_ms();
         self.write(&Command::ChangeCollection { change, now_ms }).await;
     }

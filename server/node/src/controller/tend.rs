@@ -48,6 +48,7 @@ impl Controller {
             self.tend_shards(),
             self.adopt_shards(),
             self.reconcile_entities(),
+            self.learn_mover_rules(),
             self.audit_replicas(),
             self.publish_backlog(),
             self.make_splits(),

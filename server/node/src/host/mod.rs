@@ -5,7 +5,7 @@
 
 mod alarms;
 mod channels;
-mod entities;
+pub(crate) mod entities;
 mod folder;
 mod folder_check;
 mod membership;

@@ -18,12 +18,13 @@ use crate::control::{
     CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DestroyReplicaOrder, EraReply, EraRequest,
     EraseOrder, EraseProgress, FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest,
     InitializeGroupOrder, InventoryReply, InventoryRequest, ListWindowsReply, ListWindowsRequest, MapUpdate,
-    MiddleKeyReply, MiddleKeyRequest, ObserveReply, ObserveRequest, Order, OrderReply, Progress,
-    ProposeReply, ProposeRequest, ReopenReplicaOrder, ScrubOutcome, ScrubQuery, SnapshotOnItsWay,
-    SpaceNotice, SpaceNoticeReply, SplitShardOrder, StageMergeOrder, StageSplitOrder, StageSplitReply,
-    StepMergeOrder, TakeWindowReply, TakeWindowRequest, TransferHomeOrder, VersionReply, VersionRequest,
-    Voters, WatchMapRequest,
+    MiddleKeyReply, MiddleKeyRequest, MoverAck, MoverNotice, ObserveReply, ObserveRequest, Order, OrderReply,
+    Progress, ProposeReply, ProposeRequest, ReopenReplicaOrder, SampledVisitsReply, SampledVisitsRequest,
+    ScrubOutcome, ScrubQuery, SnapshotOnItsWay, SpaceNotice, SpaceNoticeReply, SplitShardOrder,
+    StageMergeOrder, StageSplitOrder, StageSplitReply, StepMergeOrder, TakeWindowReply, TakeWindowRequest,
+    TransferHomeOrder, VersionReply, VersionRequest, Voters, WatchMapRequest,
 };
+use crate::host::entities;
 use crate::host::{Absorber, Beginning, Host};
 
 /// The largest control message.
@@ -530,6 +531,28 @@ impl Control for ControlService {
                 .map(|it| it.to_string())
                 .unwrap_or_default(),
         }))
+    }
+
+    async fn notify_mover(&self, request: Request<MoverNotice>) -> Result<Response<MoverAck>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        self.check_host(request.to_host)?;
+        entities::receive(&self.host, &request)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(Response::new(MoverAck {}))
+    }
+
+    async fn sampled_visits(
+        &self,
+        request: Request<SampledVisitsRequest>,
+    ) -> Result<Response<SampledVisitsReply>, Status> {
+        let request = request.into_inner();
+        self.check_cluster(&request.cluster_id)?;
+        self.check_host(request.to_host)?;
+        Ok(Response::new(entities::sampled_visits(
+            &self.host,
+            &request.collection,
+        )))
     }
 
     async fn scrub_outcome(&self, request: Request<ScrubQuery>) -> Result<Response<ScrubOutcome>, Status> {

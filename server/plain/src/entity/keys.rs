@@ -31,6 +31,7 @@ impl Call {
 }
 
 pub(crate) async fn get(call: Call, request: EntityGetRequest) -> Result<EntityGetResponse, CallError> {
+    let call = call.unconfirmed_if(request.unconfirmed);
     let read = || async {
         let pair = call
             .entity_for(&request.entity, request.passive)?
@@ -96,6 +97,7 @@ pub(crate) async fn delete(
 }
 
 pub(crate) async fn scan(call: Call, request: EntityScanRequest) -> Result<EntityScanResponse, CallError> {
+    let call = call.unconfirmed_if(request.unconfirmed);
     Ok(call
         .read(|| read_page(&call, &request), Message::encoded_len)
         .await?

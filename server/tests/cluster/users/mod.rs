@@ -3,6 +3,7 @@
 mod erasure;
 mod jurisdictions;
 mod large;
+mod learning;
 mod reconciliation;
 mod support;
 mod table;

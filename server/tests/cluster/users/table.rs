@@ -95,6 +95,12 @@ async fn the_command_line_and_json_list_and_then_watch() {
     sh.run("g kv --entity users/ann put cart 1; g kv --entity users/bob --passive put cart 2");
     let listed = sh.run("g collection scan users --print-snapshot 2>token");
     assert_eq!(listed, "users/ann\tcart\t1\nusers/bob\tcart\t2\n");
+    for from in ["bob", "users/bob"] {
+        assert_eq!(
+            sh.run(&format!("g collection scan users --from {from}")),
+            "users/bob\tcart\t2\n"
+        );
+    }
     sh.run("g collection move users/ann b; g collection move users/ann c; g collection pin users/bob a");
     let slots = &sh.json("g collection list --count --json")["collections"][0]["slots"];
     assert_eq!([0, 1, 2].map(|slot| &slots[slot]["entities"]), [1, 0, 1]);

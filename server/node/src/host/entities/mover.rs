@@ -4,6 +4,8 @@ use std::time::Duration;
 
 use client::Client;
 use client::entity::Moved;
+use client::entity::layout::slot_prefix;
+use placement::HostId;
 use tokio::time::{sleep, timeout};
 
 use super::table::Move;
@@ -43,10 +45,16 @@ impl Host {
     async fn move_until_idle(&self, client: &Client) {
         let queued = &self.shared.entities.queued;
         while self.has_queued_moves() || timeout(CLIENT_IDLE_MAX, queued.notified()).await.is_ok() {
+            let (map, mut notices) = (self.map(), std::mem::take(&mut self.tracker().table.proofs));
             let due = std::iter::from_fn(|| self.tracker().table.start(self.uptime_ms()));
-            for next in due.take(MOVES_PER_ROUND) {
+            for (next, notice) in due.take(MOVES_PER_ROUND) {
+                // It arrives before the entity, whose move takes several round trips.
+                let target =
+                    map.shard_of(&[&slot_prefix(&next.collection, next.to), next.id.as_bytes()].concat());
+                notices.extend(target.map(|shard| (HostId(shard.home), notice)));
                 self.spawn(self.clone().move_entity(client.clone(), next));
             }
+            super::exchange::send(self, notices);
             sleep(ROUND_PAUSE).await;
         }
     }

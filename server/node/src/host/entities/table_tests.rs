@@ -7,15 +7,16 @@ use client::proto::{CollectionRoute, SlotRoute};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
+use super::absence::FAILOVER_HOLD_MS;
 use super::table::{
-    FAILOVER_HOLD_MS, GENERATION_ENTRIES, GENERATION_MS, MOVING_MAX, QUEUED_MAX, RETRY_MS, Source, Stored,
-    Table, Verdict,
+    Collection, IDLE_MS, MOVING_MAX, Now, QUEUED_MAX, RETRY_MS, Source, Stored, Table, Verdict,
 };
 use super::tracker::source;
 
 const RESIDENT: usize = usize::MAX;
+const GENERATION_ENTRIES: usize = 10_000;
+const HOST: placement::HostId = placement::HostId(1);
 
-#[derive(Default)]
 struct World {
     table: Table,
     now_ms: u64,
@@ -24,7 +25,42 @@ struct World {
     attempts: usize,
 }
 
+impl Default for World {
+    fn default() -> Self {
+        let mut table = Table::default();
+        table.generation_entries = GENERATION_ENTRIES;
+        table
+            .collections
+            .insert("users".to_owned(), Collection::default());
+        Self {
+            table,
+            now_ms: 0,
+            slots: BTreeMap::new(),
+            refusal: None,
+            attempts: 0,
+        }
+    }
+}
+
 impl World {
+    /// With a rule that moves at the first access.
+    fn eager() -> Self {
+        let mut world = Self::default();
+        let users = world.table.collections.get_mut("users").unwrap();
+        users.choice.weights = Some([80, 0, 0]);
+        users
+            .unproven
+            .extend((0..3).map(|to| (to, (50, Default::default()))));
+        world
+    }
+
+    fn now(&self) -> Now {
+        Now {
+            uptime_ms: self.now_ms,
+            workload_ms: self.now_ms,
+        }
+    }
+
     fn record(&mut self, user: usize, region: u32, after_ms: u64) {
         self.now_ms += after_ms;
         let slot = self.slot(user);
@@ -34,7 +70,7 @@ impl World {
             Source::Slot(region)
         };
         self.table
-            .record(stored(&user.to_string(), slot), source, self.now_ms);
+            .record(stored(&user.to_string(), slot), source, self.now());
     }
 
     fn access(&mut self, user: usize, region: u32, after_ms: u64) {
@@ -43,7 +79,11 @@ impl World {
     }
 
     fn run_moves(&mut self) {
-        while let Some(next) = self.table.start(self.now_ms) {
+        for (_, proof) in std::mem::take(&mut self.table.proofs) {
+            self.table.receive(HOST, &proof);
+        }
+        while let Some((next, notice)) = self.table.start(self.now_ms) {
+            self.table.receive(HOST, &notice);
             self.attempts += 1;
             self.table
                 .finish(&next, self.refusal.or(Some(Moved::Done)), self.now_ms);
@@ -62,7 +102,7 @@ impl World {
     fn serve_residents(&mut self) {
         for slot in 0..3 {
             self.table
-                .record(stored("resident", slot), Source::Native, self.now_ms);
+                .record(stored("resident", slot), Source::Native, self.now());
         }
     }
 
@@ -88,7 +128,11 @@ fn a_traveller_is_followed_at_the_fifth_access_however_long_the_past() {
     let mut world = World::default();
     world.visit(0, 1_000);
     world.visit(1, 4);
-    assert_eq!(world.verdict(), Verdict::Gathering { threshold: 5 });
+    let reason = world.table.reason(stored("0", 0), world.now_ms);
+    assert_eq!(
+        reason,
+        "it moves once another region leads by 5 accesses over at least 2 s"
+    );
     world.visit(1, 1);
     assert_eq!((world.slot(0), world.verdict()), (1, Verdict::Settled));
     world.visit(0, 5);
@@ -155,7 +199,7 @@ fn repeated_scans_and_batch_jobs_move_nothing() {
                 (0..accesses).for_each(|_| world.access(user, 1, gap_ms));
                 world.serve_residents();
             }
-            world.now_ms += 2 * GENERATION_MS;
+            world.now_ms += IDLE_MS;
         }
         assert_eq!(world.attempts, 0, "{accesses} accesses each");
     }
@@ -248,12 +292,12 @@ fn the_queue_the_moves_in_progress_and_the_table_are_bounded() {
     }
     let started = Vec::from_iter(std::iter::from_fn(|| world.table.start(world.now_ms)));
     assert_eq!(started.len(), MOVING_MAX);
-    world.table.finish(&started[0], None, world.now_ms);
+    world.table.finish(&started[0].0, None, world.now_ms);
     world.run_moves();
     assert_eq!(world.attempts, QUEUED_MAX - MOVING_MAX);
 
     assert!(world.table.lead(stored("4999", 0)).is_some());
-    (5_000..=2 * GENERATION_ENTRIES).for_each(|user| world.record(user, 1, 0));
+    (5_000..=3 * GENERATION_ENTRIES).for_each(|user| world.record(user, 1, 0));
     assert_eq!(world.table.lead(stored("4999", 0)), None);
 }
 
@@ -290,4 +334,44 @@ fn all_users_of_a_closed_slot_leave_although_its_region_is_silent() {
         }
         assert_eq!((0..20).filter(|user| world.slot(*user) == 1).count(), expected);
     }
+}
+
+#[test]
+fn under_an_eager_rule_a_job_moves_few_entities_and_travelers_still_move() {
+    let mut world = World::eager();
+    for user in 1..2_000 {
+        (0..2).for_each(|_| world.access(user, 1, 100));
+        world.serve_residents();
+    }
+    assert_eq!(world.attempts, 50);
+    world.visit(1, 1);
+    assert_eq!(world.verdict(), Verdict::Capped);
+    world.visit(1, 1);
+    assert_eq!(world.slot(0), 1);
+    world.visit(2, 1);
+    assert_eq!(world.slot(0), 2);
+}
+
+#[test]
+fn an_entity_that_is_used_again_makes_room_for_the_next() {
+    let mut world = World::eager();
+    for user in 0..500 {
+        world.access(user, 1, 10);
+        assert_eq!(world.slot(user), 1, "user {user}");
+        (0..2).for_each(|_| world.access(user, 1, 500));
+        world.serve_residents();
+    }
+    let sample = &world.table.collections["users"].sample;
+    assert_eq!((sample.logs.len(), sample.accesses), (500, 1_500));
+}
+
+#[test]
+fn under_an_eager_rule_a_failover_is_still_detected() {
+    let mut world = World::eager();
+    (0..200)
+        .cycle()
+        .take(1_000)
+        .for_each(|user| world.access(user, 1, 5));
+    assert_eq!(world.attempts, 40);
+    assert!(world.table.failover_ms("users", 0).is_some());
 }

@@ -1,16 +1,22 @@
 //! Classifies and counts the accesses to entities. Without collections, a request reads one flag.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use client::entity::layout::{self, KeyKind, StoredKey};
-use client::proto::{CollectionRoute, CollectionUsage};
+use client::proto::{CollectionRoute, CollectionUsage, MoverRule};
+use ml::entities::{MoveRule, UNPROVEN_MAX};
+use placement::MoverChoice;
 use tokio::sync::Notify;
 
-use super::table::{Source, Stored, Table, Verdict};
+use super::table::{Now, Source, Stored, Table};
 use crate::control::DesertedSlot;
 use crate::host::{AccessOf, Host, ShardMap};
+
+/// A host remembers up to twice this many entities, in about a thirtieth of its memory at most.
+const GENERATION_ENTRIES_MAX: u64 = 450_000;
+const MEMORY_BYTES_PER_ENTRY: u64 = 16 << 10;
 
 #[derive(Default)]
 pub(in crate::host) struct State {
@@ -40,9 +46,9 @@ impl Host {
     }
 
     /// Why an entity that is led here stays or moves, and the slot that it tends to with the accesses for that.
-    pub(crate) fn judge_entity(&self, entity: Stored<'_>) -> (Verdict, Option<(u32, u32)>) {
+    pub(crate) fn judge_entity(&self, entity: Stored<'_>) -> (String, Option<(u32, u32)>) {
         let table = &self.tracker().table;
-        (table.verdict(entity, self.uptime_ms()), table.lead(entity))
+        (table.reason(entity, self.uptime_ms()), table.lead(entity))
     }
 
     /// The slots whose clients had failed over when this host last led them.
@@ -67,11 +73,11 @@ impl Host {
         let map = self.map();
         let (flag, has_any) = (&self.shared.entities.has_collections, !map.collections.is_empty());
         if flag.swap(has_any, Ordering::AcqRel) || has_any {
-            self.tracker().follow(map);
+            self.tracker().follow(map, self.config().limits.memory_bytes_max);
         }
     }
 
-    pub(in crate::host) fn record_entity_access(&self, access: &AccessOf<'_>) {
+    pub(in crate::host) fn record_entity_access(&self, access: &AccessOf<'_>, workload_ms: u64) {
         if let Some(StoredKey {
             collection,
             id,
@@ -79,7 +85,7 @@ impl Host {
         }) = layout::parse(access.key)
         {
             self.tracker()
-                .record(self, Stored { collection, slot, id }, access);
+                .record(self, Stored { collection, slot, id }, access, workload_ms);
         }
     }
 
@@ -93,11 +99,12 @@ impl Host {
 }
 
 impl Tracker {
-    fn follow(&mut self, map: Arc<ShardMap>) {
+    fn follow(&mut self, map: Arc<ShardMap>, memory_bytes: u64) {
         let usage = map.collections.iter().map(|route| {
             let known = self.usage.iter().find(|usage| usage.name == route.name);
             CollectionUsage {
                 name: route.name.clone(),
+                rule: rule_status(map.mover_choices.get(&route.name)).description,
                 ..known.cloned().unwrap_or_default()
             }
         });
@@ -108,10 +115,28 @@ impl Tracker {
             .map(|host| (host.zone.clone(), host.region.clone()))
             .collect();
         self.table.is_paused = map.is_mover_paused;
+        self.table.generation_entries = match memory_bytes / MEMORY_BYTES_PER_ENTRY {
+            0 => GENERATION_ENTRIES_MAX,
+            entries => entries.min(GENERATION_ENTRIES_MAX),
+        } as usize;
+        let mut known = std::mem::take(&mut self.table.collections);
+        for route in &map.collections {
+            let (mut collection, slots) = (
+                known.remove(&route.name).unwrap_or_default(),
+                0..route.slots.len() as u32,
+            );
+            collection.choice = map.mover_choices.get(&route.name).cloned().unwrap_or_default();
+            collection.closed_slots = slots.clone().filter(|slot| is_closed(route, *slot)).collect();
+            for to in slots.filter(|_| collection.choice.weights.is_some()) {
+                collection.unproven.entry(to).or_default().0 =
+                    (UNPROVEN_MAX / senders(&map, route, to)).max(1);
+            }
+            self.table.collections.insert(route.name.clone(), collection);
+        }
         self.map = map;
     }
 
-    fn record(&mut self, host: &Host, entity: Stored<'_>, access: &AccessOf<'_>) {
+    fn record(&mut self, host: &Host, entity: Stored<'_>, access: &AccessOf<'_>, workload_ms: u64) {
         let mut collections = self.map.collections.iter().zip(&mut self.usage);
         let Some((route, usage)) = collections.find(|(route, _)| route.name == entity.collection) else {
             return;
@@ -130,7 +155,11 @@ impl Tracker {
         if is_closed(route, entity.slot) {
             self.table.forget_absence(entity);
         }
-        if is_home && self.table.record(entity, source, host.uptime_ms()) {
+        let now = Now {
+            uptime_ms: host.uptime_ms(),
+            workload_ms,
+        };
+        if is_home && self.table.record(entity, source, now) {
             host.shared.entities.queued.notify_one();
         }
     }
@@ -149,4 +178,40 @@ pub(super) fn source(route: &CollectionRoute, slot: u32, origin: &str, here: &st
 
 fn is_closed(route: &CollectionRoute, slot: u32) -> bool {
     route.slots.get(slot as usize).is_some_and(|slot| slot.closed)
+}
+
+/// The hosts that can send entities to a slot: the homes of the others.
+fn senders(map: &ShardMap, route: &CollectionRoute, to: u32) -> usize {
+    let [first, target, after, end] =
+        [0, to, to + 1, route.slots.len() as u32].map(|slot| layout::slot_prefix(&route.name, slot));
+    let from = map
+        .shards
+        .partition_point(|shard| shard.start <= first)
+        .saturating_sub(1);
+    let shards = map.shards[from..].iter().take_while(|shard| shard.start < end);
+    let others = shards.filter(|shard| shard.start < target || shard.end.is_empty() || shard.end > after);
+    BTreeSet::from_iter(others.map(|shard| shard.home)).len().max(1)
+}
+
+/// A collection's rule and what it saves, for operators.
+pub(crate) fn rule_status(choice: Option<&MoverChoice>) -> MoverRule {
+    let choice = choice.cloned().unwrap_or_default();
+    let (rule, entities) = (MoveRule::from(choice.weights), choice.entities);
+    let [latency_ms, fixed_ms] =
+        [choice.latency_micros, choice.fixed_latency_micros].map(|it| it as f64 / 1e3);
+    let evidence = match rule {
+        MoveRule::Fixed if entities == 0 => "nothing is learned yet".to_owned(),
+        MoveRule::Fixed => format!("no other rule is clearly better for {entities} sampled entities"),
+        MoveRule::Weighted(_) => format!(
+            "{entities} sampled entities would wait {latency_ms:.1} ms on average, and {fixed_ms:.1} ms under the fixed rule"
+        ),
+    };
+    MoverRule {
+        name: rule.to_string(),
+        description: format!("{rule}: an entity {}; {evidence}", rule.describe(None)),
+        learned: rule != MoveRule::Fixed,
+        sampled_entities: entities,
+        latency_micros: choice.latency_micros,
+        fixed_latency_micros: choice.fixed_latency_micros,
+    }
 }

@@ -82,12 +82,17 @@ impl Host {
 
     /// Counts one served request. `workload_ms` 0 means now.
     pub fn record_access(&self, mut access: AccessOf<'_>, workload_ms: u64) {
+        let at_ms = || match workload_ms {
+            0 => self.config().profiler.workload_ms(self.now_ms()),
+            given => given,
+        };
+        let mut entity_at_ms = None;
         if self.has_collections() && !access.is_keyspace {
             // Their writes would make a slot look as if it were used from the region that they run in.
             if [MOVER_USER, client::Client::RESTORE_USER].contains(&access.user) {
                 return;
             }
-            self.record_entity_access(&access);
+            self.record_entity_access(&access, *entity_at_ms.insert(at_ms()));
             // Samples leave the host and outlive the data, so they name an entity and none of its keys.
             access.key = without_own_key(access.key);
             access.span = access
@@ -95,11 +100,7 @@ impl Host {
                 .map(|(first, last)| (without_own_key(first), without_own_key(last)));
         }
         let Some(profiler) = self.profiler() else { return };
-        let at_ms = if workload_ms == 0 {
-            self.config().profiler.workload_ms(self.now_ms())
-        } else {
-            workload_ms
-        };
+        let at_ms = entity_at_ms.unwrap_or_else(at_ms);
         profiler.record(Access {
             shard: access.shard,
             origin: profiler.current_origin(access.origin_id, access.origin),

@@ -50,6 +50,8 @@ pub struct ShardMap {
     pub collections: Vec<CollectionRoute>,
     /// Whether hosts must leave entities where they are.
     pub is_mover_paused: bool,
+    /// What collections have learned about moving their entities. The SDK does not get it.
+    pub mover_choices: BTreeMap<String, placement::MoverChoice>,
     /// Every host that was not removed.
     pub hosts: BTreeMap<HostId, MapHost>,
     /// The voters and learners of the placement group.
@@ -82,6 +84,7 @@ impl ShardMap {
                 .collect(),
             collections: placement.collections().iter().map(collection_route).collect(),
             is_mover_paused: placement.is_mover_paused(),
+            mover_choices: placement.mover_choices().clone(),
             decommissioned: gone.into_iter().map(|host| host.id).collect(),
             hosts: hosts
                 .into_iter()
@@ -183,6 +186,10 @@ impl ShardMap {
         MapUpdate {
             map: reply.encode_to_vec().into(),
             is_mover_paused: self.is_mover_paused,
+            mover_choices: match self.mover_choices.is_empty() {
+                true => Default::default(),
+                false => serde_json::to_vec(&self.mover_choices).unwrap_or_default().into(),
+            },
             placement: self.placement.iter().map(member).collect(),
             keyspaces: self.keyspaces.values().map(KeyspaceRoute::update).collect(),
             decommissioned: self.decommissioned.iter().map(|host| host.0).collect(),
@@ -209,6 +216,7 @@ impl ShardMap {
             shards: map.shards,
             collections: map.collections,
             is_mover_paused: update.is_mover_paused,
+            mover_choices: serde_json::from_slice(&update.mover_choices).unwrap_or_default(),
             keyspaces: update
                 .keyspaces
                 .into_iter()
@@ -522,6 +530,7 @@ mod tests {
             decommissioned: BTreeSet::from([HostId(2)]),
             collections: vec![collection_route(("users", &[]))],
             is_mover_paused: true,
+            mover_choices: [("users".to_owned(), Default::default())].into(),
         }
     }
 

@@ -194,5 +194,8 @@ fn status(
         remote_accesses: sum(|it| it.remote_accesses),
         moves: sum(|it| it.moves),
         too_large: sum(|it| it.too_large),
+        rule: Some(crate::host::entities::rule_status(
+            state.mover_choices().get(name),
+        )),
     }
 }

@@ -8,6 +8,7 @@ use tonic::{Request, Status};
 
 use super::rpc::{AdminService, FORWARD_TIMEOUT, passed_on};
 use crate::host::Stored;
+use crate::host::entities::rule_status;
 
 impl AdminService {
     pub(super) async fn explain_at_home(
@@ -45,7 +46,7 @@ impl AdminService {
             passed.set_timeout(FORWARD_TIMEOUT);
             return Ok(admin.explain_entity(passed).await?.into_inner());
         }
-        let (verdict, lead) = self.host.judge_entity(Stored { collection, slot, id });
+        let (reason, lead) = self.host.judge_entity(Stored { collection, slot, id });
         let measuring = async { client.entity(collection, id)?.is_too_large(slot).await };
         let is_too_large = measuring.await.unwrap_or(false);
         let accesses = lead.and_then(|(candidate, accesses)| {
@@ -67,8 +68,9 @@ impl AdminService {
             reason: match is_pinned {
                 true => "it is pinned".to_owned(),
                 false if is_too_large => Moved::TooLarge.to_string(),
-                false => verdict.to_string(),
+                false => reason,
             },
+            rule: Some(rule_status(map.mover_choices.get(collection))),
         })
     }
 }

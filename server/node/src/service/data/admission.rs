@@ -132,6 +132,7 @@ fn submit_reads(host: &Host, local: &LocalShard, part: &mut Part) {
         let (owner, local) = (host.clone(), local.clone());
         host.spawn(async move { contention::serve_reads(&owner, &local, &past) });
     }
+    part.refuse(|request| markers::wrong_guess(local, request));
     let [mut by_index, mut by_lease, mut by_rule, mut anywhere, mut fresh] = [const { Vec::new() }; 5];
     let mut requests = std::mem::take(&mut part.requests);
     for request in requests.extract_if(.., |request| request.encoded().is_none()) {

@@ -4,6 +4,7 @@
 //! sets that prefix, which keeps a user from reaching the ids of entities that the user may not write.
 
 use client::entity::layout::{self, KeyKind, StoredKey};
+use client::proto::request::Op;
 use client::proto::{Code, Reply, Request, Validate, reply::Result as Answer};
 use ring::digest::{SHA256, digest};
 use storage::shard::command::Mutation;
@@ -22,6 +23,19 @@ const PREFIX_BYTES: usize = 8;
 pub(super) fn is_miss(local: &LocalShard, request: &Request, key: &[u8], revision: u64) -> bool {
     request.in_entity
         && !(layout::parse(key).is_some() && local.store.has_marker(layout::marker_of(key), revision))
+}
+
+/// Answers a guess at once if the entity is not here. Waiting for the quorum would only delay the lookup.
+pub(super) fn wrong_guess(local: &LocalShard, request: &Request) -> Option<Reply> {
+    let key = match request.op.as_ref().filter(|_| request.is_guess)? {
+        Op::Get(get) => &get.key,
+        Op::Scan(scan) => &scan.start,
+        _ => return None,
+    };
+    let is_wrong = is_miss(local, request, key, u64::MAX)
+        && local.store.serves(request.r#gen)
+        && local.group.is_established_leader();
+    is_wrong.then(|| miss(request))
 }
 
 pub(super) fn miss(request: &Request) -> Reply {
