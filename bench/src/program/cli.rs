@@ -187,6 +187,11 @@ pub(crate) struct GeoArgs {
     )]
     #[arg(value_parser = clap::value_parser!(u32).range(20..=100_000))]
     pub(crate) rate: u32,
+    /// With --users and --trace, replays each row as a session of this many accesses, 0.5 s apart, also on etcd.
+    /// A weighted sample stands for the whole trace.
+    #[arg(long, value_name = "N", requires_all = ["users", "trace"], conflicts_with = "days")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=100))]
+    pub(crate) accesses_per_row: Option<u32>,
     /// Godwit's read rule [default: index].
     #[arg(long, value_name = "RULE", requires = "no_model")]
     pub(crate) reads: Option<server::cli::ReadsArg>,

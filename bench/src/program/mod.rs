@@ -340,9 +340,10 @@ async fn compare_across_regions(args: GeoArgs) -> anyhow::Result<()> {
         settings: args.measurement.settings,
     };
     if let Some(count) = args.users {
-        let report = match args.trace {
-            Some(_) => Box::pin(users::replay(&options)).await?,
-            None => Box::pin(users::synthetic(&options, count as usize, args.rate, &args.parts)).await?,
+        let report = match (args.trace, args.accesses_per_row) {
+            (Some(_), Some(accesses)) => Box::pin(users::replay_sessions(&options, accesses)).await?,
+            (Some(_), None) => Box::pin(users::replay(&options)).await?,
+            (None, _) => Box::pin(users::synthetic(&options, count as usize, args.rate, &args.parts)).await?,
         };
         print!("{report}");
         write_json(json, &report)?;

@@ -5,12 +5,12 @@ use std::fmt::Display;
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use client::Client;
 use client::entity::Entity;
 use client::proto::{CollectionStatus, Survive};
+use client::{Client, ReadMode, RequestOptions};
 use placement::Zone;
 use placement::planner::RttMatrix;
-use server::demo::{Access, Cluster, Launch, Site, Store};
+use server::demo::{Access, Cluster, DEADLINE, Launch, Site, Store};
 use tempfile::TempDir;
 
 use crate::geo::GeoOptions;
@@ -34,6 +34,16 @@ impl Form {
             Self::Keys => "plain keys",
         }
     }
+}
+
+/// How entities are called. Plain keys ignore it.
+#[derive(Clone, Copy)]
+pub(super) enum Manner {
+    Plain,
+    /// Calls do not count as the entity's use.
+    Passive,
+    /// Calls carry the access's time as their workload time.
+    Timestamped,
 }
 
 /// Dropping it kills the hosts and deletes their data.
@@ -94,7 +104,11 @@ impl<'a> Deployment<'a> {
                 .retain(|address| self.site_at(address).is_some_and(|it| it.region == site.region));
             clients.insert(site.zone.clone(), Client::connect(config).await?);
         }
-        Ok(Records { form, clients })
+        Ok(Records {
+            form,
+            manner: Manner::Plain,
+            clients,
+        })
     }
 
     pub(super) fn site_at(&self, address: &str) -> Option<&Site> {
@@ -117,6 +131,11 @@ impl<'a> Deployment<'a> {
             .context("no collection")
     }
 
+    /// Whether the collection has a learned rule now.
+    pub(super) async fn has_learned(&self) -> anyhow::Result<bool> {
+        Ok(self.collection().await?.rule.is_some_and(|rule| rule.learned))
+    }
+
     /// Of all hosts and this process, so far.
     pub(super) fn cpu_s(&self) -> anyhow::Result<f64> {
         let pids = self
@@ -137,14 +156,40 @@ pub(super) fn scratch_directory(options: &GeoOptions) -> anyhow::Result<TempDir>
 
 pub(super) struct Records {
     form: Form,
+    manner: Manner,
     pub(super) clients: BTreeMap<Zone, Client>,
 }
 
 impl Records {
+    /// Shares the connections.
+    pub(super) fn with(&self, manner: Manner) -> Self {
+        Self {
+            form: self.form,
+            manner,
+            clients: self.clients.clone(),
+        }
+    }
+
     /// A trace's keys have slashes, which ids must not.
     fn entity(&self, access: Access<'_>) -> anyhow::Result<Entity> {
         let id = access.key.replace('%', "%25").replace('/', "%2F");
-        Ok(self.clients[access.zone].entity(COLLECTION, &id)?)
+        let client = &self.clients[access.zone];
+        Ok(match self.manner {
+            Manner::Plain => client.entity(COLLECTION, &id)?,
+            Manner::Passive => client.entity(COLLECTION, &id)?.passive(),
+            Manner::Timestamped => {
+                let options = RequestOptions {
+                    deadline: DEADLINE,
+                    user_id: None,
+                    workload_ms: Some(access.at_ms),
+                    read_mode: ReadMode::default(),
+                };
+                client
+                    .with_options(options)
+                    .with_read_rule()
+                    .entity(COLLECTION, &id)?
+            }
+        })
     }
 }
 

@@ -4,10 +4,14 @@ mod cost;
 mod deployment;
 mod population;
 mod report;
+mod sessions;
+mod strangers;
 mod synthetic;
 mod trace;
 mod traffic;
+mod travel;
 
 pub use report::UsersReport;
+pub use sessions::replay_sessions;
 pub use synthetic::{Part, synthetic};
 pub use trace::replay;

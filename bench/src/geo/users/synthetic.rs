@@ -5,29 +5,26 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use clap::ValueEnum;
-use futures_util::future::join;
 use placement::planner::RttMatrix;
 use server::demo::{Site, Store};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::cost;
 use super::deployment::{Deployment, Form, Records, scratch_directory};
 use super::population::{self, REGIONS, User};
 use super::report::UsersReport;
-use super::traffic::{ACCESS_INTERVAL, Kind, Traffic, VISIT_ACCESSES, is_local, local_percent, paced};
+use super::strangers::Strangers;
+use super::traffic::{ACCESS_INTERVAL, Kind, Traffic, VISIT_ACCESSES, local_percent, paced};
+use super::travel::follow_travelers;
 use crate::geo::etcd::GeoEtcd;
 use crate::geo::layout::Layout;
 use crate::geo::{GeoOptions, Goal};
-use crate::median::median;
 use crate::peer::{Etcd, Peer};
 
 /// For how long visits begin, in a part that samples the users.
 const ARRIVALS_S: u32 = 28;
 /// Users that are created at a time, for each access a second of the rate.
 const CREATIONS_PER_RATE: usize = 3;
-/// A traveler stops once it is followed, so travelers begin this many times as often as visits.
-const TRAVEL_SPEEDUP: u32 = 3;
-const FOLLOWED_WITHIN: f64 = 10.0;
 
 /// A measurement that can run alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -38,8 +35,12 @@ pub enum Part {
     NewClient,
     /// The CPU time of an access at home.
     Cpu,
-    /// How soon entities follow the users who changed region.
+    /// How soon entities follow the users who changed region, before and after the collection has learned.
     Travel,
+    /// The owners' latency when a friend in another region writes to their entities, passively.
+    Friend,
+    /// The owners' latency when a job in another region reads each user once, not passively.
+    Report,
     /// All of one region's users come from another.
     Failover,
     /// The visits, on plain keys.
@@ -138,10 +139,32 @@ impl<'a> Bench<'a> {
             self.report.note("new-client", outcome);
         }
         if parts.contains(&Part::Travel) {
-            self.travel(traffic).await;
-            if let Some(collection) = self.report.note("travel", deployment.collection().await) {
-                self.report.add("entities moved so far", collection.moves as f64);
-            }
+            let (users, interval) = (&self.users[self.sample_size()..], self.visit_interval());
+            let outcome = Box::pin(follow_travelers(
+                deployment,
+                traffic,
+                users,
+                interval,
+                &mut self.report,
+            ))
+            .await;
+            self.report.note("travel", outcome);
+        }
+        let strangers = Strangers {
+            deployment,
+            traffic,
+            users: self.users,
+            owners_max: self.sample_size() / 2,
+            visit_interval: self.visit_interval(),
+        };
+        if parts.contains(&Part::Friend) {
+            let outcome = Box::pin(strangers.chatty_friend(&mut self.report)).await;
+            self.report.note("friend", outcome);
+        }
+        // After the friend, since the job's single reads may change the rule.
+        if parts.contains(&Part::Report) {
+            let outcome = Box::pin(strangers.report_job(&mut self.report)).await;
+            self.report.note("report", outcome);
         }
         // This saturates the machine, and the splits and copies that follow would disturb the parts above.
         if parts.contains(&Part::Cpu) {
@@ -254,37 +277,6 @@ impl<'a> Bench<'a> {
             self.report.add(&format!("{name}: {figure}"), value);
         }
         visited
-    }
-
-    /// Each traveler outside the sample has a neighbor who stays and reads as often. Otherwise this would be a failover.
-    async fn travel(&mut self, traffic: &Traffic<'_, Records>) {
-        let follow = async |traveler: &User, neighbor: &User| {
-            let started = Instant::now();
-            for step in 0..VISIT_ACCESSES {
-                sleep_until(started + ACCESS_INTERVAL * step).await;
-                let away = traffic.access(&traveler.id, traveler.region, Kind::of_step(step));
-                if is_local(
-                    join(away, traffic.access(&neighbor.id, neighbor.region, Kind::Get))
-                        .await
-                        .0,
-                ) {
-                    return f64::from(step);
-                }
-            }
-            f64::INFINITY
-        };
-        let [users, neighbors] = [0, REGIONS.len()].map(|back| &self.users[self.sample_size() - back..]);
-        let pairs = users.iter().zip(neighbors).filter(|(user, _)| user.travels());
-        let journeys = pairs.map(|(traveler, neighbor)| follow(traveler, neighbor));
-        let remote = paced(journeys, self.visit_interval() / TRAVEL_SPEEDUP).await;
-        let late = remote.iter().filter(|count| **count > FOLLOWED_WITHIN).count();
-        let most = remote.iter().copied().fold(0.0, f64::max);
-        self.report.add("travelers", remote.len() as f64);
-        self.report.add("travelers followed late or never", late as f64);
-        self.report
-            .add("remote accesses until followed, median", median(remote));
-        self.report
-            .at_most("remote accesses until followed, maximum", most, FOLLOWED_WITHIN);
     }
 
     /// Region b's users visit from there, and from one instant on all come from region a. Its hosts stay up.

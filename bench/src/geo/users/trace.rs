@@ -9,7 +9,7 @@ use super::report::UsersReport;
 use crate::geo::GeoOptions;
 
 /// Ranges are split only at the end of a window, and a replay is shorter than a default one.
-const SHORT_WINDOWS: &str = "profiler.window_ms=3000";
+pub(super) const SHORT_WINDOWS: &str = "profiler.window_ms=3000";
 
 /// Replays the first days of the workload's trace. The first quarter of the accesses is not measured.
 ///

@@ -55,11 +55,16 @@ impl<'a, S: Store> Traffic<'a, S> {
     }
 
     pub(super) async fn access(&self, id: &str, region: usize, kind: Kind) -> f64 {
+        self.access_at(id, region, kind, 0).await
+    }
+
+    /// `at_ms` is workload time.
+    pub(super) async fn access_at(&self, id: &str, region: usize, kind: Kind, at_ms: u64) -> f64 {
         let access = Access {
             zone: &self.sites[region].zone,
             user: id,
             key: id,
-            at_ms: 0,
+            at_ms,
         };
         let (value, started) = (Bytes::from(format!("{id:VALUE_BYTES$}")), Instant::now());
         let error = match kind {
