@@ -98,7 +98,7 @@ impl RunOptions {
             return Ok(self.clone());
         };
         let parts = Parts::of_swarm(self.seed, named, |part| match part {
-            Part::SlowLinks => self.wan.is_some(),
+            Part::SlowLinks | Part::EntityLearning => self.wan.is_some(),
             Part::PreviousRelease => self.previous.is_some(),
             Part::Python => crate::swarm::has_python_client(),
             _ => true,

@@ -99,14 +99,7 @@ pub(crate) async fn run(
         () = read_all(regions) => {}
         () = counting => {}
     }
-    let stop = ChangeLimitsRequest {
-        shadow: vec!["balance".to_owned(), "model".to_owned()],
-        ..ChangeLimitsRequest::default()
-    };
-    let deadline = Instant::now() + STOP_TIMEOUT;
-    while admin.change_limits(stop.clone()).await.is_err() && Instant::now() < deadline {
-        sleep(RETRY_PAUSE).await;
-    }
+    stop_balancer(admin).await;
     note_done(admin, &mut done).await;
     let count = |kind: &str| {
         (
@@ -115,6 +108,18 @@ pub(crate) async fn run(
         )
     };
     ["splits", "merges", "moves"].map(count).into()
+}
+
+/// Stops automatic changes, the moves of entities among them.
+pub(crate) async fn stop_balancer(admin: &AdminClient) {
+    let stop = ChangeLimitsRequest {
+        shadow: vec!["balance".to_owned(), "model".to_owned()],
+        ..ChangeLimitsRequest::default()
+    };
+    let deadline = Instant::now() + STOP_TIMEOUT;
+    while admin.change_limits(stop.clone()).await.is_err() && Instant::now() < deadline {
+        sleep(RETRY_PAUSE).await;
+    }
 }
 
 async fn read_all(regions: [ClientConfig; 3]) {

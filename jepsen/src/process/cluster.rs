@@ -80,7 +80,10 @@ dead_after_ms = 8000
 fn host_config(options: &ClusterOptions) -> String {
     match options.parts.has(Part::Tenants) {
         true => format!("{HOST_CONFIG}{}", crate::tenants::settings()),
-        false => format!("{HOST_CONFIG}enabled = false\nexternal_windows = true\n"),
+        false => {
+            let moves_entities = options.parts.has(Part::EntityLearning);
+            format!("{HOST_CONFIG}enabled = {moves_entities}\nexternal_windows = true\n")
+        }
     }
 }
 

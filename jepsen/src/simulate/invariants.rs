@@ -99,6 +99,7 @@ impl Invariants {
                 }
             }
         }
+        self.note_destroyed(&running);
         // Durability first: a leader may count what a follower made durable in this very step.
         for (_, _, group, _, vitals) in &changed {
             if let Some(flushed) = vitals.flushed_index.max(vitals.applied.map(|at| at.index)) {
@@ -138,6 +139,27 @@ impl Invariants {
             }
         }
         active
+    }
+
+    /// A replica can sync its last entries, acknowledge them and be destroyed within one step, as at the end of a merge.
+    fn note_destroyed(&mut self, running: &[(usize, Host)]) {
+        for ((number, group), (replica, vitals)) in &self.seen {
+            let is_destroyed = || {
+                running
+                    .iter()
+                    .any(|(it, host)| it == number && host.has_tombstone(*replica))
+            };
+            if let Some(last) = vitals
+                .last_index
+                .filter(|last| vitals.flushed_index < Some(*last) && is_destroyed())
+            {
+                self.groups
+                    .entry(*group)
+                    .or_default()
+                    .durable
+                    .insert(*replica, last);
+            }
+        }
     }
 
     /// Takes note of hosts that are ending by themselves.

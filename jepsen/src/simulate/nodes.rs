@@ -276,8 +276,8 @@ async fn operate(plan: Plan, line: &Line) {
         tokio::time::sleep(PAUSE).await;
         operator.keyspace = create_keyspace().await;
     }
-    // A longer schedule has time to place the slots during the faults.
-    if plan.parts.has_entities() && plan.is_brief() {
+    // A longer schedule has time to place the slots during the faults, unless it must learn a rule first.
+    if plan.parts.has_entities() && plan.is_brief() || plan.parts.has(Part::EntityLearning) {
         while !swarm::create_collection(&operator.admin)
             .await
             .is_ok_and(|it| it.ready)

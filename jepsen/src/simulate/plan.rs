@@ -309,6 +309,11 @@ impl Plan {
             plan = plan.with_tenants();
             plan.faults_for = Duration::from_secs(20);
         }
+        // The controller looks at its samples every 10 s.
+        if parts.has(Part::EntityLearning) {
+            plan.calm_for = Duration::from_secs(10);
+            plan.faults_for = Duration::from_secs(30);
+        }
         if parts.has(Part::LittleMemory) {
             plan.faults.insert(pick(&mut chance, 2), FaultClass::NoMemory);
         }

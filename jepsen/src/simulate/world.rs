@@ -318,7 +318,8 @@ fn config(plan: &Plan, name: &str, join: Vec<String>) -> HostConfig {
     if plan.faults.contains(&FaultClass::NoMemory) {
         config.limits.memory_bytes_max = MEMORY_BYTES;
     }
-    config.balancer.enabled = false;
+    // The mover needs it. With external windows, no shard is balanced.
+    config.balancer.enabled = plan.parts.has(Part::EntityLearning);
     config.balancer.external_windows = true;
     config.balancer.dwell_windows = 0;
     config.balancer.replica_dwell_windows = 0;

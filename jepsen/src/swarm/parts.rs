@@ -80,20 +80,27 @@ pub enum Part {
     EntityWatch,
     /// Hosts erase their files during the faults, and all must complete an erasure afterwards
     Erasure,
+    /// Travelers teach the mover a rule that moves entities at their first remote access; adds entity-registers and
+    /// slow-links
+    EntityLearning,
 }
 
 /// The first needs the second.
-const NEEDS: [(Part, Part); 5] = [
+const NEEDS: [(Part, Part); 7] = [
     (Part::ReadsLocal, Part::Tenants),
     (Part::Model, Part::Tenants),
     (Part::PlainGrpc, Part::Keys),
     (Part::Json, Part::Keys),
     (Part::Restore, Part::OfflineBackup),
+    (Part::EntityLearning, Part::EntityRegisters),
+    // No rule pays for a move over a round trip of a few milliseconds.
+    (Part::EntityLearning, Part::SlowLinks),
 ];
 
 /// A draw that has both keeps the first. The previous release does not fence hosts that wake,
 /// and lacks what the application parts and erasure need. The Python clients are given no certificates.
-pub(super) const CONFLICTS: [(Part, Part); 14] = [
+/// Tenants speed up the workload's clock, on which a traveler's session would be single accesses.
+pub(super) const CONFLICTS: [(Part, Part); 18] = [
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::ForcedRecovery),
     (Part::PreviousRelease, Part::Ttls),
@@ -108,6 +115,10 @@ pub(super) const CONFLICTS: [(Part, Part); 14] = [
     (Part::PreviousRelease, Part::EntityWatch),
     (Part::PreviousRelease, Part::Erasure),
     (Part::Tls, Part::Python),
+    (Part::PreviousRelease, Part::EntityLearning),
+    (Part::Tenants, Part::EntityLearning),
+    (Part::ReadsLocal, Part::EntityLearning),
+    (Part::Model, Part::EntityLearning),
 ];
 
 /// The parts of one run.
@@ -147,7 +158,7 @@ impl Part {
             Self::Keys => 800,
             Self::Tenants | Self::ReadsLocal | Self::Model | Self::OfflineBackup | Self::Restore => 200,
             Self::EntityRegisters | Self::EntityTransfers | Self::EntityRetries => 250,
-            Self::EntityLarge | Self::EntityWatch | Self::Erasure => 250,
+            Self::EntityLarge | Self::EntityWatch | Self::Erasure | Self::EntityLearning => 250,
             _ => 350,
         }
     }

@@ -153,6 +153,26 @@ fn schedules_of_entities_hold() {
     }
 }
 
+#[test]
+fn a_schedule_without_faults_learns_a_rule_that_moves_at_the_first_access() {
+    let script = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/schedules/entities-learn-a-rule.json"
+    );
+    let summary = all_hold(&Campaign {
+        flags: vec![format!("--script={script}")],
+        ..schedules(vec![1])
+    });
+    for event in ["rule-learned", "first-access-moves"] {
+        assert!(
+            summary
+                .transactions
+                .contains_key(&format!("entity-learning-{event}")),
+            "{summary}"
+        );
+    }
+}
+
 /// A script is `invalid` unless all that it requires has happened.
 #[test]
 #[ignore = "long: run by `make simulations` and in CI"]

@@ -2,6 +2,7 @@
 
 mod history;
 pub(in crate::swarm) mod large;
+pub(in crate::swarm) mod learning;
 mod regions;
 pub(in crate::swarm) mod registers;
 pub(in crate::swarm) mod retries;
