@@ -30,6 +30,7 @@ def register(db: godwit.Client, email: str, balance: int) -> str:
 
 def transfer(db: godwit.Client, source: str, target: str, amount: int) -> None:
     def update(tx: godwit.Transaction) -> None:
+        tx.get_many([source, target])  # One round trip for both. The gets below are answered from memory.
         for key, change in (source, -amount), (target, amount):
             if (value := tx.get(key)) is None:
                 raise RefusedError("no such account")

@@ -2,10 +2,11 @@
 updates caches. Transaction functions run in the caller's thread."""
 
 import functools
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Generic, ParamSpec, Self, TypeVar
 
+from ._attempts import Attempts
 from ._background import Block, run
 from ._cache import Cache
 from ._client import AsyncClient
@@ -15,8 +16,8 @@ from ._entity import AsyncEntity
 from ._lock import DEFAULT_TTL_S, Lock
 from ._paging import collection_pages, location_pages, pages
 from ._stream import AsyncStream
-from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction, refuse_deferred
-from ._transport import DEFAULT_TIMEOUT_S, Backoff
+from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction, listed, refuse_deferred
+from ._transport import DEFAULT_TIMEOUT_S
 from ._types import CollectionEvent, CollectionPair, Event, KeyValue, Leader, Lease, Location, scan_request
 from ._watch import AsyncWatch
 from .store.v1 import store_pb2 as pb
@@ -37,6 +38,10 @@ class Scope:
 
     def get(self, key: str | bytes) -> bytes | None:
         return run(self._tx.get(key))
+
+    def get_many(self, keys: Iterable[str | bytes]) -> list[bytes | None]:
+        # A generator must run in the caller's thread, where it may make blocking calls.
+        return run(self._tx.get_many(listed(keys)))
 
     def scan(
         self,
@@ -68,6 +73,9 @@ class Transaction(Scope):
 
     def entity(self, collection: str, id: str, *, passive: bool = False) -> EntityScope:
         return EntityScope(self._tx.entity(collection, id, passive=passive))
+
+    def get_many(self, keys: Iterable[str | bytes | tuple[Scope, str | bytes]]) -> list[bytes | None]:
+        return run(self._tx.get_many([_unwrapped(key) for key in listed(keys)]))
 
     def require(self, lock: Lock) -> None:
         run(self._tx.require(lock))
@@ -235,17 +243,17 @@ class Client:
         return run(self._client.snapshot(prefix, start=start, end=end))
 
     def transact(self, function: Callable[[Transaction], T]) -> T:
-        backoff = Backoff(self._client._transport.timeout)
+        attempts = Attempts(self._client)
         while True:
-            tx = AsyncTransaction(self._client)
+            tx = attempts.begin()
             try:
                 result = function(Transaction(tx))
+                refuse_deferred(result)
             except Exception:
-                if run(tx._abort(backoff)):
+                if run(attempts.abort(tx)):
                     raise
             else:
-                refuse_deferred(result)
-                if run(tx._commit(backoff)):
+                if run(attempts.commit(tx)):
                     return result
 
     def txn(self, request: pb.TxnRequest | pb.EntityTxnRequest) -> pb.TxnResponse:
@@ -310,6 +318,14 @@ def _blocking(method: Callable[P, Awaitable[T]]) -> Callable[P, T]:
         return run(method(*args, **kwargs))
 
     return call
+
+
+def _unwrapped(key: str | bytes | tuple[Scope, str | bytes]) -> str | bytes | tuple[AsyncScope, str | bytes]:
+    if not isinstance(key, tuple):
+        return key
+    scope, own = key
+    # `AsyncTransaction.get_many` rejects anything else.
+    return scope._tx if isinstance(scope, Scope) else scope, own
 
 
 def _iterate(items: AsyncIterator[T]) -> Iterator[T]:

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Self, TypeVar
 
+from ._attempts import Attempts
 from ._block import AsyncBlock
 from ._cache import Cache, Mirror
 from ._collection import AsyncCollection
@@ -15,7 +16,7 @@ from ._paging import location_pages, pages
 from ._position import Position
 from ._stream import AsyncStream
 from ._transaction import AsyncTransaction, refuse_deferred
-from ._transport import DEFAULT_TIMEOUT_S, Backoff, Transport
+from ._transport import DEFAULT_TIMEOUT_S, Transport
 from ._types import (
     KeyValue,
     Leader,
@@ -122,18 +123,21 @@ class AsyncClient:
         return (await self._transport.call(lambda stub: stub.Scan, request)).snapshot
 
     async def transact(self, function: Callable[[AsyncTransaction], Awaitable[T]]) -> T:
-        """Runs `function` as a serializable transaction, and again after a conflict. An exception aborts."""
-        backoff = Backoff(self._transport.timeout)
+        """Runs `function` as a strictly serializable transaction, and again after a conflict.
+
+        An exception aborts. A run may read stale values, but then its result or `Exception` is discarded.
+        """
+        attempts = Attempts(self)
         while True:
-            tx = AsyncTransaction(self)
+            tx = attempts.begin()
             try:
                 result = await function(tx)
+                refuse_deferred(result)
             except Exception:
-                if await tx._abort(backoff):
+                if await attempts.abort(tx):
                     raise
             else:
-                refuse_deferred(result)
-                if await tx._commit(backoff):
+                if await attempts.commit(tx):
                     return result
 
     async def txn(self, request: pb.TxnRequest | pb.EntityTxnRequest) -> pb.TxnResponse:
@@ -209,7 +213,7 @@ class AsyncClient:
     def entity(self, collection: str, id: str, *, passive: bool = False) -> AsyncEntity:
         """An entity, which need not exist. Its calls raise `PreconditionError` unless the collection does.
 
-        The calls of a `passive` handle do not count as uses of the entity, so they cannot make it move.
+        A `passive` handle's reads and writes of keys do not count as uses, so they cannot make it move.
         """
         return AsyncEntity(self._transport, collection, id, passive=passive)
 

@@ -1,6 +1,7 @@
 """The features that a request needs. An older host would ignore their fields without an error.
 
-`periodic_tokens` needs none: a host that ignores it only sends more tokens.
+`periodic_tokens` needs none: a host that ignores it only sends more tokens. Nor does `unconfirmed`: such a
+host asks its quorum.
 """
 
 from google.protobuf.message import Message

@@ -31,6 +31,8 @@ async def pages(
         else:
             own = await transport.call(lambda stub: stub.EntityScan, request)
             pairs, bound, token = own.pairs, own.next, own.token
+        # The first page's token stands for all pages, so none may be older than it.
+        request.unconfirmed = False
         wanted -= len(pairs)
         yield Page([decode_pair(pair) for pair in pairs], token)
         if not bound:

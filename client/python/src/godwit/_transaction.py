@@ -1,31 +1,53 @@
-"""Optimistic transactions: the commit is one Txn, which compares each key and range that was read."""
+"""Optimistic transactions: the commit is one Txn, which compares each key and range that was read.
+
+Whatever a read shows the function, even as an exception, must be among the comparisons by then. They compare
+revisions, so a value that was changed back has changed. An absent key has no revision, and only has to be
+absent at the commit: every other read holds at that instant too.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import re
-from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
 
 from ._entity import AsyncEntity
-from ._errors import ConflictError, LockLostError, OutOfRangeError, PreconditionError
+from ._errors import LockLostError, OutOfRangeError, PreconditionError
 from ._lock import Lock
-from ._paging import pages
+from ._paging import Page, pages
 from ._ranges import Ranges, bounds_of
-from ._transport import Backoff
-from ._types import KeyValue, Lease, delete_range_operation, encode, put_request, scan_request, ttl_ms
+from ._types import (
+    KeyValue,
+    Lease,
+    decode_pair,
+    delete_range_operation,
+    encode,
+    put_request,
+    scan_request,
+    ttl_ms,
+)
 from .store.v1 import store_pb2 as pb
 
 if TYPE_CHECKING:
     from ._client import AsyncClient
 
+T = TypeVar("T")
+Key = TypeVar("Key")
+
+# A secure host takes 128 requests on a connection that has yet to authenticate.
+READS_AT_ONCE_MAX = 64
+
 
 class AsyncScope:
     """A transaction's view of the plain keys, or of one entity."""
 
-    def __init__(self, client: AsyncClient, entity: AsyncEntity | None) -> None:
+    def __init__(self, client: AsyncClient, entity: AsyncEntity | None, *, unconfirmed: bool = False) -> None:
         self._client = client
+        self._unconfirmed = unconfirmed
         self._entity = entity
         self._name = entity.name if entity else ""
         self._reads: dict[bytes, KeyValue | None] = {}
@@ -40,6 +62,10 @@ class AsyncScope:
         is_replaced = not write.HasField("add") if write else encode(key) in self._deleted
         pair = None if is_replaced else await self._read(encode(key))
         return self._with_write(encode(key), pair.value if pair else None)
+
+    async def get_many(self, keys: Iterable[str | bytes]) -> list[bytes | None]:
+        """What `get` returns for each key, in their order. Up to 64 are read at once, in one round trip."""
+        return await _get_all([(self, encode(key)) for key in listed(keys)])
 
     async def scan(
         self,
@@ -112,16 +138,15 @@ class AsyncScope:
     async def _scan_piece(
         self, keys: pb.Unchanged, limit: int | None, *, reverse: bool
     ) -> dict[bytes, bytes]:
-        request: pb.ScanRequest | pb.EntityScanRequest
-        if self._entity:
-            request = self._entity._scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
-        else:
-            request = scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
-            request.return_snapshot = True
         written = [key for key in self._writes if _contains(keys, key)]
         wanted = limit + len(written) if limit and limit > 0 else limit
-        is_deleted = keys.start in self._deleted
-        read = [] if is_deleted else [page async for page in pages(self._client._transport, request, wanted)]
+        read: list[Page] = []
+        if keys.start not in self._deleted:
+            read = await self._read_range(functools.partial(self._pages, keys, wanted, reverse=reverse))
+        # Before the writes are applied, since an add to a stale value can raise an error.
+        if read:
+            keys.snapshot = read[0].token
+            self._ranges.append(keys)
         stored = {pair.key: pair.value for page in read for pair in page.pairs}
         found: list[tuple[bytes, bytes]] = []
         for key in sorted({*stored, *written}, reverse=reverse):
@@ -132,10 +157,26 @@ class AsyncScope:
             keys.start = found[-1][0]
         elif len(found) == limit:
             keys.end = found[-1][0] + b"\0"
-        if read:
-            keys.snapshot = read[0].token
-            self._ranges.append(keys)
         return dict(found)
+
+    async def _pages(
+        self, keys: pb.Unchanged, limit: int | None, *, reverse: bool, unconfirmed: bool
+    ) -> list[Page]:
+        request: pb.ScanRequest | pb.EntityScanRequest
+        if self._entity:
+            request = self._entity._scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
+        else:
+            request = scan_request(keys.prefix, keys.start, keys.end, reverse=reverse)
+            request.return_snapshot = True
+        request.unconfirmed = unconfirmed
+        return [page async for page in pages(self._client._transport, request, limit)]
+
+    async def _read_range(self, read: Callable[..., Awaitable[T]]) -> T:
+        if self._unconfirmed:
+            # A stale snapshot can be unreadable. That error leaves nothing to compare.
+            with suppress(OutOfRangeError):
+                return await read(unconfirmed=True)
+        return await read(unconfirmed=False)
 
     def _with_write(self, key: bytes, stored: bytes | None) -> bytes | None:
         if (write := self._writes.get(key)) is None:
@@ -147,8 +188,20 @@ class AsyncScope:
     async def _read(self, key: bytes) -> KeyValue | None:
         if key not in self._reads:
             # Concurrent reads of a key must all return the version that is validated.
-            self._reads.setdefault(key, await (self._entity or self._client).get(key))
+            self._reads.setdefault(key, await self._fetch(key))
         return self._reads[key]
+
+    async def _fetch(self, key: bytes) -> KeyValue | None:
+        found: pb.GetResponse | pb.EntityGetResponse
+        if self._entity:
+            own = pb.EntityGetRequest(
+                entity=self._name, key=key, passive=self._entity._passive, unconfirmed=self._unconfirmed
+            )
+            found = await self._client._transport.call(lambda stub: stub.EntityGet, own)
+        else:
+            plain = pb.GetRequest(key=key, unconfirmed=self._unconfirmed)
+            found = await self._client._transport.call(lambda stub: stub.Get, plain)
+        return decode_pair(found.pair) if found.HasField("pair") else None
 
     def _compares(self) -> Iterator[pb.EntityCompare]:
         """Comparisons that hold while nothing that was read has changed."""
@@ -210,8 +263,8 @@ class AsyncEntityScope(AsyncScope):
 class AsyncTransaction(AsyncScope):
     """The argument of a transaction function. Writes are buffered until the function returns."""
 
-    def __init__(self, client: AsyncClient) -> None:
-        super().__init__(client, None)
+    def __init__(self, client: AsyncClient, *, unconfirmed: bool = False) -> None:
+        super().__init__(client, None, unconfirmed=unconfirmed)
         self._entities: dict[str, AsyncEntityScope] = {}
 
     def entity(self, collection: str, id: str, *, passive: bool = False) -> AsyncEntityScope:
@@ -220,10 +273,25 @@ class AsyncTransaction(AsyncScope):
         After a call with `passive`, the entity's further reads and the commit do not count as its uses.
         """
         entity = self._client.entity(collection, id, passive=passive)
-        scope = self._entities.setdefault(entity.name, AsyncEntityScope(self._client, entity))
+        new = AsyncEntityScope(self._client, entity, unconfirmed=self._unconfirmed)
+        scope = self._entities.setdefault(entity.name, new)
         if passive:
             scope._entity = entity
         return scope
+
+    async def get_many(
+        self, keys: Iterable[str | bytes | tuple[AsyncScope, str | bytes]]
+    ) -> list[bytes | None]:
+        """What `get` returns for each plain key or pair `(tx.entity(...), key)`, in their order.
+
+        Up to 64 are read at once, in one round trip.
+        """
+        reads = [key if isinstance(key, tuple) else (self, key) for key in listed(keys)]
+        scopes = self._scopes()
+        # The commit would not compare the reads of another transaction's scope.
+        if any(scope not in scopes for scope, _ in reads):
+            raise ValueError("a pair must begin with a result of this transaction's `entity`")
+        return await _get_all([(scope, encode(key)) for scope, key in reads])
 
     async def count(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
@@ -240,38 +308,41 @@ class AsyncTransaction(AsyncScope):
     async def _count_piece(self, keys: pb.Unchanged) -> int:
         if keys.start in self._deleted:
             return sum(_contains(keys, key) for key in self._writes)
-        keys.snapshot = await self._client.snapshot(keys.prefix, start=keys.start, end=keys.end)
+        counted = await self._read_range(functools.partial(self._count_stored, keys))
+        count, keys.snapshot = counted.count, counted.snapshot
         self._ranges.append(keys)
-        count = await self._client.count(keys.prefix, start=keys.start, end=keys.end, snapshot=keys.snapshot)
         for key, write in list(self._writes.items()):
             if _contains(keys, key):
                 existed = await self._client.count(start=key, end=key + b"\0", snapshot=keys.snapshot)
                 count += (not write.HasField("delete")) - existed
         return count
 
-    async def _abort(self, backoff: Backoff) -> bool:
-        """Returns whether the reads were consistent. If not, they may have caused the function's error."""
-        for scope in self, *self._entities.values():
-            scope._discard_writes()
-        return await self._commit(backoff)
+    async def _count_stored(self, keys: pb.Unchanged, *, unconfirmed: bool) -> pb.ScanResponse:
+        request = scan_request(keys.prefix, keys.start, keys.end)
+        request.count_only, request.return_snapshot, request.unconfirmed = True, True, unconfirmed
+        return await self._client._transport.call(lambda stub: stub.Scan, request)
 
-    async def _commit(self, backoff: Backoff) -> bool:
-        """Returns False if the function has to run again."""
+    def _scopes(self) -> list[AsyncScope]:
+        return [self, *self._entities.values()]
+
+    def _has_entity_scans(self) -> bool:
+        return any(scope._ranges for scope in self._entities.values())
+
+    def _request(self) -> pb.EntityTxnRequest:
+        """The commit. Without writes, it only validates the reads."""
         request = pb.EntityTxnRequest()
-        for scope in self, *self._entities.values():
+        for scope in self._scopes():
             request.compare.extend(scope._compares())
             scope._add_writes(request)
         used = {*request.destroy, *(each.entity for each in request.compare)}
         used.update(each.entity for each in request.success)
         passive = (name for name, scope in self._entities.items() if scope._entity._passive)
         request.passive_entities.extend(name for name in passive if name in used)
-        # One read is consistent by itself, except for the pages of an entity, which share no snapshot.
-        has_pages = any(scope._ranges for scope in self._entities.values())
-        if not request.success and not request.destroy and len(request.compare) <= 1 and not has_pages:
-            return True
+        return request
+
+    async def _send(self, request: pb.EntityTxnRequest) -> bool:
+        """Returns whether the comparisons held."""
         response = await self._client.txn(request if self._entities else _without_entities(request))
-        if not response.succeeded and not await backoff.wait():
-            raise ConflictError("the keys that the transaction read kept changing until the timeout")
         return response.succeeded
 
 
@@ -281,6 +352,30 @@ def refuse_deferred(result: object) -> None:
         result.close()
     if inspect.isawaitable(result) or inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("the function returned a coroutine or generator, which would run after the commit")
+
+
+def listed(keys: Iterable[Key]) -> list[Key]:
+    """Rejects a single key, whose characters would be taken for keys."""
+    if isinstance(keys, str | bytes):
+        raise TypeError("get_many takes a list of keys, not one key")
+    return list(keys)
+
+
+async def _get_all(reads: list[tuple[AsyncScope, bytes]]) -> list[bytes | None]:
+    """Raises the first error as `get` would, and leaves no read running."""
+    turns = asyncio.Semaphore(READS_AT_ONCE_MAX)
+
+    async def get(scope: AsyncScope, key: bytes) -> bytes | None:
+        async with turns:
+            return await scope.get(key)
+
+    tasks = {read: asyncio.create_task(get(*read)) for read in dict.fromkeys(reads)}
+    try:
+        await asyncio.gather(*tasks.values())
+    finally:
+        for task in tasks.values():
+            task.cancel()
+    return [tasks[read].result() for read in reads]
 
 
 def _without_entities(request: pb.EntityTxnRequest) -> pb.TxnRequest:
