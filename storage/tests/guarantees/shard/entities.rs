@@ -96,7 +96,10 @@ fn arrive(store: &ShardStore, sequence: u64, staged: StagedKeys) -> OutcomeKind 
 #[test]
 fn staged_keys_arrive_whole_or_not_at_all_wherever_their_chunks_end() {
     for seed in 0..40_usize {
-        let store = create(Arc::new(SimDisk::new(1)), Path::new("/7"));
+        let mut options = options();
+        options.limits.key_bytes_max = 64;
+        let store =
+            ShardStore::create(Arc::new(SimDisk::new(1)), Path::new("/7"), identity(1), options).unwrap();
         apply(&store, 1, &[open_session(7)]);
         let (mut encoded, mut expected) = (Vec::new(), std::collections::BTreeMap::new());
         for number in 0..seed * 5 {
