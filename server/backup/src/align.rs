@@ -49,20 +49,21 @@ pub(super) async fn copy_all(
     Ok(futures_util::future::try_join(copying, following).await?.1)
 }
 
-/// The copies at one cut; or, with false, as they are, if the cluster's version has no cuts.
+/// The copies at one cut, and when it had been taken. If the cluster's version has no cuts, they stay as they are.
 pub(super) async fn align<'a>(
     client: &Client,
     mut copies: Vec<ShardCopy<'a>>,
-) -> Result<(Vec<ShardCopy<'a>>, bool), CreateError> {
+) -> Result<(Vec<ShardCopy<'a>>, Option<std::time::Instant>), CreateError> {
     for _ in 0..CUTS_MAX {
         let cut = match client.snapshot(KeyRange::all()).await {
-            Err(ReadError::Incompatible { .. }) => return Ok((copies, false)),
+            Err(ReadError::Incompatible { .. }) => return Ok((copies, None)),
             taken => taken.map_err(CreateError::Cut)?,
         };
+        let cut_at = std::time::Instant::now();
         copies = each(copies.into_iter().map(|copy| copy.advance(&cut)).collect()).await?;
         client.flush().await;
         if copies.iter().all(|copy| copy.is_at(&cut)) {
-            return Ok((copies, true));
+            return Ok((copies, Some(cut_at)));
         }
     }
     Err(CreateError::Unsettled { cuts: CUTS_MAX })

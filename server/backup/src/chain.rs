@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use super::keyspace::KeyspaceFile;
 use super::manifest::{Manifest, ManifestError, Shard};
 
 /// A folder with a manifest.
@@ -18,6 +19,8 @@ pub struct Backup {
 #[derive(Debug, Clone)]
 pub struct Chain {
     backups: Vec<Backup>,
+    /// Fewer layers with the same native keys, once it has been merged in passes.
+    pub(super) merged: Option<Vec<Backup>>,
 }
 
 /// Why folders are no chain.
@@ -59,6 +62,15 @@ impl Backup {
         })
     }
 
+    /// A base whose files are not at hand. Shards that cannot continue from it are saved whole.
+    #[must_use]
+    pub fn without_files(manifest: Manifest) -> Self {
+        Self {
+            folder: PathBuf::new(),
+            manifest,
+        }
+    }
+
     /// A shard's file.
     pub(super) fn path(&self, shard: &Shard) -> PathBuf {
         self.folder.join(&shard.file)
@@ -79,6 +91,9 @@ impl Chain {
 
     /// Finds a backup's ancestors, each beside its successor or where it was when that was made.
     pub(super) fn ending_with(latest: &Backup) -> Option<Self> {
+        if latest.folder.as_os_str().is_empty() {
+            return None;
+        }
         let (mut backups, mut searched, mut found) = (vec![latest.clone()], BTreeSet::new(), Vec::new());
         while let Some(oldest) = backups.last()
             && let Some(base) = &oldest.manifest.base
@@ -117,13 +132,45 @@ impl Chain {
                 reason,
             })?;
         }
-        Ok(Self { backups })
+        Ok(Self {
+            backups,
+            merged: None,
+        })
     }
 
     /// The backups, oldest first.
     #[must_use]
     pub fn backups(&self) -> &[Backup] {
         &self.backups
+    }
+
+    /// What the native keys are read from, oldest first.
+    pub(super) fn layers(&self) -> &[Backup] {
+        self.merged.as_deref().unwrap_or(&self.backups)
+    }
+
+    /// The newest backup that has settings. A continuous backup omits those that have not changed.
+    #[must_use]
+    pub fn latest_with_settings(&self) -> Option<&Backup> {
+        self.backups
+            .iter()
+            .rfind(|backup| backup.manifest.settings_crc32c.is_some())
+    }
+
+    /// The files of one of the newest backup's keyspaces: a snapshot, and then its changes in order.
+    #[must_use]
+    pub fn keyspace_files(&self, keyspace: &KeyspaceFile) -> Vec<PathBuf> {
+        let mut paths = Vec::new();
+        for backup in &self.backups {
+            let files = backup.manifest.keyspaces.iter();
+            for file in files.filter(|file| file.is_of_same_keyspace(keyspace)) {
+                if !file.is_changes() {
+                    paths.clear();
+                }
+                paths.push(backup.folder.join(&file.file));
+            }
+        }
+        paths
     }
 
     /// The shards as the newest backup has them.
@@ -158,6 +205,11 @@ fn follows(base: &Manifest, next: &Manifest) -> Result<(), String> {
                 "shard {} continues after revision {}, where the base does not have it",
                 shard.shard_id, shard.after
             ));
+        }
+    }
+    for keyspace in next.keyspaces.iter().filter(|keyspace| keyspace.is_changes()) {
+        if !base.keyspaces.iter().any(|it| it.is_of_same_keyspace(keyspace)) {
+            return Err(format!("the base does not have the keyspace {}", keyspace.name));
         }
     }
     Ok(())

@@ -19,7 +19,8 @@ const SILENCE_MAX: Duration = Duration::from_secs(90);
 
 /// Which changes.
 pub(super) struct Span {
-    /// The whole shard: its newest change is then always among those told.
+    /// The keys to watch. With the whole shard, its newest change is always among those told. With fewer, the span
+    /// may end only at the host's next note of progress.
     pub(super) shard: KeyRange,
     /// Those of these keys are kept.
     pub(super) keys: KeyRange,

@@ -106,7 +106,7 @@ mod tests {
         for seed in 0..12 {
             let (rng, temp) = (&mut StdRng::seed_from_u64(seed), tempfile::tempdir().unwrap());
             let (mut pairs, mut folders, mut base) = (Pairs::new(), Vec::new(), None);
-            for mod_revision in 1..6 {
+            for mod_revision in 1..8 {
                 for _ in 0..25 {
                     pairs.remove(&key(rng));
                     let key = key(rng);
@@ -127,6 +127,14 @@ mod tests {
                 assert!(
                     found.map(Result::unwrap).eq(pairs.values().cloned()),
                     "seed {seed}"
+                );
+                let (mut merged, scratch) = (chain.clone(), tempfile::tempdir().unwrap());
+                merged.merge_with_fan_in(2, scratch.path()).unwrap();
+                let found = Merged::of_range(&merged, &KeyRange::all()).unwrap();
+                assert!(merged.layers().len() <= 3);
+                assert!(
+                    found.map(Result::unwrap).eq(pairs.values().cloned()),
+                    "seed {seed}, merged in passes"
                 );
                 base = Some(Chain::ending_with(chain.latest()).unwrap());
             }

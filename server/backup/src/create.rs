@@ -7,8 +7,9 @@
 //! further than a piece lasts, so a shard of any size can be read, as long as its changes can be read faster than they are
 //! made. A small shard is one piece: all of it at one revision.
 //!
-//! An incremental has the changes after the base's revision, where the same shard still retains them. Otherwise the shard is
-//! read as for a full backup, and compared with the base (see `compare`).
+//! An incremental has the changes after the base's revisions, where the shard still retains them. Revisions keep their
+//! meaning through splits and merges, so each of the base's ranges continues from its own. Otherwise the shard is read as for
+//! a full backup, and compared with the base (see `compare`).
 //!
 //! A shard is begun again if it compacts what was still to be read, and as two if it is split meanwhile.
 //!
@@ -30,7 +31,8 @@ use super::{
     changes::{ChangesError, Span, write_changes},
     compare::Comparison,
     format::FrameWriter,
-    manifest::{self, Content, Manifest, Shard, file_name, sync_folder},
+    manifest::{Content, Manifest, Shard, file_name, intersection, sync_folder},
+    unfinished::Unfinished,
 };
 
 /// How often a full backup of a shard is begun, at most.
@@ -52,7 +54,7 @@ pub struct Source {
 
 /// What backup to make.
 pub struct Order {
-    /// A folder that does not exist, or is empty.
+    /// A folder that does not exist, is empty, or was left by a backup that was killed.
     pub folder: PathBuf,
     /// What to go on from; `None`: a full backup is made.
     pub base: Option<Backup>,
@@ -77,7 +79,7 @@ pub enum CreateError {
         source: io::Error,
     },
     /// The folder is not empty.
-    #[error("{} is not empty: name a new directory, or remove what an interrupted backup left there", folder.display())]
+    #[error("{} is not empty: name a new directory", folder.display())]
     NotEmpty {
         /// Which.
         folder: PathBuf,
@@ -85,6 +87,12 @@ pub enum CreateError {
     /// The directory holds a finished backup.
     #[error("{} already holds a backup: name a new directory", folder.display())]
     Exists {
+        /// The directory.
+        folder: PathBuf,
+    },
+    /// Another process is writing a backup there.
+    #[error("another backup is being written to {}", folder.display())]
+    InProgress {
         /// The directory.
         folder: PathBuf,
     },
@@ -166,7 +174,8 @@ pub enum CreateError {
     },
 }
 
-/// Makes a backup: when this ends without an error, all of it is durable.
+/// Makes a backup: when this ends without an error, all of it is durable. After an error, or if the future is
+/// dropped, its files are removed.
 pub async fn create(source: &Source, order: Order, progress: Progress<'_>) -> Result<Manifest, CreateError> {
     create_with(source, order, progress, std::future::ready(Ok(Vec::new()))).await
 }
@@ -179,11 +188,21 @@ pub async fn create_with<E: From<CreateError>>(
     progress: Progress<'_>,
     keyspaces: impl Future<Output = Result<Vec<crate::KeyspaceFile>, E>>,
 ) -> Result<Manifest, E> {
+    Ok(create_timed(source, order, progress, keyspaces).await?.0)
+}
+
+/// Like [`create_with`], and also returns the instant of the cut. The shards hold no write that began after it.
+pub async fn create_timed<E: From<CreateError>>(
+    source: &Source,
+    order: Order,
+    progress: Progress<'_>,
+    keyspaces: impl Future<Output = Result<Vec<crate::KeyspaceFile>, E>>,
+) -> Result<(Manifest, Instant), E> {
     let base = order.base.as_ref().map(|base| &base.manifest);
     if let Some(base) = base {
         check_base(source, base)?;
     }
-    make_folder(&order.folder)?;
+    let _unfinished = Unfinished::begin(&order.folder)?;
     let chain = order.base.as_ref().map(Chain::ending_with);
     let (earlier, scanned) = match &chain {
         None => (None, Content::Changes),
@@ -195,16 +214,15 @@ pub async fn create_with<E: From<CreateError>>(
         shard_id: *shard_id,
         range: range.clone(),
         path: order.folder.join(file_name(*shard_id)),
-        after: base
-            .filter(|base| !base.offline)
-            .and_then(|base| base.revision_of(*shard_id, range)),
+        base: base.filter(|base| !base.offline),
         earlier,
         scanned,
         piece: order.piece,
         progress,
     });
     let copies = Box::pin(copy_all(jobs.collect(), order.piece)).await?;
-    let (mut copies, consistent) = Box::pin(align(&source.client, copies)).await?;
+    let (mut copies, cut_at) = Box::pin(align(&source.client, copies)).await?;
+    let (consistent, cut_at) = (cut_at.is_some(), cut_at.unwrap_or_else(Instant::now));
     if !consistent && copies.len() > 1 {
         progress(
             "warning: before cluster version 5, each shard is captured at a different moment".to_owned(),
@@ -223,7 +241,7 @@ pub async fn create_with<E: From<CreateError>>(
     manifest.base_parent = base_parent
         .filter(|parent| Some(parent) != parent_of(&order.folder).as_ref())
         .map(|parent| parent.display().to_string());
-    Ok(seal(manifest, &order.folder)?)
+    Ok((seal(manifest, &order.folder)?, cut_at))
 }
 
 /// Makes the files in `folder` a backup, durably.
@@ -250,20 +268,6 @@ fn check_base(source: &Source, base: &Manifest) -> Result<(), CreateError> {
     Ok(())
 }
 
-pub(super) fn make_folder(folder: &Path) -> Result<(), CreateError> {
-    let made = crate::private::create_private_directory(folder).and_then(|()| std::fs::read_dir(folder));
-    let mut names = made.map_err(|source| failed(folder, source))?;
-    match names.next() {
-        None => Ok(()),
-        Some(_) if folder.join(manifest::NAME).exists() => Err(CreateError::Exists {
-            folder: folder.to_owned(),
-        }),
-        Some(_) => Err(CreateError::NotEmpty {
-            folder: folder.to_owned(),
-        }),
-    }
-}
-
 pub(super) fn failed(path: &Path, source: io::Error) -> CreateError {
     CreateError::File {
         path: path.to_owned(),
@@ -277,8 +281,8 @@ pub(super) struct Job<'a> {
     shard_id: u64,
     range: KeyRange,
     path: PathBuf,
-    /// The base's revision, while the shard's history may lead on from it.
-    after: Option<u64>,
+    /// The base, while the shard's history may lead on from it.
+    base: Option<&'a Manifest>,
     /// What a scan is compared with.
     earlier: Option<&'a Chain>,
     /// What the file holds after a scan.
@@ -342,14 +346,16 @@ impl ShardCopy<'_> {
             "done at revision {revision} (versions: {}, bytes: {})",
             written.versions, written.data_bytes
         ));
+        let after = job
+            .base
+            .and_then(|base| base.revision_of(job.shard_id, &job.range));
         Ok(Shard {
-            content: job.after.map_or(job.scanned, |_| Content::Changes),
-            ..Shard::new(
-                job.shard_id,
-                &job.range,
-                (job.after.unwrap_or(0), revision),
-                written,
-            )
+            content: match (job.base, after) {
+                (None, _) => job.scanned,
+                (Some(_), Some(_)) => Content::Changes,
+                (Some(_), None) => Content::Differences,
+            },
+            ..Shard::new(job.shard_id, &job.range, (after.unwrap_or(0), revision), written)
         })
     }
 }
@@ -367,7 +373,7 @@ impl<'a> Job<'a> {
                     writer,
                 }),
                 (Err(CreateError::Forgotten { .. } | CreateError::Behind { .. }), None) => {
-                    jobs.push(Job { after: None, ..job });
+                    jobs.push(Job { base: None, ..job });
                 }
                 (Err(error), None) => return Err(error),
                 (Err(_), Some(next)) => {
@@ -375,7 +381,7 @@ impl<'a> Job<'a> {
                         "restarting: shard {} has its upper keys now",
                         next.shard_id
                     ));
-                    let [lower, upper] = Job { after: None, ..job }.cut(next);
+                    let [lower, upper] = job.cut(next);
                     jobs.extend([upper, lower]);
                 }
             }
@@ -417,8 +423,8 @@ impl<'a> Job<'a> {
     }
 
     async fn read(&self) -> Result<(u64, FrameWriter), CreateError> {
-        let (revision, mut writer) = match self.after {
-            Some(after) => self.incremental(after).await?,
+        let (revision, mut writer) = match self.base {
+            Some(base) => self.incremental(base).await?,
             None => self.full().await?,
         };
         self.written(writer.suspend())?;
@@ -426,25 +432,34 @@ impl<'a> Job<'a> {
         Ok((revision, writer))
     }
 
-    async fn incremental(&self, after: u64) -> Result<(u64, FrameWriter), CreateError> {
+    async fn incremental(&self, base: &Manifest) -> Result<(u64, FrameWriter), CreateError> {
         let mut writer = self.writer()?;
         let revision = self.revision().await?;
-        if revision < after {
-            return Err(CreateError::Behind {
-                shard_id: self.shard_id,
-                revision,
-                base: after,
-            });
-        }
-        let changes = self.changes(self.range.clone(), (after, revision), &mut writer);
-        changes.await.map_err(|error| match error {
-            ChangesError::Watch(WatchError::Compacted { oldest, .. }) => CreateError::Forgotten {
-                shard_id: self.shard_id,
+        for earlier in base.overlapping(&self.range) {
+            let (keys, after) = (intersection(earlier, &self.range), earlier.revision);
+            if revision < after {
+                return Err(CreateError::Behind {
+                    shard_id: self.shard_id,
+                    revision,
+                    base: after,
+                });
+            }
+            let span = Span {
+                shard: keys.clone(),
+                keys,
                 after,
-                oldest,
-            },
-            error => self.unchanged(error),
-        })?;
+                through: revision,
+            };
+            let changes = write_changes(self.client, span, &mut writer);
+            changes.await.map_err(|error| match error {
+                ChangesError::Watch(WatchError::Compacted { oldest, .. }) => CreateError::Forgotten {
+                    shard_id: self.shard_id,
+                    after,
+                    oldest,
+                },
+                error => self.unchanged(error),
+            })?;
+        }
         Ok((revision, writer))
     }
 
@@ -452,7 +467,7 @@ impl<'a> Job<'a> {
         match self.scanned {
             Content::Differences => self.tell("comparing with the base".to_owned()),
             Content::Whole => {
-                self.tell("saving all keys, since the backups before the base were not found".to_owned())
+                self.tell("saving all keys, since the earlier backups are not at hand".to_owned())
             }
             Content::Changes | Content::Missing => {}
         }

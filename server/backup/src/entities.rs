@@ -6,21 +6,27 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use client::entity::layout::{self, KeyKind, StoredKey};
 use client::entity::{Entity, EntityError, Moved};
-use client::{Client, Feature};
+use client::{Client, Feature, KeyRange, KeyValue};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::Progress;
 use crate::chain::Chain;
-use crate::merge::Merged;
+use crate::manifest::intersection;
+use crate::merge::{Merged, ReadRunError};
 use crate::restore::RestoreError;
 
 const ENTITIES_AT_ONCE: usize = 64;
 
-/// Moves entities back, and returns the keys of the tombstones that must not be written.
-pub(crate) async fn reconcile(client: &Client, chain: &Chain) -> Result<BTreeSet<Vec<u8>>, RestoreError> {
+/// Moves the entities of `range` back, and returns the keys of the tombstones that must not be written.
+pub(crate) async fn reconcile(
+    client: &Client,
+    chain: &Chain,
+    range: &KeyRange,
+) -> Result<BTreeSet<Vec<u8>>, RestoreError> {
     let mut outdated = BTreeSet::new();
     if !client
         .supports(Feature::Entities)
@@ -29,8 +35,8 @@ pub(crate) async fn reconcile(client: &Client, chain: &Chain) -> Result<BTreeSet
     {
         return Ok(outdated);
     }
-    for shard in 0..chain.shards().len() {
-        let saved = Merged::open(chain, shard)?.filter_map(|pair| {
+    for shard in chain.latest().manifest.overlapping(range) {
+        let saved = Merged::of_range(chain, &intersection(shard, range))?.filter_map(|pair| {
             pair.map(|pair| Saved::of(client, &pair.key, pair.expires_at_ms))
                 .transpose()
         });
@@ -72,9 +78,13 @@ pub(crate) async fn merge_copies(client: &Client, markers: &[Vec<u8>]) -> Result
 }
 
 /// Reconciles markers and locators, of which a partial backup may have only one. The keys are restored even if that fails.
-pub(crate) async fn repair_all(client: &Client, progress: Progress<'_>) -> Result<(), RestoreError> {
+pub(crate) async fn repair_all(
+    client: &Client,
+    prefix: &[u8],
+    progress: Progress<'_>,
+) -> Result<(), RestoreError> {
     client.refresh_map().await.map_err(EntityError::Read)?;
-    for name in client.collection_names() {
+    for name in collections_in(client, prefix) {
         if let Err(error) = repair(client, &name, progress).await {
             progress(format!(
                 "warning: the collection {name} was not checked: {error}; run `godwit collection check {name} --repair`"
@@ -82,6 +92,13 @@ pub(crate) async fn repair_all(client: &Client, progress: Progress<'_>) -> Resul
         }
     }
     Ok(())
+}
+
+/// The collections whose stored keys all begin with `prefix`.
+pub(crate) fn collections_in(client: &Client, prefix: &[u8]) -> Vec<String> {
+    let mut names = client.collection_names();
+    names.retain(|name| format!("{name}/").as_bytes().starts_with(prefix));
+    names
 }
 
 async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> Result<(), EntityError> {
@@ -103,6 +120,61 @@ async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> Result<(
         next = checked.next;
     }
     Ok(())
+}
+
+/// An entity that existed at the time of a backup.
+pub(crate) struct SavedEntity {
+    marker: Bytes,
+    slot: u32,
+    is_pinned: bool,
+}
+
+impl SavedEntity {
+    /// Follows the saved locator, whose format [`layout`] describes.
+    pub(crate) fn find(chain: &Chain, entity: &Entity) -> Result<Option<Self>, ReadRunError> {
+        let with_id = |prefix: Bytes| Bytes::from([&prefix[..], entity.id().as_bytes()].concat());
+        let key = with_id(layout::locator_prefix(entity.collection()));
+        let locator = Merged::of_range(chain, &KeyRange::of(key.clone()..=key))?
+            .next()
+            .transpose()?;
+        Ok(locator.and_then(|locator| {
+            let (slot, state) = str::from_utf8(&locator.value).ok()?.split_at_checked(3)?;
+            let slot = slot.parse().ok().filter(|_| state != " deleted")?;
+            Some(Self {
+                marker: with_id(layout::slot_prefix(entity.collection(), slot)),
+                slot,
+                is_pinned: !state.is_empty(),
+            })
+        }))
+    }
+
+    /// Its pairs, under their keys within the entity.
+    pub(crate) fn pairs(
+        &self,
+        chain: &Chain,
+    ) -> Result<impl Iterator<Item = Result<KeyValue, ReadRunError>>, ReadRunError> {
+        let prefix = [&self.marker[..], &[0]].concat();
+        let length = prefix.len();
+        let within = move |pair: KeyValue| KeyValue {
+            key: pair.key.slice(length..),
+            ..pair
+        };
+        Ok(Merged::of_range(chain, &KeyRange::prefix(prefix))?.map(move |pair| pair.map(within)))
+    }
+
+    /// Creates the entity in its saved slot, if that is still open. One that exists keeps its place.
+    pub(crate) async fn create(&self, entity: &Entity) -> Result<(), EntityError> {
+        if entity.create().await?
+            && let Some(now) = entity.locate().await?
+        {
+            match entity.move_between(now.slot, self.slot).await {
+                Ok(_) if self.is_pinned => drop(entity.pin(None).await?),
+                Ok(_) | Err(EntityError::Invalid { .. }) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A marker or a tombstone.

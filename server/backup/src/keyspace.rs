@@ -27,11 +27,23 @@ pub struct KeyspaceFile {
 }
 
 impl KeyspaceFile {
+    /// Whether the file holds only the changes since the keyspace's file in the base, instead of a snapshot.
+    #[must_use]
+    pub fn is_changes(&self) -> bool {
+        self.file.ends_with(".changes")
+    }
+
     /// The length and the checksum of a file.
     pub fn measure(path: &Path) -> io::Result<(u64, u32)> {
         let mut file = io::BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
         let mut checksum = crc32c::Crc32cWriter::new(io::sink());
         Ok((io::copy(&mut file, &mut checksum)?, checksum.crc32c()))
+    }
+
+    /// Whether two files belong to one history. A keyspace that was replaced has another shard, and so another file name.
+    #[must_use]
+    pub fn is_of_same_keyspace(&self, other: &Self) -> bool {
+        Path::new(&self.file).file_stem() == Path::new(&other.file).file_stem()
     }
 
     pub(super) fn check(&self, directory: &Path) -> io::Result<()> {

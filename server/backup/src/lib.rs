@@ -23,26 +23,31 @@ mod keyspace;
 mod manifest;
 mod merge;
 mod offline;
+mod part;
+mod passes;
 mod private;
 mod restore;
 mod revisions;
 mod settings;
 mod stream;
+mod unfinished;
 mod verify;
 
 pub use boundaries::restore_boundaries;
 pub use chain::{Backup, Chain, ChainError};
-pub use create::{CreateError, Order, Source, create, create_with};
+pub use create::{CreateError, Order, Source, create, create_timed, create_with};
 pub use format::FormatError;
 pub use keyspace::KeyspaceFile;
 pub use manifest::{Base, Content, Manifest, ManifestError, Run, Shard};
 pub use merge::{Merged, ReadRunError};
 pub use offline::OfflineBackup;
-pub use private::create_private_file;
+pub use part::{Differences, Part, Selection, compare_part, restore_part};
+pub use passes::MergeError;
+pub use private::{create_private_directory, create_private_file};
 pub use restore::{RestoreError, RestoreOptions, Restored, restore, restore_with};
 pub use settings::write_settings;
 pub use stream::{StreamError, pack, unpack};
-pub use verify::{Faults, Verified, verify, verify_files};
+pub use verify::{Faults, Verified, count_keys, verify, verify_files};
 
 /// What is going on, for people.
 pub type Progress<'a> = &'a (dyn Fn(String) + Sync);

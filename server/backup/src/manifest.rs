@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 use super::format::Written;
 
 pub(super) const NAME: &str = "manifest.json";
-const TEMPORARY_NAME: &str = "manifest.json.tmp";
+pub(super) const TEMPORARY_NAME: &str = "manifest.json.tmp";
 const FORMAT: u64 = 1;
 
 /// What a backup is of.
@@ -42,7 +42,7 @@ pub struct Manifest {
     pub consistent: bool,
     /// In key order, covering all keys.
     pub shards: Vec<Shard>,
-    /// Each complete, also in an incremental backup.
+    /// Each has a snapshot, or [its changes](crate::KeyspaceFile::is_changes) since the base.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keyspaces: Vec<crate::KeyspaceFile>,
     /// The checksum of the settings' file, if there is one.
@@ -341,6 +341,15 @@ impl Shard {
             start: self.start.clone(),
             end: self.end.clone(),
         }
+    }
+}
+
+/// The keys that a shard shares with a range that it overlaps.
+pub(super) fn intersection(shard: &Shard, range: &KeyRange) -> KeyRange {
+    let ends = [&shard.end, &range.end].into_iter().filter(|end| !end.is_empty());
+    KeyRange {
+        start: shard.start.clone().max(range.start.clone()),
+        end: ends.min().cloned().unwrap_or_default(),
     }
 }
 

@@ -14,9 +14,9 @@ use bytes::Bytes;
 use client::{KeyRange, KeyValue};
 
 use super::{
-    chain::Chain,
+    chain::{Backup, Chain},
     format::{FormatError, Frame, FrameReader},
-    manifest::{Content, Shard},
+    manifest::{Content, Shard, intersection},
 };
 
 /// Why a run cannot be read.
@@ -44,10 +44,17 @@ impl Merged {
     }
 
     pub(super) fn of_range(chain: &Chain, range: &KeyRange) -> Result<Self, ReadRunError> {
+        Self::of_layers(chain.layers(), range)
+    }
+
+    pub(super) fn of_layers(layers: &[Backup], range: &KeyRange) -> Result<Self, ReadRunError> {
         let (mut runs, mut replaced) = (Vec::new(), Vec::new());
-        for backup in chain.backups() {
+        for backup in layers {
             for shard in backup.manifest.overlapping(range) {
-                if shard.content == Content::Whole {
+                if shard.content == Content::Whole && intersection(shard, range) == *range {
+                    runs.clear();
+                    replaced.clear();
+                } else if shard.content == Content::Whole {
                     replaced.push((shard.range(), runs.len()));
                 }
                 for number in 0..shard.runs.len() {
@@ -64,8 +71,8 @@ impl Merged {
         Ok(merged)
     }
 
-    /// The next pair; `None`: there are no more.
-    fn pair(&mut self) -> Result<Option<KeyValue>, ReadRunError> {
+    /// The newest version of the next key, which may be a deletion; `None`: there are no more.
+    pub(super) fn next_version(&mut self) -> Result<Option<KeyValue>, ReadRunError> {
         while let Some((run, newest)) = self.pop()? {
             while self
                 .heads
@@ -78,7 +85,7 @@ impl Merged {
                 .replaced
                 .iter()
                 .any(|(range, runs)| run < *runs && range.contains(&newest.key));
-            if newest.version > 0 && !is_replaced {
+            if !is_replaced {
                 return Ok(Some(newest));
             }
         }
@@ -105,7 +112,8 @@ impl Iterator for Merged {
     type Item = Result<KeyValue, ReadRunError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        self.pair().transpose()
+        std::iter::from_fn(|| self.next_version().transpose())
+            .find(|version| !version.as_ref().is_ok_and(|version| version.version == 0))
     }
 }
 
@@ -206,7 +214,6 @@ mod tests {
     use client::KeyRange;
 
     use super::super::{
-        chain::Backup,
         format::FrameWriter,
         manifest::{Base, Manifest, Shard, file_name},
     };

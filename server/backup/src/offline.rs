@@ -6,25 +6,28 @@ use std::path::PathBuf;
 use client::{KeyRange, KeyValue};
 
 use crate::KeyspaceFile;
-use crate::create::{CreateError, Order, failed, make_folder, seal};
+use crate::create::{CreateError, Order, failed, seal};
 use crate::format::FrameWriter;
 use crate::manifest::{Content, Manifest, Shard};
+use crate::unfinished::Unfinished;
 
-/// A backup in progress. Ranges are added in key order, and must cover all keys.
+/// A backup in progress. Ranges are added in key order, and must cover all keys. Dropping it removes its files.
 pub struct OfflineBackup {
     folder: PathBuf,
     manifest: Manifest,
+    _unfinished: Unfinished,
 }
 
 impl OfflineBackup {
     /// Creates the directory. The order's base is not used.
     pub fn begin(order: Order, cluster_id: String) -> Result<Self, CreateError> {
-        make_folder(&order.folder)?;
+        let unfinished = Unfinished::begin(&order.folder)?;
         let mut manifest = Manifest::new(order.id, cluster_id, order.begun_ms, None);
         manifest.offline = true;
         Ok(Self {
             folder: order.folder,
             manifest,
+            _unfinished: unfinished,
         })
     }
 

@@ -15,6 +15,7 @@ pub fn create_private_file(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-pub(crate) fn create_private_directory(path: &Path) -> io::Result<()> {
+/// Like [`std::fs::create_dir_all`], with the mode 0700.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path)
 }

@@ -87,8 +87,8 @@ pub enum RestoreError {
         /// Why.
         source: MutationError,
     },
-    /// An entity cannot be located or moved.
-    #[error("cannot move an entity back to where it was saved: {0}")]
+    /// An entity cannot be located, moved or written.
+    #[error("cannot restore an entity: {0}")]
     Entity(#[from] client::entity::EntityError),
     /// An entity exists in two slots, and the copies cannot be merged. All pairs were written.
     #[error(
@@ -152,7 +152,7 @@ pub async fn restore_with<E: From<RestoreError>>(
     prepare.await?;
     let client = &client.with_user(Client::RESTORE_USER);
     let outdated = match options.into_non_empty {
-        true => Box::pin(crate::entities::reconcile(client, chain)).await?,
+        true => Box::pin(crate::entities::reconcile(client, chain, &KeyRange::all())).await?,
         false => BTreeSet::new(),
     };
     let restore = Restore {
@@ -175,15 +175,18 @@ pub async fn restore_with<E: From<RestoreError>>(
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
     Box::pin(crate::entities::merge_copies(client, &total.other_markers)).await?;
-    Box::pin(crate::entities::repair_all(client, progress)).await?;
-    if total.leased > 0 {
+    Box::pin(crate::entities::repair_all(client, b"", progress)).await?;
+    warn_of_leases(total.leased, progress);
+    Ok(total.restored(options)?)
+}
+
+pub(super) fn warn_of_leases(leased: u64, progress: Progress<'_>) {
+    if leased > 0 {
         progress(format!(
-            "warning: keys that had a lease are now permanent: {}. A lock among them cannot be acquired until its \
-             key is deleted; --skip-leased omits such keys",
-            total.leased
+            "warning: keys that had a lease are now permanent: {leased}. A lock among them cannot be acquired until its \
+             key is deleted; --skip-leased omits such keys"
         ));
     }
-    Ok(total.restored(options)?)
 }
 
 async fn refuse_keys(client: &Client) -> Result<(), RestoreError> {
@@ -195,14 +198,14 @@ async fn refuse_keys(client: &Client) -> Result<(), RestoreError> {
     }
 }
 
-struct Restore<'a> {
-    client: &'a Client,
-    chain: &'a Chain,
-    options: RestoreOptions,
-    progress: Progress<'a>,
+pub(super) struct Restore<'a> {
+    pub(super) client: &'a Client,
+    pub(super) chain: &'a Chain,
+    pub(super) options: RestoreOptions,
+    pub(super) progress: Progress<'a>,
     /// The saved tombstones of entities that exist again.
-    outdated: BTreeSet<Vec<u8>>,
-    written: AtomicU64,
+    pub(super) outdated: BTreeSet<Vec<u8>>,
+    pub(super) written: AtomicU64,
 }
 
 impl Restore<'_> {
@@ -213,7 +216,16 @@ impl Restore<'_> {
     async fn write(&self, shard: usize) -> Result<(), RestoreError> {
         let is_wanted =
             |pair: &Result<KeyValue, ReadRunError>| !pair.as_ref().is_ok_and(|pair| self.is_skipped(pair));
-        let mut pairs = Merged::open(self.chain, shard)?.filter(is_wanted).peekable();
+        self.write_versions(Merged::open(self.chain, shard)?.filter(is_wanted))
+            .await
+    }
+
+    /// Takes versions in key order. Version 0 is a deletion.
+    pub(super) async fn write_versions(
+        &self,
+        versions: impl Iterator<Item = Result<KeyValue, ReadRunError>>,
+    ) -> Result<(), RestoreError> {
+        let mut pairs = versions.peekable();
         stream::iter(std::iter::from_fn(|| self.next_batch(&mut pairs).transpose()))
             .try_for_each_concurrent(BATCHES_AT_ONCE, |batch| self.put_all(batch))
             .await
@@ -242,11 +254,11 @@ impl Restore<'_> {
     async fn put_all(&self, batch: Vec<KeyValue>) -> Result<(), RestoreError> {
         let count = batch.len() as u64;
         let transaction = batch.iter().fold(Transaction::new(), |transaction, pair| {
-            transaction.then(Action::put_with_ttl(
-                pair.key.clone(),
-                pair.value.clone(),
-                self.client.restored_expiry(pair.expiry()),
-            ))
+            let (key, expiry) = (pair.key.clone(), self.client.restored_expiry(pair.expiry()));
+            transaction.then(match pair.version {
+                0 => Action::delete(key),
+                _ => Action::put_with_ttl(key, pair.value.clone(), expiry),
+            })
         });
         // The cluster may allow only smaller transactions. Single puts also name the key that fails.
         if count == 1 || self.client.transact(transaction).await.is_err() {
@@ -265,15 +277,12 @@ impl Restore<'_> {
     async fn put(&self, pair: KeyValue) -> Result<(), RestoreError> {
         let mut attempt = 1;
         loop {
-            match self
-                .client
-                .put_with_ttl(
-                    pair.key.clone(),
-                    pair.value.clone(),
-                    self.client.restored_expiry(pair.expiry()),
-                )
-                .await
-            {
+            let (key, expiry) = (pair.key.clone(), self.client.restored_expiry(pair.expiry()));
+            let written = match pair.version {
+                0 => self.client.delete(key).await,
+                _ => self.client.put_with_ttl(key, pair.value.clone(), expiry).await,
+            };
+            match written {
                 Ok(_) => return Ok(()),
                 // The same once more, or twice, is the same.
                 Err(error) if error.is_outcome_unknown() && attempt < ATTEMPTS_MAX => attempt += 1,

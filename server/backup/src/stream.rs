@@ -29,7 +29,7 @@ pub enum StreamError {
     Cut,
     #[error("the stream is damaged: {0:?} is not the name of a backup's file")]
     Name(String),
-    #[error("cannot copy the stream to the temporary directory (see TMPDIR): {0}")]
+    #[error("cannot copy the stream to the temporary directory (see --scratch-dir): {0}")]
     Io(#[from] io::Error),
 }
 
@@ -45,6 +45,14 @@ pub fn pack(backup: &Backup, out: &mut impl Write) -> io::Result<()> {
     }
     out.write_all(&[0])?;
     out.flush()
+}
+
+impl Backup {
+    /// The length of its files together, which [`pack`] exceeds only by their names.
+    pub fn packed_bytes(&self) -> io::Result<u64> {
+        let length = |name| Ok(self.folder.join(name).metadata()?.len());
+        self.manifest.names().map(length).sum()
+    }
 }
 
 /// Unpacks each backup of a stream into a new directory in `parent`, and returns those. There is at least one.

@@ -55,7 +55,12 @@ impl fmt::Display for Faults {
 
 /// Reads backups, oldest first.
 pub fn verify(folders: &[PathBuf]) -> Result<Verified, Faults> {
-    let (chain, mut found) = (verify_files(folders)?, Found::default());
+    count_keys(verify_files(folders)?)
+}
+
+/// The second pass of [`verify`], for a chain from [`verify_files`].
+pub fn count_keys(chain: Chain) -> Result<Verified, Faults> {
+    let mut found = Found::default();
     let keys = count(&chain, &mut found);
     found.check().map(|()| Verified { chain, keys })
 }
@@ -141,7 +146,7 @@ fn check_folder(backup: &Backup, found: &mut Found) {
     }
 }
 
-fn names(folder: &Path) -> std::io::Result<Vec<String>> {
+pub(super) fn names(folder: &Path) -> std::io::Result<Vec<String>> {
     let entries = std::fs::read_dir(folder)?;
     let name =
         |entry: std::io::Result<std::fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into_owned());

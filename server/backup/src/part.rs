@@ -1,0 +1,373 @@
+//! Restoring a part of a backup into a live cluster, by a merge join of the saved pairs with a scan.
+//!
+//! Only differences are written. So watchers see no event for an unchanged key, a dry run is the same join without
+//! writes, and an interrupted restore continues when it is repeated. The writes are not atomic as a whole.
+//!
+//! A single entity is read and written through its API, wherever it is now. Whole collections are restored as stored
+//! keys, like any other range.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::AtomicU64;
+
+use bytes::Bytes;
+use client::entity::{Entity, EntityError};
+use client::{Client, Expiry, KeyRange, KeyValue, ReadError, Scan};
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::entities::{self, SavedEntity};
+use crate::manifest::{Content, intersection};
+use crate::merge::{Merged, ReadRunError};
+use crate::restore::{Restore, RestoreError, RestoreOptions, warn_of_leases};
+use crate::{Chain, Progress, SHARDS_AT_ONCE};
+
+/// The differences of one range are written when they reach either size.
+const PENDING_BYTES_MAX: usize = 8 << 20;
+const PENDING_PAIRS_MAX: usize = 8_192;
+const ENTITY_WRITES_AT_ONCE: usize = 16;
+
+/// Which native keys to restore.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Part {
+    /// The keys that begin with these bytes; all if there are none. It must not divide a collection.
+    Prefix(Bytes),
+    /// One entity, named as in `users/4f1c`.
+    Entity(String),
+}
+
+/// What to restore, and how.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Selection {
+    /// Which keys.
+    pub part: Part,
+    /// Delete the part's keys that the backup lacks.
+    pub exact: bool,
+    /// Leave alone the keys that have a lease, in the backup or in the cluster.
+    pub skip_leased: bool,
+}
+
+/// How a cluster differed from a backup, in keys.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Differences {
+    /// Only in the backup.
+    pub added: u64,
+    /// With another value or expiry time.
+    pub changed: u64,
+    /// The same in both.
+    pub unchanged: u64,
+    /// Only in the cluster, and deleted by an exact restore.
+    pub deleted: u64,
+    /// Only in the cluster, and kept.
+    pub others: u64,
+    /// Saved, and left out for a lease or an expired TTL.
+    pub skipped: u64,
+    /// Bytes of the saved keys and values, without the skipped ones.
+    pub data_bytes: u64,
+}
+
+impl Differences {
+    /// The number of keys that a restore writes or deletes.
+    #[must_use]
+    pub fn writes(&self) -> u64 {
+        self.added + self.changed + self.deleted
+    }
+}
+
+/// Counts what [`restore_part`] would change.
+pub fn compare_part<'a>(
+    client: &'a Client,
+    chain: &'a Chain,
+    selection: &'a Selection,
+) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
+    Box::pin(async move {
+        let client = client.with_user(Client::RESTORE_USER);
+        let tally = Join::new(&client, selection, None).run(chain).await?;
+        Ok(tally.differences)
+    })
+}
+
+/// Writes the keys in which the cluster differs from the newest backup of a chain, and then compares the two again.
+pub fn restore_part<'a>(
+    client: &'a Client,
+    chain: &'a Chain,
+    selection: &'a Selection,
+    progress: Progress<'a>,
+) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
+    Box::pin(async move {
+        let client = &client.with_user(Client::RESTORE_USER);
+        let options = RestoreOptions {
+            into_non_empty: true,
+            skip_leased: selection.skip_leased,
+        };
+        let mut outdated = BTreeSet::new();
+        if let Part::Prefix(prefix) = &selection.part {
+            if prefix.is_empty() {
+                crate::revisions::skip_ahead(client, chain, options, progress).await?;
+            }
+            // An exact restore needs no moves: it deletes the copy in the newer slot.
+            if !selection.exact && !entities::collections_in(client, prefix).is_empty() {
+                outdated = entities::reconcile(client, chain, &KeyRange::prefix(prefix.clone())).await?;
+            }
+        }
+        let writer = Restore {
+            client: &client.for_restore(),
+            chain,
+            options,
+            progress,
+            outdated,
+            written: AtomicU64::new(0),
+        };
+        let mut join = Join::new(client, selection, Some(&writer));
+        join.outdated = Some(&writer.outdated);
+        let tally = join.run(chain).await?;
+        progress("comparing the cluster with the backup".to_owned());
+        let after = Join { writer: None, ..join }.run(chain).await?;
+        if let Part::Prefix(prefix) = &selection.part {
+            entities::merge_copies(client, &after.other_markers).await?;
+            entities::repair_all(client, prefix, progress).await?;
+        }
+        warn_of_leases(tally.leased, progress);
+        if let differing @ 1.. = after.differences.writes() {
+            progress(format!(
+                "warning: keys that have been written to or have expired since they were restored: {differing}"
+            ));
+        }
+        Ok(tally.differences)
+    })
+}
+
+#[derive(Default)]
+struct Tally {
+    differences: Differences,
+    /// Written keys that had a lease.
+    leased: u64,
+    /// Markers of entities that only the cluster has.
+    other_markers: Vec<Vec<u8>>,
+}
+
+impl Tally {
+    fn add(mut self, other: Self) -> Self {
+        let (sum, more) = (&mut self.differences, other.differences);
+        sum.added += more.added;
+        sum.changed += more.changed;
+        sum.unchanged += more.unchanged;
+        sum.deleted += more.deleted;
+        sum.others += more.others;
+        sum.skipped += more.skipped;
+        sum.data_bytes += more.data_bytes;
+        self.leased += other.leased;
+        self.other_markers.extend(other.other_markers);
+        self
+    }
+}
+
+struct Join<'a> {
+    client: &'a Client,
+    selection: &'a Selection,
+    /// `None` only counts.
+    writer: Option<&'a Restore<'a>>,
+    /// See [`Restore::outdated`].
+    outdated: Option<&'a BTreeSet<Vec<u8>>>,
+}
+
+impl<'a> Join<'a> {
+    fn new(client: &'a Client, selection: &'a Selection, writer: Option<&'a Restore<'a>>) -> Self {
+        Self {
+            client,
+            selection,
+            writer,
+            outdated: None,
+        }
+    }
+
+    async fn run(&self, chain: &Chain) -> Result<Tally, RestoreError> {
+        match &self.selection.part {
+            Part::Prefix(prefix) => self.run_range(chain, KeyRange::prefix(prefix.clone())).await,
+            Part::Entity(name) => self.run_entity(chain, self.client.entity_named(name)?).await,
+        }
+    }
+
+    async fn run_range(&self, chain: &Chain, range: KeyRange) -> Result<Tally, RestoreError> {
+        let shards = chain.latest().manifest.overlapping(&range);
+        // A partial backup says nothing about these keys, so none of them is newer than it.
+        let known = shards.filter(|shard| shard.content != Content::Missing);
+        let joins = known.map(|shard| intersection(shard, &range)).map(async |range| {
+            let saved = Merged::of_range(chain, &range)?;
+            let scan = Box::new(self.client.scan(range.clone(), usize::MAX));
+            self.join(saved, Live::Keys { scan, rest: range }).await
+        });
+        let tallies = stream::iter(joins).buffer_unordered(SHARDS_AT_ONCE);
+        tallies
+            .try_fold(Tally::default(), async |sum, tally| Ok(sum.add(tally)))
+            .await
+    }
+
+    async fn run_entity(&self, chain: &Chain, entity: Entity) -> Result<Tally, RestoreError> {
+        let live = Live::Entity {
+            entity: entity.clone(),
+            page: VecDeque::new(),
+            next: Some(Bytes::new()),
+        };
+        let Some(saved) = SavedEntity::find(chain, &entity)? else {
+            let tally = Self {
+                writer: None,
+                ..*self
+            }
+            .join(std::iter::empty(), live)
+            .await?;
+            if self.selection.exact && self.writer.is_some() {
+                entity.destroy().await?;
+            }
+            return Ok(tally);
+        };
+        if self.writer.is_some() {
+            saved.create(&entity).await?;
+        }
+        self.join(saved.pairs(chain)?, live).await
+    }
+
+    async fn join(
+        &self,
+        mut saved: impl Iterator<Item = Result<KeyValue, ReadRunError>>,
+        mut live: Live,
+    ) -> Result<Tally, RestoreError> {
+        let (mut tally, mut pending, mut bytes) = (Tally::default(), Vec::new(), 0);
+        let (mut was, mut is) = (saved.next().transpose()?, live.next(self.client).await?);
+        while let Some(key) = was.iter().chain(&is).map(|pair| &pair.key).min().cloned() {
+            let (old, new) = (was.take_if(|it| it.key == key), is.take_if(|it| it.key == key));
+            if old.is_some() {
+                was = saved.next().transpose()?;
+            }
+            if new.is_some() {
+                is = live.next(self.client).await?;
+            }
+            if let Some(write) = self.compare(old, new, &mut tally) {
+                bytes += write.key.len() + write.value.len();
+                pending.push(write);
+            }
+            if bytes >= PENDING_BYTES_MAX || pending.len() >= PENDING_PAIRS_MAX {
+                self.write(&live, std::mem::take(&mut pending)).await?;
+                bytes = 0;
+            }
+        }
+        self.write(&live, pending).await?;
+        Ok(tally)
+    }
+
+    /// Counts one key, and returns the version to write for it. Version 0 is a deletion.
+    fn compare(
+        &self,
+        saved: Option<KeyValue>,
+        live: Option<KeyValue>,
+        tally: &mut Tally,
+    ) -> Option<KeyValue> {
+        let counts = &mut tally.differences;
+        let is_leased = self.selection.skip_leased && saved.iter().chain(&live).any(|pair| pair.lease > 0);
+        let was_saved = saved.is_some();
+        let saved = saved.filter(|pair| !is_leased && !self.is_obsolete(pair));
+        counts.skipped += u64::from(was_saved && saved.is_none());
+        let Some(saved) = saved else {
+            let key = live?.key;
+            if self.selection.exact && !is_leased {
+                counts.deleted += 1;
+                return Some(KeyValue {
+                    key,
+                    ..KeyValue::default()
+                });
+            }
+            counts.others += 1;
+            tally
+                .other_markers
+                .extend(entities::is_marker(&key).then(|| key.to_vec()));
+            return None;
+        };
+        counts.data_bytes += (saved.key.len() + saved.value.len()) as u64;
+        match live {
+            Some(live) if (&live.value, live.expires_at_ms) == (&saved.value, saved.expires_at_ms) => {
+                counts.unchanged += 1;
+                return None;
+            }
+            Some(_) => counts.changed += 1,
+            None => counts.added += 1,
+        }
+        tally.leased += u64::from(saved.lease > 0);
+        Some(saved)
+    }
+
+    fn is_obsolete(&self, pair: &KeyValue) -> bool {
+        let expiry = self.client.restored_expiry(pair.expiry());
+        matches!(expiry, Expiry::Restored { ttl, .. } if ttl.is_zero())
+            || self.outdated.is_some_and(|keys| keys.contains(&pair.key[..]))
+    }
+
+    async fn write(&self, live: &Live, versions: Vec<KeyValue>) -> Result<(), RestoreError> {
+        let Some(writer) = self.writer else { return Ok(()) };
+        let Live::Entity { entity, .. } = live else {
+            return writer.write_versions(versions.into_iter().map(Ok)).await;
+        };
+        let write = async |pair: KeyValue| {
+            let expiry = self.client.restored_expiry(pair.expiry());
+            match pair.version {
+                0 => entity.delete(pair.key).await.map(drop),
+                _ => entity.put_with_ttl(pair.key, pair.value, expiry).await,
+            }
+        };
+        let writes = stream::iter(versions).map(Ok::<_, EntityError>);
+        Ok(writes
+            .try_for_each_concurrent(ENTITY_WRITES_AT_ONCE, write)
+            .await?)
+    }
+}
+
+/// The cluster's side of a join, in key order.
+enum Live {
+    Keys {
+        scan: Box<Scan>,
+        /// The keys that have not been returned yet.
+        rest: KeyRange,
+    },
+    Entity {
+        entity: Entity,
+        page: VecDeque<KeyValue>,
+        next: Option<Bytes>,
+    },
+}
+
+impl Live {
+    async fn next(&mut self, client: &Client) -> Result<Option<KeyValue>, RestoreError> {
+        match self {
+            Self::Keys { scan, rest } => {
+                let pair = match Scan::next(scan).await {
+                    // A long restore outlasts the revision at which its scan began.
+                    Err(ReadError::Compacted { .. }) => {
+                        **scan = client.scan(rest.clone(), usize::MAX);
+                        Scan::next(scan).await?
+                    }
+                    pair => pair?,
+                };
+                if let Some(pair) = &pair {
+                    rest.start = [&pair.key[..], &[0]].concat().into();
+                }
+                Ok(pair)
+            }
+            Self::Entity { entity, page, next } => {
+                while page.is_empty()
+                    && let Some(start) = next.take()
+                {
+                    let end = Bytes::new();
+                    let read = entity.scan(KeyRange { start, end }, 0).await?;
+                    *next = read.next;
+                    page.extend(read.pairs.into_iter().map(|pair| KeyValue {
+                        key: pair.key,
+                        value: pair.value,
+                        expires_at_ms: pair.expires_at_ms,
+                        ..KeyValue::default()
+                    }));
+                }
+                Ok(page.pop_front())
+            }
+        }
+    }
+}
