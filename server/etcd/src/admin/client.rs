@@ -16,8 +16,8 @@ use crate::endpoint::channel;
 use crate::error::Error;
 use crate::proto::keyspaces_client::KeyspacesClient;
 use crate::proto::{
-    ChangeRequest, DigestRequest, Empty, ExecuteRequest, ImageRequest, Listed, LoadRequest, ReplayRequest,
-    RestoreRealmRequest,
+    ChangeRequest, ChangesRequest, DigestRequest, Empty, Events, ExecuteRequest, ImageRequest, Listed,
+    LoadRequest, ReplayRequest, RestoreRealmRequest,
 };
 use crate::{Endpoint, Method, pb};
 
@@ -172,6 +172,17 @@ impl Remote {
     pub(crate) async fn image(&self) -> Result<Streaming<pb::SnapshotResponse>, Status> {
         let request = ImageRequest { shard: self.shard.0 };
         Ok(self.admin.0.clone().image(request).await?.into_inner())
+    }
+
+    pub(crate) async fn changes(&self, after: u64) -> Result<Events, Status> {
+        let shard = self.shard.0;
+        let reply = self
+            .admin
+            .0
+            .clone()
+            .changes(ChangesRequest { shard, after })
+            .await;
+        Ok(reply?.into_inner())
     }
 
     pub(crate) async fn replay(&self, replay: pb::Replay) -> Result<(), Status> {

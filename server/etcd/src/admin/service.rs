@@ -16,8 +16,9 @@ use crate::link::CALL_BYTES_MAX;
 use crate::pb::command::Write;
 use crate::proto::keyspaces_server::{Keyspaces, KeyspacesServer};
 use crate::proto::{
-    ChangeRequest, DigestReply, DigestRequest, Empty, ExecuteReply, ExecuteRequest, ImageRequest, ListReply,
-    Listed, LoadRequest, ReplayRequest, ReplicaSnapshotRequest, RestoreRealmRequest, forwarded::Call,
+    ChangeRequest, ChangesRequest, DigestReply, DigestRequest, Empty, Events, EventsRequest, ExecuteReply,
+    ExecuteRequest, ImageRequest, ListReply, Listed, LoadRequest, ReplayRequest, ReplicaSnapshotRequest,
+    RestoreRealmRequest, forwarded::Call,
 };
 use crate::store::Store;
 use crate::{Endpoint, Method, home};
@@ -67,6 +68,19 @@ impl Keyspaces for Service {
         Ok(godwit_http::grpc::stream_response(
             blobs.map_err(Status::from).boxed(),
         ))
+    }
+
+    async fn changes(&self, request: Request<ChangesRequest>) -> Result<Response<Events>, Status> {
+        let account = godwit_http::budget::Account::of(request.extensions())?;
+        let ChangesRequest { shard, after } = request.into_inner();
+        let call = Call::Events(EventsRequest {
+            key: vec![0].into(),
+            range_end: vec![0].into(),
+            after,
+            ..EventsRequest::default()
+        });
+        let answer = self.store(shard)?.call_for(&account, &call).await?;
+        Ok(Response::new(crate::codec::decode(answer.body)?))
     }
 
     async fn list(&self, _: Request<Empty>) -> Result<Response<ListReply>, Status> {

@@ -231,7 +231,7 @@ pub async fn current_revision(store: &impl Endpoint) -> Result<i64, Status> {
     Ok(store.call(request).await?.header.unwrap_or_default().revision)
 }
 
-async fn lease_ids(store: &impl Endpoint) -> Result<BTreeSet<i64>, Status> {
+pub(super) async fn lease_ids(store: &impl Endpoint) -> Result<BTreeSet<i64>, Status> {
     Ok(store
         .call(pb::LeaseLeasesRequest {})
         .await?

@@ -2,8 +2,9 @@
 //!
 //! An [`Export`] reads an etcd or a keyspace in chunks, a [`snapshot`] keeps them in a file, and a [`Loader`]
 //! makes a keyspace of them. [`Saved`] reads etcd's files in the same chunks, and a [`Follower`] keeps a loaded
-//! copy up with its source.
+//! copy up with its source. A continuous backup saves the [`changes`] after a snapshot.
 
+pub mod changes;
 mod export;
 mod follower;
 mod loader;

@@ -110,7 +110,7 @@ impl<E: Endpoint> Writer<E> {
     }
 }
 
-fn frame(message: &impl Message) -> Vec<u8> {
+pub(super) fn frame(message: &impl Message) -> Vec<u8> {
     [
         &(message.encoded_len() as u32).to_be_bytes()[..],
         &message.encode_to_vec(),
@@ -240,19 +240,19 @@ fn open_past_magic(path: &Path) -> Result<(BufReader<File>, u64), ReadError> {
     Ok((file, metadata.len()))
 }
 
-fn read_array<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
+pub(super) fn read_array<const N: usize>(file: &mut impl Read) -> io::Result<[u8; N]> {
     let mut bytes = [0; N];
     file.read_exact(&mut bytes).map(|()| bytes)
 }
 
-fn read_frame(file: &mut impl Read) -> Result<Option<Bytes>, ReadError> {
+pub(super) fn read_frame(file: &mut impl Read) -> Result<Option<Bytes>, ReadError> {
     let length = u32::from_be_bytes(read_array(file)?);
     let mut bytes = Vec::with_capacity(RESERVED_BYTES_MAX.min(length as usize));
     file.take(length.into()).read_to_end(&mut bytes)?;
     Ok((length > 0).then(|| bytes.into()))
 }
 
-fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, ReadError> {
+pub(super) fn decode<M: Message + Default>(bytes: Bytes) -> Result<M, ReadError> {
     M::decode(bytes).map_err(|_| ReadError::Damaged)
 }
 

@@ -90,7 +90,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.v1.Security", Need::User, &["WhoAmI", "ChangeOwnPassword"]),
     ("godwit.v1.Security", Need::AdminUser, &["Rights", "ChangeRights", "SetMode"]),
     ("godwit.keyspace.Keyspaces", Need::Host, &["Snapshot"]),
-    ("godwit.keyspace.Keyspaces", Need::Role(Backup), &["Image"]),
+    ("godwit.keyspace.Keyspaces", Need::Role(Backup), &["Image", "Changes"]),
     // `Execute` checks the etcd request inside against the caller's roles.
     ("godwit.keyspace.Keyspaces", Need::Role(Viewer), &["List", "Execute"]),
     ("godwit.keyspace.Keyspaces", Need::Role(Admin), &["Change", "Load", "Digest", "Replay"]),
