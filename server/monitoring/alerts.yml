@@ -260,3 +260,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The audit log of {{ $labels.instance }} is incomplete."
+      # These come from `godwit backup follow --metrics-listen`, under any job name.
+      - alert: GodwitBackupStale
+        expr: godwit_backup_last_point_age_seconds > 2 * godwit_backup_interval_seconds + 600
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The last restore point of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
+          description: "Newer writes cannot be restored. The log of `godwit backup follow` says whether the cluster or the destination fails, or a full backup is under way."
+      - alert: GodwitBackupNotRunning
+        expr: count by (job) (max_over_time(godwit_backup_last_point_age_seconds[1d])) unless count by (job) (godwit_backup_last_point_age_seconds)
+        for: 10m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup of {{ $labels.job }} has stopped."
+          description: "The last line in the log of `godwit backup follow` says why. This alert ends by itself after a day."

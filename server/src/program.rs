@@ -90,6 +90,7 @@ fn report(error: &(dyn std::error::Error + 'static)) -> u8 {
             | VerbError::NotInEntity(_)
             | VerbError::PassiveWithoutEntity,
         ) => USAGE,
+        Some(VerbError::Backup(verbs::BackupError::Interrupted(signal))) => 128 + *signal as u8,
         _ => 1,
     };
     notice(error);

@@ -1,8 +1,13 @@
 //! `godwit backup`: make, check and bring back backups.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
+
+use super::Encoding;
+use super::moment::{Moment, parse_moment, parse_ttl};
 
 /// Flags shared by the backup verbs, and the verb.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
@@ -10,6 +15,9 @@ pub struct BackupArgs {
     /// Print JSON, for scripts
     #[arg(long, global = true)]
     pub json: bool,
+    /// Where backups lie unencrypted on their way to or from a bucket or a stream [default: TMPDIR]
+    #[arg(long, global = true, value_name = "DIR")]
+    pub scratch_dir: Option<PathBuf>,
     /// The verb.
     #[command(subcommand)]
     pub verb: BackupVerb,
@@ -18,19 +26,23 @@ pub struct BackupArgs {
 /// The backup verbs.
 #[derive(Debug, Clone, PartialEq, Eq, Subcommand)]
 pub enum BackupVerb {
-    /// Back up the data, users and rules to a directory or a stream
+    /// Back up the data, users and rules to a directory, a bucket or a stream
     Create(BackupCreateArgs),
     /// Check a backup's integrity; needs no cluster
     Verify(BackupVerifyArgs),
-    /// Restore a backup into a cluster of any size, and verify the result
+    /// Restore a backup, or a part of it, into a cluster of any size, and verify the result
     Restore(BackupRestoreArgs),
+    /// Back up continuously to a bucket or a directory, and prune old restore points
+    Follow(BackupFollowArgs),
+    /// List the restore points in a bucket or a directory; needs no cluster and no key
+    List(BackupListArgs),
 }
 
 /// Flags of `backup create`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 #[command(after_help = "A backup holds all shards as of one instant near its end.")]
 pub struct BackupCreateArgs {
-    /// A new or empty directory, or - for standard output
+    /// A new or empty directory, s3://BUCKET/PREFIX, or - for standard output
     pub folder: PathBuf,
     /// Write only the changes since this backup, which may itself be incremental
     #[arg(long, value_name = "DIR")]
@@ -50,15 +62,73 @@ pub struct BackupCreateArgs {
     /// Save the rest if those directories lack a range or a keyspace
     #[arg(long, requires = "from_data_dir")]
     pub allow_partial: bool,
+    /// Encrypt to this age public key, with the program `age`; repeat it for several keys
+    #[arg(long, value_name = "AGE_RECIPIENT")]
+    pub encrypt_to: Vec<String>,
+}
+
+/// Flags of `backup follow`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(
+    after_help = "Runs until SIGTERM or SIGINT, and outlasts failures of the cluster and of the destination. It exits \
+                  with 1 if another instance writes to the same destination."
+)]
+#[non_exhaustive]
+pub struct BackupFollowArgs {
+    /// s3://BUCKET/PREFIX or a directory
+    pub url: PathBuf,
+    /// The time between restore points; keep it below limits.retention_ms (5 minutes by default)
+    #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = parse_ttl)]
+    pub every: Duration,
+    /// How far back a restore must be possible; older points are deleted
+    #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_ttl)]
+    pub keep: Duration,
+    /// The longest time between full backups [default: 1d, or --keep if that is shorter]
+    #[arg(long, value_name = "DURATION", value_parser = parse_ttl)]
+    pub full_every: Option<Duration>,
+    /// Encrypt to this age public key, with the program `age`; repeat it for several keys
+    #[arg(long, value_name = "AGE_RECIPIENT")]
+    pub encrypt_to: Vec<String>,
+    /// Serve Prometheus metrics at /metrics, over plain HTTP
+    #[arg(long, value_name = "ADDR")]
+    pub metrics_listen: Option<String>,
+    /// How long to read a shard at one revision before continuing at a newer one; keep it below
+    /// limits.retention_ms (5 minutes by default)
+    #[arg(long, value_name = "MS", default_value_t = 60_000, value_parser = clap::value_parser!(u64).range(..=3_600_000))]
+    pub piece_ms: u64,
+}
+
+/// Flags of `backup list`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[non_exhaustive]
+pub struct BackupListArgs {
+    /// s3://BUCKET/PREFIX or a directory
+    pub url: PathBuf,
+}
+
+/// Which restore point to read, and with which keys.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
+#[non_exhaustive]
+pub struct BackupPointArgs {
+    /// Use the last restore point at or before this time, such as 2026-03-01T12:00:00Z, or this long ago, such as
+    /// 90m [default: the newest]
+    #[arg(long, value_name = "TIME", value_parser = parse_moment)]
+    pub at: Option<Moment>,
+    /// Decrypt with the age private keys in this file; repeat it for several files
+    #[arg(long, value_name = "FILE")]
+    pub identity: Vec<PathBuf>,
 }
 
 /// Flags of `backup verify`.
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct BackupVerifyArgs {
-    /// A full backup, followed by its incremental backups in order: directories, saved streams, or - for
-    /// standard input
+    /// The destination of `backup follow`, or a full backup followed by its incremental backups in order:
+    /// directories, s3:// URLs, saved streams, or - for standard input
     #[arg(required = true, value_name = "DIR")]
     pub folders: Vec<PathBuf>,
+    /// Which restore point.
+    #[command(flatten)]
+    pub point: BackupPointArgs,
 }
 
 /// Flags of `backup restore`.
@@ -70,8 +140,8 @@ pub struct BackupVerifyArgs {
                   revision, and are replaced as a whole."
 )]
 pub struct BackupRestoreArgs {
-    /// A full backup, followed by its incremental backups in order: directories, saved streams, or - for
-    /// standard input
+    /// The destination of `backup follow`, or a full backup followed by its incremental backups in order:
+    /// directories, s3:// URLs, saved streams, or - for standard input
     #[arg(required = true, value_name = "DIR")]
     pub folders: Vec<PathBuf>,
     /// Allow a cluster that already has keys; those in the backup are overwritten and the others stay. It keeps
@@ -87,6 +157,27 @@ pub struct BackupRestoreArgs {
     /// Allow a cluster that does not require TLS and logins, although the backup's did
     #[arg(long)]
     pub allow_insecure: bool,
+    /// Which restore point.
+    #[command(flatten)]
+    pub point: BackupPointArgs,
+    /// Restore only the keys that begin with PREFIX, into a cluster that may be in use
+    #[arg(long, group = "part", value_parser = NonEmptyStringValueParser::new())]
+    pub prefix: Option<String>,
+    /// Restore only this entity, wherever it is now
+    #[arg(long, group = "part", value_name = "COLLECTION/ID")]
+    pub entity: Option<String>,
+    /// Restore only this keyspace; one that has keys is replaced as a whole, which needs --exact
+    #[arg(long, group = "part", value_name = "NAME")]
+    pub keyspace: Option<String>,
+    /// Also delete the keys that the backup lacks; for a whole cluster, add --into-non-empty
+    #[arg(long)]
+    pub exact: bool,
+    /// Count the keys that would be added, changed and deleted, and write nothing
+    #[arg(long)]
+    pub dry_run: bool,
+    /// How PREFIX is written.
+    #[command(flatten)]
+    pub encoding: Encoding,
 }
 
 #[cfg(test)]
@@ -116,6 +207,13 @@ mod tests {
             skip_leased: true,
             allow_partial: false,
             allow_insecure: false,
+            point: BackupPointArgs::default(),
+            prefix: None,
+            entity: None,
+            keyspace: None,
+            exact: false,
+            dry_run: false,
+            encoding: Encoding::default(),
         };
         assert_eq!(
             verb(&["restore", "full", "next", "--skip-leased", "--json"]),
@@ -133,6 +231,7 @@ mod tests {
             piece_ms: 60_000,
             from_data_dir: Vec::new(),
             allow_partial: false,
+            encrypt_to: Vec::new(),
         };
         assert_eq!(
             verb(&["create", "next", "--incremental-from", "full"]),

@@ -35,7 +35,10 @@ pub use admin::{
     RateArg, RecoverArgs, ReplicasArgs, ScrubArgs, ShadowArgs, ShardsArgs, SplitArgs, TrustArgs,
 };
 pub(crate) use admin_help::grouped_by_task;
-pub use backup::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, BackupVerifyArgs};
+pub use backup::{
+    BackupArgs, BackupCreateArgs, BackupFollowArgs, BackupListArgs, BackupPointArgs, BackupRestoreArgs,
+    BackupVerb, BackupVerifyArgs,
+};
 pub use cluster::{Cli, Command, CompletionsArgs, ConnectArgs, InitArgs, InitRanges, ManArgs};
 pub use collection::{CollectionArgs, CollectionScanArgs, CollectionVerb, CollectionWatchArgs, EntityArg};
 pub use demo::DemoArgs;

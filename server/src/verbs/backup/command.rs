@@ -1,58 +1,71 @@
-//! `godwit backup`: a cluster into a folder, a folder checked, a folder into a cluster.
-//!
-//! What is going on is told on standard error; the answer comes at the end. The time and the backup's name are taken here.
+//! `godwit backup`: runs a subcommand and prints its answer. Progress goes to standard error.
 
-use std::{
-    io::{self, Write},
-    path::{Path, PathBuf},
-    time::{Duration, SystemTime, UNIX_EPOCH},
-};
+use std::io::Write;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use client::{AdminError, Location, ReadError};
+use client::{AdminError, ReadError};
+use godwit_bucket::Point;
 use godwit_etcd::Code;
 use placement::auth::ClusterRole;
-use rand::TryRng;
 use serde_json::{Value, json};
 
-use super::error::{BackupError, listed};
-use super::offline;
-use super::scratch::{STDIO, Scratch, refuse_terminal, refuse_url};
-use super::settings::{self, Cluster};
-use crate::backup::{
-    self, Backup, Chain, ChainError, CreateError, Manifest, Order, RestoreOptions, Restored, Source, Verified,
-};
-use crate::cli::{BackupArgs, BackupCreateArgs, BackupRestoreArgs, BackupVerb, ConnectArgs};
-use crate::verbs::{
-    Exit, KeyspaceError, VerbError,
-    connect::{client_of, operator_of, responsive_operator},
-    keyspace::{self, backup as keyspaces},
-    text::counted,
-};
+use super::error::listed;
+use super::scratch::Scratch;
+use super::sources::{STDIO, verified_chain};
+use super::{create, follow, offline, points, restore};
+use crate::backup::{self, CreateError, Manifest, Verified};
+use crate::cli::{BackupArgs, BackupVerb, ConnectArgs};
+use crate::verbs::connect::operator_of;
+use crate::verbs::keyspace::backup as keyspaces;
+use crate::verbs::text::{bytes, counted};
+use crate::verbs::{Exit, KeyspaceError, VerbError};
 
 /// How long one call may take, retries included: longer than a shard needs to find a new home.
-const CALL: Duration = Duration::from_secs(60);
+pub(super) const CALL: Duration = Duration::from_secs(60);
 
 /// Does what the verb says and prints its answer.
 pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write) -> Result<Exit, VerbError> {
-    let scratch = &mut Scratch::default();
     let is_streamed = matches!(&args.verb, BackupVerb::Create(create) if create.folder.as_os_str() == STDIO);
-    let (document, text) = match args.verb {
-        BackupVerb::Create(create) => {
+    // Those that write to a destination catch signals themselves, to clean up there.
+    let grace = match args.verb {
+        BackupVerb::Create(_) | BackupVerb::Follow(_) if !is_streamed => 2 * create::CLEANUP_TIMEOUT,
+        _ => Duration::ZERO,
+    };
+    let scratch = &mut Scratch::new(args.scratch_dir, grace);
+    let answer = |(document, text): (Value, String)| if args.json { document.to_string() } else { text };
+    let (output, point) = match &args.verb {
+        BackupVerb::Create(args) => {
             let made = match is_streamed {
-                true => Box::pin(stream_out(connect, create, scratch)).await,
-                false => Box::pin(make(connect, create, scratch)).await,
+                true => Box::pin(create::to_stdout(connect, args, scratch))
+                    .await
+                    .map(|made| (made, None)),
+                false => Box::pin(create::to_destination(connect, args, scratch)).await,
             };
-            created(&naming_role(connect, ClusterRole::Backup, made).await?)
+            let (manifest, point) = naming_role(connect, ClusterRole::Backup, made).await?;
+            (created(&manifest), point)
         }
         BackupVerb::Verify(args) => {
-            verified(&backup::verify(in_order(&scratch.directories(&args.folders)?)?)?)
+            let (chain, point) = Box::pin(verified_chain(&args.folders, &args.point, scratch)).await?;
+            (verified(&backup::count_keys(chain)?), point)
         }
-        BackupVerb::Restore(restore) => {
-            let restored = Box::pin(bring_back(connect, restore, scratch)).await;
-            naming_role(connect, ClusterRole::Admin, restored).await?
+        BackupVerb::Restore(args) => {
+            let selection = restore::select(args)?;
+            let (chain, point) = Box::pin(verified_chain(&args.folders, &args.point, scratch)).await?;
+            let restored = Box::pin(restore::run(connect, args, selection, &chain)).await;
+            (naming_role(connect, ClusterRole::Admin, restored).await?, point)
+        }
+        BackupVerb::List(args) => (Box::pin(points::list(&args.url)).await?, None),
+        BackupVerb::Follow(args) => {
+            let mut print = |point: &Point, size| {
+                let text = format!("{}: {}", points::describe(point), bytes(size));
+                // A full disk under the log must not stop the backups.
+                drop(writeln!(out, "{}", answer((points::document(point), text))));
+            };
+            Box::pin(follow::run(connect, args, scratch.path()?, &mut print)).await?;
+            return Ok(Exit::Ok);
         }
     };
-    let answer = if args.json { document.to_string() } else { text };
+    let answer = answer(with_point(output, point));
     match is_streamed {
         true => tell(answer),
         false => writeln!(out, "{answer}")?,
@@ -60,8 +73,16 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
     Ok(Exit::Ok)
 }
 
+fn with_point((mut document, mut text): (Value, String), point: Option<Point>) -> (Value, String) {
+    if let Some(point) = point {
+        document["point"] = points::document(&point);
+        text = format!("{}\n{text}", points::describe(&point));
+    }
+    (document, text)
+}
+
 /// A host names only what the refused call needs, which is less than the whole command does.
-async fn naming_role<T>(
+pub(super) async fn naming_role<T>(
     connect: &ConnectArgs,
     role: ClusterRole,
     outcome: Result<T, VerbError>,
@@ -88,124 +109,15 @@ async fn naming_role<T>(
     }
 }
 
-/// Reports mistakes in the arguments first, so that they are not taken for damage.
-fn in_order(folders: &[PathBuf]) -> Result<&[PathBuf], VerbError> {
-    match Chain::open(folders) {
-        Err(error @ (ChainError::NoBase { .. } | ChainError::Broken { .. })) => {
-            Err(VerbError::BackupOrder(error))
-        }
-        _ => Ok(folders),
-    }
-}
-
-/// Files are appended to until the final cut, so the stream begins only when the backup is complete.
-async fn stream_out(
-    connect: &ConnectArgs,
-    mut create: BackupCreateArgs,
-    scratch: &mut Scratch,
-) -> Result<Manifest, VerbError> {
-    refuse_terminal(&io::stdout())?;
-    let folder = scratch.path()?.join("backup");
-    create.folder.clone_from(&folder);
-    let made = Backup {
-        folder,
-        manifest: make(connect, create, scratch).await?,
-    };
-    backup::pack(&made, &mut io::stdout().lock()).map_err(BackupError::Output)?;
-    Ok(made.manifest)
-}
-
-async fn make(
-    connect: &ConnectArgs,
-    create: BackupCreateArgs,
-    scratch: &mut Scratch,
-) -> Result<Manifest, VerbError> {
-    refuse_url(&create.folder)?;
-    let base = scratch.directories(create.incremental_from.as_slice())?.pop();
-    let order = Order {
-        base: base.as_deref().map(Backup::open).transpose()?,
-        id: new_id(&create.folder)?,
-        folder: create.folder.clone(),
-        begun_ms: now_ms(),
-        piece: Duration::from_millis(create.piece_ms),
-    };
-    if !create.from_data_dir.is_empty() {
-        return offline::create(&create, order, scratch.path()?).await;
-    }
-    let cluster = Cluster {
-        connect,
-        admin: responsive_operator(connect).await?,
-    };
-    let source = source(connect, cluster.id().await?).await?;
-    let admin = keyspace::connect(connect).await?;
-    let saved = async {
-        let files = Box::pin(keyspaces::save_all(&admin, &create.folder)).await?;
-        // Last, so that the rights are at least as new as the data that they protect.
-        settings::save(cluster.settings().await?.as_ref(), &create.folder)?;
-        Ok::<_, VerbError>(files)
-    };
-    backup::create_with(&source, order, &tell, saved).await
-}
-
-/// The shards come from the shard map, which every host serves without the placement group.
-async fn source(connect: &ConnectArgs, cluster_id: String) -> Result<Source, VerbError> {
-    let client = client_of(connect, Some(cluster_id.clone()), CALL)
-        .await?
-        .for_bulk();
-    let next = |shard: &Location| (!shard.range.end.is_empty()).then(|| client.locate(&shard.range.end));
-    let shards = std::iter::successors(Some(client.locate(b"")), next);
-    let shards = shards.map(|shard| (shard.shard_id, shard.range)).collect();
-    Ok(Source {
-        client,
-        cluster_id,
-        shards,
-    })
-}
-
-async fn bring_back(
-    connect: &ConnectArgs,
-    restore: BackupRestoreArgs,
-    scratch: &mut Scratch,
-) -> Result<(Value, String), VerbError> {
-    let chain = backup::verify_files(in_order(&scratch.directories(&restore.folders)?)?)?;
-    let latest = chain.latest();
-    let (saved, missing) = (settings::read(latest)?, offline::missing(&latest.manifest));
-    if !missing.is_empty() && !restore.allow_partial {
-        return Err(BackupError::Partial(missing).into());
-    }
-    let client = client_of(connect, None, CALL).await?.for_bulk();
-    let options = RestoreOptions {
-        into_non_empty: restore.into_non_empty,
-        skip_leased: restore.skip_leased,
-    };
-    let admin = keyspace::connect(connect).await?;
-    keyspaces::check_targets(&admin, latest, options).await?;
-    let cluster = Cluster {
-        connect,
-        admin: responsive_operator(connect).await?,
-    };
-    if let Some(saved) = &saved {
-        cluster.check_mode(saved, &restore).await?;
-    }
-    let prepare = Box::pin(async {
-        cluster.prepare(&chain, saved.as_ref(), &restore).await?;
-        // Only now, since keyspaces inherit the restored rule for all keys.
-        if !latest.manifest.keyspaces.is_empty() {
-            let policy = cluster.settings().await?.and_then(|now| now.policy);
-            let intent = policy.map(|policy| policy.intent).unwrap_or_default();
-            keyspaces::check_regions(&admin, latest, &intent, &cluster.regions().await?).await?;
-        }
-        Ok::<_, VerbError>(())
-    });
-    let native = restored(&backup::restore_with(&client, &chain, options, &tell, prepare).await?);
-    let files = Box::pin(keyspaces::restore_all(&admin, latest, saved.as_ref(), options)).await?;
-    Ok(report(native, &latest.manifest, &files))
-}
-
 /// Adds the keyspaces, and what the backup lacks.
-fn report(output: (Value, String), manifest: &Manifest, files: &[backup::KeyspaceFile]) -> (Value, String) {
+pub(super) fn report(
+    output: (Value, String),
+    has_settings: bool,
+    manifest: &Manifest,
+    files: &[backup::KeyspaceFile],
+) -> (Value, String) {
     let ((mut document, mut text), missing) = (keyspaces::report(output, files), offline::missing(manifest));
-    document["has_settings"] = manifest.settings_crc32c.is_some().into();
+    document["has_settings"] = has_settings.into();
     if !missing.is_empty() {
         text.push_str(&format!("\nthe backup is partial; missing: {}", listed(&missing)));
         document["missing"] = missing.into();
@@ -213,23 +125,13 @@ fn report(output: (Value, String), manifest: &Manifest, files: &[backup::Keyspac
     (document, text)
 }
 
-fn tell(line: String) {
+pub(super) fn tell(line: String) {
     crate::output::to_stderr(&line);
 }
 
-fn now_ms() -> u64 {
+pub(super) fn now_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
-}
-
-fn new_id(folder: &Path) -> Result<String, VerbError> {
-    let mut bytes = [0; 16];
-    let drawn = rand::rngs::SysRng.try_fill_bytes(&mut bytes);
-    drawn.map_err(|error| CreateError::File {
-        path: PathBuf::from(folder),
-        source: io::Error::other(error),
-    })?;
-    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
 }
 
 fn created(manifest: &Manifest) -> (Value, String) {
@@ -261,7 +163,12 @@ fn created(manifest: &Manifest) -> (Value, String) {
         counted(manifest.shards.len() as u64, "shard"),
         counted(versions, "key version")
     );
-    report((document, text), manifest, &manifest.keyspaces)
+    report(
+        (document, text),
+        manifest.settings_crc32c.is_some(),
+        manifest,
+        &manifest.keyspaces,
+    )
 }
 
 fn verified(verified: &Verified) -> (Value, String) {
@@ -284,26 +191,6 @@ fn verified(verified: &Verified) -> (Value, String) {
         counted(ids.len() as u64, "backup")
     );
     let manifest = &verified.chain.latest().manifest;
-    report((document, text), manifest, &manifest.keyspaces)
-}
-
-fn restored(restored: &Restored) -> (Value, String) {
-    let Restored {
-        keys,
-        data_bytes,
-        skipped,
-        others,
-    } = restored;
-    let document = json!({ "keys": keys, "data_bytes": data_bytes, "skipped": skipped, "others": others });
-    let mut text = format!(
-        "restored {}, {data_bytes} bytes, and verified the result",
-        counted(*keys, "key")
-    );
-    if *skipped > 0 {
-        text.push_str(&format!("; skipped {skipped} with a lease or an expired TTL"));
-    }
-    if *others > 0 {
-        text.push_str(&format!("; the cluster has {others} more"));
-    }
-    (document, text)
+    let has_settings = verified.chain.latest_with_settings().is_some();
+    report((document, text), has_settings, manifest, &manifest.keyspaces)
 }

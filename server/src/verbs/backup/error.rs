@@ -3,8 +3,11 @@
 use std::io;
 use std::path::PathBuf;
 
-use crate::backup::StreamError;
+use godwit_bucket::RepositoryError;
+
+use crate::backup::{MergeError, StreamError};
 use crate::host::offline::OfflineError;
+use crate::verbs::VerbError;
 
 /// Why a backup was not made, read or restored.
 #[derive(Debug, thiserror::Error)]
@@ -30,15 +33,63 @@ pub enum BackupError {
     #[error("{0}: {1}")]
     Stream(PathBuf, StreamError),
     #[error(
-        "{0}:// URLs are not supported: name a directory, or `-` to pipe the backup through another tool"
+        "{0}:// URLs are not supported: name s3://BUCKET/PREFIX, a directory, or `-` to pipe the backup through another tool"
     )]
     Url(String),
     #[error("`-` needs a pipe or a file, not a terminal")]
     Terminal,
     #[error("the backup was not written to standard output completely: {0}")]
     Output(io::Error),
-    #[error("cannot make a temporary directory (see TMPDIR): {0}")]
+    #[error("cannot make a temporary directory (see --scratch-dir and TMPDIR): {0}")]
     Scratch(io::Error),
+    #[error(transparent)]
+    Repository(RepositoryError),
+    #[error(transparent)]
+    Merge(#[from] MergeError),
+    #[error("the backup was interrupted by signal {0}")]
+    Interrupted(i32),
+    #[error(
+        "--encrypt-to needs a bucket or a directory; pipe a stream through `age --recipient KEY` instead"
+    )]
+    EncryptedStream,
+    #[error(
+        "{0} is not a regular file, which --identity needs because it is read for each backup of a chain"
+    )]
+    Identity(PathBuf),
+    #[error("{0} already holds a backup: name a new prefix or directory")]
+    Occupied(PathBuf),
+    #[error(
+        "the destination holds backups of cluster {saved}, and this is cluster {found}: name a new prefix or directory"
+    )]
+    AnotherCluster { saved: String, found: String },
+    #[error("cannot serve metrics at {0}: {1}")]
+    Listen(String, io::Error),
+    #[error("{0} holds no restore points")]
+    Empty(PathBuf),
+    #[error("--at needs one bucket or directory with restore points, as `godwit backup follow` writes them")]
+    NoPoints,
+    #[error("there is no restore point at or before {asked}; the oldest is of {oldest}")]
+    TooEarly { asked: String, oldest: String },
+    #[error("nothing was restored: the backup has no keyspace {name:?}; it has [{}]", listed(.saved))]
+    NoKeyspace { name: String, saved: Vec<String> },
+    #[error(
+        "nothing was restored: the prefix lies within the collection {0}. Restore one entity with --entity {0}/ID, \
+         or all with --prefix {0}/"
+    )]
+    WithinCollection(String),
+    #[error(
+        "nothing was restored: the cluster has no collection {0}; run `godwit collection create {0}` first"
+    )]
+    NoCollection(String),
+}
+
+impl From<RepositoryError> for VerbError {
+    fn from(error: RepositoryError) -> Self {
+        Self::Backup(match error {
+            RepositoryError::Scheme(scheme) => BackupError::Url(scheme),
+            error => BackupError::Repository(error),
+        })
+    }
 }
 
 /// The first few of a list that may have thousands.

@@ -1,10 +1,19 @@
 //! `godwit backup`.
 
+mod capture;
 mod command;
+mod create;
 mod error;
+mod follow;
+mod metrics;
 mod offline;
+mod points;
+mod restore;
+mod schedule;
 mod scratch;
 mod settings;
+mod signals;
+mod sources;
 
 pub use command::backup;
 pub use error::BackupError;

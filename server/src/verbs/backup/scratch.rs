@@ -1,98 +1,79 @@
-//! The private temporary directory that streams and copies of data directories pass through.
+//! The private temporary directory that streams, restore points and copies of data directories pass through.
+//!
+//! It holds unencrypted data, so it is also removed when a signal ends the process. Its owner keeps it locked, and the
+//! next command removes one that SIGKILL has left.
 
-use std::fs::{File, Permissions};
-use std::io::{self, BufReader, IsTerminal};
-use std::os::unix::fs::PermissionsExt;
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tempfile::TempDir;
-use tokio::signal::unix::{SignalKind, signal};
 
-use super::BackupError;
-use crate::backup::unpack;
-use crate::verbs::VerbError;
+use super::{BackupError, signals};
 
-/// Stands for standard input or output.
-pub(super) const STDIO: &str = "-";
+const PREFIX: &str = "godwit-backup-";
+/// Created once the directory is locked. Those of earlier releases are never locked, and lack it.
+const LOCKED: &str = "locked";
 
-/// Made on first use. It holds unencrypted data, so it is also removed when a signal ends the process.
-#[derive(Default)]
-pub(super) struct Scratch(Option<TempDir>);
+/// Made on first use.
+pub(super) struct Scratch {
+    parent: PathBuf,
+    /// How long the command has to end by itself after a signal.
+    grace: Duration,
+    made: Option<(TempDir, File)>,
+}
 
 impl Scratch {
-    pub(super) fn path(&mut self) -> Result<&Path, BackupError> {
-        let directory = self
-            .0
-            .take()
-            .map_or_else(create, Ok)
-            .map_err(BackupError::Scratch)?;
-        Ok(self.0.insert(directory).path())
-    }
-
-    /// The directories of the backups at `paths`. Whatever is not a directory is unpacked as a stream.
-    pub(super) fn directories(&mut self, paths: &[PathBuf]) -> Result<Vec<PathBuf>, VerbError> {
-        let mut directories = Vec::new();
-        for path in paths {
-            refuse_url(path)?;
-            let found = if path.as_os_str() == STDIO {
-                refuse_terminal(&io::stdin())?;
-                unpack(io::stdin().lock(), self.path()?)
-            } else {
-                let file = File::open(path).map_err(VerbError::in_file(path))?;
-                match path.is_dir() {
-                    true => Ok(vec![path.clone()]),
-                    false => unpack(BufReader::new(file), self.path()?),
-                }
-            };
-            directories.extend(found.map_err(|error| BackupError::Stream(path.clone(), error))?);
+    pub(super) fn new(parent: Option<PathBuf>, grace: Duration) -> Self {
+        Self {
+            parent: parent.unwrap_or_else(std::env::temp_dir),
+            grace,
+            made: None,
         }
-        Ok(directories)
     }
-}
 
-/// `s3://bucket/daily` is also a valid relative path.
-pub(super) fn refuse_url(path: &Path) -> Result<(), BackupError> {
-    let is_in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-    match path.to_string_lossy().split_once("://") {
-        Some((scheme, _)) if scheme.chars().all(is_in_scheme) => Err(BackupError::Url(scheme.to_owned())),
-        _ => Ok(()),
+    pub(super) fn path(&mut self) -> Result<&Path, BackupError> {
+        let made = self.made.take().map_or_else(|| self.create(), Ok);
+        Ok(self.made.insert(made.map_err(BackupError::Scratch)?).0.path())
     }
-}
 
-pub(super) fn refuse_terminal(stream: &impl IsTerminal) -> Result<(), BackupError> {
-    (!stream.is_terminal()).then_some(()).ok_or(BackupError::Terminal)
-}
-
-fn create() -> io::Result<TempDir> {
-    // Before the directory exists, so that no signal comes between the two.
-    let optional = [SignalKind::hangup(), SignalKind::quit()]
-        .into_iter()
-        .filter(|kind| is_fatal(*kind));
-    let mut handlers = Vec::new();
-    for kind in optional.chain([SignalKind::interrupt(), SignalKind::terminate()]) {
-        handlers.push((kind, signal(kind)?));
-    }
-    let directory = tempfile::Builder::new()
-        .prefix("godwit-backup-")
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir()?;
-    for (kind, mut signals) in handlers {
-        let path = directory.path().to_owned();
+    fn create(&self) -> io::Result<(TempDir, File)> {
+        // Before the directory exists, so that no signal comes between the two.
+        let signal = signals::first()?;
+        crate::backup::create_private_directory(&self.parent)?;
+        remove_abandoned(&self.parent);
+        let directory = tempfile::Builder::new()
+            .prefix(PREFIX)
+            .permissions(Permissions::from_mode(0o700))
+            .tempdir_in(&self.parent)?;
+        let lock = File::open(&directory)?;
+        if lock.lock().is_ok() {
+            File::create(directory.path().join(LOCKED))?;
+        }
+        let (path, grace) = (directory.path().to_owned(), self.grace);
         // In a task, because the command may be blocked on a pipe.
         tokio::spawn(async move {
-            if signals.recv().await.is_some() {
-                drop(std::fs::remove_dir_all(path));
-                std::process::exit(128 + kind.as_raw_value());
-            }
+            let number = signal.await;
+            tokio::time::sleep(grace).await;
+            drop(fs::remove_dir_all(path));
+            std::process::exit(128 + number);
         });
+        Ok((directory, lock))
     }
-    Ok(directory)
 }
 
-/// Whether a signal is known not to be ignored. A handler for an ignored one would undo `nohup`.
-fn is_fatal(kind: SignalKind) -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    let ignored = ignored.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    ignored.is_some_and(|mask| mask & (1 << (kind.as_raw_value() - 1)) == 0)
+fn remove_abandoned(parent: &Path) {
+    let user = rustix::process::geteuid().as_raw();
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && entry.metadata().is_ok_and(|it| it.is_dir() && it.uid() == user)
+            && path.join(LOCKED).exists()
+            && File::open(&path).is_ok_and(|directory| directory.try_lock().is_ok())
+        {
+            drop(fs::remove_dir_all(path));
+        }
+    }
 }

@@ -1,35 +1,97 @@
-//! Keyspaces in backups: one snapshot each, complete also in an incremental backup.
+//! Keyspaces in backups: one snapshot each. The points of a continuous backup hold only the changes after it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
 use std::io::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use futures_util::TryStreamExt;
 use godwit_etcd::admin::{Admin, KeyspaceInfo, Remote};
+use godwit_etcd::copy::changes::{self, Changes, LeaseTtls, Replayed, SaveError};
 use godwit_etcd::copy::{Existing, Export, Loader, Summary, snapshot};
-use godwit_etcd::{Code, Endpoint, Status};
+use godwit_etcd::{Code, Endpoint, Status, pb};
 use placement::{Intent, Keyspace, Settings, ShardId};
 use serde_json::json;
 
 use super::KeyspaceError;
 use super::import::{in_file, load, revision_after_restore};
 use super::manage::Output;
-use crate::backup::{Backup, KeyspaceFile, RestoreOptions, create_private_file};
+use crate::backup::{Backup, Chain, Differences, KeyspaceFile, RestoreOptions, create_private_file};
 
 /// Exports of a keyspace that a compaction or an import may overtake.
 const ATTEMPTS: u32 = 3;
 
+/// What a continuous backup remembers of each keyspace's leases.
+pub(in crate::verbs) type Leases = BTreeMap<ShardId, LeaseTtls>;
+
+/// With the base's keyspaces in `following`, saves only the changes of those that retain them.
 pub(in crate::verbs) async fn save_all(
     admin: &Admin,
     directory: &Path,
+    mut following: Option<(&[KeyspaceFile], &mut Leases)>,
 ) -> Result<Vec<KeyspaceFile>, KeyspaceError> {
-    let mut files = Vec::new();
-    for keyspace in admin.list().await? {
-        if !keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX) {
+    let (mut files, mut keyspaces) = (Vec::new(), admin.list().await?);
+    keyspaces.retain(|keyspace| !keyspace.settings.name.ends_with(Keyspace::STAGING_SUFFIX));
+    if let Some((_, leases)) = &mut following {
+        leases.retain(|shard, _| keyspaces.iter().any(|keyspace| keyspace.shard == *shard));
+    }
+    for keyspace in keyspaces {
+        if let Some((earlier, leases)) = &mut following
+            && let ttls = leases.entry(keyspace.shard).or_default()
+            && let Some(file) = save_changes(admin, &keyspace, earlier, ttls, directory).await?
+        {
+            files.push(file);
+        } else {
             files.extend(save_with_retries(admin, keyspace, directory).await?);
         }
     }
     Ok(files)
+}
+
+/// `None` if the keyspace needs a snapshot.
+async fn save_changes(
+    admin: &Admin,
+    keyspace: &KeyspaceInfo,
+    earlier: &[KeyspaceFile],
+    ttls: &mut LeaseTtls,
+    directory: &Path,
+) -> Result<Option<KeyspaceFile>, KeyspaceError> {
+    let KeyspaceInfo { shard, settings, .. } = keyspace;
+    let snapshot = file_name(*shard, &settings.name);
+    let file = Path::new(&snapshot)
+        .with_extension("changes")
+        .display()
+        .to_string();
+    let Some(base) = earlier
+        .iter()
+        .find(|base| base.file == snapshot || base.file == file)
+    else {
+        return Ok(None);
+    };
+    let path = &directory.join(&file);
+    let write = async {
+        let mut out = create_private_file(path)?;
+        let changes = Changes::begin(admin.open(*shard), base.revision).await?;
+        changes.write(settings, ttls, &mut out).await?;
+        out.sync_all()?;
+        Ok((changes.summary, KeyspaceFile::measure(path)?))
+    };
+    match write.await {
+        Ok((Summary { revision, keys }, (file_bytes, crc32c))) => Ok(Some(KeyspaceFile {
+            name: settings.name.clone(),
+            revision,
+            keys,
+            file,
+            file_bytes,
+            crc32c,
+        })),
+        Err(SaveError::NoHistory) => Ok(std::fs::remove_file(path).map(|()| None)?),
+        Err(SaveError::Source(status)) => Err(KeyspaceError::Source {
+            what: format!("keyspace {}", settings.name),
+            status,
+        }),
+        Err(SaveError::Write(error)) => Err(in_file(path)(error.into())),
+    }
 }
 
 /// `None` if the keyspace is dropped meanwhile.
@@ -123,15 +185,16 @@ fn existing(options: RestoreOptions) -> Existing {
     }
 }
 
-/// Refuses a restore before any of it is written.
+/// Refuses a restore before any of it is written, and names the `flag` that allows it.
 pub(in crate::verbs) async fn check_targets(
     admin: &Admin,
-    backup: &Backup,
+    keyspaces: &[KeyspaceFile],
     options: RestoreOptions,
+    flag: &'static str,
 ) -> Result<(), KeyspaceError> {
-    for saved in &backup.manifest.keyspaces {
+    for saved in keyspaces {
         let checked = existing(options).check(admin, &saved.name).await;
-        checked.map_err(KeyspaceError::suggesting("--into-non-empty"))?;
+        checked.map_err(KeyspaceError::suggesting(flag))?;
     }
     Ok(())
 }
@@ -140,13 +203,14 @@ pub(in crate::verbs) async fn check_targets(
 pub(in crate::verbs) async fn check_regions(
     admin: &Admin,
     backup: &Backup,
+    keyspaces: &[KeyspaceFile],
     intent: &Intent,
     regions: &BTreeSet<String>,
 ) -> Result<(), KeyspaceError> {
-    for saved in &backup.manifest.keyspaces {
+    for saved in keyspaces {
         let path = backup.folder.join(&saved.file);
-        let file = snapshot::Reader::open_verified(&path).map_err(in_file(&path))?;
-        let settings = settings_for(admin, &saved.name, &file).await?;
+        let settings = changes::read_settings(&path).map_err(in_file(&path))?;
+        let settings = settings_for(admin, &saved.name, settings).await?;
         if let Some(allowed) = settings.rule(intent.rule_at(&[])).regions
             && !allowed.iter().any(|region| regions.contains(&region.0))
         {
@@ -159,26 +223,26 @@ pub(in crate::verbs) async fn check_regions(
     Ok(())
 }
 
-async fn settings_for(admin: &Admin, name: &str, file: &snapshot::Reader) -> Result<Keyspace, Status> {
+async fn settings_for(admin: &Admin, name: &str, saved: Keyspace) -> Result<Keyspace, Status> {
     let target = admin.find(name).await?.map(|target| target.settings);
     // A first request creates the default keyspace, which is nobody's choice of settings.
     let chosen = target.filter(|settings| *settings != Keyspace::named(Keyspace::DEFAULT));
-    Ok(chosen.unwrap_or_else(|| file.settings.clone()))
+    Ok(chosen.unwrap_or(saved))
 }
 
 /// Returns the backup's entries with their new revisions and key counts. An existing target keeps its settings.
 /// The backup must have been verified.
 pub(in crate::verbs) async fn restore_all(
     admin: &Admin,
-    backup: &Backup,
+    chain: &Chain,
+    keyspaces: &[KeyspaceFile],
     cluster: Option<&Settings>,
     options: RestoreOptions,
 ) -> Result<Vec<KeyspaceFile>, KeyspaceError> {
     let mut restored = Vec::new();
-    for saved in &backup.manifest.keyspaces {
-        let path = backup.folder.join(&saved.file);
-        let mut file = snapshot::Reader::open_verified(&path).map_err(in_file(&path))?;
-        let settings = settings_for(admin, &saved.name, &file).await?;
+    for saved in keyspaces {
+        let (mut file, path) = replay(chain, saved)?;
+        let settings = settings_for(admin, &saved.name, file.settings.clone()).await?;
         let mut loader = Loader::begin(
             admin,
             settings,
@@ -189,14 +253,7 @@ pub(in crate::verbs) async fn restore_all(
         if let Some(cluster) = cluster {
             loader.protect(cluster.rights.keyspace(&saved.name)).await?;
         }
-        let next = async || {
-            let mut chunk = file.next_chunk().map_err(in_file(&path))?;
-            if let Some(chunk) = chunk.as_mut().filter(|_| options.skip_leased) {
-                chunk.leases.clear();
-                chunk.pairs.retain(|pair| pair.lease == 0);
-            }
-            Ok(chunk)
-        };
+        let next = async || next_chunk(&mut file, options.skip_leased).map_err(in_file(&path));
         let Summary { revision, keys } = load(loader, &saved.name, saved.keys, next).await?.summary;
         restored.push(KeyspaceFile {
             revision,
@@ -205,6 +262,54 @@ pub(in crate::verbs) async fn restore_all(
         });
     }
     Ok(restored)
+}
+
+/// Counts how replacing a keyspace would change it. It holds two hashes for each saved key in memory.
+pub(in crate::verbs) async fn compare(
+    admin: &Admin,
+    chain: &Chain,
+    saved: &KeyspaceFile,
+    skip_leased: bool,
+) -> Result<Differences, KeyspaceError> {
+    let (hasher, mut values, mut counts) = (RandomState::new(), HashMap::new(), Differences::default());
+    let (mut file, path) = replay(chain, saved)?;
+    while let Some(chunk) = next_chunk(&mut file, skip_leased).map_err(in_file(&path))? {
+        for pair in chunk.pairs {
+            counts.data_bytes += (pair.key.len() + pair.value.len()) as u64;
+            values.insert(hasher.hash_one(pair.key), hasher.hash_one(pair.value));
+        }
+    }
+    if let Some(target) = admin.find(&saved.name).await? {
+        let mut export = Export::begin(admin.open(target.shard)).await?;
+        while let Some(chunk) = export.next().await? {
+            for pair in chunk.pairs {
+                match values.remove(&hasher.hash_one(pair.key)) {
+                    Some(value) if value == hasher.hash_one(pair.value) => counts.unchanged += 1,
+                    Some(_) => counts.changed += 1,
+                    None => counts.deleted += 1,
+                }
+            }
+        }
+    }
+    counts.added = values.len() as u64;
+    Ok(counts)
+}
+
+/// Also returns the snapshot's path, for errors.
+fn replay(chain: &Chain, saved: &KeyspaceFile) -> Result<(Replayed, PathBuf), KeyspaceError> {
+    let mut files = chain.keyspace_files(saved).into_iter();
+    let path = files.next().unwrap_or_default();
+    let replayed = Replayed::open(&path, files.collect()).map_err(in_file(&path))?;
+    Ok((replayed, path))
+}
+
+fn next_chunk(file: &mut Replayed, skip_leased: bool) -> Result<Option<pb::Load>, snapshot::ReadError> {
+    let mut chunk = file.next_chunk()?;
+    if let Some(chunk) = chunk.as_mut().filter(|_| skip_leased) {
+        chunk.leases.clear();
+        chunk.pairs.retain(|pair| pair.lease == 0);
+    }
+    Ok(chunk)
 }
 
 /// Adds keyspaces to the result of a backup subcommand.

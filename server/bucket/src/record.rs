@@ -1,0 +1,104 @@
+//! The record that commits a point: checksummed JSON that anybody with access to the repository can read.
+
+use godwit_backup::Manifest;
+use serde::{Deserialize, Serialize};
+
+use crate::Point;
+
+const FORMAT: u64 = 1;
+
+/// What a repository shows of a point without a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    format: u64,
+    /// The name of the object with the backup.
+    pub(crate) data: String,
+    /// The public keys that the backup is encrypted to.
+    pub recipients: Vec<String>,
+    /// A copy of the backup's manifest.
+    pub manifest: Manifest,
+    /// CRC-32C of this document with 0 here.
+    checksum: u32,
+}
+
+/// Why bytes are no record.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DecodeError {
+    #[error(transparent)]
+    Json(#[from] serde_json::Error),
+    #[error("it has format {0}, and this program reads format {FORMAT}")]
+    Format(u64),
+    #[error("its checksum does not match")]
+    Checksum,
+}
+
+impl Record {
+    pub(crate) fn new(point: &Point, recipients: Vec<String>, manifest: Manifest) -> Self {
+        let unsigned = Self {
+            format: FORMAT,
+            data: point.data_name(),
+            recipients,
+            manifest,
+            checksum: 0,
+        };
+        unsigned.with_checksum()
+    }
+
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).expect("plain fields make a document")
+    }
+
+    pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let document: serde_json::Value = serde_json::from_slice(bytes)?;
+        if let Some(format) = document["format"].as_u64().filter(|format| *format != FORMAT) {
+            return Err(DecodeError::Format(format));
+        }
+        let record = Self::deserialize(document)?.with_checksum();
+        (record.encode() == bytes)
+            .then_some(record)
+            .ok_or(DecodeError::Checksum)
+    }
+
+    fn with_checksum(mut self) -> Self {
+        self.checksum = 0;
+        self.checksum = crc32c::crc32c(&self.encode());
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Kind;
+
+    #[test]
+    fn no_flipped_bit_passes() {
+        let manifest = serde_json::json!({
+            "format": 1, "id": "a", "cluster_id": "c", "program": "0.5.0", "begun_ms": 1, "shards": [], "checksum": 7
+        });
+        let point = Point {
+            number: 1,
+            time_ms: 2,
+            followed_ms: 3,
+            kind: Kind::Full,
+            id: "a".to_owned(),
+            is_encrypted: true,
+        };
+        let record = Record::new(
+            &point,
+            vec!["age1".to_owned()],
+            serde_json::from_value(manifest).unwrap(),
+        );
+        let whole = record.encode();
+        assert_eq!(Record::decode(&whole).unwrap(), record);
+        for bit in 0..whole.len() * 8 {
+            let mut flipped = whole.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            assert!(Record::decode(&flipped).is_err(), "bit {bit}");
+        }
+        assert!(matches!(
+            Record::decode(br#"{"format":2}"#),
+            Err(DecodeError::Format(2))
+        ));
+    }
+}

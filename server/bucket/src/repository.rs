@@ -1,0 +1,300 @@
+//! Writing, reading and pruning points.
+//!
+//! A backup is packed, encrypted and uploaded through pipes, and read back the same way, so it is on the local disk
+//! only once. Every step can be repeated after a failure whose outcome is unknown.
+
+use std::io::{self, BufReader, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use futures_util::future::LocalBoxFuture;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use godwit_backup::{Backup, Progress, StreamError, create_private_directory, pack, unpack};
+use tokio::net::unix::pipe;
+use tokio::task::spawn_blocking;
+
+use crate::age::Filter;
+use crate::directory::Directory;
+use crate::point::{number_prefix, record_name, upload_name};
+use crate::s3::Bucket;
+use crate::store::{Creation, Object, Store};
+use crate::{Catalog, Kind, Point, Record, RepositoryError};
+
+const POINTS_AT_ONCE: usize = 8;
+const POINTS_A_LINE: usize = 200;
+const BUFFER_BYTES: usize = 64 << 10;
+
+type Pending<'a, T> = LocalBoxFuture<'a, Result<T, RepositoryError>>;
+
+/// A place that holds restore points.
+pub struct Repository {
+    store: Store,
+    url: String,
+}
+
+impl Repository {
+    /// Takes `s3://BUCKET/PREFIX` or a directory. Sends no request and creates nothing.
+    pub fn open(location: &Path) -> Result<Self, RepositoryError> {
+        let url = location.to_string_lossy().into_owned();
+        let is_in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+        // A URL is also a valid relative path, and must never be taken for one.
+        let store = match url.split_once("://") {
+            _ if url.starts_with("s3:") => Store::Bucket(Bucket::open(&url)?),
+            Some((scheme, _)) if scheme.chars().all(is_in_scheme) => {
+                return Err(RepositoryError::Scheme(scheme.to_owned()));
+            }
+            _ => Store::Directory(Directory::new(location)),
+        };
+        Ok(Self { store, url })
+    }
+
+    /// Whether it is in S3.
+    #[must_use]
+    pub fn is_bucket(&self) -> bool {
+        matches!(self.store, Store::Bucket(_))
+    }
+
+    /// False for a path that has not been [prepared](Self::prepare), such as a plain backup's.
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        match &self.store {
+            Store::Bucket(_) => true,
+            Store::Directory(directory) => directory.exists(),
+        }
+    }
+
+    /// Creates the directory, if it is one.
+    pub fn prepare(&self) -> Result<(), RepositoryError> {
+        match &self.store {
+            Store::Bucket(_) => Ok(()),
+            Store::Directory(directory) => directory.prepare(),
+        }
+    }
+
+    /// Lists all points.
+    pub fn catalog(&self) -> Pending<'_, Catalog> {
+        Box::pin(async move {
+            let mut catalog = Catalog::new(self.store.list("").await?);
+            for number in catalog.contested() {
+                match self.record(number).await {
+                    Ok(record) => catalog.settle(number, &record.data),
+                    // It stays contested, and so counts as missing.
+                    Err(RepositoryError::Damaged { .. } | RepositoryError::Missing(_)) => {}
+                    Err(error) => return Err(error),
+                }
+            }
+            Ok(catalog)
+        })
+    }
+
+    /// Fails with [`RepositoryError::Taken`] if a point after `number` is committed.
+    pub fn check_last(&self, number: u64) -> Pending<'_, ()> {
+        Box::pin(async move {
+            match self.tail(number).await?.last_number() {
+                last if last > number => Err(RepositoryError::Taken(last)),
+                _ => Ok(()),
+            }
+        })
+    }
+
+    /// Lists the points from a number on.
+    async fn tail(&self, number: u64) -> Result<Catalog, RepositoryError> {
+        Ok(Catalog::new(self.store.list(&number_prefix(number)).await?))
+    }
+
+    /// Reads a point's record.
+    pub fn record(&self, number: u64) -> Pending<'_, Record> {
+        Box::pin(async move {
+            let name = record_name(number);
+            let bytes = self
+                .store
+                .read(&name)
+                .await?
+                .ok_or(RepositoryError::Missing(number))?;
+            Record::decode(&bytes).map_err(|error| self.damaged(&name, error))
+        })
+    }
+
+    /// Uploads and commits a point, which is encrypted if there are `recipients`. After a failure, repeat it or
+    /// [abandon](Self::abandon) the point.
+    ///
+    /// # Errors
+    /// [`RepositoryError::Taken`] if another writer was first, and [`RepositoryError::Missing`] if the base is gone.
+    pub fn publish<'a>(
+        &'a self,
+        point: &'a Point,
+        backup: &'a Backup,
+        recipients: &'a [String],
+        progress: Progress<'a>,
+    ) -> Pending<'a, ()> {
+        Box::pin(async move {
+            let (number, previous) = (point.number, point.number.saturating_sub(1));
+            let record = Record::new(point, recipients.to_vec(), backup.manifest.clone());
+            // The conditional write alone would admit a writer that slept until its next number was pruned.
+            let tail = self.tail(previous).await?;
+            if tail.last_number() < number {
+                if point.kind == Kind::Incremental && !tail.has_record(previous) {
+                    return Err(RepositoryError::Missing(previous));
+                }
+                self.upload(&record, backup, progress).await?;
+                let (name, temporary) = (record_name(number), upload_name(&record.data));
+                if self.store.create(&name, &temporary, record.encode()).await? == Creation::Created {
+                    return Ok(());
+                }
+            }
+            match self.is_committed(point).await? {
+                true => Ok(()),
+                false => Err(RepositoryError::Taken(tail.last_number().max(number))),
+            }
+        })
+    }
+
+    async fn is_committed(&self, point: &Point) -> Result<bool, RepositoryError> {
+        match self.record(point.number).await {
+            Err(RepositoryError::Missing(_)) => Ok(false),
+            record => Ok(record?.data == point.data_name()),
+        }
+    }
+
+    async fn upload(
+        &self,
+        record: &Record,
+        backup: &Backup,
+        progress: Progress<'_>,
+    ) -> Result<(), RepositoryError> {
+        let (packed, mut sink) = io::pipe()?;
+        let (filter, stream) = Filter::encrypt(packed, &record.recipients)?;
+        let (bytes, backup) = (backup.packed_bytes()?, backup.clone());
+        // If the upload ends early, its closed pipe ends the filter and this thread.
+        let packing = spawn_blocking(move || pack(&backup, &mut sink));
+        let stream = pipe::Receiver::from_owned_fd(stream.into())?;
+        self.store.upload(&record.data, stream, bytes, progress).await?;
+        if let Some(message) = filter.failure().await? {
+            return Err(RepositoryError::Encrypt(message));
+        }
+        Ok(packing.await.map_err(io::Error::other)??)
+    }
+
+    /// Deletes what [`publish`](Self::publish) has written, unless the point is committed after all.
+    pub fn abandon<'a>(&'a self, point: &'a Point) -> Pending<'a, ()> {
+        Box::pin(async move {
+            match self.is_committed(point).await? {
+                true => Ok(()),
+                false => {
+                    self.store
+                        .delete(&[upload_name(&point.data_name()), point.data_name()])
+                        .await
+                }
+            }
+        })
+    }
+
+    /// Deletes the chains that no time within `keep` needs, and what failed writers have left. Returns the number of
+    /// deleted points.
+    pub fn prune<'a>(&'a self, catalog: &'a Catalog, keep: Duration) -> Pending<'a, usize> {
+        Box::pin(async move {
+            let garbage = catalog.garbage(keep);
+            self.store.delete(&garbage.records).await?;
+            self.store.delete(&garbage.rest).await?;
+            Ok(garbage.records.len())
+        })
+    }
+
+    /// Downloads the chain of a point into directories in `parent`, and returns them oldest first. The caller verifies
+    /// their files.
+    pub fn fetch<'a>(
+        &'a self,
+        catalog: &'a Catalog,
+        number: u64,
+        identities: &'a [PathBuf],
+        parent: &'a Path,
+        progress: Progress<'a>,
+    ) -> Pending<'a, Vec<PathBuf>> {
+        Box::pin(async move {
+            let chain = catalog.chain(number)?;
+            if let Some(point) = chain
+                .iter()
+                .find(|point| point.is_encrypted && identities.is_empty())
+            {
+                return Err(RepositoryError::NoIdentity(self.describe(&point.data_name())));
+            }
+            let fetch = async |(index, point): (usize, &&Point)| {
+                if index > 0 && index % POINTS_A_LINE == 0 {
+                    progress(format!("points fetched: {index} of {}", chain.len()));
+                }
+                let object = Object {
+                    name: point.data_name(),
+                    bytes: catalog.bytes(point),
+                };
+                let needed = identities.iter().filter(|_| point.is_encrypted);
+                let identities = Vec::from_iter(needed.map(PathBuf::as_path));
+                let directory = parent.join(format!("point-{}-{}", point.number, point.id));
+                let (record, ()) = futures_util::future::try_join(
+                    self.record(point.number),
+                    self.download(&object, &identities, &directory, progress),
+                )
+                .await?;
+                match Backup::open(&directory) {
+                    Ok(backup) if record.data == object.name && record.manifest == backup.manifest => {
+                        Ok(directory)
+                    }
+                    Ok(_) => Err(self.damaged(&object.name, "it does not match its record")),
+                    Err(error) => Err(self.damaged(&object.name, error)),
+                }
+            };
+            let fetches = stream::iter(chain.iter().enumerate()).map(fetch);
+            fetches.buffered(POINTS_AT_ONCE).try_collect().await
+        })
+    }
+
+    async fn download(
+        &self,
+        object: &Object,
+        identities: &[&Path],
+        directory: &Path,
+        progress: Progress<'_>,
+    ) -> Result<(), RepositoryError> {
+        let staging = directory.with_extension("unpacking");
+        create_private_directory(&staging)?;
+        let (stored, sink) = io::pipe()?;
+        let (filter, packed) = Filter::decrypt(stored, identities)?;
+        let parent = staging.clone();
+        let unpacking =
+            spawn_blocking(move || unpack(BufReader::with_capacity(BUFFER_BYTES, packed), &parent));
+        let sink = pipe::Sender::from_owned_fd(sink.into())?;
+        // A failure closes the pipes on both sides, so the stages' errors are ranked to find the first cause.
+        match self.store.download(object, sink, progress).await {
+            Err(RepositoryError::Stream(error)) if error.kind() == ErrorKind::BrokenPipe => {}
+            downloaded => downloaded?,
+        }
+        let object = self.describe(&object.name);
+        match (
+            unpacking.await.map_err(io::Error::other)?,
+            filter.failure().await?,
+        ) {
+            (Err(source @ StreamError::Io(_)), _) | (Err(source), None) => {
+                Err(RepositoryError::Unpack { object, source })
+            }
+            (_, Some(cause)) => Err(RepositoryError::Decrypt { object, cause }),
+            (Ok(unpacked), None) => {
+                std::fs::rename(&unpacked[0], directory)?;
+                Ok(std::fs::remove_dir(staging)?)
+            }
+        }
+    }
+
+    fn describe(&self, name: &str) -> String {
+        format!(
+            "{}/{}/{name}",
+            self.url.trim_end_matches('/'),
+            crate::store::POINTS
+        )
+    }
+
+    fn damaged(&self, name: &str, reason: impl ToString) -> RepositoryError {
+        RepositoryError::Damaged {
+            object: self.describe(name),
+            reason: reason.to_string(),
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Reading a serving cluster into a backup's directory: the shards, then the keyspaces, then the settings.
+
+use std::io;
+use std::path::Path;
+use std::time::Instant;
+
+use client::Location;
+use godwit_etcd::admin::Admin;
+use placement::Settings;
+use rand::TryRng;
+
+use super::command::{CALL, now_ms};
+use super::settings::{self, Cluster};
+use crate::backup::{self, CreateError, Manifest, Order, Progress, Source};
+use crate::cli::ConnectArgs;
+use crate::verbs::VerbError;
+use crate::verbs::connect::{client_of, responsive_operator};
+use crate::verbs::keyspace::{self, backup as keyspaces};
+
+/// The connections to a cluster, which a continuous backup keeps from one point to the next.
+pub(super) struct Capture<'a> {
+    cluster: Cluster<'a>,
+    source: Source,
+    admin: Admin,
+    /// `None` makes every backup hold whole keyspaces and the settings, as releases before 0.5 expect.
+    continuity: Option<Continuity>,
+}
+
+/// What lets an incremental backup omit what its base has.
+#[derive(Default)]
+struct Continuity {
+    leases: keyspaces::Leases,
+    /// The id of the last backup, and its settings.
+    last: Option<(String, Option<Settings>)>,
+}
+
+/// A finished backup.
+pub(super) struct Captured {
+    pub(super) manifest: Manifest,
+    /// It holds no write that began after this instant.
+    pub(super) taken: Instant,
+}
+
+impl Captured {
+    /// [`Self::taken`] as a Unix time, rounded up.
+    pub(super) fn time_ms(&self) -> u64 {
+        let elapsed_ms = self.taken.elapsed().as_millis() as u64;
+        (now_ms() + 1).saturating_sub(elapsed_ms)
+    }
+}
+
+impl<'a> Capture<'a> {
+    pub(super) async fn connect(connect: &'a ConnectArgs) -> Result<Self, VerbError> {
+        let cluster = Cluster {
+            connect,
+            admin: responsive_operator(connect).await?,
+        };
+        let cluster_id = cluster.id().await?;
+        let client = client_of(connect, Some(cluster_id.clone()), CALL).await?;
+        Ok(Self {
+            cluster,
+            source: Source {
+                client: client.for_bulk(),
+                cluster_id,
+                shards: Vec::new(),
+            },
+            admin: keyspace::connect(connect).await?,
+            continuity: None,
+        })
+    }
+
+    /// Makes incremental backups save only the changes of keyspaces and settings.
+    pub(super) fn continuous(mut self) -> Self {
+        self.continuity = Some(Continuity::default());
+        self
+    }
+
+    pub(super) fn cluster_id(&self) -> &str {
+        &self.source.cluster_id
+    }
+
+    pub(super) async fn run(&mut self, order: Order, progress: Progress<'_>) -> Result<Captured, VerbError> {
+        self.list_shards().await;
+        let (directory, base) = (
+            order.folder.clone(),
+            order.base.as_ref().map(|base| &base.manifest),
+        );
+        let earlier = base.map(|base| base.keyspaces.clone()).unwrap_or_default();
+        let last = self.continuity.as_mut().and_then(|it| it.last.take());
+        let inherited = last.filter(|(id, _)| base.is_some_and(|base| base.id == *id));
+        let (mut settings, mut keyspaces_at) = (None, None);
+        let rest = async {
+            let following = self.continuity.as_mut().map(|it| (&earlier[..], &mut it.leases));
+            let files = Box::pin(keyspaces::save_all(&self.admin, &directory, following)).await?;
+            keyspaces_at = (!files.is_empty()).then(Instant::now);
+            // Last, so that the rights are at least as new as the data that they protect.
+            settings = self.cluster.settings().await?;
+            if inherited.is_none_or(|(_, inherited)| inherited != settings) {
+                settings::save(settings.as_ref(), &directory)?;
+            }
+            Ok::<_, VerbError>(files)
+        };
+        let (manifest, cut_at) = Box::pin(backup::create_timed(&self.source, order, progress, rest)).await?;
+        if let Some(continuity) = &mut self.continuity {
+            continuity.last = Some((manifest.id.clone(), settings));
+        }
+        Ok(Captured {
+            manifest,
+            taken: keyspaces_at.unwrap_or(cut_at),
+        })
+    }
+
+    /// The shards come from the shard map, which every host serves without the placement group.
+    async fn list_shards(&mut self) {
+        let client = &self.source.client;
+        if !self.source.shards.is_empty() {
+            // An outdated map only costs a redirect.
+            drop(client.refresh_map().await);
+        }
+        let next = |shard: &Location| (!shard.range.end.is_empty()).then(|| client.locate(&shard.range.end));
+        let shards = std::iter::successors(Some(client.locate(b"")), next);
+        self.source.shards = shards.map(|shard| (shard.shard_id, shard.range)).collect();
+    }
+}
+
+pub(super) fn new_id(folder: &Path) -> Result<String, CreateError> {
+    let mut bytes = [0; 16];
+    let drawn = rand::rngs::SysRng.try_fill_bytes(&mut bytes);
+    drawn.map_err(|error| CreateError::File {
+        path: folder.to_owned(),
+        source: io::Error::other(error),
+    })?;
+    Ok(format!("{:032x}", u128::from_be_bytes(bytes)))
+}

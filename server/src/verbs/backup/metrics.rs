@@ -1,0 +1,99 @@
+//! The metrics of `godwit backup follow`, served over plain HTTP. They show nothing of the data.
+
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use godwit_http::server::{WhenFull, accept, answer};
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use tonic::codegen::http::StatusCode;
+
+use super::BackupError;
+
+const CONNECTIONS_MAX: usize = 16;
+
+pub(super) struct Metrics {
+    interval: Duration,
+    /// The last point's age at an instant. Until there is one, it counts from the start.
+    age: Mutex<(Duration, Instant)>,
+    points: AtomicU64,
+    failures: AtomicU64,
+}
+
+impl Metrics {
+    pub(super) fn new(interval: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            interval,
+            age: Mutex::new((Duration::ZERO, Instant::now())),
+            points: AtomicU64::new(0),
+            failures: AtomicU64::new(0),
+        })
+    }
+
+    pub(super) fn record_age(&self, age: Duration) {
+        *self.age.lock().unwrap_or_else(PoisonError::into_inner) = (age, Instant::now());
+    }
+
+    pub(super) fn count_point(&self) {
+        self.points.fetch_add(1, Relaxed);
+    }
+
+    pub(super) fn count_failure(&self) {
+        self.failures.fetch_add(1, Relaxed);
+    }
+
+    /// How many points this process has committed.
+    pub(super) fn points(&self) -> u64 {
+        self.points.load(Relaxed)
+    }
+
+    /// Serves until the result is dropped. It runs in a task, because a backup blocks on its files.
+    pub(super) async fn serve(self: Arc<Self>, address: &str) -> Result<JoinSet<()>, BackupError> {
+        let listener = TcpListener::bind(address).await;
+        let listener = listener.map_err(|error| BackupError::Listen(address.to_owned(), error))?;
+        let mut task = JoinSet::new();
+        task.spawn(accept(
+            listener,
+            CONNECTIONS_MAX,
+            WhenFull::CloseOldest,
+            move |stream, _| {
+                let metrics = Arc::clone(&self);
+                answer(stream, move |request| {
+                    let (status, text) = match request.uri().path() {
+                        "/metrics" => (StatusCode::OK, metrics.text()),
+                        _ => (StatusCode::NOT_FOUND, "the metrics are at /metrics\n".to_owned()),
+                    };
+                    std::future::ready(godwit_http::response(status, godwit_http::TEXT, text))
+                })
+            },
+        ));
+        Ok(task)
+    }
+
+    fn text(&self) -> String {
+        let (age, at) = *self.age.lock().unwrap_or_else(PoisonError::into_inner);
+        let (age, interval) = ((age + at.elapsed()).as_secs_f64(), self.interval.as_secs_f64());
+        let (points, failures) = (self.points() as f64, self.failures.load(Relaxed) as f64);
+        let series = [
+            (
+                "last_point_age_seconds",
+                "gauge",
+                age,
+                "Age of the newest committed restore point",
+            ),
+            ("interval_seconds", "gauge", interval, "The value of --every"),
+            ("points_total", "counter", points, "Restore points committed"),
+            (
+                "failures_total",
+                "counter",
+                failures,
+                "Failed attempts to take, upload or prune points",
+            ),
+        ];
+        String::from_iter(series.map(|(name, kind, value, help)| {
+            let name = format!("godwit_backup_{name}");
+            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
+        }))
+    }
+}

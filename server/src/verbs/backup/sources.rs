@@ -1,0 +1,126 @@
+//! From the arguments of `verify`, `restore` and `--incremental-from` to backups in local directories.
+//!
+//! A directory is used in place. A stream is unpacked, and a restore point downloaded, into the scratch directory.
+
+use std::fs::File;
+use std::io::{self, BufReader, IsTerminal};
+use std::path::{Path, PathBuf};
+
+use godwit_bucket::{Catalog, Point, Repository};
+
+use super::command::{now_ms, tell};
+use super::scratch::Scratch;
+use super::{BackupError, points};
+use crate::backup::{self, Backup, Chain, ChainError, unpack};
+use crate::cli::{BackupPointArgs, Moment};
+use crate::verbs::VerbError;
+
+/// Stands for standard input or output.
+pub(super) const STDIO: &str = "-";
+
+/// The chain at `paths` with all of its files checked, and its restore point if it ends with one.
+pub(super) async fn verified_chain(
+    paths: &[PathBuf],
+    args: &BackupPointArgs,
+    scratch: &mut Scratch,
+) -> Result<(Chain, Option<Point>), VerbError> {
+    if args.at.is_some() && !matches!(paths, [path] if Repository::open(path)?.exists()) {
+        return Err(BackupError::NoPoints.into());
+    }
+    for identity in &args.identity {
+        // Each backup of a chain is decrypted by a process of its own, and only the first could read a pipe.
+        if !identity
+            .metadata()
+            .map_err(VerbError::in_file(identity))?
+            .is_file()
+        {
+            return Err(BackupError::Identity(identity.clone()).into());
+        }
+    }
+    let (mut directories, mut last) = (Vec::new(), None);
+    for path in paths {
+        let repository = Repository::open(path)?;
+        if !repository.exists() {
+            directories.extend(local(path, scratch)?);
+            last = None;
+            continue;
+        }
+        let catalog = repository.catalog().await?;
+        let point = choose(&catalog, args.at, path)?;
+        tell(format!("reading {}", points::describe(point)));
+        let fetched = repository.fetch(&catalog, point.number, &args.identity, scratch.path()?, &tell);
+        directories.extend(fetched.await?);
+        last = Some(point.clone());
+    }
+    let mut chain = backup::verify_files(in_order(&directories)?)?;
+    if chain.is_long() {
+        tell(format!("merging {} backups", directories.len()));
+        chain
+            .merge_in_passes(scratch.path()?)
+            .map_err(BackupError::from)?;
+    }
+    Ok((chain, last))
+}
+
+/// The newest backup at `path`. Of an encrypted one, only the manifest can be read.
+pub(super) async fn base(path: &Path, scratch: &mut Scratch) -> Result<Option<Backup>, VerbError> {
+    let repository = Repository::open(path)?;
+    let mut directories = if repository.exists() {
+        let catalog = repository.catalog().await?;
+        let point = choose(&catalog, None, path)?;
+        if point.is_encrypted {
+            let record = repository.record(point.number).await?;
+            return Ok(Some(Backup::without_files(record.manifest)));
+        }
+        repository
+            .fetch(&catalog, point.number, &[], scratch.path()?, &tell)
+            .await?
+    } else {
+        local(path, scratch)?
+    };
+    Ok(directories.pop().as_deref().map(Backup::open).transpose()?)
+}
+
+fn choose<'a>(catalog: &'a Catalog, at: Option<Moment>, path: &Path) -> Result<&'a Point, VerbError> {
+    let oldest = catalog
+        .points()
+        .next()
+        .ok_or_else(|| BackupError::Empty(path.to_owned()))?;
+    points::warn_of_broken(catalog);
+    let Some(at_ms) = at.map(|at| at.at_ms(now_ms())) else {
+        // Not the newest that is whole: nobody should get an older state without asking for it.
+        return Ok(catalog.chain(catalog.last_number())?.pop().unwrap_or(oldest));
+    };
+    Ok(catalog.at(at_ms).ok_or_else(|| BackupError::TooEarly {
+        asked: points::time(at_ms),
+        oldest: points::time(oldest.time_ms),
+    })?)
+}
+
+fn local(path: &Path, scratch: &mut Scratch) -> Result<Vec<PathBuf>, VerbError> {
+    let found = if path.as_os_str() == STDIO {
+        refuse_terminal(&io::stdin())?;
+        unpack(io::stdin().lock(), scratch.path()?)
+    } else {
+        let file = File::open(path).map_err(VerbError::in_file(path))?;
+        match path.is_dir() {
+            true => Ok(vec![path.to_owned()]),
+            false => unpack(BufReader::new(file), scratch.path()?),
+        }
+    };
+    Ok(found.map_err(|error| BackupError::Stream(path.to_owned(), error))?)
+}
+
+/// Reports mistakes in the arguments first, so that they are not taken for damage.
+fn in_order(folders: &[PathBuf]) -> Result<&[PathBuf], VerbError> {
+    match Chain::open(folders) {
+        Err(error @ (ChainError::NoBase { .. } | ChainError::Broken { .. })) => {
+            Err(VerbError::BackupOrder(error))
+        }
+        _ => Ok(folders),
+    }
+}
+
+pub(super) fn refuse_terminal(stream: &impl IsTerminal) -> Result<(), BackupError> {
+    (!stream.is_terminal()).then_some(()).ok_or(BackupError::Terminal)
+}
