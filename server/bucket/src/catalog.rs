@@ -42,6 +42,12 @@ impl Catalog {
         catalog
     }
 
+    /// As if no later number had been committed.
+    pub(crate) fn through(mut self, number: u64) -> Self {
+        self.records.retain(|record| *record <= number);
+        self
+    }
+
     /// The committed numbers with several attempts, whose records must be read to [settle](Self::settle) them.
     pub(crate) fn contested(&self) -> Vec<u64> {
         let is_contested = |number: &u64| self.data.get(number).is_some_and(|attempts| attempts.len() > 1);

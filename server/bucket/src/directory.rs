@@ -42,7 +42,7 @@ impl Directory {
             let entry = entry.map_err(RepositoryError::in_file(&self.0))?;
             let name = entry.file_name().to_string_lossy().into_owned();
             if *name > *after
-                && let Some(metadata) = unless_absent(&entry.path(), fs::metadata)?
+                && let Some(metadata) = unless_absent(&entry.path(), |_| entry.metadata())?
             {
                 let bytes = metadata.len();
                 objects.push(Object { name, bytes });

@@ -75,6 +75,10 @@ impl Repository {
     pub fn catalog(&self) -> Pending<'_, Catalog> {
         Box::pin(async move {
             let mut catalog = Catalog::new(self.store.list("").await?);
+            if catalog.broken() > 0 {
+                // A listing is no snapshot: it may show a new record, and miss an object that was written just before.
+                catalog = Catalog::new(self.store.list("").await?).through(catalog.last_number());
+            }
             for number in catalog.contested() {
                 match self.record(number).await {
                     Ok(record) => catalog.settle(number, &record.data),

@@ -170,7 +170,7 @@ pub struct BackupRestoreArgs {
     #[arg(long, group = "part", value_name = "NAME")]
     pub keyspace: Option<String>,
     /// Also delete the keys that the backup lacks; for a whole cluster, add --into-non-empty
-    #[arg(long)]
+    #[arg(long, conflicts_with = "allow_partial")]
     pub exact: bool,
     /// Count the keys that would be added, changed and deleted, and write nothing
     #[arg(long)]

@@ -19,7 +19,7 @@ use super::capture::{Capture, new_id};
 use super::command::{naming_role, now_ms, tell};
 use super::create::{abandon, refuse_plain_backup};
 use super::metrics::Metrics;
-use super::schedule::ChainSize;
+use super::schedule::Tip;
 use super::{BackupError, signals};
 use crate::backup::{Backup, Content, Manifest, Order};
 use crate::cli::{BackupFollowArgs, ConnectArgs};
@@ -28,7 +28,6 @@ use crate::verbs::VerbError;
 /// The queue's room. A point takes one slot for each [`SLOT_BYTES`], and all of them at most.
 const SLOTS: u32 = 64;
 const SLOT_BYTES: u64 = 16 << 20;
-const FULL_INTERVAL_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -73,22 +72,6 @@ struct Follower<'a> {
     uploading: Cell<Option<Point>>,
 }
 
-/// Where the next point continues.
-struct Tip {
-    number: u64,
-    /// `None` in an empty repository.
-    manifest: Option<Manifest>,
-    size: ChainSize,
-    /// [`Point::followed_ms`] at an instant.
-    followed: (u64, Instant),
-}
-
-impl Tip {
-    fn followed_ms(&self) -> u64 {
-        self.followed.0 + self.followed.1.elapsed().as_millis() as u64
-    }
-}
-
 /// A point in the scratch directory, from which it is removed when this is dropped.
 struct Staged {
     point: Point,
@@ -131,12 +114,7 @@ impl Follower<'_> {
 
     async fn resume(&self) -> Result<Tip, VerbError> {
         let catalog = self.retry(async || self.repository.catalog().await).await?;
-        let mut tip = Tip {
-            number: catalog.last_number(),
-            manifest: None,
-            size: ChainSize::default(),
-            followed: (1, Instant::now()),
-        };
+        let mut tip = Tip::new(catalog.last_number(), self.args);
         let Some(newest) = catalog.points().next_back() else {
             return Ok(tip);
         };
@@ -213,7 +191,10 @@ impl Follower<'_> {
                 }
                 Err(error @ VerbError::Backup(BackupError::AnotherCluster { .. })) => return Err(error),
                 Err(error @ VerbError::NeedsRole(_)) if self.is_starting() => return Err(error),
-                Err(error) => self.pause_after("no point was taken", &error).await,
+                Err(error) => {
+                    tip.record_failure(began.elapsed().max(self.retry_pause()));
+                    self.pause_after("no point was taken", &error).await;
+                }
             }
         }
     }
@@ -237,11 +218,7 @@ impl Follower<'_> {
             let (saved, found) = (saved.cluster_id.clone(), capture.cluster_id().to_owned());
             return Err(BackupError::AnotherCluster { saved, found }.into());
         }
-        let full_every = self
-            .args
-            .full_every
-            .unwrap_or(self.args.keep.min(FULL_INTERVAL_DEFAULT));
-        let kind = tip.size.next_kind(tip.followed_ms(), full_every);
+        let kind = tip.next_kind();
         let id = new_id(self.scratch)?;
         let folder = self.scratch.join(&id);
         let order = Order {

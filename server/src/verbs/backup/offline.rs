@@ -46,6 +46,8 @@ pub(super) async fn create(
             Some(store) => backup.add(store.shard_id(), range, store.revision(), pages(store, range))?,
             None => backup.add_missing(range)?,
         }
+        // Lets a signal end the backup.
+        tokio::task::yield_now().await;
     }
     let mut files = Vec::new();
     for (keyspace, store) in found.keyspaces {

@@ -1,14 +1,64 @@
 //! When a continuous backup starts a new chain. The limits bound what a restore has to read, and let old chains expire.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use godwit_bucket::{Kind, Point};
 
+use crate::backup::Manifest;
+use crate::cli::BackupFollowArgs;
+
+const FULL_INTERVAL_DEFAULT: Duration = Duration::from_secs(24 * 60 * 60);
 const CHAIN_POINTS_MAX: u64 = 2_000;
 /// Incremental backups may reach this multiple of their full backup's size.
 const GROWTH_MAX: u64 = 2;
 /// Below this, they are quick to restore however small the full backup is.
 const INCREMENTAL_BYTES_MIN: u64 = 256 << 20;
+/// A failed full backup is tried again after this multiple of the time that it took.
+const POSTPONEMENT: u32 = 10;
+
+/// Where the next point continues.
+pub(super) struct Tip {
+    pub(super) number: u64,
+    /// `None` in an empty repository.
+    pub(super) manifest: Option<Manifest>,
+    pub(super) size: ChainSize,
+    /// [`Point::followed_ms`] at an instant.
+    pub(super) followed: (u64, Instant),
+    full_every: Duration,
+    full_not_before: Instant,
+}
+
+impl Tip {
+    /// After a number, without a chain.
+    pub(super) fn new(number: u64, args: &BackupFollowArgs) -> Self {
+        Self {
+            number,
+            manifest: None,
+            size: ChainSize::default(),
+            followed: (1, Instant::now()),
+            full_every: args.full_every.unwrap_or(args.keep.min(FULL_INTERVAL_DEFAULT)),
+            full_not_before: Instant::now(),
+        }
+    }
+
+    pub(super) fn followed_ms(&self) -> u64 {
+        self.followed.0 + self.followed.1.elapsed().as_millis() as u64
+    }
+
+    pub(super) fn next_kind(&self) -> Kind {
+        match self.size.points > 0 && Instant::now() < self.full_not_before {
+            true => Kind::Incremental,
+            false => self.size.next_kind(self.followed_ms(), self.full_every),
+        }
+    }
+
+    /// A full backup may keep failing, as for lack of scratch space. The chain continues between the attempts.
+    pub(super) fn record_failure(&mut self, took: Duration) {
+        if self.next_kind() == Kind::Full {
+            self.full_not_before = Instant::now() + took * POSTPONEMENT;
+        }
+    }
+}
 
 /// The size of the newest chain.
 #[derive(Debug, Default)]
@@ -35,7 +85,7 @@ impl ChainSize {
         self.points += 1;
     }
 
-    pub(super) fn next_kind(&self, followed_ms: u64, full_every: Duration) -> Kind {
+    fn next_kind(&self, followed_ms: u64, full_every: Duration) -> Kind {
         let has_room = (1..CHAIN_POINTS_MAX).contains(&self.points)
             && Duration::from_millis(followed_ms.saturating_sub(self.begun_ms)) < full_every
             && self.incremental_bytes < INCREMENTAL_BYTES_MIN.max(GROWTH_MAX * self.full_bytes);
@@ -45,7 +95,29 @@ impl ChainSize {
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+
     use super::*;
+    use crate::cli::{BackupArgs, BackupVerb, Cli, Command};
+
+    #[test]
+    fn a_failed_full_backup_does_not_end_the_chain() {
+        let line = ["godwit", "backup", "follow", "repo", "--keep", "1h"];
+        let Command::Backup(BackupArgs {
+            verb: BackupVerb::Follow(args),
+            ..
+        }) = Cli::parse_from(line).command
+        else {
+            panic!("{line:?}");
+        };
+        for (points, after_failure) in [(0, Kind::Full), (1, Kind::Incremental)] {
+            let mut tip = Tip::new(points, &args);
+            (tip.size.points, tip.followed.0) = (points, 3_600_000);
+            assert_eq!(tip.next_kind(), Kind::Full);
+            tip.record_failure(Duration::from_secs(60));
+            assert_eq!(tip.next_kind(), after_failure);
+        }
+    }
 
     #[test]
     fn a_chain_ends_by_age_length_or_size() {
