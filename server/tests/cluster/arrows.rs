@@ -53,6 +53,7 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
         ),
         ("server/etcdfile", BTreeSet::from(["etcdpb"])),
         ("server/backup", BTreeSet::from(["client"])),
+        ("server/bucket", BTreeSet::from(["backup"])),
         ("server/console", BTreeSet::from(["client", "http"])),
         ("server/plain", BTreeSet::from(["client", "http", "rpc"])),
         ("server/localcluster", BTreeSet::from(["client", "certs"])),
@@ -78,6 +79,8 @@ fn allowed() -> BTreeMap<&'static str, BTreeSet<&'static str>> {
                 "client",
                 "node",
                 "backup",
+                "bucket",
+                "http",
                 "commit",
                 "certs",
                 "tls",
@@ -236,6 +239,14 @@ fn the_hosts_imports_point_down() {
 #[test]
 fn redb_is_named_in_one_module() {
     names_only_in("storage", "redb", "engine");
+}
+
+#[test]
+fn the_s3_library_is_named_in_one_module() {
+    for krate in allowed().into_keys().filter(|krate| *krate != "client") {
+        let module = if krate == "server/bucket" { "s3.rs" } else { "none" };
+        names_only_in(krate, "object_store", module);
+    }
 }
 
 #[test]

@@ -327,9 +327,9 @@ async fn a_backup_is_restored_into_a_cluster_of_another_size() {
 
 #[test]
 fn a_url_is_not_taken_for_a_directory() {
-    for verb in ["create", "verify", "restore"] {
-        let (code, _, error) = godwit(&["backup", verb, "s3://bucket/daily"]);
+    for verb in ["create", "verify", "restore", "list", "follow"] {
+        let (code, _, error) = godwit(&["backup", verb, "gs://bucket/daily"]);
         assert_eq!(code, Some(1), "{error}");
-        assert!(error.contains("s3:// URLs are not supported"), "{error}");
+        assert!(error.contains("gs:// URLs are not supported"), "{error}");
     }
 }

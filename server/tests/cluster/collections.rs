@@ -35,7 +35,7 @@ async fn has(admin: &AdminClient, holds: impl Fn(&CollectionStatus) -> bool) -> 
 }
 
 /// Zone z1 is in region a, and the others are in b.
-async fn two_regions() -> Cluster {
+pub(crate) async fn two_regions() -> Cluster {
     let mut cluster = Cluster::processes(3);
     for (host, region) in cluster.hosts.iter_mut().zip(["a", "b", "b"]) {
         host.region = region;

@@ -16,6 +16,7 @@ mod collections;
 mod command_line;
 mod compat;
 mod console;
+mod continuous;
 mod control;
 mod cpu;
 mod daily_pattern;

@@ -63,7 +63,7 @@ fn monitoring(file: &str) -> PathBuf {
 }
 
 /// Every metric of ours that a file names.
-fn names_in(file: &str) -> BTreeSet<String> {
+pub(crate) fn names_in(file: &str) -> BTreeSet<String> {
     let text = std::fs::read_to_string(monitoring(file)).unwrap();
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let ours = words.filter(|word| word.starts_with("godwit_"));
@@ -261,6 +261,8 @@ async fn whatever_the_dashboard_and_the_alerts_ask_for_is_told() {
     let client = cluster.client().await;
     let asked: BTreeSet<String> = names_in("dashboard.json")
         .union(&names_in("alerts.yml"))
+        // `backup follow` exports these.
+        .filter(|name| !name.starts_with("godwit_backup_"))
         .cloned()
         .collect();
     assert!(asked.len() > 30, "{asked:?}");

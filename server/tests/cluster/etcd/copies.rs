@@ -5,7 +5,9 @@ use godwit_etcd::admin::Admin;
 use godwit_etcd::copy::Export;
 use godwit_etcd::{Client, Endpoint, pb};
 
-use super::support::{Served, Watch, all_events, contents, grant, put, write};
+use super::support::{Served, Watch, all_events, contents, grant, put, wait_for_keys, write};
+use crate::command_line::Shell;
+use crate::continuous::support::{Background, directory, manifests};
 use crate::harness::{free_address, godwit};
 
 /// More keys than an export's first page, and not in the order of their revisions.
@@ -127,6 +129,66 @@ async fn no_restore_takes_a_revision_back() {
 
     std::fs::write(format!("{next}/keyspace-2-default.snapshot"), "").unwrap();
     source.assert_refuses(&format!("backup verify {full} {next}"), "default.snapshot");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_followed_keyspace_costs_its_changes_and_returns_alone() {
+    let served = Served::start(1, &[]).await;
+    let (sh, client) = (Shell::new(&served.cluster.addresses()), served.client(0));
+    write(&client, "unchanged", &"v".repeat(100_000)).await;
+    let ended = grant(&client, 5, 600).await;
+    let leased = pb::PutRequest {
+        lease: ended,
+        ..put("ended", "")
+    };
+    client.call(leased).await.unwrap();
+    write(&client, "key1", "old").await;
+    let mut follower = Background::start(&sh, "", "follow repo --every 200ms");
+    follower.next_point().await;
+    client.call(pb::LeaseRevokeRequest { id: ended }).await.unwrap();
+    let (_, pairs) = fill(&client).await;
+    let good = follower.next_point().await;
+    assert_eq!(follower.stop("TERM").await, Some(0));
+    let saved = manifests(&directory(&sh).join("repo"));
+    let files = Vec::from_iter(saved.iter().map(|manifest| &manifest["keyspaces"][0]));
+    assert!(
+        files[1..]
+            .iter()
+            .all(|file| file["file"] == "keyspace-2-default.changes")
+    );
+    assert!(files[1]["file_bytes"].as_u64().unwrap() < 1_000);
+
+    // Without its history, the keyspace is saved as a snapshot again.
+    write(&client, "key2", "bad").await;
+    write(&client, "newer", "bad").await;
+    let revision = write(&client, "newer", "worse").await;
+    let physical = true;
+    client
+        .call(pb::CompactionRequest { revision, physical })
+        .await
+        .unwrap();
+    let mut follower = Background::start(&sh, "", "follow repo --every 200ms");
+    follower.next_point().await;
+    assert_eq!(follower.stop("TERM").await, Some(0));
+    let restore = "g backup restore repo --keyspace default --json";
+    let counted = |flags: &str| {
+        let counts = &sh.json(&format!("{restore} --dry-run {flags}"))["keyspaces"][0];
+        ["added", "changed", "deleted", "unchanged"].map(|name| counts[name].as_u64().unwrap())
+    };
+    assert_eq!(counted(""), [0, 0, 0, 44]);
+    assert_eq!(counted(&format!("--at {good}")), [0, 1, 1, 42]);
+
+    sh.expect(1, "--exact replaces it", &format!("{restore} --at {good}"));
+    sh.run(&format!(
+        "g kv put native 1; {restore} --at {good} --exact; g kv get native"
+    ));
+    // A listener may serve the replaced keyspace for a moment.
+    wait_for_keys(&client, pairs.len()).await;
+    assert_copy(&client, &pairs).await;
+    assert_eq!(
+        client.call(pb::LeaseLeasesRequest {}).await.unwrap().leases.len(),
+        1
+    );
 }
 
 #[tokio::test]

@@ -4,7 +4,8 @@ use godwit_etcd::{Endpoint, pb};
 
 use super::support::{Secure, put, refused};
 use crate::command_line::Shell;
-use crate::harness::{Cluster, godwit};
+use crate::continuous::support::{Background, directory, manifests};
+use crate::harness::{Cluster, godwit, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_revocations_and_auth_come_back() {
@@ -83,4 +84,46 @@ async fn users_revocations_and_auth_come_back() {
             secure.certs.0.display()
         ),
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_role_backup_suffices_to_follow_a_cluster() {
+    let mut secure = Secure::describe(1).start().await;
+    secure.add_user("backup", &[]);
+    secure.add_user("viewer", &[]);
+    secure.until_ok("keyspace create default").await;
+    secure.until_ok("collection create users").await;
+    let sh = Shell::new(&secure.cluster.addresses());
+    let setup = format!("export GODWIT_CERTS_DIR={}", secure.certs.0.display());
+    let follow = "follow repo --every 200ms --login";
+    sh.expect(
+        1,
+        "needs the role backup",
+        &format!("{setup}; g backup {follow} viewer"),
+    );
+    let mut follower = Background::start(&sh, &setup, &format!("{follow} backup"));
+    follower.next_point().await;
+    secure.add_user("ann", &["read --prefix public/"]);
+    secure.ok("kv put public/k v");
+    secure.ok("kv put --entity users/x k v");
+    secure.etcd_client(0, "client.root").call(put("k")).await.unwrap();
+    follower.next_point().await;
+    let repository = directory(&sh).join("repo");
+    until("a point inherits its settings", || {
+        manifests(&repository).last().unwrap()["settings_crc32c"].is_null()
+    })
+    .await;
+    assert_eq!(follower.stop("TERM").await, Some(0));
+    let saved = manifests(&repository);
+    let is_changes =
+        |manifest: &serde_json::Value| manifest["keyspaces"][0]["file"].to_string().contains(".changes");
+    assert!(saved[1..].iter().all(is_changes));
+
+    secure.cluster.hosts[0].kill();
+    std::fs::remove_dir_all(secure.cluster.hosts[0].folder.join("data")).unwrap();
+    let secure = secure.start().await;
+    let restored = secure.ok(&format!("backup restore {}", repository.display()));
+    assert!(restored.contains("keyspace default: 1 keys"), "{restored}");
+    secure.ok("--login ann --password-file password kv get public/k");
+    assert_eq!(secure.ok("kv get --entity users/x k"), "v\n");
 }

@@ -1,0 +1,7 @@
+//! Continuous backups, buckets, encryption and partial restores, through the binary.
+
+mod bucket;
+mod parts;
+mod points;
+mod s3;
+pub(crate) mod support;

@@ -1,0 +1,78 @@
+//! A part of a backup returns into a live cluster, and nothing else changes.
+
+use client::entity::Moved;
+use serde_json::Value;
+
+use crate::collections::two_regions;
+use crate::command_line::{Shell, one_host};
+
+fn counts(answer: &Value) -> [u64; 5] {
+    ["added", "changed", "deleted", "unchanged", "others"].map(|name| answer[name].as_u64().unwrap())
+}
+
+#[tokio::test]
+async fn a_prefix_returns_and_its_neighbors_keep_their_writes() {
+    let (_cluster, sh) = one_host().await;
+    let good = sh.run(
+        r#"{ seq -f '{"key":"p/%g","value":"good"}' 300 | g kv import; g kv put p/ttl 1 --ttl 1h
+           g kv put p 1; g kv put p0 1; g backup create full; } >&2; g kv export --prefix p/"#,
+    );
+    sh.run(
+        r#"seq -f '{"key":"p/%g","value":"bad"}' 101 500 | g kv import; g kv delete p/1; g kv put p/ttl 1
+           g kv put p 2; g kv delete p0; retry g admin split 1 --at p/2 --wait"#,
+    );
+    let restore = |flags: &str| counts(&sh.json(&format!("g backup restore full --json {flags}")));
+    let bad = sh.run("g kv export");
+    assert_eq!(restore("--prefix p/ --exact --dry-run"), [1, 201, 200, 99, 0]);
+    assert_eq!(restore("--dry-run"), [2, 202, 0, 99, 200]);
+    sh.expect(1, "--into-non-empty", "g backup restore full --exact");
+    sh.expect(64, "--prefix", "g backup restore full --exact --prefix ''");
+    sh.expect(1, "has no keyspace", "g backup restore full --keyspace shop");
+    assert!(sh.run("g kv export") == bad);
+
+    assert_eq!(restore("--hex --prefix 702f"), [1, 201, 0, 99, 200]);
+    // As after an interruption, only what is left is written.
+    assert_eq!(restore("--prefix p/ --exact"), [0, 0, 200, 301, 0]);
+    assert!(sh.run("g kv export --prefix p/") == good);
+    assert_eq!(sh.run("g kv get p; g kv count --prefix p0"), "2\n0\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entities_return_wherever_they_have_moved() {
+    let cluster = two_regions().await;
+    let (sh, client) = (Shell::new(&cluster.addresses()), cluster.client_from("z2").await);
+    let [moved, destroyed, newer] = ["x", "xx", "y"].map(|id| client.entity("users", id).unwrap());
+    for user in [&moved, &destroyed] {
+        user.put("k", "saved").await.unwrap();
+    }
+    destroyed.pin(Some("b")).await.unwrap();
+    let stored = "g kv scan --prefix users/";
+    let saved = sh.run(&format!("g backup create full >&2; {stored}"));
+    for user in [&moved, &newer] {
+        user.put("k", "bad").await.unwrap();
+        user.put("extra", "bad").await.unwrap();
+    }
+    assert_eq!(moved.pin(Some("a")).await.unwrap(), Moved::Done);
+    destroyed.destroy().await.unwrap();
+
+    let restore = |flags: &str| counts(&sh.json(&format!("g backup restore full --json {flags}")));
+    assert_eq!(restore("--entity users/xx --dry-run"), [1, 0, 0, 0, 0]);
+    assert_eq!(destroyed.locate().await.unwrap(), None);
+    assert_eq!(restore("--entity users/x"), [0, 1, 0, 0, 1]);
+    assert_eq!(restore("--entity users/x --exact"), [0, 0, 1, 1, 0]);
+    assert_eq!(restore("--entity users/xx"), [1, 0, 0, 0, 0]);
+    for (user, region) in [(&moved, "a"), (&destroyed, "b")] {
+        let place = user.locate().await.unwrap().unwrap();
+        assert_eq!((&*place.region, place.is_pinned), (region, true));
+        assert_eq!(user.get("k").await.unwrap().unwrap().value, "saved");
+    }
+    assert_eq!(newer.get("k").await.unwrap().unwrap().value, "bad");
+    assert_eq!(restore("--entity users/y --exact"), [0, 0, 2, 0, 0]);
+    assert_eq!(newer.locate().await.unwrap(), None);
+
+    sh.expect(1, "--entity users/ID", "g backup restore full --prefix users/at/");
+    sh.expect(1, "unpin or delete it", "g backup restore full --prefix users/");
+    restore("--prefix users/ --exact");
+    assert_eq!(sh.run(stored), saved);
+    assert_eq!(moved.get("k").await.unwrap().unwrap().value, "saved");
+}
