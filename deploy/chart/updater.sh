@@ -5,6 +5,10 @@
 # budget decides a race with a node drain. Pods that have been down for a minute go first, since the update may be
 # what mends them. An updated pod that does not start halts the update.
 # Only the updater with the StatefulSet's checksum acts, so an image that cannot run replaces no pod.
+#
+# `can-stop` reserves nothing, so the releases of one cluster share a lock: the key $LOCK, whose value is the holder's
+# $DOMAIN. A release takes it before it stops a host that answers, and keeps it until it is up to date. The lock has no
+# lease, unlike that of `godwit lock`. A lease would end with its updater, while the evicted pod still counts as a voter.
 
 CAN_STOP_SECONDS=10
 
@@ -60,9 +64,51 @@ ask() {
   done
 }
 
+# transact DOCUMENT: prints the outcome of a transaction as JSON. Fails if no host answers.
+transact() {
+  for command in "$COMMAND" godwit; do
+    echo "$1" | $command kv txn --json - | grep . && return
+  done
+  return 1
+}
+
+read_lock() {
+  transact '{"then": [{"get": "'"$LOCK"'"}]}' >lock.json || { echo "waiting for the shard of $LOCK" && return 1; }
+  holder=$(jq --raw-output '.results[0].pair.value // ""' lock.json)
+  revision=$(jq '.results[0].pair.mod_revision // 0' lock.json)
+}
+
+# change_lock ACTION: fails if the lock has changed since it was read.
+change_lock() {
+  transact '{"if": [{"key": "'"$LOCK"'", "mod_revision": '"$revision"'}], "then": ['"$1"']}' |
+    grep -q '"succeeded":true' || { echo "waiting to change $LOCK" && return 1; }
+}
+
+# The holder writes the key again, which fails an unlock by an earlier updater of this release.
+lock() {
+  read_lock || return
+  [ "${holder:-$DOMAIN}" = "$DOMAIN" ] || { echo "waiting for the update of $holder" && return 1; }
+  change_lock '{"put": "'"$LOCK"'", "value": "'"$DOMAIN"'"}'
+}
+
+# The pods are read after the lock, since an update may have begun in between.
+unlock() {
+  read_lock || return
+  [ "$holder" = "$DOMAIN" ] || return 0
+  [ "$(next_step)" = "up to date" ] || { echo "waiting for the pods to settle" && return 1; }
+  change_lock '{"delete": "'"$LOCK"'"}'
+}
+
 # replace VERB POD UID: prints what happened.
 replace() {
-  case $1:$(ask "$2") in
+  answer=$(ask "$2")
+  # A host that does not answer needs no lock, so that an update can mend a cluster without a quorum.
+  if [ -n "$LOCK" ] && [ "$answer" = spare ]; then
+    lock || return
+    # Only an answer under the lock counts.
+    [ "$(ask "$2")" = spare ] || answer=needed
+  fi
+  case $1:$answer in
     *:needed | evict:) echo "waiting until every shard can spare $2" && return ;;
   esac
   # The question took time.
@@ -84,7 +130,10 @@ case $server in *:*) server=[$server] ;; esac
 while :; do
   state=$(next_step) || state="waiting for the API server"
   # shellcheck disable=SC2086 # The step's words are the arguments.
-  case $state in evict* | delete*) state=$(replace $state) ;; esac
+  case $state in
+    evict* | delete*) state=$(replace $state) ;;
+    "up to date") [ -z "$LOCK" ] || state=$(unlock && echo "up to date") ;;
+  esac
   [ "$state" = "$logged" ] || { echo "$state" && echo "$state" >state; }
   logged=$state
   if [ "$state" = "up to date" ]; then sleep 10; else sleep 2; fi

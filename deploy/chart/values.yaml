@@ -10,6 +10,13 @@ image:
 replicas: 3
 clusterDomain: cluster.local
 
+# For releases that form one Godwit cluster: the address of one host of each, this one too. The same list in all of them.
+join: []
+# The hosts' region, which `join` needs. Empty: that of the pod's label.
+region: ""
+# Each host advertises POD.DOMAIN, which must resolve in all releases. Empty: RELEASE-hosts.NAMESPACE.svc.CLUSTER_DOMAIN.
+advertiseDomain: ""
+
 # Name both Secrets, or set `insecure`. Each has ca.crt, tls.crt and tls.key.
 tls:
   # One host certificate for all pods.
@@ -20,7 +27,10 @@ tls:
 insecure: false
 
 init:
+  # With `join`, leave it on in one release only.
   enabled: true
+  # The number of hosts in all releases, which `join` needs. 0: replicas.
+  hosts: 0
   # Further arguments of `godwit init`, such as [--survive, zone].
   args: []
 

@@ -14,7 +14,7 @@ within() {
 
 step() {
   echo "[$SECONDS s] ${1//_/ }"
-  "$1" >>steps.log
+  "$1" >>"$HOME/steps.log"
 }
 
 daemon() {
@@ -90,18 +90,19 @@ start_node() {
   within 120 kubectl wait --for=condition=Ready node/trial
 }
 
-# add_volume CLAIM: a volume in /var/lib/volumes/CLAIM, reserved for that claim.
+# add_volume CLAIM [NAMESPACE]: a volume in /var/lib/volumes/[NAMESPACE-]CLAIM, reserved for that claim.
 add_volume() {
-  mkdir -p "/var/lib/volumes/$1"
+  local name=${2:+$2-}$1
+  mkdir -p "/var/lib/volumes/$name"
   kubectl create -f - <<EOF
 apiVersion: v1
 kind: PersistentVolume
-metadata: {name: $1}
+metadata: {name: $name}
 spec:
   accessModes: [ReadWriteOnce]
   capacity: {storage: 20Gi}
-  claimRef: {namespace: default, name: $1}
-  local: {path: /var/lib/volumes/$1}
+  claimRef: {namespace: ${2:-default}, name: $1}
+  local: {path: /var/lib/volumes/$name}
   nodeAffinity:
     required:
       nodeSelectorTerms:

@@ -6,21 +6,24 @@ set -euo pipefail
 . "$TRIAL/node.sh"
 
 DOMAIN=godwit-hosts.default.svc.cluster.local
+hosts=godwit-0.$DOMAIN,godwit-1.$DOMAIN,godwit-2.$DOMAIN
 
 g() {
-  godwit --certs-dir certs --connect "godwit-0.$DOMAIN,godwit-1.$DOMAIN,godwit-2.$DOMAIN" "$@"
+  godwit --certs-dir certs --connect "$hosts" "$@"
 }
 
 save_logs() {
-  cp -r /var/log/pods . && kubectl --request-timeout=10s describe pods >pods.log
+  cp -r /var/log/pods . && kubectl --request-timeout=10s describe pods --all-namespaces >pods.log
 }
 
 build_image() {
   "$TRIAL/../image" bin/godwit image.tar
 }
 
+# add_secret NAME CERTIFICATE [NAMESPACE]
 add_secret() {
-  kubectl create secret generic "$1" --from-file=certs/ca.crt --from-file={tls.crt="certs/$2.crt",tls.key="certs/$2.key"}
+  kubectl -n "${3:-default}" create secret generic "$1" --from-file=certs/ca.crt \
+    --from-file={tls.crt="certs/$2.crt",tls.key="certs/$2.key"}
 }
 
 install_chart() {
@@ -93,15 +96,20 @@ start_from_all_pods_down() {
   within 120 g admin health
 }
 
+# add_claim NAME [NAMESPACE]
+add_claim() {
+  kubectl -n "${2:-default}" create -f - <<EOF
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: $1}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
+EOF
+}
+
 back_up() {
   local expired=/var/lib/volumes/backups/godwit.20000101T000000Z
   mkdir $expired
-  kubectl create -f - <<EOF
-apiVersion: v1
-kind: PersistentVolumeClaim
-metadata: {name: backups}
-spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}
-EOF
+  add_claim backups
   kubectl create job backup --from=cronjob/godwit-backup
   kubectl wait --for=condition=Complete job/backup --timeout=2m
   [ ! -e $expired ]
@@ -128,6 +136,11 @@ trap 'save_logs || true' EXIT
 trap 'exit 1' INT TERM
 step start_control_plane
 step start_node
+if [ "$SCENARIO" = regions ]; then
+  # shellcheck source=deploy/trial/regions.sh
+  . "$TRIAL/regions.sh"
+  exit
+fi
 step install_chart
 touch failed
 write_until_stopped >writer.log 2>&1 &

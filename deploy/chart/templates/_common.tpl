@@ -11,7 +11,7 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 
 {{- define "godwit.domain" -}}
-{{ .Release.Name }}-hosts.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ .Values.advertiseDomain | default (printf "%s-hosts.%s.svc.%s" .Release.Name .Release.Namespace .Values.clusterDomain) }}
 {{- end }}
 
 {{/* The first three hosts, so that adding more restarts no pod. */}}
@@ -19,6 +19,11 @@ app.kubernetes.io/component: {{ last . }}
 {{- range $index := until (min 3 .Values.replicas | int) -}}
 {{ if $index }},{{ end }}{{ $.Release.Name }}-{{ $index }}.{{ include "godwit.domain" $ }}:7420
 {{- end }}
+{{- end }}
+
+{{/* The hosts' --join list. Only a host in it accepts `godwit init`. */}}
+{{- define "godwit.join" -}}
+{{ join "," .Values.join | default (include "godwit.seeds" .) }}
 {{- end }}
 
 {{- define "godwit.pod" -}}

@@ -2,6 +2,9 @@
 {{- if and .Values.tls.hostSecret (not .Values.tls.rootSecret) }}
 {{- fail "initialization needs tls.rootSecret; or set init.enabled=false and run `godwit init` yourself" }}
 {{- end }}
+{{- if and .Values.join (not .Values.init.hosts) }}
+{{- fail "with join, set init.hosts to the number of all hosts in one release, and init.enabled=false in the others" }}
+{{- end }}
 {{- $labels := include "godwit.labels" (list . "init") | fromYaml | toJson }}
 # Not a hook: `helm install --wait` runs those once the pods are ready, and they are not before this job.
 apiVersion: batch/v1
@@ -28,7 +31,7 @@ spec:
             - -c
             - |
               until {{ include "godwit.command" . }} admin status --json | grep -q '"cluster_id":"[^"]'; do
-                created=$({{ include "godwit.command" . }} init --hosts {{ .Values.replicas }} "$@")
+                created=$({{ include "godwit.command" . }} init --hosts {{ .Values.init.hosts | default .Values.replicas }} "$@")
                 status=$?
                 echo "$created"
                 [ $status != 0 ] || exit 0
@@ -39,7 +42,7 @@ spec:
             - init
           args: {{ toStrings .Values.init.args | toJson }}
           env:
-            - {name: GODWIT_CONNECT, value: {{ include "godwit.seeds" . | quote }}}
+            - {name: GODWIT_CONNECT, value: {{ include "godwit.join" . | quote }}}
           volumeMounts:
             - {name: certs, mountPath: /certs, readOnly: true}
       volumes:

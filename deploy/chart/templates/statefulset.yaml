@@ -4,6 +4,9 @@
 {{- if gt (len .Release.Name) 45 }}
 {{- fail "the release name may have at most 45 characters" }}
 {{- end }}
+{{- if and .Values.join (not .Values.region) }}
+{{- fail "with join, set region" }}
+{{- end }}
 {{- /* Kubernetes deletes surplus pods all at once. A decommissioned host is not ready. */}}
 {{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- range untilStep (int .Values.replicas) (dig "spec" "replicas" 0 $installed | int) 1 }}
@@ -72,13 +75,17 @@ spec:
             - sh
             - -ec
             - |
+              {{- with .Values.region }}
+              {{- /* A zone's name counts across regions, whose pods may have the same names. */}}
+              REGION={{ . }} ZONE=${ZONE:-{{ . }}-$POD}
+              {{- end }}
               exec {{ include "godwit.command" . }} serve --zone "${ZONE:-$POD}" --region "${REGION:-local}" "$@"
             - serve
           args:
             - --data-dir=/var/lib/godwit/data
             - --listen=0.0.0.0:7420
             - --advertise=$(GODWIT_CONNECT)
-            - --join={{ include "godwit.seeds" . }}
+            - --join={{ include "godwit.join" . }}
             - --listen-metrics=0.0.0.0:9420
             - --listen-console=127.0.0.1:7480
             {{- if .Values.etcd }}

@@ -70,6 +70,10 @@ spec:
             - {name: DOMAIN, value: {{ include "godwit.domain" . | quote }}}
             - {name: CHECKSUM, value: {{ include "godwit.checksum" . | quote }}}
             - {name: COMMAND, value: {{ include "godwit.command" . | quote }}}
+            {{- if .Values.join }}
+            - {name: LOCK, value: godwit/updater}
+            - {name: GODWIT_CONNECT, value: {{ include "godwit.seeds" . | quote }}}
+            {{- end }}
             - {name: ACCOUNT, value: /var/run/secrets/kubernetes.io/serviceaccount}
           # Makes `helm upgrade --wait` wait for the hosts.
           readinessProbe:
