@@ -68,11 +68,30 @@ updater:
   tag: ""
 
 backup:
+  # A job that writes full backups to a volume.
   enabled: false
   schedule: "0 3 * * *"
   # An existing PersistentVolumeClaim.
   claimName: ""
   # Older backups are deleted once a new one is verified.
   keep: 7
-  # The certificate of a user with the role backup. Empty: tls.rootSecret.
+  # The certificate of a user with the role backup, also for `follow`. Empty: tls.rootSecret.
   secret: ""
+  # A Deployment that runs `godwit backup follow`, with or without the job.
+  follow:
+    # s3://BUCKET/PATH, or a directory below /backups. Empty: no Deployment.
+    url: ""
+    every: 1m
+    keep: 30d
+    # age recipients. Without any, backups are not encrypted.
+    encryptTo: []
+    # Further arguments, such as [--full-every, 7d].
+    args: []
+    # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.
+    envSecret: ""
+    # An existing PersistentVolumeClaim, which is mounted at /backups.
+    claimName: ""
+    # The volume in which a backup is staged. It needs room for at least a full one. Empty: an emptyDir.
+    scratchVolume: {}
+    resources: {}
+    podAnnotations: {}

@@ -60,6 +60,26 @@ check_that_one_host_was_down_at_a_time() {
   if grep -vxFf stored acknowledged >&2 || grep godwit/updater stored >&2; then return 1; fi
 }
 
+has_a_point() {
+  godwit backup list /var/lib/volumes/us-backups/points --json | jq -e '.points[0]'
+}
+
+follow_with_the_role_backup() {
+  local address
+  g user add backup --no-password --role backup
+  godwit cert create-client backup
+  add_secret godwit-backup client.backup us
+  add_volume backups us
+  add_claim backups us
+  age-keygen -o identity
+  helm -n us upgrade godwit "$TRIAL/../chart" --reuse-values --wait --timeout 5m --set backup.secret=godwit-backup \
+    --set "backup.follow.url=/backups/points,backup.follow.claimName=backups" \
+    --set "backup.follow.encryptTo={$(age-keygen -y identity)}"
+  within 120 has_a_point
+  address=$(kubectl -n us get pods --selector app.kubernetes.io/component=backup-follow -o 'jsonpath={..podIP}')
+  curl --silent "http://$address:9421/metrics" | grep ^godwit_backup_last_point_age_seconds
+}
+
 step install_two_releases
 touch failed
 write_until_stopped >writer.log 2>&1 &
@@ -70,3 +90,4 @@ touch stop
 wait $writer $!
 step check_that_one_host_was_down_at_a_time
 echo "$(wc -l <acknowledged) puts acknowledged, $(wc -l <failed) failed, none lost"
+step follow_with_the_role_backup
