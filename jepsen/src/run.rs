@@ -29,7 +29,8 @@ use crate::nemesis;
 use crate::process::{Cluster, ClusterOptions, Interruption, NetworkKind};
 use crate::record::{MonotonicClock, Recorder};
 use crate::swarm::{
-    Coverage, Disaster, Load, Observations, Operator, Part, Parts, PartsError, load_shortfalls, mechanisms,
+    Coverage, Disaster, FollowDrill, Load, Observations, Operator, Part, Parts, PartsError, load_shortfalls,
+    mechanisms,
 };
 use crate::workload::{self, Connect, ReadAll, Used, WorkloadName, WorkloadPlan};
 use crate::{tenants, totals_file};
@@ -269,6 +270,8 @@ async fn attend(
     };
     let clients = Box::pin(load.run(async |used| look(used, &connect, recorder, options.deadline()).await));
     let operator = Operator::new(parts, &plan, cluster.client_config());
+    let drill = FollowDrill::new(&operator, cluster, recorder);
+    let follower = drill.start().await;
     let faults = async {
         let healed = CancellationToken::new();
         let tormenting = async {
@@ -284,8 +287,12 @@ async fn attend(
         (tormented, recovery, automatic)
     };
     let counting = Box::pin(run_holders(options, cluster, &stop));
-    let ((used, read_all), ((tally, refusal), recovery, automatic), holder_reads) =
-        tokio::join!(clients, operator.monitoring(Box::pin(faults)), counting);
+    let ((used, read_all), ((tally, refusal), recovery, automatic), holder_reads, ()) = tokio::join!(
+        clients,
+        operator.monitoring(Box::pin(faults)),
+        counting,
+        drill.follow(follower, &stop)
+    );
     let mut shortfalls = Vec::from_iter(refusal);
     shortfalls.extend(load_shortfalls(parts, &used, holder_reads));
     let history = recorder.recorded().operations;
@@ -300,6 +307,7 @@ async fn attend(
         Ok(differences) => differences,
         Err(e) => vec![format!("replicas cannot be compared: {e:#}")],
     };
+    drill.restore(&history).await;
     let mut facts = Facts {
         parts: parts.clone(),
         operator: conclude(options, cluster, operator.found.take()).await,

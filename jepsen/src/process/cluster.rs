@@ -321,6 +321,11 @@ impl Cluster {
         self.worker.clone()
     }
 
+    /// Holds root's certificate, if the cluster is secure.
+    pub(crate) fn certs_directory(&self) -> Option<&std::path::Path> {
+        self.certificates.as_ref().map(|made| made.0.0.as_path())
+    }
+
     pub(crate) fn root_tls(&self) -> Option<TlsConnector> {
         self.root.clone()
     }

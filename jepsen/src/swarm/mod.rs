@@ -13,11 +13,13 @@ mod disaster;
 mod drill_entities;
 mod drills;
 mod erasure;
+mod follow;
 mod health;
 mod load;
 mod model;
 mod operator;
 mod parts;
+mod restore_point;
 
 pub(crate) use applications::entities::{create_collection, split_key_in_slot};
 pub(crate) use applications::python::has_python_client;
@@ -25,6 +27,7 @@ pub use coverage::Coverage;
 pub(crate) use coverage::mechanisms;
 pub(crate) use disaster::Disaster;
 pub(crate) use drills::{Machines, Order};
+pub(crate) use follow::FollowDrill;
 pub(crate) use load::{
     KEYSPACE_PREFIX, KEYSPACE_WATCHERS, Load, has_collection_at, is_unrecorded, load_shortfalls,
 };

@@ -83,6 +83,8 @@ pub enum Part {
     /// Travelers teach the mover a rule that moves entities at their first remote access; adds entity-registers and
     /// slow-links
     EntityLearning,
+    /// `backup follow` runs and is killed during the faults, and some points are restored (processes only)
+    BackupFollow,
 }
 
 /// The first needs the second.
@@ -98,9 +100,9 @@ const NEEDS: [(Part, Part); 7] = [
 ];
 
 /// A draw that has both keeps the first. The previous release does not fence hosts that wake,
-/// and lacks what the application parts and erasure need. The Python clients are given no certificates.
+/// and lacks what the application parts, erasure and `backup follow` need. The Python clients are given no certificates.
 /// Tenants speed up the workload's clock, on which a traveler's session would be single accesses.
-pub(super) const CONFLICTS: [(Part, Part); 18] = [
+pub(super) const CONFLICTS: [(Part, Part); 19] = [
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::ForcedRecovery),
     (Part::PreviousRelease, Part::Ttls),
@@ -114,6 +116,7 @@ pub(super) const CONFLICTS: [(Part, Part); 18] = [
     (Part::PreviousRelease, Part::EntityLarge),
     (Part::PreviousRelease, Part::EntityWatch),
     (Part::PreviousRelease, Part::Erasure),
+    (Part::PreviousRelease, Part::BackupFollow),
     (Part::Tls, Part::Python),
     (Part::PreviousRelease, Part::EntityLearning),
     (Part::Tenants, Part::EntityLearning),
@@ -149,7 +152,12 @@ impl Part {
     pub fn is_simulated(self) -> bool {
         !matches!(
             self,
-            Self::PlainGrpc | Self::Json | Self::Tls | Self::PreviousRelease | Self::Python
+            Self::PlainGrpc
+                | Self::Json
+                | Self::Tls
+                | Self::PreviousRelease
+                | Self::Python
+                | Self::BackupFollow
         )
     }
 

@@ -27,7 +27,7 @@ pub(super) fn number(pair: Option<&KeyValue>) -> i64 {
 }
 
 /// The invariants that a view of the whole ledger breaks.
-pub(super) fn violations(view: &[KeyValue]) -> Vec<String> {
+pub(crate) fn violations(view: &[KeyValue]) -> Vec<String> {
     let mut by_name = BTreeMap::<String, BTreeMap<char, i64>>::new();
     for pair in view {
         if let Some((_, name)) = String::from_utf8_lossy(&pair.key).split_once("/ledger/") {

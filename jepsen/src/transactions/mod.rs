@@ -14,4 +14,5 @@ mod views;
 
 pub use clients::Findings;
 pub(crate) use clients::{check_hosts, work};
+pub(crate) use ledger::violations as ledger_violations;
 pub(crate) use views::restored;

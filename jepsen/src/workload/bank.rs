@@ -4,8 +4,11 @@
 //! of each account; so every account is also judged by itself. That the two halves of a transfer take effect together is
 //! judged here, by the sum of every look. A transfer whose comparisons failed is not recorded: nobody knows which did.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use client::{Action, ActionResult, Compare, KeyRange, KeyValue, Transaction};
 
+use super::name::WorkloadName;
 use super::recording::{Missed, RecordingClient, outcome_of, read, text};
 use crate::generate::Chance;
 use crate::history::{Action as Recorded, Outcome, Read, Swapped};
@@ -39,6 +42,19 @@ fn complaint(name: &str, values: &[Option<String>]) -> Option<String> {
         None => false,
     };
     (!sound).then(|| format!("{name}: the accounts held {values:?}"))
+}
+
+/// What is wrong with the banks among the keys and values of one instant.
+pub(crate) fn unbalanced_banks(state: &BTreeMap<String, String>) -> Vec<String> {
+    let keys = state
+        .keys()
+        .filter(|key| WorkloadName::of_key(key) == Some(WorkloadName::Bank));
+    let names = BTreeSet::from_iter(keys.map(|key| key.trim_end_matches(|last: char| last.is_ascii_digit())));
+    let values = |name| Vec::from_iter(accounts(name).map(|key| state.get(&key).cloned()));
+    names
+        .into_iter()
+        .filter_map(|name| complaint(name, &values(name)))
+        .collect()
 }
 
 /// One change of a bank: what each key must hold, and what it holds then.

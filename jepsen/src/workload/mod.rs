@@ -34,6 +34,7 @@ mod used;
 mod watcher;
 mod worker;
 
+pub(crate) use bank::unbalanced_banks;
 pub(crate) use etcd::EtcdClient;
 pub(crate) use large::is_large_put;
 pub use name::{UnknownWorkload, WorkloadName};
@@ -41,5 +42,6 @@ pub use plain::Encoding;
 pub(crate) use plain::PlainClient;
 pub use plan::{Connect, WorkloadPlan};
 pub use read_all::{ReadAll, read_all, read_all_etcd};
+pub(crate) use recording::text;
 pub use running::{Running, start};
 pub use used::{Outcomes, Used, UsedRange};

@@ -295,7 +295,7 @@ impl RecordingClient {
     }
 }
 
-pub(super) fn text(bytes: &[u8]) -> String {
+pub(crate) fn text(bytes: &[u8]) -> String {
     large::abbreviate(&String::from_utf8_lossy(bytes))
 }
 

@@ -1,0 +1,238 @@
+//! The drill of continuous backups: `godwit backup follow` runs during the faults, and is itself killed and restarted.
+//!
+//! Afterwards some of its points are restored, each into a new cluster, and checked by [`restore_point`]. A point's
+//! instant lies between the time of the previous point and its own. The follower's clock is the harness's.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use anyhow::{Context, ensure};
+use client::proto::InitRequest;
+use client::{Client, KeyRange, KeyValue};
+use godwit_localcluster::{HostSpec, LocalCluster, Process, free_address};
+use serde::Deserialize;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::operator::retry;
+use super::{KEYSPACE_PREFIX, Machines, Operator, Part, restore_point};
+use crate::history::Operation;
+use crate::process::Cluster;
+use crate::record::Recorder;
+use crate::workload::{EtcdClient, WorkloadPlan};
+
+/// Random points that are restored, besides the last.
+const RANDOM_POINTS: usize = 3;
+/// The longest life of a follower, and the longest time without one. The latter outlasts `short-retention`.
+const LIFE_MS_MAX: u64 = 20_000;
+const PAUSE_MS_MAX: u64 = 5_000;
+const NS_PER_MS: u64 = 1_000_000;
+
+#[derive(Deserialize)]
+struct Listing {
+    points: Vec<Point>,
+}
+
+#[derive(Deserialize)]
+struct Point {
+    time: String,
+    time_ms: u64,
+}
+
+pub(crate) struct FollowDrill<'a> {
+    operator: &'a Operator,
+    cluster: &'a Cluster,
+    recorder: &'a Recorder,
+    /// Holds the destination `points`, the follower's log, and the restored clusters.
+    directory: PathBuf,
+    /// The Unix time at which the run's clock began. It errs on the early side.
+    epoch_ns: u64,
+}
+
+impl<'a> FollowDrill<'a> {
+    pub(crate) fn new(operator: &'a Operator, cluster: &'a Cluster, recorder: &'a Recorder) -> Self {
+        let unix_time = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        Self {
+            epoch_ns: (unix_time.as_nanos() as u64).saturating_sub(recorder.now_ns()),
+            directory: cluster.options().folder.join("follow"),
+            operator,
+            cluster,
+            recorder,
+        }
+    }
+
+    /// Starts the follower and waits for its full backup, which on a busy machine the faults could prevent altogether.
+    pub(crate) async fn start(&self) -> Option<Process> {
+        if !self.operator.parts.has(Part::BackupFollow) {
+            return None;
+        }
+        let starting = async {
+            let mut follower = Process::start(self.follower()?, &self.directory.join("follow.log"))?;
+            self.await_point(&mut follower).await?;
+            anyhow::Ok(follower)
+        };
+        self.report(Box::pin(starting).await.context("before the faults"))
+    }
+
+    /// Kills and restarts the follower until `stop`, and then waits for one more point.
+    pub(crate) async fn follow(&self, follower: Option<Process>, stop: &CancellationToken) {
+        if let Some(follower) = follower {
+            self.report(Box::pin(self.keep_restarting(follower, stop)).await);
+        }
+    }
+
+    /// Checks points against the complete history.
+    pub(crate) async fn restore(&self, history: &[Operation]) {
+        if self.operator.parts.has(Part::BackupFollow) {
+            self.report(Box::pin(self.check_points(history)).await);
+        }
+    }
+
+    fn report<T>(&self, outcome: anyhow::Result<T>) -> Option<T> {
+        let failures = &mut self.operator.found.borrow_mut().failed_drills;
+        outcome
+            .map_err(|error| failures.push(format!("backup follow: {error:#}")))
+            .ok()
+    }
+
+    async fn keep_restarting(&self, mut follower: Process, stop: &CancellationToken) -> anyhow::Result<()> {
+        let wait =
+            |ms_max| stop.run_until_cancelled(sleep(Duration::from_millis(self.operator.below(ms_max))));
+        while wait(LIFE_MS_MAX).await.is_some() {
+            follower.check_running()?;
+            follower.kill()?;
+            wait(PAUSE_MS_MAX).await;
+            follower.restart()?;
+        }
+        self.await_point(&mut follower)
+            .await
+            .context("in the healed cluster")
+    }
+
+    /// Waits for a point from now on.
+    async fn await_point(&self, follower: &mut Process) -> anyhow::Result<()> {
+        let began_ns = self.recorder.now_ns();
+        let found = retry(async || {
+            let last_ns = self.points().await?.last().map(|point| self.time_ns(point));
+            ensure!(last_ns > Some(began_ns), "no point was added");
+            Ok(())
+        })
+        .await;
+        follower.check_running()?;
+        found
+    }
+
+    fn follower(&self) -> anyhow::Result<Command> {
+        let mut command = self.backup("follow")?;
+        command
+            .args(["--every=1s", "--full-every=20s", "--keep=1d", "--scratch-dir"])
+            .arg(self.directory.join("scratch"))
+            .args(["--connect", &self.cluster.addresses().join(",")]);
+        if let Some(directory) = self.cluster.certs_directory() {
+            command.arg("--certs-dir").arg(directory);
+        }
+        Ok(command)
+    }
+
+    async fn check_points(&self, history: &[Operation]) -> anyhow::Result<()> {
+        let points = self.points().await?;
+        // The first point is older than the clients, and so is empty.
+        let mut left = Vec::from_iter(1..points.len());
+        let mut chosen = vec![left.pop().context("there is no second point")?];
+        for _ in 0..RANDOM_POINTS.min(left.len()) {
+            chosen.push(left.swap_remove(self.operator.below(left.len() as u64) as usize));
+        }
+        for number in chosen {
+            let point = &points[number];
+            let restored = self.restored(point).await;
+            let pairs = restored.with_context(|| format!("the restore of {}", point.time))?;
+            let previous_ns = self.time_ns(&points[number - 1]);
+            // Times are rounded to milliseconds.
+            let window_ns = previous_ns..=self.time_ns(point) + NS_PER_MS;
+            let violations = restore_point::violations(history, &pairs, &window_ns);
+            if let Some(first) = violations.first() {
+                let (time, count) = (&point.time, violations.len());
+                anyhow::bail!(
+                    "the point {time}, of {window_ns:?} ns, has {count} violations, such as {first}"
+                );
+            }
+            // The last point is of the idle cluster, which shows little.
+            if number + 1 < points.len() {
+                self.operator.count(Part::BackupFollow);
+            }
+        }
+        Ok(())
+    }
+
+    /// What a new cluster of one host holds after the restore.
+    async fn restored(&self, point: &Point) -> anyhow::Result<Vec<KeyValue>> {
+        let (address, etcd) = (free_address()?, free_address()?);
+        let has_keyspace = self.operator.parts.has(Part::Keyspace);
+        let host = HostSpec {
+            address: address.clone(),
+            directory: self.directory.join(format!("restored-{}", point.time_ms)),
+            zone: "z1".to_owned(),
+            region: crate::placement_change::region_of(1),
+            flags: Vec::from_iter(has_keyspace.then(|| format!("--listen-etcd={etcd}"))),
+            ..HostSpec::default()
+        };
+        let target = LocalCluster::start(&self.cluster.options().program, &[host])?;
+        let init = InitRequest {
+            shards: 1,
+            replication_factor: 1,
+            ..InitRequest::default()
+        };
+        target.init(&init).await?;
+        target.wait_until_served(1).await?;
+        let mut restore = self.backup("restore")?;
+        restore.args(["--at", &point.time, "--connect", &address, "--allow-insecure"]);
+        output_of(restore).await?;
+
+        let client = Client::connect(target.config(&[address])).await?;
+        let mut pairs = retry(async || Ok(client.scan(KeyRange::all(), usize::MAX).collect().await?)).await?;
+        if has_keyspace {
+            let plan = WorkloadPlan {
+                etcd: vec![etcd],
+                ..WorkloadPlan::default()
+            };
+            let keyspace = EtcdClient::new(&plan, 0);
+            pairs.extend(retry(async || Ok(keyspace.scan(KeyRange::prefix(KEYSPACE_PREFIX)).await?)).await?);
+        }
+        Ok(pairs)
+    }
+
+    /// The oldest first.
+    async fn points(&self) -> anyhow::Result<Vec<Point>> {
+        let mut list = self.backup("list")?;
+        list.arg("--json");
+        let Listing { mut points } = serde_json::from_slice(&output_of(list).await?)?;
+        points.sort_by_key(|point| point.time_ms);
+        Ok(points)
+    }
+
+    /// On the run's clock.
+    fn time_ns(&self, point: &Point) -> u64 {
+        (point.time_ms * NS_PER_MS).saturating_sub(self.epoch_ns)
+    }
+
+    fn backup(&self, subcommand: &str) -> anyhow::Result<Command> {
+        let mut command = self.cluster.godwit()?;
+        command
+            .args(["backup", subcommand])
+            .arg(self.directory.join("points"));
+        // The caller's own credentials are for another cluster.
+        command.env_remove("GODWIT_CERTS_DIR");
+        Ok(command)
+    }
+}
+
+async fn output_of(mut command: Command) -> anyhow::Result<Vec<u8>> {
+    let output = tokio::task::spawn_blocking(move || command.output()).await??;
+    ensure!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    Ok(output.stdout)
+}
