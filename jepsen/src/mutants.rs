@@ -42,6 +42,8 @@ enum Recipe {
     Script(&'static str),
     /// The search of the commit protocol.
     Search,
+    /// The storage crate's comparison of whole and folded stores.
+    Folds,
     /// A run against real processes.
     Run {
         /// Further flags of `jepsen run`.
@@ -104,7 +106,7 @@ const fn through_etcd(nemesis: &'static str, seconds: u64) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 74] = [
+const MUTANTS: [Mutant; 81] = [
     of(
         "B1",
         &[
@@ -269,6 +271,13 @@ const MUTANTS: [Mutant; 74] = [
     of("B95", &[Recipe::Entities]),
     of("B96", &[Recipe::Entities]),
     of("B97", &[Recipe::Entities]),
+    of("B100", &[Recipe::Folds]),
+    of("B101", &[Recipe::Folds]),
+    of("B102", &[Recipe::Folds]),
+    of("B103", &[Recipe::Folds]),
+    of("B104", &[Recipe::Folds]),
+    of("B105", &[Recipe::Folds]),
+    of("B106", &[Recipe::Folds]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {
@@ -282,7 +291,7 @@ pub struct Hunt {
     pub bug: String,
     /// Whether something found it, and the same without the bug was ok.
     pub caught: bool,
-    /// "search", "simulation" or "processes".
+    /// "storage", "search", "simulation" or "processes".
     pub layer: String,
     /// The workloads that ran.
     pub workload: String,
@@ -393,6 +402,7 @@ impl Hunting {
                         },
                     )?;
                 }
+                Recipe::Folds => test_folds(&mut hunt)?,
                 Recipe::Search => self.search(&mut hunt)?,
                 Recipe::Run { .. } => self.run(&mut hunt, *recipe)?,
             }
@@ -578,6 +588,30 @@ fn environment(bug: Option<&str>) -> Vec<(String, String)> {
     bug.map(|bug| (VARIABLE.to_owned(), bug.to_owned()))
         .into_iter()
         .collect()
+}
+
+fn test_folds(hunt: &mut Hunt) -> anyhow::Result<()> {
+    let test = |bug: Option<&str>| {
+        let flags = "test --package storage --features seeded-bugs --test guarantees shard::folds";
+        let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+        cargo
+            .current_dir(env!("CARGO_MANIFEST_DIR"))
+            .args(flags.split(' '));
+        cargo
+            .envs(environment(bug))
+            .output()
+            .context("cargo cannot be started")
+    };
+    let printed = String::from_utf8(test(Some(&hunt.bug))?.stdout)?;
+    let mut failed = printed
+        .lines()
+        .filter_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
+    if let Some(failed) = failed.next() {
+        (hunt.layer, hunt.workload, hunt.check) = ("storage".into(), "folds".into(), failed.into());
+        hunt.caught = test(None)?.status.success();
+        hunt.without = if hunt.caught { "ok" } else { "violation" }.to_owned();
+    }
+    Ok(())
 }
 
 /// Builds this program once more, with the bugs in it.

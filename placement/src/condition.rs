@@ -79,6 +79,8 @@ pub struct Readings {
     pub shard_bytes: BTreeMap<ShardId, u64>,
     /// The memory of one replica's key index.
     pub index_bytes: BTreeMap<ShardId, u64>,
+    /// The same if none of it were on disk. A copy arrives in that form.
+    pub whole_index_bytes: BTreeMap<ShardId, u64>,
 }
 
 impl Condition {

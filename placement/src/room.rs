@@ -99,7 +99,7 @@ impl<'a> Room<'a> {
                 .is_none_or(|free| self.bytes_of(shard.id) <= free)
                 && self
                     .free_memory(host, free)
-                    .is_none_or(|free| self.index_bytes_of(shard.id) <= free);
+                    .is_none_or(|free| self.arriving_index_bytes(shard.id) <= free);
         self.is_open(host)
             && (is_required || !self.reading(host).is_on_probation)
             && self.placement.may_hold(shard, host)
@@ -229,12 +229,17 @@ impl<'a> Room<'a> {
         }
         if let Some(to) = to {
             *self.incoming_bytes.entry(to).or_default() += bytes;
-            *self.incoming_index_bytes.entry(to).or_default() += self.index_bytes_of(shard);
+            *self.incoming_index_bytes.entry(to).or_default() += self.arriving_index_bytes(shard);
         }
     }
 
     fn is_open(&self, host: HostId) -> bool {
         self.placement.host(host).is_some_and(Host::accepts) && !self.reading(host).is_silent
+    }
+
+    fn arriving_index_bytes(&self, shard: ShardId) -> u64 {
+        let whole = self.readings.whole_index_bytes.get(&shard).copied();
+        whole.unwrap_or(0).max(self.index_bytes_of(shard))
     }
 
     fn index_bytes_of(&self, shard: ShardId) -> u64 {

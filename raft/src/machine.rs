@@ -84,7 +84,11 @@ pub trait Machine: Send + Sync + 'static {
         None
     }
 
-    /// Applies one committed entry; `None` for an entry that carries no command.
+    /// Reads what the next command needs from the disk, so that applying it does not. *Blocking.*
+    fn prefetch(&self, _command: &Bytes, _is_awaited: bool) {}
+
+    /// Applies one committed entry; `None` for an entry that carries no command. It is first tried
+    /// [`from_memory`](storage::shard::from_memory), and must change nothing if that refuses it.
     fn apply(&self, at: Position, command: Option<&Bytes>) -> Result<Response, MachineFault>;
 
     /// The same where nobody waits for the response, as on followers.

@@ -19,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use futures_util::{Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta};
+use storage::shard::from_memory;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -322,12 +323,26 @@ impl Cell {
     /// Applies an entry once what it needs is there.
     async fn apply_prepared(&self, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
         let Some(preparation) = self.preparation(&item) else {
-            return self.apply(item);
+            return match from_memory(|| self.execute(&item)) {
+                Some(response) => response.map(|response| respond(item, response)),
+                None => Box::pin(self.apply_prefetched(item)).await,
+            };
         };
         self.checkpoint(Urgency::Awaited).await?;
         let _writing = self.writing.lock().await;
         let prepared = self.closed.run_until_cancelled(preparation).await;
         prepared.ok_or(MachineFault::Closed)??;
+        self.apply(item)
+    }
+
+    /// Applies an entry that needs the disk. That is read on another thread, and without the lock of the mark.
+    async fn apply_prefetched(&self, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
+        if let Some(command) = &item.0.payload.command {
+            let (machine, command, is_awaited) = (self.machine.clone(), command.0.clone(), item.1.is_some());
+            self.env
+                .blocking(move || machine.prefetch(&command, is_awaited))
+                .await;
+        }
         self.apply(item)
     }
 
@@ -379,16 +394,14 @@ impl Cell {
     }
 
     fn apply(&self, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
-        let (entry, responder) = item;
+        self.execute(&item).map(|response| respond(item, response))
+    }
+
+    fn execute(&self, (entry, responder): &EntryResponder<TypeConfig>) -> Result<Response, MachineFault> {
         #[cfg(feature = "seeded-bugs")]
-        let response = self.apply_unless_early(entry, responder.is_some())?;
+        return self.apply_unless_early(entry.clone(), responder.is_some());
         #[cfg(not(feature = "seeded-bugs"))]
-        let response = self.apply_entry(entry, responder.is_some())?;
-        tracing::trace!(target: "godwit::steps", count = 1_u64, "entry applied");
-        if let Some(responder) = responder {
-            responder.send(response);
-        }
-        Ok(())
+        self.apply_entry(entry.clone(), responder.is_some())
     }
 
     /// The response is empty where none is awaited.
@@ -410,6 +423,13 @@ impl Cell {
         };
         mark.follow(entry);
         Ok(response)
+    }
+}
+
+fn respond((_, responder): EntryResponder<TypeConfig>, response: Response) {
+    tracing::trace!(target: "godwit::steps", count = 1_u64, "entry applied");
+    if let Some(responder) = responder {
+        responder.send(response);
     }
 }
 

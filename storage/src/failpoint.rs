@@ -35,6 +35,7 @@
 //! | `shard.checkpoint.before_write` | a checkpoint is captured, nothing is written |
 //! | `shard.checkpoint.before_commit` | it is written and not committed |
 //! | `shard.checkpoint.after_commit` | it is committed and synced, the store does not know |
+//! | `shard.fold.after_tables` | a fold has written its tables without a sync, and not yet its checkpoint |
 //! | `shard.import.begin` | an import has an empty file |
 //! | `shard.import.frame` | a frame verified and is to be stored |
 //! | `shard.import.before_finish` | all frames are stored, the file has no owner |

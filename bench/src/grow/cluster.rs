@@ -108,6 +108,23 @@ impl Cluster {
         })
     }
 
+    /// Another cluster without hosts, whose data lies in this one's directory.
+    pub(super) fn sibling(&self) -> anyhow::Result<Self> {
+        Self::new(&self.godwit, self.directory.path(), self.patience)
+    }
+
+    /// Drops the shard files from the system's page cache.
+    pub(super) fn evict_files(&self) -> anyhow::Result<()> {
+        for data in self.data_directories() {
+            // A rewrite may have just renamed one.
+            let files = std::fs::read_dir(data.join("replicas"))?.flatten();
+            for file in files.flat_map(|file| std::fs::File::open(file.path())) {
+                rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Starts hosts in one zone, since round trips on a busy machine would pass for distances. The user's settings
     /// override `settings`.
     pub(super) fn add_hosts(&mut self, count: usize, settings: &[&str]) -> anyhow::Result<()> {

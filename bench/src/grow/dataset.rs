@@ -26,6 +26,14 @@ const FILL_BYTES_MAX: usize = 4 << 20;
 const BULK_DEADLINE: Duration = Duration::from_secs(120);
 const FILL_STEP_BYTES: usize = 64_000_000;
 
+const CLOSED_LOOP_CLIENTS: u64 = 256;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Operation {
+    Get,
+    Put,
+}
+
 pub(super) struct Dataset {
     tenant: Arc<Tenant>,
     /// The keys in the order of loading.
@@ -46,6 +54,39 @@ impl Dataset {
             failures: Arc::default(),
             seed,
         }
+    }
+
+    /// The same keys, for another cluster.
+    pub(super) fn twin(&self) -> Self {
+        Self::new(
+            self.order.len() as u32,
+            self.pair_bytes - SPREAD_KEY_BYTES,
+            self.seed,
+        )
+    }
+
+    /// Operations per second on random keys, in a closed loop.
+    pub(super) async fn rate(
+        &self,
+        cluster: &Cluster,
+        operation: Operation,
+        length: Duration,
+    ) -> anyhow::Result<f64> {
+        let connection = Connection::Godwit(cluster.connect().await?.with_deadline(BULK_DEADLINE));
+        let (began, done) = (Instant::now(), AtomicU64::new(0));
+        let client = async |_| {
+            while began.elapsed() < length {
+                let key = rand::random_range(0..self.key_count());
+                match operation {
+                    Operation::Get => self.tenant.get(&connection, key).await?,
+                    Operation::Put => self.tenant.put(&connection, key).await?,
+                }
+                done.fetch_add(1, Relaxed);
+            }
+            anyhow::Ok(())
+        };
+        futures_util::future::try_join_all((0..CLOSED_LOOP_CLIENTS).map(client)).await?;
+        Ok(done.into_inner() as f64 / began.elapsed().as_secs_f64())
     }
 
     pub(super) fn key_count(&self) -> usize {

@@ -18,7 +18,13 @@ const SETTINGS: [&str; 3] = [
     "log.tail_bytes=1MiB",
     "checkpoint.interval_ms=2000",
 ];
+pub(super) const FOLDING: [&str; 2] = ["limits.retention_ms=20000", "index.bytes_max=16MiB"];
+pub(super) const RETENTION: Duration = Duration::from_secs(20);
 const KEY_BYTES_MAX: f64 = 120.0;
+/// From so many keys on, the index is mostly folded, and a restart has targets of its own.
+const FOLDED_KEYS_MIN: usize = 10_000_000;
+const FOLDED_KEY_BYTES_MAX: f64 = 15.0;
+const RESTART_S_MAX: f64 = 4.0;
 /// Memory has settled when it has not changed by a percent for so long. Idle files drop their pages within 10 s.
 const STEADY: Duration = Duration::from_secs(12);
 const RESTART_TIMEOUT: Duration = Duration::from_secs(900);
@@ -31,7 +37,7 @@ pub(super) async fn measure(
 ) -> anyhow::Result<()> {
     // An idle allocator would keep some tens of megabytes of free pages, which would count as index too.
     cluster.environment = vec![("MIMALLOC_PURGE_DELAY".to_owned(), "0".to_owned())];
-    cluster.add_hosts(1, &SETTINGS)?;
+    cluster.add_hosts(1, &[&SETTINGS[..], &FOLDING].concat())?;
     cluster.init().await?;
     let (empty_bytes, mut loaded) = (memory_bytes(&cluster.view), 0);
     report.figure("Memory of the empty host, MB", empty_bytes as f64 / 1e6);
@@ -44,6 +50,7 @@ pub(super) async fn measure(
             (keys - loaded) as f64 / began.elapsed().as_secs_f64(),
         );
         loaded = keys;
+        tokio::time::sleep(RETENTION.min(began.elapsed())).await;
         let bytes = settled_memory_bytes(cluster).await?;
         report.at_most(
             &format!("{phase}: bytes per key after loading"),
@@ -54,15 +61,23 @@ pub(super) async fn measure(
         cluster
             .measure_files(&phase, dataset.bytes_of(keys), report)
             .await?;
-        report.figure(
-            &format!("{phase}: restart, seconds"),
+        let (name, seconds) = (
+            format!("{phase}: restart, seconds"),
             restart(cluster).await?.as_secs_f64(),
         );
+        match keys {
+            FOLDED_KEYS_MIN => report.at_most(&name, seconds, RESTART_S_MAX),
+            _ => report.figure(&name, seconds),
+        }
         let bytes = settled_memory_bytes(cluster).await?;
         report.at_most(
             &format!("{phase}: bytes per key after a restart"),
             per_key(bytes),
-            KEY_BYTES_MAX,
+            if keys >= FOLDED_KEYS_MIN {
+                FOLDED_KEY_BYTES_MAX
+            } else {
+                KEY_BYTES_MAX
+            },
         );
     }
     dataset.read_back(cluster).await
@@ -84,8 +99,9 @@ async fn settled_memory_bytes(cluster: &mut Cluster) -> anyhow::Result<u64> {
     Ok(memory_bytes(&cluster.view))
 }
 
-/// The time from the start of the process, after SIGKILL, until every shard has answered a linearizable read.
+/// The time from the start of the process, after SIGKILL and with a cold page cache, until every shard has answered a linearizable read.
 async fn restart(cluster: &Cluster) -> anyhow::Result<Duration> {
+    cluster.evict_files()?;
     cluster.processes.restart(0)?;
     let began = Instant::now();
     let read_each = || async {

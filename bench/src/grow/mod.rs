@@ -1,11 +1,12 @@
 //! `bench grow`: whether adding hosts adds capacity, how fast a host is drained, and what a key costs.
 //!
-//! Each part (`growth`, `drain`, `index`) takes a `cluster` of its own through its phases. `dataset` writes and checks the
+//! Each part (`growth`, `drain`, `index`, `fold`) takes a `cluster` of its own through its phases. `dataset` writes and checks the
 //! keys, and `report` compares the results with the targets.
 
 mod cluster;
 mod dataset;
 mod drain;
+mod fold;
 mod growth;
 mod index;
 mod report;

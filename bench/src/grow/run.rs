@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::cluster::Cluster;
 use super::dataset::Dataset;
 use super::report::{GrowReport, PartReport};
-use super::{drain, growth, index};
+use super::{drain, fold, growth, index};
 use crate::peer::{Godwit, Peer, Route};
 
 const KEYS_MAX: i64 = 500_000_000;
@@ -19,7 +19,7 @@ const KEYS_MAX: i64 = 500_000_000;
 #[derive(Clone, Debug, Args, Serialize)]
 pub struct GrowOptions {
     /// The parts to run, each on a new cluster.
-    #[arg(long, value_delimiter = ',', default_value = "growth,drain,index")]
+    #[arg(long, value_delimiter = ',', default_value = "growth,drain,index,fold")]
     parts: Vec<Part>,
     /// Growth: megabytes of keys and values. The disk needs about eight times as much.
     #[arg(long, default_value_t = 2_000, value_parser = value_parser!(u32).range(1..=100_000))]
@@ -36,7 +36,10 @@ pub struct GrowOptions {
     /// Index: the numbers of keys at which to measure, ascending.
     #[arg(long, value_delimiter = ',', default_value = "1000000,10000000", value_parser = value_parser!(u32).range(1..=KEYS_MAX))]
     pub(super) keys: Vec<u32>,
-    /// Index: the size of a value.
+    /// Fold: the number of keys on each of the two hosts.
+    #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u32).range(1_000..=KEYS_MAX))]
+    pub(super) fold_keys: u32,
+    /// Index and fold: the size of a value.
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(32..=524_288))]
     pub(super) value_bytes: u32,
     /// Operations per second while replicas move, half puts and half gets.
@@ -56,6 +59,7 @@ pub(super) enum Part {
     Growth,
     Drain,
     Index,
+    Fold,
 }
 
 /// Runs the parts, and calls `progress` after each. A part that fails leaves its hosts' logs in `directory`.
@@ -97,6 +101,7 @@ async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> Pa
     let (keys, value_bytes) = match part {
         Part::Growth => (options.data_mb * 1_000, growth::VALUE_BYTES),
         Part::Drain => (options.replicas * drain::KEYS_PER_REPLICA, drain::VALUE_BYTES),
+        Part::Fold => (options.fold_keys, options.value_bytes as usize),
         Part::Index => (
             options.keys.last().copied().unwrap_or(1),
             options.value_bytes as usize,
@@ -109,6 +114,7 @@ async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> Pa
     let outcome = match part {
         Part::Growth => Box::pin(growth::measure(options, cluster, &dataset, &mut report)).await,
         Part::Drain => Box::pin(drain::measure(options, cluster, &dataset, &mut report)).await,
+        Part::Fold => Box::pin(fold::measure(options, cluster, &dataset, &mut report)).await,
         Part::Index => Box::pin(index::measure(options, cluster, &dataset, &mut report)).await,
     };
     report.error = outcome.err().map(|error| format!("{error:#}"));

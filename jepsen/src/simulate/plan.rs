@@ -309,10 +309,11 @@ impl Plan {
             plan = plan.with_tenants();
             plan.faults_for = Duration::from_secs(20);
         }
-        // The controller looks at its samples every 10 s.
+        // The rule is to be learned before the faults, which lose samples. These take 10 s to gather, and the
+        // controller polls them every 10 s.
         if parts.has(Part::EntityLearning) {
-            plan.calm_for = Duration::from_secs(10);
-            plan.faults_for = Duration::from_secs(30);
+            plan.calm_for = Duration::from_secs(22);
+            plan.faults_for = Duration::from_secs(16);
         }
         if parts.has(Part::LittleMemory) {
             plan.faults.insert(pick(&mut chance, 2), FaultClass::NoMemory);

@@ -83,17 +83,20 @@ pub enum Part {
     /// Travelers teach the mover a rule that moves entities at their first remote access; adds entity-registers and
     /// slow-links
     EntityLearning,
+    /// Hosts fold every key index into its file as soon as they can; adds short-retention
+    Folds,
     /// `backup follow` runs and is killed during the faults, and some points are restored (processes only)
     BackupFollow,
 }
 
 /// The first needs the second.
-const NEEDS: [(Part, Part); 7] = [
+const NEEDS: [(Part, Part); 8] = [
     (Part::ReadsLocal, Part::Tenants),
     (Part::Model, Part::Tenants),
     (Part::PlainGrpc, Part::Keys),
     (Part::Json, Part::Keys),
     (Part::Restore, Part::OfflineBackup),
+    (Part::Folds, Part::ShortRetention),
     (Part::EntityLearning, Part::EntityRegisters),
     // No rule pays for a move over a round trip of a few milliseconds.
     (Part::EntityLearning, Part::SlowLinks),
@@ -102,7 +105,7 @@ const NEEDS: [(Part, Part); 7] = [
 /// A draw that has both keeps the first. The previous release does not fence hosts that wake,
 /// and lacks what the application parts, erasure and `backup follow` need. The Python clients are given no certificates.
 /// Tenants speed up the workload's clock, on which a traveler's session would be single accesses.
-pub(super) const CONFLICTS: [(Part, Part); 19] = [
+pub(super) const CONFLICTS: [(Part, Part); 20] = [
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::ForcedRecovery),
     (Part::PreviousRelease, Part::Ttls),
@@ -116,6 +119,7 @@ pub(super) const CONFLICTS: [(Part, Part); 19] = [
     (Part::PreviousRelease, Part::EntityLarge),
     (Part::PreviousRelease, Part::EntityWatch),
     (Part::PreviousRelease, Part::Erasure),
+    (Part::PreviousRelease, Part::Folds),
     (Part::PreviousRelease, Part::BackupFollow),
     (Part::Tls, Part::Python),
     (Part::PreviousRelease, Part::EntityLearning),
@@ -174,6 +178,7 @@ impl Part {
     fn settings(self) -> &'static [(&'static str, u64)] {
         match self {
             Self::ShortRetention => &[("limits.retention_ms", 3_000)],
+            Self::Folds => &[("index.bytes_max", 1)],
             Self::LittleMemory => &[
                 ("checkpoint.dirty_bytes_max", 64 << 10),
                 ("checkpoint.cache_bytes", 64 << 10),

@@ -74,6 +74,7 @@ impl Cluster {
 fn readings(cluster: &Cluster, host: HostId, space: DiskSpace) -> Readings {
     Readings {
         index_bytes: Default::default(),
+        whole_index_bytes: Default::default(),
         hosts: [(
             host,
             Reading {
@@ -338,6 +339,7 @@ fn replicas_leave_a_host_whose_keys_fill_its_memory_for_one_that_has_room() {
     let mut cluster = Cluster::geo(3, 4, 1);
     let new = cluster.add_host_in("g2");
     cluster.settle();
+    let whole_bytes = std::cell::Cell::new(1_000);
     let moves = |condition, used_bytes, index_bytes, used_at_new| {
         let reading = |condition, used_bytes, index_bytes| Reading {
             condition,
@@ -348,11 +350,11 @@ fn replicas_leave_a_host_whose_keys_fill_its_memory_for_one_that_has_room() {
             }),
             ..Reading::default()
         };
-        let sizes = || {
+        let sizes = |bytes| {
             cluster
                 .placement
                 .data_shards()
-                .map(|shard| (shard.id, 1_000))
+                .map(|shard| (shard.id, bytes))
                 .collect()
         };
         let readings = Readings {
@@ -361,8 +363,9 @@ fn replicas_leave_a_host_whose_keys_fill_its_memory_for_one_that_has_room() {
                 (new, reading(Condition::Sound, used_at_new, 0)),
             ]
             .into(),
-            shard_bytes: sizes(),
-            index_bytes: sizes(),
+            shard_bytes: sizes(1_000),
+            index_bytes: sizes(1_000),
+            whole_index_bytes: sizes(whole_bytes.get()),
         };
         repairs_within(&cluster.placement, &readings, cluster.now_ms).len()
     };
@@ -376,4 +379,7 @@ fn replicas_leave_a_host_whose_keys_fill_its_memory_for_one_that_has_room() {
         0,
         "a burst of requests"
     );
+    // Folded shards arrive whole.
+    whole_bytes.set(3_000);
+    assert_eq!(moves(Condition::Impaired, 11_000, 4_000, 0), 1);
 }

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use godwit_node::config::EtcdConfig;
+use godwit_node::host::readers::{Length, Reader};
 use godwit_node::host::{Host, ShardMap};
 pub(crate) use godwit_node::lock;
 use placement::{Command, Keyspace, KeyspaceChange, KeyspaceError, Refusal, ShardId};
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -24,14 +24,11 @@ use crate::{leader, pb};
 /// How long a change that another host made may take to reach this host's map.
 const MAP_LAG: Duration = Duration::from_millis(500);
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Long reads that run at once. Each takes a thread, and memory for its response.
-const LONG_READS_MAX: usize = 16;
 
 pub(crate) struct Front {
     pub(crate) host: Host,
     pub(crate) links: Links,
     pub(crate) peers: PeerMetrics,
-    long_reads: Arc<Semaphore>,
     /// The client URLs of this host, by keyspace.
     urls: BTreeMap<String, Vec<String>>,
     stores: Mutex<BTreeMap<ShardId, Arc<Store>>>,
@@ -56,7 +53,6 @@ impl Front {
             host: host.clone(),
             links: Links::default(),
             peers: PeerMetrics::new(),
-            long_reads: Arc::new(Semaphore::new(LONG_READS_MAX)),
             urls,
             stores: Mutex::default(),
             creating_default: tokio::sync::Mutex::default(),
@@ -122,12 +118,10 @@ impl Front {
 
     /// Runs a read that may take long, off the threads that serve requests.
     pub(crate) async fn long_read<T: Send + 'static>(&self, read: impl FnOnce() -> T + Send + 'static) -> T {
-        let permit = self.long_reads.clone().acquire_owned().await;
-        let job = move || {
-            let _permit = permit;
-            read()
-        };
-        self.host.env().blocking(job).await
+        Reader::acquire(&self.host, Length::Long)
+            .await
+            .run(&self.host, read)
+            .await
     }
 
     /// To this host's admin services, which find the controller.

@@ -32,6 +32,7 @@ mod examples;
 mod exhaustion;
 mod explains;
 mod failing_disk;
+mod folds;
 mod following;
 mod forming;
 mod garbage;

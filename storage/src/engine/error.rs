@@ -50,6 +50,17 @@ pub enum WriteEngineError {
     Stopped,
 }
 
+impl WriteEngineError {
+    /// The damage that caused it, also if that was met after a part of the changes was committed.
+    pub(crate) fn corruption(&self) -> Option<&str> {
+        match self {
+            Self::Corrupt(cause) => Some(cause),
+            Self::UnknownOutcome(error) => error.get_ref()?.downcast_ref::<Self>()?.corruption(),
+            Self::Io(_) | Self::Stopped => None,
+        }
+    }
+}
+
 impl From<StorageError> for ReadEngineError {
     fn from(error: StorageError) -> ReadEngineError {
         match error {

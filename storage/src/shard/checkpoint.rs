@@ -15,13 +15,14 @@ use bytes::{Bytes, BytesMut};
 
 use super::file::{SESSIONS, checkpoint_body, position, write_meta};
 use super::machine::Position;
+use super::mvcc::folded::{BaseBody, Heads, drop_tables, write_base, write_tables};
 use super::mvcc::fresh::FreshRows;
 use super::mvcc::key::Key;
 use super::mvcc::rows::{RowTable, RowWriter, write_rows};
 use super::record::{CheckpointBody, Kind, SessionBody, row_key, seal, seal_into};
 use super::request_ids::RequestKey;
 use super::store::{Activity, Durable, Inner, ShardStore, Shared};
-use crate::engine::{Durability, ReadEngineError, ReadView, WriteEngineError, WriteTx};
+use crate::engine::{Durability, Engine, ReadEngineError, ReadView, WriteEngineError, WriteTx};
 use crate::failpoint;
 
 /// Why no checkpoint was captured.
@@ -78,6 +79,12 @@ pub struct Capture {
     sessions: Vec<(u64, Option<SessionBody>)>,
     request_ids: Vec<(RequestKey, Option<SessionBody>)>,
     checkpoint: CheckpointBody,
+    /// `None` if the index is whole and stays so.
+    base: Option<BaseBody>,
+    /// The rows that a fold collects; `None` if this is none.
+    collected: Option<Vec<(u64, Key)>>,
+    /// The file has the tables of an index that has become whole.
+    drops_tables: bool,
     /// Whether the store has been told how the capture ended.
     settled: bool,
 }
@@ -89,6 +96,7 @@ impl ShardStore {
         let mut inner = self.shared.write();
         inner.begin(Activity::Checkpoint)?;
         let removed = inner.sweep_for_checkpoint(&self.shared.sweep);
+        let base = inner.capture_base(&self.shared.sweep);
         let rows = Arc::new(std::mem::take(&mut inner.state.fresh));
         inner.frozen = Some(rows.clone());
         let sessions = inner.state.sessions.take_changed();
@@ -99,6 +107,10 @@ impl ShardStore {
             sessions,
             request_ids: inner.state.request_ids.take_changed(),
             checkpoint: checkpoint_body(&inner.state, Some(mark)),
+            collected: inner.folding.is_running.then(Vec::new),
+            // Seeded bug B102: the base outlives its index.
+            drops_tables: base.is_none() && inner.folding.has_tables && !crate::seeded_bug::is_on("B102"),
+            base,
             settled: false,
         })
     }
@@ -125,12 +137,18 @@ impl Capture {
         };
         let points = &shared.failpoints;
         failpoint!(points, "shard.checkpoint.before_write").map_err(WriteEngineError::Io)?;
-        let written = write_rows(
-            &engine,
-            Durability::Synced,
-            |rows| self.change_rows(rows),
-            |tx| self.put_rest(tx),
-        );
+        let written = self.fold(&engine).and_then(|()| {
+            write_rows(
+                &engine,
+                Durability::Synced,
+                |rows| self.change_rows(rows),
+                |tx| self.put_rest(tx),
+            )
+        });
+        // The next sync, or closing the file, would make the tables durable without their checkpoint.
+        if written.is_err() && self.collected.is_some() {
+            engine.give_up();
+        }
         let written = written.and_then(|(row_bytes, session_bytes)| {
             let passed = failpoint!(points, "shard.checkpoint.after_commit");
             passed
@@ -140,7 +158,7 @@ impl Capture {
         let added_bytes = match written {
             Ok(added_bytes) => added_bytes,
             Err(error) => {
-                if let WriteEngineError::Corrupt(cause) = &error {
+                if let Some(cause) = error.corruption() {
                     shared.note_corruption(cause);
                 }
                 let nothing_written = matches!(error, WriteEngineError::Io(_) | WriteEngineError::Corrupt(_));
@@ -151,14 +169,25 @@ impl Capture {
             }
         };
         let (replica, cache) = (shared.owner.replica_id, &shared.row_cache);
-        for (revision, key) in &self.removed {
+        for (revision, key) in self.removals() {
             cache.forget(replica, *revision, key);
         }
         if shared.keeps_written.load(Ordering::Relaxed) {
             cache.keep(replica, &self.rows);
         }
-        match engine.read().and_then(|view| Ok((RowTable::of(&view)?, view))) {
-            Ok((rows, view)) => Ok(self.settle(rows, view, added_bytes)),
+        let reopened = engine.read().and_then(|view| {
+            let heads = self.base.as_ref().map(|_| Heads::of(&view)).transpose()?;
+            Ok((RowTable::of(&view)?, heads, view))
+        });
+        match reopened {
+            Ok((rows, mut heads, view)) => {
+                if let (Some(base), Some(collected)) = (&self.base, &self.collected)
+                    && let Some(heads) = heads.take()
+                {
+                    shared.finish_fold(base, heads, collected.len() as u64);
+                }
+                Ok(self.settle(rows, heads, view, added_bytes))
+            }
             Err(error) => {
                 self.stop();
                 Err(error.into())
@@ -166,11 +195,21 @@ impl Capture {
         }
     }
 
+    /// Writes the tables of a fold, and takes its garbage out of the checkpoint.
+    fn fold(&mut self, engine: &Engine) -> Result<(), WriteEngineError> {
+        if let (Some(base), Some(collected)) = (&mut self.base, &mut self.collected) {
+            *collected = write_tables(&self.shared, engine, base, self.checkpoint.dead_rows)?;
+            self.checkpoint.rows -= std::mem::take(&mut self.checkpoint.dead_rows);
+        }
+        Ok(())
+    }
+
+    fn removals(&self) -> impl Iterator<Item = &(u64, Key)> {
+        self.removed.iter().chain(self.collected.iter().flatten())
+    }
+
     fn change_rows(&self, rows: &mut RowWriter<'_, '_>) -> Result<(), WriteEngineError> {
-        let removed = self
-            .removed
-            .iter()
-            .map(|(revision, key)| ((*revision, key), None));
+        let removed = self.removals().map(|(revision, key)| ((*revision, key), None));
         let written = self.rows.iter();
         let written = written.map(|(revision, fresh)| ((revision, &fresh.key), Some(&fresh.row)));
         // In the order in which rows lie. One that is both written and removed is removed.
@@ -202,17 +241,30 @@ impl Capture {
         }
         let added_bytes = tx.added_bytes() - added_before;
         write_meta(tx, &self.shared.owner, &self.checkpoint)?;
+        match &self.base {
+            Some(base) => write_base(tx, base, &self.checkpoint)?,
+            None if self.drops_tables => drop_tables(tx)?,
+            None => {}
+        }
         failpoint!(self.shared.failpoints, "shard.checkpoint.before_commit").map_err(WriteEngineError::Io)?;
         Ok(added_bytes)
     }
 
     /// The rows leave memory in the step that makes them readable in the file.
-    fn settle(&mut self, rows: RowTable, view: ReadView, added_bytes: i64) -> CheckpointReport {
+    fn settle(
+        &mut self,
+        rows: RowTable,
+        heads: Option<Heads>,
+        view: ReadView,
+        added_bytes: i64,
+    ) -> CheckpointReport {
         let mut inner = self.shared.write();
         let replaced = (
             std::mem::replace(&mut inner.rows, Arc::new(rows)),
             std::mem::replace(&mut inner.newest, Arc::new(view)),
+            inner.state.keys.renew_view(heads),
         );
+        inner.folding.has_tables = self.base.is_some();
         inner.live_bytes = inner.live_bytes.saturating_add_signed(added_bytes);
         inner.frozen = None;
         inner.durable = Durable {
@@ -232,7 +284,7 @@ impl Capture {
             applied: self.applied(),
             revision: self.checkpoint.revision,
             rows_written: self.rows.count(),
-            rows_removed: self.removed.len() as u64,
+            rows_removed: self.removals().count() as u64,
             sessions_written: self.sessions.len() as u64,
             bytes_written: self.rows.bytes(),
         }
@@ -253,6 +305,7 @@ impl Drop for Capture {
         }
         let mut inner = self.shared.write();
         inner.frozen = None;
+        inner.folding.is_wanted |= self.collected.is_some();
         inner.state.fresh.absorb(&self.rows);
         let ids = self.sessions.iter().map(|(id, _)| *id);
         inner.state.sessions.mark_changed(ids);
@@ -284,6 +337,7 @@ impl Inner {
 
     /// Leaves the file to others after a checkpoint, unless nothing is to be written any more.
     fn end_checkpoint(&mut self) {
+        self.folding.is_running = false;
         if self.activity == Activity::Checkpoint {
             self.activity = Activity::Idle;
         }

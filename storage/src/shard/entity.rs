@@ -10,6 +10,7 @@ use prost::Message;
 use super::command::{DeleteRange, KeyRun};
 use super::machine::State;
 use super::mvcc::key::Key;
+use super::mvcc::read::ReadError;
 use super::rules::Rules;
 use super::staged::{StagedKeys, is_hidden};
 use super::store::ShardStore;
@@ -72,22 +73,20 @@ pub(super) fn by_revision(mut keys: &[Key]) -> impl Iterator<Item = &[Key]> {
 
 impl ShardStore {
     /// The number of keys in a range, up to 65,536, and the bytes of these keys and their values.
-    pub fn size_of(&self, range: &KeyRun) -> (u64, u64) {
-        let state = &self.shared.read().state;
-        let visible = state
-            .keys
-            .live_range(&range.start, range.limit())
-            .filter(|(key, _)| !is_hidden(key));
-        visible
-            .take(REVISION_KEYS_MAX)
-            .fold((0, 0), |(keys, bytes), (key, head)| {
+    pub fn size_of(&self, range: &KeyRun) -> Result<(u64, u64), ReadError> {
+        self.shared.read_index(|inner| {
+            let live = inner.state.keys.live_range(&range.start, range.limit());
+            let visible = live.filter(|(key, _)| !is_hidden(key)).take(REVISION_KEYS_MAX);
+            Ok(visible.fold((0, 0), |(keys, bytes), (key, head)| {
                 (keys + 1, bytes + key.len() as u64 + u64::from(head.value_len))
-            })
+            }))
+        })
     }
 
     /// Whether the marker has existed ever since a read at `revision`.
-    pub fn has_marker(&self, marker: &[u8], revision: u64) -> bool {
-        self.shared.read().state.has_marker(marker, revision)
+    pub fn find_marker(&self, marker: &[u8], revision: u64) -> Result<bool, ReadError> {
+        self.shared
+            .read_index(|inner| Ok(inner.state.has_marker(marker, revision)))
     }
 
     /// The request ids that begin with `prefix`, with their outcomes; `None` if there are more than

@@ -13,27 +13,33 @@
 //! Numbers in keys are big-endian. A checkpoint changes all of it in one transaction, so what the
 //! tables hold is always the state at the checkpoint's applied position. At open every page is
 //! verified, and every record verified and counted: a damaged one, or a missing one, makes the file corrupt as a
-//! whole, and its owner rebuilds the replica from its peers.
+//! whole, and its owner rebuilds the replica from its peers. A [folded](super::mvcc::folded) shard has further tables,
+//! and its old rows are verified later.
 
 use std::io;
+use std::path::Path;
 
 use bytes::Bytes;
 
 use super::bounds;
+use super::folder::{open_engine, open_verified};
 use super::intents::Intents;
 use super::lease::Leases;
 use super::limits::Limits;
 use super::machine::{Position, ShardRange, State};
+use super::mvcc::folded::{has_base, load_folded};
+use super::mvcc::read::ReadError;
 use super::mvcc::retention::Retention;
 use super::mvcc::rows::RowTable;
 use super::record::{
-    CheckpointBody, IdentityBody, Kind, PositionBody, Row, SessionBody, UnsealError, seal, split_row_key,
-    unseal,
+    CheckpointBody, IdentityBody, Kind, PositionBody, Row, SessionBody, UnsealError, row_key, seal,
+    split_row_key, unseal,
 };
 use super::reshard::split::Born;
 use super::snapshot::arrivals::Arrivals;
 use super::ttl::Expiries;
 use crate::bulk::Bulk;
+use crate::disk::Disk;
 use crate::engine::{
     Durability, Engine, OpenEngineError, ReadEngineError, ReadView, TableView, WriteEngineError, WriteTx,
 };
@@ -43,6 +49,8 @@ pub(crate) const META: &str = "meta";
 pub(crate) const SESSIONS: &str = "sessions";
 const IDENTITY_KEY: &[u8] = b"identity";
 const CHECKPOINT_KEY: &[u8] = b"checkpoint";
+/// The pages of a file up to this size are always verified at open.
+const VERIFIED_BYTES_MAX: u64 = 4 << 20;
 
 /// Why a shard's file was not opened. The data in it is as it was.
 #[derive(Debug, thiserror::Error)]
@@ -93,6 +101,8 @@ pub(crate) struct Loaded {
     pub(crate) view: ReadView,
     /// Bytes of the rows and sessions and their keys.
     pub(crate) live_bytes: u64,
+    /// The file has the tables of a folded index.
+    pub(crate) has_tables: bool,
 }
 
 /// Writes whose file this is and what it holds.
@@ -123,14 +133,44 @@ pub(crate) fn read_checkpoint(view: &ReadView) -> Result<CheckpointBody, OpenSha
     Ok(read_meta::<CheckpointBody>(view, Kind::Checkpoint, CHECKPOINT_KEY)?.validated()?)
 }
 
-/// Reads and verifies the whole file of `owner`.
+/// Opens a file that has been at rest. Verifying its pages reads all of it, so a large one that is folded goes without.
+pub(crate) fn open_and_load(
+    disk: &dyn Disk,
+    path: &Path,
+    cache_bytes: usize,
+    owner: &IdentityBody,
+) -> Result<(Engine, Loaded), OpenShardError> {
+    if disk
+        .taken_bytes(path)
+        .is_ok_and(|bytes| bytes > VERIFIED_BYTES_MAX)
+        && let Ok(engine) = open_engine(disk, path, cache_bytes)
+    {
+        let is_folded = engine.read().and_then(|view| has_base(&view)).unwrap_or(false);
+        match is_folded.then(|| load(&engine, owner)) {
+            Some(Ok(loaded)) if loaded.state.keys.base().is_some() => return Ok((engine, loaded)),
+            // Closing it would write to a file that may be damaged.
+            _ => engine.give_up(),
+        }
+    }
+    let engine = open_verified(disk, path, cache_bytes)?;
+    let loaded = load(&engine, owner)?;
+    Ok((engine, loaded))
+}
+
+/// Reads and verifies the whole file of `owner`, or what lies above its base.
 pub(crate) fn load(engine: &Engine, owner: &IdentityBody) -> Result<Loaded, OpenShardError> {
     let view = engine.read()?;
     check_owner(&read_identity(&view)?, owner)?;
     let checkpoint = read_checkpoint(&view)?;
-    let mut arrivals = Arrivals::default();
+    let (arrivals, base) = load_folded(&view, &checkpoint)?.unzip();
+    let mut arrivals = arrivals.unwrap_or_default();
     let rows = RowTable::of(&view)?;
-    let row_bytes = load_rows(&rows, &checkpoint, &mut arrivals)?;
+    let mut row_bytes = load_rows(
+        &rows,
+        &checkpoint,
+        base.as_ref().map(|it| it.revision),
+        &mut arrivals,
+    )?;
     let session_bytes = load_sessions(&view.table(SESSIONS)?, &mut arrivals)?;
     let found = (arrivals.rows(), arrivals.sessions());
     // Seeded bug B15: the count that would show a mix of two states is not looked at.
@@ -142,9 +182,15 @@ pub(crate) fn load(engine: &Engine, owner: &IdentityBody) -> Result<Loaded, Open
         );
         return Err(OpenShardError::Corrupt(why));
     }
+    let mut state = arrivals.into_state(&checkpoint);
+    if let Some(base) = &base {
+        state.keys.restore_counters(base);
+        row_bytes = state.keys.stored().bytes + checkpoint.rows * super::rewrite::FRAMING_BYTES;
+    }
     Ok(Loaded {
-        state: arrivals.into_state(&checkpoint),
+        state,
         mark: checkpoint.mark,
+        has_tables: has_base(&view)?,
         rows,
         view,
         live_bytes: row_bytes + session_bytes,
@@ -169,6 +215,7 @@ pub(super) fn load_born(engine: &Engine, owner: &IdentityBody, born: Born) -> Re
         rows,
         view,
         live_bytes: born.live_bytes,
+        has_tables: false,
     })
 }
 
@@ -312,11 +359,13 @@ pub(super) fn restore(checkpoint: &CheckpointBody) -> State {
 fn load_rows(
     rows: &RowTable,
     checkpoint: &CheckpointBody,
+    base: Option<u64>,
     arrivals: &mut Arrivals,
 ) -> Result<u64, OpenShardError> {
+    let first = base.map_or(Vec::new(), |base| row_key(base.saturating_add(1), &[]));
     let (mut count, mut bytes) = (0, 0);
     let mut previous = Bytes::new();
-    for stored in rows.all()? {
+    for stored in rows.starting_at(&first)? {
         let (row_key, record) = stored?;
         count += 1;
         if std::mem::replace(&mut previous, row_key.clone()) >= row_key {
@@ -332,7 +381,7 @@ fn load_rows(
         let row: Row = unseal(Kind::Row, &row_key, record)?;
         arrivals.add_row(revision, key, &row);
     }
-    if count != rows.count() {
+    if base.is_none() && count != rows.count() {
         let why = format!("the tally is {} rows, found {count}", rows.count());
         return Err(OpenShardError::Corrupt(why));
     }
@@ -363,6 +412,15 @@ impl From<ReadEngineError> for OpenShardError {
         match error {
             ReadEngineError::Io(error) => OpenShardError::Io(error),
             ReadEngineError::Corrupt(why) => OpenShardError::Corrupt(why),
+        }
+    }
+}
+
+impl From<ReadError> for OpenShardError {
+    fn from(error: ReadError) -> OpenShardError {
+        match error {
+            ReadError::Corrupt(why) => OpenShardError::Corrupt(why),
+            other => OpenShardError::Io(io::Error::other(other)),
         }
     }
 }

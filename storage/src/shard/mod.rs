@@ -16,6 +16,8 @@
 //! - [`checkpoint`]: writing the state down while entries are still applied.
 //! - `rows`: how rows lie in the file, in blocks.
 //! - `dead`, `sweep`: which forgotten versions leave the index and the file, and when.
+//! - `folded`: the part of the key index that is in the file.
+//! - [`from_memory`], `prefetch`: keeping disk reads off threads that must not block.
 //! - [`changes`]: changes by revision, as watchers are told of them.
 //! - [`export`], [`import`]: a checkpoint as a stream of checksummed frames, and back.
 //! - [`scrub`]: everything that a replica holds in one number, to be compared with that of its peers.
@@ -29,6 +31,7 @@
 
 pub mod admission;
 mod bounds;
+mod cached;
 pub mod checkpoint;
 pub mod command;
 mod confine;
@@ -47,6 +50,7 @@ mod lease_limits;
 mod limits;
 pub mod machine;
 mod mvcc;
+mod prefetch;
 mod put;
 mod record;
 mod request_ids;
@@ -65,6 +69,7 @@ pub mod ttl;
 mod upkeep;
 mod validate;
 
+pub use cached::from_memory;
 pub use checkpoint::{Capture, CaptureError, CheckpointError, CheckpointReport};
 pub use command::{
     Batch, DecodeError, EndedLease, NewGroup, decode_batch, encode_batch, encode_ended_leases,
@@ -79,6 +84,7 @@ pub use limits::{Limits, UnknownLimit};
 pub use machine::{KeyValue, Outcome, OutcomeKind, Position, Refusal, ShardRange};
 pub use mvcc::changes;
 pub use mvcc::changes::{ChangePage, ChangeQuery};
+pub use mvcc::folded::{FoldGain, UnfoldError};
 pub use mvcc::read::{Found, History, ReadError, ShardStats};
 pub use mvcc::row_cache::{RowCache, RowCacheStats};
 pub use mvcc::scan::{Overflow, ScanContent, ScanOrder, ScanPage, ScanQuery};

@@ -49,6 +49,10 @@ pub(crate) enum Kind {
     Block = 8,
     /// How many rows a file holds: [`TallyBody`].
     Tally = 9,
+    /// Keys of a folded index: see `folded`.
+    KeyBlock = 10,
+    /// The base of a folded index: [`BaseBody`](super::mvcc::folded::BaseBody).
+    Base = 11,
     /// A log payload: [`NewGroup`](super::command::NewGroup).
     NewGroup = 16,
     /// A log payload: [`ScrubBody`].

@@ -22,6 +22,7 @@ use super::checkpoint::CaptureError;
 use super::copy::copy_records;
 use super::file::{OpenShardError, SESSIONS, read_checkpoint, read_identity, write_meta};
 use super::folder::{beside, create_sparse, remove_leftover};
+use super::mvcc::folded::{Heads, copy_tables, write_base};
 use super::mvcc::rows::{RowTable, StoredRow};
 use super::record::{CheckpointBody, Kind, verify};
 use super::store::{Activity, Inner, ShardStore, Shared};
@@ -31,7 +32,7 @@ use crate::failpoint;
 /// A file is also rewritten once splits have taken this share of it.
 const DEPARTED_PERCENT: u64 = 10;
 /// About what [`FileSize::live_bytes`] counts for a row beside its key and value.
-const FRAMING_BYTES: u64 = 24;
+pub(super) const FRAMING_BYTES: u64 = 24;
 
 /// When a shard's file is rewritten.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -124,6 +125,7 @@ struct Copied {
     // Closed before the target removes the file.
     engine: Engine,
     rows: RowTable,
+    heads: Option<Heads>,
     view: ReadView,
     checkpoint: CheckpointBody,
     live_bytes: u64,
@@ -200,7 +202,9 @@ impl ShardStore {
     fn is_sparse(&self, size: FileSize, limits: RewriteLimits) -> bool {
         let inner = self.shared.read();
         let was_split = inner.departed_bytes * 100 > size.taken_bytes * DEPARTED_PERCENT;
-        let sparse = size.is_sparse(inner.state.keys.versions(), limits.live_percent_min);
+        let taken_bytes = size.taken_bytes.saturating_sub(inner.state.keys.table_bytes());
+        let sparse =
+            FileSize { taken_bytes, ..size }.is_sparse(inner.state.keys.versions(), limits.live_percent_min);
         // A small file's fixed costs say nothing about what a rewrite gains once it has grown.
         let pays = inner
             .rewritten
@@ -221,12 +225,24 @@ impl ShardStore {
             owner, failpoints, ..
         } = &*self.shared;
         copy_records(&source, &checkpoint, &written, failpoints)?;
+        let base = copy_tables(&source, &checkpoint, &written)?;
+        if base.is_none() && self.base_revision().is_some() {
+            let cause = "the record of the folded index is lost";
+            self.note_corruption(cause);
+            return Err(WriteEngineError::Corrupt(cause.to_owned()).into());
+        }
         failpoint!(failpoints, "shard.rewrite.before_finish").map_err(WriteEngineError::Io)?;
-        written.write(Durability::Synced, |tx| write_meta(tx, owner, &checkpoint))?;
+        written.write(Durability::Synced, |tx| {
+            base.iter()
+                .try_for_each(|base| write_base(tx, base, &checkpoint))?;
+            write_meta(tx, owner, &checkpoint)
+        })?;
         let (rows, view, live_bytes) = self
             .check_copy(&written, &checkpoint)
             .map_err(RewriteError::Unusable)?;
+        let heads = base.map(|_| Heads::of(&view)).transpose();
         Ok(Copied {
+            heads: heads.map_err(|error| RewriteError::Unusable(error.into()))?,
             engine: written,
             rows,
             view,
@@ -280,6 +296,7 @@ impl ShardStore {
         let engine = std::mem::replace(&mut inner.engine, Arc::new(copy.engine));
         let rows = std::mem::replace(&mut inner.rows, Arc::new(copy.rows));
         let newest = std::mem::replace(&mut inner.newest, Arc::new(copy.view));
+        let heads = inner.state.keys.renew_view(copy.heads);
         // After a split during the copy, the new file has departed rows too.
         if !inner.has_unsaved_split {
             inner.live_bytes = size.live_bytes;
@@ -288,7 +305,7 @@ impl ShardStore {
         }
         // Closing the old file takes a disk.
         drop(inner);
-        drop((rows, newest, engine));
+        drop((rows, heads, newest, engine));
         Ok(())
     }
 }

@@ -16,6 +16,7 @@ use super::fingerprint::Fingerprint;
 use super::machine::Position;
 use super::mvcc::index::{Head, head_fingerprint};
 use super::mvcc::read::{Located, ReadError};
+use super::mvcc::scan::ScanOrder;
 use super::store::{Inner, ShardStore};
 
 /// Keys that are taken from the index under one lock.
@@ -89,10 +90,13 @@ impl Inner {
         }
         self.check_readable(&[], None, point.revision)
             .map_err(|e| ScrubError::Overtaken(e.to_string()))?;
-        let keys = self.state.keys.range_at(start, None, point.revision);
+        let keys = self
+            .state
+            .keys
+            .scan(start, None, ScanOrder::Ascending, point.revision);
         Ok(keys
             .take(PIECE)
-            .map(|(key, revision)| self.locate(key, revision))
+            .map(|(key, revision, _)| self.locate(&key, revision))
             .collect())
     }
 }
@@ -114,7 +118,10 @@ impl ShardStore {
         while next.is_some() {
             let (mut pass, mut bytes) = (Vec::new(), 0);
             while let Some(start) = next.as_ref().filter(|_| bytes < PASS_BYTES) {
-                let piece = self.shared.read().scrub_piece(start, point)?;
+                let piece = self
+                    .shared
+                    .read_index(|inner| Ok(inner.scrub_piece(start, point)));
+                let piece = piece.map_err(ScrubError::Unreadable)??;
                 next = piece.get(PIECE - 1).map(|last| [&last.key[..], &[0]].concat());
                 bytes += size_of_val(&piece[..]) + piece.iter().map(|row| row.key.len()).sum::<usize>();
                 pass.extend(piece);
@@ -150,9 +157,7 @@ impl ShardStore {
             return false;
         };
         let mut inner = self.shared.write();
-        let Some(own) = inner.state.keys.own_key(key) else {
-            return false;
-        };
+        let own = super::mvcc::key::Key::from(key);
         let row = super::record::Row {
             create_revision: pair.create_revision,
             version: pair.version,

@@ -7,8 +7,8 @@
 //!
 //! What must hold:
 //! - `apply` changes memory only, and all of an entry or nothing; values it needs from the file are
-//!   read before the lock is taken or after it (see `values`), so no reader ever waits for a disk that
-//!   an entry waits for;
+//!   read before the lock is taken or after it (see `values`), so no reader waits for a disk that
+//!   an entry waits for, except for a folded key that the prefetch has missed;
 //! - entries are applied one at a time, in the order of the log;
 //! - a checkpoint must not be captured before the log is durable up to the applied position (the
 //!   caller's duty: else a restart finds a state ahead of its log);
@@ -22,14 +22,14 @@ use std::sync::{Arc, Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuar
 use bytes::Bytes;
 
 use super::admission::Pending;
+use super::cached;
 use super::command::{Batch, DecodeError, decode_batch};
-use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, write_meta};
-use super::folder::{
-    beside, create_draft, move_into_place, open_engine, open_verified, remove_leftover, remove_leftovers,
-};
+use super::file::{Loaded, OpenShardError, checkpoint_body, load, load_born, open_and_load, write_meta};
+use super::folder::{beside, create_draft, move_into_place, open_engine, remove_leftover, remove_leftovers};
 use super::idle::CacheUse;
 use super::limits::Limits;
 use super::machine::{Outcome, OutcomeKind, Position, ShardRange, State, apply_batch};
+use super::mvcc::folded::{Base, Fetched, Folding, UnfoldError};
 use super::mvcc::fresh::FreshRows;
 use super::mvcc::key::Key;
 use super::mvcc::read::{Located, ReadError};
@@ -145,12 +145,22 @@ pub enum ApplyError {
     /// The payload is damaged, or of a newer program.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// The entry absorbs another shard, and [`ShardStore::prepare_absorb`] was not called for it.
-    #[error("the shard to be absorbed was not made ready")]
+    /// The entry absorbs another shard, and [`ShardStore::prepare_absorb`] was not called for it; or it is a split, and a
+    /// fold is in progress.
+    #[error("the shard was not made ready for a merge or split")]
     Unprepared,
     /// A value that the entry compares or answers with could not be read.
     #[error(transparent)]
     Read(#[from] ReadError),
+}
+
+impl From<UnfoldError> for ApplyError {
+    fn from(error: UnfoldError) -> Self {
+        match error {
+            UnfoldError::Busy => Self::Unprepared,
+            UnfoldError::Read(error) => Self::Read(error),
+        }
+    }
 }
 
 /// The state of one shard replica, in memory and in its file.
@@ -187,6 +197,8 @@ pub(crate) struct Shared {
     scrub: Mutex<Option<ScrubPoint>>,
     /// Taken after `inner`.
     pub(super) pending: Mutex<Pending>,
+    /// The folded keys of the next entry.
+    fetched: Mutex<Fetched>,
 }
 
 /// The state and where its rows lie.
@@ -233,6 +245,7 @@ pub(crate) struct Inner {
     pub(super) intake: Weak<Intake>,
     /// What copies this shard for a merge. No version leaves the index meanwhile.
     pub(super) copied_by: Weak<Intake>,
+    pub(super) folding: Folding,
 }
 
 /// What the newest checkpoint says.
@@ -290,16 +303,15 @@ impl ShardStore {
         Ok(Self::of(disk, path, &identity, options, engine, loaded)?)
     }
 
-    /// Opens the file of a replica at its newest checkpoint, and verifies all of it. Of `identity` only the ids count: the
-    /// range is the shard's own affair.
+    /// Opens the file of a replica at its newest checkpoint, and verifies all of it but what is left to
+    /// [`ShardStore::verify_base`]. Of `identity` only the ids count: the range is the shard's own affair.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
         identity: &ShardIdentity,
         options: ShardOptions,
     ) -> Result<ShardStore, OpenShardError> {
-        let engine = open_verified(&*disk, path, options.cache_bytes)?;
-        let loaded = load(&engine, &owner(identity))?;
+        let (engine, loaded) = open_and_load(&*disk, path, options.cache_bytes, &owner(identity))?;
         Self::of(disk, path, identity, options, engine, loaded)
     }
 
@@ -348,6 +360,7 @@ impl ShardStore {
             stage_path: beside(path, "stage").into(),
             scrub: Mutex::default(),
             pending: Mutex::default(),
+            fetched: Mutex::default(),
         };
         Ok(ShardStore {
             shared: Arc::new(shared),
@@ -388,9 +401,18 @@ impl ShardStore {
             return Ok(Vec::new());
         };
         let batch = decode_batch(payload.clone())?;
-        let stored = self.read_compared(&batch)?;
-        let (mut outcomes, answers) = self.change(at, &batch, &stored, results)?;
-        if let Err(error) = self.read_answers(&mut outcomes, answers) {
+        // Seeded bug B106: a split divides a folded index.
+        if batch.split.is_some() && self.must_unfold_for(payload) && !crate::seeded_bug::is_on("B106") {
+            cached::will_block()?;
+            self.unfold()?;
+        }
+        let mut fetched = std::mem::take(&mut *self.shared.fetched());
+        let stored = self.read_compared(&batch, &mut fetched)?;
+        if results.are_wanted() && !cached::may_block() {
+            self.cache_results(&batch, &mut fetched)?;
+        }
+        let (mut outcomes, answers) = fetched.lend_to_entry(|| self.change(at, &batch, &stored, results))?;
+        if let Err(error) = cached::blocking(|| self.read_answers(&mut outcomes, answers)) {
             // The caller takes the entry for not applied: its mark would not fit a checkpoint that holds it.
             self.shared.write().activity = Activity::Stopped;
             return Err(error.into());
@@ -425,6 +447,12 @@ impl ShardStore {
         }
         let fresh_before = inner.state.fresh.count();
         let mut outcomes = apply_batch(&mut inner.state, at, batch, stored, results);
+        if let Some(Err(error)) = inner.state.keys.base().map(Base::check) {
+            inner.activity = Activity::Stopped;
+            error.note_in(&self.shared);
+            return Err(error.into());
+        }
+        inner.folding.is_splitting = false;
         let answers = inner.locate_answers(&mut outcomes);
         let written = inner.state.fresh.count().saturating_sub(fresh_before);
         inner.sweep_behind_entry(&self.shared.sweep, written);
@@ -541,6 +569,10 @@ impl Shared {
         self.scrub.lock().expect(PANICKED)
     }
 
+    pub(super) fn fetched(&self) -> MutexGuard<'_, Fetched> {
+        self.fetched.lock().expect(PANICKED)
+    }
+
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, Inner> {
         self.inner.read().expect(PANICKED)
     }
@@ -553,6 +585,7 @@ impl Shared {
 impl Inner {
     pub(crate) fn new(engine: Engine, loaded: Loaded) -> Inner {
         Inner {
+            folding: Folding::at_open(&loaded),
             durable: Durable {
                 applied: loaded.state.applied,
                 is_frozen: loaded.state.is_frozen,

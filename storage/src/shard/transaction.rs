@@ -261,7 +261,7 @@ impl State {
 
     fn delete_range(&mut self, range: &DeleteRange, revision: u64) -> Acted {
         let keys = self.keys.live_range(&range.start, range.end());
-        let keys: Vec<Key> = keys.map(|(key, _)| key.clone()).collect();
+        let keys: Vec<Key> = keys.map(|(key, _)| key).collect();
         let (first, groups) = match self.is_in_entity(range) {
             true => {
                 let is_full = self.fresh.has_more_than(SHARED_REVISION_KEYS_MAX, revision);
@@ -308,11 +308,11 @@ impl State {
         for (key, head) in keys.filter(|(key, _)| !is_hidden(key)) {
             let left = bytes.checked_sub(key.len() as u64 + u64::from(head.value_len));
             let (true, Some(left)) = (pairs.len() < limit, left) else {
-                let next = Some(Bytes::copy_from_slice(key));
+                let next = Some(Bytes::copy_from_slice(&key));
                 return Acted::Scanned { pairs, next };
             };
             *bytes = left;
-            pairs.extend(self.pair(&Bytes::copy_from_slice(key)));
+            pairs.extend(self.pair(&Bytes::copy_from_slice(&key)));
         }
         Acted::Scanned { pairs, next: None }
     }
@@ -328,7 +328,7 @@ impl State {
 
     fn compare(&self, compare: &Compare, stored: &StoredValues) -> bool {
         let head = self.keys.live(&compare.key);
-        let number = |of: fn(&Head) -> u64| head.map_or(0, of);
+        let number = |of: fn(&Head) -> u64| head.as_ref().map_or(0, of);
         let ordering = match &compare.operand {
             Some(Operand::Version(version)) => number(|head| head.version).cmp(version),
             Some(Operand::CreateRevision(revision)) => number(|head| head.create_revision).cmp(revision),

@@ -17,7 +17,7 @@ use storage::sim_disk::{SimDisk, SyncMode};
 
 use crate::log;
 use crate::log::support::{GroupState, History, Told};
-use crate::shard::support::{apply, create, delete, identity, mark, open_session, options, put};
+use crate::shard::support::{apply, compact, create, delete, identity, mark, open_session, options, put};
 
 const HOST: u64 = 1;
 const SHARD: &str = "/shard";
@@ -289,13 +289,25 @@ fn work_on_shards(
     journal.acknowledge();
     drop(ShardStore::create(disk.clone(), Path::new(DOOMED), identity(1), options()).map_err(text)?);
     journal.doomed_created = true;
-    let steps: [&WorkStep; 6] = [
+    let fold = |journal: &mut Journal| {
+        apply(
+            &store,
+            0,
+            &[compact(1, store.revision() + 100, "k1", store.revision())],
+        );
+        store.request_fold();
+        write_checkpoint(&store, journal)
+    };
+    let steps: [&WorkStep; 9] = [
         &|journal| write_checkpoint(&store, journal),
         &|journal| write_checkpoint(&store, journal),
         &|_| rewrite(&store),
         &|journal| install_snapshot(&store, journal),
         &|journal| write_checkpoint(&store, journal),
         &|_| rewrite(&store),
+        &fold,
+        &fold,
+        &|journal| write_checkpoint(&store, journal),
     ];
     for step in steps {
         step(journal).inspect_err(|_| go_on(&store, journal))?;

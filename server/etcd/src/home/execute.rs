@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use godwit_http::budget::Stage;
+use godwit_node::host::readers::Length;
 use godwit_node::host::{LocalRead, LocalShard};
 use placement::HostId;
 use storage::shard::admission::check_command;
@@ -12,7 +13,7 @@ use storage::shard::keyspace::{self, Applied, Effect, leaves};
 use storage::shard::{Rules, ShardStore};
 use tokio::time::{Instant, timeout};
 
-use super::responses::{Payer, Thread};
+use super::responses::Payer;
 use super::{accesses, events, maintenance};
 use crate::codec::encode;
 use crate::error::Error;
@@ -124,11 +125,11 @@ impl Replica<'_> {
     /// The response to a write that has taken effect.
     async fn results(&self, selection: keyspace::Selection) -> Result<Bytes, AttemptError> {
         let account = self.payer.account;
-        let (thread, _waiting) = match selection.is_small() {
-            true => (Thread::Current, None),
+        let (length, _waiting) = match selection.is_small() {
+            true => (Length::Short, None),
             false if account.is_overdrawn(Stage::Request) => return Err(AttemptError::Unknown),
             false => (
-                Thread::Own,
+                Length::Long,
                 Some(account.charge(Stage::Request, selection.bytes())),
             ),
         };
@@ -136,7 +137,7 @@ impl Replica<'_> {
         let select = move |_: &ShardStore, limit| Ok((0, selection.within(limit)?));
         match self
             .payer
-            .respond(&self.store.front, &self.local.store, thread, select)
+            .respond(&self.store.front, &self.local.store, length, select)
             .await
         {
             Err(Error::NoMemory(_)) => Err(AttemptError::Unknown),
@@ -199,15 +200,15 @@ impl Replica<'_> {
     }
 
     async fn read(&self, op: &pb::RequestOp) -> Outcome {
-        let thread = match &op.request {
-            Some(Request::RequestRange(range)) if range.range_end.is_empty() => Thread::Current,
-            _ => Thread::Own,
+        let length = match &op.request {
+            Some(Request::RequestRange(range)) if range.range_end.is_empty() => Length::Short,
+            _ => Length::Long,
         };
         let op = op.clone();
         let select = move |shard: &ShardStore, limit| shard.select_within(&op, limit);
         Ok(self
             .payer
-            .respond(&self.store.front, &self.local.store, thread, select)
+            .respond(&self.store.front, &self.local.store, length, select)
             .await?)
     }
 

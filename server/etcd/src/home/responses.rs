@@ -5,8 +5,9 @@
 
 use bytes::Bytes;
 use godwit_http::budget::{Account, NEGLIGIBLE_BYTES, Reservation, Stage};
-use storage::shard::ShardStore;
+use godwit_node::host::readers::{Length, Reader};
 use storage::shard::keyspace::{self, Selection};
+use storage::shard::{ShardStore, from_memory};
 
 use crate::codec::encode;
 use crate::error::Error;
@@ -25,13 +26,6 @@ pub(crate) struct Payer<'a> {
     pub(crate) stage: Stage,
 }
 
-/// Where rows are read.
-#[derive(Clone, Copy)]
-pub(super) enum Thread {
-    Current,
-    Own,
-}
-
 enum Built {
     Response(u64, Bytes),
     /// It had this many bytes, and was dropped.
@@ -44,19 +38,22 @@ impl Payer<'_> {
         self,
         front: &Front,
         shard: &ShardStore,
-        thread: Thread,
+        length: Length,
         select: impl Fn(&ShardStore, usize) -> Result<(u64, Selection), keyspace::Error> + Clone + Send + 'static,
     ) -> Result<(u64, Bytes), Error> {
         let (account, stage) = (self.account.clone(), self.stage);
         // It settles the reservation itself: the call may be cancelled, or its task be run much later.
-        let build = move |shard: &ShardStore, limit: usize, room: Option<Reservation>| {
+        let build = move |shard: &ShardStore, limit: usize, room: &mut Option<Reservation>| {
             let (revision, selection) = select(shard, limit)?;
             let body = without_header(shard.respond(selection)?);
             if body.len() <= NEGLIGIBLE_BYTES {
                 return Ok::<_, keyspace::Error>(Built::Response(revision, body));
             }
             Ok(
-                match room.or_else(|| account.try_reserve(stage, body.len()).ok()) {
+                match room
+                    .take()
+                    .or_else(|| account.try_reserve(stage, body.len()).ok())
+                {
                     Some(room) => Built::Response(revision, room.attach(body)),
                     None => Built::NoRoom(body.len()),
                 },
@@ -65,11 +62,16 @@ impl Payer<'_> {
         let highest = self.account.budget().reservation_bytes_max() / COPIES;
         let (mut limit, mut reserved) = (highest.div_ceil(GROWTH * GROWTH), None);
         loop {
-            let built = match thread {
-                Thread::Current => build(shard, limit, reserved),
-                Thread::Own => {
+            let cached =
+                (length == Length::Short).then(|| from_memory(|| build(shard, limit, &mut reserved)));
+            let built = match (cached.flatten(), reserved.take()) {
+                (Some(built), _) => built,
+                (None, mut room) => {
                     let (build, shard) = (build.clone(), shard.clone());
-                    front.long_read(move || build(&shard, limit, reserved)).await
+                    let reader = Reader::acquire(&front.host, length).await;
+                    reader
+                        .run(&front.host, move || build(&shard, limit, &mut room))
+                        .await
                 }
             };
             let bytes = match built {

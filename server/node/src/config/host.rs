@@ -61,6 +61,8 @@ pub struct HostConfig {
     pub storage: StorageConfig,
     /// When shard state is made durable.
     pub checkpoint: CheckpointConfig,
+    /// The memory of key indexes.
+    pub index: IndexConfig,
     /// When replicas are compared.
     pub scrub: ScrubConfig,
     /// How accesses are counted and sampled.
@@ -102,6 +104,7 @@ impl Default for HostConfig {
             log: LogConfig::default(),
             storage: StorageConfig::default(),
             checkpoint: CheckpointConfig::default(),
+            index: IndexConfig::default(),
             scrub: ScrubConfig::default(),
             profiler: ProfilerConfig::default(),
             balancer: BalancerConfig::default(),
@@ -405,6 +408,15 @@ impl Default for CheckpointConfig {
             sweep_rows_min: sweep.rows_min,
         }
     }
+}
+
+/// The memory of key indexes.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct IndexConfig {
+    /// Memory for the key indexes of all replicas. Above it, the host folds indexes into the shards' files, from cluster
+    /// version 8 on. 0: a quarter of `limits.memory_bytes_max`.
+    pub bytes_max: u64,
 }
 
 /// When replicas are compared. A scrub reads everything that a shard holds, on each of its hosts.

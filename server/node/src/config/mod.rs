@@ -18,9 +18,9 @@ pub use console::ConsoleConfig;
 pub use etcd::EtcdConfig;
 pub(crate) use etcd::ListenerFiles;
 pub use host::{
-    BalancerConfig, CheckpointConfig, EmulationConfig, HostConfig, Limits, LogConfig, MonitoringConfig,
-    ProfilerConfig, RaftTimings, ScrubConfig, ShardsConfig, SnapshotConfig, StorageConfig, TracingConfig,
-    TracingFormat, WatchConfig,
+    BalancerConfig, CheckpointConfig, EmulationConfig, HostConfig, IndexConfig, Limits, LogConfig,
+    MonitoringConfig, ProfilerConfig, RaftTimings, ScrubConfig, ShardsConfig, SnapshotConfig, StorageConfig,
+    TracingConfig, TracingFormat, WatchConfig,
 };
 pub(crate) use load::is_foreign_variable;
 pub use load::{ConfigError, Fault, Setting, load};

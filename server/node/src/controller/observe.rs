@@ -579,6 +579,8 @@ impl Seen {
                 }
                 let bytes = readings.index_bytes.entry(shard).or_default();
                 *bytes = view.index_bytes.max(*bytes);
+                let bytes = readings.whole_index_bytes.entry(shard).or_default();
+                *bytes = view.live_index_bytes.max(*bytes);
             }
         }
         readings

@@ -227,6 +227,17 @@ impl Controller {
             });
         let mut next = Vec::from_iter(next);
         next.sort_by_key(|(_, proposal)| proposal.origin);
+        // A split reads a folded index into memory, so those that take much there go one at a time.
+        if !next.is_empty() {
+            let (whole, max) = self.index_sizes();
+            let resident = self.observer.largest(|view| view.index_bytes);
+            let grows_by = |shard| Some(whole.get(&shard)?.saturating_sub(*resident.get(&shard)?));
+            let mut is_busy = active > 0;
+            next.retain(|(_, proposal)| {
+                let is_large = grows_by(proposal.shard) > Some(max / 4);
+                !(is_large && std::mem::replace(&mut is_busy, true))
+            });
+        }
         next.truncate(SPLITS_MAX.saturating_sub(active));
         next
     }

@@ -36,13 +36,14 @@ pub use propose::ProposeFailure;
 pub(crate) use readiness::{Check, checks, strict_checks};
 pub use replicas::local::{LocalShard, ReplicaError};
 pub(crate) use replicas::{LocalPlacement, inventory::CONFIRM_TIMEOUT, local::Beginning, merges::Absorber};
+pub use resources::readers;
 pub(crate) use resources::{degraded::resign_while_degraded, descriptors::open_files_max, space::adds_data};
 pub use routing::map::{KeyspaceRoute, MapHost, ShardMap};
 pub use routing::read_leases::LocalRead;
 pub(crate) use state::{AuthHooks, Extended, Machinery};
 pub use state::{Host, HostEnv, HostFailure};
 pub use upkeep::erasure;
-pub(crate) use upkeep::{expiry::agreed_unix_ms, scrub};
+pub(crate) use upkeep::{expiry::agreed_unix_ms, folds, scrub};
 
 // Released under this path. Nothing in this layer uses them.
 pub use crate::serve::run::{RunError, run, run_with};

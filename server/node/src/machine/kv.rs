@@ -142,8 +142,19 @@ impl KvMachine {
 
 impl Machine for KvMachine {
     fn preparation(&self, command: &Bytes) -> Option<Preparation> {
+        if self.store.must_unfold_for(command) {
+            let (store, env) = (self.store.clone(), self.env.clone());
+            let unfolding = async move { env.blocking(move || store.unfold()).await };
+            return Some(Box::pin(async {
+                unfolding.await.map_err(|e| apply_fault(e.into()))
+            }));
+        }
         let absorb = self.store.absorbs(command)?;
         Some(self.neighbours.preparation(&self.store, &self.env, absorb))
+    }
+
+    fn prefetch(&self, command: &Bytes, is_awaited: bool) {
+        self.store.prefetch(command, is_awaited);
     }
 
     /// Answers with the batch's `Vec<Outcome>`, or a keyspace's `Outcomes`.

@@ -10,6 +10,20 @@ pub(super) fn collect(host: &Host, into: &mut Families) {
     for local in shards.iter().take(most) {
         one(local, into);
     }
+    let index_bytes = shards.iter().map(|local| local.store.index_bytes());
+    into.gauge(
+        "godwit_index_bytes",
+        "Memory of the key indexes of all replicas. Above index.bytes_max, the host folds them into their files.",
+        &[],
+        index_bytes.sum::<u64>() as f64,
+    );
+    let folded = shards.iter().filter_map(|local| local.store.base_revision());
+    into.gauge(
+        "godwit_folded_replicas",
+        "Replicas whose key index is partly on disk.",
+        &[],
+        folded.count() as f64,
+    );
     into.gauge(
         "godwit_shards_without_series",
         "Local shards without per-shard series because of monitoring.shards_max.",

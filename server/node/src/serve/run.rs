@@ -322,6 +322,7 @@ async fn live(host: &Host, controller: ControllerSlot, past: Past) -> Result<(),
     host.spawn(security::record_rights(host.clone()));
     host.spawn(host.clone().make_successors());
     host.spawn(host.clone().keep_files_dense());
+    host.spawn(crate::host::folds::verify_bases(host.clone()));
     host.spawn(crate::host::erasure::erase_periodically(host.clone()));
     host.spawn(host.clone().scrub_by_the_clock());
     host.spawn(host.clone().ping_while_cut_off());
@@ -342,6 +343,7 @@ fn start_upkeep(host: &Host) {
     host.spawn(security::follow_auth(host.clone()));
     host.spawn(host.clone().keep_frozen());
     host.spawn(host.clone().keep_checkpoints());
+    host.spawn(crate::host::folds::keep_indexes_small(host.clone()));
     host.spawn(host.clone().keep_caches_in_use());
     host.spawn(host.clone().keep_log_short());
     host.spawn(host.clone().trim_wal());

@@ -241,12 +241,10 @@ impl Estimate<'_> {
     }
 
     fn read(&mut self, key: &[u8]) {
-        let stored = self
-            .state
-            .keys
-            .live(key)
-            .map_or(0, |head| u64::from(head.value_len));
-        self.cost.bytes += ITEM_BYTES + stored.max(self.pending.value_bytes(key));
+        let keys = &self.state.keys;
+        let in_memory = keys.head(key).map(|head| head.value_len);
+        let stored = in_memory.or(keys.base().map(|base| base.value_len_max));
+        self.cost.bytes += ITEM_BYTES + u64::from(stored.unwrap_or(0)).max(self.pending.value_bytes(key));
     }
 
     fn items(&mut self, count: usize) {
@@ -258,6 +256,20 @@ impl Estimate<'_> {
         let stored =
             stored.map(|(key, head)| (key.len(), head.is_live().then_some(u64::from(head.value_len))));
         self.cost.walk(stored, usage, self.visits_max);
+        // Folded keys are not looked up, so the worst is assumed. Validation does not visit them.
+        if let (Some(base), Use::Read(_) | Use::Delete) = (self.state.keys.base(), usage) {
+            let largest = (start.len(), Some(base.value_len_max.into()));
+            let count = self
+                .state
+                .limits
+                .transaction_pairs_max
+                .min(self.state.keys.live_keys());
+            self.cost.walk(
+                std::iter::repeat_n(largest, count as usize),
+                usage,
+                self.visits_max,
+            );
+        }
         let pending = self
             .pending
             .range(start, end)

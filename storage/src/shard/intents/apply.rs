@@ -182,8 +182,13 @@ impl State {
     /// The result that a write will have. Its lock keeps that true.
     fn foresee(&self, act: &Act) -> Acted {
         let span = act.keys();
-        let keys = self.keys.live_range(&span.start, span.limit());
-        let keys = keys.filter(|(key, _)| !crate::shard::is_hidden(key)).count() as u64;
+        let is_visible = |key: &[u8]| !crate::shard::is_hidden(key);
+        let keys = if span.is_single() {
+            u64::from(self.keys.live(&span.start).is_some() && is_visible(&span.start))
+        } else {
+            let live = self.keys.live_range(&span.start, span.limit());
+            live.filter(|(key, _)| is_visible(key)).count() as u64
+        };
         let previous = match act {
             Act::Put(put) => match put.sum() {
                 Some(sum) => return Acted::Added(sum),

@@ -150,7 +150,7 @@ impl ReadSpan {
 }
 
 impl Part {
-    pub(super) fn acts(&self) -> impl Iterator<Item = &Act> {
+    pub(in crate::shard) fn acts(&self) -> impl Iterator<Item = &Act> {
         self.writes.iter().filter_map(|action| action.act.as_ref())
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Intents {
     pub(super) fences: Fences,
     /// Expired leases that wait for locks, with their renewal counts. Splits and merges drop them, and the
     /// leader proposes their ends again.
-    pub(super) ending: BTreeMap<u64, u64>,
+    pub(in crate::shard) ending: BTreeMap<u64, u64>,
     parts: BTreeMap<TxnId, Part>,
     records: BTreeMap<TxnId, Vec<KeyRun>>,
     /// Derived from the parts and records, as is `room`.

@@ -9,7 +9,7 @@ use godwit_etcdpb::request_op::Request;
 use godwit_etcdpb::{Command, Entry, KeyValue, LeaseGrantRequest, Load, RequestOp};
 use prost::Message;
 
-use super::plan::{Plan, plan};
+use super::plan::{Plan, locate_compared, plan};
 use super::select::{Budget, Selected, select_range};
 use super::{Error, Interval, OPERATIONS_MAX, Selection, leaves, validate};
 use crate::shard::machine::{State, apply_batch};
@@ -20,7 +20,7 @@ use crate::shard::mvcc::values::StoredValues;
 use crate::shard::record::{Kind, Row, kind_of, unseal};
 use crate::shard::results::Results;
 use crate::shard::store::{Activity, Inner};
-use crate::shard::{ApplyError, Batch, DecodeError, Position, Rules, ShardStore};
+use crate::shard::{ApplyError, Batch, DecodeError, Position, ReadError, Rules, ShardStore, cached};
 
 /// The longest TTL of a lease, in seconds.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
@@ -90,13 +90,17 @@ impl ShardStore {
         self.check_order(at)?;
         let entry: Entry = unseal(Kind::Keyspace, b"", payload.clone()).map_err(DecodeError::from)?;
         let rules = Rules::decode(entry.rules).map_err(DecodeError::from)?;
+        let commands = decode_commands(entry.commands);
+        if !cached::may_block() {
+            self.cache_compared(&commands)?;
+        }
         if rules > self.rules() {
             self.shared.write().state.rules = rules;
         }
         let rows_before = self.shared.read().state.fresh.count();
-        let mut outcomes = Vec::with_capacity(entry.commands.len());
-        for command in entry.commands {
-            let effect = self.apply_command(command, budget);
+        let mut outcomes = Vec::with_capacity(commands.len());
+        for command in commands {
+            let effect = cached::blocking(|| self.apply_command(command, budget));
             if let Err(Error::Read(error)) = effect {
                 self.shared.write().activity = Activity::Stopped;
                 return Err(error.into());
@@ -124,8 +128,25 @@ impl ShardStore {
         Ok(outcomes)
     }
 
-    fn apply_command(&self, command: Bytes, budget: Budget) -> Result<Effect, Error> {
-        let Command { write, unwritable } = Command::decode(command).map_err(|_| Error::Malformed)?;
+    pub(in crate::shard) fn prefetch_commands(&self, payload: &Bytes) {
+        if let Ok(entry) = unseal::<Entry>(Kind::Keyspace, b"", payload.clone()) {
+            drop(self.cache_compared(&decode_commands(entry.commands)));
+        }
+    }
+
+    /// Brings the values that the commands compare or keep into the row cache.
+    fn cache_compared(&self, commands: &[Command]) -> Result<(), ReadError> {
+        let (inner, mut versions) = (self.shared.read(), Vec::new());
+        for command in commands {
+            if let Some(Write::Op(op)) = &command.write {
+                locate_compared(&inner, op, &mut versions);
+            }
+        }
+        drop(inner);
+        self.cache_rows(versions)
+    }
+
+    fn apply_command(&self, Command { write, unwritable }: Command, budget: Budget) -> Result<Effect, Error> {
         let write = write.ok_or(Error::Malformed)?;
         let is_foreign = |id: i64| {
             let inner = self.shared.read();
@@ -172,6 +193,15 @@ impl ShardStore {
             budget: writer.budget,
         })
     }
+}
+
+/// A malformed command has no write.
+fn decode_commands(commands: Vec<Bytes>) -> Vec<Command> {
+    Vec::from_iter(
+        commands
+            .into_iter()
+            .map(|it| Command::decode(it).unwrap_or_default()),
+    )
 }
 
 /// Makes the changes of one request, all at one revision.
@@ -234,7 +264,7 @@ impl Writer<'_> {
             ..Row::default()
         };
         let live = self.inner.state.keys.live_range(keys.start, keys.end());
-        let deleted: Vec<_> = live.map(|(key, head)| (key.clone(), head.mod_revision)).collect();
+        let deleted: Vec<_> = live.map(|(key, head)| (key, head.mod_revision)).collect();
         for (key, _) in &deleted {
             self.inner.state.insert(self.revision, key, tombstone.clone());
         }

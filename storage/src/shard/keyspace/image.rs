@@ -46,7 +46,7 @@ impl ShardStore {
                     .keys
                     .live_range(&[], None)
                     .map(|(key, head)| PinnedPair {
-                        version: inner.locate(key, head.mod_revision),
+                        version: inner.locate(&key, head.mod_revision),
                         value_bytes: head.value_len,
                     }),
             );

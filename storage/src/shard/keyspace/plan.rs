@@ -11,6 +11,7 @@ use godwit_etcdpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, Reque
 
 use super::{Error, Interval};
 use crate::shard::mvcc::index::Head;
+use crate::shard::mvcc::read::Located;
 use crate::shard::store::{Inner, Shared};
 
 /// What a request will do.
@@ -37,6 +38,28 @@ pub(super) fn plan<'a>(shared: &Shared, inner: &Inner, op: &'a RequestOp) -> Res
     let plan = planner.plan(op)?;
     planner.check_revisions(&plan)?;
     Ok(plan)
+}
+
+/// Adds the versions whose values [`plan`] may read.
+pub(super) fn locate_compared(inner: &Inner, op: &RequestOp, versions: &mut Vec<Located>) {
+    let mut add = |key: &[u8], range_end: &[u8]| {
+        let interval = Interval::new(key, range_end);
+        let live = inner.state.keys.live_range(interval.start, interval.end());
+        versions.extend(live.map(|(key, head)| inner.locate(&key, head.mod_revision)));
+    };
+    match &op.request {
+        Some(Request::RequestPut(put)) if put.ignore_value => add(&put.key, &[]),
+        Some(Request::RequestTxn(txn)) => {
+            let by_value = txn
+                .compare
+                .iter()
+                .filter(|it| it.target() == CompareTarget::Value);
+            by_value.for_each(|compare| add(&compare.key, &compare.range_end));
+            let nested = txn.success.iter().chain(&txn.failure);
+            nested.for_each(|op| locate_compared(inner, op, versions));
+        }
+        _ => {}
+    }
 }
 
 struct Planner<'s> {
@@ -66,7 +89,7 @@ impl Planner<'_> {
         let (state, key) = (&self.inner.state, &request.key);
         let existing = || state.keys.live(key).ok_or(Error::KeyNotFound);
         let value = match request.ignore_value {
-            true => self.value(key, existing()?)?,
+            true => self.value(key, &existing()?)?,
             false => request.value.clone(),
         };
         let lease = match request.ignore_lease {
@@ -108,7 +131,7 @@ impl Planner<'_> {
             return Ok(compare.target() != CompareTarget::Value && accepts(compare, 0.cmp(&number(compare))));
         }
         for (key, head) in keys {
-            if !accepts(compare, self.order(compare, key, head)?) {
+            if !accepts(compare, self.order(compare, &key, &head)?) {
                 return Ok(false);
             }
         }

@@ -8,12 +8,13 @@
 
 use bytes::Bytes;
 
+use super::folded::Base;
 use super::fresh::FreshRow;
 use super::read::ReadError;
-use crate::shard::bounds;
 use crate::shard::machine::{KeyValue, ShardRange};
 use crate::shard::record::{Kind, Row, row_key, split_row_key, unseal};
 use crate::shard::store::{Inner, ShardStore};
+use crate::shard::{bounds, cached};
 
 /// Which changes are asked for, and how many at once.
 #[derive(Debug, Clone, Copy)]
@@ -55,6 +56,7 @@ impl ShardStore {
             page.range = inner.state.range.clone();
             page.hides_chunks = !inner.state.limits.is_keyspace();
             inner.check_complete(query.start, query.end, query.after)?;
+            inner.state.keys.base().map_or(Ok(()), Base::check)?;
             let newest = inner.state.revision;
             if query.after >= newest {
                 return Ok(page.end(query.after, newest));
@@ -66,6 +68,7 @@ impl ShardStore {
             }
             (inner.rows.clone(), in_file, newest)
         };
+        cached::will_block()?;
         let first = row_key(query.after + 1, b"");
         for row in rows.starting_at(&first)? {
             let (key, record) = row?;
@@ -90,13 +93,12 @@ impl ShardStore {
     /// # Errors
     /// [`ReadError::Compacted`] where that was forgotten.
     pub fn version_before(&self, key: &[u8], revision: u64) -> Result<Option<KeyValue>, ReadError> {
-        let located = {
-            let inner = self.shared.read();
+        let located = self.shared.read_index(|inner| {
             let before = revision.saturating_sub(1);
             inner.check_complete(key, Some(&[key, &[0]].concat()), before)?;
             let found = inner.state.keys.revision_at(key, before);
-            found.map(|found| inner.locate(key, found))
-        };
+            Ok(found.map(|found| inner.locate(key, found)))
+        })?;
         self.pair_of(located)
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! Rows lie in the file by revision, so that a checkpoint appends; this index is what finds a key.
 //! It is rebuilt at open by recording every row, as `apply` did but many at a time.
-//! Values stay out; see [`KEY_BYTES`] and [`VERSION_BYTES`] for what it costs.
+//! Values stay out; see [`KEY_BYTES`] and [`VERSION_BYTES`] for what it costs. A [`folded`](super::folded) index has only
+//! the versions above its base in memory.
 //!
 //! A version is dead when nobody can see it: superseded at or before the retention's floor, or a
 //! deletion itself that old. [`KeyIndex::condemn`] finds those in the order in which they died
@@ -10,11 +11,10 @@
 //!
 //! What must hold: a deletion leaves no sooner than the versions before it, or the last of those would be the key's again.
 
-use bytes::Bytes;
-
 use super::amount::Amount;
 use super::dead::Dead;
 use super::dying::{Dying, DyingQueue};
+use super::folded::Base;
 use super::key::Key;
 use super::key_map::KeyMap;
 use super::scan::ScanOrder;
@@ -30,6 +30,8 @@ const SHIFTED_MAX: usize = 32;
 const KEY_BYTES: u64 = 100;
 /// The same for each further version.
 const VERSION_BYTES: u64 = 80;
+/// Stands for the revision of a superseded version of the base, which opening does not look up.
+const UNKNOWN_REVISION: u64 = 0;
 
 /// A key's newest version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -61,32 +63,38 @@ impl Head {
 /// All keys of a shard and their revisions.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KeyIndex {
-    keys: KeyMap<Versions>,
-    tombstones: TombstoneRuns,
+    pub(super) keys: KeyMap<Versions>,
+    pub(super) base: Option<Base>,
+    /// How many of `versions` are not in `keys`. Negative while a fold has yet to trim what it has collected.
+    pub(super) folded_versions: i64,
+    pub(super) tombstones: TombstoneRuns,
     /// The number of `keys`, deleted ones included, and their memory.
-    resident: Amount,
+    pub(super) resident: Amount,
     /// Ascending in `died_at`.
-    dying: DyingQueue,
+    pub(super) dying: DyingQueue,
     /// Also some that have left with a later version of their key.
-    dead: Dead,
+    pub(super) dead: Dead,
     /// How many of `versions` are condemned.
-    condemned: u64,
-    versions: u64,
-    live_keys: u64,
-    live_bytes: u64,
+    pub(super) condemned: u64,
+    pub(super) versions: u64,
+    pub(super) live_keys: u64,
+    pub(super) live_bytes: u64,
     /// The sum of the live heads' fingerprints: independent of the order of changes.
-    print_sum: u64,
+    pub(super) print_sum: u64,
 }
 
 impl KeyIndex {
-    /// The newest version of a key, a deletion included.
+    /// The newest version of a key in memory, a deletion included.
     pub(crate) fn head(&self, key: &[u8]) -> Option<&Head> {
         self.versions_of(key).map(Versions::head)
     }
 
     /// The newest version of a key that exists.
-    pub(crate) fn live(&self, key: &[u8]) -> Option<&Head> {
-        self.head(key).filter(|head| head.is_live())
+    pub(crate) fn live(&self, key: &[u8]) -> Option<Head> {
+        match self.head(key) {
+            Some(head) => head.is_live().then_some(*head),
+            None => self.base.as_ref()?.get(key),
+        }
     }
 
     /// Makes each head the newest version of its key. They come in the order of their revisions, above every one recorded, and are
@@ -95,7 +103,13 @@ impl KeyIndex {
         heads.sort_by(|(one, _), (other, _)| one.cmp(other));
         let mut dying = Vec::new();
         for (key, head) in heads {
-            let (own, head, superseded) = self.place(key, |_| head);
+            // Only a key's first version follows no live one.
+            let at_base = (self.base.is_some() && head.version != 1).then_some(Head {
+                mod_revision: UNKNOWN_REVISION,
+                version: 1,
+                ..head
+            });
+            let (own, head, superseded) = self.place(key, at_base, |_| head);
             dying.extend(ended_by(&own, &head, superseded));
         }
         dying.sort_by_key(|dying| dying.died_at);
@@ -110,26 +124,34 @@ impl KeyIndex {
         key: &[u8],
         next: impl FnOnce(Option<&Head>) -> Head,
     ) -> (Key, Option<Head>) {
-        let (own, head, superseded) = self.place(Key::from(key), next);
+        let at_base = self.base_for(key).and_then(|base| base.get(key));
+        let (own, head, superseded) = self.place(Key::from(key), at_base, next);
         ended_by(&own, &head, superseded).for_each(|dying| self.dying.push(dying));
         (own, superseded)
     }
 
     /// Puts a version into the tree and counts it. Gives the index's own key, that version and the one before it.
-    fn place(&mut self, key: Key, next: impl FnOnce(Option<&Head>) -> Head) -> (Key, Head, Option<Head>) {
-        let (own, head, superseded) = self.keys.upsert(key, |own, versions| {
-            let superseded = versions.as_ref().map(|versions| *versions.head());
-            let head = next(superseded.as_ref());
+    /// `at_base` counts if memory has no version of the key.
+    fn place(
+        &mut self,
+        key: Key,
+        at_base: Option<Head>,
+        next: impl FnOnce(Option<&Head>) -> Head,
+    ) -> (Key, Head, Option<Head>) {
+        let (own, head, in_memory) = self.keys.upsert(key, |own, versions| {
+            let in_memory = versions.as_ref().map(|versions| *versions.head());
+            let head = next(in_memory.or(at_base).as_ref());
             match versions {
                 Some(versions) => versions.push(head),
                 None => self.resident += resident(own),
             }
-            let first = superseded.is_none().then(|| Versions::new(head));
-            (first, (own.clone(), head, superseded))
+            let first = in_memory.is_none().then(|| Versions::new(head));
+            (first, (own.clone(), head, in_memory))
         });
-        if !superseded.is_some_and(|head| head.is_live()) {
+        if !in_memory.is_some_and(|head| head.is_live()) {
             self.tombstones.interrupt(&own);
         }
+        let superseded = in_memory.or(at_base);
         self.versions += 1;
         self.count(&own, &head, 1);
         if let Some(superseded) = superseded {
@@ -138,7 +160,7 @@ impl KeyIndex {
         (own, head, superseded)
     }
 
-    /// Whether this version of a key is recorded.
+    /// Whether this version of a key is in memory.
     pub(crate) fn has(&self, key: &[u8], revision: u64) -> bool {
         let Some(versions) = self.versions_of(key) else {
             return false;
@@ -192,33 +214,21 @@ impl KeyIndex {
         self.print_sum = self.print_sum.wrapping_add(other.print_sum);
     }
 
-    /// The first key of the second half, by bytes; `None` with fewer than two keys.
-    pub(crate) fn middle_key(&self) -> Option<Bytes> {
-        let mut seen_bytes = 0;
-        let mut live = self.live_range(&[], None);
-        let (first, head) = live.next()?;
-        seen_bytes += weight_of(first, head).0;
-        let mut last = None;
-        for (key, head) in live {
-            last = Some(key);
-            if seen_bytes * 2 >= self.live_bytes {
-                break;
-            }
-            seen_bytes += weight_of(key, head).0;
-        }
-        last.map(|key| Bytes::copy_from_slice(key))
-    }
-
     /// The revision of the version that was the newest at `revision`.
     pub(crate) fn revision_at(&self, key: &[u8], revision: u64) -> Option<u64> {
-        self.versions_of(key)?.at(revision)
+        let in_memory = self.versions_of(key).and_then(|versions| versions.at(revision));
+        in_memory.or_else(|| self.revision_at_base(key))
+    }
+
+    fn revision_at_base(&self, key: &[u8]) -> Option<u64> {
+        Some(self.base.as_ref()?.get(key)?.mod_revision)
     }
 
     /// The revisions of a key's versions, the newest first, without those superseded at or before `floor`. The last may
     /// be a deletion at or before the floor, which nobody sees: only its row tells.
     pub(crate) fn revisions_above(&self, key: &[u8], floor: u64) -> Vec<u64> {
         let Some(versions) = self.versions_of(key) else {
-            return Vec::new();
+            return Vec::from_iter(self.revision_at_base(key));
         };
         let mut superseded_at = versions.head().mod_revision;
         let mut seen = vec![superseded_at];
@@ -229,6 +239,9 @@ impl KeyIndex {
             superseded_at = stamp.revision();
             seen.push(superseded_at);
         }
+        if superseded_at > floor {
+            seen.extend(self.revision_at_base(key));
+        }
         seen
     }
 
@@ -237,11 +250,9 @@ impl KeyIndex {
         &'a self,
         start: &'a [u8],
         end: Option<&'a [u8]>,
-    ) -> impl Iterator<Item = (&'a Key, &'a Head)> {
-        let keys = self
-            .tombstones
-            .skip(&self.keys, start, end, ScanOrder::Ascending, u64::MAX);
-        keys.map(|(key, versions)| (key, versions.head()))
+    ) -> impl Iterator<Item = (Key, Head)> {
+        let keys = self.scan(start, end, ScanOrder::Ascending, u64::MAX);
+        keys.filter_map(|(key, _, head)| Some((key, head?)))
     }
 
     /// The keys of `[start, end)` that existed at `revision`, with the revision of their version then, and its head if it
@@ -252,22 +263,34 @@ impl KeyIndex {
         end: Option<&'a [u8]>,
         order: ScanOrder,
         revision: u64,
-    ) -> impl Iterator<Item = (&'a Key, u64, Option<&'a Head>)> {
+    ) -> impl Iterator<Item = (Key, u64, Option<Head>)> {
+        let base_revision = self.base_revision();
         let keys = self.tombstones.skip(&self.keys, start, end, order, revision);
-        keys.filter_map(move |(key, versions)| {
+        let in_memory = keys.filter_map(move |(key, versions)| {
             let found = versions
                 .stamp_at(revision)
                 .filter(|stamp| stamp.is_live())?
                 .revision();
-            Some((
-                key,
-                found,
-                Some(versions.head()).filter(|head| head.mod_revision == found),
-            ))
+            let head = Some(*versions.head()).filter(|head| head.mod_revision == found);
+            (found > base_revision).then(|| (key.clone(), found, head))
+        });
+        let mut in_memory = in_memory.peekable();
+        let at_base = self
+            .base
+            .as_ref()
+            .map(|base| self.scan_base(base, (start, end), order, revision));
+        let mut at_base = at_base.map(|keys| Box::new(keys.peekable()));
+        std::iter::from_fn(move || {
+            let is_first = |(key, ..): &(Key, _, _)| {
+                let other = in_memory.peek();
+                other.is_none_or(|(other, ..)| (key < other) == (order == ScanOrder::Ascending))
+            };
+            let first = at_base.as_mut().and_then(|keys| keys.next_if(is_first));
+            first.or_else(|| in_memory.next())
         })
     }
 
-    /// The same with the deleted keys that are still in the index.
+    /// The keys in memory and their newest versions, deletions included.
     pub(crate) fn heads<'a>(
         &'a self,
         start: &'a [u8],
@@ -278,7 +301,7 @@ impl KeyIndex {
             .map(|(key, versions)| (key, versions.head()))
     }
 
-    /// The keys of `[start, end)` that had a version at `revision`, a deletion perhaps, and that version's revision.
+    /// The keys of `[start, end)` that had a version in memory at `revision`, a deletion perhaps, and that version's revision.
     pub(crate) fn range_at<'a>(
         &'a self,
         start: &'a [u8],
@@ -289,7 +312,8 @@ impl KeyIndex {
         keys.filter_map(move |(key, versions)| Some((key, versions.at(revision)?)))
     }
 
-    /// The keys of `[start, end)` that existed at `revision`, each with the revision of its version then.
+    /// The keys of `[start, end)` that existed at `revision`, each with the revision of its version then. Only for
+    /// keyspaces, which never fold.
     pub(crate) fn live_range_at<'a>(
         &'a self,
         start: &'a [u8],
@@ -304,7 +328,13 @@ impl KeyIndex {
 
     /// Notes which versions nobody sees at `floor` or above, the first `rows_max` to have died. They stay until they are swept.
     pub(crate) fn condemn(&mut self, floor: u64, rows_max: u64) {
-        for dead in (0..rows_max).map_while(|_| self.dying.pop_dead(floor)) {
+        for mut dead in (0..rows_max).map_while(|_| self.dying.pop_dead(floor)) {
+            if dead.revision == UNKNOWN_REVISION {
+                let versions = self.keys.get(&dead.key).map(|(_, versions)| versions);
+                dead.revision = versions
+                    .and_then(|it| it.at(dead.died_at - 1))
+                    .unwrap_or_default();
+            }
             self.dead.push(dead);
             self.condemned += 1;
         }
@@ -369,12 +399,13 @@ impl KeyIndex {
 
     /// About how much memory the index takes.
     pub(crate) fn memory_bytes(&self) -> u64 {
-        self.resident.bytes + self.versions.saturating_sub(self.resident.rows) * VERSION_BYTES
+        let versions = self.versions.saturating_sub_signed(self.folded_versions);
+        self.resident.bytes + versions.saturating_sub(self.resident.rows) * VERSION_BYTES
     }
 
-    /// The part of it that no compaction frees.
+    /// The part of a whole index that no compaction frees.
     pub(crate) fn live_memory_bytes(&self) -> u64 {
-        self.resident.bytes / self.resident.rows.max(1) * self.live_keys
+        self.key_memory_bytes() * self.live_keys
     }
 
     pub(crate) fn live_keys(&self) -> u64 {
@@ -389,12 +420,6 @@ impl KeyIndex {
     /// The sum over the live versions of [`head_fingerprint`].
     pub(crate) fn rows_sum(&self) -> u64 {
         self.print_sum
-    }
-
-    /// The index's own copy of a key.
-    #[cfg(debug_assertions)]
-    pub(crate) fn own_key(&self, key: &[u8]) -> Option<Key> {
-        Some(self.keys.get(key)?.0.clone())
     }
 
     pub(crate) fn fingerprint(&self, print: Fingerprint) -> Fingerprint {
@@ -448,7 +473,7 @@ fn ended_by(key: &Key, head: &Head, superseded: Option<Head>) -> impl Iterator<I
     })
 }
 
-fn resident(key: &Key) -> Amount {
+pub(super) fn resident(key: &Key) -> Amount {
     Amount {
         rows: 1,
         bytes: KEY_BYTES + key.heap_bytes(),

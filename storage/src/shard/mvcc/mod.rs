@@ -4,6 +4,7 @@ pub(super) mod amount;
 pub mod changes;
 pub(super) mod dead;
 pub(super) mod dying;
+pub(super) mod folded;
 pub(super) mod fresh;
 pub(super) mod index;
 pub(super) mod key;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use super::rows::{RowTable, StoredRow};
 use crate::engine::ReadEngineError;
+use crate::shard::cached;
 use crate::shard::lease::LeaseState;
 use crate::shard::machine::KeyValue;
 use crate::shard::record::{Kind, Row, UnsealError, row_key, unseal};
@@ -96,8 +97,7 @@ enum Place {
 impl ShardStore {
     /// The newest version of a key; `None`: it does not exist.
     pub fn get(&self, key: &[u8]) -> Result<Option<KeyValue>, ReadError> {
-        let located = self.shared.read().locate_at(key, None)?;
-        self.pair_of(located)
+        Ok(self.get_in_range(key, None)?.and_then(|found| found.pair))
     }
 
     pub(crate) fn pair_of(&self, located: Option<Located>) -> Result<Option<KeyValue>, ReadError> {
@@ -108,20 +108,37 @@ impl ShardStore {
     /// A key's version at a revision, or the newest, and the shard's revision at the same moment; `None`: the key lies
     /// outside the shard.
     pub fn get_in_range(&self, key: &[u8], at: Option<u64>) -> Result<Option<Found>, ReadError> {
-        let (located, revision) = {
-            let inner = self.shared.read();
-            if !inner.state.range.contains(key) {
-                return Ok(None);
-            }
-            (inner.locate_at(key, at)?, inner.state.revision)
+        let (replica, cache) = (self.shared.owner.replica_id, &self.shared.row_cache);
+        let found = self.shared.read_index(|inner| {
+            let located = inner
+                .state
+                .range
+                .contains(key)
+                .then(|| inner.locate_at(&self.shared, key, at));
+            Ok(located
+                .transpose()?
+                .map(|located| (located, inner.state.revision)))
+        })?;
+        let Some(((located, base), revision)) = found else {
+            return Ok(None);
         };
-        let pair = self.pair_of(located)?;
+        let Some(located) = located else {
+            return Ok(Some(Found { pair: None, revision }));
+        };
+        let (key, mod_revision) = (located.key.clone(), located.revision);
+        let row = located.read(&self.shared)?;
+        if let Some(base) = base {
+            cache.insert_at_base(replica, base, mod_revision, &key, &row);
+        }
+        let pair = (row.version > 0).then(|| row.into_version(key, mod_revision));
         Ok(Some(Found { pair, revision }))
     }
 
     /// A key as it was at a revision.
     pub fn get_at(&self, key: &[u8], revision: u64) -> Result<Option<KeyValue>, ReadError> {
-        let located = self.shared.read().locate_at(key, Some(revision))?;
+        let (located, _) = self
+            .shared
+            .read_index(|inner| inner.locate_at(&self.shared, key, Some(revision)))?;
         self.pair_of(located)
     }
 
@@ -134,8 +151,7 @@ impl ShardStore {
         limit: usize,
         bytes_max: usize,
     ) -> Result<Option<History>, ReadError> {
-        let (located, oldest, revision) = {
-            let inner = self.shared.read();
+        let found = self.shared.read_index(|inner| {
             if !inner.state.range.contains(key) {
                 return Ok(None);
             }
@@ -147,7 +163,10 @@ impl ShardStore {
                 .filter(wanted)
                 .take(limit.max(1).saturating_add(1));
             let located: Vec<_> = wanted.map(|revision| inner.locate(key, revision)).collect();
-            (located, oldest, inner.state.revision)
+            Ok(Some((located, oldest, inner.state.revision)))
+        })?;
+        let Some((located, oldest, revision)) = found else {
+            return Ok(None);
         };
         let (mut versions, mut bytes, mut more) = (Vec::new(), 0, false);
         for version in located {
@@ -206,7 +225,11 @@ impl ShardStore {
     pub fn has_forgotten_rows(&self) -> bool {
         let inner = self.shared.read();
         let floor = inner.state.retention.floor();
-        inner.has_unsaved_split || !inner.unremoved.is_empty() || inner.state.keys.has_dead(floor)
+        let has_garbage = match inner.is_folded() {
+            true => inner.needs_fold(&self.shared.sweep),
+            false => inner.state.keys.has_dead(floor),
+        };
+        inner.has_unsaved_split || !inner.unremoved.is_empty() || has_garbage
     }
 
     /// About how much memory the key index takes.
@@ -215,7 +238,7 @@ impl ShardStore {
         state.keys.memory_bytes() + state.expiries.memory_bytes()
     }
 
-    /// The same without deleted keys and old versions.
+    /// The same without deleted keys and old versions, and as if the index were not folded.
     pub fn live_index_bytes(&self) -> u64 {
         let state = &self.shared.read().state;
         state.keys.live_memory_bytes() + state.expiries.memory_bytes()
@@ -250,16 +273,29 @@ impl Inner {
         }
     }
 
-    /// Where a key's version at a revision lies, or the newest if it is no deletion.
-    fn locate_at(&self, key: &[u8], at: Option<u64>) -> Result<Option<Located>, ReadError> {
+    /// Where a key's version at a revision lies, or the newest if it is no deletion. Also returns the base, if the
+    /// version was looked up in its table.
+    fn locate_at(
+        &self,
+        shared: &Shared,
+        key: &[u8],
+        at: Option<u64>,
+    ) -> Result<(Option<Located>, Option<u64>), ReadError> {
+        let keys = &self.state.keys;
+        if let Some(at) = at {
+            self.check_readable(key, Some(&[key, &[0]].concat()), at)?;
+        }
+        let base = keys.base_for(key).map(|base| base.revision);
+        let cached = base.and_then(|base| shared.row_cache.get_at_base(shared.owner.replica_id, base, key));
+        if let Some((revision, row)) = cached {
+            let (key, place) = (Bytes::copy_from_slice(key), Place::Memory(row));
+            return Ok((Some(Located { key, revision, place }), None));
+        }
         let found = match at {
-            Some(at) => {
-                self.check_readable(key, Some(&[key, &[0]].concat()), at)?;
-                self.state.keys.revision_at(key, at)
-            }
-            None => self.state.keys.live(key).map(|head| head.mod_revision),
+            Some(at) => keys.revision_at(key, at),
+            None => keys.live(key).map(|head| head.mod_revision),
         };
-        Ok(found.map(|found| self.locate(key, found)))
+        Ok((found.map(|found| self.locate(key, found)), base))
     }
 
     /// Whether `[start, end)` can be read at a revision.
@@ -292,17 +328,34 @@ impl Located {
         if let Some(row) = cache.get(replica, self.revision, &self.key) {
             return Ok(row);
         }
+        cached::will_block()?;
         let row = read_row(&view, self.revision, &self.key).inspect_err(|error| error.note_in(shared))?;
         cache.insert(replica, self.revision, &self.key, &row);
         Ok(row)
     }
 
-    /// The same without the row cache, for versions in the file's order. `block` keeps the last block between calls.
+    /// The same without the row cache.
+    pub(super) fn read_uncached(&self) -> Result<Row, ReadError> {
+        match &self.place {
+            Place::Memory(row) => Ok(row.clone()),
+            Place::File(view) => read_row(view, self.revision, &self.key),
+        }
+    }
+
+    pub(crate) fn is_cached(&self, shared: &Shared) -> bool {
+        !self.is_in_file()
+            || shared
+                .row_cache
+                .has(shared.owner.replica_id, self.revision, &self.key)
+    }
+
+    /// The row without the row cache, for versions in the file's order. `block` keeps the last block between calls.
     pub(crate) fn read_through(&self, block: &mut Vec<StoredRow>) -> Result<Row, ReadError> {
         let view = match &self.place {
             Place::Memory(row) => return Ok(row.clone()),
             Place::File(view) => view,
         };
+        cached::will_block()?;
         let key = row_key(self.revision, &self.key);
         if block.last().is_none_or(|(last, _)| last[..] < key[..]) {
             // The row may be sound although its block is not.
@@ -354,7 +407,7 @@ fn read_row(view: &RowTable, revision: u64, key: &[u8]) -> Result<Row, ReadError
 }
 
 impl ReadError {
-    pub(super) fn note_in(&self, shared: &Shared) {
+    pub(in crate::shard) fn note_in(&self, shared: &Shared) {
         if let ReadError::Corrupt(cause) = self {
             shared.note_corruption(cause);
         }

@@ -82,8 +82,9 @@ impl<'a> PageReader<'a> {
         );
         let shard_bytes = {
             let keys = &self.shared.read().state.keys;
-            rows.retain(|((revision, key), _)| {
-                keys.live(key).is_some_and(|head| head.mod_revision == *revision)
+            rows.retain(|((revision, key), _)| match keys.head(key) {
+                Some(head) => head.is_live() && head.mod_revision == *revision,
+                None => *revision <= keys.base_revision(),
             });
             keys.live_bytes() + keys.live_keys() * ROW_OVERHEAD_BYTES
         };

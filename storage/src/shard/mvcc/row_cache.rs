@@ -17,6 +17,7 @@ use quick_cache::{OptionsBuilder, Weighter};
 
 use super::fresh::FreshRows;
 use super::key::Key;
+use crate::shard::cached;
 use crate::shard::record::Row;
 use crate::shard::store::ShardStore;
 
@@ -42,6 +43,8 @@ type Rows = Cache<Name, Kept, Weight, Hashing, DefaultLifecycle<Name, Kept>>;
 #[derive(Clone)]
 struct Kept {
     revision: u64,
+    /// A base of the shard's folded index whose table has this version, or 0.
+    base: u64,
     key: Key,
     row: Row,
 }
@@ -74,7 +77,8 @@ struct Counted {
 impl Counted {
     fn count(&self, row: Option<Row>) -> Option<Row> {
         let count = if row.is_some() { &self.hits } else { &self.misses };
-        count.fetch_add(1, Ordering::Relaxed);
+        // A read that may not block meets its miss again when it is repeated.
+        count.fetch_add(u64::from(row.is_some() || cached::may_block()), Ordering::Relaxed);
         row
     }
 }
@@ -126,6 +130,22 @@ impl RowCache {
         counted.count(found.and_then(|kept| kept.is(revision, key).then_some(kept.row)))
     }
 
+    pub(super) fn has(&self, replica: u64, revision: u64, key: &[u8]) -> bool {
+        let found = self
+            .0
+            .as_ref()
+            .and_then(|counted| counted.rows.peek(&(replica, crc32c::crc32c(key))));
+        found.is_some_and(|kept| kept.is(revision, key))
+    }
+
+    /// A key's revision and row at a base. This spares the lookup in a folded index.
+    pub(super) fn get_at_base(&self, replica: u64, base: u64, key: &[u8]) -> Option<(u64, Row)> {
+        let counted = self.0.as_ref()?;
+        let found = counted.rows.get(&(replica, crc32c::crc32c(key)));
+        let kept = found.filter(|kept| kept.base == base && *kept.key == *key)?;
+        Some((kept.revision, counted.count(Some(kept.row))?))
+    }
+
     /// A lookup for scans, which does not make the row displace those in frequent use.
     pub(super) fn peek(&self, replica: u64, revision: u64, key: &[u8]) -> Option<Row> {
         let counted = self.0.as_ref()?;
@@ -170,12 +190,25 @@ impl RowCache {
 
     /// Keeps a row, unless a later version of its key is kept.
     pub(crate) fn insert(&self, replica: u64, revision: u64, key: &[u8], row: &Row) {
+        self.insert_at_base(replica, 0, revision, key, row);
+    }
+
+    /// The same for a row that is its key's version at `base`.
+    pub(super) fn insert_at_base(&self, replica: u64, base: u64, revision: u64, key: &[u8], row: &Row) {
         if let Some(counted) = &self.0 {
             let name = (replica, crc32c::crc32c(key));
             let is_later = |kept: Kept| kept.revision > revision && *kept.key == *key;
             if !counted.rows.peek(&name).is_some_and(is_later) {
                 let (key, row) = (Key::from(key), row.clone());
-                counted.rows.insert(name, Kept { revision, key, row });
+                counted.rows.insert(
+                    name,
+                    Kept {
+                        revision,
+                        base,
+                        key,
+                        row,
+                    },
+                );
             }
         }
     }

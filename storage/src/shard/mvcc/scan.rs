@@ -7,10 +7,15 @@ use bytes::Bytes;
 use super::index::Head;
 use super::read::{Located, ReadError};
 use super::read_ahead::PageReader;
-use crate::shard::bounds;
 use crate::shard::command::KeyRun;
 use crate::shard::machine::KeyValue;
 use crate::shard::store::{Inner, ShardStore};
+use crate::shard::{bounds, cached};
+
+/// A longer page is left to a thread that may block, even if all of it is cached.
+const SHORT_PAGE_KEYS: usize = 128;
+/// A page counts at most so many keys of a folded index, which take longer under the lock.
+const FOLDED_COUNT_MAX: usize = 8_192;
 
 /// What to read.
 #[derive(Debug, Clone)]
@@ -143,7 +148,7 @@ impl ShardStore {
         self.scan_page(&query).transpose()
     }
 
-    /// The same for their keys, which come from the index and so cannot fail.
+    /// The same for their keys, which come from the index. Also `None` if a folded index cannot be read.
     pub fn scan_keys(&self, span: &KeyRun, limit: usize, bytes_max: usize) -> Option<ScanPage> {
         let query = ScanQuery {
             content: ScanContent::Keys,
@@ -156,13 +161,13 @@ impl ShardStore {
 
     /// One page; `None` while a write lock lies in a page of the present.
     pub fn scan_page(&self, query: &ScanQuery) -> Result<Option<ScanPage>, ReadError> {
-        let inner = self.shared.read();
-        let (page, selected) = select(&inner, query)?;
-        if query.at.is_none() && inner.state.blocks_read(|| query.covered_by(&page)) {
-            return Ok(None);
-        }
-        drop(inner);
-        self.fill_page(page, selected, query).map(Some)
+        let unlocked = self.shared.read_index(|inner| {
+            let (page, selected) = select(inner, query)?;
+            let is_locked = query.at.is_none() && inner.state.blocks_read(|| query.covered_by(&page));
+            Ok((!is_locked).then_some((page, selected)))
+        })?;
+        let filled = unlocked.map(|(page, selected)| self.fill_page(page, selected, query));
+        filled.transpose()
     }
 
     /// Pairs of `[start, end)` at the revision `at`, in key order. An `end` of `None` means the shard's.
@@ -181,7 +186,7 @@ impl ShardStore {
             bytes_max,
             ..ScanQuery::of(KeyRun { start, end })
         };
-        let (page, selected) = select(&self.shared.read(), &query)?;
+        let (page, selected) = self.shared.read_index(|inner| select(inner, &query))?;
         self.fill_page(page, selected, &query)
     }
 
@@ -242,19 +247,27 @@ fn select(inner: &Inner, query: &ScanQuery) -> Result<(ScanPage, Vec<Selected>),
     let (mut selected, mut used) = (Vec::new(), 0);
     let keys = inner.state.keys.scan(start, end, query.order, page.revision);
     let keys = keys.filter(|(key, ..)| !crate::shard::staged::is_hidden(key));
+    let limit = match (query.content, inner.state.keys.base()) {
+        (ScanContent::Count, Some(_)) => query.limit.min(FOLDED_COUNT_MAX),
+        _ => query.limit,
+    };
     for (taken, (key, revision, head)) in keys.enumerate() {
+        let key = &key;
+        if taken > SHORT_PAGE_KEYS {
+            cached::will_block()?;
+        }
         let bytes = match (query.content, head) {
             (ScanContent::Count, _) => 0,
             (ScanContent::Pairs, Some(head)) => key.len() + head.value_len as usize,
             _ => key.len(),
         };
-        if taken >= query.limit.max(1) || !query.admit(&mut used, bytes) {
+        if taken >= limit.max(1) || !query.admit(&mut used, bytes) {
             page.next = Some(query.order.bound(key));
             break;
         }
         match (query.content, head) {
             (ScanContent::Count, _) => page.count += 1,
-            (ScanContent::Keys, Some(head)) => selected.push(Selected::Key(without_value(key, head))),
+            (ScanContent::Keys, Some(head)) => selected.push(Selected::Key(without_value(key, &head))),
             _ => selected.push(Selected::Row(inner.locate(key, revision))),
         }
     }

@@ -23,6 +23,8 @@ const SLICE_ROWS: u64 = 256;
 const CAPTURE_ROWS_MAX: u64 = 32_768;
 /// About what a version takes in the index.
 const INDEX_ROW_BYTES: u64 = 64;
+/// An idle shard with fewer keys in memory is not woken for the sake of a fold.
+const FOLDABLE_KEYS_MIN: u64 = 4_096;
 
 /// How many dead rows may stay in a shard's file while the shard is written to. One that is left alone gives them all up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,7 +40,7 @@ pub struct SweepLimits {
 pub enum Sweep {
     /// More may be left.
     Progress,
-    /// A merge is copying the shard.
+    /// A merge is copying the shard, or a fold is in progress.
     Busy,
     /// No expired version is left in the index.
     Done(Removals),
@@ -73,7 +75,11 @@ impl ShardStore {
     pub fn collectable_bytes(&self) -> u64 {
         let inner = self.shared.read();
         let garbage = inner.state.keys.garbage(inner.state.retention.floor());
-        let due = garbage - inner.dead_left_max(&self.shared.sweep);
+        let due = match inner.is_folded() {
+            true if inner.needs_fold(&self.shared.sweep) => garbage,
+            true => Amount::NONE,
+            false => garbage - inner.dead_left_max(&self.shared.sweep),
+        };
         let departed = if inner.has_unsaved_split {
             inner.departed_bytes
         } else {
@@ -83,12 +89,13 @@ impl ShardStore {
     }
 
     /// The time on the shard's clock at which it needs an entry, an empty one if nothing is written, for old versions to
-    /// expire. `None` if it has none that will.
+    /// expire, or for the last writes to a large index to become foldable. `None` if it needs none.
     pub fn retention_due_ms(&self) -> Option<u64> {
         let state = &self.shared.read().state;
-        let revision = state
-            .keys
-            .first_death_above(state.retention.floor().max(state.compacted))?;
+        let floor = state.retention.floor().max(state.compacted);
+        let may_fold = state.keys.resident.rows >= FOLDABLE_KEYS_MIN && !state.limits.is_keyspace();
+        let newest = Some(state.revision).filter(|revision| may_fold && *revision > floor);
+        let revision = state.keys.first_death_above(floor).or(newest)?;
         state
             .retention
             .due_ms(state.clock_ms, revision)
@@ -105,12 +112,14 @@ impl ShardStore {
     }
 
     /// Takes a slice of the expired versions out of the index, however busy the shard is. The next checkpoint removes them
-    /// from the file. Waits for no disk.
+    /// from the file. Waits for no disk. A folded shard requests a fold instead: see [`ShardStore::awaits_fold`].
     pub fn sweep_all(&self) -> Sweep {
         let mut inner = self.shared.write();
-        if inner.copied_by.strong_count() > 0 {
+        if inner.copied_by.strong_count() > 0 || inner.folding.is_running {
             return Sweep::Busy;
         }
+        inner.folding.is_wanted =
+            inner.is_folded() && inner.state.keys.has_dead(inner.state.retention.floor());
         inner.reclaimed = inner.state.retention.floor();
         if inner.sweep(Amount::NONE, SLICE_ROWS) {
             return Sweep::Progress;
@@ -180,7 +189,7 @@ impl Inner {
 
     /// Takes about `rows_max` dead out of the index at most, and leaves `left_max`; false if there was nothing to do.
     fn sweep(&mut self, left_max: Amount, rows_max: u64) -> bool {
-        if self.copied_by.strong_count() > 0 {
+        if self.copied_by.strong_count() > 0 || self.is_folded() {
             return false;
         }
         let keys = &mut self.state.keys;

@@ -93,6 +93,17 @@ impl TombstoneRuns {
         })
     }
 
+    pub(super) fn begin_pass(&self, order: ScanOrder, revision: u64) -> Pass<'_> {
+        Pass {
+            runs: self,
+            order,
+            revision,
+            ends: None,
+            keys: 0,
+            since: 0,
+        }
+    }
+
     fn around(&self, key: &Key) -> Option<Run> {
         let runs = self.lock();
         let (_, run) = runs.range::<Key, _>(..key).next_back()?;
@@ -122,6 +133,53 @@ impl TombstoneRuns {
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Run>> {
         self.0.lock().expect("no panic under this lock")
+    }
+}
+
+/// Consecutive keys of a folded index's base that have later versions. Its runs say that of all keys of the base
+/// between their bounds, and stay true for as long as the base does.
+pub(super) struct Pass<'a> {
+    runs: &'a TombstoneRuns,
+    order: ScanOrder,
+    revision: u64,
+    /// The first and the last key.
+    ends: Option<(Key, Key)>,
+    keys: usize,
+    since: u64,
+}
+
+impl Pass<'_> {
+    /// Notes a key with a version of revision `since`. Returns a key up to which the scan may jump.
+    pub(super) fn add(&mut self, key: Key, since: u64) -> Option<Key> {
+        (self.keys, self.since) = (self.keys + 1, self.since.max(since));
+        let run = (self.keys.is_multiple_of(RUN_KEYS_MIN))
+            .then(|| self.runs.around(&key))
+            .flatten();
+        let exit = run.filter(|run| run.since <= self.revision).map(|run| {
+            self.since = self.since.max(run.since);
+            if self.order == ScanOrder::Ascending {
+                run.high
+            } else {
+                run.low
+            }
+        });
+        let first = self.ends.take().map_or_else(|| key.clone(), |(first, _)| first);
+        self.ends = Some((first, exit.clone().unwrap_or(key)));
+        exit
+    }
+
+    pub(super) fn end(self, keys: &KeyMap<Versions>) {
+        if let Some((first, last)) = self.ends.filter(|_| self.keys >= RUN_KEYS_MIN) {
+            let (low, high) = (first.clone().min(last.clone()), first.max(last));
+            self.runs.record(
+                Run {
+                    low,
+                    high,
+                    since: self.since,
+                },
+                keys,
+            );
+        }
     }
 }
 
@@ -196,9 +254,13 @@ mod tests {
             let scan = |order| {
                 index
                     .scan(&start, Some(&end), order, at)
-                    .map(|(key, found, _)| (&key[..], found))
+                    .map(|(key, found, _)| (key.to_vec(), found))
             };
-            let all = || index.live_range_at(&start, Some(&end), at);
+            let all = || {
+                index
+                    .live_range_at(&start, Some(&end), at)
+                    .map(|(key, found)| (key.to_vec(), found))
+            };
             let is_equal = match chance.one_in(2) {
                 true => scan(ScanOrder::Ascending).eq(all()),
                 false => scan(ScanOrder::Descending).eq(all().rev()),

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::folded::Fetched;
 use super::key::Key;
 use super::read::{Located, ReadError};
 use crate::shard::command::{Batch, Expectation, Operand, Operation};
@@ -24,15 +25,21 @@ use crate::shard::transaction::Acted;
 pub(in crate::shard) type StoredValues = BTreeMap<(Bytes, u64), Bytes>;
 
 impl ShardStore {
-    /// Reads what a batch compares.
-    pub(in crate::shard) fn read_compared(&self, batch: &Batch) -> Result<StoredValues, ReadError> {
-        let located: Vec<(Located, usize)> = {
-            let inner = self.shared.read();
+    /// Reads what a batch compares, and adds the folded keys that it names to `fetched`.
+    pub(in crate::shard) fn read_compared(
+        &self,
+        batch: &Batch,
+        fetched: &mut Fetched,
+    ) -> Result<StoredValues, ReadError> {
+        let located: Vec<(Located, usize)> = self.shared.read_index_with(fetched, |inner| {
+            if inner.state.keys.base().is_some() {
+                inner.state.touch_keys(batch);
+            }
             let compared = versions_compared(&inner.state, batch).into_iter();
-            compared
+            Ok(compared
                 .map(|((key, revision), bytes)| (inner.locate(&key, revision), bytes))
-                .collect()
-        };
+                .collect())
+        })?;
         let read = |(located, bytes): (Located, usize)| {
             let name = (located.key.clone(), located.revision);
             let value = located.read(&self.shared)?.value;

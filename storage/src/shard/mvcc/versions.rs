@@ -99,6 +99,18 @@ impl Versions {
         }
     }
 
+    /// Adds a version that is older than all others.
+    pub(super) fn push_oldest(&mut self, oldest: &Head) {
+        let stamp = Stamp::of(oldest);
+        match self {
+            Self::Short { head, distance: None } => *self = Self::pair(*head, stamp),
+            Self::Short { head, .. } => {
+                *self = Self::Long(Box::new((*head, [stamp, self.older_at(0)].into())))
+            }
+            Self::Long(long) => long.1.push_front(stamp),
+        }
+    }
+
     /// Removes the superseded versions at these positions, and passes their revisions to `removed`.
     pub(super) fn remove(&mut self, positions: Range<usize>, mut removed: impl FnMut(u64)) {
         positions

@@ -6,9 +6,10 @@
 //!
 //! What must hold for as long as an [`Intake`] exists:
 //! - the source collects no garbage, so every copied row stays in its index and no deletion is missed;
-//! - the target's file is not rewritten, which would drop the copied rows.
+//! - the target's file is not rewritten, which would drop the copied rows;
+//! - neither shard is folded.
 //!
-//! Both stores refer to the intake weakly, so dropping it ends both restrictions. A snapshot or a change of either range
+//! Both stores refer to the intake weakly, so dropping it ends these restrictions. A snapshot or a change of either range
 //! outdates it. Nothing of it survives a crash but stray rows, which the next intake or rewrite removes.
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
@@ -21,6 +22,7 @@ use crate::failpoint;
 use crate::shard::checkpoint::CaptureError;
 use crate::shard::file::{OpenShardError, read_checkpoint};
 use crate::shard::machine::{ShardRange, State};
+use crate::shard::mvcc::folded::UnfoldError;
 use crate::shard::mvcc::index::{Head, KeyIndex};
 use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::rows::{RowTable, StoredRow};
@@ -110,6 +112,13 @@ impl Intake {
         });
         target.shared.write().intake = Arc::downgrade(&intake);
         source.shared.write().copied_by = Arc::downgrade(&intake);
+        target
+            .unfold()
+            .and_then(|()| source.unfold())
+            .map_err(|error| match error {
+                UnfoldError::Busy => AbsorbError::Busy(CaptureError::InProgress),
+                UnfoldError::Read(error) => OpenShardError::from(error).into(),
+            })?;
         Ok(intake)
     }
 

@@ -34,6 +34,9 @@ use crate::shard::mvcc::fresh::FreshRows;
 use crate::shard::record::{IdentityBody, Kind, seal};
 use crate::shard::store::{CreateShardError, Inner, ShardIdentity, ShardStore, owner};
 
+/// Keys that the search for the middle visits under one lock.
+const SLICE_KEYS: usize = 2_048;
+
 /// Where the log of a shard that came from a split begins: its first replicas all stand here, with the same state.
 pub const SPLIT_BASE: Position = Position { term: 0, index: 0 };
 
@@ -220,9 +223,28 @@ impl ShardStore {
     }
 
     /// A key that parts what the shard holds in two halves of about the same bytes; `None` where there is none: of fewer
-    /// than two keys.
+    /// than two keys, or of a folded index that cannot be read. Entries are applied while it walks the index.
     pub fn middle_key(&self) -> Option<Bytes> {
-        self.shared.read().state.keys.middle_key()
+        let (half, mut seen_bytes) = (self.stats().bytes.div_ceil(2), 0);
+        let (mut start, mut middle) = (Vec::new(), None);
+        loop {
+            let sizes = |inner: &Inner| {
+                let slice = inner.state.keys.live_range(&start, None).take(SLICE_KEYS);
+                Ok(Vec::from_iter(slice.map(|(key, head)| (key, head.value_len))))
+            };
+            let slice = self.shared.read_index(sizes).ok()?;
+            for (key, value_len) in &slice {
+                middle = (seen_bytes > 0).then(|| key.clone());
+                if seen_bytes >= half {
+                    break;
+                }
+                seen_bytes += key.len() as u64 + u64::from(*value_len);
+            }
+            match slice.get(SLICE_KEYS - 1) {
+                Some((last, _)) if seen_bytes < half => start = [last, &[0][..]].concat(),
+                _ => return middle.map(|key| Bytes::copy_from_slice(&key)),
+            }
+        }
     }
 }
 

@@ -22,6 +22,7 @@ use crate::failpoint::HostFailpoints;
 use crate::shard::file::OpenShardError;
 use crate::shard::folder::{create_engine, remove_leftover};
 use crate::shard::machine::Refusal;
+use crate::shard::mvcc::folded::UnfoldError;
 use crate::shard::mvcc::key::Key;
 use crate::shard::mvcc::rows::RowTable;
 use crate::shard::record::row_key;
@@ -117,6 +118,17 @@ impl ShardStore {
         self.begin_stage(&split)
     }
 
+    /// Whether rows were copied ahead for a split that has not come yet. The shard does not fold meanwhile.
+    pub fn is_staged(&self) -> bool {
+        self.shared.read().staged.is_some()
+    }
+
+    /// Gives that copy up, and removes its file.
+    pub fn drop_stage(&self) {
+        let staged = self.shared.write().staged.take();
+        drop(staged);
+    }
+
     fn begin_stage(&self, split: &Split) -> Result<bool, StageError> {
         let staged = Arc::new(Staged {
             generation: split.r#gen,
@@ -135,6 +147,13 @@ impl ShardStore {
         // this one's file.
         if Arc::strong_count(&self.shared.stage_path) > 1 {
             return Ok(false);
+        }
+        match self.unfold() {
+            Ok(()) => {}
+            Err(UnfoldError::Busy) => return Ok(false),
+            Err(UnfoldError::Read(error)) => {
+                return Err(StageError::Copy(OpenShardError::from(error).into()));
+            }
         }
         let file = StageFile {
             disk: self.shared.disk.clone(),

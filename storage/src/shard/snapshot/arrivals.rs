@@ -19,7 +19,7 @@ const UNRECORDED_MAX: usize = 32_768;
 
 /// What is known of the records that have arrived.
 #[derive(Debug, Default)]
-pub(in crate::shard) struct Arrivals {
+pub(crate) struct Arrivals {
     keys: KeyIndex,
     /// Rows that are not in `keys` yet.
     unrecorded: Vec<(Key, Head)>,
@@ -32,17 +32,30 @@ pub(in crate::shard) struct Arrivals {
 }
 
 impl Arrivals {
+    /// For the rows above the base of a folded index.
+    pub(in crate::shard) fn on(keys: KeyIndex) -> Self {
+        Self {
+            keys,
+            ..Self::default()
+        }
+    }
+
+    /// Replaces what is known of a key's lease and expiry.
+    pub(in crate::shard) fn note_timed(&mut self, key: &Key, lease: u64, expiry: Option<Expiry>) {
+        match expiry {
+            None => self.expiring.remove(key),
+            Some(expiry) => self.expiring.insert(key.clone(), expiry),
+        };
+        match lease {
+            0 => self.leased.remove(key),
+            lease => self.leased.insert(key.clone(), lease),
+        };
+    }
+
     /// Takes note of a row. No row of a higher revision may have arrived.
     pub(in crate::shard) fn add_row(&mut self, revision: u64, key: &[u8], row: &Row) {
         let key = Key::from(key);
-        match row.expiry {
-            None => self.expiring.remove(&key),
-            Some(expiry) => self.expiring.insert(key.clone(), expiry),
-        };
-        match row.lease {
-            0 => self.leased.remove(&key),
-            lease => self.leased.insert(key.clone(), lease),
-        };
+        self.note_timed(&key, row.lease, row.expiry);
         self.unrecorded.push((key, Head::new(revision, row)));
         if self.unrecorded.len() == UNRECORDED_MAX {
             self.record();

@@ -237,6 +237,7 @@ impl ShardStore {
                 rows: RowTable::of(&view)?,
                 view,
                 live_bytes,
+                has_tables: false,
             };
             Ok(Inner::new(engine, loaded))
         };

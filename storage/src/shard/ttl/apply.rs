@@ -4,6 +4,7 @@ use super::{Expiry, Stamp};
 use crate::shard::command::Put;
 use crate::shard::intents::Part;
 use crate::shard::machine::State;
+use crate::shard::mvcc::key::Key;
 use crate::shard::store::ShardStore;
 
 /// The longest TTL: a hundred years.
@@ -79,6 +80,12 @@ impl State {
             deadline_ms: self.expiries.now_ms(&put.key).saturating_add(ttl_ms),
             unix_ms,
         })
+    }
+
+    /// About the keys that an entry with this stamp deletes.
+    pub(in crate::shard) fn keys_expiring_at(&self, stamp: &Stamp) -> impl Iterator<Item = &Key> {
+        let passed_ms = { self.ttl_clock }.tick(stamp, stamp.term);
+        self.expiries.overdue_after(passed_ms, 0).take(EXPIRED_MAX)
     }
 
     /// Deletes overdue keys that no transaction has locked. False if there were none.

@@ -100,8 +100,17 @@ impl Expiries {
 
     /// The keys whose deadline passed more than `by_ms` ago, the oldest of each segment first.
     pub(super) fn overdue(&self, by_ms: u64) -> impl Iterator<Item = &Key> {
+        self.overdue_after(0, by_ms)
+    }
+
+    /// The same once `passed_ms` have passed.
+    pub(super) fn overdue_after(&self, passed_ms: u64, by_ms: u64) -> impl Iterator<Item = &Key> {
         self.0.iter().flat_map(move |segment| {
-            let before_ms = segment.body.now_ms.saturating_sub(by_ms);
+            let before_ms = segment
+                .body
+                .now_ms
+                .saturating_add(passed_ms)
+                .saturating_sub(by_ms);
             let deadlines = segment.by_deadline.iter();
             deadlines.map_while(move |(deadline_ms, key)| (*deadline_ms < before_ms).then_some(key))
         })

@@ -36,7 +36,7 @@ fn a_miss_is_final_for_its_sequence_and_leaves_the_request_id_unused() {
     assert_eq!(run(write(1)).kind, miss);
 
     let arrived = run(put(7, 2, "b", b"")).revision;
-    assert!(store.has_marker(b"b", arrived) && !store.has_marker(b"b", arrived - 1));
+    assert!(store.find_marker(b"b", arrived).unwrap() && !store.find_marker(b"b", arrived - 1).unwrap());
     assert_eq!(run(write(1)).kind, miss, "a late copy");
     let applied = OutcomeKind::Applied {
         existed: false,

@@ -8,6 +8,7 @@ mod entities;
 mod entry_limits;
 mod exactly_once;
 mod failed_sync;
+mod folds;
 mod follow;
 mod intakes;
 mod intents;

@@ -154,6 +154,10 @@ impl<'a> Replay<'a> {
         let path = from.directory.fetch(from.shard, from.replica)?;
         let store = ShardStore::open(Arc::new(RealDisk), &path, &from.identity(), self.options.clone());
         let store = store.map_err(io::Error::other)?;
+        // Damage must show while another replica can still be chosen.
+        if store.is_unverified() {
+            store.verify_base().map_err(io::Error::other)?;
+        }
         let members = from.replay(store.mark(), |raft::Position { term, index }, command| {
             self.apply(&store, Position { term, index }, command)?;
             self.settle_heirs(&store, from)

@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join;
 use placement::MigrationId;
 use raft::{MachineFault, Urgency};
-use storage::shard::{AbsorbError, Intake};
+use storage::shard::{AbsorbError, CaptureError, Intake};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -107,9 +107,16 @@ impl Task {
     async fn follow(&self) -> Result<std::convert::Infallible, IntakeError> {
         let mut urgency = Urgency::Background;
         self.save(&self.target, 0, urgency).await?;
-        let (target, source) = (self.target.store.clone(), self.source.store.clone());
-        let begin = move || target.begin_intake(&source);
-        let intake = self.target.group.write_exclusively(urgency, begin).await??;
+        let intake = loop {
+            let (target, source) = (self.target.store.clone(), self.source.store.clone());
+            let begin = move || target.begin_intake(&source);
+            match self.target.group.write_exclusively(urgency, begin).await? {
+                // The source is being folded.
+                Err(AbsorbError::Busy(CaptureError::InProgress)) => self.check_wanted()?,
+                begun => break begun?,
+            }
+            tokio::time::sleep(ROUND_PAUSE).await;
+        };
         let mut previous = Duration::MAX;
         loop {
             let began = Instant::now();

@@ -5,6 +5,7 @@ pub(super) mod degraded;
 pub(super) mod descriptors;
 pub(super) mod memory_guard;
 mod memory_relief;
+pub mod readers;
 pub(super) mod space;
 mod stall;
 
@@ -30,6 +31,7 @@ pub(super) struct State {
     reusable_bytes: std::sync::atomic::AtomicU64,
     connections: ConnectionLimit,
     service: degraded::Service,
+    readers: readers::Readers,
 }
 
 impl State {
@@ -48,6 +50,7 @@ impl State {
             reusable_bytes: Default::default(),
             connections: Default::default(),
             service: Default::default(),
+            readers: Default::default(),
         }
     }
 }

@@ -211,13 +211,16 @@ async fn collect(
         };
         if let Some(removals) = removals {
             let store = local.store.clone();
-            let live_bytes = store.file_size().map_or(0, |size| size.live_bytes);
+            // The table of a folded index takes about half of what the whole one would in memory.
+            let table_bytes = store.base_revision().map_or(0, |_| store.live_index_bytes() / 2);
+            let live_bytes = store.file_size().map_or(0, |size| size.live_bytes) + table_bytes;
             if !has_room(host, live_bytes) {
                 return Err(failed(format!(
                     "the disk has no room for a copy of {live_bytes} bytes"
                 )));
             }
             match local.group.try_checkpoint(Urgency::Awaited).await {
+                Ok(()) if local.store.awaits_fold() => {}
                 Ok(()) => match host.background(move || store.rewrite()).await {
                     Ok(_) => {
                         rewritten.insert(replica, removals);
@@ -240,7 +243,7 @@ async fn collect(
 }
 
 /// Whether so many more bytes leave the WAL room for its next segment.
-fn has_room(host: &Host, bytes: u64) -> bool {
+pub(super) fn has_room(host: &Host, bytes: u64) -> bool {
     let needed = bytes.saturating_add(host.config().log.segment_bytes);
     // 0 is unknown.
     !(1..needed).contains(&host.space().own().0.free_bytes)

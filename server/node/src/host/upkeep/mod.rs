@@ -3,6 +3,7 @@
 pub(super) mod checkpoints;
 pub mod erasure;
 pub(super) mod expiry;
+pub(crate) mod folds;
 pub(super) mod homes;
 pub(super) mod lease_ages;
 pub(super) mod leases;

@@ -9,7 +9,7 @@ use client::proto::{Code, Reply, Request, Validate, reply::Result as Answer};
 use ring::digest::{SHA256, digest};
 use storage::shard::command::Mutation;
 use storage::shard::intents::StepOutcome;
-use storage::shard::{EXPORTED_ID_BYTES, EXPORTED_IDS_MAX};
+use storage::shard::{EXPORTED_ID_BYTES, EXPORTED_IDS_MAX, ReadError, from_memory};
 
 use super::authorize::REQUEST_NAME_BYTES;
 use super::decoded::Decoded;
@@ -20,9 +20,17 @@ use crate::host::LocalShard;
 const PREFIX_BYTES: usize = 8;
 
 /// Whether a read of `key` at `revision` was meant for an entity that was not here.
-pub(super) fn is_miss(local: &LocalShard, request: &Request, key: &[u8], revision: u64) -> bool {
-    request.in_entity
-        && !(layout::parse(key).is_some() && local.store.has_marker(layout::marker_of(key), revision))
+fn is_miss(local: &LocalShard, request: &Request, key: &[u8], revision: u64) -> Result<bool, ReadError> {
+    Ok(request.in_entity
+        && !(layout::parse(key).is_some() && local.store.find_marker(layout::marker_of(key), revision)?))
+}
+
+/// The reply to such a read; `None` if it was not.
+pub(super) fn missed(local: &LocalShard, request: &Request, key: &[u8], revision: u64) -> Option<Reply> {
+    match is_miss(local, request, key, revision) {
+        Ok(is_miss) => is_miss.then(|| miss(request)),
+        Err(error) => Some(reply::read_failed(request.id, &error)),
+    }
 }
 
 /// Answers a guess at once if the entity is not here. Waiting for the quorum would only delay the lookup.
@@ -32,13 +40,13 @@ pub(super) fn wrong_guess(local: &LocalShard, request: &Request) -> Option<Reply
         Op::Scan(scan) => &scan.start,
         _ => return None,
     };
-    let is_wrong = is_miss(local, request, key, u64::MAX)
+    let is_wrong = from_memory(|| is_miss(local, request, key, u64::MAX))?.ok()?
         && local.store.serves(request.r#gen)
         && local.group.is_established_leader();
     is_wrong.then(|| miss(request))
 }
 
-pub(super) fn miss(request: &Request) -> Reply {
+fn miss(request: &Request) -> Reply {
     steps::reply(request.id, 0, StepOutcome::Conflict { fence: 0 })
 }
 

@@ -87,9 +87,10 @@ fn answer_read(host: &Host, local: &LocalShard, caller: &Caller, request: &Reque
         ),
         Some(Op::Get(get)) => match local.store.get_in_range(&get.key, at(get.revision)) {
             Ok(Some(found))
-                if found.pair.is_none() && markers::is_miss(local, request, &get.key, found.revision) =>
+                if found.pair.is_none()
+                    && let Some(missed) = markers::missed(local, request, &get.key, found.revision) =>
             {
-                markers::miss(request)
+                missed
             }
             Ok(Some(found)) => {
                 let bytes = found.pair.as_ref().map_or(0, |pair| pair.value.len()) + get.key.len();
@@ -221,7 +222,7 @@ fn serve_scan(
         .scan_page(&scan_query(host, request, scan))
         .transpose()?;
     Some(match page {
-        Ok(page) if markers::is_miss(local, request, &scan.start, page.revision) => markers::miss(request),
+        Ok(page) if let Some(missed) = markers::missed(local, request, &scan.start, page.revision) => missed,
         Ok(page) => {
             let bytes = page
                 .pairs

@@ -2,6 +2,8 @@
 //!
 //! A read without room is dropped, and repeated when there is some. A write cannot be repeated, so its
 //! estimated results are reserved when it joins an entry.
+//!
+//! Reads that need the disk, and long scans, are repeated on a blocking thread under the same rule.
 
 use client::proto::action_result::Result as Acted;
 use client::proto::reply::Result as Answer;
@@ -9,12 +11,22 @@ use client::proto::request::Op;
 use client::proto::{ActionResult, Code, KeyValue, Reply, Request};
 use godwit_http::budget::{Exhausted, Reservation, SMALL_BYTES, Stage};
 use prost::Message;
+use storage::shard::{ScanPage, from_memory};
 use tokio::time::timeout_at;
 
+use super::decoded::Decoded;
 use super::reads::{scan_query, serve_read};
 use super::spread::{Part, give_up_at};
 use super::{contention, reply};
+use crate::host::readers::{Length, Reader};
 use crate::host::{Host, LocalShard};
+
+/// Further pages of one frame go to blocking threads, even if they are short and cached.
+const INLINE_PAGES_MAX: usize = 16;
+/// Uncached gets of one frame that share a thread switch. More would wait for each other's disk reads.
+const BLOCKING_GETS_MAX: usize = 8;
+/// An uncached scan of so few pairs is read before its room is known, as a get is.
+const SHORT_SCAN_PAIRS: u32 = 8;
 
 /// The memory of a reply of `encoded_bytes`, which is held both decoded and encoded while it is sent.
 pub(super) fn memory_bytes(reply: &Reply, encoded_bytes: usize) -> usize {
@@ -36,44 +48,150 @@ pub(super) fn overloaded(request: &Request) -> Reply {
     reply::error(request.id, Code::Overloaded, Exhausted.to_string())
 }
 
-/// Serves confirmed reads, now or when there is room. Returns those for which `read` has no answer yet.
+/// The reads that [`answer_reads`] has left.
+#[derive(Default)]
+pub(super) struct Unanswered {
+    /// Each has one request, which waits for a lock.
+    pub(super) locked: Vec<Part>,
+    /// For [`answer_blocking`].
+    pub(super) uncached: Vec<Part>,
+}
+
+/// Serves confirmed reads from memory, now or when there is room.
 pub(super) fn answer_reads(
     host: &Host,
     local: &LocalShard,
     part: &Part,
     read: impl Fn(&Request) -> Option<Reply>,
-) -> Vec<Part> {
+) -> Unanswered {
+    let mut left = Unanswered::default();
     if part.replies.is_closed() {
+        return left;
+    }
+    let (mut room, mut uncached, mut pages) = (Room::of(host, local, part), Vec::new(), 0);
+    part.answer_some(|request| {
+        if room.defers_page(request) {
+            return None;
+        }
+        pages += usize::from(is_paged(request));
+        let is_tried = pages <= INLINE_PAGES_MAX || !is_paged(request);
+        match is_tried.then(|| from_memory(|| read(request))).flatten() {
+            Some(Some(reply)) => return room.admit(request, reply),
+            Some(None) => left.locked.push(part.detached(request)),
+            None if is_paged(request) => left.uncached.push(part.detached(request)),
+            None => uncached.push(request.clone()),
+        }
+        None
+    });
+    left.uncached.extend(
+        uncached
+            .chunks(BLOCKING_GETS_MAX)
+            .map(|gets| part.of(gets.to_vec())),
+    );
+    left
+}
+
+/// Serves confirmed reads on a blocking thread. Returns those that wait for a lock.
+pub(super) async fn answer_blocking(
+    host: &Host,
+    local: &LocalShard,
+    part: Part,
+    reserved: Option<Reservation>,
+) -> Vec<Part> {
+    let length = length_of(&part.requests[0]);
+    let Ok(reader) = timeout_at(give_up_at(&part), Reader::acquire(host, length)).await else {
+        part.answer(overloaded);
+        return Vec::new();
+    };
+    if part.replies.is_closed()
+        || reserved.is_none() && Room::of(host, local, &part).defers_page(&part.requests[0])
+    {
         return Vec::new();
     }
-    let account = part.replies.account();
-    let (mut locked, mut spared, mut is_short) = (Vec::new(), Vec::<Reservation>::new(), false);
-    part.answer_some(|request| {
-        let retry = |bytes| {
-            let part = part.detached(request);
-            host.spawn(read_with_room(host.clone(), local.clone(), part, bytes));
-        };
-        let has_room = account.has_room(Stage::Reply);
-        // Reading thousands of pages only to drop them would hold up the shard.
-        let is_paged = matches!(request.op, Some(Op::Scan(_) | Op::History(_)));
-        if !has_room && is_paged && (is_short || is_long_scan(host, local, request)) {
-            is_short = true;
-            retry(host.config().limits.scan_bytes_max as usize);
-            return None;
-        }
-        let Some(reply) = read(request) else {
+    let (owner, shard) = (host.clone(), local.clone());
+    let read = move || {
+        let serve = |request: &Decoded| serve_read(&owner, &shard, &part.caller, request);
+        (Vec::from_iter(part.requests.iter().map(serve)), part)
+    };
+    let (replies, part) = reader.run(host, read).await;
+    let (mut replies, mut room, mut locked) = (replies.into_iter(), Room::of(host, local, &part), Vec::new());
+    part.answer_some(|request| match replies.next().flatten() {
+        Some(reply) if reserved.is_some() => Some(reply),
+        Some(reply) => room.admit(request, reply),
+        None => {
             locked.push(part.detached(request));
-            return None;
-        };
-        if !has_room {
-            let bytes = memory_bytes(&reply, reply.encoded_len());
-            let room = account.try_reserve(Stage::Reply, bytes);
-            is_short |= room.is_err();
-            spared.push(room.inspect_err(|_| retry(bytes)).ok()?);
+            None
         }
-        Some(reply)
     });
     locked
+}
+
+/// On a folded shard even the head of a queue needs the file, and must not wait behind exports.
+fn length_of(request: &Request) -> Length {
+    let limit = match &request.op {
+        Some(Op::Scan(scan)) if scan.count_only => return Length::Long,
+        Some(Op::Scan(scan)) => scan.limit,
+        Some(Op::History(history)) => history.limit,
+        _ => 1,
+    };
+    match limit {
+        1..=128 => Length::Short,
+        _ => Length::Long,
+    }
+}
+
+fn is_paged(request: &Request) -> bool {
+    matches!(request.op, Some(Op::Scan(_) | Op::History(_)))
+}
+
+/// Finds room for the replies to one part, or has their reads repeated when there is some.
+struct Room<'a> {
+    host: &'a Host,
+    local: &'a LocalShard,
+    part: &'a Part,
+    spared: Vec<Reservation>,
+    is_short: bool,
+}
+
+impl<'a> Room<'a> {
+    fn of(host: &'a Host, local: &'a LocalShard, part: &'a Part) -> Self {
+        Self {
+            host,
+            local,
+            part,
+            spared: Vec::new(),
+            is_short: false,
+        }
+    }
+
+    /// Reading thousands of pages only to drop them would hold up the shard.
+    fn defers_page(&mut self, request: &Decoded) -> bool {
+        let is_deferred = is_paged(request)
+            && !self.part.replies.account().has_room(Stage::Reply)
+            && (self.is_short || is_long_scan(self.host, self.local, request));
+        if is_deferred {
+            self.defer(request, self.host.config().limits.scan_bytes_max as usize);
+        }
+        is_deferred
+    }
+
+    fn admit(&mut self, request: &Decoded, reply: Reply) -> Option<Reply> {
+        let account = self.part.replies.account();
+        if !account.has_room(Stage::Reply) {
+            let bytes = memory_bytes(&reply, reply.encoded_len());
+            let room = account.try_reserve(Stage::Reply, bytes);
+            let room = room.inspect_err(|_| self.defer(request, bytes)).ok()?;
+            self.spared.push(room);
+        }
+        Some(reply)
+    }
+
+    fn defer(&mut self, request: &Decoded, bytes: usize) {
+        self.is_short = true;
+        let (host, local) = (self.host.clone(), self.local.clone());
+        self.host
+            .spawn(read_with_room(host, local, self.part.detached(request), bytes));
+    }
 }
 
 /// Reads only the start of the page.
@@ -85,22 +203,22 @@ fn is_long_scan(host: &Host, local: &LocalShard, request: &Request) -> bool {
     query.at = query.at.or(Some(local.store.revision()));
     query.limit = query.limit.min(SMALL_BYTES / size_of::<KeyValue>());
     query.bytes_max = query.bytes_max.min(SMALL_BYTES);
-    !scan.count_only
-        && matches!(local.store.scan_page(&query), Ok(Some(page)) if page.next.is_some() && page.pairs.len() != scan.limit as usize)
+    let is_cut = |page: &ScanPage| page.next.is_some() && page.pairs.len() != scan.limit as usize;
+    // Without its rows, only the limit bounds it.
+    let may_be_long = || !(1..=SHORT_SCAN_PAIRS).contains(&scan.limit);
+    let first = from_memory(|| matches!(local.store.scan_page(&query), Ok(Some(page)) if is_cut(&page)));
+    !scan.count_only && first.unwrap_or_else(may_be_long)
 }
 
-async fn read_with_room(host: Host, local: LocalShard, part: Part, bytes: usize) {
-    let room = part.replies.account().reserve(Stage::Reply, bytes);
-    let Ok(Ok(_room)) = timeout_at(give_up_at(&part), room).await else {
-        return part.answer(overloaded);
-    };
-    if !part.replies.is_closed() {
-        part.answer_some(|request| {
-            let reply = serve_read(&host, &local, &part.caller, request);
-            if reply.is_none() {
-                contention::serve_reads(&host, &local, &part);
-            }
-            reply
-        });
-    }
+/// Boxed, since it may start itself again.
+fn read_with_room(host: Host, local: LocalShard, part: Part, bytes: usize) -> client::BoxFuture<()> {
+    Box::pin(async move {
+        let room = part.replies.account().reserve(Stage::Reply, bytes);
+        let Ok(Ok(room)) = timeout_at(give_up_at(&part), room).await else {
+            return part.answer(overloaded);
+        };
+        for locked in answer_blocking(&host, &local, part, Some(room)).await {
+            contention::serve_reads(&host, &local, &locked);
+        }
+    })
 }

@@ -51,6 +51,12 @@ pub(super) fn validate(
         end: span.end.clone(),
         revision: span.revision,
     }));
+    // First, since it may need the disk: the request is then served again on another thread.
+    let sized = spans.first().filter(|_| request.with_size).map(ReadSpan::keys);
+    let (keys, bytes) = match sized.map(|span| local.store.size_of(&span)).transpose() {
+        Ok(size) => size.unwrap_or_default(),
+        Err(cause) => return super::reply::read_failed(id, &cause),
+    };
     let (validity, revision) = local.store.validate(&spans);
     if validity == Validity::Malformed {
         return error(
@@ -65,8 +71,6 @@ pub(super) fn validate(
     }
     let timed = spans.first().filter(|_| request.with_ttl);
     let ttl_ms = timed.and_then(|span| local.store.ttl_left_ms(&span.start, &local.stamp(host)));
-    let sized = spans.first().filter(|_| request.with_size).map(ReadSpan::keys);
-    let (keys, bytes) = sized.map_or((0, 0), |span| local.store.size_of(&span));
     let result = ValidateResult {
         keys,
         bytes,

@@ -1,11 +1,13 @@
 //! A watch that is behind: it walks by itself, as fast as its client reads, until it has arrived.
 
-use client::proto::{Error, Event};
+use client::proto::Error;
 use godwit_http::budget::Slot;
-use storage::shard::{ChangePage, ReadError};
+use storage::shard::ReadError;
+use storage::shard::command::KeyRun;
 
-use super::event::{events, page, told};
+use super::event::{read_page, told};
 use super::pump::obstacle;
+use crate::host::readers::Length;
 use crate::host::{Host, LocalShard};
 use crate::machine::feed::{Outbox, Watch, range_changed};
 use crate::service::unreadable;
@@ -47,7 +49,9 @@ async fn step(
     if let Some(error) = obstacle(host, local) {
         return Err(End::Told { error, oldest: 0 });
     }
-    let (missed, events) = missed(host, local, watch).map_err(end)?;
+    let keys = (KeyRun::new(&watch.range.start, &watch.range.end), Length::Long);
+    let page = read_page(host, &local.store, keys, watch.after, watch.with_previous);
+    let (missed, events) = page.await.map_err(end)?;
     if !watch.is_within(&missed.range) {
         return Err(End::Told {
             error: range_changed(),
@@ -75,15 +79,6 @@ async fn step(
     // Others are served between two pages of a long past.
     tokio::task::yield_now().await;
     Ok(None)
-}
-
-fn missed(host: &Host, local: &LocalShard, watch: &Watch) -> Result<(ChangePage, Vec<Event>), ReadError> {
-    let end = (!watch.range.end.is_empty()).then_some(&watch.range.end[..]);
-    let query = page(&host.config().watch, watch.after, &watch.range.start, end);
-    let mut page = local.store.changes(query)?;
-    let bytes_max = host.config().watch.page_bytes_max;
-    let events = events(&local.store, &mut page, watch.with_previous, bytes_max)?;
-    Ok((page, events))
 }
 
 fn end(error: ReadError) -> End {

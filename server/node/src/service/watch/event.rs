@@ -1,9 +1,12 @@
 //! Changes as their watchers get them.
 
 use client::proto::Event;
+use storage::shard::command::KeyRun;
 use storage::shard::{ChangePage, ChangeQuery, ReadError, ShardStore};
 
 use crate::config::WatchConfig;
+use crate::host::Host;
+use crate::host::readers::{self, Length};
 pub(super) use crate::machine::feed::told;
 use crate::service::key_value;
 
@@ -11,9 +14,27 @@ use crate::service::key_value;
 /// lease, and clients refuse what is longer than 64 MiB.
 const PREVIOUS_BYTES_MAX: usize = 16 << 20;
 
+/// The changes of `keys` after a revision, and their events. They are read on a blocking thread if they need the disk.
+pub(super) async fn read_page(
+    host: &Host,
+    store: &ShardStore,
+    (keys, length): (KeyRun, Length),
+    after: u64,
+    with_previous: bool,
+) -> Result<(ChangePage, Vec<Event>), ReadError> {
+    let (store, config) = (store.clone(), host.config().watch.clone());
+    let read = move || {
+        let end = (!keys.end.is_empty()).then_some(&keys.end[..]);
+        let mut page = store.changes(page(&config, after, &keys.start, end))?;
+        let events = events(&store, &mut page, with_previous, config.page_bytes_max)?;
+        Ok((page, events))
+    };
+    readers::read(host, length, read).await
+}
+
 /// A page's changes as they are told, with what they replaced if that is asked for. A page that becomes too long by that ends
 /// sooner, between two revisions.
-pub(super) fn events(
+fn events(
     store: &ShardStore,
     page: &mut ChangePage,
     with_previous: bool,
@@ -52,12 +73,7 @@ pub(super) fn events(
 }
 
 /// A page of changes after a revision, as large as the host allows.
-pub(super) fn page<'a>(
-    config: &WatchConfig,
-    after: u64,
-    start: &'a [u8],
-    end: Option<&'a [u8]>,
-) -> ChangeQuery<'a> {
+fn page<'a>(config: &WatchConfig, after: u64, start: &'a [u8], end: Option<&'a [u8]>) -> ChangeQuery<'a> {
     ChangeQuery {
         after,
         start,

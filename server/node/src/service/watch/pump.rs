@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use client::proto::{Code, Error};
 use storage::shard::ReadError;
+use storage::shard::command::KeyRun;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::catch_up::catch_up;
-use super::event::{events, page};
+use super::event::read_page;
+use crate::host::readers::Length;
 use crate::host::{Host, LocalShard};
 use crate::service::{home_in_map, led_elsewhere, problem, unreadable};
 
@@ -32,7 +34,7 @@ pub(super) async fn pump(host: Host, local: LocalShard) {
         }
         if let Some(error) = obstacle(&host, &local) {
             feed.end_all(&error);
-        } else if let Err(error) = tell_news(&host, &local) {
+        } else if let Err(error) = tell_news(&host, &local).await {
             tracing::warn!(shard = %local.group.id(), %error, "watches end");
             feed.end_all(&unreadable(&error));
         } else if Instant::now() >= progress_at {
@@ -60,13 +62,16 @@ pub(super) fn obstacle(host: &Host, local: &LocalShard) -> Option<Error> {
     (!is_current || !local.group.is_leader()).then(|| led_elsewhere(home_in_map(host, shard)))
 }
 
-fn tell_news(host: &Host, local: &LocalShard) -> Result<(), ReadError> {
+async fn tell_news(host: &Host, local: &LocalShard) -> Result<(), ReadError> {
     loop {
         let (position, with_previous) = local.feed.position();
-        let query = page(&host.config().watch, position, b"", None);
-        let mut news = local.store.changes(query)?;
-        let bytes_max = host.config().watch.page_bytes_max;
-        let events = events(&local.store, &mut news, with_previous, bytes_max)?;
+        // The watches that keep up must not queue behind scans.
+        let keys = (KeyRun::default(), Length::Short);
+        let (news, events) = read_page(host, &local.store, keys, position, with_previous).await?;
+        // A merge has restarted the feed meanwhile.
+        if local.feed.position().0 != position {
+            continue;
+        }
         let Some(behind) = local.feed.tell(&news, events, with_previous) else {
             continue;
         };

@@ -15,9 +15,10 @@ use super::arbiter::{Contention, conflict, flush_cleanups};
 use super::gates::WRITER_TOKEN_MIN;
 use super::read_locks;
 use crate::host::{Host, LocalShard};
+use crate::service::data::results::{answer_blocking, answer_reads};
 use crate::service::data::spread::{Part, give_up_at};
 use crate::service::data::writes::queue_mutations;
-use crate::service::data::{authorize::Guard, reads::serve_read, reply, results::answer_reads};
+use crate::service::data::{authorize::Guard, reads::serve_read, reply};
 
 /// From then on a waiting request goes before new prepares.
 const STARVING_AFTER: Duration = Duration::from_millis(10);
@@ -30,8 +31,17 @@ pub(crate) fn serve_reads(host: &Host, local: &LocalShard, part: &Part) {
         serve_read(host, local, &part.caller, request)
             .filter(|reply| !precedes_cut(request, reply) || pause(host, local, part).is_zero())
     };
-    for locked in answer_reads(host, local, part, serve) {
+    let left = answer_reads(host, local, part, serve);
+    for locked in left.locked {
         host.spawn(read_later(host.clone(), local.clone(), locked));
+    }
+    for uncached in left.uncached {
+        let (owner, local) = (host.clone(), local.clone());
+        host.spawn(async move {
+            for locked in answer_blocking(&owner, &local, uncached, None).await {
+                owner.spawn(read_later(owner.clone(), local.clone(), locked));
+            }
+        });
     }
 }
 
@@ -62,7 +72,13 @@ async fn read_later(host: Host, local: LocalShard, part: Part) {
         _ => Vec::new(),
     };
     let read = |request: &Request| serve_read(&host, &local, &part.caller, request);
-    let serve = || answer_reads(&host, &local, &part, read).is_empty();
+    let serve = || async {
+        let mut left = answer_reads(&host, &local, &part, read);
+        match left.uncached.pop() {
+            Some(uncached) => answer_blocking(&host, &local, uncached, None).await.is_empty(),
+            None => left.locked.is_empty(),
+        }
+    };
     wait(&host, &local, &part, spans, serve).await;
 }
 
@@ -79,7 +95,7 @@ pub(crate) async fn mutate_later(host: Host, local: LocalShard, part: Part) {
         } else {
             read_locks::charge(&host, &local, operation);
         }
-        is_free
+        std::future::ready(is_free)
     };
     let spans = local.store.footprint(operation).spans().cloned().collect();
     wait(&host, &local, &part, spans, propose).await;
@@ -121,7 +137,13 @@ pub(super) fn pass_gates(host: &Host, local: &LocalShard, mut part: Part) {
 }
 
 /// Calls `proceed` after each change of the locks until it returns true, or else answers the request.
-async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, proceed: impl Fn() -> bool) {
+async fn wait<F: Future<Output = bool>>(
+    host: &Host,
+    local: &LocalShard,
+    part: &Part,
+    spans: Vec<KeyRun>,
+    proceed: impl Fn() -> F,
+) {
     let _counted = host.metrics().transactions.begin_wait();
     flush_cleanups(host, local);
     let (starving_at, give_up_at) = (part.received + STARVING_AFTER, give_up_at(part));
@@ -129,7 +151,7 @@ async fn wait(host: &Host, local: &LocalShard, part: &Part, spans: Vec<KeyRun>, 
     loop {
         let signal = host.transactions().signal(part.shard);
         let changed = signal.notified();
-        if proceed() {
+        if proceed().await {
             return;
         }
         let now = Instant::now();

@@ -1,0 +1,140 @@
+//! When a host folds the key indexes of its replicas into their files.
+//!
+//! While the indexes take more than their share of memory, it folds those that free most. A fold may rewrite its
+//! shard's whole table, so it must free a fair part of the index. A shard with much garbage folds at its next
+//! checkpoint by itself; the rest of the garbage is collected from here.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use placement::{ClusterVersion, ReplicaId};
+use raft::Urgency;
+use storage::shard::FoldGain;
+use tokio::time::{Instant, sleep};
+
+use super::erasure::has_room;
+use crate::config::HostConfig;
+use crate::host::{Host, LocalShard};
+
+const INTERVAL: Duration = Duration::from_millis(500);
+/// While the process uses less than the indexes may.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+const GARBAGE_INTERVAL: Duration = Duration::from_secs(3_600);
+/// The same while the disk is short of space.
+const URGENT_GARBAGE_INTERVAL: Duration = Duration::from_secs(10);
+/// A fold must free this part of what the whole index would take.
+const GAIN_PART: u64 = 16;
+/// The same while the indexes take twice their share.
+const URGENT_GAIN_PART: u64 = 128;
+/// A fold must also be worth its sync: it frees this much, or a 256th of a very small share.
+const GAIN_BYTES_MIN: u64 = 64 << 10;
+/// A split that has kept a shard whole for this long was abandoned.
+const STAGE_LIFE: Duration = Duration::from_secs(600);
+/// Requests after a restart have the disk first.
+const VERIFICATION_DELAY: Duration = Duration::from_secs(10);
+
+/// The memory for key indexes; `None` without any limit.
+pub(crate) fn index_bytes_max(config: &HostConfig) -> Option<u64> {
+    let limits = [config.index.bytes_max, config.limits.memory_bytes_max / 4];
+    limits.into_iter().find(|bytes| *bytes > 0)
+}
+
+pub(crate) async fn keep_indexes_small(host: Host) {
+    let bytes_max = index_bytes_max(host.config()).unwrap_or(u64::MAX);
+    let (mut collected, mut checked, mut staged) = (Instant::now(), Instant::now(), BTreeMap::new());
+    loop {
+        let may_exceed = !(1..bytes_max).contains(&host.memory().own().0.used_bytes) && bytes_max < u64::MAX;
+        sleep(if may_exceed { INTERVAL } else { IDLE_INTERVAL }).await;
+        // Release 0.4 would read every index into memory after a rollback.
+        if may_exceed && host.cluster_version() >= ClusterVersion::LARGE_ENTITIES {
+            free_memory(&host, bytes_max).await;
+        }
+        if checked.elapsed() >= STAGE_LIFE / 10 {
+            drop_abandoned_stages(&host, &mut staged).await;
+            checked = Instant::now();
+        }
+        let interval = match host.space().own().1 {
+            Some(_) => URGENT_GARBAGE_INTERVAL,
+            None => GARBAGE_INTERVAL,
+        };
+        if collected.elapsed() >= interval {
+            collect_garbage(&host).await;
+            collected = Instant::now();
+        }
+    }
+}
+
+async fn free_memory(host: &Host, bytes_max: u64) {
+    let shards = host.shards();
+    let mut bytes: u64 = shards.iter().map(|local| local.store.index_bytes()).sum();
+    if bytes <= bytes_max {
+        return;
+    }
+    let part = if bytes / 2 > bytes_max {
+        URGENT_GAIN_PART
+    } else {
+        GAIN_PART
+    };
+    let gains = shards
+        .iter()
+        .filter_map(|local| Some((local, local.store.fold_gain()?)))
+        .filter(|(_, gain)| gain.memory_bytes >= GAIN_BYTES_MIN.min(bytes_max / 256));
+    let mut gains =
+        Vec::from_iter(gains.filter(|(local, it)| it.memory_bytes > local.store.live_index_bytes() / part));
+    gains.sort_by_key(|(_, gain)| std::cmp::Reverse(gain.memory_bytes));
+    for (local, gain) in gains {
+        if bytes <= bytes_max {
+            break;
+        }
+        // At a low priority the writers would outrun it.
+        fold(host, local, gain, Urgency::Awaited).await;
+        bytes = bytes.saturating_sub(gain.memory_bytes);
+    }
+}
+
+/// `staged`: since when each replica has been seen to wait for a split.
+async fn drop_abandoned_stages(host: &Host, staged: &mut BTreeMap<ReplicaId, Instant>) {
+    let before = std::mem::take(staged);
+    for local in host.shards_where(|local| local.store.is_staged()) {
+        let (replica, store) = (local.group.replica(), local.store.clone());
+        match before.get(&replica).copied().unwrap_or_else(Instant::now) {
+            since if since.elapsed() < STAGE_LIFE => drop(staged.insert(replica, since)),
+            _ => host.blocking(move || store.drop_stage()).await,
+        }
+    }
+}
+
+async fn collect_garbage(host: &Host) {
+    for local in host.shards() {
+        if let Some(gain) = local.store.fold_gain().filter(|gain| gain.garbage_bytes > 0) {
+            fold(host, &local, gain, Urgency::Background).await;
+        }
+    }
+}
+
+async fn fold(host: &Host, local: &LocalShard, gain: FoldGain, urgency: Urgency) {
+    if !has_room(host, gain.written_bytes) {
+        return;
+    }
+    let (shard, began) = (local.group.id(), Instant::now());
+    local.store.request_fold();
+    match local.group.try_checkpoint(urgency).await {
+        Ok(()) => tracing::debug!(%shard, ?gain, took = ?began.elapsed(), "folded a key index"),
+        Err(fault) if fault.is_harmless() => {}
+        Err(fault) => host.file_failed(local, fault.to_string()).await,
+    }
+}
+
+/// Verifies what opening the folded replicas has skipped. Damage raises the same alarm as that of any other read.
+pub(crate) async fn verify_bases(host: Host) {
+    sleep(VERIFICATION_DELAY).await;
+    let unverified = host.shards_where(|local| local.store.is_unverified());
+    // A handle would keep the file of a replica that leaves meanwhile.
+    for shard in Vec::from_iter(unverified.into_iter().map(|local| local.group.id())) {
+        if let Some(store) = host.shard(shard).map(|local| local.store)
+            && let Err(error) = host.background(move || store.verify_base()).await
+        {
+            tracing::error!(%shard, %error, "a folded replica does not verify");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! What an entry needs from the shard's file, read before it is applied.
+//!
+//! An entry is applied on the runtime's threads and under the shard's lock, so it should find its values in the row
+//! cache and its folded keys in a [`Fetched`]. Whatever is missed here is read when the entry needs it. That is slow,
+//! but no outcome depends on these lists.
+
+use bytes::Bytes;
+
+use super::command::{Act, Action, Batch, KeyRun, Operation, decode_batch};
+use super::machine::State;
+use super::mvcc::folded::Fetched;
+use super::mvcc::read::{Located, ReadError};
+use super::store::{Inner, ShardStore};
+use super::{bounds, cached, keyspace};
+
+impl ShardStore {
+    /// Reads what the next entry needs, after [`from_memory`](super::from_memory) has refused it. Errors are left for
+    /// the entry to meet.
+    pub fn prefetch(&self, payload: &Bytes, is_awaited: bool) {
+        if keyspace::is_entry(payload) {
+            return self.prefetch_commands(payload);
+        }
+        let (Ok(batch), mut fetched) = (decode_batch(payload.clone()), Fetched::default()) else {
+            return;
+        };
+        if self.read_compared(&batch, &mut fetched).is_ok() && is_awaited {
+            drop(self.cache_results(&batch, &mut fetched));
+        }
+        *self.shared.fetched() = fetched;
+    }
+
+    /// Brings the values that the batch may return into the row cache.
+    pub(super) fn cache_results(&self, batch: &Batch, fetched: &mut Fetched) -> Result<(), ReadError> {
+        let returned = Vec::from_iter(batch.operations().flat_map(returned));
+        if returned.is_empty() {
+            return Ok(());
+        }
+        let locate = |inner: &Inner| {
+            Ok(Vec::from_iter(
+                returned.iter().flat_map(|it| inner.locate_all(it)),
+            ))
+        };
+        self.cache_rows(self.shared.read_index_with(fetched, locate)?)
+    }
+
+    pub(super) fn cache_rows(&self, versions: Vec<Located>) -> Result<(), ReadError> {
+        let mut uncached = versions.into_iter().filter(|it| !it.is_cached(&self.shared));
+        uncached.try_for_each(|version| {
+            cached::will_block()?;
+            version.read(&self.shared).map(drop)
+        })
+    }
+}
+
+/// Keys whose values an operation may return.
+enum Returned<'a> {
+    Key(&'a Bytes),
+    Scan(&'a super::command::Scan),
+}
+
+fn returned(operation: &Operation) -> impl Iterator<Item = Returned<'_>> {
+    let key = match operation {
+        Operation::Put(put) if put.return_previous => Some(&put.key),
+        Operation::Delete(delete) if delete.return_previous => Some(&delete.key),
+        Operation::CompareAndSet(swap) => Some(&swap.key),
+        _ => None,
+    };
+    let of_acts = acts_of(operation).filter_map(|act| match act {
+        Act::Put(put) => put.return_previous.then_some(Returned::Key(&put.key)),
+        Act::Delete(delete) => delete.return_previous.then_some(Returned::Key(&delete.key)),
+        Act::Get(get) => Some(Returned::Key(&get.key)),
+        Act::Scan(scan) => Some(Returned::Scan(scan)),
+        Act::DeleteRange(_) => None,
+    });
+    key.map(Returned::Key).into_iter().chain(of_acts)
+}
+
+/// Both branches of a transaction, or the writes of a step's part.
+fn acts_of(operation: &Operation) -> impl Iterator<Item = &Act> {
+    let lists: [&[Action]; 2] = match operation {
+        Operation::Transaction(transaction) => [&transaction.then, &transaction.otherwise],
+        Operation::Step(step) => [step.part().map_or(&[], |part| &part.writes), &[]],
+        _ => [&[], &[]],
+    };
+    lists
+        .into_iter()
+        .flatten()
+        .filter_map(|action| action.act.as_ref())
+}
+
+impl Batch {
+    fn operations(&self) -> impl Iterator<Item = &Operation> {
+        self.mutations
+            .iter()
+            .flatten()
+            .filter_map(|it| it.operation.as_ref())
+    }
+}
+
+impl Inner {
+    fn locate_all(&self, returned: &Returned<'_>) -> Vec<Located> {
+        let keys = &self.state.keys;
+        match returned {
+            Returned::Key(key) => {
+                Vec::from_iter(keys.live(key).map(|head| self.locate(key, head.mod_revision)))
+            }
+            Returned::Scan(scan) => {
+                let mut room = self.state.limits.transaction_bytes_max;
+                let live = keys.live_range(&scan.start, bounds::end(&scan.end));
+                let fitting = live.take(self.state.scan_limit(scan)).map_while(|(key, head)| {
+                    room = room.checked_sub(u64::from(head.value_len))?;
+                    Some(self.locate(&key, head.mod_revision))
+                });
+                fitting.collect()
+            }
+        }
+    }
+}
+
+impl State {
+    /// Looks up every key that the batch may read or write, so that a folded index notes those that it lacks.
+    pub(super) fn touch_keys(&self, batch: &Batch) {
+        for entity in batch
+            .mutations
+            .iter()
+            .flatten()
+            .filter_map(|it| it.entity.as_ref())
+        {
+            entity.markers.iter().for_each(|marker| self.touch(marker));
+            if entity.staged.is_some() {
+                let [start, end] = [0, 1].map(|byte| Bytes::from([&entity.owner, &[byte][..]].concat()));
+                self.touch_range(&KeyRun { start, end }, usize::MAX);
+            }
+        }
+        batch
+            .operations()
+            .for_each(|operation| self.touch_operation(operation));
+        batch
+            .ended_leases
+            .iter()
+            .for_each(|ended| self.touch_lease(ended.id));
+        for stamp in batch.stamp.iter().filter(|stamp| stamp.expires_keys) {
+            self.keys_expiring_at(stamp).for_each(|key| self.touch(key));
+        }
+    }
+
+    fn touch_operation(&self, operation: &Operation) {
+        match operation {
+            Operation::Put(put) => self.touch(&put.key),
+            Operation::Delete(delete) => self.touch(&delete.key),
+            Operation::CompareAndSet(swap) => self.touch(&swap.key),
+            Operation::RevokeLease(revoke) => self.touch_lease(revoke.lease),
+            Operation::Transaction(transaction) => {
+                transaction.compares.iter().for_each(|it| self.touch(&it.key));
+            }
+            Operation::Step(step) => {
+                let prepared = self.intents.parts().get(&step.id).into_iter();
+                prepared
+                    .flat_map(|part| part.acts())
+                    .for_each(|act| self.touch_act(act));
+                self.intents
+                    .ending
+                    .keys()
+                    .for_each(|lease| self.touch_lease(*lease));
+            }
+            Operation::OpenSession(_)
+            | Operation::Compact(_)
+            | Operation::SkipRevisions(_)
+            | Operation::GrantLease(_)
+            | Operation::KeepLease(_) => {}
+        }
+        acts_of(operation).for_each(|act| self.touch_act(act));
+    }
+
+    fn touch_act(&self, act: &Act) {
+        match act {
+            Act::Put(put) => self.touch(&put.key),
+            Act::Delete(delete) => self.touch(&delete.key),
+            Act::Get(get) => self.touch(&get.key),
+            Act::DeleteRange(range) if self.is_in_entity(range) => self.touch_range(&act.keys(), usize::MAX),
+            Act::Scan(scan) => self.touch_range(&act.keys(), self.scan_limit(scan)),
+            Act::DeleteRange(_) => self.touch_range(&act.keys(), self.limits.transaction_pairs_max as usize),
+        }
+    }
+
+    fn touch_lease(&self, lease: u64) {
+        self.leases.keys_of(lease).for_each(|key| self.touch(key));
+    }
+
+    /// One key beyond the limit shows that there are more.
+    fn touch_range(&self, range: &KeyRun, limit: usize) {
+        self.keys.live_range(&range.start, range.limit()).nth(limit);
+    }
+
+    fn touch(&self, key: &[u8]) {
+        self.keys.live(key);
+    }
+}

@@ -1,0 +1,6 @@
+//! A folded key index behaves as a whole one, and damage to it is never an absent key.
+
+mod damage;
+mod differential;
+mod entries;
+mod reads;
