@@ -10,16 +10,23 @@ use std::time::Duration;
 const HOPS: u32 = 8;
 /// The peak loses one part in this many with each sample: half in about three heartbeats.
 const DECAY: u32 = 16;
+/// The mean covers about so many samples, or 16 heartbeats.
+const MEAN_SAMPLES: u64 = 64;
 
 /// The recent peak of the delay with which this host's timers run.
 #[derive(Default)]
 pub(crate) struct Congestion {
     peak_micros: AtomicU64,
+    mean_micros: AtomicU64,
 }
 
 impl Congestion {
     /// Adds a sample. Up to a quarter of a heartbeat is normal, and more than four mean a suspended process.
     pub(crate) fn observe(&self, delay: Duration, heartbeat: Duration) {
+        // One long pause must not look like a lasting shortage.
+        let sample_micros = delay.min(heartbeat / 4).as_micros() as u64;
+        let sum_micros = self.mean_micros.load(Relaxed) * (MEAN_SAMPLES - 1) + sample_micros;
+        self.mean_micros.store(sum_micros / MEAN_SAMPLES, Relaxed);
         let delay = delay.saturating_sub(heartbeat / 4).min(heartbeat * 4);
         let peak = delay.max(self.peak() * (DECAY - 1) / DECAY);
         self.peak_micros.store(peak.as_micros() as u64, Relaxed);
@@ -28,6 +35,11 @@ impl Congestion {
     /// What to add to a timeout for a peer that is still connected.
     pub(crate) fn slack(&self) -> Duration {
         self.peak() * HOPS
+    }
+
+    /// How late timers run on average.
+    pub(crate) fn mean(&self) -> Duration {
+        Duration::from_micros(self.mean_micros.load(Relaxed))
     }
 
     /// How late timers have run within the last seconds.

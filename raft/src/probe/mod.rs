@@ -97,6 +97,11 @@ impl RaftHost {
         self.shared.probes.lock().opinions.verdict(now)
     }
 
+    /// How long this host's timers have waited to run, on average over the last seconds. About 1 ms when it is idle.
+    pub fn cpu_wait(&self) -> Duration {
+        self.congestion().mean()
+    }
+
     /// Reports how many cores the process has lately used.
     pub fn set_cpu_use(&self, cores: f64) {
         self.shared.probes.lock().load.cores = cores;

@@ -64,12 +64,23 @@ pub(super) fn balancer_text(status: Option<&BalancerStatus>) -> String {
     escaped(text.as_bytes())
 }
 
-/// The result of a reconciliation, as a paragraph to append; empty if there was none.
+/// A shortage of CPU and the result of a reconciliation, as paragraphs to append; empty if there is neither.
 pub(super) fn remarks_text(status: Option<&BalancerStatus>) -> String {
-    match status.map(|status| status.reconciliation.as_bytes()) {
-        None | Some([]) => String::new(),
-        Some(result) => format!("\n\nReconciliation of entities: {}", escaped(result)),
+    let mut text = String::new();
+    if let Some(status) = status.filter(|status| status.cpu_wait_micros > 0) {
+        text += &format!(
+            "\n\nHosts are short of CPU: work waits {:.1} ms on the median host.\n\
+             Only the moves that gain most are made, and splits for locality wait.",
+            status.cpu_wait_micros as f64 / 1e3
+        );
     }
+    if let Some(status) = status.filter(|status| !status.reconciliation.is_empty()) {
+        text += &format!(
+            "\n\nReconciliation of entities: {}",
+            escaped(status.reconciliation.as_bytes())
+        );
+    }
+    text
 }
 
 /// Advice for keys that ranges cannot make local, as a paragraph to append; empty if there are none.
@@ -104,6 +115,7 @@ pub(super) fn balancer_document(status: &BalancerStatus) -> Value {
         "reason": status.reason,
         "round_trips": pairs.collect::<Vec<_>>(),
         "scattered_keys": scattered,
+        "cpu_wait_micros": status.cpu_wait_micros,
         "reconciliation": (!status.reconciliation.is_empty()).then_some(&status.reconciliation),
     })
 }

@@ -63,6 +63,15 @@ impl Host {
             flags: Vec::new(),
             environment: self.environment.clone(),
         };
+        // On a saturated machine, the busiest host would lose its homes and its clients, and splits would wait.
+        if self.program.is_none()
+            && !self
+                .settings
+                .iter()
+                .any(|it| it.starts_with("emulation.ample_cpu"))
+        {
+            spec.settings.push("emulation.ample_cpu=true".to_owned());
+        }
         if !points.is_empty() {
             spec.environment
                 .push(("GODWIT_ABORT_AT".to_owned(), points.to_owned()));

@@ -565,6 +565,9 @@ pub struct EmulationConfig {
     pub rtt_matrix: Option<PathBuf>,
     /// The zone of each address: CSV `address,zone`.
     pub addresses: Option<PathBuf>,
+    /// The host never reports that it is short of CPU, so it keeps its homes and moves keep their prices. For tests whose
+    /// hosts share a busy machine.
+    pub ample_cpu: bool,
 }
 
 /// What the host writes about itself, to standard error.

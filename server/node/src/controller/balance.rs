@@ -493,7 +493,8 @@ impl Controller {
             phases,
             traffic: traffic.as_deref(),
             rtt: &self.rtt()?,
-            costs: &PlanCosts::for_window(self.window_length().as_ms()),
+            costs: &PlanCosts::for_window(self.window_length().as_ms())
+                .under_cpu_wait(self.observer.cpu_shortage()),
             options,
         };
         Ok(copy.judge(conditions, judge))

@@ -30,6 +30,9 @@ const TOMBSTONES_MAX: u64 = 256;
 /// A leader's report counts as current for this long: one round of polling, with a host that times out.
 const CURRENT_MS: u64 = 1_500;
 
+/// Hosts whose timers wait this long on average are short of CPU. A timer's resolution accounts for 1 ms.
+const CPU_WAIT_MIN: Duration = Duration::from_millis(4);
+
 /// The latest looks at all hosts. A cheap handle.
 #[derive(Clone)]
 pub(crate) struct Observer {
@@ -139,7 +142,17 @@ impl Observer {
             .map(|seen| seen.gauge.reading)
     }
 
-    /// The same for all hosts, with the sizes of the shards.
+    /// How long work waits for a CPU on the median host, or zero if that has enough. A single slow host is degraded instead.
+    pub(super) fn cpu_shortage(&self) -> Duration {
+        let seen = self.lock();
+        let current = seen.hosts.values().filter(|host| host.is_current());
+        let mut waits = Vec::from_iter(current.map(|host| host.gauge.cpu_wait));
+        waits.sort();
+        let median = waits.get(waits.len().saturating_sub(1) / 2).copied();
+        median.filter(|wait| *wait >= CPU_WAIT_MIN).unwrap_or_default()
+    }
+
+    /// The readings of all hosts, with the sizes of the shards.
     pub(super) fn readings(&self) -> Readings {
         self.lock().readings(|host| host.groups.values())
     }

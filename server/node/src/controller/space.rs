@@ -20,10 +20,12 @@ const IMPAIRED_FOR: Duration = Duration::from_secs(5);
 pub(super) struct Gauge {
     pub(super) reading: Reading,
     impaired_at: Option<Instant>,
+    pub(super) cpu_wait: Duration,
 }
 
 impl Gauge {
     pub(super) fn update(&mut self, reply: &ObserveReply) {
+        self.cpu_wait = Duration::from_micros(reply.cpu_wait_micros);
         if reply.impaired {
             self.impaired_at = Some(Instant::now());
         }

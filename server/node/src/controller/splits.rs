@@ -193,6 +193,7 @@ impl Controller {
     }
 
     fn next_splits(&self) -> Vec<(Vec<u8>, Proposal)> {
+        let is_short_of_cpu = !self.observer.cpu_shortage().is_zero();
         let (state, now_ms) = (self.local.machine.state(), self.clock.now_ms());
         let mut queue = lock(&self.splits);
         queue.prune(&state, now_ms);
@@ -214,7 +215,11 @@ impl Controller {
             .filter(|shard| is_idle(shard))
             .filter_map(|shard| {
                 let mut queued = queue.within(&shard.range);
-                queued.retain(|queued| may_start(&queued.cut));
+                // More groups take more CPU time. Splits for locality stay in the queue meanwhile.
+                let waits = |cut: &Cut| {
+                    is_short_of_cpu && matches!(cut.cause, SplitCause::Affinity | SplitCause::Model)
+                };
+                queued.retain(|queued| may_start(&queued.cut) && !waits(&queued.cut));
                 let median = queued
                     .get(queued.len() / 2)
                     .filter(|median| median.retry_ms <= now_ms)?;

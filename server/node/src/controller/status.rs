@@ -95,6 +95,7 @@ impl Controller {
             hot_shards,
             scattered_keys,
             reconciliation,
+            cpu_wait_micros: self.observer.cpu_shortage().as_micros() as u64,
             policy: keeper.policy.map_or("", PolicyName::as_str).to_owned(),
             forecaster: keeper.serving,
             reason,

@@ -330,6 +330,11 @@ impl Control for ControlService {
                 || self.host.has_alarm(crate::host::AlarmKind::SlowDisk)
                 || degraded.is_some(),
             degraded,
+            cpu_wait_micros: self
+                .host
+                .raft()
+                .filter(|_| !self.host.config().emulation.ample_cpu)
+                .map_or(0, |raft| raft.cpu_wait().as_micros() as u64),
             clock_ms: self.host.now_ms(),
             wal_records: self.host.log().stats().records,
             tombstone_count: self.host.tombstone_count(),

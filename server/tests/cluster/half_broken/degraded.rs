@@ -10,6 +10,8 @@ use rustix::process::{Pid, Resource, Rlimit, Signal, kill_process, prlimit};
 use crate::command_line::Shell;
 use crate::harness::{Cluster, Host, until, wait_for_no_alarms};
 
+const OWN_CPU: &str = "emulation.ample_cpu=false";
+
 fn pid_of(host: &Host) -> Pid {
     Pid::from_raw(host.pid().try_into().unwrap()).unwrap()
 }
@@ -52,7 +54,7 @@ fn degraded(sh: &Shell) -> Vec<(u64, String)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_starved_controller_loses_its_homes_is_named_once_and_recovers() {
-    let cluster = Cluster::start_with(3, 2, &["balancer.enabled=false"]).await;
+    let cluster = Cluster::start_with(3, 2, &["balancer.enabled=false", OWN_CPU]).await;
     let (sh, client) = (Shell::new(&cluster.addresses()[1..]), cluster.client().await);
     sh.run("for shard in 1 2; do g admin home $shard --to 1 --wait || true; done");
     assert!(cluster.shards().await.iter().any(|shard| shard.home == 1));
@@ -79,10 +81,12 @@ async fn a_starved_controller_loses_its_homes_is_named_once_and_recovers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_is_blamed_while_all_hosts_are_starved() {
-    let cluster = Cluster::start(3, 1).await;
+async fn while_all_hosts_are_starved_nobody_is_blamed_and_the_status_says_so() {
+    let cluster = Cluster::start_with(3, 1, &[OWN_CPU]).await;
     let starvations = Vec::from_iter(cluster.hosts.iter().map(Starvation::of));
     tokio::time::sleep(Duration::from_secs(20)).await;
+    Shell::new(&cluster.addresses())
+        .run("says() { $G admin status | grep 'Hosts are short of CPU'; }; retry says");
     drop(starvations);
     for host in &cluster.hosts {
         assert!(!host.log().contains("DEGRADED"));

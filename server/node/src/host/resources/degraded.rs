@@ -89,12 +89,17 @@ impl Judge {
         };
         if now >= self.cpu_sample.0 + CPU_WINDOW {
             let (since, used) = std::mem::replace(&mut self.cpu_sample, (now, cpu_time()));
-            raft.set_cpu_use(
-                self.cpu_sample
-                    .1
-                    .saturating_sub(used)
-                    .div_duration_f64(now - since),
-            );
+            let cores = self
+                .cpu_sample
+                .1
+                .saturating_sub(used)
+                .div_duration_f64(now - since);
+            // A host that counts as busy is not starved.
+            raft.set_cpu_use(if host.config().emulation.ample_cpu {
+                f64::INFINITY
+            } else {
+                cores
+            });
         }
         let blame = raft.degradation().map(|blame| blame.to_string());
         // The controller sends a degraded host no more orders, so refusals end before their cause does.
