@@ -1,5 +1,6 @@
 //! Liveness probes, so that no command waits long for a host that hangs or is not there.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use client::grpc::stall_timeout;
@@ -46,13 +47,21 @@ async fn direct_status_of(address: &str) -> Result<StatusReply, AdminError> {
 pub(super) async fn responsive_first(connect: &ConnectArgs) -> Result<Vec<String>, AdminError> {
     let mut addresses = connect.connect.clone();
     if addresses.len() > 1 {
+        // A host that has joined no cluster answers too, but is the last choice.
+        let unjoined = &OnceLock::new();
         let probes = (0..).zip(&connect.connect).map(|(position, address): (u32, _)| {
             Box::pin(async move {
                 sleep(PROBE_INTERVAL * position.min(2)).await;
-                direct_status_of(address).await.map(|_| position as usize)
+                if direct_status_of(address).await?.cluster_id.is_empty() {
+                    unjoined.get_or_init(|| position as usize);
+                    let cause = format!("{address} has joined no cluster");
+                    return Err(AdminError::Unreachable { cause });
+                }
+                Ok(position as usize)
             })
         });
-        addresses.rotate_left(select_ok(probes).await?.0);
+        let member = select_ok(probes).await.map(|(position, _)| position);
+        addresses.rotate_left(member.or_else(|error| unjoined.get().copied().ok_or(error))?);
     }
     Ok(addresses)
 }

@@ -76,3 +76,19 @@ async fn entities_return_wherever_they_have_moved() {
     assert_eq!(sh.run(stored), saved);
     assert_eq!(moved.get("k").await.unwrap().unwrap().value, "saved");
 }
+
+/// As after the loss of that host's disk.
+#[tokio::test]
+async fn a_first_host_that_has_joined_no_cluster_is_passed_over() {
+    let (mut cluster, sh) = one_host().await;
+    let added = cluster.add_host();
+    let unjoined = &mut cluster.hosts[added];
+    unjoined.join = None;
+    unjoined.start("");
+    sh.run(&format!(
+        "g kv put a 1; listens() {{ (: <>/dev/tcp/{}) 2>/dev/null; }}; retry listens
+         GODWIT_CONNECT={},$GODWIT_CONNECT; g backup create saved; g backup verify saved",
+        unjoined.address.replace(':', "/"),
+        unjoined.address
+    ));
+}
