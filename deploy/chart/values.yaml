@@ -91,7 +91,7 @@ backup:
     envSecret: ""
     # An existing PersistentVolumeClaim, which is mounted at /backups.
     claimName: ""
-    # The volume in which a backup is staged. It needs room for at least a full one. Empty: an emptyDir.
+    # The volume in which a backup is staged. It needs room for two full ones and 1 GiB. Empty: an emptyDir.
     scratchVolume: {}
     resources: {}
     podAnnotations: {}

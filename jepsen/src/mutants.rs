@@ -591,12 +591,19 @@ fn environment(bug: Option<&str>) -> Vec<(String, String)> {
 }
 
 fn test_folds(hunt: &mut Hunt) -> anyhow::Result<()> {
+    // With this bug, the differential test would never end.
+    let tests = if hunt.bug == "B103" {
+        "shard::folds::damage"
+    } else {
+        "shard::folds"
+    };
     let test = |bug: Option<&str>| {
-        let flags = "test --package storage --features seeded-bugs --test guarantees shard::folds";
+        let flags = "test --package storage --features seeded-bugs --test guarantees";
         let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
         cargo
             .current_dir(env!("CARGO_MANIFEST_DIR"))
-            .args(flags.split(' '));
+            .args(flags.split(' '))
+            .arg(tests);
         cargo
             .envs(environment(bug))
             .output()

@@ -38,6 +38,7 @@ struct Listing {
 struct Point {
     time: String,
     time_ms: u64,
+    number: u64,
 }
 
 pub(crate) struct FollowDrill<'a> {
@@ -207,6 +208,13 @@ impl<'a> FollowDrill<'a> {
         let mut list = self.backup("list")?;
         list.arg("--json");
         let Listing { mut points } = serde_json::from_slice(&output_of(list).await?)?;
+        // Nothing expires in a run, so a missing number is a point that cannot be restored.
+        let numbers = Vec::from_iter(points.iter().map(|point| point.number));
+        let last = numbers.iter().copied().max().unwrap_or(0);
+        ensure!(
+            last == numbers.len() as u64,
+            "only the points {numbers:?} can be restored"
+        );
         points.sort_by_key(|point| point.time_ms);
         Ok(points)
     }

@@ -53,7 +53,7 @@ pub struct Selection {
 pub struct Differences {
     /// Only in the backup.
     pub added: u64,
-    /// With another value or expiry time.
+    /// With another value or expiry time, or with a lease only in the cluster.
     pub changed: u64,
     /// The same in both.
     pub unchanged: u64,
@@ -63,6 +63,8 @@ pub struct Differences {
     pub others: u64,
     /// Saved, and left out for a lease or an expired TTL.
     pub skipped: u64,
+    /// Those of the added and changed keys that had a lease, and are restored without it.
+    pub leased: u64,
     /// Bytes of the saved keys and values, without the skipped ones.
     pub data_bytes: u64,
 }
@@ -128,7 +130,7 @@ pub fn restore_part<'a>(
             entities::merge_copies(client, &after.other_markers).await?;
             entities::repair_all(client, prefix, progress).await?;
         }
-        warn_of_leases(tally.leased, progress);
+        warn_of_leases(tally.differences.leased, progress);
         if let differing @ 1.. = after.differences.writes() {
             progress(format!(
                 "warning: keys that have been written to or have expired since they were restored: {differing}"
@@ -141,8 +143,6 @@ pub fn restore_part<'a>(
 #[derive(Default)]
 struct Tally {
     differences: Differences,
-    /// Written keys that had a lease.
-    leased: u64,
     /// Markers of entities that only the cluster has.
     other_markers: Vec<Vec<u8>>,
 }
@@ -157,7 +157,7 @@ impl Tally {
         sum.others += more.others;
         sum.skipped += more.skipped;
         sum.data_bytes += more.data_bytes;
-        self.leased += other.leased;
+        sum.leased += more.leased;
         self.other_markers.extend(other.other_markers);
         self
     }
@@ -265,8 +265,15 @@ impl<'a> Join<'a> {
     ) -> Option<KeyValue> {
         let counts = &mut tally.differences;
         let is_leased = self.selection.skip_leased && saved.iter().chain(&live).any(|pair| pair.lease > 0);
+        // The point has this key, so a live one stays: its TTL may have been renewed since.
+        if saved.as_ref().is_some_and(|pair| self.has_expired(pair)) {
+            counts.skipped += 1;
+            counts.others += u64::from(live.is_some());
+            return None;
+        }
         let was_saved = saved.is_some();
-        let saved = saved.filter(|pair| !is_leased && !self.is_obsolete(pair));
+        let is_outdated = |pair: &KeyValue| self.outdated.is_some_and(|keys| keys.contains(&pair.key[..]));
+        let saved = saved.filter(|pair| !is_leased && !is_outdated(pair));
         counts.skipped += u64::from(was_saved && saved.is_none());
         let Some(saved) = saved else {
             let key = live?.key;
@@ -285,21 +292,23 @@ impl<'a> Join<'a> {
         };
         counts.data_bytes += (saved.key.len() + saved.value.len()) as u64;
         match live {
-            Some(live) if (&live.value, live.expires_at_ms) == (&saved.value, saved.expires_at_ms) => {
+            Some(live)
+                if (&live.value, live.expires_at_ms) == (&saved.value, saved.expires_at_ms)
+                    && (live.lease == 0 || saved.lease > 0) =>
+            {
                 counts.unchanged += 1;
                 return None;
             }
             Some(_) => counts.changed += 1,
             None => counts.added += 1,
         }
-        tally.leased += u64::from(saved.lease > 0);
+        counts.leased += u64::from(saved.lease > 0);
         Some(saved)
     }
 
-    fn is_obsolete(&self, pair: &KeyValue) -> bool {
+    fn has_expired(&self, pair: &KeyValue) -> bool {
         let expiry = self.client.restored_expiry(pair.expiry());
         matches!(expiry, Expiry::Restored { ttl, .. } if ttl.is_zero())
-            || self.outdated.is_some_and(|keys| keys.contains(&pair.key[..]))
     }
 
     async fn write(&self, live: &Live, versions: Vec<KeyValue>) -> Result<(), RestoreError> {

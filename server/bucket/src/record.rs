@@ -17,7 +17,7 @@ pub struct Record {
     pub recipients: Vec<String>,
     /// A copy of the backup's manifest.
     pub manifest: Manifest,
-    /// CRC-32C of this document with 0 here.
+    /// CRC-32C of this document with 0 here. It is the last field.
     checksum: u32,
 }
 
@@ -53,8 +53,11 @@ impl Record {
         if let Some(format) = document["format"].as_u64().filter(|format| *format != FORMAT) {
             return Err(DecodeError::Format(format));
         }
-        let record = Self::deserialize(document)?.with_checksum();
-        (record.encode() == bytes)
+        let record = Self::deserialize(document)?;
+        // The bytes are checked as they are, so that a later release may add fields.
+        let head = bytes.strip_suffix(format!("{}}}", record.checksum).as_bytes());
+        let checksum = head.map(|head| crc32c::crc32c_append(crc32c::crc32c(head), b"0}"));
+        (checksum == Some(record.checksum))
             .then_some(record)
             .ok_or(DecodeError::Checksum)
     }

@@ -3,6 +3,7 @@
 //! A backup is packed, encrypted and uploaded through pipes, and read back the same way, so it is on the local disk
 //! only once. Every step can be repeated after a failure whose outcome is unknown.
 
+use std::cell::Cell;
 use std::io::{self, BufReader, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -30,6 +31,8 @@ type Pending<'a, T> = LocalBoxFuture<'a, Result<T, RepositoryError>>;
 pub struct Repository {
     store: Store,
     url: String,
+    /// A record that was sent without an answer, and may still arrive.
+    in_flight: Cell<Option<Record>>,
 }
 
 impl Repository {
@@ -45,7 +48,11 @@ impl Repository {
             }
             _ => Store::Directory(Directory::new(location)),
         };
-        Ok(Self { store, url })
+        Ok(Self {
+            store,
+            url,
+            in_flight: Cell::new(None),
+        })
     }
 
     /// Whether it is in S3.
@@ -141,8 +148,10 @@ impl Repository {
                     return Err(RepositoryError::Missing(previous));
                 }
                 self.upload(&record, backup, progress).await?;
-                let (name, temporary) = (record_name(number), upload_name(&record.data));
-                if self.store.create(&name, &temporary, record.encode()).await? == Creation::Created {
+                self.in_flight.set(Some(record.clone()));
+                let creation = self.commit(number, &record).await;
+                self.in_flight.take();
+                if creation? == Creation::Created {
                     return Ok(());
                 }
             }
@@ -151,6 +160,11 @@ impl Repository {
                 false => Err(RepositoryError::Taken(tail.last_number().max(number))),
             }
         })
+    }
+
+    async fn commit(&self, number: u64, record: &Record) -> Result<Creation, RepositoryError> {
+        let (name, temporary) = (record_name(number), upload_name(&record.data));
+        self.store.create(&name, &temporary, record.encode()).await
     }
 
     async fn is_committed(&self, point: &Point) -> Result<bool, RepositoryError> {
@@ -179,9 +193,13 @@ impl Repository {
         Ok(packing.await.map_err(io::Error::other)??)
     }
 
-    /// Deletes what [`publish`](Self::publish) has written, unless the point is committed after all.
+    /// Deletes what [`publish`](Self::publish) has written, unless the point is committed after all. A commit
+    /// that was interrupted is completed, since its record could otherwise arrive after the data is gone.
     pub fn abandon<'a>(&'a self, point: &'a Point) -> Pending<'a, ()> {
         Box::pin(async move {
+            if let Some(record) = self.in_flight.take() {
+                self.commit(point.number, &record).await?;
+            }
             match self.is_committed(point).await? {
                 true => Ok(()),
                 false => {

@@ -62,6 +62,12 @@ pub enum BackupError {
         "the destination holds backups of cluster {saved}, and this is cluster {found}: name a new prefix or directory"
     )]
     AnotherCluster { saved: String, found: String },
+    #[error("the points in {0} are encrypted: pass --encrypt-to, or name a new prefix or directory")]
+    WasEncrypted(PathBuf),
+    #[error("a continuous backup needs a bucket or a directory, and cannot go to standard output")]
+    FollowedStream,
+    #[error("{0} is a continuous backup, whose points expire: name a backup from `create` as the base")]
+    FollowedBase(PathBuf),
     #[error("cannot serve metrics at {0}: {1}")]
     Listen(String, io::Error),
     #[error("{0} holds no restore points")]

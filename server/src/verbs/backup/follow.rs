@@ -26,8 +26,8 @@ use crate::cli::{BackupFollowArgs, ConnectArgs};
 use crate::verbs::VerbError;
 
 /// The queue's room. A point takes one slot for each [`SLOT_BYTES`], and all of them at most.
-const SLOTS: u32 = 64;
-const SLOT_BYTES: u64 = 16 << 20;
+const SLOTS: u32 = 16_384;
+const SLOT_BYTES: u64 = 64 << 10;
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -38,6 +38,9 @@ pub(super) async fn run(
     scratch: &Path,
     report: &mut dyn FnMut(&Point, u64),
 ) -> Result<(), VerbError> {
+    if args.url.as_os_str() == super::sources::STDIO {
+        return Err(BackupError::FollowedStream.into());
+    }
     let signal = signals::first().map_err(VerbError::Process)?;
     let follower = Follower {
         connect,
@@ -144,6 +147,9 @@ impl Follower<'_> {
                 }
                 record => record?,
             };
+            if !record.recipients.is_empty() && self.args.encrypt_to.is_empty() {
+                return Err(BackupError::WasEncrypted(self.args.url.clone()).into());
+            }
             if point.number == tip.number && record.recipients == self.args.encrypt_to {
                 for point in catalog.chain(tip.number).unwrap_or_default() {
                     tip.size.add(point, catalog.bytes(point));
@@ -364,7 +370,7 @@ fn warn_of_whole_shards(manifest: &Manifest) {
     if let count @ 1.. = whole.count() {
         tell(format!(
             "warning: shards that were saved whole, because their history since the last point is gone: {count}. \
-             Keep --every below limits.retention_ms"
+             Keep --every, and outages of the destination, below limits.retention_ms"
         ));
     }
 }

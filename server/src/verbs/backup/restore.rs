@@ -69,11 +69,21 @@ pub(super) async fn run(
     if let Some(selection) = &selection {
         target.check_collections(&selection.part)?;
     }
+    let (saved_id, own_id) = (&chain.latest().manifest.cluster_id, target.cluster.id().await?);
+    if target.is_part() && *saved_id != own_id {
+        tell(format!(
+            "warning: the backup is of cluster {saved_id}, and this is cluster {own_id}"
+        ));
+    }
     if args.dry_run {
         return Box::pin(target.count(selection.as_ref(), &keyspaces)).await;
     }
     let options = RestoreOptions {
-        into_non_empty: args.into_non_empty || args.exact && target.is_part(),
+        into_non_empty: if target.is_part() {
+            args.exact
+        } else {
+            args.into_non_empty
+        },
         skip_leased: args.skip_leased,
     };
     let flag = if target.is_part() {
@@ -92,7 +102,9 @@ pub(super) async fn run(
             )
         }
     };
-    let restoring = keyspaces::restore_all(&target.admin, chain, &keyspaces, target.saved.as_ref(), options);
+    let keeps_users = *saved_id == own_id && args.exact;
+    let saved = target.saved.as_ref();
+    let restoring = keyspaces::restore_all(&target.admin, chain, &keyspaces, saved, keeps_users, options);
     Ok(report(
         native,
         chain.latest_with_settings().is_some(),
@@ -187,7 +199,14 @@ impl Target<'_> {
             self.warn_of_newer_keyspaces(keyspaces).await?;
         }
         let differences = backup::restore_part(client, chain, selection, &tell).await?;
+        self.warn_if_absent(&differences);
         Ok(compared(&differences, "restored:"))
+    }
+
+    fn warn_if_absent(&self, found: &Differences) {
+        if self.is_part() && found.added + found.changed + found.unchanged + found.skipped == 0 {
+            tell("warning: the backup has no key of this part".to_owned());
+        }
     }
 
     async fn warn_of_newer_keyspaces(&self, saved: &[KeyspaceFile]) -> Result<(), VerbError> {
@@ -215,6 +234,13 @@ impl Target<'_> {
         let (mut document, mut text) = (json!({}), "dry run; nothing was written".to_owned());
         if let Some(selection) = selection {
             let differences = backup::compare_part(&self.client, self.chain, selection).await?;
+            self.warn_if_absent(&differences);
+            if let leased @ 1.. = differences.leased {
+                tell(format!(
+                    "warning: keys that had a lease, such as locks, would become permanent: {leased}. \
+                     --skip-leased omits them"
+                ));
+            }
             (document, text) = compared(&differences, &format!("{text}\nwould be restored:"));
         }
         let mut documents = Vec::new();

@@ -68,6 +68,9 @@ pub(super) async fn base(path: &Path, scratch: &mut Scratch) -> Result<Option<Ba
     let mut directories = if repository.exists() {
         let catalog = repository.catalog().await?;
         let point = choose(&catalog, None, path)?;
+        if point.followed_ms > 0 {
+            return Err(BackupError::FollowedBase(path.to_owned()).into());
+        }
         if point.is_encrypted {
             let record = repository.record(point.number).await?;
             return Ok(Some(Backup::without_files(record.manifest)));
@@ -91,10 +94,17 @@ fn choose<'a>(catalog: &'a Catalog, at: Option<Moment>, path: &Path) -> Result<&
         // Not the newest that is whole: nobody should get an older state without asking for it.
         return Ok(catalog.chain(catalog.last_number())?.pop().unwrap_or(oldest));
     };
-    Ok(catalog.at(at_ms).ok_or_else(|| BackupError::TooEarly {
+    let point = catalog.at(at_ms).ok_or_else(|| BackupError::TooEarly {
         asked: points::time(at_ms),
         oldest: points::time(oldest.time_ms),
-    })?)
+    })?;
+    if let hours @ 1.. = (at_ms - point.time_ms) / 3_600_000 {
+        tell(format!(
+            "warning: the last point before {} is over {hours} h older",
+            points::time(at_ms)
+        ));
+    }
+    Ok(point)
 }
 
 fn local(path: &Path, scratch: &mut Scratch) -> Result<Vec<PathBuf>, VerbError> {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use futures_util::TryStreamExt;
 use godwit_etcd::admin::{Admin, KeyspaceInfo, Remote};
 use godwit_etcd::copy::changes::{self, Changes, LeaseTtls, Replayed, SaveError};
-use godwit_etcd::copy::{Existing, Export, Loader, Summary, snapshot};
+use godwit_etcd::copy::{Existing, Export, LoadError, Loader, Summary, snapshot};
 use godwit_etcd::{Code, Endpoint, Status, pb};
 use placement::{Intent, Keyspace, Settings, ShardId};
 use serde_json::json;
@@ -230,18 +230,21 @@ async fn settings_for(admin: &Admin, name: &str, saved: Keyspace) -> Result<Keys
     Ok(chosen.unwrap_or(saved))
 }
 
-/// Returns the backup's entries with their new revisions and key counts. An existing target keeps its settings.
-/// The backup must have been verified.
+/// Returns the backup's entries with their new revisions and key counts. An existing target keeps its settings,
+/// and with `keeps_users` its users and Auth. The backup must have been verified.
 pub(in crate::verbs) async fn restore_all(
     admin: &Admin,
     chain: &Chain,
     keyspaces: &[KeyspaceFile],
     cluster: Option<&Settings>,
+    keeps_users: bool,
     options: RestoreOptions,
 ) -> Result<Vec<KeyspaceFile>, KeyspaceError> {
     let mut restored = Vec::new();
     for saved in keyspaces {
         let (mut file, path) = replay(chain, saved)?;
+        // An empty one may be what an interrupted restore has created, and not yet protected.
+        let is_in_use = keeps_users && has_keys(admin, &saved.name).await?;
         let settings = settings_for(admin, &saved.name, file.settings.clone()).await?;
         let mut loader = Loader::begin(
             admin,
@@ -250,7 +253,7 @@ pub(in crate::verbs) async fn restore_all(
             existing(options),
         )
         .await?;
-        if let Some(cluster) = cluster {
+        if let Some(cluster) = cluster.filter(|_| !is_in_use) {
             loader.protect(cluster.rights.keyspace(&saved.name)).await?;
         }
         let next = async || next_chunk(&mut file, options.skip_leased).map_err(in_file(&path));
@@ -262,6 +265,13 @@ pub(in crate::verbs) async fn restore_all(
         });
     }
     Ok(restored)
+}
+
+async fn has_keys(admin: &Admin, name: &str) -> Result<bool, LoadError> {
+    match Existing::Refuse.check(admin, name).await {
+        Err(LoadError::NotEmpty { .. }) => Ok(true),
+        checked => checked.map(|_| false),
+    }
 }
 
 /// Counts how replacing a keyspace would change it. It holds two hashes for each saved key in memory.

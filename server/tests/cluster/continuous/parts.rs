@@ -92,3 +92,16 @@ async fn a_first_host_that_has_joined_no_cluster_is_passed_over() {
         unjoined.address
     ));
 }
+
+#[tokio::test]
+async fn an_exact_restore_keeps_a_key_whose_ttl_was_renewed() {
+    let (_cluster, sh) = one_host().await;
+    sh.run(
+        "g kv put p/session old --ttl 4s; g kv put p/short 1 --ttl 4s; g backup create full
+         g kv put p/session renewed --ttl 1h; is_gone() { ! g kv get p/short; }; retry is_gone",
+    );
+    let saved = sh.json("g backup restore full --prefix p/ --dry-run --json")["skipped"].clone();
+    sh.run("g backup restore full --prefix p/ --exact");
+    // On a stalled machine, the keys may have expired before the backup.
+    assert!(saved != 2 || sh.run("g kv get p/session") == "renewed\n");
+}

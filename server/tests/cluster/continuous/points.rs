@@ -195,6 +195,13 @@ async fn a_long_encrypted_chain_needs_its_key_and_every_byte() {
     );
     assert_eq!(restored, state);
 
+    sh.expect(1, "pass --encrypt-to", "g backup follow repo");
+    sh.expect(
+        1,
+        "points expire",
+        "g backup create later --incremental-from repo",
+    );
+
     // The old keys must not be needed for new points.
     let follower = Background::start(
         &sh,

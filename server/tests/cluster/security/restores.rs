@@ -58,6 +58,14 @@ async fn users_revocations_and_auth_come_back() {
     secure.ok("user --keyspace default list newcomer");
     secure.fails("user list ann", "no such user");
 
+    // Undoing changes in a live cluster does not lock its clients out.
+    root.call(put("k")).await.unwrap();
+    secure.ok("backup create own");
+    root.call(pb::AuthDisableRequest::default()).await.unwrap();
+    secure.ok("backup restore own --keyspace default --exact");
+    let put_as_guest = || async { guest.call(put("k")).await.map_err(|status| status.to_string()) };
+    crate::harness::eventually("the guest writes", put_as_guest).await;
+
     let (open, saved) = (Cluster::start(1, 1).await, secure.certs.0.join("saved"));
     let restore = [
         "--connect",
