@@ -39,6 +39,15 @@ pub(crate) fn index_bytes_max(config: &HostConfig) -> Option<u64> {
     limits.into_iter().find(|bytes| *bytes > 0)
 }
 
+/// The default share shrinks once the process, less its row cache, uses half of its limit. Otherwise indexes within their
+/// share could keep it at the threshold of `NOMEMORY` for good.
+fn share_under_pressure(config: &HostConfig, bytes_max: u64, uncached_bytes: u64) -> u64 {
+    match config.index.bytes_max == 0 && uncached_bytes > config.limits.memory_bytes_max / 2 {
+        true => bytes_max / 4,
+        false => bytes_max,
+    }
+}
+
 pub(crate) async fn keep_indexes_small(host: Host) {
     let bytes_max = index_bytes_max(host.config()).unwrap_or(u64::MAX);
     let (mut collected, mut checked, mut staged) = (Instant::now(), Instant::now(), BTreeMap::new());
@@ -67,7 +76,8 @@ pub(crate) async fn keep_indexes_small(host: Host) {
 async fn free_memory(host: &Host, bytes_max: u64) {
     let shards = host.shards();
     let mut bytes: u64 = shards.iter().map(|local| local.store.index_bytes()).sum();
-    if bytes <= bytes_max {
+    let share = share_under_pressure(host.config(), bytes_max, host.uncached_memory_bytes());
+    if bytes <= share {
         return;
     }
     let part = if bytes / 2 > bytes_max {
@@ -83,7 +93,7 @@ async fn free_memory(host: &Host, bytes_max: u64) {
         Vec::from_iter(gains.filter(|(local, it)| it.memory_bytes > local.store.live_index_bytes() / part));
     gains.sort_by_key(|(_, gain)| std::cmp::Reverse(gain.memory_bytes));
     for (local, gain) in gains {
-        if bytes <= bytes_max {
+        if bytes <= share {
             break;
         }
         // At a low priority the writers would outrun it.
@@ -136,5 +146,23 @@ pub(crate) async fn verify_bases(host: Host) {
         {
             tracing::error!(%shard, %error, "a folded replica does not verify");
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_default_share_shrinks_under_pressure() {
+        let mut config = HostConfig::default();
+        config.limits.memory_bytes_max = 1_600;
+        let shares = |config: &HostConfig| {
+            let bytes_max = index_bytes_max(config).unwrap();
+            [800, 801].map(|used| share_under_pressure(config, bytes_max, used))
+        };
+        assert_eq!(shares(&config), [400, 100]);
+        config.index.bytes_max = 700;
+        assert_eq!(shares(&config), [700, 700]);
     }
 }
