@@ -7,10 +7,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::{
-    AdminClient,
+    AdminClient, AdminError,
     proto::{
         HistoryRequest, HostStatus, MergeShardRequest, MigrationReply, MigrationsRequest, MoveHomeRequest,
-        MoveReplicaRequest, ShardsRequest, SplitShardRequest, UsageReply,
+        MoveReplicaRequest, ScrubReply, ShardsRequest, SplitShardRequest, UsageReply,
     },
 };
 
@@ -203,6 +203,35 @@ impl Operator<'_> {
         }
     }
 
+    /// The home may have moved since the shards were listed. Its former host then refuses.
+    async fn scrub_at_home<'h>(
+        &self,
+        shard_id: u64,
+        mut home: &'h HostStatus,
+        hosts: &'h [HostStatus],
+        limit: Duration,
+    ) -> Result<ScrubReply, AdminError> {
+        let mut pauses = [0, 500, 1_000, 2_000].map(Duration::from_millis).into_iter();
+        loop {
+            let scrubbing = self.calls.scrub_at(&home.address, shard_id, limit);
+            let reply = probe::unless_hung(&self.calls, &home.address, scrubbing).await;
+            let (Err(AdminError::Refused { .. }), Some(pause)) = (&reply, pauses.next()) else {
+                return reply;
+            };
+            tokio::time::sleep(pause).await;
+            let request = ShardsRequest {
+                shard_id,
+                placement_group: false,
+            };
+            let listed = self.calls.shards(request).await.ok();
+            let host_id = listed.and_then(|it| Some(it.shards.first()?.home));
+            home = hosts
+                .iter()
+                .find(|it| Some(it.host_id) == host_id)
+                .unwrap_or(home);
+        }
+    }
+
     /// Has each shard scrubbed by its home, one after another: they would be in each other's way.
     async fn scrub(&self, args: ScrubArgs) -> Result<Listing, VerbError> {
         let request = ShardsRequest {
@@ -230,10 +259,8 @@ impl Operator<'_> {
                 }
                 Some(home) => {
                     let limit = Duration::from_secs(args.timeout);
-                    let scrubbing = self.calls.scrub_at(&home.address, shard.shard_id, limit);
-                    probe::unless_hung(&self.calls, &home.address, scrubbing)
-                        .await
-                        .map_err(probe::cause)
+                    let scrubbing = Box::pin(self.scrub_at_home(shard.shard_id, home, &hosts, limit));
+                    scrubbing.await.map_err(probe::cause)
                 }
                 None => Err("it has no home".to_owned()),
             };

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use client::{Client, ClientConfig, TcpConnector};
-use server::config::{HostConfig, StorageConfig};
+use server::config::{EmulationConfig, HostConfig, StorageConfig};
 use server::host::{self, Host, RunError};
 use server::serve::env_over;
 use storage::sim_disk::SimDisk;
@@ -42,6 +42,10 @@ pub(crate) fn power_on(disk: &Arc<SimDisk>, number: usize, addresses: &[String],
         storage: StorageConfig {
             free_bytes_min: 0,
             ..StorageConfig::default()
+        },
+        emulation: EmulationConfig {
+            ample_cpu: true,
+            ..EmulationConfig::default()
         },
         ..HostConfig::default()
     };
