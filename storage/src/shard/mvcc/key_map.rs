@@ -121,6 +121,19 @@ impl<V> KeyMap<V> {
         }
     }
 
+    /// Moves about `entries` entries into newly allocated leaves, from the leaf at `start` on. Returns where to continue.
+    ///
+    /// After most entries were removed, the remaining leaves are scattered over the allocator's pages, and keep all of them.
+    pub(super) fn reallocate(&mut self, start: &Key, entries: usize) -> Option<Key> {
+        let mut leaves = self.leaves.range_mut::<Key, _>(start..);
+        for (_, leaf) in leaves.by_ref().take(entries.div_ceil(LEAF_ENTRIES)) {
+            let mut fresh = Vec::with_capacity(LEAF_ENTRIES);
+            fresh.append(leaf);
+            *leaf = fresh;
+        }
+        leaves.next().map(|(next, _)| next.clone())
+    }
+
     fn find<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&(Key, V)>
     where
         Key: Borrow<Q>,

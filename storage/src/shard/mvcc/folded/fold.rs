@@ -303,5 +303,10 @@ impl Shared {
             next = self.write().state.keys.trim(&start);
             std::thread::sleep(SLICE_PAUSE);
         }
+        let mut next = Some(Key::EMPTY);
+        while let Some(start) = next {
+            next = self.write().state.keys.keys.reallocate(&start, 8 * SLICE_KEYS);
+            std::thread::sleep(SLICE_PAUSE);
+        }
     }
 }
