@@ -312,8 +312,8 @@ impl Plan {
         // The rule is to be learned before the faults, which lose samples. These take 10 s to gather, and the
         // controller polls them every 10 s.
         if parts.has(Part::EntityLearning) {
-            plan.calm_for = Duration::from_secs(22);
-            plan.faults_for = Duration::from_secs(16);
+            plan.calm_for = Duration::from_secs(28);
+            plan.faults_for = plan.calm_for + Duration::from_secs(14);
         }
         if parts.has(Part::LittleMemory) {
             plan.faults.insert(pick(&mut chance, 2), FaultClass::NoMemory);

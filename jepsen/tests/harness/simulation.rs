@@ -154,7 +154,7 @@ fn schedules_of_entities_hold() {
 }
 
 #[test]
-fn a_schedule_without_faults_learns_a_rule_that_moves_at_the_first_access() {
+fn a_schedule_learns_a_rule_that_moves_at_the_first_access_and_then_has_faults() {
     let script = concat!(
         env!("CARGO_MANIFEST_DIR"),
         "/schedules/entities-learn-a-rule.json"
