@@ -11,13 +11,13 @@ import socketserver
 import subprocess
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from godwit import UnavailableError
-from godwit.testing import DevCluster
+from godwit.testing import DevCluster, dev_cluster
 
 TIMEOUT_S = 120
 
@@ -100,3 +100,11 @@ class Proxy(socketserver.ThreadingTCPServer):
                     elif self.reply_bytes > 0:
                         self.reply_bytes -= len(chunk)
                         request.sendall(chunk)
+
+
+def two_regions(directory: Path) -> Iterator[DevCluster]:
+    """The first endpoint is in `us`, and the second in `eu`. Nothing moves by itself."""
+    with dev_cluster(directory, "--regions=2", "--hosts=3") as cluster:
+        cluster.run("collection", "create", "users")
+        cluster.run("admin", "pause", "balance")
+        yield cluster

@@ -24,8 +24,8 @@ from godwit import (
     Scope,
     Transaction,
 )
-from godwit.testing import DevCluster, dev_cluster
-from support import TIMEOUT_S, Proxy
+from godwit.testing import DevCluster
+from support import TIMEOUT_S, Proxy, two_regions
 
 MODELING_PAGE = Path(__file__).parents[3] / "docs/guide/modeling.md"
 # Neighbours, and the ends of the key space.
@@ -34,11 +34,7 @@ KEYS = [b"\0", b"a", b"a\0", b"a\xff", b"b", b"ba", b"c", b"\xff", b"\xff\xff"]
 
 @pytest.fixture(scope="module")
 def godwit_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
-    """The first endpoint is in `us`, and the second in `eu`. Nothing moves by itself."""
-    with dev_cluster(tmp_path_factory.mktemp("regions"), "--regions=2", "--hosts=3") as cluster:
-        cluster.run("collection", "create", "users")
-        cluster.run("admin", "pause", "balance")
-        yield cluster
+    yield from two_regions(tmp_path_factory.mktemp("regions"))
 
 
 @pytest.fixture

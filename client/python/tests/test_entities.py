@@ -17,17 +17,13 @@ from godwit import (
     UnsupportedError,
 )
 from godwit.store.v1 import store_pb2 as pb
-from godwit.testing import DevCluster, dev_cluster
-from support import TIMEOUT_S, Proxy, eventually
+from godwit.testing import DevCluster
+from support import TIMEOUT_S, Proxy, eventually, two_regions
 
 
 @pytest.fixture(scope="module")
 def godwit_cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevCluster]:
-    """The first endpoint is in `us`, and the second in `eu`. Nothing moves by itself."""
-    with dev_cluster(tmp_path_factory.mktemp("regions"), "--regions=2", "--hosts=3") as cluster:
-        cluster.run("collection", "create", "users")
-        cluster.run("admin", "pause", "balance")
-        yield cluster
+    yield from two_regions(tmp_path_factory.mktemp("regions"))
 
 
 @pytest.fixture
