@@ -50,8 +50,8 @@ fuzz:
 etcd-checks:
 	server/etcd/checks/run
 
-# Checks that the SDK's public API has only grown since BASELINE, release 0.3.
-BASELINE ?= d46e2538
+# Checks that the SDK's public API has only grown since BASELINE, release 0.4.
+BASELINE ?= 3d5bf0ca
 semver:
 	server/tests/compat/semver $(BASELINE)
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use super::harness::{Cluster, eventually, godwit, wait_for_no_alarms};
 use super::programs;
 
-const RELEASES: [&str; 3] = ["tests/compat/0.1.0", "tests/compat/0.2.0", "tests/compat/0.3.0"];
+const RELEASES: [&str; 4] = ["tests/compat/0.1.0", "tests/compat/0.2.0", "tests/compat/0.3.0", "tests/compat/0.4.0"];
 /// Those whose stored cluster is plaintext. `security::compat` opens the others.
 const PLAINTEXT_RELEASES: [&str; 1] = [RELEASES[0]];
 
@@ -33,6 +33,12 @@ fn the_sdk_program_of_0_3_0_runs() {
     programs::check_over(4, "compat::the_sdk_program_of_0_3_0_runs", release_0_3::MAIN, "");
 }
 
+#[test]
+fn the_sdk_program_of_0_4_0_runs() {
+    let test = "compat::the_sdk_program_of_0_4_0_runs";
+    programs::check_after(&[&["collection", "create", "users"]], 4, test, release_0_4::MAIN, "");
+}
+
 mod release_0_1 {
     include!("../compat/0.1.0/sdk_program.rs");
     pub(super) const MAIN: crate::programs::Main = main;
@@ -46,6 +52,11 @@ mod release_0_2 {
 #[allow(clippy::field_reassign_with_default, reason = "a fixture is never edited")]
 mod release_0_3 {
     include!("../compat/0.3.0/sdk_program.rs");
+    pub(super) const MAIN: crate::programs::Main = main;
+}
+
+mod release_0_4 {
+    include!("../compat/0.4.0/sdk_program.rs");
     pub(super) const MAIN: crate::programs::Main = main;
 }
 
@@ -134,11 +145,15 @@ async fn released_backups_and_models_open() {
 }
 
 pub(crate) fn unpack(release: &str) -> TempDir {
+    unpack_archive(&format!("{release}/stored.tar.xz"))
+}
+
+pub(crate) fn unpack_archive(archive: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     let mut tar = Command::new("tar");
-    tar.arg("-xJf").arg(format!("{release}/stored.tar.xz"));
+    tar.arg("-xJf").arg(archive);
     let status = tar.arg("-C").arg(directory.path()).status().unwrap();
-    assert!(status.success(), "cannot unpack {release}; is xz installed?");
+    assert!(status.success(), "cannot unpack {archive}; is xz installed?");
     directory
 }
 
@@ -187,7 +202,7 @@ pub(crate) fn columns(rows: &Value, fields: &[&str]) -> Value {
 }
 
 /// A command's JSON output. Retries, since leaders may still be changing.
-async fn query(cluster: &Cluster, command: &str) -> Value {
+pub(crate) async fn query(cluster: &Cluster, command: &str) -> Value {
     let line = format!("{command} --json --connect {}", cluster.addresses().join(","));
     eventually(command, || async {
         match godwit(&line.split(' ').collect::<Vec<_>>()) {

@@ -15,6 +15,7 @@ mod bad_input;
 mod collections;
 mod command_line;
 mod compat;
+mod compat_entities;
 mod console;
 mod continuous;
 mod control;

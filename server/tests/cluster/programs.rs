@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::process::Command;
 
-use super::harness::{Cluster, PATIENCE};
+use super::harness::{Cluster, PATIENCE, godwit};
 
 pub(crate) type Main = fn() -> Result<(), Box<dyn Error>>;
 
@@ -19,11 +19,20 @@ pub(crate) fn check(test: &str, main: Main, expected: &str) {
 
 /// Like [`check`], with that many shards.
 pub(crate) fn check_over(shards: u32, test: &str, main: Main, expected: &str) {
+    check_after(&[], shards, test, main, expected);
+}
+
+/// Like [`check_over`], after these `godwit` commands.
+pub(crate) fn check_after(commands: &[&[&str]], shards: u32, test: &str, main: Main, expected: &str) {
     if std::env::var_os(IS_CHILD).is_some() {
         return main().unwrap();
     }
     let output = tokio::runtime::Runtime::new().unwrap().block_on(async {
         let cluster = Cluster::start(3, shards).await;
+        for command in commands {
+            let (code, _, errors) = godwit(&[&["--connect", &cluster.hosts[0].address], *command].concat());
+            assert_eq!(code, Some(0), "{errors}");
+        }
         let mut child = Command::new(std::env::current_exe().unwrap());
         child.args(["--exact", test, "--nocapture"]).env(IS_CHILD, "1");
         child.env("GODWIT_CONNECT", cluster.addresses().join(","));

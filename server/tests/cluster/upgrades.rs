@@ -8,8 +8,10 @@ use std::io::Write;
 use std::process::Command;
 
 use client::Client;
+use client::entity::Moved;
 use tokio_util::sync::CancellationToken;
 
+use super::compat::query;
 use super::harness::{Cluster, Host, admin, check_all, eventually, godwit, keys, write_all};
 
 const LATEST: u32 = placement::ClusterVersion::LATEST.0;
@@ -28,25 +30,37 @@ struct Release {
     cluster_version: u32,
     /// A rule and a value for it that need the next cluster version.
     newer_rule: Option<(&'static str, &'static str)>,
+    has_entities: bool,
 }
 
-const RELEASES: [Release; 3] = [
+const RELEASES: [Release; 4] = [
     Release {
         name: "0.1",
         cluster_version: 1,
         newer_rule: Some(("survive", "zone")),
+        has_entities: false,
     },
     Release {
         name: "0.2",
         cluster_version: 5,
         newer_rule: Some(("reads", "local")),
+        has_entities: false,
     },
     Release {
         name: "0.3",
         cluster_version: 6,
         newer_rule: None,
+        has_entities: false,
+    },
+    Release {
+        name: "0.4",
+        cluster_version: 7,
+        newer_rule: None,
+        has_entities: true,
     },
 ];
+
+const REGIONS: [&str; 3] = ["a", "b", "c"];
 
 impl Release {
     fn binary(self) -> Option<String> {
@@ -70,7 +84,7 @@ impl Release {
                 self.cluster_version, self.name
             );
         };
-        // A build has the last release's version number until its own release.
+        // A build has the last release's version number until the next is prepared.
         let is_this_build =
             std::fs::read(&path).unwrap() == std::fs::read(env!("CARGO_BIN_EXE_godwit")).unwrap();
         assert!(!is_this_build, "PREVIOUS_GODWIT is the build under test");
@@ -110,6 +124,23 @@ async fn load(client: Client, stop: CancellationToken) -> BTreeMap<String, Strin
     written
 }
 
+/// Counts in a few entities, and moves each to the next region. Panics if an addition fails, is lost or is repeated.
+async fn load_entities(client: Client, stop: CancellationToken) {
+    let mut moves = 0;
+    for (round, region) in (1..).zip(REGIONS.into_iter().cycle()) {
+        let is_last = stop.is_cancelled();
+        for id in ["ann", "bob", "cat"] {
+            let user = client.entity("users", id).unwrap();
+            assert_eq!(user.add("visits", 1).await, Ok(round), "{id}");
+            moves += usize::from(user.move_to(region).await == Ok(Moved::Done));
+        }
+        if is_last {
+            break;
+        }
+    }
+    assert!(moves >= 9, "only {moves} moves");
+}
+
 fn assert_formats(cluster: &Cluster, format: u32) {
     for host in &cluster.hosts {
         let identity = std::fs::read_to_string(host.folder.join("data/identity")).unwrap();
@@ -132,10 +163,20 @@ async fn hosts_roll_forward_and_back_at_cluster_version_6() {
     roll(RELEASES[2]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn hosts_roll_forward_and_back_at_cluster_version_7_with_entities() {
+    roll(RELEASES[3]).await;
+}
+
 async fn roll(from: Release) {
     let previous = from.describe();
     let version_rises = from.cluster_version < LATEST;
     let mut cluster = Cluster::processes(3);
+    if from.has_entities {
+        for (host, region) in cluster.hosts.iter_mut().zip(REGIONS) {
+            host.region = region;
+        }
+    }
     cluster
         .hosts
         .iter_mut()
@@ -144,6 +185,11 @@ async fn roll(from: Release) {
     cluster.wait_until_settled(4).await;
     let stop = CancellationToken::new();
     let loading = tokio::spawn(load(cluster.client().await, stop.clone()));
+    let mut entities = None;
+    if from.has_entities {
+        query(&cluster, "collection create users").await;
+        entities = Some(tokio::spawn(load_entities(cluster.client().await, stop.clone())));
+    }
 
     for (index, build) in [Build::Current, Build::Current, Build::Held]
         .into_iter()
@@ -177,6 +223,10 @@ async fn roll(from: Release) {
     }
     stop.cancel();
     check_all(&cluster.client().await, &loading.await.unwrap()).await;
+    if let Some(entities) = entities {
+        entities.await.unwrap();
+        query(&cluster, "collection check users").await;
+    }
     if version_rises {
         assert_older_host_is_refused(&mut cluster, from).await;
     }

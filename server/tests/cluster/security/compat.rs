@@ -20,7 +20,7 @@ struct Release {
     limits: &'static [&'static str],
 }
 
-const RELEASES: [Release; 2] = [
+const RELEASES: [Release; 3] = [
     Release {
         directory: "tests/compat/0.2.0",
         lease: 0x73a3_fc89_5def_4b5c,
@@ -30,6 +30,12 @@ const RELEASES: [Release; 2] = [
     Release {
         directory: "tests/compat/0.3.0",
         lease: 0x6677_e0c3_1213_c99c,
+        rules: &["shop/", r#""zone""#, "orders/", "everywhere"],
+        limits: &["123456789", ":2345678"],
+    },
+    Release {
+        directory: "tests/compat/0.4.0",
+        lease: 0x4359_abac_3c7c_f72c,
         rules: &["shop/", r#""zone""#, "orders/", "everywhere"],
         limits: &["123456789", ":2345678"],
     },
