@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::report::PartReport;
 use crate::elections::Elections;
-use crate::peer::Godwit;
+use crate::peer::{Godwit, within};
 use crate::process::free_address;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -159,6 +159,19 @@ impl Cluster {
 
     pub(super) async fn connect(&self) -> anyhow::Result<Client> {
         Ok(Client::connect(self.processes.config(&self.endpoints())).await?)
+    }
+
+    /// Kills a host, starts it again, and waits until it runs as many replicas as before.
+    pub(super) async fn restart(&mut self, host: usize) -> anyhow::Result<()> {
+        let (admin, address) = (self.admin()?, self.processes.addresses()[host].clone());
+        let running = || async { anyhow::Ok(admin.replica_ends_of(&address, 0).await?.replicas.len()) };
+        let before = running().await?;
+        self.processes.restart(host)?;
+        let is_open = || async {
+            ensure!(running().await? >= before, "some are missing");
+            Ok(())
+        };
+        within(self.patience, "all replicas run", is_open).await
     }
 
     pub(super) async fn change_admission(&mut self, host_id: u64, admission: &str) -> anyhow::Result<()> {

@@ -64,7 +64,7 @@ pub(super) async fn measure(
 }
 
 /// Waits until so many hosts are balanced, and then until the moves end, so that all copies count.
-async fn rebalance(
+pub(super) async fn rebalance(
     phase: &str,
     hosts: usize,
     cluster: &mut Cluster,

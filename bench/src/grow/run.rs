@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::cluster::Cluster;
 use super::dataset::Dataset;
 use super::report::{GrowReport, PartReport};
-use super::{drain, fold, growth, index};
+use super::{drain, fold, growth, index, large};
 use crate::peer::{Godwit, Peer, Route};
 
 const KEYS_MAX: i64 = 500_000_000;
@@ -39,7 +39,10 @@ pub struct GrowOptions {
     /// Fold: the number of keys on each of the two hosts.
     #[arg(long, default_value_t = 2_000_000, value_parser = value_parser!(u32).range(1_000..=KEYS_MAX))]
     pub(super) fold_keys: u32,
-    /// Index and fold: the size of a value.
+    /// Large: the number of keys. The disk needs about 900 bytes for each.
+    #[arg(long, default_value_t = 20_000_000, value_parser = value_parser!(u32).range(1_000..=KEYS_MAX))]
+    large_keys: u32,
+    /// Index, fold and large: the size of a value.
     #[arg(long, default_value_t = 100, value_parser = value_parser!(u32).range(32..=524_288))]
     pub(super) value_bytes: u32,
     /// Operations per second while replicas move, half puts and half gets.
@@ -60,6 +63,7 @@ pub(super) enum Part {
     Drain,
     Index,
     Fold,
+    Large,
 }
 
 /// Runs the parts, and calls `progress` after each. A part that fails leaves its hosts' logs in `directory`.
@@ -102,6 +106,7 @@ async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> Pa
         Part::Growth => (options.data_mb * 1_000, growth::VALUE_BYTES),
         Part::Drain => (options.replicas * drain::KEYS_PER_REPLICA, drain::VALUE_BYTES),
         Part::Fold => (options.fold_keys, options.value_bytes as usize),
+        Part::Large => (options.large_keys, options.value_bytes as usize),
         Part::Index => (
             options.keys.last().copied().unwrap_or(1),
             options.value_bytes as usize,
@@ -115,6 +120,7 @@ async fn measure(part: Part, options: &GrowOptions, cluster: &mut Cluster) -> Pa
         Part::Growth => Box::pin(growth::measure(options, cluster, &dataset, &mut report)).await,
         Part::Drain => Box::pin(drain::measure(options, cluster, &dataset, &mut report)).await,
         Part::Fold => Box::pin(fold::measure(options, cluster, &dataset, &mut report)).await,
+        Part::Large => Box::pin(large::measure(options, cluster, &dataset, &mut report)).await,
         Part::Index => Box::pin(index::measure(options, cluster, &dataset, &mut report)).await,
     };
     report.error = outcome.err().map(|error| format!("{error:#}"));

@@ -14,7 +14,12 @@ use tempfile::TempDir;
 use super::harness::{Cluster, eventually, godwit, wait_for_no_alarms};
 use super::programs;
 
-const RELEASES: [&str; 4] = ["tests/compat/0.1.0", "tests/compat/0.2.0", "tests/compat/0.3.0", "tests/compat/0.4.0"];
+const RELEASES: [&str; 4] = [
+    "tests/compat/0.1.0",
+    "tests/compat/0.2.0",
+    "tests/compat/0.3.0",
+    "tests/compat/0.4.0",
+];
 /// Those whose stored cluster is plaintext. `security::compat` opens the others.
 const PLAINTEXT_RELEASES: [&str; 1] = [RELEASES[0]];
 
@@ -36,7 +41,13 @@ fn the_sdk_program_of_0_3_0_runs() {
 #[test]
 fn the_sdk_program_of_0_4_0_runs() {
     let test = "compat::the_sdk_program_of_0_4_0_runs";
-    programs::check_after(&[&["collection", "create", "users"]], 4, test, release_0_4::MAIN, "");
+    programs::check_after(
+        &[&["collection", "create", "users"]],
+        4,
+        test,
+        release_0_4::MAIN,
+        "",
+    );
 }
 
 mod release_0_1 {

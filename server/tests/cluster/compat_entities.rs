@@ -46,7 +46,10 @@ async fn released_backups_of_entities_restore() {
 async fn a_released_export_of_entities_imports() {
     let (stored, cluster) = (unpack_archive(ARCHIVE), Cluster::start(1, 1).await);
     run(&cluster, &["collection", "create", "users"]);
-    run(&cluster, &["kv", "import", stored.path().join("export").to_str().unwrap()]);
+    run(
+        &cluster,
+        &["kv", "import", stored.path().join("export").to_str().unwrap()],
+    );
     assert_pairs(&cluster, stored.path()).await;
 }
 
@@ -69,7 +72,13 @@ async fn assert_pairs(cluster: &Cluster, stored: &Path) {
     let mut lines = expected.lines();
     for scan in scans.chain(["kv scan --prefix plain/".to_owned()]) {
         let found = query(cluster, &scan).await;
-        let row = |pair: &Value| json!([pair["key"], pair["value"], pair["expires_at_ms"].as_u64() > Some(0)]);
+        let row = |pair: &Value| {
+            json!([
+                pair["key"],
+                pair["value"],
+                pair["expires_at_ms"].as_u64() > Some(0)
+            ])
+        };
         let rows = Value::from_iter(found["pairs"].as_array().unwrap().iter().map(row));
         assert_eq!(rows, from_python(lines.next().unwrap()), "{scan}");
     }
@@ -78,12 +87,19 @@ async fn assert_pairs(cluster: &Cluster, stored: &Path) {
 async fn assert_places(cluster: &Cluster) {
     for (user, region, is_pinned) in [(1, "eu", false), (2, "ap", true), (3, "ap", false)] {
         let found = query(cluster, &format!("collection explain users/u{user}")).await;
-        assert!(found["region"] == region && found["pinned"] == is_pinned, "{found}");
+        assert!(
+            found["region"] == region && found["pinned"] == is_pinned,
+            "{found}"
+        );
     }
 }
 
 /// Reads a Python list of tuples, whose strings have no capitals, quotes or parentheses.
 fn from_python(line: &str) -> Value {
-    let text = line.to_lowercase().replace('\'', "\"").replace('(', "[").replace(')', "]");
+    let text = line
+        .to_lowercase()
+        .replace('\'', "\"")
+        .replace('(', "[")
+        .replace(')', "]");
     serde_json::from_str(&text).unwrap()
 }
