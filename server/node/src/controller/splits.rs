@@ -232,14 +232,12 @@ impl Controller {
             });
         let mut next = Vec::from_iter(next);
         next.sort_by_key(|(_, proposal)| proposal.origin);
-        // A split reads a folded index into memory, so those that take much there go one at a time.
+        // A split reads a folded index into memory, so large ones go one at a time. Any one replica may be folded.
         if !next.is_empty() {
             let (whole, max) = self.index_sizes();
-            let resident = self.observer.largest(|view| view.index_bytes);
-            let grows_by = |shard| Some(whole.get(&shard)?.saturating_sub(*resident.get(&shard)?));
             let mut is_busy = active > 0;
             next.retain(|(_, proposal)| {
-                let is_large = grows_by(proposal.shard) > Some(max / 4);
+                let is_large = whole.get(&proposal.shard) > Some(&(max / 4));
                 !(is_large && std::mem::replace(&mut is_busy, true))
             });
         }

@@ -143,10 +143,11 @@ impl KvMachine {
 impl Machine for KvMachine {
     fn preparation(&self, command: &Bytes) -> Option<Preparation> {
         if self.store.must_unfold_for(command) {
-            let (store, env) = (self.store.clone(), self.env.clone());
+            let (store, env, successions) = (self.store.clone(), self.env.clone(), self.successions.clone());
             let unfolding = async move { env.blocking(move || store.unfold()).await };
-            return Some(Box::pin(async {
-                unfolding.await.map_err(|e| apply_fault(e.into()))
+            return Some(Box::pin(async move {
+                let unfolded = successions.after_earlier_splits(unfolding).await;
+                unfolded.map_err(|e| apply_fault(e.into()))
             }));
         }
         let absorb = self.store.absorbs(command)?;

@@ -130,6 +130,7 @@ pub(crate) struct Successions {
     pub(crate) settled: Arc<Notify>,
     /// The new shards whose replicas are not open yet.
     pending: Mutex<BTreeSet<ShardId>>,
+    unfolding: tokio::sync::Mutex<()>,
 }
 
 impl Successions {
@@ -155,6 +156,19 @@ impl Successions {
     pub(crate) fn settle(&self, shard: ShardId) {
         sync::lock(&self.pending).remove(&shard);
         self.settled.notify_waiters();
+    }
+
+    /// Runs the unfolding of a shard for its split after those of earlier splits, whose indexes stay in memory until they
+    /// are settled. A host that returns would otherwise unfold for all the splits that it missed at once.
+    pub(crate) async fn after_earlier_splits<T>(&self, unfold: impl Future<Output = T>) -> T {
+        let _unfolding = self.unfolding.lock().await;
+        loop {
+            let settled = self.settled.notified();
+            if sync::lock(&self.pending).is_empty() {
+                return unfold.await;
+            }
+            settled.await;
+        }
     }
 }
 
@@ -210,5 +224,26 @@ impl OpenTransactions {
                 .values_mut()
                 .for_each(|timer| timer.renewed_at = None);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_shard_unfolds_only_after_earlier_splits_are_settled() {
+        let (successions, unfolded) = (Successions::default(), Notify::new());
+        let mut first = Box::pin(successions.after_earlier_splits(unfolded.notified()));
+        let mut second = Box::pin(successions.after_earlier_splits(async {}));
+        assert_eq!(((&mut first).now_or_never(), (&mut second).now_or_never()), (None, None));
+        unfolded.notify_one();
+        first.await;
+        sync::lock(&successions.pending).insert(ShardId(7));
+        assert_eq!((&mut second).now_or_never(), None);
+        successions.settle(ShardId(7));
+        assert_eq!(second.now_or_never(), Some(()));
     }
 }

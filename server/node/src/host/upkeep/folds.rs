@@ -48,14 +48,21 @@ fn share_under_pressure(config: &HostConfig, bytes_max: u64, uncached_bytes: u64
     }
 }
 
+/// The part of a shard's whole index that a fold must free, when the host's indexes take `bytes`.
+fn gain_part(bytes: u64, share: u64) -> u64 {
+    match bytes / 2 > share {
+        true => URGENT_GAIN_PART,
+        false => GAIN_PART,
+    }
+}
+
 pub(crate) async fn keep_indexes_small(host: Host) {
     let bytes_max = index_bytes_max(host.config()).unwrap_or(u64::MAX);
     let (mut collected, mut checked, mut staged) = (Instant::now(), Instant::now(), BTreeMap::new());
     loop {
         let may_exceed = !(1..bytes_max).contains(&host.memory().own().0.used_bytes) && bytes_max < u64::MAX;
         sleep(if may_exceed { INTERVAL } else { IDLE_INTERVAL }).await;
-        // Release 0.4 would read every index into memory after a rollback.
-        if may_exceed && host.cluster_version() >= ClusterVersion::LARGE_ENTITIES {
+        if may_exceed {
             free_memory(&host, bytes_max).await;
         }
         if checked.elapsed() >= STAGE_LIFE / 10 {
@@ -67,24 +74,24 @@ pub(crate) async fn keep_indexes_small(host: Host) {
             None => GARBAGE_INTERVAL,
         };
         if collected.elapsed() >= interval {
-            collect_garbage(&host).await;
+            collect_garbage(&host, bytes_max).await;
             collected = Instant::now();
         }
     }
 }
 
 async fn free_memory(host: &Host, bytes_max: u64) {
+    // Release 0.4 would read every index into memory after a rollback.
+    if host.cluster_version() < ClusterVersion::LARGE_ENTITIES {
+        return;
+    }
     let shards = host.shards();
     let mut bytes: u64 = shards.iter().map(|local| local.store.index_bytes()).sum();
     let share = share_under_pressure(host.config(), bytes_max, host.uncached_memory_bytes());
     if bytes <= share {
         return;
     }
-    let part = if bytes / 2 > bytes_max {
-        URGENT_GAIN_PART
-    } else {
-        GAIN_PART
-    };
+    let part = gain_part(bytes, share);
     let gains = shards
         .iter()
         .filter_map(|local| Some((local, local.store.fold_gain()?)))
@@ -114,10 +121,12 @@ async fn drop_abandoned_stages(host: &Host, staged: &mut BTreeMap<ReplicaId, Ins
     }
 }
 
-async fn collect_garbage(host: &Host) {
+async fn collect_garbage(host: &Host, bytes_max: u64) {
     for local in host.shards() {
         if let Some(gain) = local.store.fold_gain().filter(|gain| gain.garbage_bytes > 0) {
             fold(host, &local, gain, Urgency::Background).await;
+            // A pass can take minutes, and the indexes grow meanwhile.
+            free_memory(host, bytes_max).await;
         }
     }
 }
@@ -162,6 +171,8 @@ mod tests {
             [800, 801].map(|used| share_under_pressure(config, bytes_max, used))
         };
         assert_eq!(shares(&config), [400, 100]);
+        let parts = shares(&config).map(|share| gain_part(300, share));
+        assert_eq!(parts, [GAIN_PART, URGENT_GAIN_PART]);
         config.index.bytes_max = 700;
         assert_eq!(shares(&config), [700, 700]);
     }
