@@ -321,7 +321,7 @@ impl Cell {
     }
 
     /// Applies an entry once what it needs is there.
-    async fn apply_prepared(&self, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
+    async fn apply_prepared(self: &Arc<Self>, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
         let Some(preparation) = self.preparation(&item) else {
             return match from_memory(|| self.execute(&item)) {
                 Some(response) => response.map(|response| respond(item, response)),
@@ -336,14 +336,21 @@ impl Cell {
     }
 
     /// Applies an entry that needs the disk. That is read on another thread, and without the lock of the mark.
-    async fn apply_prefetched(&self, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
+    async fn apply_prefetched(self: &Arc<Self>, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
         if let Some(command) = &item.0.payload.command {
             let (machine, command, is_awaited) = (self.machine.clone(), command.0.clone(), item.1.is_some());
             self.env
                 .blocking(move || machine.prefetch(&command, is_awaited))
                 .await;
         }
-        self.apply(item)
+        match from_memory(|| self.execute(&item)) {
+            Some(response) => response.map(|response| respond(item, response)),
+            // A fold has ended since, or the row cache has not kept a value.
+            None => {
+                let this = self.clone();
+                self.env.blocking(move || this.apply(item)).await
+            }
+        }
     }
 
     /// Applies entries of a replica that had no vote when they came.
@@ -612,7 +619,9 @@ mod tests {
 
     use bytes::Bytes;
     use openraft::vote::RaftLeaderId;
+    use prost::Message;
     use storage::log::LogGroup;
+    use storage::shard::{CompareAndSet, Expectation, Mutation, OpenSession, Operation, Put, encode_batch};
 
     use super::*;
     use crate::conformance::{Stores, test_env, test_transfers};
@@ -682,6 +691,58 @@ mod tests {
             background.push(executor.0.load(Ordering::Relaxed));
         }
         assert_eq!(background, [1, 1]);
+    }
+
+    /// Runs each job at once, and counts it.
+    #[derive(Default)]
+    struct CountingAll(AtomicUsize);
+
+    impl Executor for CountingAll {
+        fn execute(&self, job: Box<dyn FnOnce() + Send>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            job();
+        }
+    }
+
+    #[tokio::test]
+    async fn an_entry_whose_prefetch_did_not_help_is_applied_on_another_thread() {
+        let (stores, executor) = (Stores::new(), Arc::new(CountingAll::default()));
+        let env = Env {
+            executor: executor.clone(),
+            ..test_env()
+        };
+        // This machine prefetches nothing.
+        let shard = stores.shard();
+        let cell = Cell::open(shard.clone(), FlushGate::Open, env, UnsavedBudget::new(u64::MAX)).unwrap();
+        let entry_of = |index, operation| {
+            let mutation = Mutation {
+                session: 1,
+                sequence: index - 1,
+                operation: Some(operation),
+                ..Mutation::default()
+            };
+            let mut item = entry(index);
+            item.0.payload.command = Some(Command(encode_batch(index, [Bytes::from(mutation.encode_to_vec())])));
+            item
+        };
+        let put = Put {
+            key: "k".into(),
+            value: "old".into(),
+            ..Put::default()
+        };
+        cell.apply(entry_of(1, Operation::OpenSession(OpenSession {}))).unwrap();
+        cell.apply(entry_of(2, Operation::Put(put))).unwrap();
+        shard.0.keep_written_rows(false);
+        cell.checkpoint(Urgency::Awaited).await.unwrap();
+        let swap = CompareAndSet {
+            key: "k".into(),
+            expect: Some(Expectation::Value("old".into())),
+            ..CompareAndSet::default()
+        };
+        let (revision, jobs) = (shard.0.revision(), executor.0.load(Ordering::Relaxed));
+        cell.apply_prepared(entry_of(3, Operation::CompareAndSet(swap))).await.unwrap();
+        assert_eq!(executor.0.load(Ordering::Relaxed), jobs + 2);
+        assert!(shard.0.revision() > revision);
     }
 
     /// Remembers what it applied; the command `b"after"` needs a preparation once the entry before it is applied.
