@@ -6,6 +6,7 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -62,6 +63,7 @@ struct Shared {
     mark: Mutex<Option<Bytes>>,
     applied: watch::Sender<u64>,
     dirty_bytes: Mutex<u64>,
+    saved_bytes: AtomicU64,
 }
 
 impl PlacementMachine {
@@ -86,6 +88,7 @@ impl PlacementMachine {
             mark: Mutex::new(mark),
             applied,
             dirty_bytes: Mutex::new(0),
+            saved_bytes: AtomicU64::new(0),
         };
         Ok(Self {
             shared: Arc::new(shared),
@@ -108,6 +111,11 @@ impl PlacementMachine {
     /// Follows the index of the last applied command.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.shared.applied.subscribe()
+    }
+
+    /// The size of the last checkpoint that this process has written.
+    pub(crate) fn saved_bytes(&self) -> u64 {
+        self.shared.saved_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_same(&self, other: &Self) -> bool {
@@ -214,6 +222,7 @@ impl Captured for PlacementCaptured {
         written.map_err(|e| MachineFault::Storage(e.to_string()))?;
         *self.shared.mark.lock().expect("no panic under this lock") = Some(self.mark);
         *self.shared.dirty_bytes.lock().expect("no panic under this lock") -= self.dirty_bytes;
+        self.shared.saved_bytes.store(self.sealed.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 }

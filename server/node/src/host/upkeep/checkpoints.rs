@@ -15,8 +15,10 @@ use crate::config::CheckpointConfig;
 pub(super) const SHARD_BYTES: u64 = 4 << 20;
 /// Unsaved bytes of a host above which its largest replicas are checkpointed.
 const HOST_BYTES_MAX: u64 = 256 << 20;
-/// The interval of a busy shard, of the placement group, and of every shard while disk space is short.
+/// The interval of a busy shard, of a small placement state, and of every shard while disk space is short.
 const SHORT_INTERVAL: Duration = Duration::from_secs(2);
+/// Each checkpoint of the placement group encodes its whole state, so they are spaced to this rate.
+const PLACEMENT_BYTES_PER_S: u64 = 64 << 10;
 /// Checkpoints that one pass starts for age alone: ten a second.
 const AGED_MAX: usize = 2;
 
@@ -36,15 +38,17 @@ pub(super) fn short_interval(config: &CheckpointConfig) -> Duration {
     SHORT_INTERVAL.min(Duration::from_millis(config.interval_ms))
 }
 
-/// The replicas to checkpoint in this pass, in order. `interval` is the age at which any change is due.
-pub(super) fn due(config: &CheckpointConfig, interval: Duration, mut unsaved: Vec<Unsaved>) -> Vec<Unsaved> {
+/// The replicas to checkpoint in this pass, in order. `interval` is the age at which any change is due, and
+/// `placement_bytes` the size of the placement group's last checkpoint.
+pub(super) fn due(config: &CheckpointConfig, interval: Duration, placement_bytes: u64, mut unsaved: Vec<Unsaved>) -> Vec<Unsaved> {
     let short = short_interval(config);
+    let placement_interval = interval.min(Duration::from_secs(placement_bytes / PLACEMENT_BYTES_PER_S));
     let mut host_bytes: u64 = unsaved.iter().map(|replica| replica.bytes).sum();
     unsaved.sort_by_key(|replica| Reverse(replica.bytes));
     let (mut due, mut aged) = (Vec::new(), Vec::new());
     for replica in unsaved {
-        let is_frequent =
-            replica.bytes >= SHARD_BYTES || replica.shard == ShardId::PLACEMENT || interval <= short;
+        let is_placement_due = replica.shard == ShardId::PLACEMENT && replica.age >= placement_interval;
+        let is_frequent = replica.bytes >= SHARD_BYTES || is_placement_due || interval <= short;
         let is_full = replica.bytes >= config.dirty_bytes_max || host_bytes > HOST_BYTES_MAX;
         if is_full || is_frequent && replica.age >= short || replica.garbage_age >= Some(short) {
             host_bytes -= replica.bytes;
@@ -72,7 +76,7 @@ mod tests {
             age: Duration::from_secs(age),
             garbage_age: None,
         });
-        let due = due(&CheckpointConfig::default(), interval, unsaved.collect());
+        let due = due(&CheckpointConfig::default(), interval, 0, unsaved.collect());
         due.iter().map(|replica| replica.shard.0).collect()
     }
 
@@ -103,6 +107,22 @@ mod tests {
     }
 
     #[test]
+    fn a_larger_placement_state_is_saved_less_often() {
+        let first_due_s = |placement_bytes| {
+            (0..).find(|age_s| {
+                let replica = Unsaved {
+                    shard: ShardId::PLACEMENT,
+                    bytes: 1,
+                    age: Duration::from_secs(*age_s),
+                    garbage_age: None,
+                };
+                !due(&CheckpointConfig::default(), MINUTE, placement_bytes, vec![replica]).is_empty()
+            })
+        };
+        assert_eq!([1_000, 1 << 20, 1 << 30].map(first_due_s), [2, 16, 60].map(Some));
+    }
+
+    #[test]
     fn garbage_makes_a_checkpoint_due_after_a_moment() {
         let count = |garbage_age| {
             let replica = Unsaved {
@@ -111,7 +131,7 @@ mod tests {
                 age: MINUTE / 2,
                 garbage_age,
             };
-            due(&CheckpointConfig::default(), MINUTE, vec![replica]).len()
+            due(&CheckpointConfig::default(), MINUTE, 0, vec![replica]).len()
         };
         assert_eq!(
             [None, Some(Duration::ZERO), Some(SHORT_INTERVAL)].map(count),

@@ -99,7 +99,8 @@ impl Host {
                 None if self.is_memory_scarce() => checkpoints::short_interval(&config),
                 None => Duration::from_millis(config.interval_ms),
             };
-            for replica in checkpoints::due(&config, interval, unsaved) {
+            let placement_bytes = self.placement().map_or(0, |local| local.machine.saved_bytes());
+            for replica in checkpoints::due(&config, interval, placement_bytes, unsaved) {
                 dirty.insert(replica.shard, (Instant::now(), replica.bytes));
                 garbage_since.remove(&replica.shard);
                 saved.push(replica.shard);
