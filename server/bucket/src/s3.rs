@@ -30,12 +30,18 @@ const PARTS_AT_ONCE: usize = 4;
 /// Lets the smallest parts cross a link of 1 Mbit/s. Other requests have the library's 30 s.
 const PART_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
+/// About 20 s if each fails at once.
+const RETRIES: usize = 10;
+/// About 4 minutes.
+const PART_RETRIES: usize = 120;
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Bucket {
     requests: AmazonS3,
     /// With the time to move a part.
     transfers: AmazonS3,
+    /// The same with retries for minutes, since a part that fails costs all the others.
+    parts: AmazonS3,
     prefix: Path,
 }
 
@@ -58,13 +64,14 @@ impl Bucket {
                 .with_config(Key::Client(ClientConfigKey::Timeout), timeout),
             Some(_) => builder.clone(),
         };
-        let build = |builder: AmazonS3Builder, retry_timeout| {
-            let built = builder.with_retry(retries(retry_timeout)).build();
+        let build = |builder: AmazonS3Builder, count, retry_timeout| {
+            let built = builder.with_retry(retries(count, retry_timeout)).build();
             built.map_err(|error| RepositoryError::Configuration(error.into()))
         };
         Ok(Self {
-            requests: build(builder, RETRY_TIMEOUT)?,
-            transfers: build(transfers, PART_TIMEOUT + RETRY_TIMEOUT)?,
+            requests: build(builder, RETRIES, RETRY_TIMEOUT)?,
+            transfers: build(transfers.clone(), RETRIES, PART_TIMEOUT + RETRY_TIMEOUT)?,
+            parts: build(transfers, PART_RETRIES, PART_TIMEOUT + RETRY_TIMEOUT)?,
             prefix,
         })
     }
@@ -141,7 +148,7 @@ impl Bucket {
             Ok::<_, RepositoryError>((!part.is_empty()).then_some((part, source)))
         });
         let put = async |(index, part): (usize, Result<Vec<u8>, RepositoryError>)| {
-            self.transfers
+            self.parts
                 .put_part(path, id, index, part?.into())
                 .await
                 .map_err(failed)
@@ -153,7 +160,7 @@ impl Bucket {
             .map(put)
             .buffered(PARTS_AT_ONCE);
         let parts = parts.inspect_ok(|_| meter.add(part_bytes)).try_collect().await?;
-        self.transfers
+        self.parts
             .complete_multipart(path, id, parts)
             .await
             .map_err(failed)?;
@@ -169,8 +176,12 @@ impl Bucket {
         progress: Progress<'_>,
     ) -> Result<(), RepositoryError> {
         let path = &self.path(&object.name);
+        let client = match object.bytes > PART_BYTES_MIN {
+            true => &self.parts,
+            false => &self.transfers,
+        };
         let get = |start: u64| {
-            self.transfers
+            client
                 .get_range(path, start..object.bytes.min(start + PART_BYTES_MIN))
         };
         let starts = (0..object.bytes).step_by(PART_BYTES_MIN as usize);
@@ -264,15 +275,14 @@ fn configure(mut builder: AmazonS3Builder) -> Result<AmazonS3Builder, Repository
     Ok(builder)
 }
 
-/// Ten retries, over about 20 s if each fails at once.
-fn retries(retry_timeout: Duration) -> RetryConfig {
+fn retries(max_retries: usize, retry_timeout: Duration) -> RetryConfig {
     RetryConfig {
         backoff: BackoffConfig {
             init_backoff: Duration::from_millis(200),
             max_backoff: Duration::from_secs(3),
             base: 3.0,
         },
-        max_retries: 10,
+        max_retries,
         retry_timeout,
     }
 }

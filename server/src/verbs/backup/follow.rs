@@ -12,22 +12,20 @@ use std::time::{Duration, Instant};
 
 use godwit_bucket::{Catalog, Kind, Point, Repository, RepositoryError, check_recipients};
 use placement::auth::ClusterRole;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::sleep;
 
 use super::capture::{Capture, new_id};
 use super::command::{naming_role, now_ms, tell};
 use super::create::{abandon, refuse_plain_backup};
 use super::metrics::Metrics;
+use super::queue_room::QueueRoom;
 use super::schedule::Tip;
 use super::{BackupError, signals};
 use crate::backup::{Backup, Content, Manifest, Order};
 use crate::cli::{BackupFollowArgs, ConnectArgs};
 use crate::verbs::VerbError;
 
-/// The queue's room. A point takes one slot for each [`SLOT_BYTES`], and all of them at most.
-const SLOTS: u32 = 16_384;
-const SLOT_BYTES: u64 = 64 << 10;
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -107,7 +105,7 @@ impl Follower<'_> {
 
     async fn run_pipeline(&self, report: &mut dyn FnMut(&Point, u64)) -> Result<Infallible, VerbError> {
         let tip = self.resume().await?;
-        // The semaphore bounds it.
+        // `QueueRoom` bounds it.
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::select! {
             ended = Box::pin(self.take_points(tip, queue)) => ended,
@@ -183,14 +181,13 @@ impl Follower<'_> {
         mut tip: Tip,
         queue: mpsc::UnboundedSender<Queued>,
     ) -> Result<Infallible, VerbError> {
-        let (room, mut capture) = (Arc::new(Semaphore::new(SLOTS as usize)), None);
+        let (room, mut capture) = (QueueRoom::default(), None);
         loop {
             let began = Instant::now();
             let taken = Box::pin(self.take_point(&mut capture, &mut tip)).await;
             match naming_role(self.connect, ClusterRole::Backup, taken).await {
                 Ok(staged) => {
-                    let slots = staged.bytes.div_ceil(SLOT_BYTES).clamp(1, SLOTS.into()) as u32;
-                    if let Ok(permit) = Arc::clone(&room).acquire_many_owned(slots).await {
+                    if let Ok(permit) = room.reserve(staged.bytes).await {
                         drop(queue.send((staged, permit)));
                     }
                     sleep(self.args.every.saturating_sub(began.elapsed())).await;

@@ -8,6 +8,7 @@ mod follow;
 mod metrics;
 mod offline;
 mod points;
+mod queue_room;
 mod restore;
 mod schedule;
 mod scratch;

@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::BackupError;
 use super::command::tell;
+use crate::backup::Backup;
 use crate::verbs::VerbError;
 use crate::verbs::text::{bytes, numbers, table, words};
 
@@ -43,6 +44,7 @@ pub(super) async fn list(url: &Path) -> Result<(Value, String), VerbError> {
         words("encrypted"),
     ];
     let text = match points.is_empty() {
+        true if Backup::open(url).is_ok() => "a single backup, without restore points; see `backup verify`".to_owned(),
         true => "no restore points".to_owned(),
         false => table(columns, rows).trim_end().to_owned(),
     };

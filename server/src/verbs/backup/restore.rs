@@ -75,9 +75,6 @@ pub(super) async fn run(
             "warning: the backup is of cluster {saved_id}, and this is cluster {own_id}"
         ));
     }
-    if args.dry_run {
-        return Box::pin(target.count(selection.as_ref(), &keyspaces)).await;
-    }
     let options = RestoreOptions {
         into_non_empty: if target.is_part() {
             args.exact
@@ -91,7 +88,14 @@ pub(super) async fn run(
     } else {
         "--into-non-empty"
     };
-    keyspaces::check_targets(&target.admin, &keyspaces, options, flag).await?;
+    let targets = keyspaces::check_targets(&target.admin, &keyspaces, options, flag).await;
+    if args.dry_run {
+        if let Err(refusal) = targets {
+            tell(format!("warning: the restore would be refused: {refusal}"));
+        }
+        return Box::pin(target.count(selection.as_ref(), &keyspaces)).await;
+    }
+    targets?;
     let native = match &selection {
         Some(selection) => Box::pin(target.restore_keys(selection, options, &keyspaces)).await?,
         None => {
@@ -235,6 +239,10 @@ impl Target<'_> {
         if let Some(selection) = selection {
             let differences = backup::compare_part(&self.client, self.chain, selection).await?;
             self.warn_if_absent(&differences);
+            let present = differences.changed + differences.unchanged + differences.deleted + differences.others;
+            if !self.is_part() && !self.args.into_non_empty && present > 0 {
+                tell("warning: the cluster has keys, so the restore needs --into-non-empty".to_owned());
+            }
             if let leased @ 1.. = differences.leased {
                 tell(format!(
                     "warning: keys that had a lease, such as locks, would become permanent: {leased}. \

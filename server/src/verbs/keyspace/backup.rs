@@ -243,8 +243,7 @@ pub(in crate::verbs) async fn restore_all(
     let mut restored = Vec::new();
     for saved in keyspaces {
         let (mut file, path) = replay(chain, saved)?;
-        // An empty one may be what an interrupted restore has created, and not yet protected.
-        let is_in_use = keeps_users && has_keys(admin, &saved.name).await?;
+        let is_in_use = keeps_users && was_written(admin, &saved.name).await?;
         let settings = settings_for(admin, &saved.name, file.settings.clone()).await?;
         let mut loader = Loader::begin(
             admin,
@@ -267,11 +266,10 @@ pub(in crate::verbs) async fn restore_all(
     Ok(restored)
 }
 
-async fn has_keys(admin: &Admin, name: &str) -> Result<bool, LoadError> {
-    match Existing::Refuse.check(admin, name).await {
-        Err(LoadError::NotEmpty { .. }) => Ok(true),
-        checked => checked.map(|_| false),
-    }
+/// Also if all its keys have been deleted since. A new keyspace is at revision 1, and has no users worth keeping.
+async fn was_written(admin: &Admin, name: &str) -> Result<bool, LoadError> {
+    let found = Existing::Replace.check(admin, name).await?;
+    Ok(found.is_some_and(|(_, revision)| revision > 1))
 }
 
 /// Counts how replacing a keyspace would change it. It holds two hashes for each saved key in memory.

@@ -62,6 +62,12 @@ async fn users_revocations_and_auth_come_back() {
     root.call(put("k")).await.unwrap();
     secure.ok("backup create own");
     root.call(pb::AuthDisableRequest::default()).await.unwrap();
+    let everything = pb::DeleteRangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..Default::default()
+    };
+    root.call(everything).await.unwrap();
     secure.ok("backup restore own --keyspace default --exact");
     let put_as_guest = || async { guest.call(put("k")).await.map_err(|status| status.to_string()) };
     crate::harness::eventually("the guest writes", put_as_guest).await;
