@@ -59,9 +59,17 @@ pub(super) fn balancer_text(status: Option<&BalancerStatus>) -> String {
     let text = match (policy.as_str(), forecaster.as_str()) {
         ("", _) => format!("none ({reason})"),
         (_, "") => policy.clone(),
-        _ => format!("{policy}, forecasting with {forecaster} ({reason})"),
+        _ => format!("{policy}, forecasting with {} ({reason})", forecaster_text(forecaster)),
     };
     escaped(text.as_bytes())
+}
+
+/// A forecaster's name, in words unless it is a model's.
+pub(super) fn forecaster_text(name: &str) -> &str {
+    match name.starts_with("ewma-") {
+        true => "a moving average",
+        false => name,
+    }
 }
 
 /// A shortage of CPU and the result of a reconciliation, as paragraphs to append; empty if there is neither.

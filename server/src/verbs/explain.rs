@@ -27,7 +27,6 @@ impl Operator<'_> {
 pub(super) fn explained_text(told: &ExplainReply) -> String {
     let facts = text::facts([
         ("shard", told.shard_id.to_string()),
-        ("window", told.window.to_string()),
         ("forecast", forecast(&told.policy, &told.model)),
         ("accesses expected", milli(told.accesses_milli)),
         ("home", told.home.to_string()),
@@ -72,7 +71,7 @@ pub(super) fn explained_text(told: &ExplainReply) -> String {
 fn forecast(policy: &str, model: &str) -> String {
     match policy.is_empty() {
         true => "none: no policy forecasts".to_owned(),
-        false => format!("{} ({})", escaped(policy.as_bytes()), escaped(model.as_bytes())),
+        false => format!("{} ({})", escaped(policy.as_bytes()), escaped(super::balancer::forecaster_text(model).as_bytes())),
     }
 }
 
@@ -139,7 +138,6 @@ pub(super) fn planned_text(plan: &DryRunReply) -> String {
         false => escaped(plan.paused.join(", ").as_bytes()),
     };
     let facts = text::facts([
-        ("window", plan.window.to_string()),
         ("forecast", forecast(&plan.policy, &plan.model)),
         ("latency as placed", total(plan.cost_before_micros)),
         ("latency as planned", total(plan.cost_after_micros)),

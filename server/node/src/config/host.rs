@@ -191,9 +191,9 @@ pub struct ShardsConfig {
     /// Split a shard that serves more than this rate. Hot shards are also split and moved off a host that serves
     /// over 2,500 a second (at least a twentieth of this rate, at most all of it). 0: neither.
     pub accesses_max_per_s: u64,
-    /// Split between keys that are used from different regions, if a home of its own makes at least this share
-    /// of one side's accesses local. In one region, or with `admin rules affinity off`, the share is of the whole
-    /// shard's accesses, by zone. 0: never.
+    /// Split between keys that are used from different regions, if a home of its own saves one side's mean access at
+    /// least this share of the round trip between the two homes. In one region, or with `admin rules affinity off`, a
+    /// split must make this share of the whole shard's accesses local, by zone. 0: never.
     pub affinity_gain_min_ppm: u32,
     /// Merge adjacent shards on the same hosts when together they are smaller than this, even pre-split
     /// shards that are still empty. 0: never.
