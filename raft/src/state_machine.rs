@@ -336,7 +336,10 @@ impl Cell {
     }
 
     /// Applies an entry that needs the disk. That is read on another thread, and without the lock of the mark.
-    async fn apply_prefetched(self: &Arc<Self>, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
+    async fn apply_prefetched(
+        self: &Arc<Self>,
+        item: EntryResponder<TypeConfig>,
+    ) -> Result<(), MachineFault> {
         if let Some(command) = &item.0.payload.command {
             let (machine, command, is_awaited) = (self.machine.clone(), command.0.clone(), item.1.is_some());
             self.env
@@ -621,7 +624,8 @@ mod tests {
     use openraft::vote::RaftLeaderId;
     use prost::Message;
     use storage::log::LogGroup;
-    use storage::shard::{CompareAndSet, Expectation, Mutation, OpenSession, Operation, Put, encode_batch};
+    use storage::shard::command::{CompareAndSet, Expectation, Mutation, OpenSession, Operation, Put};
+    use storage::shard::encode_batch;
 
     use super::*;
     use crate::conformance::{Stores, test_env, test_transfers};
@@ -722,7 +726,10 @@ mod tests {
                 ..Mutation::default()
             };
             let mut item = entry(index);
-            item.0.payload.command = Some(Command(encode_batch(index, [Bytes::from(mutation.encode_to_vec())])));
+            item.0.payload.command = Some(Command(encode_batch(
+                index,
+                [Bytes::from(mutation.encode_to_vec())],
+            )));
             item
         };
         let put = Put {
@@ -730,7 +737,8 @@ mod tests {
             value: "old".into(),
             ..Put::default()
         };
-        cell.apply(entry_of(1, Operation::OpenSession(OpenSession {}))).unwrap();
+        cell.apply(entry_of(1, Operation::OpenSession(OpenSession {})))
+            .unwrap();
         cell.apply(entry_of(2, Operation::Put(put))).unwrap();
         shard.0.keep_written_rows(false);
         cell.checkpoint(Urgency::Awaited).await.unwrap();
@@ -740,7 +748,9 @@ mod tests {
             ..CompareAndSet::default()
         };
         let (revision, jobs) = (shard.0.revision(), executor.0.load(Ordering::Relaxed));
-        cell.apply_prepared(entry_of(3, Operation::CompareAndSet(swap))).await.unwrap();
+        cell.apply_prepared(entry_of(3, Operation::CompareAndSet(swap)))
+            .await
+            .unwrap();
         assert_eq!(executor.0.load(Ordering::Relaxed), jobs + 2);
         assert!(shard.0.revision() > revision);
     }

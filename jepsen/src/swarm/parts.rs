@@ -102,7 +102,7 @@ const NEEDS: [(Part, Part); 8] = [
     (Part::EntityLearning, Part::SlowLinks),
 ];
 
-/// A draw that has both keeps the first. The previous release does not fence hosts that wake,
+/// A draw that has both keeps the first. The previous release may be as old as 0.3, which does not fence hosts that wake,
 /// and lacks what the application parts, erasure and `backup follow` need. The Python clients are given no certificates.
 /// Tenants speed up the workload's clock, on which a traveler's session would be single accesses.
 pub(super) const CONFLICTS: [(Part, Part); 20] = [

@@ -32,15 +32,15 @@ const PART_TIMEOUT: Duration = Duration::from_secs(300);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(45);
 /// About 20 s if each fails at once.
 const RETRIES: usize = 10;
-/// About 4 minutes.
-const PART_RETRIES: usize = 120;
+/// Over a minute.
+const PART_RETRIES: usize = 45;
 const REPORT_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(crate) struct Bucket {
     requests: AmazonS3,
     /// With the time to move a part.
     transfers: AmazonS3,
-    /// The same with retries for minutes, since a part that fails costs all the others.
+    /// The same with more retries, since a part that fails costs all the others.
     parts: AmazonS3,
     prefix: Path,
 }
@@ -180,10 +180,7 @@ impl Bucket {
             true => &self.parts,
             false => &self.transfers,
         };
-        let get = |start: u64| {
-            client
-                .get_range(path, start..object.bytes.min(start + PART_BYTES_MIN))
-        };
+        let get = |start: u64| client.get_range(path, start..object.bytes.min(start + PART_BYTES_MIN));
         let starts = (0..object.bytes).step_by(PART_BYTES_MIN as usize);
         let mut parts = stream::iter(starts).map(get).buffered(PARTS_AT_ONCE);
         let mut meter = Meter::new("downloaded", object.bytes, progress);

@@ -59,7 +59,10 @@ pub(super) fn balancer_text(status: Option<&BalancerStatus>) -> String {
     let text = match (policy.as_str(), forecaster.as_str()) {
         ("", _) => format!("none ({reason})"),
         (_, "") => policy.clone(),
-        _ => format!("{policy}, forecasting with {} ({reason})", forecaster_text(forecaster)),
+        _ => format!(
+            "{policy}, forecasting with {} ({reason})",
+            forecaster_text(forecaster)
+        ),
     };
     escaped(text.as_bytes())
 }

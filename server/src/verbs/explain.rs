@@ -71,7 +71,11 @@ pub(super) fn explained_text(told: &ExplainReply) -> String {
 fn forecast(policy: &str, model: &str) -> String {
     match policy.is_empty() {
         true => "none: no policy forecasts".to_owned(),
-        false => format!("{} ({})", escaped(policy.as_bytes()), escaped(super::balancer::forecaster_text(model).as_bytes())),
+        false => format!(
+            "{} ({})",
+            escaped(policy.as_bytes()),
+            escaped(super::balancer::forecaster_text(model).as_bytes())
+        ),
     }
 }
 

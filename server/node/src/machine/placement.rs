@@ -222,7 +222,9 @@ impl Captured for PlacementCaptured {
         written.map_err(|e| MachineFault::Storage(e.to_string()))?;
         *self.shared.mark.lock().expect("no panic under this lock") = Some(self.mark);
         *self.shared.dirty_bytes.lock().expect("no panic under this lock") -= self.dirty_bytes;
-        self.shared.saved_bytes.store(self.sealed.len() as u64, Ordering::Relaxed);
+        self.shared
+            .saved_bytes
+            .store(self.sealed.len() as u64, Ordering::Relaxed);
         Ok(())
     }
 }

@@ -238,7 +238,10 @@ mod tests {
         let (successions, unfolded) = (Successions::default(), Notify::new());
         let mut first = Box::pin(successions.after_earlier_splits(unfolded.notified()));
         let mut second = Box::pin(successions.after_earlier_splits(async {}));
-        assert_eq!(((&mut first).now_or_never(), (&mut second).now_or_never()), (None, None));
+        assert_eq!(
+            ((&mut first).now_or_never(), (&mut second).now_or_never()),
+            (None, None)
+        );
         unfolded.notify_one();
         first.await;
         sync::lock(&successions.pending).insert(ShardId(7));

@@ -44,7 +44,9 @@ pub(super) async fn list(url: &Path) -> Result<(Value, String), VerbError> {
         words("encrypted"),
     ];
     let text = match points.is_empty() {
-        true if Backup::open(url).is_ok() => "a single backup, without restore points; see `backup verify`".to_owned(),
+        true if Backup::open(url).is_ok() => {
+            "a single backup, without restore points; see `backup verify`".to_owned()
+        }
         true => "no restore points".to_owned(),
         false => table(columns, rows).trim_end().to_owned(),
     };

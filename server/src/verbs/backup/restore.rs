@@ -239,7 +239,8 @@ impl Target<'_> {
         if let Some(selection) = selection {
             let differences = backup::compare_part(&self.client, self.chain, selection).await?;
             self.warn_if_absent(&differences);
-            let present = differences.changed + differences.unchanged + differences.deleted + differences.others;
+            let present =
+                differences.changed + differences.unchanged + differences.deleted + differences.others;
             if !self.is_part() && !self.args.into_non_empty && present > 0 {
                 tell("warning: the cluster has keys, so the restore needs --into-non-empty".to_owned());
             }

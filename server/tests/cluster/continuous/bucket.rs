@@ -41,6 +41,8 @@ async fn a_bucket_gets_whole_backups_despite_signals_and_faults() {
         );
     }
     s3.inject("list-type=2", Fault::SlowDown);
+    // With the lost reply, one failure more than other requests survive.
+    (0..10).for_each(|_| s3.inject("partNumber=2", Fault::SlowDown));
     s3.inject("partNumber=2", Fault::LoseReply);
     s3.inject("if-none-match", Fault::LoseReply);
     sh.run(&script("g backup create s3://backups/large"));

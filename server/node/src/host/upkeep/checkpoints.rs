@@ -40,7 +40,12 @@ pub(super) fn short_interval(config: &CheckpointConfig) -> Duration {
 
 /// The replicas to checkpoint in this pass, in order. `interval` is the age at which any change is due, and
 /// `placement_bytes` the size of the placement group's last checkpoint.
-pub(super) fn due(config: &CheckpointConfig, interval: Duration, placement_bytes: u64, mut unsaved: Vec<Unsaved>) -> Vec<Unsaved> {
+pub(super) fn due(
+    config: &CheckpointConfig,
+    interval: Duration,
+    placement_bytes: u64,
+    mut unsaved: Vec<Unsaved>,
+) -> Vec<Unsaved> {
     let short = short_interval(config);
     let placement_interval = interval.min(Duration::from_secs(placement_bytes / PLACEMENT_BYTES_PER_S));
     let mut host_bytes: u64 = unsaved.iter().map(|replica| replica.bytes).sum();
@@ -116,7 +121,13 @@ mod tests {
                     age: Duration::from_secs(*age_s),
                     garbage_age: None,
                 };
-                !due(&CheckpointConfig::default(), MINUTE, placement_bytes, vec![replica]).is_empty()
+                !due(
+                    &CheckpointConfig::default(),
+                    MINUTE,
+                    placement_bytes,
+                    vec![replica],
+                )
+                .is_empty()
             })
         };
         assert_eq!([1_000, 1 << 20, 1 << 30].map(first_due_s), [2, 16, 60].map(Some));
