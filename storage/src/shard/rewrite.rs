@@ -143,6 +143,11 @@ impl ShardStore {
         self.shared.read().file_size()
     }
 
+    /// Whether a checkpoint would have to wait, as it does for all of a rewrite.
+    pub fn is_file_busy(&self) -> bool {
+        self.shared.try_file().is_none()
+    }
+
     /// Rewrites the file if it is sparse; `None`: it is not, or is gone. Takes as long as copying what is live;
     /// entries are applied meanwhile, checkpoints and imports wait.
     ///

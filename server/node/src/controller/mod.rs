@@ -27,6 +27,7 @@ mod holders;
 mod hot;
 mod hot_cuts;
 mod keyspaces;
+mod large_splits;
 mod learning;
 mod loads;
 mod merges;
@@ -146,6 +147,8 @@ pub(crate) struct Controller {
     leases: Arc<Mutex<placement::planner::leases::LeasePlanner>>,
     loads: Arc<Mutex<loads::RecentAccesses>>,
     splits: Arc<Mutex<splits::SplitQueue>>,
+    /// Take it after `splits`.
+    large_splits: Arc<Mutex<large_splits::LargeSplits>>,
     needless: Arc<Mutex<merges::Needless>>,
     affinity_gain: Arc<Mutex<Option<cuts::AffinityGain>>>,
     models: Arc<Mutex<ModelKeeper>>,
@@ -181,6 +184,7 @@ impl Controller {
             leases: Arc::default(),
             loads: Arc::default(),
             splits: Arc::default(),
+            large_splits: Arc::default(),
             needless: Arc::default(),
             affinity_gain: Arc::default(),
             models: Arc::default(),

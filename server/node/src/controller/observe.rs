@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::Controller;
 use super::clock::LogClock;
+use super::large_splits::Headroom;
 use super::poll_timer::{self, PollTimer};
 use super::progress::Progress;
 use crate::control::{FencedReplica, GroupView, ObserveReply, ObserveRequest, ReportCursor, TombstoneFloor};
@@ -181,6 +182,17 @@ impl Observer {
             *known = (*known).max(measure(view));
         }
         bytes
+    }
+
+    /// The least memory that a host of the shard has for making its replica whole.
+    pub(super) fn headroom(&self, shard: ShardId) -> Headroom {
+        let of = |host: &HostSeen| {
+            let (memory, (_, view)) = (host.gauge.reading.memory?, host.groups.get(&shard)?);
+            Some(Headroom::of(memory, view.index_bytes, view.live_index_bytes))
+        };
+        let seen = self.lock();
+        let current = seen.hosts.values().filter(|host| host.is_current());
+        current.filter_map(of).min().unwrap_or(Headroom::Enough)
     }
 
     /// Takes one group's view from an order's reply.

@@ -232,13 +232,12 @@ impl Controller {
             });
         let mut next = Vec::from_iter(next);
         next.sort_by_key(|(_, proposal)| proposal.origin);
-        // A split reads a folded index into memory, so large ones go one at a time. Any one replica may be folded.
+        let mut large = lock(&self.large_splits);
+        large.observe(active, now_ms);
         if !next.is_empty() {
             let (whole, max) = self.index_sizes();
-            let mut is_busy = active > 0;
-            next.retain(|(_, proposal)| {
-                let is_large = whole.get(&proposal.shard) > Some(&(max / 4));
-                !(is_large && std::mem::replace(&mut is_busy, true))
+            next.retain(|(_, Proposal { shard, .. })| {
+                whole.get(shard) <= Some(&(max / 4)) || large.admit(self.observer.headroom(*shard), now_ms)
             });
         }
         next.truncate(SPLITS_MAX.saturating_sub(active));

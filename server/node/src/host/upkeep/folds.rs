@@ -104,8 +104,9 @@ async fn free_memory(host: &Host, bytes_max: u64) {
             break;
         }
         // At a low priority the writers would outrun it.
-        fold(host, local, gain, Urgency::Awaited).await;
-        bytes = bytes.saturating_sub(gain.memory_bytes);
+        if fold(host, local, gain, Urgency::Awaited).await {
+            bytes = bytes.saturating_sub(gain.memory_bytes);
+        }
     }
 }
 
@@ -131,17 +132,21 @@ async fn collect_garbage(host: &Host, bytes_max: u64) {
     }
 }
 
-async fn fold(host: &Host, local: &LocalShard, gain: FoldGain, urgency: Urgency) {
-    if !has_room(host, gain.written_bytes) {
-        return;
+/// Returns whether the replica was folded.
+async fn fold(host: &Host, local: &LocalShard, gain: FoldGain, urgency: Urgency) -> bool {
+    // To wait for a rewrite would keep the indexes of all other replicas in memory.
+    if !has_room(host, gain.written_bytes) || local.store.is_file_busy() {
+        return false;
     }
     let (shard, began) = (local.group.id(), Instant::now());
     local.store.request_fold();
-    match local.group.try_checkpoint(urgency).await {
+    let outcome = local.group.try_checkpoint(urgency).await;
+    match &outcome {
         Ok(()) => tracing::debug!(%shard, ?gain, took = ?began.elapsed(), "folded a key index"),
         Err(fault) if fault.is_harmless() => {}
         Err(fault) => host.file_failed(local, fault.to_string()).await,
     }
+    outcome.is_ok()
 }
 
 /// Verifies what opening the folded replicas has skipped. Damage raises the same alarm as that of any other read.

@@ -118,6 +118,10 @@ impl Host {
             return Ok(());
         };
         if let Some(local) = self.shard(shard) {
+            // A rewrite can take minutes, and the checkpoints of all other replicas would wait behind this one.
+            if local.store.is_file_busy() {
+                return Err(MachineFault::Busy);
+            }
             local.store.keep_written_rows(group.is_leader());
             sweep_ahead(&local.store).await;
         }
@@ -240,10 +244,11 @@ fn idle_caches_pause(config: &CheckpointConfig) -> Option<Duration> {
 mod tests {
     use std::sync::Arc;
 
+    use storage::failpoint::{Action, Failpoints, Firing};
     use storage::sim_disk::SimDisk;
 
     use super::*;
-    use crate::serve::testing::{Served, eventually};
+    use crate::serve::testing::{PATIENCE, Served, eventually};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_sync_that_fails_while_a_cache_is_emptied_stops_the_host() {
@@ -264,6 +269,24 @@ mod tests {
         disk.fail_sync(1);
         tokio::spawn(async move { host.empty_cache(&local).await });
         eventually(|| served.host.stop().is_cancelled()).await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_replica_that_is_being_rewritten_is_passed_over() {
+        let (points, (release, held)) = (Failpoints::new(1), std::sync::mpsc::channel::<()>());
+        let held = std::sync::Mutex::new(held);
+        points.when_fired(move |_| assert!(held.lock().unwrap().recv().is_err()));
+        points.arm(0, "shard.rewrite.begin", Action::Continue, Firing::Nth(1));
+        let served = Served::start_with(&Arc::new(SimDisk::new(1)), points.host(0), |_, _| {}).await;
+        served.init().await;
+        let local = served.host.shards().remove(0);
+        let rewriting = std::thread::spawn(move || while local.store.rewrite().is_err() {});
+        eventually(|| points.passed().contains_key(&(0, "shard.rewrite.begin"))).await;
+        let checkpoint = served.host.checkpoint(local.group.id(), Duration::ZERO);
+        let outcome = tokio::time::timeout(PATIENCE, checkpoint).await;
+        drop(release);
+        assert!(matches!(outcome, Ok(Err(MachineFault::Busy))), "{outcome:?}");
+        rewriting.join().unwrap();
     }
 
     #[test]
