@@ -26,7 +26,7 @@ async fn a_prefix_returns_and_its_neighbors_keep_their_writes() {
     assert_eq!(restore("--prefix p/ --exact --dry-run"), [1, 201, 200, 99, 0]);
     assert_eq!(restore("--dry-run"), [2, 202, 0, 99, 200]);
     sh.expect(0, "needs --into-non-empty", "g backup restore full --dry-run");
-    sh.expect(0, "a single backup", "g backup list full");
+    assert!(sh.run("g backup list full").starts_with("a single backup"));
     sh.expect(1, "--into-non-empty", "g backup restore full --exact");
     sh.expect(64, "--prefix", "g backup restore full --exact --prefix ''");
     sh.expect(1, "has no keyspace", "g backup restore full --keyspace shop");
