@@ -21,34 +21,59 @@ const GRACE: Duration = Duration::from_secs(7);
 
 type Discrepancies = BTreeSet<(ShardId, Discrepancy)>;
 
+/// Since when each discrepancy has been found in every round.
+#[derive(Default)]
+struct Timers {
+    found: BTreeMap<(ShardId, Discrepancy), Instant>,
+    /// Without the replicas that a split may still make. When a host applies the split late, or passes it in a snapshot,
+    /// its replica has long been absent, and needs the grace period only then.
+    unexplained: BTreeMap<(ShardId, Discrepancy), Instant>,
+}
+
+impl Timers {
+    /// Returns those that have lasted for the grace period, and those that have been unexplained for as long.
+    fn update(&mut self, found: &Discrepancies, to_come: &Discrepancies, now: Instant) -> [Discrepancies; 2] {
+        [
+            (&mut self.found, found),
+            (&mut self.unexplained, &(found - to_come)),
+        ]
+        .map(|(since, found)| {
+            *since = BTreeMap::from_iter(
+                found
+                    .iter()
+                    .map(|it| (*it, since.get(it).copied().unwrap_or(now))),
+            );
+            let lasting = since.iter().filter(|(_, since)| now >= **since + GRACE);
+            lasting.map(|(it, _)| *it).collect()
+        })
+    }
+}
+
 impl Controller {
     pub(super) async fn audit_replicas(&self) {
-        let mut first_seen: BTreeMap<(ShardId, Discrepancy), Instant> = BTreeMap::new();
+        let mut timers = Timers::default();
         self.host.note_discrepancies(Discrepancies::new());
         loop {
             tokio::time::sleep(ROUND_PAUSE).await;
             let now = Instant::now();
-            let found = self.off_runtime(Self::discrepancies).await.into_iter();
-            first_seen = found
-                .map(|it| (it, first_seen.get(&it).copied().unwrap_or(now)))
-                .collect();
-            let lasting = first_seen.iter().filter(|(_, since)| now >= **since + GRACE);
-            let lasting = Discrepancies::from_iter(lasting.map(|(it, _)| *it));
-            let commands = self.changes_of_missing(&lasting);
+            let (found, to_come) = self.off_runtime(Self::discrepancies).await;
+            let [lasting, unexplained] = timers.update(&found, &to_come, now);
+            let commands = self.changes_of_missing(&unexplained);
             self.host.note_discrepancies(lasting);
             join_all(Vec::from_iter(
                 commands.into_iter().map(|it| self.write_batched(it)),
             ))
             .await;
-            if first_seen.is_empty() {
+            if found.is_empty() {
                 self.delete_superseded().await;
             }
         }
     }
 
-    fn discrepancies(&self) -> Discrepancies {
+    /// All of them, and the absent replicas that a split may still make.
+    fn discrepancies(&self) -> (Discrepancies, Discrepancies) {
         let state = self.local.machine.state();
-        let mut found = Discrepancies::new();
+        let (mut found, mut to_come) = (Discrepancies::new(), Discrepancies::new());
         for shard in state.shards().values().filter(|shard| shard.ready) {
             found.extend(
                 shard
@@ -65,9 +90,12 @@ impl Controller {
                     Presence::Runs { .. } | Presence::Unknown => continue,
                 };
                 found.insert((shard.id, discrepancy));
+                if self.may_come(shard, replica, host) {
+                    to_come.insert((shard.id, discrepancy));
+                }
             }
         }
-        found
+        (found, to_come)
     }
 
     fn changes_of_missing(&self, lasting: &Discrepancies) -> Vec<Command> {
@@ -130,4 +158,25 @@ impl Controller {
 /// Includes learners: a migration would otherwise keep copying to a replica that is gone.
 fn members(shard: &Shard) -> impl Iterator<Item = (ReplicaId, HostId)> + '_ {
     shard.replicas.iter().map(|(id, member)| (*id, member.host))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_replica_gets_its_grace_period_after_a_late_split() {
+        let (mut timers, start) = (Timers::default(), Instant::now());
+        let (absent, none) = (
+            Discrepancies::from([(ShardId(6), Discrepancy::Absent(HostId(2)))]),
+            Discrepancies::new(),
+        );
+        let mut counts = |to_come, graces: u32| {
+            timers
+                .update(&absent, to_come, start + graces * GRACE)
+                .map(|it| it.len())
+        };
+        assert_eq!([counts(&absent, 0), counts(&absent, 1)], [[0, 0], [1, 0]]);
+        assert_eq!([counts(&none, 2), counts(&none, 3)], [[1, 0], [1, 1]]);
+    }
 }
