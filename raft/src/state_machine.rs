@@ -323,9 +323,9 @@ impl Cell {
     /// Applies an entry once what it needs is there.
     async fn apply_prepared(self: &Arc<Self>, item: EntryResponder<TypeConfig>) -> Result<(), MachineFault> {
         let Some(preparation) = self.preparation(&item) else {
-            return match from_memory(|| self.execute(&item)) {
-                Some(response) => response.map(|response| respond(item, response)),
-                None => Box::pin(self.apply_prefetched(item)).await,
+            return match self.apply_from_memory(item)? {
+                Some(item) => Box::pin(self.apply_prefetched(item)).await,
+                None => Ok(()),
             };
         };
         self.checkpoint(Urgency::Awaited).await?;
@@ -346,14 +346,24 @@ impl Cell {
                 .blocking(move || machine.prefetch(&command, is_awaited))
                 .await;
         }
-        match from_memory(|| self.execute(&item)) {
-            Some(response) => response.map(|response| respond(item, response)),
-            // A fold has ended since, or the row cache has not kept a value.
-            None => {
-                let this = self.clone();
-                self.env.blocking(move || this.apply(item)).await
-            }
-        }
+        let Some(item) = self.apply_from_memory(item)? else {
+            return Ok(());
+        };
+        // A fold has ended since, or the row cache has not kept a value.
+        let this = self.clone();
+        self.env.blocking(move || this.apply(item)).await
+    }
+
+    /// Applies an entry, or returns it if it needs the disk.
+    fn apply_from_memory(
+        &self,
+        item: EntryResponder<TypeConfig>,
+    ) -> Result<Option<EntryResponder<TypeConfig>>, MachineFault> {
+        let Some(response) = from_memory(|| self.execute(&item)) else {
+            return Ok(Some(item));
+        };
+        respond(item, response?);
+        Ok(None)
     }
 
     /// Applies entries of a replica that had no vote when they came.
@@ -664,17 +674,21 @@ mod tests {
         assert_eq!(cell.durable(), Some(mark));
     }
 
-    /// Counts what comes in the background.
+    /// Runs each job at once, and counts it.
     #[derive(Default)]
-    struct Counting(AtomicUsize);
+    struct Counting {
+        awaited: AtomicUsize,
+        background: AtomicUsize,
+    }
 
     impl Executor for Counting {
         fn execute(&self, job: Box<dyn FnOnce() + Send>) {
+            self.awaited.fetch_add(1, Ordering::Relaxed);
             job();
         }
 
         fn execute_background(&self, job: Box<dyn FnOnce() + Send>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
+            self.background.fetch_add(1, Ordering::Relaxed);
             job();
         }
     }
@@ -692,25 +706,14 @@ mod tests {
             cell.apply(entry(index)).unwrap();
             let mark = cell.checkpoint(urgency).await.unwrap();
             assert_eq!(mark.applied.map(|id| id.index()), Some(index));
-            background.push(executor.0.load(Ordering::Relaxed));
+            background.push(executor.background.load(Ordering::Relaxed));
         }
         assert_eq!(background, [1, 1]);
     }
 
-    /// Runs each job at once, and counts it.
-    #[derive(Default)]
-    struct CountingAll(AtomicUsize);
-
-    impl Executor for CountingAll {
-        fn execute(&self, job: Box<dyn FnOnce() + Send>) {
-            self.0.fetch_add(1, Ordering::Relaxed);
-            job();
-        }
-    }
-
     #[tokio::test]
     async fn an_entry_whose_prefetch_did_not_help_is_applied_on_another_thread() {
-        let (stores, executor) = (Stores::new(), Arc::new(CountingAll::default()));
+        let (stores, executor) = (Stores::new(), Arc::new(Counting::default()));
         let env = Env {
             executor: executor.clone(),
             ..test_env()
@@ -747,11 +750,11 @@ mod tests {
             expect: Some(Expectation::Value("old".into())),
             ..CompareAndSet::default()
         };
-        let (revision, jobs) = (shard.0.revision(), executor.0.load(Ordering::Relaxed));
+        let (revision, jobs) = (shard.0.revision(), executor.awaited.load(Ordering::Relaxed));
         cell.apply_prepared(entry_of(3, Operation::CompareAndSet(swap)))
             .await
             .unwrap();
-        assert_eq!(executor.0.load(Ordering::Relaxed), jobs + 2);
+        assert_eq!(executor.awaited.load(Ordering::Relaxed), jobs + 2);
         assert!(shard.0.revision() > revision);
     }
 
@@ -842,7 +845,7 @@ mod tests {
             machine.apply(entries).await.unwrap();
             assert_eq!(*fussy.applied.lock().unwrap(), (1..=last).collect::<Vec<_>>());
             assert_eq!(fussy.prepared.load(Ordering::Relaxed), 1);
-            assert_eq!(executor.0.load(Ordering::Relaxed) > 0, is_background);
+            assert_eq!(executor.background.load(Ordering::Relaxed) > 0, is_background);
         }
     }
 
