@@ -109,6 +109,9 @@ pub struct PlanCosts {
     /// The length of a window, which turns a shard's accesses into a rate; 0 leaves a move's pause free of cost.
     #[serde(default)]
     pub window_ms: u64,
+    /// The part of `replica_move_micros` that is due to a shortage of CPU. A replica that exists does not pay it.
+    #[serde(default)]
+    pub copy_surcharge_micros: u64,
 }
 
 /// How to plan.
@@ -304,6 +307,7 @@ impl Default for PlanCosts {
             copy_bytes_per_s: 16 << 20,
             copy_weight_ppm: PPM / 10,
             window_ms: 0,
+            copy_surcharge_micros: 0,
         }
     }
 }

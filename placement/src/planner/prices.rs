@@ -22,6 +22,7 @@ impl PlanCosts {
         Self {
             home_move_micros: self.home_move_micros.saturating_add(price(TRANSFER_TASKS)),
             replica_move_micros: self.replica_move_micros.saturating_add(price(COPY_TASKS)),
+            copy_surcharge_micros: price(COPY_TASKS),
             ..self
         }
     }
@@ -34,6 +35,7 @@ impl PlanCosts {
             copy_bytes_per_s: 8 << 20,
             copy_weight_ppm: 100_000,
             window_ms,
+            copy_surcharge_micros: 0,
         }
     }
 

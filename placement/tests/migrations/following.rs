@@ -169,6 +169,20 @@ fn a_daily_pattern_is_followed_by_shifts_and_its_standbys_go_when_it_ends() {
 }
 
 #[test]
+fn a_shortage_of_cpu_removes_no_standby() {
+    let mut world = Balanced::new(Cluster::geo(6, 1, 1), [survive(Survival::Zone)]);
+    for from in [1, 3, 5].repeat(4) {
+        world.run(4, |_| vec![(from, 100)]);
+    }
+    assert_eq!(world.cluster.first().replicas.len(), 6);
+    world.costs = world.costs.under_cpu_wait(std::time::Duration::from_secs(1));
+    for from in [1, 3, 5].repeat(2) {
+        world.run(4, |_| vec![(from, 100)]);
+    }
+    assert_eq!(world.cluster.first().replicas.len(), 6);
+}
+
+#[test]
 fn without_a_goal_the_home_follows_and_the_shard_still_survives_a_region() {
     let mut world = Balanced::new(Cluster::geo(6, 1, 1), []);
     world.run(30, |_| vec![(5, 100)]);

@@ -81,7 +81,7 @@ pub(super) fn remarks_text(status: Option<&BalancerStatus>) -> String {
     if let Some(status) = status.filter(|status| status.cpu_wait_micros > 0) {
         text += &format!(
             "\n\nHosts are short of CPU: work waits {:.1} ms on the median host.\n\
-             Only the moves that gain most are made, and splits for locality wait.",
+             Shards follow their load only where that gains most, and splits for locality wait.",
             status.cpu_wait_micros as f64 / 1e3
         );
     }

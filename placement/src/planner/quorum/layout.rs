@@ -199,7 +199,10 @@ impl<'a> Layouts<'a> {
 
     /// What the traffic and the disk space of a standby cost over the horizon.
     pub(super) fn rent(&self) -> Nanos {
-        self.writes_milli * STANDBY_WRITE_MICROS + Nanos::from(self.copy_micros()) * 1_000 / HORIZONS_PER_COPY
+        // With the surcharge, a short shortage of CPU would remove standbys that are then copied again.
+        let surcharge = self.problem.input.costs.copy_surcharge_micros;
+        let copy = Nanos::from(self.copy_micros().saturating_sub(surcharge));
+        self.writes_milli * STANDBY_WRITE_MICROS + copy * 1_000 / HORIZONS_PER_COPY
     }
 
     /// The voters among `hosts` that give `home` its nearest quorum, beginning with `home`.

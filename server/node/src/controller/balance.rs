@@ -503,10 +503,14 @@ impl Controller {
     /// The placement as it stands, limited to what may move and to the room that hosts have.
     pub(super) fn copy_placement(&self) -> PlacementCopy {
         let (bytes, readings) = (self.observer.shard_bytes(), self.observer.readings());
-        let opening = self.observer.opening_hosts();
+        let (opening, cpu_shortage) = (self.observer.opening_hosts(), self.observer.cpu_shortage());
         let state = self.local.machine.state();
         let mut copy = PlacementCopy::of(&state, &bytes);
-        for shard in self.merging().into_iter().chain(self.splitting(&state)) {
+        for shard in self
+            .merging()
+            .into_iter()
+            .chain(self.splitting(&state, cpu_shortage))
+        {
             copy.view
                 .shards
                 .entry(shard)

@@ -53,10 +53,8 @@ impl Controller {
     /// While a model waits for its splits, the forecasts do not know yet which replicas it will use.
     pub(super) fn defer_upkeep(&self, proposals: &mut Vec<Proposal>) {
         if self.pending_splits() > 0 && lock(&self.models).is_training {
-            proposals.retain(|proposal| {
-                proposal.origin != Origin::Balance
-                    && !matches!(proposal.kind, ProposalKind::RemoveStandby { .. })
-            });
+            let cpu_shortage = self.observer.cpu_shortage();
+            proposals.retain(|proposal| !waits_for_splits(proposal.origin, &proposal.kind, cpu_shortage));
         }
     }
 
@@ -79,6 +77,14 @@ impl Controller {
     }
 }
 
+/// A shortage of CPU holds the splits, and may last until balancing has given replicas to a new host.
+fn waits_for_splits(origin: Origin, kind: &ProposalKind, cpu_shortage: Duration) -> bool {
+    match origin {
+        Origin::Balance => cpu_shortage.is_zero(),
+        _ => matches!(kind, ProposalKind::RemoveStandby { .. }),
+    }
+}
+
 fn may_split(state: &Placement) -> bool {
     state.partitions_by_affinity() && !state.limits().paused.contains(&Origin::Model)
 }
@@ -88,4 +94,19 @@ fn is_for_model(shard: &Shard) -> bool {
         .boundary
         .as_ref()
         .is_some_and(|boundary| boundary.cause == SplitCause::Model)
+}
+
+#[cfg(test)]
+mod tests {
+    use placement::HostId;
+
+    use super::*;
+
+    #[test]
+    fn balancing_does_not_wait_for_splits_that_wait_for_cpu() {
+        let removal = ProposalKind::RemoveStandby { from: HostId(1) };
+        let waits = |origin| [0, 5].map(|ms| waits_for_splits(origin, &removal, Duration::from_millis(ms)));
+        assert_eq!(waits(Origin::Balance), [true, false]);
+        assert_eq!(waits(Origin::Model), [true, true]);
+    }
 }

@@ -55,6 +55,17 @@ struct Queued {
     retry_ms: u64,
 }
 
+impl Queued {
+    /// More groups take more CPU time, so splits for locality stay in the queue during a shortage.
+    fn is_held(&self, cpu_shortage: Duration) -> bool {
+        !cpu_shortage.is_zero() && matches!(self.cut.cause, SplitCause::Affinity | SplitCause::Model)
+    }
+
+    fn is_imminent(&self, cpu_shortage: Duration, now_ms: u64) -> bool {
+        now_ms < self.since_ms + PROPOSAL_LIFE_MS && !self.is_held(cpu_shortage)
+    }
+}
+
 impl SplitQueue {
     fn within(&self, range: &KeyRange) -> Vec<&Queued> {
         let end = range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -120,12 +131,12 @@ impl Controller {
     }
 
     /// The shards that are about to be split. Moving one now would delay that, for a mix of keys that will not last.
-    pub(super) fn splitting(&self, state: &Placement) -> Vec<ShardId> {
+    pub(super) fn splitting(&self, state: &Placement, cpu_shortage: Duration) -> Vec<ShardId> {
         let (queue, now_ms) = (lock(&self.splits), self.clock.now_ms());
-        let is_new = |queued: &Queued| now_ms < queued.since_ms + PROPOSAL_LIFE_MS;
+        let is_imminent = |queued: &Queued| queued.is_imminent(cpu_shortage, now_ms);
         let waiting = state
             .native_shards()
-            .filter(|shard| queue.within(&shard.range).into_iter().any(is_new));
+            .filter(|shard| queue.within(&shard.range).into_iter().any(is_imminent));
         waiting.map(|shard| shard.id).collect()
     }
 
@@ -193,7 +204,7 @@ impl Controller {
     }
 
     fn next_splits(&self) -> Vec<(Vec<u8>, Proposal)> {
-        let is_short_of_cpu = !self.observer.cpu_shortage().is_zero();
+        let cpu_shortage = self.observer.cpu_shortage();
         let (state, now_ms) = (self.local.machine.state(), self.clock.now_ms());
         let mut queue = lock(&self.splits);
         queue.prune(&state, now_ms);
@@ -215,11 +226,7 @@ impl Controller {
             .filter(|shard| is_idle(shard))
             .filter_map(|shard| {
                 let mut queued = queue.within(&shard.range);
-                // More groups take more CPU time. Splits for locality stay in the queue meanwhile.
-                let waits = |cut: &Cut| {
-                    is_short_of_cpu && matches!(cut.cause, SplitCause::Affinity | SplitCause::Model)
-                };
-                queued.retain(|queued| may_start(&queued.cut) && !waits(&queued.cut));
+                queued.retain(|queued| may_start(&queued.cut) && !queued.is_held(cpu_shortage));
                 let median = queued
                     .get(queued.len() / 2)
                     .filter(|median| median.retry_ms <= now_ms)?;
@@ -352,4 +359,29 @@ pub(crate) async fn middle_key(
     });
     request.set_timeout(MIDDLE_KEY_TIMEOUT);
     Ok(control.middle_key(request).await?.into_inner().key)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_split_that_waits_for_cpu_does_not_keep_its_shard_from_moving() {
+        let is_imminent = |cause, wait_ms| {
+            let cut = Cut {
+                at: b"m".to_vec(),
+                cause,
+                reason: String::new(),
+            };
+            let queued = Queued {
+                cut,
+                since_ms: 0,
+                attempts: 0,
+                retry_ms: 0,
+            };
+            queued.is_imminent(Duration::from_millis(wait_ms), 1)
+        };
+        assert!(is_imminent(SplitCause::Model, 0) && is_imminent(SplitCause::Size, 5));
+        assert!(!is_imminent(SplitCause::Model, 5) && !is_imminent(SplitCause::Affinity, 5));
+    }
 }
