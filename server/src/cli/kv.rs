@@ -12,7 +12,13 @@ use clap::{Args, Subcommand};
 #[derive(Debug, Clone, PartialEq, Eq, Args)]
 pub struct KvArgs {
     /// User id to count the access under. With TLS, also the user to log in as, unless --login names one
-    #[arg(long, global = true, value_name = "ID", default_value = "")]
+    #[arg(
+        long,
+        global = true,
+        value_name = "ID",
+        default_value = "",
+        hide_default_value = true
+    )]
     pub user: String,
     /// Zone the access comes from [default: the zone of the host reached first]
     #[arg(
