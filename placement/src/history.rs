@@ -2,6 +2,7 @@
 //!
 //! The list is replicated state, so every replica tells the same history. Events are dropped by age, counted against the
 //! time of the entry that is being applied, and the oldest ones beyond a number ([`HistoryLimits`]); the totals never are.
+//! An event's text is part of that state, so a new wording waits for a cluster version.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -38,6 +38,8 @@ impl ClusterVersion {
     pub const COLLECTIONS: Self = Self(7);
     /// Release 0.5: entities of any size, and directories of collections that survive a region.
     pub const LARGE_ENTITIES: Self = Self(8);
+    /// The history names degradation among the causes of an impaired host.
+    pub const DEGRADED_HOSTS: Self = Self(8);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::LARGE_ENTITIES;
 }

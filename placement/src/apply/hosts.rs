@@ -10,6 +10,7 @@ use crate::ids::{HostId, ReplicaId, ShardId};
 use crate::model::{Admission, Host, HostState, KeyRange, Replica, Role, Shard};
 use crate::response::{Accepted, Refusal, Tombstone};
 use crate::state::{About, PendingShards, Placement, Stamp};
+use crate::version::ClusterVersion;
 
 impl Placement {
     pub(super) fn bootstrap(&mut self, stamp: Stamp, bootstrap: Bootstrap) -> Outcome {
@@ -218,12 +219,14 @@ impl Placement {
         if std::mem::replace(&mut host.condition, condition) == condition {
             return Ok(Accepted::Unchanged);
         }
-        self.record(
-            stamp,
-            EventKind::HostState,
-            About::host(id),
-            format!("{id} {condition}"),
-        );
+        let detail = match condition {
+            // The history is replicated state, and hosts of release 0.4 record this text.
+            Condition::Impaired if !self.supports(ClusterVersion::DEGRADED_HOSTS) => {
+                format!("{id} is short of memory or has a slow disk")
+            }
+            _ => format!("{id} {condition}"),
+        };
+        self.record(stamp, EventKind::HostState, About::host(id), detail);
         Ok(Accepted::Applied)
     }
 

@@ -1,8 +1,9 @@
 //! Automatic placement keeps fault tolerance, and heeds the hosts' alarms and free space.
 
 use placement::{
-    AbortReason, Command, Condition, DiskSpace, HostId, Keyspace, KeyspaceChange, MigrationState, NewHost,
-    Origin, ProposalKind, Reading, Readings, Refusal, Room, Shard, ShardId, Survival, repairs_within,
+    AbortReason, ClusterVersion, Command, Condition, DiskSpace, HostId, Keyspace, KeyspaceChange,
+    MigrationState, NewHost, Origin, ProposalKind, Reading, Readings, Refusal, Room, Shard, ShardId,
+    Survival, Versions, repairs_within,
 };
 use proptest::prelude::*;
 
@@ -382,4 +383,35 @@ fn replicas_leave_a_host_whose_keys_fill_its_memory_for_one_that_has_room() {
     // Folded shards arrive whole.
     whole_bytes.set(3_000);
     assert_eq!(moves(Condition::Impaired, 11_000, 4_000, 0), 1);
+}
+
+#[test]
+fn the_history_keeps_the_wording_of_release_0_4_until_the_version_rises() {
+    let recorded = |version| {
+        let mut cluster = Cluster::new(3, 3, 1, crate::interleavings::limits(), 1);
+        cluster.apply(Command::RaiseVersion {
+            to: Versions {
+                announced: ClusterVersion(version),
+                active: ClusterVersion(version),
+            },
+            polled_index: u64::MAX,
+            now_ms: 0,
+        });
+        use Condition::{Full, Impaired, Sound, Tight};
+        [Tight, Impaired, Full, Sound].map(|condition| {
+            cluster.set_condition(1, condition);
+            let event = cluster.placement.history().events().next_back().unwrap();
+            event.detail.replace(&HostId(1).to_string(), "it")
+        })
+    };
+    assert_eq!(
+        recorded(7),
+        [
+            "it is short of disk space",
+            "it is short of memory or has a slow disk",
+            "it has no disk space left",
+            "it has enough disk space and memory",
+        ]
+    );
+    assert!(recorded(8)[1].contains("degraded"));
 }
