@@ -98,13 +98,13 @@ fn is_for_model(shard: &Shard) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use placement::HostId;
+    use placement::ReplicaId;
 
     use super::*;
 
     #[test]
     fn balancing_does_not_wait_for_splits_that_wait_for_cpu() {
-        let removal = ProposalKind::RemoveStandby { from: HostId(1) };
+        let removal = ProposalKind::RemoveStandby { from: ReplicaId(1) };
         let waits = |origin| [0, 5].map(|ms| waits_for_splits(origin, &removal, Duration::from_millis(ms)));
         assert_eq!(waits(Origin::Balance), [true, false]);
         assert_eq!(waits(Origin::Model), [true, true]);
