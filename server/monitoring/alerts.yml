@@ -287,8 +287,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "The last restore point of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
-          description: "Newer writes cannot be restored. The log of `godwit backup follow` says whether the cluster or the destination fails, or a full backup is under way."
+          summary: "The last whole restore point of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
+          description: "Newer writes cannot all be restored. The log of `godwit backup follow` says whether points are partial, the cluster or the destination fails, or a full backup is under way."
       - alert: GodwitBackupNotRunning
         expr: count by (job) (max_over_time(godwit_backup_last_point_age_seconds[1d])) unless count by (job) (godwit_backup_last_point_age_seconds)
         for: 10m

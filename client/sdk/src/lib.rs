@@ -95,5 +95,5 @@ pub use seam::{
 pub use stats::Stats;
 pub use traffic::Traffic;
 pub use transaction::{Action, ActionResult, Compare, Property, Relation, Transacted, Transaction};
-pub use txn::{Executed, Snapshot, SnapshotToken, TokenError, Tx, TxError};
+pub use txn::{AvailableCut, Executed, Snapshot, SnapshotToken, TokenError, Tx, TxError};
 pub use watch::{Event, Watch, WatchError, WatchFrom, WatchItem, WatchOptions, WatchPosition, WatchUpdate};

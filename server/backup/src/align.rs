@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use client::{Client, KeyRange};
+use client::{AvailableCut, Client, KeyRange};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
@@ -51,15 +51,17 @@ pub(super) async fn copy_all(
     Ok(futures_util::future::try_join(copying, following).await?.1)
 }
 
-/// The copies at one cut, and when it had been taken. Of the `unread` shards, it copies those that have changed.
+/// The copies at one cut of all keys but the `lost` ones, that cut, and when it had been taken.
+/// Of the `unread` shards, it copies those that have changed.
 pub(super) async fn align<'a>(
     client: &Client,
+    lost: &[KeyRange],
     mut copies: Vec<ShardCopy<'a>>,
     mut unread: Vec<Job<'a>>,
     interval: Duration,
-) -> Result<(Vec<ShardCopy<'a>>, std::time::Instant), CreateError> {
+) -> Result<(Vec<ShardCopy<'a>>, AvailableCut, std::time::Instant), CreateError> {
     for attempt in 0..CUTS_MAX {
-        let cut = client.snapshot(KeyRange::all()).await.map_err(CreateError::Cut)?;
+        let cut = client.cut_without(lost).await.map_err(CreateError::Cut)?;
         let cut_at = std::time::Instant::now();
         copies = each(copies.into_iter().map(|copy| copy.advance(&cut)).collect()).await?;
         let changed = unread.extract_if(.., |job| !job.is_unchanged(&cut));
@@ -71,7 +73,7 @@ pub(super) async fn align<'a>(
         });
         client.flush().await;
         if copies.iter().all(|copy| copy.is_at(&cut)) {
-            return Ok((copies, cut_at));
+            return Ok((copies, cut, cut_at));
         }
     }
     Err(CreateError::Unsettled { cuts: CUTS_MAX })

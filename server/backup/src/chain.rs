@@ -10,7 +10,8 @@ use std::path::{Path, PathBuf};
 use client::KeyRange;
 
 use super::keyspace::KeyspaceFile;
-use super::manifest::{Manifest, ManifestError, Shard};
+use super::manifest::{Content, Manifest, ManifestError, Shard};
+use super::unavailable::Unavailable;
 
 /// A folder with a manifest.
 #[derive(Debug, Clone)]
@@ -201,6 +202,16 @@ impl Chain {
     #[must_use]
     pub fn shards(&self) -> &[Shard] {
         &self.completed.shards
+    }
+
+    /// What the newest backup lacks, if it is a partial restore point.
+    pub(super) fn unavailable(&self) -> Option<&Unavailable> {
+        self.completed.unavailable.as_ref()
+    }
+
+    /// Whether the chain says nothing of the keys that one of [`Self::shards`] has now.
+    pub(super) fn lacks(&self, shard: &Shard) -> bool {
+        shard.content == Content::Missing || self.completed.lacks(&shard.range())
     }
 
     /// Those of [`Self::shards`] that have keys of `range`.

@@ -18,7 +18,7 @@ use crate::{Chain, Part, Progress, Selection};
 const GAPS_MAX: usize = 255;
 const BOUND_BYTES_MAX: usize = 256;
 /// As many as a collection can have.
-const SLOTS: u32 = 64;
+pub(crate) const SLOTS: u32 = 64;
 
 /// A restore that the cluster has recorded.
 pub struct Closure {

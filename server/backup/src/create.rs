@@ -22,7 +22,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use client::{Client, KeyRange, Location, ReadError, Snapshot, WatchError};
+use client::{AvailableCut, Client, KeyRange, Location, ReadError, WatchError};
 
 use super::{
     Progress,
@@ -31,7 +31,10 @@ use super::{
     changes::{ChangesError, Span, write_changes},
     compare::Comparison,
     format::FrameWriter,
-    manifest::{Base, Content, FORMAT_LATEST, Manifest, Shard, file_name, intersection, sync_folder},
+    manifest::{
+        Base, Content, FORMAT_PARTIAL, FORMAT_SPARSE, Manifest, Shard, file_name, intersection, sync_folder,
+    },
+    unavailable::Unavailable,
     unfinished::Unfinished,
 };
 
@@ -199,16 +202,26 @@ pub async fn create_with<E: From<CreateError>>(
     progress: Progress<'_>,
     keyspaces: impl Future<Output = Result<Vec<crate::KeyspaceFile>, E>>,
 ) -> Result<Manifest, E> {
-    Ok(create_timed(source, order, Form::Complete, progress, keyspaces)
-        .await?
-        .0)
+    Ok(create_timed(
+        source,
+        order,
+        Form::Complete,
+        &Unavailable::default(),
+        progress,
+        keyspaces,
+    )
+    .await?
+    .0)
 }
 
 /// Like [`create_with`], and also returns the instant of the cut. The shards hold no write that began after it.
+///
+/// It leaves out the shards that have `unavailable` keys. Unless that is empty, the backup must be full or sparse.
 pub async fn create_timed<E: From<CreateError>>(
     source: &Source,
     order: Order,
     form: Form,
+    unavailable: &Unavailable,
     progress: Progress<'_>,
     keyspaces: impl Future<Output = Result<Vec<crate::KeyspaceFile>, E>>,
 ) -> Result<(Manifest, Instant), E> {
@@ -223,12 +236,17 @@ pub async fn create_timed<E: From<CreateError>>(
         Some(None) => (None, Content::Whole),
         Some(Some(chain)) => (Some(chain), Content::Differences),
     };
-    let jobs = source.shards.iter().map(|(shard_id, range)| Job {
+    let (lost, shards): (Vec<_>, Vec<_>) =
+        (source.shards.iter()).partition(|(_, range)| unavailable.ranges.overlaps(range));
+    let lost_ranges = Vec::from_iter(lost.iter().map(|(_, range)| range.clone()));
+    let has_keys_of =
+        |base: &Manifest, range: &KeyRange| base.overlapping(range).all(|it| it.content != Content::Missing);
+    let jobs = shards.into_iter().map(|(shard_id, range)| Job {
         client: &source.client,
         shard_id: *shard_id,
         range: range.clone(),
         path: order.folder.join(file_name(*shard_id)),
-        base: base.filter(|base| !base.offline),
+        base: base.filter(|base| !base.offline && has_keys_of(base, range)),
         through: None,
         earlier,
         scanned,
@@ -239,26 +257,56 @@ pub async fn create_timed<E: From<CreateError>>(
         Form::Sparse => (Vec::new(), jobs.collect()),
         _ => (Box::pin(copy_all(jobs.collect(), order.piece)).await?, Vec::new()),
     };
-    let (mut copies, cut_at) = Box::pin(align(&source.client, copies, unread, order.piece)).await?;
+    let (mut copies, cut, cut_at) =
+        Box::pin(align(&source.client, &lost_ranges, copies, unread, order.piece)).await?;
     copies.sort_by(|a, b| a.job.range.start.cmp(&b.job.range.start));
     let base = base.map(Manifest::as_base);
     let mut manifest = Manifest::new(order.id, source.cluster_id.clone(), order.begun_ms, base);
     manifest.consistent = true;
     match form {
         Form::Complete => {}
-        Form::Sparse => (manifest.format, manifest.sparse) = (FORMAT_LATEST, true),
-        Form::BegunAfter(first) => (manifest.format, manifest.begun_after) = (FORMAT_LATEST, Some(first)),
+        Form::Sparse => (manifest.format, manifest.sparse) = (FORMAT_SPARSE, true),
+        Form::BegunAfter(first) => (manifest.format, manifest.begun_after) = (FORMAT_SPARSE, Some(first)),
     }
     manifest.shards = copies
         .into_iter()
         .map(ShardCopy::finish)
         .collect::<Result<_, _>>()?;
+    if !unavailable.is_empty() {
+        if !manifest.sparse {
+            for (shard_id, range) in lost {
+                manifest
+                    .shards
+                    .push(missing_shard(&order.folder, *shard_id, range)?);
+            }
+            manifest.shards.sort_by(|a, b| a.start.cmp(&b.start));
+        }
+        manifest.format = FORMAT_PARTIAL;
+        manifest.unavailable = Some(Unavailable {
+            ranges: lost_ranges.into_iter().collect(),
+            // Seeded bug B173: the point does not say that it has passed the locks of transactions.
+            undecided: (cut.undecided().iter().cloned())
+                .filter(|_| !client::seeded_bug::is_on("B173"))
+                .collect(),
+            ..unavailable.clone()
+        });
+    }
     manifest.keyspaces = keyspaces.await?;
     let base_parent = order.base.as_ref().and_then(|base| parent_of(&base.folder));
     manifest.base_parent = base_parent
         .filter(|parent| Some(parent) != parent_of(&order.folder).as_ref())
         .map(|parent| parent.display().to_string());
     Ok((seal(manifest, &order.folder)?, cut_at))
+}
+
+fn missing_shard(folder: &Path, shard_id: u64, range: &KeyRange) -> Result<Shard, CreateError> {
+    let path = folder.join(file_name(shard_id));
+    let written = FrameWriter::create(&path).and_then(|writer| writer.finish(0));
+    let written = written.map_err(|source| failed(&path, source))?;
+    Ok(Shard {
+        content: Content::Missing,
+        ..Shard::new(shard_id, range, (0, 0), written)
+    })
 }
 
 /// Makes the files in `folder` a backup, durably.
@@ -325,12 +373,12 @@ impl ShardCopy<'_> {
     }
 
     /// Adds the changes up to a cut. The result may be past it, if the copy had to be made again.
-    pub(super) async fn advance(self, cut: &Snapshot) -> Result<Vec<Self>, CreateError> {
+    pub(super) async fn advance(self, cut: &AvailableCut) -> Result<Vec<Self>, CreateError> {
         let revision = self.job.revision_in(cut);
         self.extend(revision).await
     }
 
-    pub(super) fn is_at(&self, cut: &Snapshot) -> bool {
+    pub(super) fn is_at(&self, cut: &AvailableCut) -> bool {
         cut.revision_of(&self.job.range) == Some(self.revision)
     }
 
@@ -379,7 +427,7 @@ impl ShardCopy<'_> {
 
 impl<'a> Job<'a> {
     /// Whether the base has this shard, with the same keys and at the cut's revision.
-    pub(super) fn is_unchanged(&self, cut: &Snapshot) -> bool {
+    pub(super) fn is_unchanged(&self, cut: &AvailableCut) -> bool {
         let saved = self.base.and_then(|base| match client::seeded_bug::is_on("B66") {
             // Seeded bug B66: the revision alone decides, although the range has changed.
             true => base.overlapping(&self.range).next().map(|shard| shard.revision),
@@ -389,12 +437,12 @@ impl<'a> Job<'a> {
     }
 
     /// Makes it read the changes up to a cut.
-    pub(super) fn until(self, cut: &Snapshot) -> Self {
+    pub(super) fn until(self, cut: &AvailableCut) -> Self {
         let through = self.revision_in(cut);
         Self { through, ..self }
     }
 
-    fn revision_in(&self, cut: &Snapshot) -> Option<u64> {
+    fn revision_in(&self, cut: &AvailableCut) -> Option<u64> {
         cut.revision_of(&self.range)
             .filter(|_| self.split_off().is_none())
     }
@@ -599,19 +647,9 @@ impl<'a> Job<'a> {
         write_changes(self.client, span, writer).await
     }
 
-    /// The shard's present revision, as a read of its first key tells it.
+    /// The shard's present revision. A read could wait for a lock that only a lost shard can release.
     async fn revision(&self) -> Result<u64, CreateError> {
-        // No key is empty.
-        let first = match self.range.start.is_empty() {
-            true => Bytes::from_static(b"\0"),
-            false => self.range.start.clone(),
-        };
-        if !self.range.contains(&first) {
-            return Ok(0);
-        }
-        // A lease holder's revision can precede writes to other keys.
-        let at_home = self.client.with_read_mode(client::ReadMode::Index);
-        let mut fetching = Box::pin(at_home.get(first));
+        let mut fetching = self.client.shard_revision(self.range.clone());
         let fetched = match tokio::time::timeout(SILENCE_MAX, &mut fetching).await {
             Ok(fetched) => fetched,
             Err(_) => {
@@ -624,10 +662,9 @@ impl<'a> Job<'a> {
         };
         let fetched = fetched.map_err(|error| self.unread(error))?;
         // After a split it says nothing of the upper keys, whose shard counts its own.
-        match self.split_off() {
-            None => Ok(fetched.revision),
-            Some(_) => Err(CreateError::OtherShards),
-        }
+        fetched
+            .filter(|_| self.split_off().is_none())
+            .ok_or(CreateError::OtherShards)
     }
 
     fn writer(&self) -> Result<FrameWriter, CreateError> {

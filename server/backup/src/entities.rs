@@ -3,18 +3,21 @@
 //! Their pairs are written under the slot that they were saved in. An entity that is now in another slot would exist
 //! twice, so it is first moved back. One that was saved as deleted and exists again would lose its locator to the
 //! tombstone, so that is left out. A move that was under way at the start leaves a copy, which is merged at the end.
+//!
+//! A partial restore point shows only some entities of a collection. The others keep their keys and their locators.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use client::entity::layout::{self, KeyKind, StoredKey};
-use client::entity::{Entity, EntityError, Moved};
+use client::entity::{Entity, EntityError, Mismatch, Moved};
 use client::{Client, KeyRange, KeyValue};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::Progress;
 use crate::chain::Chain;
+use crate::closure::SLOTS;
 use crate::manifest::intersection;
 use crate::merge::{Merged, ReadRunError};
 use crate::restore::RestoreError;
@@ -44,6 +47,37 @@ pub(crate) async fn reconcile(
     Ok(outdated)
 }
 
+/// Whether a partial restore point may lack entities of the collection.
+pub(crate) fn is_incomplete(chain: &Chain, collection: &str) -> bool {
+    chain
+        .unavailable()
+        .is_some_and(|it| it.touches_collection(collection))
+}
+
+/// Whether a saved pair is the locator of an entity whose keys were unavailable.
+pub(crate) fn leads_to_unavailable(chain: &Chain, pair: &KeyValue) -> bool {
+    let Some(unavailable) = chain.unavailable() else {
+        return false;
+    };
+    let locator = layout::parse(&pair.key).filter(|key| key.kind == KeyKind::Locator);
+    locator
+        .zip(place(&pair.value))
+        .is_some_and(|(key, (slot, _))| unavailable.ranges.contains(&marker(key.collection, slot, key.id)))
+}
+
+/// The slot that a locator names, and whether it is pinned there. [`layout`] describes the format.
+fn place(locator: &[u8]) -> Option<(u32, bool)> {
+    let (slot, state) = str::from_utf8(locator).ok()?.split_at_checked(3)?;
+    let slot = slot.parse().ok().filter(|_| state != " deleted")?;
+    Some((slot, !state.is_empty()))
+}
+
+fn marker(collection: &str, slot: u32, id: &str) -> Bytes {
+    [&layout::slot_prefix(collection, slot)[..], id.as_bytes()]
+        .concat()
+        .into()
+}
+
 pub(crate) fn is_marker(key: &[u8]) -> bool {
     layout::parse(key).is_some_and(|key| matches!(key.kind, KeyKind::Marker { .. }))
 }
@@ -68,12 +102,13 @@ pub(crate) async fn merge_copies(client: &Client, markers: &[Vec<u8>]) -> Result
 /// Reconciles markers and locators, of which a partial backup may have only one. The keys are restored even if that fails.
 pub(crate) async fn repair_all(
     client: &Client,
+    chain: &Chain,
     prefix: &[u8],
     progress: Progress<'_>,
 ) -> Result<(), RestoreError> {
     client.refresh_map().await.map_err(EntityError::Read)?;
     for name in collections_in(client, prefix) {
-        if let Err(error) = repair(client, &name, progress).await {
+        if let Err(error) = repair(client, chain, &name, progress).await {
             progress(format!(
                 "warning: the collection {name} was not checked: {error}; run `godwit collection check {name} --repair`"
             ));
@@ -89,11 +124,22 @@ pub(crate) fn collections_in(client: &Client, prefix: &[u8]) -> Vec<String> {
     names
 }
 
-async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> Result<(), EntityError> {
+async fn repair(
+    client: &Client,
+    chain: &Chain,
+    name: &str,
+    progress: Progress<'_>,
+) -> Result<(), EntityError> {
+    let mut keyless = 0_u64;
     let (collection, mut next) = (client.collection(name)?, Some(String::new()));
     while let Some(start) = next {
         let checked = collection.check(&start).await?;
         for (id, mismatch) in checked.mismatches {
+            // Its keys still exist in the region that was lost, or in an earlier point.
+            if mismatch == Mismatch::Lost && is_incomplete(chain, name) {
+                keyless += 1;
+                continue;
+            }
             let warn = |text: String| {
                 progress(format!(
                     "warning: the entity {name}/{}: {text}",
@@ -107,33 +153,57 @@ async fn repair(client: &Client, name: &str, progress: Progress<'_>) -> Result<(
         }
         next = checked.next;
     }
+    if keyless > 0 {
+        progress(format!(
+            "warning: entities of the collection {name} that are listed without their keys: {keyless}. Restore each \
+             from a whole point with --entity, or remove them with `godwit collection check {name} --repair`"
+        ));
+    }
     Ok(())
 }
 
 /// An entity that existed at the time of a backup.
 pub(crate) struct SavedEntity {
-    marker: Bytes,
+    pub(crate) marker: Bytes,
     slot: u32,
     is_pinned: bool,
 }
 
 impl SavedEntity {
-    /// Follows the saved locator, whose format [`layout`] describes.
-    pub(crate) fn find(chain: &Chain, entity: &Entity) -> Result<Option<Self>, ReadRunError> {
-        let with_id = |prefix: Bytes| Bytes::from([&prefix[..], entity.id().as_bytes()].concat());
-        let key = with_id(layout::locator_prefix(entity.collection()));
-        let locator = Merged::of_range(chain, &KeyRange::of(key.clone()..=key))?
-            .next()
-            .transpose()?;
-        Ok(locator.and_then(|locator| {
-            let (slot, state) = str::from_utf8(&locator.value).ok()?.split_at_checked(3)?;
-            let slot = slot.parse().ok().filter(|_| state != " deleted")?;
-            Some(Self {
-                marker: with_id(layout::slot_prefix(entity.collection(), slot)),
-                slot,
-                is_pinned: !state.is_empty(),
-            })
-        }))
+    /// Follows the saved locator. A partial restore point must have the marker, and need not have the locator.
+    pub(crate) fn find(chain: &Chain, entity: &Entity) -> Result<Option<Self>, RestoreError> {
+        let (collection, id) = (entity.collection(), entity.id());
+        let saved = |key: Bytes| -> Result<Option<KeyValue>, ReadRunError> {
+            Merged::of_range(chain, &KeyRange::of(key.clone()..=key))?
+                .next()
+                .transpose()
+        };
+        let locator = saved(
+            [&layout::locator_prefix(collection)[..], id.as_bytes()]
+                .concat()
+                .into(),
+        )?;
+        let listed = locator.and_then(|locator| place(&locator.value));
+        let at = |(slot, is_pinned): (u32, bool)| Self {
+            marker: marker(collection, slot, id),
+            slot,
+            is_pinned,
+        };
+        if !is_incomplete(chain, collection) {
+            return Ok(listed.map(at));
+        }
+        for found in listed
+            .into_iter()
+            .chain((0..SLOTS).map(|slot| (slot, false)))
+            .map(at)
+        {
+            if saved(found.marker.clone())?.is_some() {
+                return Ok(Some(found));
+            }
+        }
+        Err(RestoreError::EntityUnavailable {
+            name: entity.name().to_owned(),
+        })
     }
 
     /// Its pairs, under their keys within the entity.

@@ -32,6 +32,7 @@ mod restore;
 mod revisions;
 mod settings;
 mod stream;
+mod unavailable;
 mod unfinished;
 mod verify;
 
@@ -53,6 +54,7 @@ pub use restore::{
 };
 pub use settings::write_settings;
 pub use stream::{StreamError, pack, unpack};
+pub use unavailable::{Ranges, Slot, Unavailable};
 pub use verify::{Faults, Verified, count_keys, verify, verify_files};
 
 /// What is going on, for people.

@@ -16,12 +16,15 @@ use client::KeyRange;
 use serde::{Deserialize, Serialize};
 
 use super::format::Written;
+use super::unavailable::Unavailable;
 
 pub(super) const NAME: &str = "manifest.json";
 pub(super) const TEMPORARY_NAME: &str = "manifest.json.tmp";
 const FORMAT: u64 = 1;
 /// Of a manifest that is [sparse](Manifest::sparse) or has [`Manifest::begun_after`]. Release 0.5 does not read it.
-pub(super) const FORMAT_LATEST: u64 = 2;
+pub(super) const FORMAT_SPARSE: u64 = 2;
+/// Of one that has [`Manifest::unavailable`], so that no older reader takes it for whole.
+pub(super) const FORMAT_PARTIAL: u64 = 3;
 
 /// What a backup is of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -68,6 +71,10 @@ pub struct Manifest {
     /// Describes the writes that those hosts are known to lack.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing_writes: Vec<String>,
+    /// What a partial restore point lacks. A sparse one omits those shards, and a full one has them as
+    /// [missing](Content::Missing).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unavailable: Option<Unavailable>,
     /// CRC-32C of this document with 0 here.
     pub checksum: u32,
 }
@@ -170,7 +177,7 @@ pub enum ManifestError {
         source: io::Error,
     },
     /// It is of another version.
-    #[error("{} has format {format}; this program reads formats up to {FORMAT_LATEST}", path.display())]
+    #[error("{} has format {format}; this program reads formats up to {FORMAT_PARTIAL}", path.display())]
     Format {
         /// The manifest.
         path: PathBuf,
@@ -207,6 +214,7 @@ impl Manifest {
             offline: false,
             missing_keyspaces: Vec::new(),
             missing_writes: Vec::new(),
+            unavailable: None,
             checksum: 0,
         }
     }
@@ -253,7 +261,7 @@ impl Manifest {
         let document: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| damaged(error.to_string()))?;
         match document["format"].as_u64() {
-            Some(FORMAT..=FORMAT_LATEST) => {}
+            Some(FORMAT..=FORMAT_PARTIAL) => {}
             Some(format) => return Err(ManifestError::Format { path, format }),
             None => return Err(damaged("it names no format".to_owned())),
         }
@@ -294,13 +302,30 @@ impl Manifest {
             .filter(move |shard| is_before(&shard.start, &range.end) && is_before(&range.start, &shard.end))
     }
 
-    /// Adds the shards that a sparse manifest omits. `base` must list all of its own.
+    /// Whether all keys of `range` were unavailable.
+    #[must_use]
+    pub fn lacks(&self, range: &KeyRange) -> bool {
+        self.unavailable
+            .as_ref()
+            .is_some_and(|it| it.ranges.covers(range))
+    }
+
+    /// Adds the shards that a sparse manifest omits, and the keyspaces that it lacks, as the next backup continues from
+    /// them. `base` must list all of its own.
     #[must_use]
     pub fn completed(mut self, base: Self) -> Self {
         if self.sparse {
             let is_replaced = |old: &Shard| self.overlapping(&old.range()).next().is_some();
-            let mut shards = base.shards;
-            shards.retain(|old| !is_replaced(old));
+            let (replaced, mut shards): (Vec<_>, Vec<_>) = base.shards.into_iter().partition(is_replaced);
+            if let Some(unavailable) = &self.unavailable {
+                for old in &replaced {
+                    let lost = unavailable.ranges.iter().map(|range| intersection(old, &range));
+                    shards.extend(lost.filter(|it| it.contains(&it.start)).map(|it| old.piece(it)));
+                }
+                let keyspaces = base.keyspaces.into_iter();
+                self.keyspaces
+                    .extend(keyspaces.filter(|it| unavailable.keyspaces.contains(&it.name)));
+            }
             self.shards.append(&mut shards);
             self.shards.sort_by(|a, b| a.start.cmp(&b.start));
         }
@@ -357,6 +382,16 @@ impl Shard {
         }
     }
 
+    /// Stands for the lost keys of a shard that was split since. No shard has its id.
+    fn piece(&self, KeyRange { start, end }: KeyRange) -> Self {
+        Self {
+            shard_id: 0,
+            start,
+            end,
+            ..self.clone()
+        }
+    }
+
     /// Its keys.
     #[must_use]
     pub fn range(&self) -> KeyRange {
@@ -386,7 +421,7 @@ pub(super) fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
 
-fn from_hex<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
+pub(super) fn from_hex<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
     hex::deserialize::<D, Vec<u8>>(deserializer).map(Bytes::from)
 }
 
@@ -436,10 +471,10 @@ mod tests {
     #[test]
     fn a_later_format_is_named() {
         let temp = tempfile::tempdir().unwrap();
-        std::fs::write(temp.path().join(NAME), r#"{"format": 3, "new": true}"#).unwrap();
+        std::fs::write(temp.path().join(NAME), r#"{"format": 4, "new": true}"#).unwrap();
         let later = Manifest::read(temp.path());
         assert!(
-            matches!(later, Err(ManifestError::Format { format: 3, .. })),
+            matches!(later, Err(ManifestError::Format { format: 4, .. })),
             "{later:?}"
         );
     }

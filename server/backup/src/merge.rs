@@ -44,7 +44,17 @@ impl Merged {
     }
 
     pub(super) fn of_range(chain: &Chain, range: &KeyRange) -> Result<Self, ReadRunError> {
-        Self::of_layers(chain.layers(), range)
+        let Some(unavailable) = chain.unavailable().filter(|it| it.ranges.overlaps(range)) else {
+            return Self::of_layers(chain.layers(), range);
+        };
+        if unavailable.ranges.covers(range) {
+            return Self::of_layers(&[], range);
+        }
+        let mut merged = Self::of_layers(chain.layers(), range)?;
+        // What older backups have there is of another instant.
+        let lost = unavailable.ranges.iter();
+        merged.replaced.extend(lost.map(|lost| (lost, usize::MAX)));
+        Ok(merged)
     }
 
     pub(super) fn of_layers(layers: &[Backup], range: &KeyRange) -> Result<Self, ReadRunError> {

@@ -10,13 +10,13 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::AtomicU64;
 
 use bytes::Bytes;
-use client::entity::{Entity, EntityError};
+use client::entity::{Entity, EntityError, layout};
 use client::{Client, Expiry, KeyRange, KeyValue, ReadError, Scan};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::entities::{self, SavedEntity};
-use crate::manifest::{Content, intersection};
+use crate::manifest::intersection;
 use crate::merge::{Merged, ReadRunError};
 use crate::restore::{Restore, RestoreError, RestoreOptions, warn_of_leases};
 use crate::{Chain, Closure, Progress, SHARDS_AT_ONCE};
@@ -85,7 +85,7 @@ pub fn compare_part<'a>(
 ) -> LocalBoxFuture<'a, Result<Differences, RestoreError>> {
     Box::pin(async move {
         let client = client.with_user(Client::RESTORE_USER);
-        let tally = Join::new(&client, selection, None).run(chain).await?;
+        let tally = Join::new(&client, chain, selection, None).run().await?;
         Ok(tally.differences)
     })
 }
@@ -111,7 +111,19 @@ pub fn restore_part<'a>(
             // An exact restore needs no moves: it deletes the copy in the newer slot.
             if !selection.exact && !entities::collections_in(client, prefix).is_empty() {
                 outdated = entities::reconcile(client, chain, &KeyRange::prefix(prefix.clone())).await?;
+            } else {
+                // That slot may be one in which it deletes nothing.
+                for name in entities::collections_in(client, prefix) {
+                    if entities::is_incomplete(chain, &name) {
+                        let keys = KeyRange::prefix(format!("{name}/"));
+                        outdated.extend(entities::reconcile(client, chain, &keys).await?);
+                    }
+                }
             }
+        }
+        // Before the first write, so that a refusal opens the entity again.
+        if let Part::Entity(name) = &selection.part {
+            SavedEntity::find(chain, &client.entity_named(name)?)?;
         }
         closure.note_writes();
         let writer = Restore {
@@ -122,14 +134,14 @@ pub fn restore_part<'a>(
             outdated,
             written: AtomicU64::new(0),
         };
-        let mut join = Join::new(client, selection, Some(&writer));
+        let mut join = Join::new(client, chain, selection, Some(&writer));
         join.outdated = Some(&writer.outdated);
-        let tally = join.run(chain).await?;
+        let tally = join.run().await?;
         progress("comparing the cluster with the backup".to_owned());
-        let after = Join { writer: None, ..join }.run(chain).await?;
+        let after = Join { writer: None, ..join }.run().await?;
         if let Part::Prefix(prefix) = &selection.part {
             entities::merge_copies(client, &after.other_markers).await?;
-            entities::repair_all(client, prefix, progress).await?;
+            entities::repair_all(client, chain, prefix, progress).await?;
         }
         warn_of_leases(tally.differences.leased, progress);
         if let differing @ 1.. = after.differences.writes() - after.differences.leased {
@@ -166,6 +178,7 @@ impl Tally {
 
 struct Join<'a> {
     client: &'a Client,
+    chain: &'a Chain,
     selection: &'a Selection,
     /// `None` only counts.
     writer: Option<&'a Restore<'a>>,
@@ -174,16 +187,23 @@ struct Join<'a> {
 }
 
 impl<'a> Join<'a> {
-    fn new(client: &'a Client, selection: &'a Selection, writer: Option<&'a Restore<'a>>) -> Self {
+    fn new(
+        client: &'a Client,
+        chain: &'a Chain,
+        selection: &'a Selection,
+        writer: Option<&'a Restore<'a>>,
+    ) -> Self {
         Self {
             client,
+            chain,
             selection,
             writer,
             outdated: None,
         }
     }
 
-    async fn run(&self, chain: &Chain) -> Result<Tally, RestoreError> {
+    async fn run(&self) -> Result<Tally, RestoreError> {
+        let chain = self.chain;
         match &self.selection.part {
             Part::Prefix(prefix) => self.run_range(chain, KeyRange::prefix(prefix.clone())).await,
             Part::Entity(name) => self.run_entity(chain, self.client.entity_named(name)?).await,
@@ -193,7 +213,7 @@ impl<'a> Join<'a> {
     async fn run_range(&self, chain: &Chain, range: KeyRange) -> Result<Tally, RestoreError> {
         let shards = chain.overlapping(&range);
         // A partial backup says nothing about these keys, so none of them is newer than it.
-        let known = shards.filter(|shard| shard.content != Content::Missing);
+        let known = shards.filter(|shard| !chain.lacks(shard));
         let joins = known.map(|shard| intersection(shard, &range)).map(async |range| {
             let saved = Merged::of_range(chain, &range)?;
             let scan = Box::new(self.client.scan(range.clone(), usize::MAX));
@@ -206,12 +226,14 @@ impl<'a> Join<'a> {
     }
 
     async fn run_entity(&self, chain: &Chain, entity: Entity) -> Result<Tally, RestoreError> {
+        let saved = SavedEntity::find(chain, &entity)?;
         let live = Live::Entity {
             entity: entity.clone(),
+            marker: saved.as_ref().map(|it| it.marker.clone()).unwrap_or_default(),
             page: VecDeque::new(),
             next: Some(Bytes::new()),
         };
-        let Some(saved) = SavedEntity::find(chain, &entity)? else {
+        let Some(saved) = saved else {
             let tally = Self {
                 writer: None,
                 ..*self
@@ -236,15 +258,23 @@ impl<'a> Join<'a> {
     ) -> Result<Tally, RestoreError> {
         let (mut tally, mut pending, mut bytes) = (Tally::default(), Vec::new(), 0);
         let (mut was, mut is) = (saved.next().transpose()?, live.next(self.client).await?);
+        let mut marker = Bytes::new();
         while let Some(key) = was.iter().chain(&is).map(|pair| &pair.key).min().cloned() {
             let (old, new) = (was.take_if(|it| it.key == key), is.take_if(|it| it.key == key));
             if old.is_some() {
+                if entities::is_marker(&key) {
+                    marker = key.clone();
+                }
                 was = saved.next().transpose()?;
             }
             if new.is_some() {
                 is = live.next(self.client).await?;
             }
-            if let Some(write) = self.compare(old, new, &mut tally) {
+            let absence = match &live {
+                Live::Keys { .. } => self.absence(&key, &marker),
+                Live::Entity { marker, .. } => self.absence(marker, marker),
+            };
+            if let Some(write) = self.compare(old, new, absence, &mut tally) {
                 bytes += write.key.len() + write.value.len();
                 pending.push(write);
             }
@@ -257,11 +287,25 @@ impl<'a> Join<'a> {
         Ok(tally)
     }
 
+    /// `marker` is the last saved one up to the key.
+    fn absence(&self, key: &[u8], marker: &[u8]) -> Absence {
+        let Some(unavailable) = self.chain.unavailable() else {
+            return Absence::Certain;
+        };
+        let is_of_unknown_entity = layout::marker_of(key) != marker
+            && layout::parse(key).is_some_and(|it| unavailable.touches_collection(it.collection));
+        match is_of_unknown_entity || unavailable.undecided.contains(key) {
+            true => Absence::Doubtful,
+            false => Absence::Certain,
+        }
+    }
+
     /// Counts one key, and returns the version to write for it. Version 0 is a deletion.
     fn compare(
         &self,
         saved: Option<KeyValue>,
         live: Option<KeyValue>,
+        absence: Absence,
         tally: &mut Tally,
     ) -> Option<KeyValue> {
         let counts = &mut tally.differences;
@@ -272,13 +316,20 @@ impl<'a> Join<'a> {
             counts.others += u64::from(live.is_some());
             return None;
         }
+        if saved
+            .as_ref()
+            .is_some_and(|pair| entities::leads_to_unavailable(self.chain, pair))
+        {
+            counts.others += u64::from(live.is_some());
+            return None;
+        }
         let was_saved = saved.is_some();
         let is_outdated = |pair: &KeyValue| self.outdated.is_some_and(|keys| keys.contains(&pair.key[..]));
         let saved = saved.filter(|pair| !is_leased && !is_outdated(pair));
         counts.skipped += u64::from(was_saved && saved.is_none());
         let Some(saved) = saved else {
             let key = live?.key;
-            if self.selection.exact && !is_leased {
+            if self.selection.exact && !is_leased && absence == Absence::Certain {
                 counts.deleted += 1;
                 return Some(KeyValue {
                     key,
@@ -331,6 +382,15 @@ impl<'a> Join<'a> {
     }
 }
 
+/// What it means that a backup does not have a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Absence {
+    /// The key did not exist.
+    Certain,
+    /// An undecided transaction may have written it, or its entity may have been in an unavailable slot.
+    Doubtful,
+}
+
 /// The cluster's side of a join, in key order.
 enum Live {
     Keys {
@@ -340,6 +400,8 @@ enum Live {
     },
     Entity {
         entity: Entity,
+        /// The saved one; empty if there is none.
+        marker: Bytes,
         page: VecDeque<KeyValue>,
         next: Option<Bytes>,
     },
@@ -362,7 +424,9 @@ impl Live {
                 }
                 Ok(pair)
             }
-            Self::Entity { entity, page, next } => {
+            Self::Entity {
+                entity, page, next, ..
+            } => {
                 while page.is_empty()
                     && let Some(start) = next.take()
                 {

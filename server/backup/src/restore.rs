@@ -113,6 +113,15 @@ pub enum RestoreError {
         /// Its collection and id.
         name: String,
     },
+    /// A partial restore point may lack the entity. Nothing was written.
+    #[error(
+        "the point does not have the entity {name:?}, which may have been in what was unavailable: choose a whole \
+         point with --at"
+    )]
+    EntityUnavailable {
+        /// Its collection and id.
+        name: String,
+    },
     /// The cluster does not hold what was written.
     #[error(
         "the cluster does not hold what was restored: {missing} keys are missing and {different} have other values, \
@@ -174,12 +183,16 @@ pub async fn restore_with<E: From<RestoreError>>(
         .try_for_each_concurrent(SHARDS_AT_ONCE, write)
         .await?;
     progress("comparing the cluster with the backup".to_owned());
-    let compared = shards().map(|shard| restore.compare(shard));
+    let saved = (0..chain.shards().len()).filter(|shard| {
+        let range = chain.shards()[*shard].range();
+        !chain.latest().manifest.lacks(&range)
+    });
+    let compared = stream::iter(saved).map(|shard| restore.compare(shard));
     let compared: Vec<Compared> = compared.buffered(SHARDS_AT_ONCE).try_collect().await?;
     let mut total = Compared::default();
     compared.into_iter().for_each(|of_shard| total.add(of_shard));
     Box::pin(crate::entities::merge_copies(client, &total.other_markers)).await?;
-    Box::pin(crate::entities::repair_all(client, b"", progress)).await?;
+    Box::pin(crate::entities::repair_all(client, chain, b"", progress)).await?;
     warn_of_leases(total.leased, progress);
     Ok(total.restored(options)?)
 }
@@ -215,7 +228,9 @@ pub(super) struct Restore<'a> {
 
 impl Restore<'_> {
     fn is_skipped(&self, pair: &KeyValue) -> bool {
-        (self.options.skip_leased && pair.lease > 0) || self.outdated.contains(&pair.key[..])
+        (self.options.skip_leased && pair.lease > 0)
+            || self.outdated.contains(&pair.key[..])
+            || self.options.into_non_empty && crate::entities::leads_to_unavailable(self.chain, pair)
     }
 
     async fn write(&self, shard: usize) -> Result<(), RestoreError> {

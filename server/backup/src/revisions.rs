@@ -41,6 +41,10 @@ pub(crate) async fn skip_ahead(
         .max(now_us)
         .min(REVISION_MAX);
     let raise = |range: KeyRange| async move {
+        // It gets no write, and may still be unavailable.
+        if options.into_non_empty && chain.latest().manifest.lacks(&range) {
+            return Ok(());
+        }
         let key = range.start.clone().max(Bytes::from_static(&[0]));
         if options.into_non_empty && client.get(key.clone()).await?.revision >= backed_up(chain, &range) {
             return Ok(());

@@ -1,7 +1,7 @@
 //! What a listing says about a repository: its points, their chains, and what pruning may delete. No I/O.
 //!
-//! Pruning removes whole chains, and keeps the one that serves the oldest time within the retention. It never touches
-//! a number above the last record, which a writer may be about to commit, nor a base that it may still use.
+//! Pruning removes whole chains, and keeps the one that serves the oldest time within the retention, and that of the
+//! newest whole point. It never touches a number above the last record, which a writer may be about to commit, nor a base that it may still use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -145,6 +145,13 @@ impl Catalog {
         points
     }
 
+    /// The last restorable point up to a number that lacks nothing.
+    #[must_use]
+    pub fn last_whole(&self, number: u64) -> Option<&Point> {
+        let mut points = self.restorable().into_iter();
+        points.rfind(|point| point.number <= number && !point.is_partial)
+    }
+
     /// The number of committed points that cannot be restored, because an object is missing. Those that have expired,
     /// and stay only because a rebased point needs them, do not count.
     #[must_use]
@@ -239,7 +246,8 @@ impl Catalog {
         let newest_ms = points.last().map_or(0, |newest| newest.followed_ms);
         let is_old =
             |point: &&&Point| Duration::from_millis(newest_ms.saturating_sub(point.followed_ms)) >= keep;
-        let full = points
+        let whole = points.iter().rposition(|point| !point.is_partial);
+        let full = points[..whole.map_or(points.len(), |index| index + 1)]
             .iter()
             .take_while(is_old)
             .filter(|point| point.kind.begins_chain())
@@ -287,6 +295,7 @@ mod tests {
             kind,
             id: format!("{id:032x}"),
             is_encrypted: false,
+            is_partial: false,
         }
     }
 
@@ -392,6 +401,24 @@ mod tests {
             ]
         });
         names.collect()
+    }
+
+    #[test]
+    fn the_chain_of_the_newest_whole_point_outlasts_the_retention() {
+        let mut names = names_at(&[1, 2]);
+        let mut add = |number, kind, is_partial| {
+            let point = Point {
+                is_partial,
+                ..point(number, number, 100 * number, kind, 0)
+            };
+            names.extend([point.data_name(), record_name(number)]);
+            let catalog = catalog(&names);
+            let whole = catalog.last_whole(number).map(|it| it.number);
+            (whole, catalog.garbage(Duration::from_millis(1), 0).records.len())
+        };
+        assert_eq!(add(3, Kind::Full, true), (Some(2), 0));
+        assert_eq!(add(4, Kind::Incremental, true), (Some(2), 0));
+        assert_eq!(add(5, Kind::Incremental, false), (Some(5), 2));
     }
 
     #[test]

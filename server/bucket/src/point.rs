@@ -4,6 +4,8 @@
 
 /// Ends the name of the object that stands for an unfinished upload.
 pub(crate) const UPLOAD_SUFFIX: &str = ".upload";
+/// Follows the kind. Release 0.5 does not know such a name, so it finds the point missing.
+const PARTIAL_SUFFIX: &str = "_partial";
 const ID_DIGITS: usize = 32;
 
 /// One backup in a repository.
@@ -22,6 +24,8 @@ pub struct Point {
     pub id: String,
     /// Whether its data is in the age format.
     pub is_encrypted: bool,
+    /// Whether it lacks what was unavailable. Its record says what.
+    pub is_partial: bool,
 }
 
 /// What a point builds on.
@@ -74,8 +78,9 @@ impl Point {
             Kind::Base => ("full".to_owned(), "base"),
         };
         let suffix = if self.is_encrypted { ".age" } else { "" };
+        let partial = if self.is_partial { PARTIAL_SUFFIX } else { "" };
         format!(
-            "{number}-{}-{}-{kind}-{}.{extension}{suffix}",
+            "{number}-{}-{}-{kind}{partial}-{}.{extension}{suffix}",
             self.time_ms, self.followed_ms, self.id
         )
     }
@@ -85,6 +90,10 @@ impl Point {
         let [number, time_ms, followed_ms, kind, id] = fields[..] else {
             return None;
         };
+        let (is_partial, kind) = (
+            kind.ends_with(PARTIAL_SUFFIX),
+            kind.trim_end_matches(PARTIAL_SUFFIX),
+        );
         let point = Self {
             number: number.parse().ok()?,
             time_ms: time_ms.parse().ok()?,
@@ -100,6 +109,7 @@ impl Point {
             },
             id: id.to_owned(),
             is_encrypted: name.ends_with(".age"),
+            is_partial,
         };
         let is_id = id.len() == ID_DIGITS && id.bytes().all(|byte| byte.is_ascii_hexdigit());
         (is_id && point.data_name() == name).then_some(point)
@@ -176,6 +186,7 @@ mod tests {
                 ][rng.random_range(0..5)],
                 id: format!("{:032x}", rng.random::<u128>()),
                 is_encrypted: rng.random(),
+                is_partial: rng.random(),
             };
             for name in [
                 Name::Record(point.number),

@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use crate::Draft;
 
 const FORMAT: u64 = 1;
+/// Of a partial point, which release 0.5 must refuse.
+const FORMAT_PARTIAL: u64 = 2;
 
 /// What a repository shows of a point without a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +64,7 @@ impl Stored {
 pub(crate) enum DecodeError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("it has format {0}, and this program reads format {FORMAT}")]
+    #[error("it has format {0}, and this program reads formats up to {FORMAT_PARTIAL}")]
     Format(u64),
     #[error("its checksum does not match")]
     Checksum,
@@ -71,7 +73,11 @@ pub(crate) enum DecodeError {
 impl Record {
     pub(crate) fn new(draft: &Draft<'_>, stored: Stored, previous: Option<Link>) -> Self {
         let unsigned = Self {
-            format: FORMAT,
+            format: if draft.point.is_partial {
+                FORMAT_PARTIAL
+            } else {
+                FORMAT
+            },
             data: draft.point.data_name(),
             recipients: draft.recipients.to_vec(),
             manifest: draft.backup.manifest.clone(),
@@ -90,7 +96,10 @@ impl Record {
 
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let document: serde_json::Value = serde_json::from_slice(bytes)?;
-        if let Some(format) = document["format"].as_u64().filter(|format| *format != FORMAT) {
+        if let Some(format) = document["format"]
+            .as_u64()
+            .filter(|format| !(FORMAT..=FORMAT_PARTIAL).contains(format))
+        {
             return Err(DecodeError::Format(format));
         }
         let record = Self::deserialize(document)?;
@@ -126,6 +135,7 @@ mod tests {
             kind: Kind::Full,
             id: "a".to_owned(),
             is_encrypted: true,
+            is_partial: false,
         };
         let draft = Draft {
             point: &point,
@@ -143,8 +153,8 @@ mod tests {
             assert!(Record::decode(&flipped).is_err(), "bit {bit}");
         }
         assert!(matches!(
-            Record::decode(br#"{"format":2}"#),
-            Err(DecodeError::Format(2))
+            Record::decode(br#"{"format":3}"#),
+            Err(DecodeError::Format(3))
         ));
     }
 }

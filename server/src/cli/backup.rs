@@ -156,7 +156,7 @@ pub struct BackupRestoreArgs {
     /// Skip keys that were attached to a lease
     #[arg(long)]
     pub skip_leased: bool,
-    /// Allow a backup that lacks a range or a keyspace
+    /// Allow a backup or a restore point that lacks a range or a keyspace; no key is deleted where it lacks any
     #[arg(long)]
     pub allow_partial: bool,
     /// Allow a cluster that does not require TLS and logins, although the backup's did
@@ -184,7 +184,7 @@ pub struct BackupRestoreArgs {
     #[arg(long, group = "part", value_name = "NAME")]
     pub keyspace: Option<String>,
     /// Also delete the keys that the backup lacks; for a whole cluster, add --into-non-empty
-    #[arg(long, conflicts_with = "allow_partial")]
+    #[arg(long)]
     pub exact: bool,
     /// Count the keys that would be added, changed and deleted, and write nothing
     #[arg(long)]

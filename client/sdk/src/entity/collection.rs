@@ -84,6 +84,12 @@ impl Collection {
         Ok(open.map(|slot| slot.region.clone()).collect())
     }
 
+    /// The region of each slot, by its number. Closed slots are included.
+    pub async fn slot_regions(&self) -> Result<Vec<String>, EntityError> {
+        let route = self.client.known_collection(&self.name).await?;
+        Ok(route.slots.iter().map(|slot| slot.region.clone()).collect())
+    }
+
     /// See [`Client::entity`].
     pub fn entity(&self, id: &str) -> Result<Entity, EntityError> {
         self.client.entity(&self.name, id)

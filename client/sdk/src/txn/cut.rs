@@ -15,7 +15,7 @@
 
 mod seeded;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -26,13 +26,13 @@ use crate::client::{Client, misread};
 use crate::dispatch::Answer;
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
-use crate::proto::{Hold, ReadSpan, Validate, reply};
+use crate::proto::{Hold, KeyRun, ReadSpan, Validate, reply};
 use crate::request::Operation;
 use crate::seeded_bug;
 use crate::watch::common;
 
 /// A revision that is never valid.
-const UNKNOWN: u64 = u64::MAX;
+pub(super) const UNKNOWN: u64 = u64::MAX;
 /// Passes that wait for locks behind closed gates. Locks that outlast them wait for recovery, or for those
 /// gates.
 const DRAINS_MAX: u32 = 7;
@@ -54,14 +54,34 @@ pub(super) struct Gates {
     timed_closings_left: u32,
     /// The shortest seen, by shard. A longer one includes a connection's setup, an election or the reader's pause.
     round_trips: ByShard,
+    lost: Lost,
+    /// As in the last pass.
+    pub(super) undecided: Vec<KeyRange>,
+}
+
+/// Ranges that a cut leaves out. It passes the locks of the transactions that have their anchors there.
+#[derive(Default)]
+struct Lost {
+    ranges: Vec<KeyRun>,
+    /// The shards that have shown a lock. Only they get the ranges, which may be many.
+    told: BTreeSet<u64>,
 }
 
 /// What all shards answered.
 pub(super) struct Pass {
     pub(super) is_current: bool,
-    is_locked: bool,
-    revisions: RangeMap<u64>,
+    /// The ids of the shards with a write lock.
+    locked: Vec<u64>,
+    /// The pieces in which locks were passed.
+    undecided: Vec<KeyRange>,
+    pub(super) revisions: RangeMap<u64>,
     round_trips: ByShard,
+}
+
+impl Pass {
+    fn is_locked(&self) -> bool {
+        !self.locked.is_empty()
+    }
 }
 
 type ByShard = BTreeMap<u64, Duration>;
@@ -84,7 +104,22 @@ impl Gates {
             may_be_closed: false,
             timed_closings_left: TIMED_CLOSINGS_MAX,
             round_trips: BTreeMap::new(),
+            lost: Lost::default(),
+            undecided: Vec::new(),
         }
+    }
+
+    /// For a reader of all keys outside `lost`.
+    pub(super) fn without(client: &Client, lost: &[KeyRange]) -> Self {
+        let mut gates = Self::of_reader(client, vec![KeyRange::all()]);
+        lost.iter().for_each(|range| gates.ranges.remove(range));
+        let disjoint = RangeMap::from_iter(lost.iter().map(|range| (range.clone(), ())));
+        let runs = disjoint.iter().map(|(range, ())| KeyRun {
+            start: range.start.clone(),
+            end: range.end.clone(),
+        });
+        gates.lost.ranges = runs.collect();
+        gates
     }
 
     /// For a transaction that keeps them closed until it has committed.
@@ -104,17 +139,18 @@ impl Gates {
                 }
                 _ => self.set(budget, &revisions, hold, Pace::AtOnce).await?,
             };
-            revisions = found.revisions;
+            let is_locked = found.is_locked();
+            (revisions, self.undecided) = (found.revisions, found.undecided);
             attempts += 1;
             // Seeded bug B60: a cut from one pass.
-            if found.is_current || seeded_bug::is_on("B60") && !found.is_locked {
+            if found.is_current || seeded_bug::is_on("B60") && !is_locked {
                 return Ok(Cut(revisions));
             }
-            let pause = match (found.is_locked, drains) {
+            let pause = match (is_locked, drains) {
                 (false, _) | (_, 0) => Duration::ZERO,
                 _ => Duration::from_millis(1 << drains),
             };
-            (hold, drains) = match found.is_locked {
+            (hold, drains) = match is_locked {
                 true if drains == DRAINS_MAX => (Hold::Nothing, drains + 1),
                 true => (Hold::Prepares, drains % (DRAINS_MAX + 1) + 1),
                 false if attempts == 1 => (hold, 0),
@@ -142,7 +178,7 @@ impl Gates {
             return wrong.await;
         }
         let closed = self.set(budget, reads, Hold::Writes, Pace::Timed).await?;
-        if closed.is_current || closed.is_locked {
+        if closed.is_current || closed.is_locked() {
             return Ok(closed);
         }
         self.timed_closings_left = 0;
@@ -163,7 +199,8 @@ impl Gates {
             Pace::Timed => delays(&self.round_trips),
         };
         self.may_be_closed |= hold != Hold::Nothing;
-        let found = delayed_pass(budget, reads, self.token, hold, &delays).await?;
+        let found = delayed_pass(budget, reads, self.token, hold, &delays, &self.lost).await?;
+        self.lost.told.extend(&found.locked);
         self.may_be_closed = hold != Hold::Nothing;
         let shortest = |(&shard, &took): (&u64, &Duration)| {
             (
@@ -208,7 +245,7 @@ pub(super) async fn pass(
     gate: u64,
     hold: Hold,
 ) -> Result<Pass, Failure> {
-    delayed_pass(budget, reads, gate, hold, &ByShard::new()).await
+    delayed_pass(budget, reads, gate, hold, &ByShard::new(), &Lost::default()).await
 }
 
 async fn delayed_pass(
@@ -217,6 +254,7 @@ async fn delayed_pass(
     gate: u64,
     hold: Hold,
     delays: &ByShard,
+    lost: &Lost,
 ) -> Result<Pass, Failure> {
     let parts = reads_by_shard(&budget.client.cluster.routes.table(), reads);
     let calls = Vec::from_iter(parts.iter().map(|(shard, part)| {
@@ -224,13 +262,18 @@ async fn delayed_pass(
             spans: part.reads.clone(),
             gate,
             hold: hold.into(),
+            lost: match lost.told.contains(shard) {
+                true => lost.ranges.clone(),
+                false => Vec::new(),
+            },
             ..Validate::default()
         };
         send_after(budget, delays.get(shard).copied(), request)
     }));
     let mut pass = Pass {
         is_current: true,
-        is_locked: false,
+        locked: Vec::new(),
+        undecided: Vec::new(),
         revisions: RangeMap::default(),
         round_trips: BTreeMap::new(),
     };
@@ -247,7 +290,7 @@ async fn delayed_pass(
             (result.current, result.locked) = (true, false);
         }
         pass.is_current &= result.current;
-        pass.is_locked |= result.locked;
+        pass.locked.extend(result.locked.then_some(shard));
         pass.round_trips.insert(shard, took);
         for ReadSpan { start, end, .. } in part.reads {
             let range = KeyRange { start, end };
@@ -258,6 +301,7 @@ async fn delayed_pass(
             } else {
                 UNKNOWN
             };
+            pass.undecided.extend(result.undecided.then(|| range.clone()));
             pass.revisions.insert(range, revision);
         }
     }

@@ -3,8 +3,9 @@
 //! - [`tx`]: one attempt's reads and buffered writes. [`function`]: slips in their use. [`run`]: retries. [`queue`]: waiting for busy keys.
 //! - [`conditional`]: `transact` on top of both. [`unchanged`]: its range comparisons. [`revisions`]: those of its results.
 //! - [`commit`]: two-phase commit. [`cleanup`]: what follows the outcome. [`renewal`]: keeping a slow commit alive.
-//! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them.
+//! - [`cut`]: revisions that held at one instant. [`snapshot`]: reads at them. [`available`]: a cut without lost shards.
 
+mod available;
 mod budget;
 mod cleanup;
 mod commit;
@@ -24,6 +25,7 @@ mod token;
 mod tx;
 mod unchanged;
 
+pub use available::AvailableCut;
 pub(crate) use budget::Budget;
 pub(crate) use commit::{Coordinator, Terms, cancel};
 pub(crate) use conditional::{Plan, check_range, earlier_outcome, recorded_outcome};

@@ -4,14 +4,18 @@ use std::io;
 use std::path::Path;
 use std::time::Instant;
 
-use client::{Feature, Location};
-use godwit_backup::{self as backup, CreateError, Form, History, Manifest, Order, Progress, Source};
+use client::{Client, Feature, KeyRange, Location};
+use godwit_backup::{
+    self as backup, CreateError, Form, History, Manifest, Order, Progress, Source, Unavailable,
+};
 use godwit_etcd::admin::Admin;
 use placement::{SavedPolicy, Settings};
 use rand::TryRng;
 
+use super::BackupError;
 use super::command::{CALL, now_ms, tell};
 use super::history::Historian;
+use super::outage::Prober;
 use super::settings::{self, Cluster};
 use crate::cli::ConnectArgs;
 use crate::verbs::VerbError;
@@ -110,6 +114,13 @@ impl<'a> Capture<'a> {
         Ok(Box::pin(self.historian.advance(base, next)).await?)
     }
 
+    pub(super) fn prober(&self) -> Prober {
+        Prober {
+            client: self.source.client.clone(),
+            admin: self.admin.clone(),
+        }
+    }
+
     pub(super) fn cluster_id(&self) -> &str {
         &self.source.cluster_id
     }
@@ -118,9 +129,13 @@ impl<'a> Capture<'a> {
         &mut self,
         order: Order,
         form: Form,
+        lost: &Unavailable,
         progress: Progress<'_>,
     ) -> Result<Captured, VerbError> {
         self.list_shards().await;
+        if lost.ranges.covers(&KeyRange::all()) && !self.has_available_keyspace(lost).await {
+            return Err(BackupError::NothingAvailable.into());
+        }
         let (directory, base) = (
             order.folder.clone(),
             order.base.as_ref().map(|base| &base.manifest),
@@ -131,7 +146,13 @@ impl<'a> Capture<'a> {
         let (mut settings, mut keyspaces_at) = (None, None);
         let rest = async {
             let following = self.continuity.as_mut().map(|it| (&earlier[..], &mut it.leases));
-            let files = Box::pin(keyspaces::save_all(&self.admin, &directory, following)).await?;
+            let files = Box::pin(keyspaces::save_all(
+                &self.admin,
+                &directory,
+                &lost.keyspaces,
+                following,
+            ))
+            .await?;
             keyspaces_at = (!files.is_empty()).then(Instant::now);
             // Last, so that the rights are at least as new as the data that they protect.
             let mut read = self.cluster.settings().await?;
@@ -151,8 +172,15 @@ impl<'a> Capture<'a> {
             }
             Ok::<_, VerbError>(files)
         };
-        let (manifest, cut_at) =
-            Box::pin(backup::create_timed(&self.source, order, form, progress, rest)).await?;
+        let (manifest, cut_at) = Box::pin(backup::create_timed(
+            &self.source,
+            order,
+            form,
+            lost,
+            progress,
+            rest,
+        ))
+        .await?;
         if let Some(continuity) = &mut self.continuity {
             continuity.last = Some((manifest.id.clone(), settings));
         }
@@ -162,17 +190,28 @@ impl<'a> Capture<'a> {
         })
     }
 
-    /// The shards come from the shard map, which every host serves without the placement group.
+    async fn has_available_keyspace(&self, lost: &Unavailable) -> bool {
+        let keyspaces = self.admin.list().await.unwrap_or_default();
+        keyspaces
+            .iter()
+            .any(|it| !lost.keyspaces.contains(&it.settings.name))
+    }
+
     async fn list_shards(&mut self) {
         let client = &self.source.client;
         if !self.source.shards.is_empty() {
             // An outdated map only costs a redirect.
             drop(client.refresh_map().await);
         }
-        let next = |shard: &Location| (!shard.range.end.is_empty()).then(|| client.locate(&shard.range.end));
-        let shards = std::iter::successors(Some(client.locate(b"")), next);
-        self.source.shards = shards.map(|shard| (shard.shard_id, shard.range)).collect();
+        self.source.shards = shards_of(client);
     }
+}
+
+/// Their ids and keys, from the shard map, which every host serves without the placement group.
+pub(super) fn shards_of(client: &Client) -> Vec<(u64, KeyRange)> {
+    let next = |shard: &Location| (!shard.range.end.is_empty()).then(|| client.locate(&shard.range.end));
+    let shards = std::iter::successors(Some(client.locate(b"")), next);
+    shards.map(|shard| (shard.shard_id, shard.range)).collect()
 }
 
 pub(super) fn new_id(folder: &Path) -> Result<String, CreateError> {

@@ -11,10 +11,11 @@ use placement::auth::ClusterRole;
 use serde_json::{Value, json};
 
 use super::error::listed;
+use super::missing::{add_missing, missing};
 use super::provisional::Provisional;
 use super::scratch::Scratch;
-use super::sources::{STDIO, verified_chain};
-use super::{create, every_point, follow, offline, points, restore};
+use super::sources::{Partial, STDIO, verified_chain};
+use super::{create, every_point, follow, points, restore};
 use crate::cli::{BackupArgs, BackupVerb, ConnectArgs};
 use crate::verbs::connect::operator_of;
 use crate::verbs::keyspace::backup as keyspaces;
@@ -47,7 +48,8 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
         }
         BackupVerb::Verify(args) if args.all => (Box::pin(every_point::verify(args, scratch)).await?, None),
         BackupVerb::Verify(args) => {
-            let (chain, point) = Box::pin(verified_chain(&args.folders, &args.point, scratch)).await?;
+            let reading = verified_chain(&args.folders, &args.point, Partial::Allowed, scratch);
+            let (chain, point) = Box::pin(reading).await?;
             (verified(&backup::count_keys(chain)?), point)
         }
         BackupVerb::Restore(args) => {
@@ -57,7 +59,12 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
             }
             let provisional = Box::pin(Provisional::begin(connect, args, scratch)).await;
             let restored = Box::pin(async {
-                let (chain, point) = Box::pin(verified_chain(&args.folders, &args.point, scratch)).await?;
+                let partial = match args.allow_partial {
+                    true => Partial::Allowed,
+                    false => Partial::Refused,
+                };
+                let (chain, point) =
+                    Box::pin(verified_chain(&args.folders, &args.point, partial, scratch)).await?;
                 Ok::<_, VerbError>((
                     Box::pin(restore::run(connect, args, selection, &chain)).await?,
                     point,
@@ -75,10 +82,15 @@ pub async fn backup(connect: &ConnectArgs, args: BackupArgs, out: &mut dyn Write
         }
         BackupVerb::List(args) => (Box::pin(points::list(&args.url)).await?, None),
         BackupVerb::Follow(args) => {
-            let mut print = |point: &Point, size| {
-                let text = format!("{}: {}", points::describe(point), bytes(size));
+            let mut print = |point: &Point, manifest: &Manifest, size: u64| {
+                let mut text = format!("{}: {}", points::describe(point), bytes(size));
+                if point.is_partial {
+                    text.push_str(&format!("; missing: {}", listed(&missing(manifest))));
+                }
+                let mut document = points::document(point);
+                add_missing(&mut document, manifest);
                 // A full disk under the log must not stop the backups.
-                drop(writeln!(out, "{}", answer((points::document(point), text))));
+                drop(writeln!(out, "{}", answer((document, text))));
             };
             Box::pin(follow::run(connect, args, scratch.path()?, &mut print)).await?;
             return Ok(Exit::Ok);
@@ -135,12 +147,20 @@ pub(super) fn report(
     manifest: &Manifest,
     files: &[backup::KeyspaceFile],
 ) -> (Value, String) {
-    let ((mut document, mut text), missing) = (keyspaces::report(output, files), offline::missing(manifest));
+    let (mut document, text) = keyspaces::report(output, files);
     document["has_settings"] = has_settings.into();
+    with_missing((document, text), manifest)
+}
+
+pub(super) fn with_missing(
+    (mut document, mut text): (Value, String),
+    manifest: &Manifest,
+) -> (Value, String) {
+    let missing = missing(manifest);
     if !missing.is_empty() {
         text.push_str(&format!("\nthe backup is partial; missing: {}", listed(&missing)));
-        document["missing"] = missing.into();
     }
+    add_missing(&mut document, manifest);
     (document, text)
 }
 

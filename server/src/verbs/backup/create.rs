@@ -7,11 +7,14 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use godwit_backup::{self as backup, Backup, CreateError, Form, History, Manifest, Order};
+use godwit_backup::{self as backup, Backup, CreateError, Form, History, Manifest, Order, Unavailable};
 use godwit_bucket::{Catalog, Draft, Kind, Point, Repository, check_recipients};
 
 use super::capture::{Capture, Captured, new_id};
 use super::command::{now_ms, tell};
+use super::error::listed;
+use super::missing::unavailable_parts;
+use super::outage::{PATIENCE_MIN, may_be_outage};
 use super::scratch::Scratch;
 use super::sources::{self, refuse_terminal};
 use super::{BackupError, offline, signals};
@@ -94,6 +97,7 @@ async fn to_repository(
             .map_or(Kind::Full, |_| Kind::Detached),
         id: captured.manifest.id.clone(),
         is_encrypted: !args.encrypt_to.is_empty(),
+        is_partial: false,
     });
     let manifest = captured.manifest;
     let made = Backup { folder, manifest };
@@ -137,6 +141,18 @@ pub(super) async fn abandon(repository: &Repository, point: &Point) {
     }
 }
 
+/// A failed read names only the first shard or keyspace that did not answer, so this names them all.
+async fn read_cluster(connect: &ConnectArgs, order: Order) -> Result<Captured, VerbError> {
+    let (mut capture, none) = (Capture::connect(connect).await?, Unavailable::default());
+    let captured = capture.run(order, Form::Complete, &none, &tell).await;
+    if captured.as_ref().is_err_and(may_be_outage)
+        && let Some(lost) = capture.prober().more_lost(&none, PATIENCE_MIN).await
+    {
+        tell(format!("unavailable: {}", listed(&unavailable_parts(&lost))));
+    }
+    captured
+}
+
 async fn make(
     connect: &ConnectArgs,
     args: &BackupCreateArgs,
@@ -154,13 +170,7 @@ async fn make(
         piece: Duration::from_millis(args.piece_ms),
     };
     if args.from_data_dir.is_empty() {
-        return Box::pin(async {
-            Capture::connect(connect)
-                .await?
-                .run(order, Form::Complete, &tell)
-                .await
-        })
-        .await;
+        return Box::pin(read_cluster(connect, order)).await;
     }
     Ok(Captured {
         taken: Instant::now(),

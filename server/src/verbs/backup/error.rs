@@ -25,6 +25,18 @@ pub enum BackupError {
     #[error("nothing was restored: the backup lacks {}. Restore the rest with --allow-partial", listed(.0))]
     Partial(Vec<String>),
     #[error(
+        "nothing was restored: {point} lacks {}. Restore the rest with --allow-partial. {whole}", listed(.missing)
+    )]
+    PartialPoint {
+        point: String,
+        missing: Vec<String>,
+        whole: String,
+    },
+    #[error("nothing was restored: --exact needs a backup of stopped hosts that lacks nothing")]
+    ExactFromRescue,
+    #[error("no shard and no keyspace is available")]
+    NothingAvailable,
+    #[error(
         "nothing was restored: the backup is of a cluster that required TLS and logins, and this cluster does not. \
          Start its hosts with --certs-dir, or accept that with --allow-insecure"
     )]

@@ -45,13 +45,19 @@ pub(super) async fn verify(
         ))
         .await
     };
+    let partial = catalog.restorable().iter().filter(|it| it.is_partial).count();
     let (points, chains) = Box::pin(read_chains(&repository, catalog, read)).await?;
-    let text = format!(
+    let mut text = format!(
         "intact: {} in {}",
         counted(points, "point"),
         counted(chains, "chain")
     );
-    Ok((json!({ "points": points, "chains": chains }), text))
+    let mut document = json!({ "points": points, "chains": chains });
+    if partial > 0 {
+        text.push_str(&format!("; partial points: {partial}, see `godwit backup list`"));
+        document["partial"] = partial.into();
+    }
+    Ok((document, text))
 }
 
 /// Reads the chains that begin within `catalog`, and returns the numbers of intact points and chains.

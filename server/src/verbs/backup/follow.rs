@@ -30,12 +30,15 @@ use crate::verbs::VerbError;
 const PRUNE_INTERVAL_MAX: Duration = Duration::from_secs(60 * 60);
 const SECOND: Duration = Duration::from_secs(1);
 
-/// Runs until a signal, or an error that waiting cannot mend. `report` gets each committed point and its size.
+/// Gets each committed point, its manifest and its size.
+type Report<'a> = dyn FnMut(&Point, &Manifest, u64) + 'a;
+
+/// Runs until a signal, or an error that waiting cannot mend.
 pub(super) async fn run(
     connect: &ConnectArgs,
     args: &BackupFollowArgs,
     scratch: &Path,
-    report: &mut dyn FnMut(&Point, u64),
+    report: &mut Report<'_>,
 ) -> Result<(), VerbError> {
     if args.url.as_os_str() == super::sources::STDIO {
         return Err(BackupError::FollowedStream.into());
@@ -82,7 +85,7 @@ pub(super) struct Follower<'a> {
 }
 
 impl Follower<'_> {
-    async fn run(&self, report: &mut dyn FnMut(&Point, u64)) -> Result<Infallible, VerbError> {
+    async fn run(&self, report: &mut Report<'_>) -> Result<Infallible, VerbError> {
         let id = new_id(self.scratch)?;
         self.retry(async || self.repository.probe(&id, &tell).await)
             .await?;
@@ -98,7 +101,7 @@ impl Follower<'_> {
         }
     }
 
-    async fn run_pipeline(&self, report: &mut dyn FnMut(&Point, u64)) -> Result<Infallible, VerbError> {
+    async fn run_pipeline(&self, report: &mut Report<'_>) -> Result<Infallible, VerbError> {
         let tip = Box::pin(self.resume()).await?;
         let (queue, queued) = mpsc::unbounded_channel();
         tokio::select! {
@@ -120,7 +123,11 @@ impl Follower<'_> {
             return Err(BackupError::Occupied(self.args.url.clone()).into());
         }
         let age = Duration::from_millis(now_ms().saturating_sub(newest.time_ms));
-        self.metrics.record_age(age);
+        // Without a whole point it counts from the oldest, so that a restart does not end the alert.
+        let whole = catalog.last_whole(newest.number).or(catalog.points().next());
+        let whole_ms = whole.unwrap_or(newest).time_ms;
+        self.metrics
+            .record_age(Duration::from_millis(now_ms().saturating_sub(whole_ms)));
         tip.time_ms = newest.time_ms;
         // The wall clock may be wrong, so it adds one interval at most.
         tip.followed.0 = newest.followed_ms + age.min(self.args.every).as_millis() as u64;
@@ -188,7 +195,7 @@ impl Follower<'_> {
     async fn commit_points(
         &self,
         mut queued: mpsc::UnboundedReceiver<Queued>,
-        report: &mut dyn FnMut(&Point, u64),
+        report: &mut Report<'_>,
     ) -> Result<Infallible, VerbError> {
         let (prune_every, mut pruned) = ((self.args.keep / 10).min(PRUNE_INTERVAL_MAX), None::<Instant>);
         while let Some((staged, permit)) = queued.recv().await {
@@ -206,9 +213,10 @@ impl Follower<'_> {
             self.retry(async || self.repository.publish(&draft, &tell).await)
                 .await?;
             self.uploading.set(None);
-            self.metrics.record_age(staged.taken.elapsed());
-            self.metrics.count_point();
-            report(point, staged.bytes_with_base());
+            let manifest = &staged.files.0.manifest;
+            self.metrics
+                .count_point(staged.taken.elapsed(), manifest.unavailable.as_ref());
+            report(point, manifest, staged.bytes_with_base());
             if pruned.is_none_or(|at| at.elapsed() >= prune_every) {
                 self.prune(point.number, staged.pending_base()).await?;
                 pruned = Some(Instant::now());

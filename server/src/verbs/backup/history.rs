@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use client::{Client, KeyRange};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use godwit_backup::{History, Manifest, Mark};
+use godwit_backup::{Content, History, Manifest, Mark};
 use godwit_etcd::admin::Admin;
 use godwit_etcd::copy::changes;
 use godwit_etcd::{Status, pb};
@@ -31,6 +31,8 @@ struct Subject {
     what: String,
     store: Store,
     revision: u64,
+    /// It was unavailable, in whole or in part.
+    is_lost: bool,
 }
 
 enum Store {
@@ -65,10 +67,11 @@ impl Historian {
         let mut checks = Vec::new();
         for (name, subject) in &was {
             let revision = now.get(name).map(|it| it.revision);
+            let is_connected = connections == self.connections && !subject.is_lost;
             let is_behind = match &subject.store {
-                Store::Range(_) if revision == Some(subject.revision) && connections == self.connections => {
-                    continue;
-                }
+                Store::Range(_) if revision == Some(subject.revision) && is_connected => continue,
+                Store::Range(range) if is_lost(next, range) => continue,
+                Store::Keyspace(_) if now.get(name).is_some_and(|it| it.is_lost) => continue,
                 Store::Keyspace(_) if revision.is_none() => continue,
                 Store::Range(range) if revision.is_none() => next
                     .overlapping(range)
@@ -82,6 +85,7 @@ impl Historian {
         }
         let marks = now
             .iter()
+            .filter(|(name, subject)| !subject.is_lost || mark_of(name, subject).is_some())
             .map(async |(name, subject)| match mark_of(name, subject) {
                 Some(mark) => Ok((name.clone(), mark.clone())),
                 None => self.read(subject).await.map(|mark| (name.clone(), mark)),
@@ -154,13 +158,19 @@ impl Historian {
     }
 }
 
+fn is_lost(manifest: &Manifest, range: &KeyRange) -> bool {
+    (manifest.unavailable.as_ref()).is_some_and(|it| it.ranges.overlaps(range))
+}
+
 /// By the names of their marks. A shard keeps its first key, so its id and its end tell its range.
 fn subjects(manifest: &Manifest) -> BTreeMap<String, Subject> {
-    let shards = manifest.shards.iter().map(|shard| {
+    let shards = manifest.shards.iter();
+    let shards = shards.filter(|it| it.content != Content::Missing).map(|shard| {
         let subject = Subject {
             what: format!("shard {}", shard.shard_id),
             store: Store::Range(shard.range()),
             revision: shard.revision,
+            is_lost: is_lost(manifest, &shard.range()),
         };
         (
             format!("{}-{}", shard.shard_id, shard.end.escape_ascii()),
@@ -173,6 +183,7 @@ fn subjects(manifest: &Manifest) -> BTreeMap<String, Subject> {
             what: format!("keyspace {}", keyspace.name.escape_debug()),
             store: Store::Keyspace(shard),
             revision: keyspace.revision.cast_unsigned(),
+            is_lost: (manifest.unavailable.as_ref()).is_some_and(|it| it.keyspaces.contains(&keyspace.name)),
         };
         Some((shard.0.to_string(), subject))
     });

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use godwit_backup::Unavailable;
 use godwit_http::server::{WhenFull, accept, answer};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
@@ -12,12 +13,16 @@ use tonic::codegen::http::StatusCode;
 use super::BackupError;
 
 const CONNECTIONS_MAX: usize = 16;
+const MISSING: [&str; 4] = ["ranges", "slots", "keyspaces", "undecided_ranges"];
 
 pub(super) struct Metrics {
     interval: Duration,
-    /// The last point's age at an instant. Until there is one, it counts from the start.
+    /// The last whole point's age at an instant. Until there is one, it counts from the start.
     age: Mutex<(Duration, Instant)>,
     points: AtomicU64,
+    partial_points: AtomicU64,
+    /// The numbers of the [`MISSING`] things in the last point.
+    missing: Mutex<[usize; MISSING.len()]>,
     failures: AtomicU64,
 }
 
@@ -27,6 +32,8 @@ impl Metrics {
             interval,
             age: Mutex::new((Duration::ZERO, Instant::now())),
             points: AtomicU64::new(0),
+            partial_points: AtomicU64::new(0),
+            missing: Mutex::default(),
             failures: AtomicU64::new(0),
         })
     }
@@ -35,7 +42,16 @@ impl Metrics {
         *self.age.lock().unwrap_or_else(PoisonError::into_inner) = (age, Instant::now());
     }
 
-    pub(super) fn count_point(&self) {
+    pub(super) fn count_point(&self, age: Duration, unavailable: Option<&Unavailable>) {
+        let counts = unavailable.map(|it| {
+            let (ranges, undecided) = (it.ranges.iter().count(), it.undecided.iter().count());
+            [ranges, it.slots.len(), it.keyspaces.len(), undecided]
+        });
+        *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = counts.unwrap_or_default();
+        self.partial_points.fetch_add(counts.is_some().into(), Relaxed);
+        if counts.is_none() {
+            self.record_age(age);
+        }
         self.points.fetch_add(1, Relaxed);
     }
 
@@ -80,10 +96,16 @@ impl Metrics {
                 "last_point_age_seconds",
                 "gauge",
                 age,
-                "Age of the newest committed restore point",
+                "Age of the newest committed restore point that is whole",
             ),
             ("interval_seconds", "gauge", interval, "The value of --every"),
             ("points_total", "counter", points, "Restore points committed"),
+            (
+                "partial_points_total",
+                "counter",
+                self.partial_points.load(Relaxed) as f64,
+                "Those among them that lack what was unavailable",
+            ),
             (
                 "failures_total",
                 "counter",
@@ -91,9 +113,17 @@ impl Metrics {
                 "Failed attempts to take, upload or prune points, and chains that were found damaged",
             ),
         ];
-        String::from_iter(series.map(|(name, kind, value, help)| {
+        let mut text = String::from_iter(series.map(|(name, kind, value, help)| {
             let name = format!("godwit_backup_{name}");
             format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
-        }))
+        }));
+        let name = "godwit_backup_last_point_missing";
+        text.push_str(&format!(
+            "# HELP {name} What the newest committed restore point lacks\n# TYPE {name} gauge\n"
+        ));
+        let counts = *self.missing.lock().unwrap_or_else(PoisonError::into_inner);
+        let lines = MISSING.into_iter().zip(counts);
+        text.extend(lines.map(|(kind, count)| format!("{name}{{kind=\"{kind}\"}} {count}\n")));
+        text
     }
 }

@@ -4,12 +4,13 @@ use std::io;
 use std::path::Path;
 
 use client::{KeyRange, KeyValue};
-use godwit_backup::{Content, Manifest, OfflineBackup, Order};
+use godwit_backup::{Manifest, OfflineBackup, Order};
 use godwit_etcd::copy::{Export, StoredKeyspace};
 use godwit_node::host::offline::Salvage;
 use placement::ShardId;
 use storage::shard::ShardStore;
 
+use super::missing::describe;
 use super::{BackupError, settings};
 use crate::cli::BackupCreateArgs;
 use crate::output::to_stderr;
@@ -61,23 +62,6 @@ pub(super) async fn create(
     Ok(backup.finish(files, lost_keyspaces)?)
 }
 
-/// The ranges, keyspaces and writes that a partial backup lacks.
-pub(super) fn missing(manifest: &Manifest) -> Vec<String> {
-    let shards = manifest
-        .shards
-        .iter()
-        .filter(|shard| shard.content == Content::Missing);
-    let mut missing = describe(shards.map(|shard| shard.range()), &manifest.missing_keyspaces);
-    // They come from a file, and go to a terminal.
-    missing.extend(
-        manifest
-            .missing_writes
-            .iter()
-            .map(|text| text.replace(char::is_control, "?")),
-    );
-    missing
-}
-
 fn lost_writes(found: &Salvage) -> Vec<String> {
     let names = Vec::from_iter(found.keyspaces.iter().map(|(keyspace, _)| keyspace.name.clone()));
     let parts = describe(found.ranges.iter().map(|(range, _)| range.clone()), &names);
@@ -110,24 +94,6 @@ fn absent<T>(found: &[(T, Option<ShardStore>)]) -> impl Iterator<Item = &T> {
         .iter()
         .filter(|(_, store)| store.is_none())
         .map(|(item, _)| item)
-}
-
-fn describe(ranges: impl Iterator<Item = KeyRange>, keyspaces: &[String]) -> Vec<String> {
-    let ranges = ranges.map(|KeyRange { start, end }| match end.is_empty() {
-        true => format!("the keys from \"{}\" on", start.escape_ascii()),
-        false => format!(
-            "the keys from \"{}\" to \"{}\"",
-            start.escape_ascii(),
-            end.escape_ascii()
-        ),
-    });
-    ranges
-        .chain(
-            keyspaces
-                .iter()
-                .map(|name| format!("keyspace {}", name.escape_debug())),
-        )
-        .collect()
 }
 
 fn pages(store: &ShardStore, range: &KeyRange) -> impl Iterator<Item = io::Result<Vec<KeyValue>>> {

@@ -16,12 +16,13 @@ use godwit_etcd::admin::Admin;
 use placement::{Keyspace, Settings};
 use serde_json::{Value, json};
 
-use super::command::{CALL, report, tell};
+use super::BackupError;
+use super::command::{CALL, report, tell, with_missing};
 use super::error::listed;
 use super::jurisdictions::Jurisdictions;
+use super::missing::missing;
 use super::provisional::{self, is_provisional};
 use super::settings::{self, Cluster};
-use super::{BackupError, offline};
 use crate::cli::{BackupRestoreArgs, ConnectArgs};
 use crate::verbs::VerbError;
 use crate::verbs::connect::{client_of, responsive_operator};
@@ -71,9 +72,13 @@ pub(super) async fn run(
     chain: &Chain,
 ) -> Result<Output, VerbError> {
     let saved = settings::read_latest(chain)?;
-    let missing = offline::missing(&chain.latest().manifest);
+    let missing = missing(&chain.latest().manifest);
     if !missing.is_empty() && !args.allow_partial {
         return Err(BackupError::Partial(missing).into());
+    }
+    // Nothing says which keys the writes that it lacks have made.
+    if !missing.is_empty() && args.exact && chain.latest().manifest.offline {
+        return Err(BackupError::ExactFromRescue.into());
     }
     let target = Target {
         client: client_of(connect, None, CALL).await?.for_bulk(),
@@ -357,7 +362,8 @@ impl Target<'_> {
                 "warning: the restore would be refused, and its regions were not checked: {refusal}"
             )),
         }
-        Box::pin(self.count(plan.selection.as_ref(), &plan.keyspaces)).await
+        let counted = Box::pin(self.count(plan.selection.as_ref(), &plan.keyspaces)).await?;
+        Ok(with_missing(counted, &self.chain.latest().manifest))
     }
 
     async fn restore(&self, plan: Plan) -> Result<Output, VerbError> {

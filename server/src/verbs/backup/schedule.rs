@@ -36,6 +36,17 @@ pub(super) enum Plan {
     },
 }
 
+impl Plan {
+    /// While something is unavailable no new chain begins, since it would replace one that has all keys.
+    pub(super) fn in_outage(self) -> Self {
+        match self {
+            Self::Anchor => Self::Incremental,
+            Self::Rebased { anchor, .. } => Self::Beside { anchor },
+            Self::Full | Self::Incremental | Self::Beside { .. } => self,
+        }
+    }
+}
+
 /// Where the next point continues.
 pub(super) struct Tip {
     pub(super) number: u64,
@@ -192,6 +203,7 @@ mod tests {
                     kind,
                     id: String::new(),
                     is_encrypted: false,
+                    is_partial: false,
                 };
                 fulls.extend((kind == Kind::Full).then_some(number));
                 size.add(

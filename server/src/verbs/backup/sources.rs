@@ -10,6 +10,7 @@ use godwit_backup::{self as backup, Backup, Chain, ChainError, unpack};
 use godwit_bucket::{Catalog, Identities, Point, Repository, TimeError};
 
 use super::command::{now_ms, tell};
+use super::missing::missing;
 use super::scratch::Scratch;
 use super::{BackupError, points};
 use crate::cli::{BackupPointArgs, Moment};
@@ -20,10 +21,19 @@ pub(super) const STDIO: &str = "-";
 /// How far a follower's clock may be ahead of this machine's.
 const CLOCK_SKEW_MAX_MS: u64 = 60_000;
 
+/// Whether a restore point may lack anything.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Partial {
+    Allowed,
+    /// Before the download.
+    Refused,
+}
+
 /// The chain at `paths` with all of its files checked, and its restore point if it ends with one.
 pub(super) async fn verified_chain(
     paths: &[PathBuf],
     args: &BackupPointArgs,
+    partial: Partial,
     scratch: &mut Scratch,
 ) -> Result<(Chain, Option<Point>), VerbError> {
     if args.at.is_some() && !matches!(paths, [path] if Repository::open(path)?.exists()) {
@@ -40,6 +50,20 @@ pub(super) async fn verified_chain(
         }
         let catalog = repository.catalog().await?;
         let point = choose(&catalog, args.at, path)?;
+        if point.is_partial {
+            let whole = points::name_last_whole(&catalog, point.number);
+            if partial == Partial::Refused {
+                let missing = missing(&repository.record(point.number).await?.manifest);
+                let point = points::describe(point);
+                return Err(BackupError::PartialPoint {
+                    point,
+                    missing,
+                    whole,
+                }
+                .into());
+            }
+            tell(format!("warning: this point is partial. {whole}"));
+        }
         tell(format!("reading {}", points::describe(point)));
         let fetched = repository.fetch(&catalog, point.number, &identities, scratch.path()?, &tell);
         directories.extend(fetched.await?);
@@ -96,7 +120,11 @@ pub(super) async fn base(path: &Path, scratch: &mut Scratch) -> Result<Option<Ba
     };
     match directories.pop().as_deref().map(Backup::open).transpose()? {
         // One object of a follower. A backup on it would miss the changes of omitted shards, or fit no chain.
-        Some(base) if base.manifest.sparse || base.manifest.begun_after.is_some() => {
+        Some(base)
+            if base.manifest.sparse
+                || base.manifest.begun_after.is_some()
+                || base.manifest.unavailable.is_some() =>
+        {
             Err(BackupError::FollowedBase(path.to_owned()).into())
         }
         base => Ok(base),

@@ -2,12 +2,14 @@
 //!
 //! Only a chain that has no predecessor to continue begins with a point that is a full backup. Any other begins with an
 //! anchor. Then a base is read and uploaded while incremental points go on, and the first point after that is rebased on it.
+//!
+//! A point that waits for a [lost](super::outage) shard or keyspace is begun again without it, and is then partial.
 
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use godwit_backup::{Backup, Content, Form, History, Manifest, Order};
+use godwit_backup::{Backup, Content, Form, History, Manifest, Order, Unavailable};
 use godwit_bucket::{Kind, Point, Stored};
 use placement::SavedPolicy;
 use placement::auth::ClusterRole;
@@ -17,7 +19,10 @@ use tokio::time::sleep;
 use super::BackupError;
 use super::capture::{Capture, new_id};
 use super::command::{naming_role, now_ms, tell};
+use super::error::listed;
 use super::follow::Follower;
+use super::missing::unavailable_parts;
+use super::outage::{PATIENCE, PATIENCE_MIN, may_be_outage};
 use super::queue_room::QueueRoom;
 use super::schedule::{ChainSize, Plan, Tip};
 use super::thread::on_own_thread;
@@ -53,6 +58,8 @@ pub(super) struct Taker<'a> {
     tip: Tip,
     /// Kept only after a success, so that the next attempt looks for a host that answers.
     capture: Option<Capture<'a>>,
+    /// What the last attempt found lost.
+    lost: Unavailable,
     room: QueueRoom,
     /// [`Self::room`] bounds it.
     queue: mpsc::UnboundedSender<Queued>,
@@ -64,6 +71,7 @@ impl<'a> Taker<'a> {
             follower,
             tip,
             capture: None,
+            lost: Unavailable::default(),
             room: QueueRoom::default(),
             queue,
         }
@@ -174,6 +182,50 @@ impl<'a> Taker<'a> {
 
     async fn take(&mut self, plan: &mut Option<Plan>) -> Result<Staged, VerbError> {
         let mut capture = self.connect().await?;
+        // Release 0.5 can neither restore nor continue a partial point.
+        let staged = match capture.is_upgraded() {
+            true => Box::pin(self.take_available(&mut capture, plan)).await?,
+            false => Box::pin(self.take_without(&Unavailable::default(), &mut capture, plan)).await?,
+        };
+        self.capture = Some(capture);
+        Ok(staged)
+    }
+
+    async fn take_available(
+        &mut self,
+        capture: &mut Capture<'a>,
+        plan: &mut Option<Plan>,
+    ) -> Result<Staged, VerbError> {
+        let (prober, every) = (capture.prober(), self.follower.args.every);
+        loop {
+            let lost = prober
+                .still_lost(&self.lost, every.clamp(PATIENCE_MIN, PATIENCE))
+                .await;
+            self.lost = lost.clone();
+            let outcome = tokio::select! {
+                biased;
+                taken = Box::pin(self.take_without(&lost, capture, plan)) => Ok(taken),
+                more = Box::pin(prober.watch(&lost)) => Err(more),
+            };
+            self.lost = match outcome {
+                Ok(Err(error)) if may_be_outage(&error) => {
+                    prober.more_lost(&lost, PATIENCE).await.ok_or(error)?
+                }
+                Ok(taken) => return taken,
+                Err(more) => more,
+            };
+            let parts = listed(&unavailable_parts(&self.lost));
+            tell(format!("warning: unavailable, so points are partial: {parts}"));
+        }
+    }
+
+    /// If it is cancelled, the chain is as it was.
+    async fn take_without(
+        &mut self,
+        lost: &Unavailable,
+        capture: &mut Capture<'a>,
+        plan: &mut Option<Plan>,
+    ) -> Result<Staged, VerbError> {
         if self.follower.head.get().is_none() {
             self.tip.size = ChainSize::default();
         }
@@ -181,6 +233,7 @@ impl<'a> Taker<'a> {
             true => (*plan.get_or_insert(self.tip.plan()), Form::Sparse),
             false => (*plan.get_or_insert(self.tip.plan_compatibly()), Form::Complete),
         };
+        let plan = if lost.is_empty() { plan } else { plan.in_outage() };
         let (kind, form) = match plan {
             Plan::Full => (Kind::Full, Form::Complete),
             Plan::Anchor => {
@@ -193,7 +246,7 @@ impl<'a> Taker<'a> {
         let base = self.tip.manifest.as_ref().filter(|_| kind != Kind::Full);
         let order = order(self.follower, base)?;
         let (folder, id) = (order.folder.clone(), order.id.clone());
-        let captured = capture.run(order, form, &once_slow()).await?;
+        let captured = capture.run(order, form, lost, &once_slow()).await?;
         let (time_ms, taken, manifest) = (captured.time_ms(), captured.taken, captured.manifest);
         let files = Files(Backup { folder, manifest });
         let bytes = files
@@ -219,6 +272,7 @@ impl<'a> Taker<'a> {
                 kind,
                 id,
                 is_encrypted: !self.follower.args.encrypt_to.is_empty(),
+                is_partial: manifest.unavailable.is_some(),
             },
             plan,
             files,
@@ -233,7 +287,6 @@ impl<'a> Taker<'a> {
         }
         (self.tip.manifest, self.tip.history) = (Some(manifest), history);
         self.tip.policy = capture.policy().cloned();
-        self.capture = Some(capture);
         self.advance(&staged);
         Ok(staged)
     }
@@ -292,7 +345,8 @@ async fn make_base(
             order.folder.clone(),
             Capture::connect(&connect).await?.continuous(policy),
         );
-        let manifest = capture.run(order, form, &once_slow()).await?.manifest;
+        let none = Unavailable::default();
+        let manifest = capture.run(order, form, &none, &once_slow()).await?.manifest;
         Ok::<_, VerbError>(Files(Backup { folder, manifest }))
     });
     let files = reading.await.map_err(VerbError::Process)??;

@@ -24,10 +24,12 @@ const ATTEMPTS: u32 = 3;
 /// What a continuous backup remembers of each keyspace's leases.
 pub(in crate::verbs) type Leases = BTreeMap<ShardId, LeaseTtls>;
 
-/// With the base's keyspaces in `following`, saves only the changes of those that retain them.
+/// With the base's keyspaces in `following`, saves only the changes of those that retain them. It leaves out the
+/// `lost` ones.
 pub(in crate::verbs) async fn save_all(
     admin: &Admin,
     directory: &Path,
+    lost: &[String],
     mut following: Option<(&[KeyspaceFile], &mut Leases)>,
 ) -> Result<Vec<KeyspaceFile>, KeyspaceError> {
     let (mut files, mut keyspaces) = (Vec::new(), admin.list().await?);
@@ -41,6 +43,7 @@ pub(in crate::verbs) async fn save_all(
     if let Some((_, leases)) = &mut following {
         leases.retain(|shard, _| keyspaces.iter().any(|keyspace| keyspace.shard == *shard));
     }
+    keyspaces.retain(|keyspace| !lost.contains(&keyspace.settings.name));
     for keyspace in keyspaces {
         if let Some((earlier, leases)) = &mut following
             && let ttls = leases.entry(keyspace.shard).or_default()

@@ -145,6 +145,27 @@ impl ShardStore {
         }
     }
 
+    /// Like [`Self::validate`] for well-formed reads, but passes all locks. `None` unless every part that writes has its
+    /// anchor in `lost`, which is in key order. Walks all parts.
+    pub fn validate_past(
+        &self,
+        reads: &[ReadSpan],
+        lost: &[KeyRun],
+    ) -> Result<Option<(Validity, u64)>, ReadError> {
+        let inner = self.shared.read();
+        let is_lost = |anchor: &Bytes| {
+            let runs = &lost[..lost.partition_point(|run| run.start <= *anchor)];
+            runs.last().is_some_and(|run| run.contains(anchor))
+        };
+        let is_passed = (inner.state.intents.parts().iter())
+            .all(|(id, part)| part.writes.is_empty() || is_lost(&id.anchor));
+        let revision = inner.state.revision;
+        match is_passed {
+            true => Ok(Some((Validity::of(self.are_unchanged(inner, reads)?), revision))),
+            false => Ok(None),
+        }
+    }
+
     /// Whether well-formed reads are outdated, whatever becomes of the locks.
     pub fn has_changed(&self, reads: &[ReadSpan]) -> bool {
         matches!(self.are_unchanged(self.shared.read(), reads), Ok(false))

@@ -34,7 +34,7 @@ async fn each_alone(gate: u64, budget: &Budget, reads: &RangeMap<u64>) -> Result
 async fn trusting(gates: &mut Gates, budget: &Budget, reads: &RangeMap<u64>) -> Result<Pass, Failure> {
     let mut closed = gates.set(budget, reads, Hold::Writes, Pace::Timed).await?;
     gates.set(budget, reads, Hold::Nothing, Pace::AtOnce).await?;
-    closed.is_current = !closed.is_locked && closed.revisions.iter().all(|(_, at)| *at != super::UNKNOWN);
+    closed.is_current = !closed.is_locked() && closed.revisions.iter().all(|(_, at)| *at != super::UNKNOWN);
     Ok(closed)
 }
 
@@ -66,7 +66,8 @@ fn pieces(reads: &RangeMap<u64>) -> Vec<RangeMap<u64>> {
 fn united(passes: &[Pass]) -> Pass {
     Pass {
         is_current: passes.iter().all(|it| it.is_current),
-        is_locked: passes.iter().any(|it| it.is_locked),
+        locked: passes.iter().flat_map(|it| it.locked.clone()).collect(),
+        undecided: Vec::new(),
         revisions: passes
             .iter()
             .flat_map(|it| it.revisions.iter().cloned())

@@ -317,9 +317,13 @@ impl<'a> Guard<'a> {
         self.actions(&transaction.otherwise)
     }
 
-    /// Its gate delays only writes to these spans.
+    /// Its gate delays only writes to these spans. The answer tells whether anchors lie in the lost ranges.
     fn validate(&self, validate: &Validate) -> Result<(), Denied> {
         self.permissions()?;
+        validate
+            .lost
+            .iter()
+            .try_for_each(|run| self.range(Read, &run.start, &run.end))?;
         validate
             .spans
             .iter()

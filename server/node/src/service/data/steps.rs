@@ -1,6 +1,7 @@
 //! The requests of transactions over shards: validation, and replies.
 
 use client::proto::{Code, Reply, StepResult, StepStatus, Validate, ValidateResult, reply::Result};
+use storage::shard::command::KeyRun;
 use storage::shard::intents::{ReadSpan, StepOutcome, Validity};
 
 use super::contention::{Contention, Reader};
@@ -36,6 +37,15 @@ pub(super) fn validate(
             "read spans must have keys, be in key order, and not overlap",
         );
     }
+    let mut passed = None;
+    if validity == Validity::Locked && !request.lost.is_empty() {
+        let lost = Vec::from_iter(request.lost.iter().map(|run| KeyRun::new(&run.start, &run.end)));
+        passed = match local.store.validate_past(&spans, &lost) {
+            Ok(passed) => passed,
+            Err(cause) => return super::reply::read_failed(id, &cause),
+        };
+    }
+    let (validity, revision) = passed.unwrap_or((validity, revision));
     Contention::hold(host, local, reader, request, &spans, validity);
     if request.gate != 0 && request.hold() != client::proto::Hold::Nothing {
         local.ttl_timer.note_gate(host);
@@ -48,6 +58,7 @@ pub(super) fn validate(
         ttl_ms: ttl_ms.unwrap_or(0),
         current: validity == Validity::Current,
         locked: validity == Validity::Locked,
+        undecided: passed.is_some(),
         changed: validity == Validity::Locked && request.gate == 0 && local.store.has_changed(&spans),
     };
     Reply {
