@@ -2,7 +2,8 @@
 //!
 //! A collection has one *slot* for each region: the key range `NAME/at/NUMBER/`. A slot acts like a prefix rule with
 //! a home region, so repair splits it off and brings its home there, and no merge or plan undoes that. The placement
-//! state knows no single entity. The SDK defines the key layout, of which this file mirrors the bounds.
+//! state knows only the entities that have a shard of their own. The SDK defines the key layout, of which this file
+//! mirrors the bounds.
 //!
 //! Must hold: slots are only appended, since stored keys contain their numbers.
 
@@ -11,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{ClusterVersion, KeyRange, Placement, Region, Shard};
+use crate::{ClusterVersion, KeyRange, OWN_SHARDS_MAX, Placement, Region, Shard};
 
 pub(crate) const COLLECTIONS_MAX: usize = 64;
 pub(crate) const SLOTS_MAX: usize = 64;
@@ -83,6 +84,17 @@ pub enum CollectionChange {
         /// The slots that it had.
         slots: Vec<RegionSlot>,
     },
+    /// Changes the record of an entity's own shard.
+    OwnShard {
+        /// The collection.
+        name: String,
+        /// The slot that holds the entity's keys.
+        slot: usize,
+        /// The entity.
+        id: String,
+        /// The change.
+        change: crate::OwnShardChange,
+    },
 }
 
 /// Why a [`CollectionChange`] is invalid.
@@ -107,6 +119,8 @@ pub enum CollectionError {
     HasKeys(String),
     #[error("the collection {0} still has entities")]
     HasEntities(String),
+    #[error("at most {OWN_SHARDS_MAX} entities can have a shard of their own, within the limit of shards")]
+    TooManyOwnShards,
 }
 
 impl Collections {
@@ -207,9 +221,11 @@ impl Placement {
         &self.mover_choices
     }
 
-    /// Whether a prefix rule or a slot begins or ends at `key`.
+    /// Whether a prefix rule, a slot or an entity's own shard begins or ends at `key`.
     pub fn is_bound(&self, key: &[u8]) -> bool {
-        self.intent.is_bound(key) || self.collections().bounds().any(|bound| bound == key)
+        self.intent.is_bound(key)
+            || self.collections().bounds().any(|bound| bound == key)
+            || self.is_end_of_own_shard(key)
     }
 
     /// Whether a shard lies under one rule and in at most one slot, and is held and led where they ask.
@@ -239,19 +255,21 @@ impl Placement {
         collections.any(|(name, slots)| self.refreshed_slots(name, slots) != slots)
     }
 
-    /// A key at which `range` must be split for a prefix rule or a slot.
+    /// A key at which `range` must be split for a prefix rule, a slot or an entity's own shard.
     pub fn bound_within(&self, range: &KeyRange) -> Option<Vec<u8>> {
         let is_within = |bound: &Vec<u8>| *bound != range.start && range.contains(bound);
         self.intent
             .bound_within(range)
             .or_else(|| self.collections().bounds().find(is_within))
+            .or_else(|| self.own_shard_end_within(range))
     }
 
     /// The region that should lead a shard because of its slot.
     pub(crate) fn slot_home(&self, shard: &Shard) -> Option<&Region> {
-        let (name, number) = self.collections().slot_at(&shard.range.start)?;
+        let (name, number) = self.slot_of(shard)?;
         let slots = &self.collections().0[name];
-        (slots.len() > 1 && !slots[number].is_closed).then(|| &slots[number].home)
+        let slot = slots.get(number)?;
+        (slots.len() > 1 && !slot.is_closed).then_some(&slot.home)
     }
 
     pub(crate) fn refreshed_slots(&self, name: &str, slots: &[RegionSlot]) -> Vec<RegionSlot> {

@@ -47,6 +47,7 @@ mod lineage;
 mod migration;
 mod model;
 mod models;
+mod own_shard;
 pub mod planner;
 mod probation;
 mod procedure;
@@ -97,6 +98,7 @@ pub use model::{
     KeyRange, ObservedHome, Predecessor, Replica, Role, SHARD_CHANGES_MAX, Shard, ShardChange,
 };
 pub use models::{KeptModel, MODEL_BYTES_MAX, MODELS_MAX, ModelChange, ModelRecord, Models, ROLLBACKS_MAX};
+pub use own_shard::{OWN_SHARDS_MAX, OwnShard, OwnShardChange};
 pub use procedure::{
     Action, Fenced, HostView, LeaderView, Membership, MergeStep, Observation, Pacer, ReplicaProgress,
     WaitReason, next_actions, strays,

@@ -31,6 +31,8 @@ pub enum SplitCause {
     Rule,
     /// An operator asked.
     Operator,
+    /// An entity's own shard begins or ends there. The split is undone once the entity gives that up.
+    Entity,
 }
 
 /// The split that made a shard's first key a boundary.
@@ -86,6 +88,7 @@ impl SplitCause {
             Self::Model => "model",
             Self::Rule => "rule",
             Self::Operator => "operator",
+            Self::Entity => "entity",
         }
     }
 
@@ -93,7 +96,7 @@ impl SplitCause {
     pub fn origin(self) -> Origin {
         match self {
             Self::Affinity | Self::Load => Origin::Balance,
-            Self::Size | Self::Rule => Origin::Rule,
+            Self::Size | Self::Rule | Self::Entity => Origin::Rule,
             Self::Model => Origin::Model,
             Self::Operator => Origin::Manual,
         }

@@ -120,6 +120,8 @@ pub struct Placement {
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) mover_choices: BTreeMap<String, crate::MoverChoice>,
     #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) own_shards: crate::own_shard::OwnShards,
+    #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) auth: crate::auth::Auth,
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) restores: crate::Restores,

@@ -78,6 +78,10 @@ impl Command {
                 change: crate::CollectionChange::ChooseRule { .. },
                 ..
             } => ClusterVersion::LARGE_ENTITIES,
+            Command::ChangeCollection {
+                change: crate::CollectionChange::OwnShard { .. },
+                ..
+            } => ClusterVersion::GUARANTEES,
             Command::ChangeCollection { .. } => ClusterVersion::COLLECTIONS,
             Command::RestorePolicy { policy, .. } if !policy.splitting.collections.is_empty() => {
                 ClusterVersion::COLLECTIONS

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 
 use crate::client::Client;
 use crate::error::{End, Failure};
-use crate::proto::{CollectionRoute, ShardMapReply};
+use crate::proto::{CollectionRoute, OwnShardRoute, ShardMapReply};
 use crate::retry::Backoff;
 use crate::seam::within;
 
@@ -37,6 +37,20 @@ impl CollectionRoute {
     pub fn slot_of(&self, region: &str) -> Option<u32> {
         let mut slots = (0..).zip(&self.slots);
         slots.find_map(|(number, slot)| (slot.region == region && !slot.closed).then_some(number))
+    }
+
+    /// The entity with this id, if it has a shard of its own.
+    #[must_use]
+    pub fn own_shard(&self, id: &str) -> Option<&OwnShardRoute> {
+        let found = self.own_shards.binary_search_by(|own| own.id.as_str().cmp(id));
+        self.own_shards.get(found.ok()?)
+    }
+
+    /// The slot in whose region an entity is served, given the slot that holds its keys.
+    #[must_use]
+    pub fn region_slot(&self, slot: u32, id: &str) -> u32 {
+        let own = self.own_shard(id).filter(|own| own.slot == slot);
+        own.map_or(slot, |own| own.region_slot)
     }
 }
 

@@ -1,8 +1,9 @@
 //! Looks after collections of entities: their slots, their rules for moving, and their repair after a forced recovery.
 //!
-//! It moves no entity: the homes of the slots do that.
+//! It moves no entity: the homes of the slots do that. It only sends an entity's own shard where its locator says.
 
 mod mover_rules;
+mod own_shards;
 mod reconcile;
 mod slots;
 

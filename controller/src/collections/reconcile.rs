@@ -16,7 +16,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const DEADLINE: Duration = Duration::from_secs(5);
 
 /// The newest recoveries of a shard and of the placement group.
-type Recovery = (Lineage, Era);
+pub(super) type Recovery = (Lineage, Era);
 
 #[derive(Default)]
 struct Progress {
@@ -114,7 +114,7 @@ impl Progress {
 }
 
 /// `None` unless the cluster has collections, and was ever recovered.
-fn recovered(state: &Placement) -> Option<(Recovery, Vec<String>)> {
+pub(super) fn recovered(state: &Placement) -> Option<(Recovery, Vec<String>)> {
     if state.collections().is_empty() {
         return None;
     }

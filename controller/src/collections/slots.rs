@@ -164,7 +164,7 @@ fn by_slot<'a>(
     let mut polled = BTreeMap::<_, SlotPoll>::new();
     for (id, counted) in &observed.shards {
         let Some(shard) = state.shard(*id) else { continue };
-        let Some((name, slot)) = state.collections().slot_at(&shard.range.start) else {
+        let Some((name, slot)) = state.slot_of(shard) else {
             continue;
         };
         if state.bound_within(&shard.range).is_none() {

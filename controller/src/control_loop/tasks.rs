@@ -77,6 +77,8 @@ impl Controller {
             self.tend_shards(),
             self.repairer.adopt_shards(),
             self.collections.reconcile_entities(),
+            self.collections.follow_locators(),
+            self.collections.find_own_shards(),
             self.collections.learn_mover_rules(),
             self.repairer.audit_replicas(),
             self.publish_backlog(),

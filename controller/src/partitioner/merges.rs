@@ -1,4 +1,5 @@
-//! Automatic merges: of cuts that no longer pay, within prefixes that are kept together, and of small shards.
+//! Automatic merges: of cuts that no longer pay, within prefixes that are kept together, of the shards that entities
+//! have given up, and of small shards.
 //!
 //! A merge copies the upper shard's rows and pauses both shards, so a cut is undone only if that shard is small.
 //!
@@ -49,6 +50,7 @@ struct Progress {
 enum MergeCause {
     KeptTogether,
     Needless,
+    Released,
     Small,
 }
 
@@ -104,9 +106,16 @@ impl Partitioner {
             if index > index_max / 2 && cause != MergeCause::KeptTogether {
                 continue;
             }
-            let step = state
-                .rejoin_step(lower, upper)
-                .filter(|_| is_whole(&state, lower) && is_whole(&state, upper));
+            let step = match state.rejoin_step(lower, upper) {
+                // The rest of the slot must not go to where the entity was.
+                Some((shard, _))
+                    if shard == upper.id && cause == MergeCause::Released && is_one_entity(lower) =>
+                {
+                    state.rejoin_step(upper, lower)
+                }
+                step => step,
+            };
+            let step = step.filter(|_| is_whole(&state, lower) && is_whole(&state, upper));
             let is_free = is_idle(lower) && is_idle(upper);
             if step.is_none() && is_free {
                 continue;
@@ -119,7 +128,7 @@ impl Partitioner {
                 let text = format!("merging {} and {}: {why}", lower.id, upper.id);
                 let mut proposal = self.reshaping(&state, shard, kind, Origin::Rule, policy, text);
                 // The other causes copy little. A proposal that expires is followed by one that copies anew.
-                if cause == MergeCause::Small {
+                if matches!(cause, MergeCause::Small | MergeCause::Released) {
                     proposal.expires_ms = proposal.now_ms + MERGE_PROPOSAL_LIFE_MS;
                 }
                 proposals.push(proposal);
@@ -150,6 +159,10 @@ impl Needless {
         if may_undo && state.splitting().divided_at(key).is_some() {
             return Some(MergeCause::KeptTogether);
         }
+        let fits = limits.bytes_max == 0 || absorbed + absorbing < limits.bytes_max / 2;
+        if made_by == Some(SplitCause::Entity) && fits && !state.is_bound(key) {
+            return Some(MergeCause::Released);
+        }
         let progress = self
             .boundaries
             .get(key)
@@ -157,7 +170,7 @@ impl Needless {
         let is_due = may_undo
             && progress
                 .is_some_and(|progress| progress.windows >= windows_per_day(config.profiler.window_ms))
-            && (limits.bytes_max == 0 || absorbed + absorbing < limits.bytes_max / 2)
+            && fits
             && may_undo_cuts(state, now_ms);
         let splits_by_access = limits.accesses_max_per_s > 0 || limits.affinity_gain_min_ppm > 0;
         let is_small = absorbed + absorbing < limits.bytes_min
@@ -194,6 +207,7 @@ impl MergeCause {
         match self {
             Self::KeptTogether => ("together", "a rule keeps their prefix in one shard"),
             Self::Needless => ("rejoin", "the split between them has gained nothing for a day"),
+            Self::Released => ("entity", "an entity has given up its own shard"),
             Self::Small => ("size", "together they hold less than shards.bytes_min"),
         }
     }
@@ -207,6 +221,10 @@ fn may_undo_cuts(state: &Placement, now_ms: u64) -> bool {
         && state.in_hours(now_ms)
         && !limits.paused.contains(&Origin::Balance)
         && !limits.shadow.contains(&Origin::Balance)
+}
+
+fn is_one_entity(shard: &Shard) -> bool {
+    shard.range.end == Some([&shard.range.start[..], &[1]].concat())
 }
 
 /// A merge needs every replica.

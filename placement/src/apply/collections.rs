@@ -19,6 +19,7 @@ impl Placement {
             CollectionChange::Delete(name) => match self.splitting.collections.0.remove(&name) {
                 Some(_) => {
                     self.mover_choices.remove(&name);
+                    self.own_shards.retain(|_, own| own.collection != name);
                     Fact::CollectionDeleted { name }
                 }
                 None => return Err(CollectionError::Unknown(name).into()),
@@ -56,6 +57,17 @@ impl Placement {
                     Some(_) => Fact::MoverRuleLearned { name },
                     None => Fact::MoverRuleFixed { name },
                 }
+            }
+            CollectionChange::OwnShard {
+                name,
+                slot,
+                id,
+                change,
+            } => {
+                if let Some(fact) = self.change_own_shard(stamp.now_ms, (name, slot, id), change)? {
+                    self.record(stamp, EventKind::RulesSet, About::default(), fact);
+                }
+                return Ok(Accepted::Applied);
             }
             CollectionChange::Rehome { name, slot, home } => {
                 let RegionSlot { region, home, .. } =

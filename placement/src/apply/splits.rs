@@ -39,6 +39,13 @@ impl Placement {
         }
     }
 
+    /// Whether a split for a rule is at an entity. Nothing else is bound within a slot, and the record may have ended.
+    fn is_for_entity(&self, at: &[u8]) -> bool {
+        let slot = self.collections().slot_at(at);
+        self.supports(ClusterVersion::GUARANTEES)
+            && slot.is_some_and(|(name, slot)| crate::Collections::slot_range(name, slot).start != at)
+    }
+
     /// Gives out the ids of a new shard and of a replica beside each voter and standby.
     pub(super) fn plan_split(&mut self, of: ShardId, at: Vec<u8>) -> Option<SplitPlan> {
         let parent = self.shards.get(&of)?;
@@ -76,7 +83,10 @@ impl Placement {
             return;
         };
         made.boundary = self.supports(ClusterVersion::LOCALITY).then(|| Boundary {
-            cause: SplitCause::of(migration),
+            cause: match SplitCause::of(migration) {
+                SplitCause::Rule if self.is_for_entity(&plan.at) => SplitCause::Entity,
+                cause => cause,
+            },
             reason: migration.reasons.text.clone(),
             made_ms: stamp.now_ms,
         });

@@ -275,6 +275,16 @@ pub enum Fact {
         region: Region,
         home: Region,
     },
+    OwnShardReserved {
+        name: String,
+    },
+    OwnShardSent {
+        name: String,
+        region: Region,
+    },
+    OwnShardReleased {
+        name: String,
+    },
     MoverPaused,
     MoverResumed,
     MoverRuleLearned {

@@ -158,6 +158,16 @@ impl fmt::Display for Fact {
                 f,
                 "the entities of region {region} in collection {name} are served from {home}"
             ),
+            Self::OwnShardReserved { name } => {
+                write!(f, "an entity of collection {name} gets a shard of its own")
+            }
+            Self::OwnShardSent { name, region } => write!(
+                f,
+                "an entity of collection {name} moves to {region} with its shard"
+            ),
+            Self::OwnShardReleased { name } => {
+                write!(f, "an entity of collection {name} gives up its own shard")
+            }
             Self::MoverPaused => write!(f, "moves of entities are paused"),
             Self::MoverResumed => write!(f, "moves of entities are resumed"),
             Self::MoverRuleLearned { name } => write!(

@@ -1,7 +1,7 @@
 //! The next step that brings a shard closer to its rule, and where a new voter goes.
 //!
 //! Each step removes a bound from the shard's range, lowers the misfit of its voters, or brings the home
-//! nearer to its region at no higher misfit. So enforcement ends.
+//! or a voter nearer to its region at no higher misfit. So enforcement ends.
 
 use std::collections::BTreeSet;
 
@@ -17,10 +17,14 @@ use crate::state::Placement;
 use crate::version::ClusterVersion;
 
 pub(super) fn enforce(placement: &Placement, shard: &Shard, room: &Room) -> Option<Need> {
-    let (kind, text) = (split_at_bound(placement, shard)
-        .zip(Some("a slot or a prefix rule begins or ends within the shard")))
-    .or_else(|| improve_fit(placement, shard, room).zip(Some("the voters are not where the rules ask")))
-    .or_else(|| bring_home(placement, shard, room).zip(Some("the home is not in its preferred region")))?;
+    let bound = match placement.bound_within(&shard.range) {
+        Some(at) if placement.is_end_of_own_shard(&at) => "an entity gets a shard of its own",
+        _ => "a slot or a prefix rule begins or ends within the shard",
+    };
+    let (kind, text) = (split_at_bound(placement, shard).zip(Some(bound)))
+        .or_else(|| improve_fit(placement, shard, room).zip(Some("the voters are not where the rules ask")))
+        .or_else(|| bring_home(placement, shard, room).zip(Some("the home is not in its preferred region")))
+        .or_else(|| gather(placement, shard, room).zip(Some("the quorum follows its entity")))?;
     Some(Need {
         origin: Origin::Rule,
         kind,
@@ -219,11 +223,25 @@ fn bring_home(placement: &Placement, shard: &Shard, room: &Room) -> Option<Propo
             .find(|host| room.may_take_home(host.id))
             .map(|host| ProposalKind::Home { to: host.id });
     }
+    bring_voter(placement, shard, region, room)
+}
+
+/// Reactions gather a slot's quorum, but an entity must not depend on the region that it has left even while it is idle.
+fn gather(placement: &Placement, shard: &Shard, room: &Room) -> Option<ProposalKind> {
+    let region = placement.gathers_in(shard)?;
+    // Seeded bug B179: the quorum of an entity's own shard stays behind.
+    bring_voter(placement, shard, region, room).filter(|_| !crate::seeded_bug::is_on("B179"))
+}
+
+/// Replaces a voter outside `region` by one in it.
+fn bring_voter(placement: &Placement, shard: &Shard, region: &Region, room: &Room) -> Option<ProposalKind> {
     if !placement.are_mostly_up(&shard.voter_hosts()) {
         return None;
     }
     let before = placement.misfit(shard, &shard.voter_hosts());
-    let steps = shard.voters().filter_map(|(from, _)| {
+    let is_away = |host: HostId| placement.host(host).is_none_or(|host| host.region != *region);
+    let away = shard.voters().filter(|(_, host)| is_away(*host));
+    let steps = away.filter_map(|(from, _)| {
         let to = best_host_among(placement, shard, Some(from), room, |host| {
             host.region == *region && room.may_take(shard, host.id, Origin::Rule)
         })?;

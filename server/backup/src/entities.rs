@@ -61,15 +61,8 @@ pub(crate) fn leads_to_unavailable(chain: &Chain, pair: &KeyValue) -> bool {
     };
     let locator = layout::parse(&pair.key).filter(|key| key.kind == KeyKind::Locator);
     locator
-        .zip(place(&pair.value))
-        .is_some_and(|(key, (slot, _))| unavailable.ranges.contains(&marker(key.collection, slot, key.id)))
-}
-
-/// The slot that a locator names, and whether it is pinned there. [`layout`] describes the format.
-fn place(locator: &[u8]) -> Option<(u32, bool)> {
-    let (slot, state) = str::from_utf8(locator).ok()?.split_at_checked(3)?;
-    let slot = slot.parse().ok().filter(|_| state != " deleted")?;
-    Some((slot, !state.is_empty()))
+        .zip(layout::parse_locator(pair))
+        .is_some_and(|(key, (slot, ..))| unavailable.ranges.contains(&marker(key.collection, slot, key.id)))
 }
 
 fn marker(collection: &str, slot: u32, id: &str) -> Bytes {
@@ -165,7 +158,7 @@ async fn repair(
 /// An entity that existed at the time of a backup.
 pub(crate) struct SavedEntity {
     pub(crate) marker: Bytes,
-    slot: u32,
+    region_slot: u32,
     is_pinned: bool,
 }
 
@@ -183,10 +176,10 @@ impl SavedEntity {
                 .concat()
                 .into(),
         )?;
-        let listed = locator.and_then(|locator| place(&locator.value));
-        let at = |(slot, is_pinned): (u32, bool)| Self {
+        let listed = locator.and_then(|locator| layout::parse_locator(&locator));
+        let at = |(slot, region_slot, is_pinned): (u32, u32, bool)| Self {
             marker: marker(collection, slot, id),
-            slot,
+            region_slot,
             is_pinned,
         };
         if !is_incomplete(chain, collection) {
@@ -194,7 +187,7 @@ impl SavedEntity {
         }
         for found in listed
             .into_iter()
-            .chain((0..SLOTS).map(|slot| (slot, false)))
+            .chain((0..SLOTS).map(|slot| (slot, slot, false)))
             .map(at)
         {
             if saved(found.marker.clone())?.is_some() {
@@ -220,12 +213,12 @@ impl SavedEntity {
         Ok(Merged::of_range(chain, &KeyRange::prefix(prefix))?.map(move |pair| pair.map(within)))
     }
 
-    /// Creates the entity in its saved slot, if that is still open. One that exists keeps its place.
+    /// Creates the entity in the slot of its saved region, if that is still open. One that exists keeps its place.
     pub(crate) async fn create(&self, entity: &Entity) -> Result<(), EntityError> {
         if entity.create().await?
             && let Some(now) = entity.locate().await?
         {
-            match entity.move_between(now.slot, self.slot).await {
+            match entity.move_between(now.region_slot, self.region_slot).await {
                 Ok(_) if self.is_pinned => drop(entity.pin(None).await?),
                 Ok(_) | Err(EntityError::Invalid { .. }) => {}
                 Err(error) => return Err(error),
@@ -276,7 +269,7 @@ impl Saved {
             Err(error) => return Err(error.into()),
         };
         let Some(slot) = slot else { return Ok(Some(key)) };
-        match entity.move_between(now, slot).await {
+        match entity.copy_between(now, slot).await {
             Ok(Moved::Done | Moved::AlreadyThere) => Ok(None),
             Ok(Moved::Absent | Moved::Pinned | Moved::TooLarge) | Err(EntityError::Invalid { .. }) => {
                 Err(RestoreError::EntityElsewhere {

@@ -46,16 +46,17 @@ function tenants({ tenants }) {
 }
 
 function collections({ collections, silent_hosts }) {
-  const rows = collections.map(({ name, local, remote, moves, too_large, rule, ...census }) => [
+  const rows = collections.map(({ name, local, remote, moves, own_shards, too_large, rule, ...census }) => [
     name,
     entities(census),
     (local + remote).toLocaleString("en"),
     local + remote ? `${(100 * local / (local + remote)).toFixed(1)}%` : "",
     moves.toLocaleString("en"),
+    own_shards.toLocaleString("en"),
     too_large.toLocaleString("en"),
     rule ? sentence(rule) : "",
   ]);
-  const headings = ["Collection", "Entities by region", "Accesses", "Served locally", "Moves", "Refused as too large", "Rule"];
+  const headings = ["Collection", "Entities by region", "Accesses", "Served locally", "Moves", "Own shards", "Refused as too large", "Rule"];
   const silent = silent_hosts.map(({ host_id, age_s }) =>
     `host ${host_id} (${age_s === null ? "never heard" : `last heard ${duration(age_s * 1e6)} ago`})`);
   // On a narrow screen each cell is a line, under its heading.

@@ -98,7 +98,21 @@ pub(crate) fn entity_named(state: &State, query: &[u8]) -> Option<(String, Strin
 
 /// What a shard holds, if it lies within one slot or within a directory.
 pub(crate) fn shard_name(state: &State, shard: &ShardStatus) -> Option<String> {
-    let (CollectionRoute { name, slots }, _) = owner_of(state, &shard.start)?;
+    let (
+        CollectionRoute {
+            name,
+            slots,
+            own_shards,
+        },
+        _,
+    ) = owner_of(state, &shard.start)?;
+    for own in own_shards {
+        let marker = [&layout::slot_prefix(name, own.slot), own.id.as_bytes()].concat();
+        if shard.start == marker && shard.end.strip_suffix(&[1]) == Some(&marker[..]) {
+            let region = &slots.get(own.region_slot as usize)?.region;
+            return Some(format!("{name}/{} in {region}", key_text(own.id.as_bytes())));
+        }
+    }
     // The directory's range begins where the next slot would.
     let start_of = |slot: usize| layout::slot_prefix(name, slot as u32);
     let slot = (1..=slots.len())
@@ -156,6 +170,7 @@ pub(crate) fn rows(state: &State, now: Duration) -> Value {
             "local": local,
             "remote": remote,
             "moves": moves,
+            "own_shards": route.own_shards.len(),
             "too_large": too_large,
             "rule": usages.clone().max_by_key(|it| it.at).map(|it| wording::mover_rule(&it.last.rule)),
         })
@@ -231,6 +246,11 @@ mod tests {
         state.collections.push(CollectionRoute {
             name: "users".into(),
             slots: vec![slot("eu"), slot("us")],
+            own_shards: vec![client::proto::OwnShardRoute {
+                id: "big".into(),
+                region_slot: 1,
+                ..Default::default()
+            }],
         });
         state
     }
@@ -241,6 +261,11 @@ mod tests {
             ("users/", "users/at/001/", Some("users in eu")),
             ("users/at/000/", "users/at/001/", Some("users in eu")),
             ("users/at/001/m", "users/at/002/", Some("users in us from m")),
+            (
+                "users/at/000/big",
+                "users/at/000/big\x01",
+                Some("users/big in us"),
+            ),
             ("users/at/002/", "users0", Some("users directory")),
             ("users/where/m", "users0", Some("users directory from m")),
             ("users/", "users/at/000/", Some("users, unused range")),

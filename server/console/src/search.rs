@@ -55,6 +55,7 @@ mod tests {
         state.collections.push(CollectionRoute {
             name: "users".into(),
             slots: Vec::new(),
+            own_shards: Vec::new(),
         });
         let find = |text: &str| locate(&state, &hex::encode(text)).unwrap();
         assert_eq!(find("users/ann"), json!({"kind": "entity"}));

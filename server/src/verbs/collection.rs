@@ -127,6 +127,7 @@ fn listing(collections: &[Listed]) -> Output {
         words("state"),
         numbers("local"),
         numbers("moves"),
+        numbers("own shards"),
         numbers("too large"),
         words("rule"),
         numbers("saves"),
@@ -134,6 +135,13 @@ fn listing(collections: &[Listed]) -> Output {
     let text = match collections.is_empty() {
         true => "no collections; `godwit collection create` makes one".to_owned(),
         false => text::table(columns, collections.iter().map(row)),
+    };
+    let own_shards: u64 = collections.iter().map(|(status, _)| status.own_shards).sum();
+    let text = match own_shards >= placement::OWN_SHARDS_MAX as u64 {
+        true => format!(
+            "{text}\n{own_shards} entities have a shard of their own, which is the limit: no further large one can move"
+        ),
+        false => text,
     };
     (
         json!({ "collections": Vec::from_iter(collections.iter().map(document)) }),
@@ -145,7 +153,7 @@ fn entities_in(slot: &SlotStatus, counts: Option<&[u64]>) -> Option<u64> {
     counts.map(|counts| counts.get(slot.slot as usize).copied().unwrap_or(0))
 }
 
-fn row((status, counts): &Listed) -> [String; 8] {
+fn row((status, counts): &Listed) -> [String; 9] {
     let regions = status.slots.iter().filter_map(|slot| {
         let region = escaped(slot.region.as_bytes());
         match (entities_in(slot, counts.as_deref()), slot.closed) {
@@ -162,6 +170,7 @@ fn row((status, counts): &Listed) -> [String; 8] {
         if status.ready { "ready" } else { "placing" }.to_owned(),
         local.map_or_else(|| "-".to_owned(), |percent| format!("{percent}%")),
         status.moves.to_string(),
+        status.own_shards.to_string(),
         status.too_large.to_string(),
         status
             .rule
@@ -215,6 +224,7 @@ fn document((status, counts): &Listed) -> Value {
         "local_accesses": status.local_accesses,
         "remote_accesses": status.remote_accesses,
         "moves": status.moves,
+        "own_shards": status.own_shards,
         "too_large": status.too_large,
         "rule": status.rule.as_ref().map(rule_document),
     })
@@ -233,6 +243,7 @@ async fn explain(connect: &ConnectArgs, EntityArg { name }: &EntityArg) -> Resul
         "pinned": found.pinned,
         "available": !found.unavailable,
         "shard_id": found.shard_id,
+        "own_shard": found.own_shard,
         "home": text::nonzero(found.home_host),
         "home_region": found.home_region,
         "accesses": Value::from_iter(accesses.clone()),
@@ -243,7 +254,14 @@ async fn explain(connect: &ConnectArgs, EntityArg { name }: &EntityArg) -> Resul
         Vec::from_iter(accesses.map(|(region, count)| format!("{count} from {region}"))).join(", ");
     let facts = [
         ("region", found.region),
-        ("shard", found.shard_id.to_string()),
+        (
+            "shard",
+            format!(
+                "{}{}",
+                found.shard_id,
+                if found.own_shard { ", its own" } else { "" }
+            ),
+        ),
         (
             "home",
             format!("host {} in {}", text::id(found.home_host), found.home_region),

@@ -561,7 +561,9 @@ impl State {
         if key.is_empty() {
             return Err(Refusal::Invalid);
         }
-        if key.len() as u64 > self.limits.key_bytes_max || value_bytes > self.limits.value_bytes_max {
+        let is_too_long =
+            value_bytes > self.limits.value_bytes_max && !super::staged::is_chunk(key, value_bytes as usize);
+        if key.len() as u64 > self.limits.key_bytes_max || is_too_long {
             return Err(Refusal::TooLarge);
         }
         match self.range.contains(key) {

@@ -49,6 +49,11 @@ pub fn is_hidden(key: &[u8]) -> bool {
     key.ends_with(HIDDEN_SUFFIX)
 }
 
+/// Whether a pair is a chunk, which holds many values and so is exempt from the limit of one.
+pub(super) fn is_chunk(key: &[u8], value_bytes: usize) -> bool {
+    is_hidden(key) && value_bytes <= CHUNK_BYTES_MAX
+}
+
 /// The [prefix](StagedKeys::prefix) in a chunk's key.
 pub(super) fn prefix_of_chunk(key: &[u8]) -> Option<&[u8]> {
     let numbered = key.strip_suffix(HIDDEN_SUFFIX)?;

@@ -20,12 +20,22 @@ pub struct Collection {
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Location {
-    /// The slot's number.
+    /// The number of the slot that holds its keys.
     pub slot: u32,
-    /// The region whose users the slot holds.
+    /// The number of its region's slot. It differs from `slot` if the entity has moved with a shard of its own.
+    pub region_slot: u32,
+    /// The region that it lives in.
     pub region: String,
     /// Whether the cluster leaves it there.
     pub is_pinned: bool,
+}
+
+impl Location {
+    /// Whether the entity was too large or too busy for a copy, and has moved with a shard of its own.
+    #[must_use]
+    pub fn has_own_shard(&self) -> bool {
+        self.region_slot != self.slot
+    }
 }
 
 /// A page of a collection's entities.
@@ -59,13 +69,14 @@ impl Client {
     }
 
     async fn location(&self, collection: &str, locator: Locator) -> Result<Location, EntityError> {
-        let index = locator.slot as usize;
+        let index = locator.region_slot() as usize;
         if self.known_collection(collection).await?.slots.len() <= index {
             self.refresh_map().await?;
         }
         let route = self.known_collection(collection).await?;
         Ok(Location {
             slot: locator.slot,
+            region_slot: locator.region_slot(),
             region: route
                 .slots
                 .get(index)
@@ -109,13 +120,14 @@ impl Collection {
         })
     }
 
-    /// The number of entities in each slot. It reads the whole directory, though not at one instant.
+    /// The number of entities in each slot's region. It reads the whole directory, though not at one instant.
     pub async fn count_by_slot(&self) -> Result<Vec<u64>, EntityError> {
         let mut counts = vec![0; self.client.known_collection(&self.name).await?.slots.len()];
         let locators = KeyRange::prefix(layout::locator_prefix(&self.name));
         let mut pairs = self.client.scan(locators, usize::MAX);
         while let Some(pair) = pairs.next().await? {
-            if let Some(count) = Locator::live(&pair).and_then(|it| counts.get_mut(it.slot as usize)) {
+            if let Some(count) = Locator::live(&pair).and_then(|it| counts.get_mut(it.region_slot() as usize))
+            {
                 *count += 1;
             }
         }

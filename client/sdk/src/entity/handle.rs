@@ -16,7 +16,7 @@ use crate::seam::within;
 /// The own slot is near. If it does not answer at once, it must not delay an access to another.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(25);
 
-/// A small key space of its own, such as one user's data. Its first put or add creates it in the caller's region.
+/// A key space of its own, such as one user's data. Its first put or add creates it in the caller's region.
 ///
 /// Operations have the deadline and read mode of the [`Client`] that made the handle, and the same guarantees as on
 /// plain keys, also while the entity moves.
@@ -27,6 +27,8 @@ pub struct Entity {
     /// The position of the `/` in the name.
     slash: usize,
     pub(super) is_passive: bool,
+    /// Replaces the limit of a copy, for tests.
+    pub(super) copied_keys_max: Option<u64>,
 }
 
 /// Where an entity is likely to be.
@@ -35,6 +37,8 @@ pub(super) struct Guess {
     pub(super) cached: Option<u32>,
     /// The slot of the client's region.
     pub(super) own: u32,
+    /// The shard map shows the entity's own shard in the client's region, so no probe can find it nearer.
+    is_near: bool,
 }
 
 impl Client {
@@ -54,6 +58,7 @@ impl Client {
             name: [collection, "/", id].concat().into(),
             slash: collection.len(),
             is_passive: false,
+            copied_keys_max: None,
         })
     }
 
@@ -89,6 +94,7 @@ impl Entity {
         client.note_passive(self);
         Self {
             is_passive: self.is_passive,
+            copied_keys_max: self.copied_keys_max,
             client: client.clone(),
             name: Arc::clone(&self.name),
             slash: self.slash,
@@ -111,7 +117,7 @@ impl Entity {
     /// The same for an access. An entity that this region uses may have come here since its slot was cached, and the own
     /// slot's home can say so without a round trip to another region.
     pub(super) async fn checked(&self, mut guess: Guess) -> Guess {
-        if guess.cached.is_some() {
+        if guess.cached.is_some() && !guess.is_near {
             let (probe, marker) = (
                 self.passive().client.with_unconfirmed_reads(),
                 self.marker(guess.own),
@@ -135,10 +141,21 @@ impl Entity {
     }
 
     pub(super) fn guess_from(&self, own: u32) -> Guess {
-        let cached = self.client.cluster.slot_cache.get(&self.name);
+        let cluster = &self.client.cluster;
+        let route = cluster.directory.find(self.collection());
+        let shard = route.as_ref().and_then(|route| route.own_shard(self.id()));
+        let near = shard.filter(|shard| shard.region_slot == own && shard.slot != own);
+        let cached = match near {
+            Some(shard) => Some(shard.slot),
+            None => cluster
+                .slot_cache
+                .get(&self.name)
+                .or(shard.map(|shard| shard.slot)),
+        };
         Guess {
             cached: cached.filter(|slot| *slot != own),
             own,
+            is_near: near.is_some(),
         }
     }
 

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `users/at/007/ID` | Empty. This *marker* exists while the entity is in slot 7 |
 //! | `users/at/007/ID\0KEY` | The value of one of the entity's keys |
-//! | `users/where/ID` | The *locator*: the slot and a state, such as `007 pinned` |
+//! | `users/where/ID` | The *locator*: the slot and a state, such as `007 pinned`. With `007 in 002`, its own shard is in the region of slot 2 |
 //!
 //! An id has no control character, so no other entity lies between a marker and the marker followed by `\x01`.
 
@@ -88,6 +88,12 @@ pub fn name_hash(collection: &str, id: &str) -> u32 {
         .fold(0, |hash, part| crc32c::crc32c_append(hash, part.as_bytes()))
 }
 
+/// Decodes the locator of an entity that exists: its slot, the slot in whose region it lives, and whether it is pinned.
+#[must_use]
+pub fn parse_locator(pair: &KeyValue) -> Option<(u32, u32, bool)> {
+    Locator::live(pair).map(|it| (it.slot, it.region_slot(), it.state == State::Pinned))
+}
+
 /// The prefix of all entities in a slot.
 #[must_use]
 pub fn slot_prefix(collection: &str, slot: u32) -> Bytes {
@@ -162,6 +168,8 @@ impl Marker {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Locator {
     pub(super) slot: u32,
+    /// The slot to whose region the entity has moved with a shard of its own. Release 0.5 takes that for a pin.
+    pub(super) away: Option<u32>,
     pub(super) state: State,
 }
 
@@ -184,18 +192,35 @@ impl State {
 }
 
 impl Locator {
+    pub(super) fn new(slot: u32, state: State) -> Self {
+        Self {
+            slot,
+            away: None,
+            state,
+        }
+    }
+
+    /// The slot in whose region the entity lives.
+    pub(super) fn region_slot(self) -> u32 {
+        self.away.unwrap_or(self.slot)
+    }
+
     pub(super) fn encode(self) -> Bytes {
-        format!("{:03}{}", self.slot, self.state.suffix()).into()
+        let away = self.away.map(|slot| format!(" in {slot:03}")).unwrap_or_default();
+        format!("{:03}{away}{}", self.slot, self.state.suffix()).into()
     }
 
     /// A state of a later release counts as pinned, so that the entity is neither created again nor moved.
     pub(super) fn decode(pair: &KeyValue) -> Option<Self> {
         let (slot, suffix) = parse_slot(&pair.value)?;
+        let away = suffix.strip_prefix(b" in ").and_then(parse_slot);
+        let suffix = away.map_or(suffix, |(_, rest)| rest);
         let state = [State::Free, State::Deleted]
             .into_iter()
             .find(|it| it.suffix().as_bytes() == suffix);
         Some(Self {
             slot,
+            away: away.map(|(slot, _)| slot),
             state: state.unwrap_or(State::Pinned),
         })
     }
@@ -260,12 +285,14 @@ mod tests {
     fn the_stored_format_is_stable() {
         assert_eq!(Marker::new("u", 7, "x").stored(b"k"), "u/at/007/x\0k");
         assert_eq!(locator_key("u", "x"), "u/where/x");
-        for (state, text) in [
-            (State::Free, "007"),
-            (State::Pinned, "007 pinned"),
-            (State::Deleted, "007 deleted"),
+        for (away, state, text) in [
+            (None, State::Free, "007"),
+            (None, State::Pinned, "007 pinned"),
+            (None, State::Deleted, "007 deleted"),
+            (Some(2), State::Free, "007 in 002"),
+            (Some(2), State::Pinned, "007 in 002 pinned"),
         ] {
-            let locator = Locator { slot: 7, state };
+            let locator = Locator { slot: 7, away, state };
             let pair = KeyValue {
                 value: locator.encode(),
                 ..KeyValue::default()

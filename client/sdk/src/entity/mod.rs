@@ -1,4 +1,4 @@
-//! Entities: small key spaces that move to the region that uses them. See `docs/internals/entities.md`.
+//! Entities: key spaces that move to the region that uses them. See `docs/internals/entities.md`.
 //!
 //! ```no_run
 //! # async fn visit(client: client::Client) -> Result<(), client::entity::EntityError> {
@@ -18,6 +18,7 @@ mod error;
 mod feed;
 mod handle;
 mod moves;
+mod own_shard;
 mod passive;
 mod read;
 mod reconcile;

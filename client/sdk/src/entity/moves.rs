@@ -3,6 +3,8 @@
 //! A move is one transaction over the source, the target and the locator. Its anchor is the new marker, so the source
 //! is locked before the commit and can record no further request id. The commit carries the ids that it has.
 //!
+//! An entity that cannot be copied [moves with a shard of its own](super::own_shard), and only its locator changes.
+//!
 //! A move's own request id is recorded at the new marker, and travels on like any other. So a retry asks the slot in
 //! which the entity is by then, and does not undo a later move or pin.
 
@@ -11,13 +13,13 @@ use futures_util::future::BoxFuture;
 
 use super::carry::Carrier;
 use super::layout::{Locator, State};
-use super::staged::{is_movable, size_of};
+use super::staged::{is_movable, size_of, too_large};
 use super::{Entity, EntityError};
 use crate::error::{End, Failure};
 use crate::proto::EntityWrite;
 use crate::proto::action::Act;
 use crate::setback::Refusal;
-use crate::txn::{Attempt, Terms, recorded_outcome};
+use crate::txn::{Attempt, Budget, Terms, recorded_outcome};
 use crate::{Expiry, seeded_bug};
 
 /// The result of a move.
@@ -31,7 +33,8 @@ pub enum Moved {
     Absent,
     /// It stays, because it is pinned.
     Pinned,
-    /// It stays, because it has more than 32,768 keys, 40 MiB, or 16,384 request ids from the last five minutes.
+    /// It stays, because it is too large or too busy for a copy and cannot get a shard of its own: 256 entities have
+    /// one, or the cluster version is below 9.
     TooLarge,
 }
 
@@ -43,8 +46,8 @@ impl std::fmt::Display for Moved {
             Self::Absent => "there is no such entity",
             Self::Pinned => "the entity is pinned",
             Self::TooLarge => {
-                "the entity is too large to move; the limits are 32,768 keys and 40 MiB, \
-                 and 16,384 writes with a request id in five minutes"
+                "the entity is too large to move by a copy, and cannot get a shard of its own: 256 entities \
+                 have one (see `godwit collection list`), or the upgrade is unfinished"
             }
         })
     }
@@ -53,17 +56,31 @@ impl std::fmt::Display for Moved {
 /// `None` leaves that part as it is.
 #[derive(Default)]
 struct Move {
-    /// The entity must be in this slot, and not pinned.
+    /// The entity must be in this slot's region, and not pinned.
     from: Option<u32>,
     to: Option<u32>,
     state: Option<State>,
     request_id: Bytes,
+    /// `from` and `to` are the slots that hold the keys, so only a copy will do.
+    is_of_keys: bool,
 }
+
+/// How an entity gets to another region.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Means {
+    Copy,
+    OwnShard,
+}
+
+/// The outcome of a move, and the new locator if the entity's own shard must be where that says.
+type Outcome = (Moved, Option<Locator>);
 
 impl Entity {
     /// Moves the entity to a region. A pinned one is then pinned there; any other may follow its accesses again.
     ///
     /// A large entity is copied first, at up to 8 MiB a second. The deadline then applies to each request of the copy.
+    /// One that is too large or too busy for that moves with a shard of its own. The call waits for that shard for half
+    /// of the deadline at most, and the cluster finishes the move.
     pub async fn move_to(&self, region: &str) -> Result<Moved, EntityError> {
         self.move_once(region, Bytes::new()).await
     }
@@ -95,6 +112,7 @@ impl Entity {
             to,
             state: Some(State::Pinned),
             request_id,
+            is_of_keys: false,
         })
         .await
     }
@@ -114,14 +132,9 @@ impl Entity {
         .await
     }
 
-    /// Moves the entity as the cluster does: only out of slot `from`, and not if it is pinned.
+    /// Moves the entity as the cluster does: only out of the region of slot `from`, and not if it is pinned.
     pub async fn move_between(&self, from: u32, to: u32) -> Result<Moved, EntityError> {
-        let route = self.client.known_collection(self.collection()).await?;
-        if route.slots.get(to as usize).is_none_or(|slot| slot.closed) {
-            return Err(EntityError::invalid(format!(
-                "the collection has no open slot {to}"
-            )));
-        }
+        self.check_open(to).await?;
         self.relocate(Move {
             from: Some(from),
             to: Some(to),
@@ -130,7 +143,39 @@ impl Entity {
         .await
     }
 
-    /// Whether the entity, if it is in this slot, has too many keys or bytes to move.
+    /// The same for a restore, which needs the keys themselves in slot `to`.
+    #[doc(hidden)]
+    pub async fn copy_between(&self, from: u32, to: u32) -> Result<Moved, EntityError> {
+        self.check_open(to).await?;
+        self.relocate(Move {
+            from: Some(from),
+            to: Some(to),
+            is_of_keys: true,
+            ..Move::default()
+        })
+        .await
+    }
+
+    /// A handle whose moves copy no more keys than this, so that tests need no large entity.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn copying_at_most(&self, keys: u64) -> Self {
+        let mut entity = self.clone();
+        entity.copied_keys_max = Some(keys);
+        entity
+    }
+
+    async fn check_open(&self, to: u32) -> Result<(), EntityError> {
+        let route = self.client.known_collection(self.collection()).await?;
+        if route.slots.get(to as usize).is_none_or(|slot| slot.closed) {
+            return Err(EntityError::invalid(format!(
+                "the collection has no open slot {to}"
+            )));
+        }
+        Ok(())
+    }
+
+    /// Whether the entity, if it is in this slot, has too many keys or bytes for a copy.
     pub async fn is_too_large(&self, slot: u32) -> Result<bool, EntityError> {
         let measured = size_of(&self.client, &self.marker(slot)).await;
         let (size, _) = measured.map_err(|failure| self.client.read_failed(failure))?;
@@ -155,28 +200,42 @@ impl Entity {
 
     fn relocate(&self, wanted: Move) -> BoxFuture<'_, Result<Moved, EntityError>> {
         Box::pin(async move {
-            let guess = self.guess().await?;
-            match self.passive().commit_move(&wanted).await {
-                Ok(Moved::Done) => {
+            let (guess, passive) = (self.guess().await?, self.passive());
+            let patience = Budget::new(&passive.client.with_deadline(self.client.deadline() / 2));
+            let is_too_large = |failure: &Failure| failure.end == End::Refused(Refusal::TooLarge);
+            let mut outcome = passive.commit_move(&wanted, Means::Copy).await;
+            if outcome.as_ref().is_err_and(is_too_large) && !wanted.is_of_keys {
+                outcome = passive.commit_move(&wanted, Means::OwnShard).await;
+            }
+            match outcome {
+                Ok((moved, Some(listed))) => {
+                    self.remember(guess, Some(listed.slot));
+                    passive.await_shard(&patience, listed).await;
+                    Ok(moved)
+                }
+                Ok((Moved::Done, None)) => {
                     self.remember(guess, wanted.to);
                     Ok(Moved::Done)
                 }
-                Err(failure) if failure.end == End::Refused(Refusal::TooLarge) => Ok(Moved::TooLarge),
-                other => other.map_err(|failure| self.client.write_failed(failure)),
+                Ok((moved, None)) => Ok(moved),
+                Err(failure) if is_too_large(&failure) => Ok(Moved::TooLarge),
+                Err(failure) => Err(self.client.write_failed(failure)),
             }
         })
     }
 
-    async fn commit_move(&self, wanted: &Move) -> Result<Moved, Failure> {
-        let mut carrier = Carrier::new(&self.client);
-        loop {
-            let attempt = carrier.retries.begin().await?;
-            if let Some((moved, terms)) = self.buffer(&mut carrier, &attempt, wanted).await?
-                && carrier.commit(&attempt, terms).await?
-            {
-                return Ok(moved);
+    fn commit_move<'f>(&'f self, wanted: &'f Move, means: Means) -> BoxFuture<'f, Result<Outcome, Failure>> {
+        Box::pin(async move {
+            let mut carrier = Carrier::new(&self.client);
+            loop {
+                let attempt = carrier.retries.begin().await?;
+                if let Some((outcome, terms)) = self.buffer(&mut carrier, &attempt, wanted, means).await?
+                    && carrier.commit(&attempt, terms).await?
+                {
+                    return Ok(outcome);
+                }
             }
-        }
+        })
     }
 
     /// Buffers the writes of a move. `None`: another attempt must follow.
@@ -185,7 +244,8 @@ impl Entity {
         carrier: &mut Carrier,
         attempt: &Attempt,
         wanted: &Move,
-    ) -> Result<Option<(Moved, Terms)>, Failure> {
+        means: Means,
+    ) -> Result<Option<(Outcome, Terms)>, Failure> {
         let (stored, id) = (attempt.stored(self.locator_key()).await?, &wanted.request_id);
         if let Some(Locator { slot, .. }) = stored
             .as_ref()
@@ -204,20 +264,35 @@ impl Entity {
                 } else {
                     Moved::AlreadyThere
                 };
-                return Ok(Some((moved, Terms::default())));
+                return Ok(Some(((moved, None), Terms::default())));
             }
         }
-        let old = stored.as_ref().and_then(Locator::live);
-        let Some(old) = old.filter(|old| wanted.from.is_none_or(|from| from == old.slot)) else {
-            return Ok(Some((Moved::Absent, Terms::default())));
+        let Some(old) = stored.as_ref().and_then(Locator::live) else {
+            return Ok(Some(((Moved::Absent, None), Terms::default())));
         };
-        if wanted.from.is_some() && old.state == State::Pinned {
-            return Ok(Some((Moved::Pinned, Terms::default())));
+        // The mover may have come here because the shard is not where the locator says.
+        let stays = |moved| Some(((moved, old.away.and(Some(old))), Terms::default()));
+        let place = if wanted.is_of_keys {
+            old.slot
+        } else {
+            old.region_slot()
+        };
+        if wanted.from.is_some_and(|from| from != place) {
+            return Ok(stays(Moved::Absent));
         }
-        let new = Locator {
-            slot: wanted.to.unwrap_or(old.slot),
-            state: wanted.state.unwrap_or(old.state),
+        if wanted.from.is_some() && old.state == State::Pinned {
+            return Ok(stays(Moved::Pinned));
+        }
+        let (slot, away) = match wanted.to.filter(|to| *to != place) {
+            None => (old.slot, old.away),
+            Some(to) if to == old.slot || means == Means::Copy => (to, None),
+            Some(to) => (old.slot, Some(to)),
         };
+        let state = wanted.state.unwrap_or(old.state);
+        let new = Locator { slot, away, state };
+        if new.away.is_some() && new.away != old.away {
+            self.reserve_shard(&attempt.budget, slot).await?;
+        }
         if new != old {
             attempt.write(Act::Put(Expiry::Never.put(self.locator_key(), new.encode())));
         }
@@ -229,7 +304,19 @@ impl Entity {
                 },
                 false => Terms::owned_by(&self.marker(old.slot).key, id.clone()),
             };
-            return Ok(Some((Moved::AlreadyThere, terms)));
+            let succeeded = new.away != old.away;
+            let moved = if succeeded {
+                Moved::Done
+            } else {
+                Moved::AlreadyThere
+            };
+            let listed = old.away.or(new.away).and(Some(new));
+            return Ok(Some(((moved, listed), Terms { succeeded, ..terms })));
+        }
+        if let Some(keys_max) = self.copied_keys_max
+            && size_of(&self.client, &self.marker(old.slot)).await?.0.keys > keys_max
+        {
+            return Err(too_large());
         }
         let (source, target) = (self.marker(old.slot), self.marker(new.slot));
         // Seeded bug B89: a move leaves the request ids behind.
@@ -241,6 +328,6 @@ impl Entity {
             moved_from,
             ..terms
         };
-        Ok(terms.map(|terms| (Moved::Done, recorded(terms))))
+        Ok(terms.map(|terms| ((Moved::Done, None), recorded(terms))))
     }
 }

@@ -204,7 +204,7 @@ impl Entity {
     async fn repair_once(&self, slots: u32, aside: &Self) -> Result<Option<Repair>, Failure> {
         let mut carrier = Carrier::new(&self.client);
         let list = |entity: &Self, slot, state| {
-            Act::Put(Expiry::Never.put(entity.locator_key(), Locator { slot, state }.encode()))
+            Act::Put(Expiry::Never.put(entity.locator_key(), Locator::new(slot, state).encode()))
         };
         loop {
             let attempt = carrier.retries.begin().await?;
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn the_directory_decides_between_copies_and_nothing_destroyed_returns() {
-        let at = |slot, state| Some(Locator { slot, state });
+        let at = |slot, state| Some(Locator::new(slot, state));
         for (locator, stored, expected) in [
             (None, &[][..], None),
             (at(1, State::Pinned), &[1], None),

@@ -262,7 +262,7 @@ mod tests {
             let locator = |slot: Option<u32>| {
                 let state = slot.map_or(State::Deleted, |_| State::Free);
                 let slot = slot.unwrap_or(0);
-                Locator { slot, state }.encode()
+                Locator::new(slot, state).encode()
             };
             self.log(
                 DIRECTORY,

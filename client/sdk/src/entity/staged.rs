@@ -40,6 +40,9 @@ const CHUNK_INTERVAL: Duration = Duration::from_millis(8);
 const CHUNK_TTL: Duration = Duration::from_secs(10 * 60);
 /// The changes must be read before they are compacted.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(2);
+/// A copy has caught up once a round of changes fills no more chunks than this. The next one runs under the lock.
+const LAST_ROUND_CHUNKS_MAX: u32 = 16;
+const ROUNDS_MAX: u32 = 4;
 
 /// Bounds the copies that one client makes at once, and so a host's mover.
 pub(crate) struct CopyPermits(Semaphore);
@@ -81,7 +84,7 @@ impl StagedCopy {
         self.source.key == source.key && target.whole().contains(&self.prefix)
     }
 
-    /// Copies the entity. Refused as too large before anything is written.
+    /// Copies the entity. Refused as too large if it is, or if it changes faster than the copy follows.
     pub(super) fn fill(&mut self) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
             let client = self.client.clone();
@@ -101,8 +104,14 @@ impl StagedCopy {
                     caught_up_at = clock.now();
                 }
             }
-            self.catch_up().await?;
-            self.send_all_but(0).await
+            for _ in 0..ROUNDS_MAX {
+                let before = self.chunks;
+                self.catch_up().await?;
+                if self.chunks - before <= LAST_ROUND_CHUNKS_MAX {
+                    return self.send_all_but(0).await;
+                }
+            }
+            Err(too_large())
         })
     }
 
@@ -232,7 +241,7 @@ pub(super) fn is_movable(size: &ValidateResult) -> bool {
     size.keys <= KEYS_MAX && size.bytes <= BYTES_MAX
 }
 
-fn too_large() -> Failure {
+pub(super) fn too_large() -> Failure {
     Failure::refused(Refusal::TooLarge, "the entity is too large to move")
 }
 
@@ -251,6 +260,7 @@ fn unfollowed(error: WatchError) -> Failure {
     Failure {
         end: match error {
             WatchError::PermissionDenied { .. } => End::Refused(Refusal::Denied),
+            WatchError::Compacted { .. } => End::Refused(Refusal::TooLarge),
             _ => End::Deadline,
         },
         attempts: 1,

@@ -282,7 +282,7 @@ impl TxEntity {
             Expiry::After(TOMBSTONE_TTL)
         };
         self.attempt.write(Act::Put(
-            expiry.put(key.clone(), Locator { slot, state }.encode()),
+            expiry.put(key.clone(), Locator::new(slot, state).encode()),
         ));
         self.attempt
             .entities

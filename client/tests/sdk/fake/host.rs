@@ -240,6 +240,13 @@ impl Kv for Service {
         }
     }
 
+    async fn reserve_shard(
+        &self,
+        _: Request<client::proto::ReserveShardRequest>,
+    ) -> Result<Response<client::proto::ReserveShardReply>, Status> {
+        Err(Status::unimplemented("the fake has no entities"))
+    }
+
     async fn shard_map(&self, _: Request<ShardMapRequest>) -> Result<Response<ShardMapReply>, Status> {
         if self.cluster.keeps_map(self.id) {
             std::future::pending::<()>().await;

@@ -48,7 +48,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
     ("godwit.peer.Peer", Need::Host, &[ALL]),
     ("godwit.control.Control", Need::Host, &[ALL]),
     ("godwit.control.AuthSync", Need::Host, &[ALL]),
-    ("godwit.v1.Kv", Need::User, &["Call", "ShardMap"]),
+    ("godwit.v1.Kv", Need::User, &["Call", "ShardMap", "ReserveShard"]),
     ("godwit.v1.Watch", Need::User, &["Watch"]),
     ("godwit.store.v1.Store", Need::User, &[
         "Get", "Put", "Add", "Features", "Delete", "Scan", "Txn", "Watch",

@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use client::Client;
+use client::entity::Moved;
 use tokio::time::{sleep, timeout};
 
 use crate::host::Host;
-use crate::host::entities::{MOVER_USER, Move, MoveQueue};
+use crate::host::entities::{MOVER_USER, Move, MoveQueue, Notice};
 
 /// At most 200 moves a second.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
@@ -35,14 +36,14 @@ pub(crate) async fn move_entities(host: Host) {
 async fn move_until_idle(host: &Host, client: &Client) {
     let queue = MoveQueue(host);
     while !queue.is_empty() || timeout(CLIENT_IDLE_MAX, queue.added()).await.is_ok() {
-        queue.start(MOVES_PER_ROUND, |next| {
-            host.spawn(move_entity(host.clone(), client.clone(), next))
+        queue.start(MOVES_PER_ROUND, |next, notice| {
+            host.spawn(move_entity(host.clone(), client.clone(), next, notice))
         });
         sleep(ROUND_PAUSE).await;
     }
 }
 
-async fn move_entity(host: Host, client: Client, next: Move) {
+async fn move_entity(host: Host, client: Client, next: Move, notice: Notice) {
     let moving = async {
         client
             .entity(&next.collection, &next.id)?
@@ -51,5 +52,8 @@ async fn move_entity(host: Host, client: Client, next: Move) {
     };
     let outcome = moving.await;
     tracing::debug!(?next, ?outcome, "tried to move an entity");
+    if outcome == Ok(Moved::Done) {
+        MoveQueue(&host).notify_region(&next, &notice);
+    }
     MoveQueue(&host).finish(&next, outcome);
 }

@@ -169,6 +169,13 @@ struct Check<'a> {
 impl Check<'_> {
     fn operation(&mut self, operation: &Operation) -> Result<(), Rejection> {
         match operation {
+            Operation::Put(put) if crate::shard::staged::is_chunk(&put.key, put.value.len()) => {
+                self.accounted_bytes += put.value.len();
+                self.put(&Put {
+                    value: Bytes::new(),
+                    ..put.clone()
+                })
+            }
             Operation::Put(put) => self.put(put),
             Operation::Delete(delete) => self.bytes(Field::Key, &delete.key),
             Operation::CompareAndSet(swap) => {

@@ -14,7 +14,7 @@ mod tracker;
 
 pub(crate) use exchange::{receive, sampled_visits};
 pub(crate) use queue::{MOVER_USER, MoveQueue};
-pub(crate) use table::{Move, Stored};
+pub(crate) use table::{Move, Notice, Stored};
 pub(super) use tracker::State;
 use tracker::region_of;
 pub(crate) use tracker::rule_status;

@@ -6,7 +6,7 @@ use client::proto::{CollectionUsage, EntityMoves};
 use placement::HostId;
 use tokio::sync::futures::Notified;
 
-use super::Move;
+use super::{Move, Notice};
 use crate::host::Host;
 
 /// Marks the requests of the mover and of admin calls, which are not counted as accesses.
@@ -26,7 +26,7 @@ impl MoveQueue<'_> {
     }
 
     /// Passes the moves that are due to `run`, and notifies their destinations.
-    pub(crate) fn start(&self, moves_max: usize, run: impl Fn(Move)) {
+    pub(crate) fn start(&self, moves_max: usize, run: impl Fn(Move, Notice)) {
         let host = self.0;
         let (map, mut notices) = (host.map(), std::mem::take(&mut host.tracker().table.proofs));
         let due = std::iter::from_fn(|| host.tracker().table.start(host.uptime_ms()));
@@ -34,10 +34,21 @@ impl MoveQueue<'_> {
             // It arrives before the entity, whose move takes several round trips.
             let target =
                 map.shard_of(&[&slot_prefix(&next.collection, next.to), next.id.as_bytes()].concat());
-            notices.extend(target.map(|shard| (HostId(shard.home), notice)));
-            run(next);
+            notices.extend(target.map(|shard| (HostId(shard.home), notice.clone())));
+            run(next, notice);
         }
         super::exchange::send(host, notices);
+    }
+
+    /// Repeats the notice of an entity that has moved with its own shard, which any host of the region may lead.
+    pub(crate) fn notify_region(&self, done: &Move, notice: &Notice) {
+        let map = self.0.map();
+        let mut routes = map.collections.iter();
+        if routes.any(|route| route.name == done.collection && route.own_shard(&done.id).is_some()) {
+            let region = super::region_of(&map, &done.collection, done.to);
+            let hosts = map.hosts.iter().filter(|(_, host)| host.region == region);
+            super::exchange::send(self.0, hosts.map(|(id, _)| (*id, notice.clone())).collect());
+        }
     }
 
     /// Counts the outcome of a move that was started.

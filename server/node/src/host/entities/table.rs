@@ -23,7 +23,7 @@ pub(super) const MOVING_MAX: usize = 128;
 /// Of all collections' samples together, and of one.
 const VISITS_MAX: [usize; 2] = [1 << 18, 1 << 17];
 
-/// An entity in a slot.
+/// An entity in a slot. One with a shard of its own counts as in the slot of its region.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct Stored<'a> {
     pub(crate) collection: &'a str,
@@ -60,8 +60,8 @@ pub(crate) struct Move {
 }
 
 /// What one home tells another about an entity.
-#[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Notice {
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Notice {
     pub(super) collection: String,
     /// The destination of its move.
     pub(super) slot: u32,
@@ -69,7 +69,7 @@ pub(super) struct Notice {
     news: News,
 }
 
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 enum News {
     /// It is about to arrive.
     Arrival {
@@ -482,7 +482,7 @@ impl std::fmt::Display for Verdict {
         f.write_str(match self {
             Self::Settled => "no other region would serve its recent accesses better",
             Self::Pinned => "it was pinned when a move was last tried",
-            Self::TooLarge => "it is used from another region, but is too large to move",
+            Self::TooLarge => "it is used from another region, but is too large to move by a copy, and no shard of its own was to be had",
             Self::Paused => "it is used from another region, but automatic moves are paused",
             Self::Failover => "its whole region's clients have left, so its shard follows them instead",
             Self::Due => "it is used from another region, and is due to move there",

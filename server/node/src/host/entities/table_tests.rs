@@ -317,6 +317,7 @@ fn only_an_open_slot_that_is_led_nearer_attracts() {
     let route = CollectionRoute {
         name: "users".to_owned(),
         slots: slots.into(),
+        own_shards: Vec::new(),
     };
     let sources = ["a", "b", "away", "closed"].map(|origin| source(&route, 0, origin, "a"));
     assert_eq!(

@@ -156,6 +156,10 @@ impl Tracker {
         let Some((route, usage)) = collections.find(|(route, _)| route.name == entity.collection) else {
             return;
         };
+        let entity = Stored {
+            slot: route.region_slot(entity.slot, entity.id),
+            ..entity
+        };
         let (origin, here) = (self.regions.get(access.origin), &host.config().region);
         match origin == Some(here) {
             true => usage.local_accesses += 1,

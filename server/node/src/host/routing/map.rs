@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use client::proto::{CollectionRoute, HostAddress, ShardMapReply, ShardRoute, SlotRoute};
+use client::proto::{CollectionRoute, HostAddress, OwnShardRoute, ShardMapReply, ShardRoute, SlotRoute};
 use godwit_control::proto::{KeyspaceUpdate, MapUpdate, PlacementMember};
 use placement::{HostId, Placement, ReplicaId, ShardId};
 use prost::Message;
@@ -78,7 +78,11 @@ impl ShardMap {
                 .keyspaces()
                 .map(|keyspace| keyspace_route(placement, keyspace))
                 .collect(),
-            collections: placement.collections().iter().map(collection_route).collect(),
+            collections: placement
+                .collections()
+                .iter()
+                .map(|it| collection_route(placement, it))
+                .collect(),
             is_mover_paused: placement.is_mover_paused(),
             mover_choices: placement.mover_choices().clone(),
             restores: placement.restores().clone(),
@@ -238,15 +242,27 @@ impl ShardMap {
     }
 }
 
-fn collection_route((name, slots): (&str, &[placement::RegionSlot])) -> CollectionRoute {
+fn collection_route(
+    placement: &Placement,
+    (name, slots): (&str, &[placement::RegionSlot]),
+) -> CollectionRoute {
     let slots = slots.iter().map(|slot| SlotRoute {
         region: slot.region.0.clone(),
         home_region: slot.home.0.clone(),
         closed: slot.is_closed,
     });
+    let own_shards = placement.own_shards().filter(|own| own.collection == name);
+    let mut own_shards = Vec::from_iter(own_shards.map(|own| OwnShardRoute {
+        id: own.id.clone(),
+        slot: own.slot as u32,
+        region_slot: own.region_slot as u32,
+        on_its_way: own.is_on_its_way,
+    }));
+    own_shards.sort_by(|a, b| a.id.cmp(&b.id));
     CollectionRoute {
         name: name.to_owned(),
         slots: slots.collect(),
+        own_shards,
     }
 }
 
@@ -420,7 +436,7 @@ mod tests {
             hosts: BTreeMap::from([(HostId(1), host)]),
             placement: BTreeMap::from([(ReplicaId(1), HostId(1))]),
             decommissioned: BTreeSet::from([HostId(2)]),
-            collections: vec![collection_route(("users", &[]))],
+            collections: vec![collection_route(&Placement::default(), ("users", &[]))],
             is_mover_paused: true,
             restores: placement::Restores {
                 map_version: 2,

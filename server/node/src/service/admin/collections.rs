@@ -180,9 +180,12 @@ fn status(
     usage: &[CollectionUsage],
 ) -> CollectionStatus {
     let sum = |count: fn(&CollectionUsage) -> u64| usage.iter().filter(|it| it.name == name).map(count).sum();
-    let shards = |slot| {
+    let shards = |slot: usize| {
         let keys = Collections::slot_range(name, slot);
-        let overlaps = move |it: &&Shard| it.range.contains(&keys.start) || keys.contains(&it.range.start);
+        let overlaps = move |it: &&Shard| match state.own_shard(it) {
+            Some(own) => own.collection == name && own.region_slot == slot,
+            None => it.range.contains(&keys.start) || keys.contains(&it.range.start),
+        };
         state.native_shards().filter(overlaps)
     };
     let statuses = slots.iter().enumerate().map(|(number, slot)| SlotStatus {
@@ -202,6 +205,7 @@ fn status(
         remote_accesses: sum(|it| it.remote_accesses),
         moves: sum(|it| it.moves),
         too_large: sum(|it| it.too_large),
+        own_shards: state.own_shards().filter(|own| own.collection == name).count() as u64,
         rule: Some(crate::host::entities::rule_status(
             state.mover_choices().get(name),
         )),

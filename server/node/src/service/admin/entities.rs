@@ -5,7 +5,7 @@ use std::time::Duration;
 use client::entity::{EntityError, Location, Moved, layout};
 use client::proto::placement_admin_client::PlacementAdminClient;
 use client::proto::{ExplainEntityReply, ExplainEntityRequest, RegionAccesses};
-use placement::HostId;
+use placement::{ClusterVersion, HostId, OWN_SHARDS_MAX};
 use tonic::{Code, Request, Status};
 
 use super::rpc::{AdminService, passed_on};
@@ -32,6 +32,7 @@ impl AdminService {
         let locating = async { client.entity(collection, id)?.locate().await };
         let Location {
             slot,
+            region_slot,
             region,
             is_pinned,
             ..
@@ -53,6 +54,7 @@ impl AdminService {
             home_host: home.host_id,
             home_region: home.region,
             pinned: is_pinned,
+            own_shard: region_slot != slot,
             rule: Some(rule_status(map.mover_choices.get(collection))),
             ..ExplainEntityReply::default()
         };
@@ -67,7 +69,11 @@ impl AdminService {
                 _ => Ok(unavailable(listed, "its shard's home does not answer")),
             };
         }
-        let (reason, lead) = self.host.judge_entity(Stored { collection, slot, id });
+        let (reason, lead) = self.host.judge_entity(Stored {
+            collection,
+            slot: region_slot,
+            id,
+        });
         let measuring = async {
             client
                 .with_deadline(QUORUM_TIMEOUT)
@@ -81,18 +87,33 @@ impl AdminService {
             }
             measured => measured.unwrap_or(false),
         };
+        let route = map.collections.iter().find(|route| route.name == *collection);
+        let own = route
+            .and_then(|route| route.own_shard(id))
+            .filter(|own| own.slot == slot);
+        let own_shards: usize = map.collections.iter().map(|route| route.own_shards.len()).sum();
+        let may_get_shard = own.is_some()
+            || own_shards < OWN_SHARDS_MAX && self.host.cluster_version() >= ClusterVersion::GUARANTEES;
+        let is_on_its_way = own.map_or(region_slot != slot, |own| {
+            own.on_its_way || own.region_slot != region_slot
+        });
         let accesses = lead.and_then(|(candidate, accesses)| {
-            let route = map.collections.iter().find(|route| route.name == *collection)?;
             Some(RegionAccesses {
-                region: route.slots.get(candidate as usize)?.region.clone(),
+                region: route?.slots.get(candidate as usize)?.region.clone(),
                 accesses: accesses.into(),
             })
         });
         Ok(ExplainEntityReply {
             accesses: Vec::from_iter(accesses),
             reason: match is_pinned {
+                _ if is_on_its_way && !may_get_shard => {
+                    format!("its shard cannot follow it: {}", Moved::TooLarge)
+                }
+                _ if is_on_its_way => {
+                    "its shard is on its way there; see `godwit admin migrations`".to_owned()
+                }
                 true => "it is pinned".to_owned(),
-                false if is_too_large => Moved::TooLarge.to_string(),
+                false if is_too_large && !may_get_shard => Moved::TooLarge.to_string(),
                 false => reason,
             },
             ..listed

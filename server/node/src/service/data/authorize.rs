@@ -113,6 +113,14 @@ impl<'a> Guard<'a> {
         self.enforce("watch", checked)
     }
 
+    #[expect(clippy::result_large_err, reason = "the error is the message that is sent")]
+    pub(super) fn admit_move(&self, locator: &[u8]) -> Result<(), Error> {
+        if self.actor.is_host() || self.mode < Mode::Observe && self.actor.user().is_none() {
+            return Ok(());
+        }
+        self.enforce("move", self.key(Write, locator))
+    }
+
     /// The keys that the caller can read in the present mode.
     pub(super) fn readable(&self) -> KeySet {
         match &self.permissions {

@@ -251,6 +251,7 @@ mod tests {
         let collections = [CollectionRoute {
             name: "u".to_owned(),
             slots: Vec::new(),
+            own_shards: Vec::new(),
         }];
         let (entity, bookkeeping) = (Subject::Entity("u/x".into()), Subject::Bookkeeping("u/x".into()));
         let (whole, plain) = (Subject::Keys(vec!["u"]), Subject::Keys(Vec::new()));
@@ -278,6 +279,7 @@ mod tests {
         let collections = [CollectionRoute {
             name: "u".to_owned(),
             slots: Vec::new(),
+            own_shards: Vec::new(),
         }];
         for (start, end, is_slip, is_void_grant) in [
             ("u/x/k", "u/x/k", true, true),

@@ -17,7 +17,7 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
     let limits = local.store.limits();
     let mut long = Vec::new();
     part.refuse(|request| {
-        let rejection = rejection_of(&limits, request)?;
+        let rejection = rejection_of(host, &limits, request)?;
         let reply = from_memory(|| refusal(host, local, request, rejection));
         if reply.is_none() {
             long.push((request.clone(), rejection));
@@ -26,7 +26,7 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
     });
     if !long.is_empty() {
         part.requests
-            .retain(|request| rejection_of(&limits, request).is_none());
+            .retain(|request| rejection_of(host, &limits, request).is_none());
         host.spawn(refuse_in_turns(
             host.clone(),
             local.clone(),
@@ -36,7 +36,18 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
     }
 }
 
-fn rejection_of(limits: &Limits, request: &Decoded) -> Option<Rejection> {
+fn rejection_of(host: &Host, limits: &Limits, request: &Decoded) -> Option<Rejection> {
+    // Replicas of release 0.5 would hold a staged chunk to the limit of values.
+    if let Some(storage::shard::command::Operation::Put(put)) = request.operation()
+        && put.value.len() as u64 > limits.value_bytes_max
+        && host.cluster_version() < placement::ClusterVersion::GUARANTEES
+    {
+        return Some(Rejection::TooLarge(
+            Field::Value,
+            put.value.len() as u64,
+            limits.value_bytes_max,
+        ));
+    }
     match request.mutation() {
         Some(mutation) => limits.check_decoded(mutation, request.encoded()?.len()).err(),
         None => Some(Rejection::Malformed),

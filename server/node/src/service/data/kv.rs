@@ -5,7 +5,9 @@ use client::grpc::{
     UNIX_MS_HEADER, fit_message, parse_timeout,
 };
 use client::proto::kv_server::{Kv, KvServer};
-use client::proto::{Code, Hello, Reply, ShardMapReply, ShardMapRequest, UnaryRequest};
+use client::proto::{
+    Code, Hello, Reply, ReserveShardReply, ReserveShardRequest, ShardMapReply, ShardMapRequest, UnaryRequest,
+};
 use godwit_http::budget::{Account, Stage};
 use tonic::{Request, Response, Status};
 
@@ -126,6 +128,16 @@ impl Kv for KvService {
             fit_message(result);
         }
         Ok(Response::new(reply))
+    }
+
+    async fn reserve_shard(
+        &self,
+        request: Request<ReserveShardRequest>,
+    ) -> Result<Response<ReserveShardReply>, Status> {
+        check_cluster(&self.host, &Hello::default())?;
+        let actor = Actor::of(request.extensions());
+        let refused = super::own_shards::reserve(&self.host, &actor, request.into_inner()).await?;
+        Ok(Response::new(ReserveShardReply { refused }))
     }
 
     async fn shard_map(&self, request: Request<ShardMapRequest>) -> Result<Response<ShardMapReply>, Status> {

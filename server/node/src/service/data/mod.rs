@@ -18,6 +18,7 @@ mod holder_reads;
 pub(super) mod kv;
 pub(super) mod lane;
 mod markers;
+mod own_shards;
 mod queues;
 mod reads;
 pub(super) mod record;
