@@ -367,6 +367,27 @@ pub enum Command {
         /// Mechanism time.
         now_ms: u64,
     },
+    /// Sets or removes the survival goal of a prefix.
+    ChangeGoal {
+        /// Empty for the whole cluster.
+        #[serde(with = "hex")]
+        prefix: Vec<u8>,
+        /// `None`: the prefix inherits its goal again.
+        goal: Option<crate::Survival>,
+        /// Why, in words.
+        reason: String,
+        /// Mechanism time.
+        now_ms: u64,
+    },
+    /// Changes the retention period or the size limits.
+    ChangeDataLimits {
+        /// From [`DataLimits::changed`](crate::DataLimits::changed).
+        limits: crate::DataLimits,
+        /// Why, in words.
+        reason: String,
+        /// Mechanism time.
+        now_ms: u64,
+    },
     /// Chooses the regions that hold a shard's read leases. It has an effect only under the rule `local`.
     SetHolders {
         /// The shard.
@@ -477,6 +498,8 @@ impl Command {
             | ChangeRules { now_ms, .. }
             | ChangeSplitting { now_ms, .. }
             | ChangeReads { now_ms, .. }
+            | ChangeGoal { now_ms, .. }
+            | ChangeDataLimits { now_ms, .. }
             | ChangeCollection { now_ms, .. }
             | SetHolders { now_ms, .. }
             | ChangeKeyspace { now_ms, .. }

@@ -1,4 +1,4 @@
-//! What operators ask of placement: a survival goal, and regions and read rules for key prefixes.
+//! What operators ask of placement: survival goals, regions and read rules, for the cluster and for key prefixes.
 //!
 //! Rules name keys, not shards, so they hold through splits and merges. Repair splits shards at the bounds of
 //! each prefix, and no merge crosses one; a shard's rule is therefore that of its first key.
@@ -59,6 +59,9 @@ pub struct Intent {
     /// Sorted likewise.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     reads: Vec<(Vec<u8>, ReadRule)>,
+    /// Sorted likewise. No prefix is empty: that goal is `survive`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    goals: Vec<(Vec<u8>, Survival)>,
 }
 
 /// A change of some rules; the others stay.
@@ -101,10 +104,31 @@ pub enum RulesError {
     DividesPrefix(Vec<u8>),
     #[error("a rule cannot apply to only a part of the collection {0}, nor keep any of it in one shard")]
     WithinCollection(String),
+    #[error("a replication factor of {0} survives no loss; raise it to 3 first")]
+    GoalNeedsVoters(u32),
+    #[error(
+        "the keys at \"{}\" cannot survive a {goal}: that needs hosts in {needed} {goal}s, and they can be in {found}",
+        key.escape_ascii()
+    )]
+    GoalNeedsHosts {
+        key: Vec<u8>,
+        goal: Survival,
+        needed: usize,
+        found: usize,
+    },
+    #[error(
+        "the keys at \"{}\" cannot both stay in {} and survive a region, which needs {needed} regions; give their \
+         prefix `--survive zone`, or more regions", key.escape_ascii(), crate::jurisdiction::listed(regions)
+    )]
+    GoalNeedsRegions {
+        key: Vec<u8>,
+        regions: BTreeSet<Region>,
+        needed: usize,
+    },
 }
 
 impl Intent {
-    /// The survival goal, once one is chosen.
+    /// The cluster's survival goal, once one is chosen. A shard's is in [`Placement::rule_of`](crate::Placement::rule_of).
     pub fn survive(&self) -> Option<Survival> {
         self.survive
     }
@@ -138,7 +162,7 @@ impl Intent {
         let home = matching().find_map(|rule| rule.home.as_ref());
         let home = home.filter(|home| regions.is_none_or(|regions| regions.contains(home)));
         ShardRule {
-            survive: self.survive,
+            survive: self.prefix_goal_at(key).or(self.survive),
             regions,
             home,
         }
@@ -183,7 +207,7 @@ impl Intent {
             .find(|bound| *bound != range.start && range.contains(bound))
     }
 
-    fn bounds(&self) -> impl Iterator<Item = Vec<u8>> {
+    pub(crate) fn bounds(&self) -> impl Iterator<Item = Vec<u8>> {
         self.ruled_prefixes()
             .flat_map(|prefix| std::iter::once(prefix.to_vec()).chain(prefix_end(prefix)))
     }
@@ -191,7 +215,38 @@ impl Intent {
     /// The prefixes with a rule of any kind.
     pub(crate) fn ruled_prefixes(&self) -> impl Iterator<Item = &[u8]> {
         let placed = self.prefixes.iter().map(|rule| rule.prefix.as_slice());
-        placed.chain(self.reads.iter().map(|(prefix, _)| prefix.as_slice()))
+        placed
+            .chain(self.reads.iter().map(|(prefix, _)| prefix.as_slice()))
+            .chain(self.goals.iter().map(|(prefix, _)| prefix.as_slice()))
+    }
+
+    /// The survival goals of prefixes, in key order.
+    pub fn goals(&self) -> &[(Vec<u8>, Survival)] {
+        &self.goals
+    }
+
+    /// The goal of the key's longest prefix that has one.
+    pub(crate) fn prefix_goal_at(&self, key: &[u8]) -> Option<Survival> {
+        let longest = self.goals.iter().rfind(|(prefix, _)| key.starts_with(prefix));
+        longest.map(|(_, goal)| *goal)
+    }
+
+    /// The rules after the goal of `prefix` is set or removed. That of the empty prefix is the cluster's, and stays.
+    pub(crate) fn with_goal(
+        &self,
+        prefix: &[u8],
+        goal: Option<Survival>,
+        now_ms: u64,
+    ) -> Result<Self, RulesError> {
+        let mut next = Self {
+            changed_ms: Some(now_ms),
+            ..self.clone()
+        };
+        match prefix.is_empty() {
+            true => next.survive = Some(goal.ok_or(RulesError::UnknownPrefix)?),
+            false => set_by_prefix(&mut next.goals, prefix, goal)?,
+        }
+        Ok(next)
     }
 
     /// The read rules by prefix, in key order.
@@ -229,17 +284,7 @@ impl Intent {
         now_ms: u64,
     ) -> Result<Self, RulesError> {
         let mut reads = self.reads.clone();
-        match (
-            reads.binary_search_by(|(known, _)| known.as_slice().cmp(prefix)),
-            rule,
-        ) {
-            _ if prefix.len() > PREFIX_BYTES_MAX => return Err(RulesError::PrefixLength(prefix.len())),
-            (Ok(at), Some(rule)) => reads[at].1 = rule,
-            (Ok(at), None) => drop(reads.remove(at)),
-            (Err(_), None) => return Err(RulesError::UnknownPrefix),
-            (Err(_), Some(_)) if reads.len() >= PREFIXES_MAX => return Err(RulesError::TooManyPrefixes),
-            (Err(at), Some(rule)) => reads.insert(at, (prefix.to_vec(), rule)),
-        }
+        set_by_prefix(&mut reads, prefix, rule)?;
         Ok(Self {
             reads,
             changed_ms: Some(now_ms),
@@ -256,6 +301,7 @@ impl Intent {
             prefixes: self.prefixes.clone(),
             changed_ms: Some(now_ms),
             reads: self.reads.clone(),
+            goals: self.goals.clone(),
         };
         if let Some(prefix) = &change.remove_prefix {
             let at = next.position(prefix).map_err(|_| RulesError::UnknownPrefix)?;
@@ -351,6 +397,22 @@ impl fmt::Display for RulesChange {
         ];
         f.write_str(&Vec::from_iter(parts.into_iter().flatten()).join(", "))
     }
+}
+
+/// Sets or removes the rule of a prefix in a sorted list.
+fn set_by_prefix<T>(rules: &mut Vec<(Vec<u8>, T)>, prefix: &[u8], rule: Option<T>) -> Result<(), RulesError> {
+    match (
+        rules.binary_search_by(|(known, _)| known.as_slice().cmp(prefix)),
+        rule,
+    ) {
+        _ if prefix.len() > PREFIX_BYTES_MAX => return Err(RulesError::PrefixLength(prefix.len())),
+        (Ok(at), Some(rule)) => rules[at].1 = rule,
+        (Ok(at), None) => drop(rules.remove(at)),
+        (Err(_), None) => return Err(RulesError::UnknownPrefix),
+        (Err(_), Some(_)) if rules.len() >= PREFIXES_MAX => return Err(RulesError::TooManyPrefixes),
+        (Err(at), Some(rule)) => rules.insert(at, (prefix.to_vec(), rule)),
+    }
+    Ok(())
 }
 
 /// The first key after all keys with `prefix`, if there is one.

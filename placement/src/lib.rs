@@ -34,6 +34,7 @@ mod codec;
 mod collection;
 mod command;
 mod condition;
+mod data_limits;
 mod departure;
 mod fact;
 mod fit;
@@ -79,6 +80,7 @@ pub use codec::{DecodeError, FORMAT_VERSION, decode, decode_state, encode, encod
 pub use collection::{CollectionChange, CollectionError, Collections, MoverChoice, RegionSlot};
 pub use command::{Advance, Bootstrap, Command, NewHost, Partition, SHARDS_MAX};
 pub use condition::{Condition, DiskSpace, Memory, Reading, Readings};
+pub use data_limits::DataLimits;
 pub use departure::{Holdup, Remnant, emptied_hosts, last_copy_refusal, last_intact_copy_refusal, remnants};
 pub use fact::{Cause, Fact, Standard};
 pub use fit::ShardRule;

@@ -48,7 +48,7 @@ pub struct SavedPolicy {
     pub splitting: Splitting,
     /// The limits of rebalancing.
     pub limits: Limits,
-    /// The limits that are fixed at `init`. A restore can only compare them.
+    /// The retention period and the size limits. A restore only compares them.
     pub shard_limits: BTreeMap<String, u64>,
     /// The maintenance windows.
     pub hours: Vec<Hours>,
@@ -100,7 +100,7 @@ impl SavedPolicy {
             intent: state.intent.clone(),
             splitting: state.splitting.clone(),
             limits: state.limits.clone(),
-            shard_limits: state.shard_limits.clone(),
+            shard_limits: state.shard_limits_in_force(),
             hours: state.hours.values().cloned().collect(),
             models: state
                 .models

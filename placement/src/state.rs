@@ -88,6 +88,8 @@ pub struct Placement {
     pub(crate) has_move_limit: bool,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) shard_limits: BTreeMap<String, u64>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) data_limits: crate::DataLimits,
     pub(crate) hosts: BTreeMap<HostId, Host>,
     pub(crate) shards: BTreeMap<ShardId, Shard>,
     pub(crate) pending: Option<PendingShards>,
@@ -156,7 +158,7 @@ impl Placement {
         &self.limits
     }
 
-    /// What every shard accepts, as the cluster's first host was configured; see [`Bootstrap`](crate::Bootstrap).
+    /// The limits with which every shard begins, as the cluster's first host was configured; see [`Bootstrap`](crate::Bootstrap).
     pub fn shard_limits(&self) -> &BTreeMap<String, u64> {
         &self.shard_limits
     }

@@ -83,11 +83,15 @@ impl Command {
                 ..
             } => ClusterVersion::GUARANTEES,
             Command::ChangeCollection { .. } => ClusterVersion::COLLECTIONS,
+            Command::RestorePolicy { policy, .. } if !policy.intent.goals().is_empty() => {
+                ClusterVersion::GUARANTEES
+            }
             Command::RestorePolicy { policy, .. } if !policy.splitting.collections.is_empty() => {
                 ClusterVersion::COLLECTIONS
             }
             Command::Widen(_) | Command::KeepExceptions(_) => ClusterVersion::GUARANTEES,
             Command::ChangeRestore { .. } => ClusterVersion::GUARANTEES,
+            Command::ChangeGoal { .. } | Command::ChangeDataLimits { .. } => ClusterVersion::GUARANTEES,
             _ if self.is_restore() => ClusterVersion::LOCALITY,
             Command::Batch(_) | Command::ChangeRules { .. } => ClusterVersion::STANDBYS,
             Command::Propose(proposal) if proposal.reasons.copy_bytes.is_some() => ClusterVersion::ADOPTION,

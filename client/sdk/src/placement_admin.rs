@@ -7,11 +7,12 @@ use crate::confine::Confined;
 use crate::error::AdminError;
 use crate::proto::placement_admin_client::PlacementAdminClient;
 use crate::proto::{
-    ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesReply, ChangeRulesRequest, ChangeSplittingRequest,
-    CheckCollectionReply, CheckCollectionRequest, CollectionRequest, CollectionsReply, CollectionsRequest,
-    ConfinedCollectionReply, ConfinedCollectionRequest, EntityCounts, EraseReply, EraseRequest,
-    ExplainEntityReply, ExplainEntityRequest, MigrationReply, RecoverPlacementReply, RecoverPlacementRequest,
-    RulesReply, RulesRequest, SetPrefixRuleRequest,
+    ChangeDataLimitsRequest, ChangeGoalRequest, ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesReply,
+    ChangeRulesRequest, ChangeSplittingRequest, CheckCollectionReply, CheckCollectionRequest,
+    CollectionRequest, CollectionsReply, CollectionsRequest, ConfinedCollectionReply,
+    ConfinedCollectionRequest, EntityCounts, EraseReply, EraseRequest, ExplainEntityReply,
+    ExplainEntityRequest, MigrationReply, RecoverPlacementReply, RecoverPlacementRequest, RulesReply,
+    RulesRequest, SetPrefixRuleRequest,
 };
 
 pub(crate) type Stub = PlacementAdminClient<Channel>;
@@ -95,6 +96,27 @@ impl AdminClient {
     pub async fn change_reads(&self, request: ChangeReadsRequest) -> Result<ChangeRulesReply, AdminError> {
         let ask = |channel, request: ChangeReadsRequest| async move {
             Stub::new(channel).change_reads(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
+    }
+
+    /// Sets or removes the survival goal of a prefix. Answers once that is logged, and shards move afterwards.
+    pub async fn change_goal(&self, request: ChangeGoalRequest) -> Result<ChangeRulesReply, AdminError> {
+        let ask = |channel, request: ChangeGoalRequest| async move {
+            Stub::new(channel).change_goal(request).await
+        };
+        self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
+            .await
+    }
+
+    /// Changes the retention period or size limits of all shards. [`AdminClient::limits`] shows them.
+    pub async fn change_data_limits(
+        &self,
+        request: ChangeDataLimitsRequest,
+    ) -> Result<ChangeRulesReply, AdminError> {
+        let ask = |channel, request: ChangeDataLimitsRequest| async move {
+            Stub::new(channel).change_data_limits(request).await
         };
         self.call_service(self.shared.config.deadline, Effect::Changes, request, ask)
             .await

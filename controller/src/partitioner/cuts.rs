@@ -65,7 +65,8 @@ struct Reviewer {
     rtt: RttMatrix,
     splitting: Splitting,
     by_affinity: bool,
-    survive: Option<Survival>,
+    /// By the shards' first keys.
+    goals: BTreeMap<Vec<u8>, Option<Survival>>,
     /// Whether the cap on shards allows another cut by affinity.
     has_room: bool,
     config: ShardsConfig,
@@ -145,7 +146,10 @@ impl Reviewer {
             rtt,
             splitting: state.splitting().clone(),
             by_affinity: state.partitions_by_affinity(),
-            survive: state.intent().survive(),
+            goals: state
+                .native_shards()
+                .map(|shard| (shard.range.start.clone(), state.rule_of(shard).survive))
+                .collect(),
             has_room: partitioner.has_room(state, state.native_shards().count(), SplitCause::Affinity),
             config: config.shards.clone(),
             window_ms: config.profiler.window_ms,
@@ -288,7 +292,9 @@ impl Reviewer {
         let row = |origin: &&Zone| homes.iter().map(|home| micros(origin, home)).collect();
         let costs = HomeCosts::new(load.origins.iter().map(row).collect());
         let has_zones = |home| self.zones.get(home).is_some_and(|zones| zones.len() > 1);
-        match self.survive == Some(Survival::Zone) && homes.iter().all(has_zones) {
+        let key = load.sample.first().map(|access| access.key.to_vec());
+        let goal = self.goals.range(..=key.unwrap_or_default()).next_back();
+        match matches!(goal, Some((_, Some(Survival::Zone)))) && homes.iter().all(has_zones) {
             true => costs.with_local_quorums(),
             false => costs,
         }
@@ -368,7 +374,7 @@ mod tests {
                 rtt: rtt.collect(),
                 splitting: Splitting::default(),
                 by_affinity: true,
-                survive: None,
+                goals: BTreeMap::new(),
                 has_room: true,
                 config: ShardsConfig {
                     accesses_max_per_s: 200_000,

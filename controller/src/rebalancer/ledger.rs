@@ -33,6 +33,7 @@ pub(super) struct Ledger {
     total: BTreeMap<Option<Region>, RegionWaits>,
     /// For each region, the decaying sum of the waits with all homes there.
     candidates: BTreeMap<Region, f64>,
+    users: super::exposure::Users,
 }
 
 /// Consecutive polls.
@@ -60,13 +61,18 @@ impl Rebalancer {
             let home = state.shard(it.shard()).and_then(Shard::home_host)?;
             Some(it.mix(home, earlier.get(&it.shard()).copied()))
         });
-        let waits = price_waits(&state, &rtt, &Vec::from_iter(served));
+        let served = Vec::from_iter(served);
+        let waits = price_waits(&state, &rtt, &served);
+        ledger.users.observe(&state, &served, span);
+        let (at_risk, at_risk_count) = ledger.users.exposed(&state);
         let exposed = zone_exposed_shards(&state);
         drop(state);
         let window = Duration::from_millis(self.term.config().profiler.real_window_ms());
         ledger.record(Part { span, waits, traffic }, workload_ms, window);
         self.term.published().account = Some(PlacementAccount {
             zone_exposed_shards: exposed,
+            at_risk,
+            at_risk_count,
             ..ledger.account()
         });
     }
@@ -135,7 +141,7 @@ impl Ledger {
             total: self.total.iter().map(named).collect(),
             one_region: best.map(|it| it.0.clone()).unwrap_or_default(),
             traffic: traffic.rows(),
-            zone_exposed_shards: None,
+            ..PlacementAccount::default()
         }
     }
 }

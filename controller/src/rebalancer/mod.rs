@@ -5,6 +5,7 @@
 mod balance;
 mod error;
 mod explain;
+mod exposure;
 mod gains;
 mod holders;
 mod ledger;

@@ -21,7 +21,7 @@ impl Placement {
         self.intent = self
             .intent
             .changed(change, stamp.now_ms)
-            .and_then(|intent| self.splitting.check_against(&intent).map(|()| intent))
+            .and_then(|intent| self.check_intent(intent))
             .map_err(Refusal::InvalidRules)?;
         if let Some(factor) = change.replication_factor {
             self.rules.replication_factor = factor;
@@ -78,7 +78,8 @@ impl Placement {
     /// Whether [`Placement::check_fit`] judges a change of voters. An operator who has set no rule for the
     /// shard is bound by the spread over zones alone.
     pub(super) fn is_judged_by_fit(&self, shard: &Shard, origin: Origin) -> bool {
-        let has_rule = self.intent.survive().is_some() || self.rule_of(shard).regions.is_some();
+        let has_goal = self.intent.rule_at(&shard.range.start).survive.is_some();
+        let has_rule = has_goal || self.rule_of(shard).regions.is_some();
         self.supports(ClusterVersion::STANDBYS) && (origin != Origin::Manual || has_rule)
     }
 

@@ -10,6 +10,7 @@ mod auth;
 mod clock;
 mod collections;
 mod effects;
+mod goals;
 mod hosts;
 mod intent;
 pub(crate) mod jurisdictions;
@@ -98,6 +99,16 @@ impl Placement {
             } => {
                 let origin = Origin::Manual;
                 self.change_reads(stamp, &prefix, rule, &Cause { origin, reason })
+            }
+            Command::ChangeGoal {
+                prefix, goal, reason, ..
+            } => {
+                let origin = Origin::Manual;
+                self.change_goal(stamp, &prefix, goal, &Cause { origin, reason })
+            }
+            Command::ChangeDataLimits { limits, reason, .. } => {
+                let origin = Origin::Manual;
+                self.change_data_limits(stamp, limits, Cause { origin, reason })
             }
             Command::SetHolders { shard, holders, .. } => self.set_holders(stamp, shard, holders),
             Command::ChangeCollection { change, .. } => self.change_collection(stamp, change),
@@ -207,7 +218,7 @@ impl Placement {
     }
 }
 
-fn check_texts<'a>(texts: impl IntoIterator<Item = &'a String>) -> Result<(), Refusal> {
+pub(crate) fn check_texts<'a>(texts: impl IntoIterator<Item = &'a String>) -> Result<(), Refusal> {
     match texts.into_iter().any(|text| text.len() > TEXT_BYTES_MAX) {
         true => Err(Refusal::Invalid(format!(
             "reasons are limited to {TEXT_BYTES_MAX} bytes a text"

@@ -70,6 +70,12 @@ impl Placement {
         for change in prefixes.chain([goal]) {
             self.intent = self.intent.changed(&change, stamp.now_ms)?;
         }
+        // A smaller cluster must still take the backup. What it cannot meet raises an alarm.
+        for (prefix, goal) in saved.goals() {
+            if own.goals().iter().all(|(set, _)| set != prefix) {
+                self.intent = self.intent.with_goal(prefix, Some(*goal), stamp.now_ms)?;
+            }
+        }
         Ok(())
     }
 

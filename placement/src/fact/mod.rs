@@ -175,6 +175,16 @@ pub enum Fact {
         change: SplittingChange,
         cause: Cause,
     },
+    GoalChanged {
+        #[serde(with = "hex")]
+        prefix: Vec<u8>,
+        goal: Option<crate::Survival>,
+        cause: Cause,
+    },
+    DataLimitsChanged {
+        limits: BTreeMap<String, u64>,
+        cause: Cause,
+    },
     ReadsChanged {
         #[serde(with = "hex")]
         prefix: Vec<u8>,

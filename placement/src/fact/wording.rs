@@ -94,6 +94,18 @@ impl fmt::Display for Fact {
             Self::RulesSet { rules } => write!(f, "{rules:?}"),
             Self::RulesChanged { change, cause } => write!(f, "{change} {cause}"),
             Self::SplittingChanged { change, cause } => write!(f, "{change}, {cause}"),
+            Self::GoalChanged { prefix, goal, cause } => write!(
+                f,
+                "{} for \"{}\", {cause}",
+                goal.map_or("no survival goal".to_owned(), |goal| format!("survive a {goal}")),
+                prefix.escape_ascii()
+            ),
+            Self::DataLimitsChanged { limits, cause } => {
+                limits
+                    .iter()
+                    .try_for_each(|(name, limit)| write!(f, "{name} {limit}, "))?;
+                write!(f, "{cause}")
+            }
             Self::ReadsChanged { prefix, rule, cause } => write!(
                 f,
                 "{} for \"{}\", {cause}",

@@ -149,7 +149,8 @@ fn takes_cluster_goal(state: &Placement, shard: &Shard) -> bool {
 }
 
 impl Mix {
-    fn accesses(self) -> u64 {
+    /// Of all kinds.
+    pub fn accesses(self) -> u64 {
         self.writes + self.quorum_reads + self.home_reads + self.near_reads
     }
 

@@ -25,7 +25,8 @@ const GOALS = { SURVIVE_ZONE: "a zone", SURVIVE_REGION: "a region" };
 
 export function showTables(overview, topology) {
   show("events", overview.events.length ? overview.events.map(event) : note("No recent events."));
-  show("rules", overview.rules ? rules(overview.rules) : note("No host has reported the rules."));
+  show("rules", overview.rules ? rules(overview.rules) : note("No host has reported the rules."),
+    atRisk(overview.status.balancer?.account));
   show("keyspaces", keyspaces(overview, topology));
   show("tenants", tenants(overview));
   show("collections", collections(overview));
@@ -82,7 +83,9 @@ function event(entry) {
   return el("p", el("small", clock(at_ms)), " ", sentence(EVENTS[what]?.(entry) ?? subject + detail));
 }
 
-function rules({ survive, replication_factor, standbys_max, prefixes, kept_together, reads, prefix_reads, prefix_count }) {
+function rules({
+  survive, replication_factor, standbys_max, prefixes, kept_together, reads, prefix_reads, prefix_goals, prefix_count,
+}) {
   const keys = (prefix) => (prefix ? ["Keys under ", el("code", prefix)] : "All keys");
   const demands = ({ regions, home_region }) => [
     regions.length && `stay in ${regions.join(", ")}`,
@@ -91,12 +94,27 @@ function rules({ survive, replication_factor, standbys_max, prefixes, kept_toget
   return [
     el("p", `Each shard has ${count(replication_factor, "voter")} and up to ${count(standbys_max, "standby")}.`),
     el("p", GOALS[survive] ? `Shards must survive the loss of ${GOALS[survive]}.` : "No survival goal is set."),
+    prefix_goals.map((rule) => el("p", keys(rule.prefix), ` must survive the loss of ${GOALS[rule.survive]}.`)),
     prefixes.filter(demands).map((rule) => el("p", keys(rule.prefix), ` ${demands(rule)}.`)),
     kept_together.map((prefix) => el("p", keys(prefix), " stay in one shard.")),
     READS[reads] && el("p", `By default, keys ${READS[reads]}.`),
     prefix_reads.map(({ prefix, rule }) => el("p", keys(prefix), ` ${READS[rule]}.`)),
-    prefix_count > prefixes.length + kept_together.length + prefix_reads.length &&
+    prefix_count > prefixes.length + kept_together.length + prefix_reads.length + prefix_goals.length &&
       note(sentence("`godwit admin rules` lists all")),
+  ];
+}
+
+function atRisk(account) {
+  if (!account?.at_risk.length) return [];
+  const rows = account.at_risk.map(({ shard_id, used_from, region, remedy }) => [
+    link(`#shard=${shard_id}`, `${shard_id}`),
+    used_from.join(", "),
+    region,
+    remedy.startsWith("godwit") ? el("code", remedy) : remedy,
+  ]);
+  return [
+    el("p.warn", `The loss of one region would stop ${count(account.at_risk_count, "shard")} that several regions use.`),
+    table(["Shard", "Used from", "Stops without", "Remedy"], rows),
   ];
 }
 

@@ -202,8 +202,15 @@ fn rules(rules: &RulesReply) -> Value {
     });
     let together = rules.kept_together.iter().take(ROWS_MAX);
     let mut document = message("RulesReply", rules);
-    document["prefix_count"] =
-        (rules.prefixes.len() + rules.kept_together.len() + rules.prefix_reads.len()).into();
+    document["prefix_count"] = (rules.prefixes.len()
+        + rules.kept_together.len()
+        + rules.prefix_reads.len()
+        + rules.prefix_goals.len())
+    .into();
+    let goals = rules.prefix_goals.iter().take(ROWS_MAX);
+    document["prefix_goals"] = goals
+        .map(|it| json!({"prefix": key_text(&it.prefix), "survive": it.survive().as_str_name()}))
+        .collect();
     let reads = rules.prefix_reads.iter().take(ROWS_MAX);
     document["prefix_reads"] = reads
         .map(|it| json!({"prefix": key_text(&it.prefix), "rule": it.rule().as_str_name()}))

@@ -94,7 +94,7 @@ pub enum AdminVerb {
     Trust(TrustArgs),
     /// Abort a migration that has not passed its point of no return
     Cancel(CancelArgs),
-    /// Show the concurrency and rate limits of migrations, or change them with flags
+    /// Show the retention period, the size limits and the limits of migrations, or change them with flags
     Limits(LimitsArgs),
     /// Show what survives of shards or a placement group without a quorum; with --unsafe, restart them from it
     Recover(RecoverArgs),
@@ -218,6 +218,9 @@ pub struct CancelArgs {
 /// Flags of `admin limits`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Args)]
 pub struct LimitsArgs {
+    /// Change the retention period or a size limit, e.g. --set retention_ms=1h --set value_bytes_max=2MiB
+    #[arg(long, value_name = "NAME=VALUE", value_parser = parse_data_limit)]
+    pub set: Vec<(String, u64)>,
     /// Maximum concurrent replica moves to one host
     #[arg(long, value_name = "N")]
     pub moves_in: Option<u32>,
@@ -270,6 +273,16 @@ pub enum RateArg {
     Configured,
     /// Bytes a second; 0: as many as go.
     BytesPerS(u64),
+}
+
+fn parse_data_limit(text: &str) -> Result<(String, u64), String> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    let name = name.strip_prefix("limits.").unwrap_or(name);
+    let value = match godwit_node::config::Unit::of_setting(name) {
+        Some(unit) => unit.parse(value).map_err(|error| error.to_string())?,
+        None => value.parse().map_err(|_| "expected a whole number")?,
+    };
+    Ok((name.to_owned(), value))
 }
 
 fn parse_rate(text: &str) -> Result<RateArg, String> {

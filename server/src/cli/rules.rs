@@ -99,6 +99,12 @@ pub enum RulesVerb {
         /// Remove its home region
         #[arg(long, group = "rule", conflicts_with = "home")]
         no_home: bool,
+        /// The failure that its keys must stay available through, whatever the cluster's goal
+        #[arg(long, group = "rule", value_name = "GOAL")]
+        survive: Option<SurviveArg>,
+        /// Remove its survival goal, so that it inherits one again
+        #[arg(long, group = "rule", conflicts_with = "survive")]
+        no_survive: bool,
         /// Let keys leave the regions that they are confined to
         #[arg(long)]
         widen: bool,
@@ -106,7 +112,7 @@ pub enum RulesVerb {
         #[arg(long, group = "rule", value_name = "RULE")]
         reads: Option<ReadsArg>,
     },
-    /// Remove the regions and home of a prefix, or else its read rule
+    /// Remove the regions, home and survival goal of a prefix, or else its read rule
     Remove {
         /// The prefix
         prefix: String,

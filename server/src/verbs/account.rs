@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use client::Traffic;
-use client::proto::{BalancerStatus, PlacementAccount, RegionWaits};
+use client::proto::{BalancerStatus, ExposedShard, PlacementAccount, RegionWaits};
 use serde_json::{Map, Value, json};
 
 use super::text::{self, escaped};
@@ -97,6 +97,29 @@ pub(super) fn zone_goal_text(status: Option<&BalancerStatus>) -> String {
     advice().unwrap_or_default()
 }
 
+/// The shards whose users would suffer from the loss of another region, as a paragraph to append.
+pub(super) fn at_risk_text(status: Option<&BalancerStatus>) -> String {
+    let account = status.and_then(|status| status.account.as_ref());
+    let Some(account) = account.filter(|account| !account.at_risk.is_empty()) else {
+        return String::new();
+    };
+    let row = |shard: &ExposedShard| {
+        let cells = [
+            &shard.shard_id.to_string(),
+            &shard.used_from.join(", "),
+            &shard.region,
+            &shard.remedy,
+        ];
+        cells.map(|cell| escaped(cell.as_bytes()))
+    };
+    let columns = ["shard", "used from", "stops without", "remedy"].map(text::words);
+    format!(
+        "\n\nThe loss of one region would stop {} that several regions use:\n\n{}",
+        text::counted(account.at_risk_count, "shard"),
+        text::table(columns, account.at_risk.iter().map(row))
+    )
+}
+
 /// The same for scripts, by region and by pair of regions.
 pub(super) fn account_document(account: &PlacementAccount) -> Value {
     let waits = |rows: &[RegionWaits]| {
@@ -130,6 +153,9 @@ pub(super) fn account_document(account: &PlacementAccount) -> Value {
     document["regions"] = account.recent.iter().map(region).collect();
     document["saved_total_micros"] = saved.sum::<i64>().into();
     document["zone_exposed_shards"] = account.zone_exposed_shards.into();
+    let at_risk = |it: &ExposedShard| json!({"shard_id": it.shard_id, "region": it.region, "used_from": it.used_from, "remedy": it.remedy});
+    document["at_risk"] = account.at_risk.iter().map(at_risk).collect();
+    document["at_risk_count"] = account.at_risk_count.into();
     document["traffic"] = pairs.collect();
     document
 }

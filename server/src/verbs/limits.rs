@@ -1,6 +1,8 @@
 //! `godwit admin pause`, `resume`, `limits` and `cancel`: what placement may do, and what it is to leave alone.
 
-use client::proto::{CancelRequest, ChangeLimitsRequest, PlacementLimits};
+use client::proto::{
+    CancelRequest, ChangeDataLimitsRequest, ChangeLimitsRequest, DataLimit, LimitsReply, PlacementLimits,
+};
 use serde_json::{Value, json};
 
 use super::admin::Operator;
@@ -31,6 +33,15 @@ impl Operator<'_> {
 
     /// Shows the limits, or changes those that are named.
     pub(super) async fn limits(&self, args: LimitsArgs) -> Result<Listing, VerbError> {
+        if !args.set.is_empty() {
+            let limits = args.set.iter().cloned();
+            let request = ChangeDataLimitsRequest {
+                limits: limits.map(|(name, value)| DataLimit { name, value }).collect(),
+                reason: args.reason.clone(),
+            };
+            let reply = self.calls.change_data_limits(request).await;
+            VerbError::check_refusal(reply.map_err(self.failed())?.refused)?;
+        }
         let request = change(args);
         let nothing = ChangeLimitsRequest {
             reason: request.reason.clone(),
@@ -40,7 +51,7 @@ impl Operator<'_> {
             return self.change_limits_with_warnings(request).await;
         }
         let reply = self.calls.limits().await.map_err(self.failed())?;
-        Ok(Listing::Limits(reply.limits.unwrap_or_default()))
+        Ok(Listing::AllLimits(reply))
     }
 
     async fn change_limits_with_warnings(&self, request: ChangeLimitsRequest) -> Result<Listing, VerbError> {
@@ -201,6 +212,36 @@ pub(super) fn limits_text(limits: &PlacementLimits) -> String {
         ("snapshot rate for moves", rate(limits.move_bytes_per_s)),
         ("history", history_text(limits)),
     ])
+}
+
+/// The limits of migrations, and then those of data under the names that `--set` takes.
+pub(super) fn all_limits_text(reply: &LimitsReply) -> String {
+    let row = |limit: &DataLimit| {
+        let value = match limit.name.as_str() {
+            "retention_ms" => text::length(std::time::Duration::from_millis(limit.value)),
+            "leases_max" if limit.value == storage::shard::LEASES_UNLIMITED => "unlimited".to_owned(),
+            name if name.contains("bytes") => text::bytes(limit.value),
+            _ => limit.value.to_string(),
+        };
+        [escaped(limit.name.as_bytes()), value]
+    };
+    let migrations = limits_text(&reply.limits.clone().unwrap_or_default());
+    if reply.data_limits.is_empty() {
+        return migrations;
+    }
+    let columns = [text::words("limit of data"), text::words("value")];
+    format!(
+        "{migrations}\n\n{}",
+        text::table(columns, reply.data_limits.iter().map(row))
+    )
+}
+
+pub(super) fn all_limits_document(reply: &LimitsReply) -> Value {
+    let mut document = limits_document(&reply.limits.clone().unwrap_or_default());
+    for limit in &reply.data_limits {
+        document[&limit.name] = limit.value.into();
+    }
+    document
 }
 
 /// Field names are the protocol's; a rate of null is each host's own.

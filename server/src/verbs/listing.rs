@@ -13,7 +13,7 @@ use client::proto::{
 use serde_json::{Value, json};
 
 use super::{
-    account::{account_lines, zone_goal_text},
+    account::{account_lines, at_risk_text, zone_goal_text},
     balancer::{backlog_text, balancer_document, balancer_text, remarks_text, scattered_text},
     departure::{counts, host_state},
     documents,
@@ -37,6 +37,7 @@ pub(super) enum Listing {
     /// The cluster, and the limits of placement where they are known.
     Status(StatusReply, Option<PlacementLimits>),
     Limits(PlacementLimits),
+    AllLimits(client::proto::LimitsReply),
     Explained(ExplainReply),
     Rules(RulesReply),
     /// A status, with the cluster version and the rules.
@@ -102,6 +103,7 @@ impl Listing {
         match self {
             Self::Status(status, limits) => status_text(status, limits.as_ref()),
             Self::Limits(limits) => limits_text(limits),
+            Self::AllLimits(reply) => super::limits::all_limits_text(reply),
             Self::Explained(told) => explained_text(told),
             Self::Rules(rules) => rules_text(rules),
             Self::WithRules(status, rules) => {
@@ -156,6 +158,7 @@ impl Listing {
                 document
             }
             Self::Limits(limits) => limits_document(limits),
+            Self::AllLimits(reply) => super::limits::all_limits_document(reply),
             Self::Explained(told) => explained_document(told),
             Self::Rules(rules) => rules_document(rules),
             Self::WithRules(status, rules) => {
@@ -237,6 +240,7 @@ fn status_text(status: &StatusReply, limits: Option<&PlacementLimits>) -> String
         ("paused", paused),
     ]) + &remarks_text(status.balancer.as_ref())
         + &zone_goal_text(status.balancer.as_ref())
+        + &at_risk_text(status.balancer.as_ref())
         + &scattered_text(status.balancer.as_ref())
 }
 

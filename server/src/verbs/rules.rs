@@ -3,8 +3,8 @@
 use client::proto::change_replicas_request::Change;
 use client::proto::change_splitting_request::Change as Splitting;
 use client::proto::{
-    ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesRequest, ChangeSplittingRequest, PrefixRule,
-    ReadRule, RulesReply, SetPrefixRuleRequest, Survive, VoteShift,
+    ChangeGoalRequest, ChangeReadsRequest, ChangeReplicasRequest, ChangeRulesRequest, ChangeSplittingRequest,
+    PrefixGoal, PrefixRule, ReadRule, RulesReply, SetPrefixRuleRequest, Survive, VoteShift,
 };
 use client::{AdminClient, Confined};
 use serde_json::{Value, json};
@@ -26,19 +26,31 @@ enum RulesRequest {
     Prefix(SetPrefixRuleRequest),
     Splitting(ChangeSplittingRequest),
     Reads(ChangeReadsRequest),
+    Goal(ChangeGoalRequest),
 }
 
 impl Operator<'_> {
     pub(super) async fn rules(&self, args: RulesArgs) -> Result<Listing, VerbError> {
         if let Some(mut verb) = args.verb {
-            let mut falls_to_regions = false;
+            let mut goal = goal_request(&verb, args.encoding, &args.reason)?;
+            let (mut falls_to_regions, mut is_only_goal) = (false, false);
             if let RulesVerb::Remove { prefix, reads, .. } = &mut verb {
                 let (prefix, rules) = (
                     args.encoding.decode(prefix)?,
                     self.calls.rules().await.map_err(self.failed())?,
                 );
-                *reads |= rules.prefix_reads.iter().any(|rule| rule.prefix == prefix)
-                    && rules.prefixes.iter().all(|rule| rule.prefix != prefix);
+                let is_placed = rules.prefixes.iter().any(|rule| rule.prefix == prefix);
+                if !*reads && rules.prefix_goals.iter().any(|rule| rule.prefix == prefix) {
+                    is_only_goal = !is_placed;
+                    goal = Some(ChangeGoalRequest {
+                        prefix: prefix.clone(),
+                        reason: args.reason.clone(),
+                        ..ChangeGoalRequest::default()
+                    });
+                }
+                *reads |= !is_placed
+                    && goal.is_none()
+                    && rules.prefix_reads.iter().any(|rule| rule.prefix == prefix);
                 // Its keys pass to the regions of a shorter prefix, which their replicas may be outside of.
                 let confining = rules.prefixes.iter().filter(|rule| !rule.regions.is_empty());
                 falls_to_regions = confining.clone().any(|rule| rule.prefix == prefix)
@@ -52,7 +64,18 @@ impl Operator<'_> {
                 }
                 _ => None,
             };
-            self.change_rules(request).await?;
+            // New regions may need a weaker goal first, and a stronger goal the new regions.
+            let removes = matches!(&request, RulesRequest::Prefix(it) if it.clear_regions);
+            let is_first = |goal: &mut ChangeGoalRequest| goal.survive() != Survive::Region && !removes;
+            if let Some(first) = goal.take_if(is_first) {
+                self.change_rules(RulesRequest::Goal(first)).await?;
+            }
+            if !is_only_goal {
+                self.change_rules(request).await?;
+            }
+            if let Some(last) = goal {
+                self.change_rules(RulesRequest::Goal(last)).await?;
+            }
             if let Some(request) = reads {
                 self.change_rules(RulesRequest::Reads(request)).await?;
             }
@@ -104,6 +127,7 @@ impl Operator<'_> {
             RulesRequest::Placement(request) => self.calls.change_rules(request).await,
             RulesRequest::Prefix(request) => self.calls.set_prefix_rule(request).await,
             RulesRequest::Reads(request) => self.calls.change_reads(request).await,
+            RulesRequest::Goal(request) => self.calls.change_goal(request).await,
             RulesRequest::Splitting(request) => self.calls.change_splitting(request).await,
         };
         let reply = reply.map_err(connect::failed(self.connect, "godwit admin rules"))?;
@@ -163,6 +187,13 @@ pub(super) fn rules_text(rules: &RulesReply) -> String {
     let columns = [words("prefix"), words("regions"), words("home region")];
     let mut parts = vec![general];
     parts.extend((!rules.prefixes.is_empty()).then(|| text::table(columns, rules.prefixes.iter().map(row))));
+    let goals = rules.prefix_goals.iter().map(|rule| {
+        [
+            text::quoted(&rule.prefix),
+            goal_name(rule.survive()).unwrap_or_default().to_owned(),
+        ]
+    });
+    parts.extend((goals.len() > 0).then(|| text::table([words("prefix"), words("survival goal")], goals)));
     let kept = rules.kept_together.iter().map(|prefix| [text::quoted(prefix)]);
     parts.extend((kept.len() > 0).then(|| text::table([words("kept in one shard")], kept)));
     parts.extend(read_rules::paragraphs(rules));
@@ -194,6 +225,7 @@ pub(super) fn summary_text(rules: &RulesReply) -> String {
 }
 
 pub(super) fn rules_document(rules: &RulesReply) -> Value {
+    let goal = |rule: &PrefixGoal| json!({ "prefix": text::octets(&rule.prefix), "survive": goal_name(rule.survive()) });
     let prefix = |rule: &PrefixRule| {
         json!({
             "prefix": text::octets(&rule.prefix),
@@ -206,6 +238,7 @@ pub(super) fn rules_document(rules: &RulesReply) -> Value {
         "replication_factor": rules.replication_factor,
         "standbys_max": rules.standbys_max,
         "prefixes": documents::each(&rules.prefixes, prefix),
+        "prefix_goals": documents::each(&rules.prefix_goals, goal),
         "unmet": documents::each(&rules.unmet, documents::alarm),
         "quorum_micros": rules.quorum_micros,
         "zone_quorum_micros": rules.zone_quorum_micros,
@@ -293,6 +326,38 @@ fn warn_of_exceptions(rules: &RulesReply, prefix: &[u8]) {
             ));
         }
     }
+}
+
+fn goal_request(
+    verb: &RulesVerb,
+    encoding: Encoding,
+    reason: &str,
+) -> Result<Option<ChangeGoalRequest>, VerbError> {
+    let RulesVerb::Prefix {
+        prefix,
+        survive,
+        no_survive,
+        regions,
+        ..
+    } = verb
+    else {
+        return Ok(None);
+    };
+    let prefix = encoding.decode(prefix)?;
+    // The cluster would refuse the goal only after it has taken the regions.
+    let needed = 3;
+    if *survive == Some(SurviveArg::Region) && (1..needed).contains(&regions.len()) {
+        let regions = regions.iter().cloned().map(placement::Region).collect();
+        let key = prefix.to_vec();
+        VerbError::check_refusal(
+            placement::RulesError::GoalNeedsRegions { key, regions, needed }.to_string(),
+        )?;
+    }
+    Ok((survive.is_some() || *no_survive).then(|| ChangeGoalRequest {
+        prefix,
+        survive: goal_of(*survive).into(),
+        reason: reason.to_owned(),
+    }))
 }
 
 fn reads_request(

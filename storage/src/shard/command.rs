@@ -16,6 +16,7 @@ use prost::Message;
 
 use super::erasure::Erase;
 use super::intents::Step;
+use super::limits::{Limits, LimitsEntry};
 use super::record::{
     BatchBody, EndedLeasesBody, Kind, MergeBody, ScrubBody, SplitBody, UnsealError, kind_of, seal, unseal,
 };
@@ -389,6 +390,8 @@ pub struct Batch {
     pub upkeep: Option<Upkeep>,
     /// An erasure's entry has this alone.
     pub erase: Option<Erase>,
+    /// The shard's limits from here on. An entry has these alone.
+    pub limits: Option<Limits>,
     /// See [`encode_step_batch`].
     pub enables_steps: bool,
     /// The rules that the entry turns on.
@@ -538,6 +541,12 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
         batch.erase = Some(erase);
         return Ok(batch);
     }
+    if kind == Some(Kind::Limits as u8) {
+        let entry: LimitsEntry = unseal(Kind::Limits, b"", payload)?;
+        let mut batch = Batch::empty(entry.stamped_ms);
+        batch.limits = Some(Limits::from(&entry.limits));
+        return Ok(batch);
+    }
     if kind == Some(Kind::Scrub as u8) {
         let body: ScrubBody = unseal(Kind::Scrub, b"", payload)?;
         return Ok(Batch {
@@ -587,6 +596,7 @@ impl Batch {
             scrub: None,
             upkeep: None,
             erase: None,
+            limits: None,
             enables_steps: false,
             rules: Rules::V5,
             stamp: None,

@@ -39,6 +39,9 @@ pub struct EntityWrite {
     /// The keys of `owner`, in a commit that puts it. Ignored before [`Rules::V8`].
     #[prost(message, optional, tag = "4")]
     pub staged: Option<StagedKeys>,
+    /// For the host: the puts are stored data that moves, which a lowered limit must not refuse.
+    #[prost(bool, tag = "9")]
+    pub carries: bool,
 }
 
 impl State {

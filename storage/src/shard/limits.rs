@@ -2,7 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use super::record::LimitsBody;
+use bytes::Bytes;
+use prost::Message;
+
+use super::machine::State;
+use super::record::{Kind, LimitsBody, seal};
 
 /// A limit that this build does not know: a replica made without it would not do as the others.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -10,7 +14,7 @@ use super::record::LimitsBody;
 pub struct UnknownLimit(pub String);
 
 /// What a shard accepts and how long it remembers. Part of the replicated state, because outcomes
-/// depend on it: set when the shard is created, the same on every replica, and carried by snapshots.
+/// depend on it: set when the shard is created, changed only by its own log, and carried by snapshots.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
     /// The longest key, in bytes.
@@ -115,6 +119,48 @@ impl Limits {
             ("leases_max", &mut self.leases_max),
             ("lease_keys_max", &mut self.lease_keys_max),
         ]
+    }
+}
+
+/// A log entry of cluster version 9 that changes a shard's limits.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LimitsEntry {
+    #[prost(uint64, tag = "1")]
+    pub(crate) stamped_ms: u64,
+    #[prost(message, required, tag = "2")]
+    pub(crate) limits: LimitsBody,
+}
+
+impl Limits {
+    /// The entry that makes these a shard's limits. It needs cluster version 9.
+    pub fn encode_change(self, stamped_ms: u64) -> Bytes {
+        let limits = self.into();
+        seal(Kind::Limits, b"", &LimitsEntry { stamped_ms, limits })
+    }
+
+    /// These limits, but with room for all keys, values and moves that `earlier` admitted. A shard must still delete
+    /// and receive those, so its home enforces lower limits before the proposal.
+    #[must_use]
+    pub fn with_room_for(self, earlier: &Limits) -> Limits {
+        // Seeded bug B170: a lowered limit applies to what is stored too.
+        if crate::seeded_bug::is_on("B170") {
+            return self;
+        }
+        Limits {
+            key_bytes_max: self.key_bytes_max.max(earlier.key_bytes_max),
+            value_bytes_max: self.value_bytes_max.max(earlier.value_bytes_max),
+            transaction_actions_max: self.transaction_actions_max.max(earlier.transaction_actions_max),
+            ..self
+        }
+    }
+}
+
+impl State {
+    pub(super) fn change_limits(&mut self, limits: Limits) {
+        if limits.retention_ms != self.limits.retention_ms {
+            self.retention.restart(limits.retention_ms);
+        }
+        self.limits = limits.with_room_for(&self.limits);
     }
 }
 

@@ -290,6 +290,9 @@ pub(super) fn begin_batch(state: &mut State, at: Position, batch: &Batch) {
     state
         .sessions
         .expire_evicted(state.clock_ms, state.limits.evictable_idle_ms);
+    if let Some(limits) = batch.limits {
+        state.change_limits(limits);
+    }
     if let Some(upkeep) = &batch.upkeep {
         state.apply_upkeep(upkeep);
     }

@@ -158,7 +158,7 @@ impl State {
                 let prepared = self.intents.parts().get(&step.id).into_iter();
                 prepared
                     .flat_map(|part| part.acts())
-                    .for_each(|act| self.touch_act(act));
+                    .for_each(|act| self.touch_prepared(act));
                 for lease in self.intents.ending.keys() {
                     self.allow_lease(*lease);
                     self.touch_lease(*lease);
@@ -171,6 +171,16 @@ impl State {
             | Operation::KeepLease(_) => {}
         }
         acts_of(operation).for_each(|act| self.touch_act(act));
+    }
+
+    /// A prepared deletion may have more keys than the limit allows by now.
+    fn touch_prepared(&self, act: &Act) {
+        match act {
+            Act::DeleteRange(range) if self.keys.lists.get(&range.target()).is_none() => {
+                self.touch_range(&act.keys(), usize::MAX);
+            }
+            _ => self.touch_act(act),
+        }
     }
 
     fn touch_act(&self, act: &Act) {

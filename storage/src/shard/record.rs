@@ -64,6 +64,8 @@ pub(crate) enum Kind {
     Upkeep = 19,
     /// A log payload of cluster version 9: [`Erase`](super::Erase).
     Erase = 20,
+    /// A log payload of cluster version 9: [`LimitsEntry`](super::limits::LimitsEntry).
+    Limits = 24,
     /// A log payload: [`godwit_etcdpb::Entry`].
     Keyspace = 40,
     /// A log payload of cluster version 5: [`BatchBody`].

@@ -56,10 +56,9 @@ impl Carrier {
         attempt.write(Act::Put(Expiry::Never.put(target.key.clone(), Bytes::new())));
         let KeyRange { start, end } = source.whole();
         attempt.write(Act::DeleteRange(DeleteRange { start, end }));
-        Ok(Some(Terms {
-            staged,
-            ..Terms::owned_by(&target.key, Bytes::new())
-        }))
+        let mut terms = Terms::owned_by(&target.key, Bytes::new());
+        terms.mark.get_or_insert_default().carries = true;
+        Ok(Some(Terms { staged, ..terms }))
     }
 
     /// False: the attempt conflicts.

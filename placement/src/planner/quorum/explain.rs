@@ -2,9 +2,7 @@
 
 use super::layout::Layouts;
 use super::solve::QuorumInput;
-use crate::fit::ShardRule;
 use crate::ids::ShardId;
-use crate::intent::Survival;
 use crate::planner::cost::micros;
 use crate::planner::explain::host_scores;
 use crate::planner::loads::Loads;
@@ -54,10 +52,7 @@ pub fn quorum_rounds(input: &QuorumInput) -> QuorumRounds {
     let loads = Loads::of(&problem);
     let (mut now, mut zone) = (0, 0);
     for (number, shard) in problem.shards.iter().enumerate() {
-        let rule = ShardRule {
-            survive: Some(Survival::Zone),
-            ..input.goals.rule(shard.id)
-        };
+        let rule = input.goals.rule_under_zone(shard.id);
         let layouts = Layouts::of(&problem, input, number).under(rule);
         let ideal = layouts.ideal_voters(shard.home, &layouts.free_hosts(&loads));
         now += u64::from(layouts.quorum_micros(shard.home, &layouts.voters));

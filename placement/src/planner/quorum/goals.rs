@@ -80,6 +80,16 @@ impl<'a> Goals<'a> {
         }
     }
 
+    /// The rule that a shard would have if the cluster's goal were `zone`.
+    pub(super) fn rule_under_zone(&self, shard: ShardId) -> ShardRule<'a> {
+        let rule = self.rule(shard);
+        let own = rule.survive.filter(|goal| Some(*goal) != self.survive);
+        ShardRule {
+            survive: own.or(Some(Survival::Zone)),
+            ..rule
+        }
+    }
+
     pub(super) fn rule(&self, shard: ShardId) -> ShardRule<'a> {
         let own = self.rules.get(&shard).copied().unwrap_or_default();
         ShardRule {

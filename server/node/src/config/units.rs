@@ -32,7 +32,7 @@ impl Unit {
     pub const SECONDS: Self = Self::Time(Duration::from_secs(1));
 
     /// The unit that a numeric setting's name states.
-    pub(super) fn of_setting(field: &str) -> Option<Self> {
+    pub fn of_setting(field: &str) -> Option<Self> {
         match Vec::from_iter(field.split(['.', '_'])).as_slice() {
             words if words.contains(&"bytes") => Some(Self::Bytes),
             // A point in time, and a rate.

@@ -51,6 +51,27 @@ impl HostConfig {
         checks
     }
 
+    /// What keeps this host from serving shards with these limits, in words.
+    pub(crate) fn objections_to(&self, limits: &storage::shard::Limits) -> Vec<String> {
+        let mut config = self.clone();
+        config.limits = super::host::Limits {
+            key_bytes_max: limits.key_bytes_max,
+            value_bytes_max: limits.value_bytes_max,
+            transaction_actions_max: limits.transaction_actions_max,
+            transaction_pairs_max: limits.transaction_pairs_max,
+            transaction_bytes_max: limits.transaction_bytes_max,
+            leases_max: limits.leases_max,
+            lease_keys_max: limits.lease_keys_max,
+            retention_ms: limits.retention_ms,
+            ..self.limits.clone()
+        };
+        let mut checks = Checks::new();
+        config.check_limits(&mut checks);
+        config.check_watch(&mut checks);
+        let words = |breach: Breach| format!("{} {}", breach.field, breach.problem);
+        checks.into_iter().map(words).collect()
+    }
+
     fn check_identity(&self, checks: &mut Checks) {
         require(checks, "data_dir", !is_empty(&self.data_dir), || {
             "is empty".to_owned()

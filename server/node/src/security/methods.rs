@@ -72,7 +72,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
         "Limits", "Windows", "Models", "Trust", "Explain", "DryRun",
     ]),
     ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["ChangeRules", "ChangeSplitting", "ChangeReads", "ChangeReplicas"]),
-    ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["SetPrefixRule"]),
+    ("godwit.v1.PlacementAdmin", Need::Role(Operator), &["SetPrefixRule", "ChangeGoal", "ChangeDataLimits"]),
     // It is polled. The purges that it starts are routine, and happen once for each split.
     ("godwit.v1.PlacementAdmin", Need::Role(Viewer), &["Confinement"]),
     // They reveal whether keys exist.

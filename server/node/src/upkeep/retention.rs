@@ -3,7 +3,7 @@
 //! Retention follows the timestamps in a shard's log, so that replicas agree on it. Without writes that time stands
 //! still, so the home proposes an empty batch when versions are due. A shard
 //! hibernates between these entries, and gets none once it has only current versions.
-//! For the same reason, the home writes a keyspace's changed retention into its log.
+//! For the same reason, the home writes a keyspace's changed retention, and an idle shard's changed limits, into its log.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ use crate::host::{Host, LocalShard, Worklist};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Groups that one pass wakes. Shards that fell idle together are also due together.
 const SHARDS_MAX: usize = 32;
+/// Groups that one pass wakes for changed limits.
+const CHANGES_MAX: usize = 256;
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Advances the clocks of the shards that are led here and have versions to expire.
@@ -23,6 +25,7 @@ pub(crate) async fn expire_versions(host: Host) {
     loop {
         tokio::time::sleep(INTERVAL).await;
         change_retentions(&host).await;
+        change_limits(&host).await;
         // A new leader applies an entry, so followers need not stay on the list.
         let mut shards = worklist.select(&host, |local| {
             local.group.is_leader() && local.store.retention_due_ms().is_some()
@@ -51,6 +54,15 @@ async fn change_retentions(host: &Host) {
         })
     });
     join_all(changes).await;
+}
+
+async fn change_limits(host: &Host) {
+    if host.map().data_limits.changes > 0 {
+        let mut shards = host.shards();
+        shards.retain(|local| local.lacks_limits(host));
+        shards.truncate(CHANGES_MAX);
+        join_all(Vec::from_iter(shards.iter().map(|local| local.log_limits(host)))).await;
+    }
 }
 
 fn needs_empty_entry(host: &Host, local: &LocalShard) -> bool {

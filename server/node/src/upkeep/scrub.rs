@@ -293,7 +293,7 @@ impl Scrubber {
         point: ScrubPoint,
     ) -> Result<storage::shard::Scrubbed, ScrubError> {
         // A scrub must end before the versions that it reads expire.
-        let retained = Duration::from_millis(self.host.config().limits.retention_ms);
+        let retained = Duration::from_millis(self.host.retention_ms());
         let paced_until = Instant::now() + retained.min(SCRUB_TIME_MAX) / 2;
         let (pace, mut scrub) = (Pace::of(point.id), Scrub::at(point));
         loop {

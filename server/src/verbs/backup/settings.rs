@@ -298,7 +298,7 @@ fn warn_of_differences(saved: &SavedPolicy, now: &SavedPolicy) {
             .filter(|is| *is != was && !is_lifted(**is))
         {
             warn(&format!(
-                "limits.{name} was {was} and stays {is}; it can be set only before `godwit init`"
+                "limits.{name} was {was} and stays {is}; change it with `godwit admin limits --set {name}={was}`"
             ));
         }
     }

@@ -110,7 +110,7 @@ impl Operator<'_> {
             "shards": section(shards.map(|reply| each(&reply.shards, documents::shard))),
             "migrations": section(migrations.map(|reply| each(&reply.migrations, documents::migration))),
             "history": listed(history.map(Listing::History)),
-            "limits": listed(limits.map(|reply| Listing::Limits(reply.limits.unwrap_or_default()))),
+            "limits": listed(limits.map(Listing::AllLimits)),
             "rules": listed(rules.map(Listing::Rules)),
             "trust": listed(trust.map(Listing::Trust)),
         })

@@ -69,6 +69,13 @@ pub enum Field {
 }
 
 impl Field {
+    fn check(self, size: usize, limits: &Limits) -> Result<(), Rejection> {
+        let (size, limit) = (size as u64, self.limit(limits));
+        (size <= limit)
+            .then_some(())
+            .ok_or(Rejection::TooLarge(self, size, limit))
+    }
+
     fn limit(self, limits: &Limits) -> u64 {
         match self {
             Self::Key => limits.key_bytes_max,
@@ -111,8 +118,22 @@ impl Limits {
 
     /// The same for a mutation that was decoded from `encoded_bytes` bytes.
     pub fn check_decoded(&self, mutation: &Mutation, encoded_bytes: usize) -> Result<(), Rejection> {
+        self.check_lowered(self, &|_| false, mutation, encoded_bytes)
+    }
+
+    /// The same where new data must also keep to `lowered`, except the puts of exempt keys. Keys that are only read,
+    /// compared or deleted may have been stored under these limits.
+    pub fn check_lowered(
+        &self,
+        lowered: &Limits,
+        is_exempt: &dyn Fn(&[u8]) -> bool,
+        mutation: &Mutation,
+        encoded_bytes: usize,
+    ) -> Result<(), Rejection> {
         let mut check = Check {
             limits: self,
+            lowered,
+            is_exempt,
             accounted_bytes: 0,
         };
         check.ranges(Field::Unwritable, &mutation.unwritable)?;
@@ -163,6 +184,8 @@ fn operations(op: &RequestOp) -> usize {
 
 struct Check<'a> {
     limits: &'a Limits,
+    lowered: &'a Limits,
+    is_exempt: &'a dyn Fn(&[u8]) -> bool,
     accounted_bytes: usize,
 }
 
@@ -263,6 +286,10 @@ impl Check<'_> {
     }
 
     fn pair(&mut self, key: &[u8], value: &[u8]) -> Result<(), Rejection> {
+        if !(self.is_exempt)(key) && !crate::shard::is_hidden(key) {
+            Field::Key.check(key.len(), self.lowered)?;
+            Field::Value.check(value.len(), self.lowered)?;
+        }
         self.bytes(Field::Key, key)?;
         self.bytes(Field::Value, value)
     }
@@ -274,13 +301,10 @@ impl Check<'_> {
 
     fn list(&mut self, field: Field, length: usize) -> Result<(), Rejection> {
         self.accounted_bytes += length * ELEMENT_BYTES;
-        self.size(field, length)
+        field.check(length, self.lowered)
     }
 
     fn size(&self, field: Field, size: usize) -> Result<(), Rejection> {
-        let (size, limit) = (size as u64, field.limit(self.limits));
-        (size <= limit)
-            .then_some(())
-            .ok_or(Rejection::TooLarge(field, size, limit))
+        field.check(size, self.limits)
     }
 }

@@ -277,7 +277,9 @@ impl State {
                 .flat_map(|it| &it.act)
             {
                 if let Act::DeleteRange(range) = act {
-                    let keys_max = match self.is_in_entity(range) {
+                    // It was judged by the limit of its time.
+                    let is_prepared = matches!(operation, Operation::Step(step) if step.part().is_none());
+                    let keys_max = match is_prepared || self.is_in_entity(range) {
                         true => u64::MAX,
                         false => self.limits.transaction_pairs_max,
                     };

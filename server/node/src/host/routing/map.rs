@@ -48,6 +48,8 @@ pub struct ShardMap {
     pub mover_choices: BTreeMap<String, placement::MoverChoice>,
     /// What is closed for a restore. The SDK does not get it.
     pub restores: placement::Restores,
+    /// The limits that were changed since `init`. The SDK does not get them.
+    pub data_limits: placement::DataLimits,
     /// Every host that was not removed.
     pub hosts: BTreeMap<HostId, MapHost>,
     /// The voters and learners of the placement group.
@@ -86,6 +88,7 @@ impl ShardMap {
             is_mover_paused: placement.is_mover_paused(),
             mover_choices: placement.mover_choices().clone(),
             restores: placement.restores().clone(),
+            data_limits: placement.data_limits().clone(),
             decommissioned: gone.into_iter().map(|host| host.id).collect(),
             hosts: hosts
                 .into_iter()
@@ -197,6 +200,10 @@ impl ShardMap {
                     .expect("plain fields make a document")
                     .into(),
             },
+            data_limits: match self.data_limits.changes {
+                0 => Default::default(),
+                _ => serde_json::to_vec(&self.data_limits).unwrap_or_default().into(),
+            },
             placement: self.placement.iter().map(member).collect(),
             keyspaces: self.keyspaces.values().map(KeyspaceRoute::update).collect(),
             decommissioned: self.decommissioned.iter().map(|host| host.0).collect(),
@@ -225,6 +232,7 @@ impl ShardMap {
             is_mover_paused: update.is_mover_paused,
             mover_choices: serde_json::from_slice(&update.mover_choices).unwrap_or_default(),
             restores: serde_json::from_slice(&update.restores).unwrap_or_default(),
+            data_limits: serde_json::from_slice(&update.data_limits).unwrap_or_default(),
             keyspaces: update
                 .keyspaces
                 .into_iter()
@@ -443,6 +451,8 @@ mod tests {
                 ..Default::default()
             },
             mover_choices: [("users".to_owned(), Default::default())].into(),
+            data_limits: placement::DataLimits::default()
+                .changed(&[("retention_ms".to_owned(), 7)].into(), &[].into()),
         }
     }
 

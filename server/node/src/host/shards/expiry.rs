@@ -78,7 +78,8 @@ impl LocalShard {
             keeps_revision: None,
             observed: state.observed,
             expires_keys: false,
-            lifts_lease_limit: host.config().limits.leases_max == LEASES_UNLIMITED,
+            lifts_lease_limit: host.config().limits.leases_max == LEASES_UNLIMITED
+                && !host.map().data_limits.set.contains_key("leases_max"),
             map_version_min: 0,
         }
     }

@@ -4,6 +4,7 @@ pub(super) mod expiry;
 mod kept_snapshots;
 mod lease_ages;
 mod leases;
+mod limits;
 pub(super) mod local;
 mod quorum_clock;
 mod sessions;

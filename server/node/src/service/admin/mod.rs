@@ -4,6 +4,7 @@ pub(super) mod backup;
 mod collections;
 mod confinement;
 mod copies;
+mod data_limits;
 mod directory;
 mod entities;
 mod erase;

@@ -673,7 +673,10 @@ impl Admin for AdminService {
     async fn limits(&self, request: Request<LimitsRequest>) -> Result<Response<LimitsReply>, Status> {
         answer_or_forward!(self, request, limits);
         let limits = self.look(|state| limits::of(state.limits()))?;
-        Ok(Response::new(LimitsReply { limits: Some(limits) }))
+        Ok(Response::new(LimitsReply {
+            limits: Some(limits),
+            data_limits: self.data_limits()?,
+        }))
     }
 
     async fn change_limits(

@@ -157,6 +157,31 @@ impl PlacementAdmin for AdminService {
         }))
     }
 
+    async fn change_goal(
+        &self,
+        request: Request<proto::ChangeGoalRequest>,
+    ) -> Result<Response<ChangeRulesReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::change_goal);
+        let request = request.into_inner();
+        let command = Command::ChangeGoal {
+            prefix: request.prefix.into(),
+            goal: decode_goal(request.survive)?,
+            reason: request.reason,
+            now_ms: self.host.now_ms(),
+        };
+        let refused = self.change(command).await?;
+        Ok(Response::new(ChangeRulesReply { refused }))
+    }
+
+    async fn change_data_limits(
+        &self,
+        request: Request<proto::ChangeDataLimitsRequest>,
+    ) -> Result<Response<ChangeRulesReply>, Status> {
+        answer_or_forward!(self, request, PlacementAdminClient::change_data_limits);
+        let refused = self.set_data_limits(request.into_inner()).await?;
+        Ok(Response::new(ChangeRulesReply { refused }))
+    }
+
     async fn create_collection(
         &self,
         request: Request<proto::CollectionRequest>,
@@ -248,11 +273,14 @@ fn rules(state: &Placement) -> RulesReply {
 }
 
 pub(super) fn in_force(state: &Placement) -> RulesReply {
-    let survive = match state.intent().survive() {
-        None => Survive::Unspecified,
-        Some(Survival::Zone) => Survive::Zone,
-        Some(Survival::Region) => Survive::Region,
-    };
+    let prefix_goals = state
+        .intent()
+        .goals()
+        .iter()
+        .map(|(prefix, goal)| proto::PrefixGoal {
+            prefix: prefix.clone().into(),
+            survive: encode_goal(Some(*goal)).into(),
+        });
     let prefixes = state.intent().prefixes().iter().map(|rule| proto::PrefixRule {
         prefix: rule.prefix.clone().into(),
         regions: rule.regions.iter().map(ToString::to_string).collect(),
@@ -271,7 +299,8 @@ pub(super) fn in_force(state: &Placement) -> RulesReply {
         .data_shards()
         .filter(|shard| !state.holders(shard).is_empty());
     RulesReply {
-        survive: survive.into(),
+        survive: encode_goal(state.intent().survive()).into(),
+        prefix_goals: prefix_goals.collect(),
         replication_factor: state.rules().replication_factor,
         standbys_max: state.intent().standbys_max(),
         prefixes: prefixes.collect(),
@@ -297,6 +326,25 @@ pub(super) fn holders_reason(state: &Placement, shard: &Shard) -> String {
     }
 }
 
+fn encode_goal(goal: Option<Survival>) -> Survive {
+    match goal {
+        None => Survive::Unspecified,
+        Some(Survival::Zone) => Survive::Zone,
+        Some(Survival::Region) => Survive::Region,
+    }
+}
+
+fn decode_goal(goal: i32) -> Result<Option<Survival>, Status> {
+    match Survive::try_from(goal) {
+        Ok(Survive::Unspecified) => Ok(None),
+        Ok(Survive::Zone) => Ok(Some(Survival::Zone)),
+        Ok(Survive::Region) => Ok(Some(Survival::Region)),
+        Err(_) => Err(Status::invalid_argument(
+            "the survival goal must be zone or region",
+        )),
+    }
+}
+
 fn encode_read_rule(rule: ReadRule) -> proto::ReadRule {
     match rule {
         ReadRule::Index => proto::ReadRule::Index,
@@ -319,18 +367,8 @@ fn decode_read_rule(rule: i32) -> Result<Option<ReadRule>, Status> {
 
 /// `known` is the present rule of the prefix that the request sets.
 fn change_of(request: &ChangeRulesRequest, known: Option<PrefixRule>) -> Result<RulesChange, Status> {
-    let survive = match Survive::try_from(request.survive) {
-        Ok(Survive::Unspecified) => None,
-        Ok(Survive::Zone) => Some(Survival::Zone),
-        Ok(Survive::Region) => Some(Survival::Region),
-        Err(_) => {
-            return Err(Status::invalid_argument(
-                "the survival goal must be zone or region",
-            ));
-        }
-    };
     Ok(RulesChange {
-        survive,
+        survive: decode_goal(request.survive)?,
         replication_factor: request.replication_factor,
         standbys_max: request.standbys_max,
         set_prefix: request

@@ -81,7 +81,7 @@ fn added_reads(part: &Part) -> usize {
         .count()
 }
 
-fn is_internal(stored: &[u8]) -> bool {
+pub(super) fn is_internal(stored: &[u8]) -> bool {
     layout::parse(stored).is_some_and(|key| !matches!(key.kind, KeyKind::Data { .. }))
 }
 

@@ -9,12 +9,13 @@ use storage::slice::{BYTES_MAX, Slice};
 
 use super::decoded::Decoded;
 use super::spread::Part;
-use super::{entity_limits, reply, results, steps};
+use super::{closure, entity_limits, reply, results, steps};
 use crate::host::{Host, LocalShard};
 
 /// Answers and takes out the mutations that must not be proposed.
 pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part) {
-    let limits = local.store.limits();
+    let own = local.store.limits();
+    let limits = [host.limits_wanted(own), host.limits_in_force(own)];
     let mut long = Vec::new();
     part.refuse(|request| {
         let rejection = rejection_of(host, &limits, request)?;
@@ -36,7 +37,9 @@ pub(super) fn reject_oversized(host: &Host, local: &LocalShard, part: &mut Part)
     }
 }
 
-fn rejection_of(host: &Host, limits: &Limits, request: &Decoded) -> Option<Rejection> {
+/// Moves and restores bring data that was stored before, so a lowered limit spares them. It spares markers and locators
+/// too, or an entity with a long id could not be pinned or destroyed.
+fn rejection_of(host: &Host, [limits, in_force]: &[Limits; 2], request: &Decoded) -> Option<Rejection> {
     // Replicas of release 0.5 would hold a staged chunk to the limit of values.
     if let Some(storage::shard::command::Operation::Put(put)) = request.operation()
         && put.value.len() as u64 > limits.value_bytes_max
@@ -48,10 +51,16 @@ fn rejection_of(host: &Host, limits: &Limits, request: &Decoded) -> Option<Rejec
             limits.value_bytes_max,
         ));
     }
-    match request.mutation() {
-        Some(mutation) => limits.check_decoded(mutation, request.encoded()?.len()).err(),
-        None => Some(Rejection::Malformed),
-    }
+    let Some(mutation) = request.mutation() else {
+        return Some(Rejection::Malformed);
+    };
+    let entity = mutation.entity.as_deref();
+    let is_spared = entity.is_some_and(|it| it.carries) || closure::restore_id(request).is_some();
+    let lowered = if is_spared { limits } else { in_force };
+    let is_exempt = |key: &[u8]| entity.is_some() && lowered != limits && entity_limits::is_internal(key);
+    limits
+        .check_lowered(lowered, &is_exempt, mutation, request.encoded()?.len())
+        .err()
 }
 
 /// For requests whose reads have too many keys to be validated on a runtime thread.

@@ -33,6 +33,9 @@ async fn mutate_in_turn(host: Host, local: LocalShard, mut turn: Turn<Part>) {
 
 /// The mutations of some parts as one log entry.
 async fn mutate(host: &Host, local: &LocalShard, mut parts: Vec<Part>) {
+    if local.lacks_limits(host) {
+        Box::pin(local.log_limits(host)).await;
+    }
     // A write that has waited through a split must not leave its value in the log of a shard that lacks its key.
     // That log may later go to a region from which the key is barred.
     let generation = local.store.generation();

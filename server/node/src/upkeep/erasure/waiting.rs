@@ -401,7 +401,7 @@ fn lasting_history(host: &Host, local: &LocalShard, residue: Residue) -> Option<
     let (Residue::Versions { revision, .. }, limits) = (residue, local.store.limits()) else {
         return None;
     };
-    (limits.is_keyspace() && limits.retention_ms > host.config().limits.retention_ms).then_some(revision)
+    (limits.is_keyspace() && limits.retention_ms > host.retention_ms()).then_some(revision)
 }
 
 fn is_locator(key: &[u8]) -> bool {
