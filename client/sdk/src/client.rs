@@ -362,14 +362,25 @@ impl Client {
         &self,
         transaction: Transaction,
     ) -> Result<(Transacted, Vec<Option<u64>>), MutationError> {
-        self.transact_until(transaction, Wait::Revisions).await
+        let (transacted, revisions, _) = self.transact_until(transaction, Wait::Revisions).await?;
+        Ok((transacted, revisions))
+    }
+
+    /// Like [`Client::transact`], and also returns the key of each [`append`](crate::Action::append) of the branch that
+    /// was taken, even where the results are lost.
+    pub async fn transact_with_keys(
+        &self,
+        transaction: Transaction,
+    ) -> Result<(Transacted, Vec<Bytes>), MutationError> {
+        let (transacted, _, keys) = self.transact_until(transaction, Wait::Commit).await?;
+        Ok((transacted, keys))
     }
 
     async fn transact_until(
         &self,
         transaction: Transaction,
         wait: Wait,
-    ) -> Result<(Transacted, Vec<Option<u64>>), MutationError> {
+    ) -> Result<(Transacted, Vec<Option<u64>>, Vec<Bytes>), MutationError> {
         self.cluster.shared.counters.transactions.add(1);
         let transaction = transaction.into_proto();
         if transaction.keys().next().is_none() {
@@ -381,9 +392,10 @@ impl Client {
         self.grant_own(leased).await?;
         let counts = crate::transaction::Counts::of(&transaction);
         let executed = self.transact_anywhere(transaction, Bytes::new(), wait).await;
-        let executed = executed.map_err(|failure| self.failed(failure))?;
+        let mut executed = executed.map_err(|failure| self.failed(failure))?;
+        let keys = std::mem::take(&mut executed.result.appended_keys);
         let transacted = Transacted::of(executed.common_revision.unwrap_or(0), executed.result, &counts)
-            .zip(Some(executed.revisions));
+            .map(|transacted| (transacted, executed.revisions, keys));
         transacted.ok_or_else(|| self.misanswered("a transaction").into())
     }
 
@@ -396,6 +408,7 @@ impl Client {
         let compact = Compact {
             key: key.into(),
             revision,
+            append_floor: 0,
         };
         self.write(mutation::Op::Compact(compact)).await
     }
@@ -410,8 +423,12 @@ impl Client {
         revision: u64,
     ) -> Result<Written, MutationError> {
         let key = key.into();
-        self.write(mutation::Op::SkipRevisions(Compact { key, revision }))
-            .await
+        self.write(mutation::Op::SkipRevisions(Compact {
+            key,
+            revision,
+            append_floor: 0,
+        }))
+        .await
     }
 
     /// Watches a range, which may span shards: what changes is told as it is made, by each shard in the order of its

@@ -47,6 +47,8 @@ pub enum Feature {
     Passive,
     /// Request ids for the creation, move and pinning of entities, for unlocking, and for revoking leases.
     RetryOutcomes,
+    /// Appends.
+    Append,
 }
 
 impl Feature {
@@ -63,6 +65,7 @@ impl Feature {
         Self::LargeEntities,
         Self::Passive,
         Self::RetryOutcomes,
+        Self::Append,
     ];
 
     /// Its name in errors and in the `Features` call of plain gRPC.
@@ -80,6 +83,7 @@ impl Feature {
             Self::LargeEntities => "large_entities",
             Self::Passive => "passive",
             Self::RetryOutcomes => "retry_outcomes",
+            Self::Append => "append",
         }
     }
 
@@ -87,7 +91,7 @@ impl Feature {
     #[must_use]
     pub fn cluster_version(self) -> u32 {
         match self {
-            Self::RetryOutcomes => 9,
+            Self::RetryOutcomes | Self::Append => 9,
             Self::LargeEntities | Self::Passive => 8,
             _ => 7,
         }
@@ -136,7 +140,11 @@ impl Cluster {
     }
 
     /// Fails as incompatible unless all hosts understand the feature.
-    async fn require(&self, feature: Feature, timeout: std::time::Duration) -> Result<(), Failure> {
+    pub(crate) async fn require(
+        &self,
+        feature: Feature,
+        timeout: std::time::Duration,
+    ) -> Result<(), Failure> {
         if self.has(feature) {
             return Ok(());
         }

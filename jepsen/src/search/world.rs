@@ -137,6 +137,7 @@ impl World {
                 on: None,
             }),
             (_, 0) => Operation::Compact(Compact {
+                append_floor: 0,
                 key: key.clone(),
                 revision: store.revision(),
             }),

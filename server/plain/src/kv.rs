@@ -90,6 +90,7 @@ impl PutRequest {
             ttl_ms: self.ttl_ms,
             expires_at_ms: self.expires_at_ms,
             add: None,
+            append: None,
         })
     }
 }

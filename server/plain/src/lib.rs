@@ -7,6 +7,7 @@
 //! This crate knows nothing of a host but its [`Backend`], and the memory account that comes with each request.
 
 mod add;
+mod append;
 mod backend;
 mod entity;
 mod error;

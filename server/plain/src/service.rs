@@ -77,6 +77,10 @@ impl Store for Proxy {
         self.timed(CallKind::Put, request, crate::add::add).await
     }
 
+    async fn append(&self, request: Request<proto::AppendRequest>) -> Reply<proto::AppendResponse> {
+        self.timed(CallKind::Put, request, crate::append::append).await
+    }
+
     async fn features(&self, request: Request<proto::FeaturesRequest>) -> Reply<proto::FeaturesResponse> {
         self.serve(request, crate::features::features).await
     }
@@ -170,6 +174,14 @@ impl Store for Proxy {
 
     async fn entity_add(&self, request: Request<proto::EntityAddRequest>) -> Reply<proto::EntityAddResponse> {
         self.timed(CallKind::Put, request, entity::keys::add).await
+    }
+
+    async fn entity_append(
+        &self,
+        request: Request<proto::EntityAppendRequest>,
+    ) -> Reply<proto::EntityAppendResponse> {
+        self.timed(CallKind::Put, request, crate::append::append_in_entity)
+            .await
     }
 
     async fn entity_delete(

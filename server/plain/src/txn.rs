@@ -15,8 +15,8 @@ use crate::proto::compare::{Relation, Target};
 use crate::proto::operation::Kind;
 use crate::proto::operation_result::Kind as ResultKind;
 use crate::proto::{
-    AddResponse, Compare, DeleteRangeResponse, DeleteResponse, GetResponse, KeyValue, Operation,
-    OperationResult, PutResponse, ScanResponse, TxnRequest, TxnResponse, Unchanged,
+    AddResponse, AppendResponse, Compare, DeleteRangeResponse, DeleteResponse, GetResponse, KeyValue,
+    Operation, OperationResult, PutResponse, ScanResponse, TxnRequest, TxnResponse, Unchanged,
 };
 use crate::{range, request_id};
 
@@ -104,12 +104,18 @@ impl Branches {
     ) -> TxnResponse {
         let list = self.taken(result.succeeded);
         let results = list.iter().zip(result.results).enumerate();
+        let mut results = Vec::from_iter(results.map(|(index, (op, acted))| convert(index, op, acted)));
+        let mut keys = result.appended_keys.iter();
+        for converted in &mut results {
+            if let Some(ResultKind::Append(append)) = &mut converted.kind {
+                append.key = keys.next().cloned().unwrap_or_default();
+            }
+        }
         TxnResponse {
             succeeded: result.succeeded,
             revision: 0,
-            results: results
-                .map(|(index, (op, acted))| convert(index, op, acted))
-                .collect(),
+            results,
+            appended_keys: result.appended_keys,
             results_omitted: result.replayed && !list.is_empty(),
         }
     }
@@ -153,7 +159,7 @@ fn values_returned(operation: &Operation) -> usize {
         Some(Kind::Get(_)) => 1,
         Some(Kind::Put(put)) => put.return_previous.into(),
         Some(Kind::Delete(delete)) => delete.return_previous.into(),
-        Some(Kind::DeleteRange(_) | Kind::Add(_)) | None => 0,
+        Some(Kind::DeleteRange(_) | Kind::Add(_) | Kind::Append(_)) | None => 0,
     }
 }
 
@@ -217,6 +223,8 @@ pub(crate) fn action(operation: &Operation) -> Result<wire::Action, InvalidReque
         }),
         Kind::Add(add) if !add.request_id.is_empty() => return Err(InTransaction("request_id")),
         Kind::Add(add) => Act::Put(add.to_wire()?),
+        Kind::Append(append) if !append.request_id.is_empty() => return Err(InTransaction("request_id")),
+        Kind::Append(append) => append.to_wire()?,
         Kind::Put(put) => Act::Put(put.to_wire()?),
         Kind::Delete(delete) => Act::Delete(delete.to_wire()?),
         Kind::Scan(scan) => {
@@ -255,6 +263,11 @@ pub(crate) fn result_of(
         Acted::Change(change) => {
             let (existed, previous) = (change.existed, change.previous.map(convert));
             match operation.kind {
+                // `Branches::response` sets the key.
+                Some(Kind::Append(_)) => ResultKind::Append(AppendResponse {
+                    key: Bytes::new(),
+                    revision,
+                }),
                 Some(Kind::Delete(_)) => ResultKind::Delete(DeleteResponse {
                     revision,
                     existed,

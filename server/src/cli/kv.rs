@@ -83,6 +83,8 @@ pub enum KvVerb {
     Put(PutArgs),
     /// Add to a key's decimal number and print the result; an absent key counts as 0
     Add(AddArgs),
+    /// Store a value under a key that sorts after all earlier appends to a prefix, and print that key
+    Append(AppendArgs),
     /// Read a key; exits with 2 when it is absent
     Get(GetArgs),
     /// Delete a key, a prefix or a range
@@ -144,6 +146,21 @@ pub struct AddArgs {
     #[arg(default_value_t = 1, allow_negative_numbers = true)]
     pub delta: i64,
     /// If this creates the key, delete it after this long
+    #[arg(long, value_name = "DURATION", value_parser = super::moment::parse_ttl)]
+    pub ttl: Option<Duration>,
+}
+
+/// Flags of `kv append`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+pub struct AppendArgs {
+    /// What the key begins with
+    pub prefix: String,
+    /// The value [default: standard input]
+    pub value: Option<String>,
+    /// Read the value from FILE; - is standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "value")]
+    pub value_file: Option<PathBuf>,
+    /// Delete the key after this long, such as 90s or 7d
     #[arg(long, value_name = "DURATION", value_parser = super::moment::parse_ttl)]
     pub ttl: Option<Duration>,
 }

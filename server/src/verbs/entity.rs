@@ -33,7 +33,8 @@ impl Access {
 /// Refuses what rests on a shard's revisions or leases, or on previous values.
 pub(super) fn check(verb: &KvVerb) -> Result<(), VerbError> {
     use KvVerb::{
-        Add, Cas, Compact, Count, Delete, Export, Get, History, Import, Lease, Locate, Put, Scan, Txn, Watch,
+        Add, Append, Cas, Compact, Count, Delete, Export, Get, History, Import, Lease, Locate, Put, Scan,
+        Txn, Watch,
     };
     Err(VerbError::NotInEntity(match verb {
         Put(put) if put.lease.is_some() => "--lease",
@@ -54,14 +55,14 @@ pub(super) fn check(verb: &KvVerb) -> Result<(), VerbError> {
         History(_) => "`kv history`",
         Lease(_) => "`kv lease`",
         Compact(_) => "`kv compact`",
-        Put(_) | Add(_) | Get(_) | Delete(_) | Scan(_) | Count(_) | Export(_) | Import(_) | Cas(_)
-        | Txn(_) | Watch(_) => return Ok(()),
+        Put(_) | Add(_) | Append(_) | Get(_) | Delete(_) | Scan(_) | Count(_) | Export(_) | Import(_)
+        | Cas(_) | Txn(_) | Watch(_) => return Ok(()),
     }))
 }
 
 impl Verb<'_> {
     /// Waits for the cleanup of a creation, whose keys would otherwise stay locked after the process has ended.
-    async fn with_entity<T>(
+    pub(super) async fn with_entity<T>(
         &self,
         name: &str,
         operation: impl AsyncFnOnce(&Client, &Entity) -> Result<T, EntityError>,

@@ -25,8 +25,9 @@ use super::{
     watch::{self, Form},
 };
 use crate::cli::{
-    AddArgs, CasArgs, CasExpect, CompactArgs, ConnectArgs, DeleteArgs, Encoding, GetArgs, ImportArgs,
-    KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs, PutArgs, RangeArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
+    AddArgs, AppendArgs, CasArgs, CasExpect, CompactArgs, ConnectArgs, DeleteArgs, Encoding, GetArgs,
+    ImportArgs, KeyHistoryArgs, KvArgs, KvVerb, LeaseArgs, PutArgs, RangeArgs, ReadChoice, ScanArgs, TxnArgs,
+    WatchArgs,
 };
 use crate::output::{is_terminal_control, notice, to_stderr};
 use godwit_node::trace;
@@ -67,6 +68,7 @@ pub async fn kv(connect: &ConnectArgs, args: KvArgs, out: &mut dyn Write) -> Res
         (KvVerb::Put(put), Some(name)) => verb.put_in(name, put).await,
         (KvVerb::Add(add), None) => verb.add(add).await,
         (KvVerb::Add(add), Some(name)) => verb.add_in(name, add).await,
+        (KvVerb::Append(append), entity) => Box::pin(verb.append(entity, append)).await,
         (KvVerb::Get(get), None) => verb.get(get).await,
         (KvVerb::Get(get), Some(name)) => verb.get_in(name, get).await,
         (KvVerb::Count(range), None) => verb.count(range).await,
@@ -166,6 +168,24 @@ impl Verb<'_> {
         let added = added.map_err(|error| unwritten(&key, error))?;
         let document = json!({ "key": text::octets(&key), "value": added.value, "revision": added.revision });
         self.print_either(&document, &added.value.to_string())
+    }
+
+    async fn append(&mut self, entity: Option<&str>, append: AppendArgs) -> Result<Exit, VerbError> {
+        let prefix = self.encoding.decode(&append.prefix)?;
+        let value = self.value_of(append.value, append.value_file)?;
+        let ttl = append.ttl.map_or(Expiry::Never, Expiry::After);
+        let key = match entity {
+            Some(name) => {
+                self.with_entity(name, async |_, it| it.append_with_ttl(prefix, value, ttl).await)
+                    .await?
+            }
+            None => {
+                let client = self.open().await?.client;
+                let key = client.append_with_ttl(prefix.clone(), value, ttl).await;
+                key.map_err(|error| unwritten(&prefix, error))?
+            }
+        };
+        self.print_either(&json!({ "key": text::octets(&key) }), &text::escaped(&key))
     }
 
     async fn get(&mut self, get: GetArgs) -> Result<Exit, VerbError> {
@@ -334,12 +354,16 @@ impl Verb<'_> {
         let client = self.open().await?.client;
         let transacted = transaction.run(&client, entity, self.access).await;
         client.flush().await;
-        let (transacted, revisions) = transacted?;
+        let (transacted, revisions, keys) = transacted?;
         if self.json {
-            self.print(&pairs::transacted_document(&transacted, &revisions).to_string())?;
+            let mut document = pairs::transacted_document(&transacted, &revisions);
+            if !keys.is_empty() {
+                document["appended_keys"] = keys.iter().map(|key| text::octets(key)).collect();
+            }
+            self.print(&document.to_string())?;
         } else {
             self.out
-                .write_all(outline.describe(&transacted, &revisions).as_bytes())?;
+                .write_all(outline.describe(&transacted, &revisions, &keys).as_bytes())?;
         }
         Ok(exit(transacted.succeeded))
     }

@@ -5,6 +5,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
+use bytes::Bytes;
 use client::entity::EntityTransaction;
 use client::{
     Action, ActionResult, Client, Compare, Expiry, KeyRange, KeyValue, Property, Relation, SnapshotToken,
@@ -33,7 +34,7 @@ struct Document {
 #[serde(
     untagged,
     deny_unknown_fields,
-    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, delete, delete_range, get, scan, count, or destroy with only an entity's name"
+    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, append with value, delete, delete_range, get, scan, count, or destroy with only an entity's name"
 )]
 enum ThenDocument {
     Destroy { destroy: String },
@@ -83,7 +84,7 @@ enum RelationDocument {
 #[serde(
     untagged,
     deny_unknown_fields,
-    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, delete, delete_range, get, scan or count"
+    expecting = "expected an action: put with value and at most one of lease and a positive ttl_ms, add with delta, append with value, delete, delete_range, get, scan or count"
 )]
 enum ActionDocument {
     Put {
@@ -100,6 +101,11 @@ enum ActionDocument {
     Add {
         add: Octets,
         delta: i64,
+        ttl_ms: Option<NonZeroU64>,
+    },
+    Append {
+        append: Octets,
+        value: Octets,
         ttl_ms: Option<NonZeroU64>,
     },
     Delete {
@@ -140,7 +146,12 @@ pub(super) struct Outline {
 
 impl Outline {
     /// The outcome, then the result of each action. Writes show their own revisions if there is no common one.
-    pub(super) fn describe(&self, transacted: &Transacted, revisions: &[Option<u64>]) -> String {
+    pub(super) fn describe(
+        &self,
+        transacted: &Transacted,
+        revisions: &[Option<u64>],
+        appended: &[Bytes],
+    ) -> String {
         let (outcome, subjects) = match (transacted.succeeded, self.is_conditional) {
             (true, false) => ("committed", &self.then),
             (true, true) => ("the comparisons held,", &self.then),
@@ -151,12 +162,16 @@ impl Outline {
                 .iter()
                 .zip(results)
                 .zip(revisions)
+                .filter(|((subject, _), _)| !subject.is_append)
                 .map(|((subject, result), own)| {
                     subject.describe(result, own.filter(|_| transacted.revision == 0))
                 })
                 .collect(),
             None => "the results are unavailable after a retry\n".to_owned(),
         };
+        for key in appended {
+            results += &format!("appended {}\n", quoted(key));
+        }
         for name in self.destroyed.iter().filter(|_| transacted.succeeded) {
             results += &format!("destroyed {}\n", escaped(name.as_bytes()));
         }
@@ -171,15 +186,18 @@ impl Outline {
 struct Subject {
     keys: String,
     is_put: bool,
+    /// Its key comes apart from the results.
+    is_append: bool,
 }
 
 impl Subject {
     fn of(ScopedAction { action, .. }: &ScopedAction) -> Self {
-        use ActionDocument::{Add, Count, Delete, DeleteRange, Get, Put, PutWithTtl, Scan};
+        use ActionDocument::{Add, Append, Count, Delete, DeleteRange, Get, Put, PutWithTtl, Scan};
         let keys = match action {
             Put { put: key, .. }
             | PutWithTtl { put: key, .. }
             | Add { add: key, .. }
+            | Append { append: key, .. }
             | Delete { delete: key }
             | Get { get: key } => quoted(&key.0),
             DeleteRange {
@@ -192,6 +210,7 @@ impl Subject {
         Self {
             keys,
             is_put: matches!(action, Put { .. } | PutWithTtl { .. } | Add { .. }),
+            is_append: matches!(action, Append { .. }),
         }
     }
 
@@ -249,6 +268,11 @@ pub(super) fn parse(text: &[u8]) -> Result<(Steps, Outline), String> {
     let actions =
         |list: Vec<ScopedAction>| Vec::from_iter(list.into_iter().map(|it| (it.entity, it.action.into())));
     let steps = Steps {
+        has_appends: outline
+            .then
+            .iter()
+            .chain(&outline.otherwise)
+            .any(|it| it.is_append),
         compares,
         then: actions(then),
         destroyed,
@@ -260,6 +284,7 @@ pub(super) fn parse(text: &[u8]) -> Result<(Steps, Outline), String> {
 /// Comparisons and actions, each with the entity that it names.
 #[derive(Debug)]
 pub(super) struct Steps {
+    has_appends: bool,
     compares: Vec<(Option<String>, Compare)>,
     then: Vec<(Option<String>, Action)>,
     otherwise: Vec<(Option<String>, Action)>,
@@ -267,13 +292,13 @@ pub(super) struct Steps {
 }
 
 impl Steps {
-    /// Returns the outcome and each result's revision. `entity` applies to the steps that name none.
+    /// Returns the outcome, each result's revision and the appended keys. `entity` applies to the steps that name none.
     pub(super) async fn run(
         self,
         client: &Client,
         entity: Option<&str>,
         access: Access,
-    ) -> Result<(Transacted, Vec<Option<u64>>), VerbError> {
+    ) -> Result<(Transacted, Vec<Option<u64>>, Vec<Bytes>), VerbError> {
         let is_plain = entity.is_none()
             && self.destroyed.is_empty()
             && self.compares.iter().all(|(name, _)| name.is_none())
@@ -282,15 +307,28 @@ impl Steps {
                 .iter()
                 .chain(&self.otherwise)
                 .all(|(name, _)| name.is_none());
+        let revisions = vec![None; self.then.len().max(self.otherwise.len())];
+        let failed = |error| failed_write("the transaction".to_owned(), error);
+        if is_plain && self.has_appends {
+            let (transacted, keys) = client
+                .transact_with_keys(self.into_plain())
+                .await
+                .map_err(failed)?;
+            return Ok((transacted, revisions, keys));
+        }
         if is_plain {
             let transacted = client.transact_with_revisions(self.into_plain()).await;
-            return transacted.map_err(|error| failed_write("the transaction".to_owned(), error));
+            let (transacted, revisions) = transacted.map_err(failed)?;
+            return Ok((transacted, revisions, Vec::new()));
         }
-        let revisions = vec![None; self.then.len().max(self.otherwise.len())];
         let outcome = client
             .transact_entities(self.into_mixed(client, entity, access)?)
             .await?;
-        Ok((super::entity::transacted(&outcome), revisions))
+        Ok((
+            super::entity::transacted(&outcome),
+            revisions,
+            outcome.appended_keys().to_vec(),
+        ))
     }
 
     fn into_plain(self) -> Transaction {
@@ -393,6 +431,11 @@ impl From<ActionDocument> for Action {
             ActionDocument::Add { add, delta, ttl_ms } => {
                 Self::add_with_ttl(add, delta, ttl_ms.map_or(Expiry::Never, after))
             }
+            ActionDocument::Append {
+                append,
+                value,
+                ttl_ms,
+            } => Self::append_with_ttl(append, value, ttl_ms.map_or(Expiry::Never, after)),
             ActionDocument::Delete { delete } => Self::delete(delete),
             ActionDocument::DeleteRange { delete_range, end } => Self::delete_range(KeyRange {
                 start: delete_range.into(),

@@ -93,6 +93,7 @@ fn opening_a_session_arrives_as_sent() {
 #[test]
 fn a_compaction_arrives_as_sent() {
     let read = through(mutation::Op::Compact(proto::Compact {
+        append_floor: 0,
         key: Bytes::from_static(b"k"),
         revision: 9,
     }));

@@ -123,6 +123,9 @@ pub struct Put {
     /// The value is the key's number plus this. An existing key keeps its lease and expiry.
     #[prost(sint64, optional, tag = "7")]
     pub add: Option<i64>,
+    /// The shard chooses the end of the key. Only in a list of actions.
+    #[prost(message, optional, boxed, tag = "8")]
+    pub append: Option<Box<super::Append>>,
 }
 
 /// Removes a key.
@@ -180,6 +183,9 @@ pub struct Compact {
     /// The oldest revision at which the shard can be read afterwards; not above the shard's.
     #[prost(uint64, tag = "2")]
     pub revision: u64,
+    /// Of [`Operation::SkipRevisions`]: later appends get higher numbers.
+    #[prost(uint64, tag = "3")]
+    pub append_floor: u64,
 }
 
 /// Makes a lease, if none of this id lives there. One that lives elsewhere in the shard lives here too from then on.
@@ -562,6 +568,9 @@ pub fn decode_batch(payload: Bytes) -> Result<Batch, DecodeError> {
             operation.clear_ttls_and_adds();
             mutation.entity = None;
         }
+        if body.rules < Rules::V9 as i32 && mutation.needs_appends() {
+            mutation.clear_appends();
+        }
         Some(mutation)
     };
     Ok(Batch {
@@ -675,6 +684,7 @@ mod tests {
         let compact = Compact {
             key: key.clone(),
             revision: 9,
+            append_floor: 0,
         };
         assert_eq!(
             golden(Operation::Compact(compact)),

@@ -119,13 +119,14 @@ impl ShardStore {
             .read_index(|inner| Ok(inner.state.has_marker(marker, revision)))
     }
 
-    /// The request ids that begin with `prefix`, with their outcomes; `None` if there are more than
+    /// The request ids that begin with `prefix`, with their outcomes and the append floor; `None` if there are more than
     /// [`EXPORTED_IDS_MAX`](super::EXPORTED_IDS_MAX).
     pub fn export_request_ids(&self, prefix: [u8; 8]) -> Option<Bytes> {
         let state = &self.shared.read().state;
-        state
-            .request_ids
-            .export(prefix, state.request_clock_ms())
-            .map(Bytes::from)
+        let mut exported = state.request_ids.export(prefix, state.request_clock_ms())?;
+        if state.append_floor > 0 {
+            exported.extend(super::request_ids::floor_record(prefix, state.append_floor));
+        }
+        Some(exported.into())
     }
 }

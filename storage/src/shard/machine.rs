@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use super::bounds;
 use super::command::{
-    Batch, Compact, CompareAndSet, Delete, EndedLease, Expectation, GrantLease, KeepLease, Mutation,
+    Action, Batch, Compact, CompareAndSet, Delete, EndedLease, Expectation, GrantLease, KeepLease, Mutation,
     NewGroup, Operation, Put, RevokeLease, Transaction,
 };
 use super::entity::EntityWrite;
@@ -108,6 +108,8 @@ pub struct Outcome {
     /// It was executed earlier, and this is what is remembered of it: pairs are not. Also set where the
     /// entry had no room for its results.
     pub replayed: bool,
+    /// The number from which a transaction's or a commit's appends count, also in a replay; 0 if it made none.
+    pub append_number: u64,
 }
 
 /// What a mutation did.
@@ -216,6 +218,8 @@ pub(crate) struct State {
     pub(crate) is_frozen: bool,
     /// The highest that any stamp has carried.
     pub(crate) map_version_min: u64,
+    /// See [`super::ShardStore::append_floor`].
+    pub(crate) append_floor: u64,
     /// See [`super::ShardStore::last_outdated_entry`]. It decides no outcome, so it is neither stored nor compared.
     pub(crate) last_outdated_entry: u64,
 }
@@ -236,13 +240,28 @@ enum Change<'m> {
     Delete(&'m Delete),
     CompareAndSet(&'m CompareAndSet, &'m Expectation),
     Compact(&'m Compact),
-    SkipRevisions(u64),
+    SkipRevisions(&'m Compact),
     Transaction(&'m Transaction),
     /// With its owner.
     GrantLease(&'m GrantLease, &'m [u8]),
     KeepLease(&'m KeepLease),
     RevokeLease(&'m RevokeLease),
     Step(&'m Step),
+}
+
+impl Change<'_> {
+    /// The actions that have taken effect with this outcome.
+    fn list_taken(&self, outcome: &OutcomeKind) -> &[Action] {
+        match (self, outcome) {
+            (Self::Transaction(it), OutcomeKind::Transacted { succeeded: true, .. }) => &it.then[..],
+            (Self::Transaction(it), OutcomeKind::Transacted { .. }) => &it.otherwise[..],
+            (Self::Step(step), OutcomeKind::Transacted { .. }) => match &step.kind {
+                Some(super::intents::StepKind::Commit(commit)) => &commit.part.writes[..],
+                _ => &[],
+            },
+            _ => &[],
+        }
+    }
 }
 
 /// Applies one entry: a batch, at its position in the log. The outcomes are the mutations', in order, or one for the leases
@@ -359,6 +378,7 @@ impl State {
             applied: None,
             is_frozen: false,
             map_version_min: 0,
+            append_floor: 0,
             last_outdated_entry: 0,
         }
     }
@@ -382,6 +402,7 @@ impl State {
         let print = match self.rules {
             Rules::V5 => print,
             Rules::V6 | Rules::V7 | Rules::V8 => print.number(self.rules as u64),
+            Rules::V9 => print.number(self.rules as u64).number(self.append_floor),
         };
         let print = self.retention.fingerprint(print);
         let limits = LimitsBody::from(self.limits);
@@ -412,24 +433,26 @@ impl State {
         match self.admit(mutation) {
             Err(refusal) => self.refused(refusal),
             Ok(Admission::Replay(remembered)) => replay(remembered),
-            Ok(Admission::Duplicate(Remembered { effect, revision })) => {
-                let succeeded = effect == Effect::Transacted { succeeded: true };
+            Ok(Admission::Duplicate(remembered)) => {
+                let earlier = replay(remembered);
+                let succeeded = matches!(earlier.kind, OutcomeKind::Transacted { succeeded: true, .. });
                 let kind = OutcomeKind::Step(StepOutcome::Duplicate { succeeded });
-                self.remember(mutation, &kind);
-                Outcome {
-                    revision,
-                    kind,
-                    replayed: true,
-                }
+                self.remember(mutation, &kind, 0);
+                Outcome { kind, ..earlier }
             }
             Ok(Admission::Open) => self.open_session(mutation.session, Owner::named(self.owner_in(mutation))),
             Ok(Admission::Execute(change)) => {
+                let before = self.revision;
                 let kind = match &mutation.entity {
                     Some(entity) => self.execute_in_entity(entity, &change, stored, results),
                     None => self.execute(&change, stored, results),
                 };
-                self.remember(mutation, &kind);
-                self.executed(kind)
+                let append_number = self.append(change.list_taken(&kind), before);
+                self.remember(mutation, &kind, append_number);
+                Outcome {
+                    append_number,
+                    ..self.executed(kind)
+                }
             }
         }
     }
@@ -509,6 +532,7 @@ impl State {
 
     fn check_change<'m>(&self, operation: &'m Operation, owner: &'m [u8]) -> Result<Change<'m>, Refusal> {
         let (key, value, change) = match operation {
+            Operation::Put(put) if put.append.is_some() => return Err(Refusal::Invalid),
             Operation::Put(put) => {
                 self.leases.check(put.lease, &put.key, &self.limits)?;
                 (&put.key, Some(&put.value), Change::Put(put))
@@ -530,7 +554,7 @@ impl State {
             Operation::SkipRevisions(skip) if skip.revision > SKIP_REVISION_MAX => {
                 return Err(Refusal::FutureRevision);
             }
-            Operation::SkipRevisions(skip) => (&skip.key, None, Change::SkipRevisions(skip.revision)),
+            Operation::SkipRevisions(skip) => (&skip.key, None, Change::SkipRevisions(skip)),
             Operation::GrantLease(grant) => {
                 self.leases.check_grant(grant, owner, &self.limits)?;
                 (&grant.key, None, Change::GrantLease(grant, owner))
@@ -615,6 +639,7 @@ impl State {
             }
             self.request_ids
                 .import(&entity.request_ids, self.request_clock_ms());
+            self.raise_append_floor(super::request_ids::carried_floor(&entity.request_ids));
         }
         outcome
     }
@@ -647,9 +672,10 @@ impl State {
             },
             Change::KeepLease(keep) => done(self.leases.renew(keep.lease)),
             Change::RevokeLease(revoke) => done(self.end_lease(revoke.lease, None)),
-            Change::SkipRevisions(revision) => {
-                self.revision = self.revision.max(*revision);
-                self.retention.forget(*revision);
+            Change::SkipRevisions(skip) => {
+                self.revision = self.revision.max(skip.revision);
+                self.retention.forget(skip.revision);
+                self.raise_append_floor(skip.append_floor);
                 done(false)
             }
             Change::Compact(compact) => {
@@ -685,6 +711,7 @@ impl State {
         lease: u64,
         expiry: Option<Expiry>,
     ) -> bool {
+        self.note_stored_key(key);
         self.revision = revision;
         let mut row = Row {
             create_revision: revision,
@@ -824,13 +851,17 @@ impl State {
         }
     }
 
-    fn remember(&mut self, mutation: &Mutation, outcome: &OutcomeKind) {
+    fn remember(&mut self, mutation: &Mutation, outcome: &OutcomeKind, append_number: u64) {
         let effect = match outcome {
             // Seeded bug B91: an add is not remembered, so its retry adds again.
             OutcomeKind::Added(_) if seeded_bug::is_on("B91") => return,
             OutcomeKind::Added(sum) => Effect::Added(*sum),
             OutcomeKind::Applied { existed, .. } => Effect::Applied { existed: *existed },
             OutcomeKind::CasFailed { existed, .. } => Effect::CasFailed { existed: *existed },
+            OutcomeKind::Transacted { succeeded, .. } if append_number != 0 => Effect::Appended {
+                succeeded: *succeeded,
+                number: append_number,
+            },
             OutcomeKind::Transacted { succeeded, .. } => Effect::Transacted {
                 succeeded: *succeeded,
             },
@@ -866,6 +897,7 @@ impl State {
             revision: self.revision,
             kind,
             replayed: false,
+            append_number: 0,
         }
     }
 }
@@ -889,7 +921,7 @@ fn replay(remembered: Remembered) -> Outcome {
             existed,
             current: None,
         },
-        Effect::Transacted { succeeded } => OutcomeKind::Transacted {
+        Effect::Transacted { succeeded } | Effect::Appended { succeeded, .. } => OutcomeKind::Transacted {
             succeeded,
             acted: None,
         },
@@ -897,6 +929,10 @@ fn replay(remembered: Remembered) -> Outcome {
     Outcome {
         revision: remembered.revision,
         kind,
+        append_number: match remembered.effect {
+            Effect::Appended { number, .. } => number,
+            _ => 0,
+        },
         replayed: true,
     }
 }

@@ -32,6 +32,7 @@
 //! It does not know who proposes, what a host is, or what the caller's mark means.
 
 pub mod admission;
+mod append;
 mod bounds;
 mod cached;
 pub mod checkpoint;
@@ -73,6 +74,7 @@ pub mod ttl;
 mod upkeep;
 mod validate;
 
+pub use append::Append;
 pub use cached::from_memory;
 pub use checkpoint::{Capture, CaptureError, CheckpointError, CheckpointReport};
 pub use command::{

@@ -185,7 +185,10 @@ impl State {
 
     fn touch_act(&self, act: &Act) {
         match act {
-            Act::Put(put) => self.touch(&put.key),
+            Act::Put(put) => match self.keys_ahead(put) {
+                Some(keys) => self.touch_range(&keys, 0),
+                None => self.touch(&put.key),
+            },
             Act::Delete(delete) => self.touch(&delete.key),
             Act::Get(get) => self.touch(&get.key),
             // Its keys are fetched as they are recorded.

@@ -30,16 +30,20 @@ impl Operation {
 
     /// Replicas of older releases do not see these fields, so they mean nothing in an entry of earlier rules.
     pub(super) fn clear_ttls_and_adds(&mut self) {
-        let clear = |put: &mut Put| (put.ttl_ms, put.expires_at_ms, put.add) = (0, 0, None);
+        self.change_puts(|put| (put.ttl_ms, put.expires_at_ms, put.add) = (0, 0, None));
+    }
+
+    /// Changes each of its [`puts`](Self::puts).
+    pub fn change_puts(&mut self, mut change: impl FnMut(&mut Put)) {
         match self {
-            Self::Put(put) => clear(put),
+            Self::Put(put) => change(put),
             Self::Transaction(it) => puts_mut(&mut it.then)
                 .chain(puts_mut(&mut it.otherwise))
-                .for_each(clear),
+                .for_each(change),
             Self::Step(step) => {
                 if let Some(StepKind::Prepare(part) | StepKind::Commit(Commit { part, .. })) = &mut step.kind
                 {
-                    puts_mut(&mut part.writes).for_each(clear);
+                    puts_mut(&mut part.writes).for_each(change);
                 }
             }
             _ => {}
@@ -48,7 +52,7 @@ impl Operation {
 }
 
 impl Action {
-    fn put(&self) -> Option<&Put> {
+    pub(super) fn put(&self) -> Option<&Put> {
         match &self.act {
             Some(Act::Put(put)) => Some(put),
             _ => None,
@@ -108,7 +112,7 @@ impl State {
     }
 }
 
-fn puts_mut(list: &mut [Action]) -> impl Iterator<Item = &mut Put> {
+pub(super) fn puts_mut(list: &mut [Action]) -> impl Iterator<Item = &mut Put> {
     list.iter_mut().filter_map(|action| match &mut action.act {
         Some(Act::Put(put)) => Some(put),
         _ => None,

@@ -288,6 +288,8 @@ pub(crate) struct CheckpointBody {
     pub(crate) kept: Vec<AgeBody>,
     #[prost(message, repeated, tag = "32")]
     pub(crate) erasures: Vec<ErasureMark>,
+    #[prost(uint64, tag = "36")]
+    pub(crate) append_floor: u64,
     /// The revision of a keyspace's last compaction or load.
     #[prost(uint64, tag = "40")]
     pub(crate) compacted: u64,
@@ -420,7 +422,7 @@ pub(crate) struct OutcomeBody {
     pub(crate) kind: u32,
     #[prost(uint64, tag = "3")]
     pub(crate) revision: u64,
-    /// The result of an add.
+    /// The result of an add, or the number of a list's appends.
     #[prost(sint64, tag = "4")]
     pub(crate) sum: i64,
 }

@@ -30,6 +30,10 @@ pub const EXPORTED_IDS_MAX: usize = 1 << 14;
 /// The size of each: the id, its age in milliseconds, the kind of its outcome, and a sum.
 pub const EXPORTED_ID_BYTES: usize = size_of::<Id>() + 4 + 4 + 8;
 
+/// The kinds of exported records that release 0.5 does not know: the outcomes of appends, and the append floor.
+const APPEND_KINDS: std::ops::RangeInclusive<u32> = 9..=FLOOR_KIND;
+const FLOOR_KIND: u32 = 11;
+
 /// [`NAME_BYTES`] that name the request, then a digest of its content.
 type Id = [u8; 24];
 
@@ -242,6 +246,34 @@ impl RequestIds {
             ..SessionBody::default()
         }
     }
+}
+
+/// The exported record that carries a shard's append floor. Clients of any release pass it on with the request ids.
+pub(super) fn floor_record(prefix: [u8; 8], floor: u64) -> Vec<u8> {
+    let mut record = prefix.to_vec();
+    record.resize(size_of::<Id>() + 4, 0);
+    record.put_u32(FLOOR_KIND);
+    record.put_u64(floor);
+    record
+}
+
+/// The append floor among exported records, or 0.
+pub(super) fn carried_floor(exported: &[u8]) -> u64 {
+    let records = exported.chunks(EXPORTED_ID_BYTES).filter_map(kind_and_number);
+    let floors = records.filter(|(kind, _)| *kind == FLOOR_KIND);
+    floors.map(|(_, floor)| floor).max().unwrap_or(0)
+}
+
+/// The exported records that release 0.5 knows.
+pub(super) fn without_appends(exported: &[u8]) -> Vec<u8> {
+    let is_old =
+        |record: &&[u8]| kind_and_number(record).is_none_or(|(kind, _)| !APPEND_KINDS.contains(&kind));
+    Vec::from_iter(exported.chunks(EXPORTED_ID_BYTES).filter(is_old)).concat()
+}
+
+fn kind_and_number(record: &[u8]) -> Option<(u32, u64)> {
+    let mut rest = record.get(size_of::<Id>() + 4..EXPORTED_ID_BYTES)?;
+    Some((rest.get_u32(), rest.get_u64()))
 }
 
 #[cfg(test)]

@@ -22,6 +22,8 @@ pub enum Rules {
     V7 = 7,
     /// Those of cluster version 8: staged keys, and deletions of any size within an entity.
     V8 = 8,
+    /// Those of cluster version 9: appends.
+    V9 = 9,
 }
 
 impl Rules {

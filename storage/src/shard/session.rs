@@ -50,6 +50,8 @@ pub(crate) enum Effect {
     Conflict,
     /// An add had this result.
     Added(i64),
+    /// A transaction's comparisons held, or not, and its appends count from this number.
+    Appended { succeeded: bool, number: u64 },
 }
 
 /// What a sequence means to its session.
@@ -358,10 +360,10 @@ impl Remembered {
             sequence,
             kind: effect_code(self.effect),
             revision: self.revision,
-            sum: if let Effect::Added(sum) = self.effect {
-                sum
-            } else {
-                0
+            sum: match self.effect {
+                Effect::Added(sum) => sum,
+                Effect::Appended { number, .. } => number.cast_signed(),
+                _ => 0,
             },
         }
     }
@@ -441,6 +443,8 @@ pub(super) fn effect_code(effect: Effect) -> u32 {
         Effect::Transacted { succeeded: false } => 6,
         Effect::Conflict => 7,
         Effect::Added(_) => 8,
+        Effect::Appended { succeeded: true, .. } => 9,
+        Effect::Appended { succeeded: false, .. } => 10,
     }
 }
 
@@ -454,6 +458,10 @@ pub(super) fn effect(outcome: &OutcomeBody) -> Option<Effect> {
         6 => Some(Effect::Transacted { succeeded: false }),
         7 => Some(Effect::Conflict),
         8 => Some(Effect::Added(outcome.sum)),
+        9 | 10 => Some(Effect::Appended {
+            succeeded: outcome.kind == 9,
+            number: outcome.sum.cast_unsigned(),
+        }),
         _ => None,
     }
 }

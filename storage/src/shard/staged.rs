@@ -131,7 +131,9 @@ impl State {
         let mut puts = BTreeMap::new();
         while encoded.has_remaining() && puts.len() <= REVISION_KEYS_MAX {
             match Action::decode_length_delimited(&mut encoded).map(|action| action.act) {
-                Ok(Some(Act::Put(mut put))) if put.lease == 0 && put.add.is_none() => {
+                Ok(Some(Act::Put(mut put)))
+                    if put.lease == 0 && put.add.is_none() && put.append.is_none() =>
+                {
                     put.key = stored_key(&put.key);
                     puts.insert(put.key.clone(), put)
                 }

@@ -160,6 +160,10 @@ impl State {
     /// The key that an action changes.
     fn check_act<'a>(&self, act: &'a Act) -> Result<Option<&'a Bytes>, Refusal> {
         match act {
+            Act::Put(put) if put.append.is_some() => {
+                self.check_pair(&put.key, Some(&put.value))?;
+                self.check_append(put).map(|()| None)
+            }
             Act::Put(put) => {
                 self.check_pair(&put.key, Some(&put.value))?;
                 self.leases.check(put.lease, &put.key, &self.limits)?;
@@ -305,6 +309,11 @@ impl State {
         // A deletion in an entity may have taken several.
         let revision = revision.max(self.revision);
         match act {
+            // Appends follow the other actions.
+            Act::Put(put) if put.append.is_some() => Acted::Changed {
+                existed: false,
+                previous: None,
+            },
             Act::Put(put) => {
                 let previous = self.pair_if(put.return_previous, &put.key);
                 let existed = self.put_at(revision, put);

@@ -33,7 +33,7 @@ from ._errors import (
 )
 from ._held import Lock
 from ._stream import AsyncStream
-from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction
+from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction, PendingKey
 from ._types import CollectionEvent, CollectionPair, Event, KeyValue, Leader, Lease, Location
 from ._watch import AsyncWatch
 
@@ -70,6 +70,7 @@ __all__ = [
     "Lock",
     "LockLostError",
     "OutOfRangeError",
+    "PendingKey",
     "PreconditionError",
     "Scope",
     "Stream",

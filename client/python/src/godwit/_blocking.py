@@ -35,6 +35,7 @@ class Scope:
         self._tx = tx
         self.put = tx.put
         self.add = tx.add
+        self.append = tx.append
         self.delete = tx.delete
         self.delete_range = tx.delete_range
 
@@ -132,6 +133,7 @@ class Entity:
         self.get = _blocking(entity.get)
         self.put = _blocking(entity.put)
         self.add = _blocking(entity.add)
+        self.append = _blocking(entity.append)
         self.delete = _blocking(entity.delete)
         self.delete_range = _blocking(entity.delete_range)
         self.count = _blocking(entity.count)
@@ -217,6 +219,9 @@ class Client:
 
     def add(self, key: str | bytes, delta: int = 1, *, ttl: float | None = None) -> int:
         return run(self._client.add(key, delta, ttl=ttl))
+
+    def append(self, prefix: str | bytes, value: str | bytes, *, ttl: float | None = None) -> bytes:
+        return run(self._client.append(prefix, value, ttl=ttl))
 
     def delete(self, key: str | bytes) -> bool:
         return run(self._client.delete(key))

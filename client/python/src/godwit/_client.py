@@ -97,6 +97,11 @@ class AsyncClient:
         request = pb.AddRequest(key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl))
         return (await self._transport.call(lambda stub: stub.Add, request)).value
 
+    async def append(self, prefix: str | bytes, value: str | bytes, *, ttl: float | None = None) -> bytes:
+        """Stores a value under a key that sorts after all earlier appends to `prefix`, and returns it."""
+        request = pb.AppendRequest(prefix=encode(prefix), value=encode(value), ttl_ms=ttl_ms(ttl))
+        return (await self._transport.call(lambda stub: stub.Append, request)).key
+
     async def delete(self, key: str | bytes) -> bool:
         """Removes a key, and returns whether it existed."""
         request = pb.DeleteRequest(key=encode(key))

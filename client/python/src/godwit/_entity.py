@@ -17,7 +17,7 @@ MOVE_TIMEOUT_S = 180.0
 
 
 class AsyncEntity:
-    """The client's methods for the keys of one entity. A put or add creates it, in the endpoint's region."""
+    """The client's methods for the keys of one entity. Storing creates it, in the endpoint's region."""
 
     def __init__(self, transport: Transport, collection: str, id: str, *, passive: bool = False) -> None:
         # Formatting would give all users whose id is None the same entity.
@@ -41,6 +41,16 @@ class AsyncEntity:
             entity=self.name, key=encode(key), delta=delta, ttl_ms=ttl_ms(ttl), passive=self._passive
         )
         return (await self._transport.call(lambda stub: stub.EntityAdd, request)).value
+
+    async def append(self, prefix: str | bytes, value: str | bytes, *, ttl: float | None = None) -> bytes:
+        request = pb.EntityAppendRequest(
+            entity=self.name,
+            prefix=encode(prefix),
+            value=encode(value),
+            ttl_ms=ttl_ms(ttl),
+            passive=self._passive,
+        )
+        return (await self._transport.call(lambda stub: stub.EntityAppend, request)).key
 
     async def delete(self, key: str | bytes) -> bool:
         request = pb.EntityDeleteRequest(entity=self.name, key=encode(key), passive=self._passive)

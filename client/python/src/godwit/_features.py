@@ -11,9 +11,20 @@ from .store.v1 import store_pb2 as pb
 VERSION_8 = "passive"
 """The last feature of cluster version 8, below which this client does not work."""
 RETRY_OUTCOMES = "retry_outcomes"
+APPEND = "append"
 
 
 def needed_by(request: Message) -> set[str]:
     if isinstance(request, pb.EntityRequest | pb.EntityMoveRequest) and request.request_id:
         return {VERSION_8, RETRY_OUTCOMES}
+    if _appends(request):
+        return {VERSION_8, APPEND}
     return {VERSION_8}
+
+
+def _appends(request: Message) -> bool:
+    if isinstance(request, pb.TxnRequest):
+        return any(each.HasField("append") for each in (*request.success, *request.failure))
+    if isinstance(request, pb.EntityTxnRequest):
+        return any(each.operation.HasField("append") for each in (*request.success, *request.failure))
+    return isinstance(request, pb.AppendRequest | pb.EntityAppendRequest)

@@ -41,6 +41,25 @@ Key = TypeVar("Key")
 
 # A secure host takes 128 requests on a connection that has yet to authenticate.
 READS_AT_ONCE_MAX = 64
+# After its prefix, no appended key sorts later.
+LAST_APPENDED = b"~ffffffffffffffff"
+
+
+class PendingKey:
+    """The key of an append in a transaction. Return it from the function to read it after the commit."""
+
+    def __init__(self) -> None:
+        self._key: bytes | None = None
+
+    @property
+    def key(self) -> bytes:
+        """Raises `UsageError` unless the append was committed."""
+        if self._key is None:
+            raise UsageError(
+                "the append has no key, since it was not committed: read the key after `transact` has "
+                "returned, from the function's last run"
+            )
+        return self._key
 
 
 class AsyncScope:
@@ -59,6 +78,7 @@ class AsyncScope:
         self._writes: dict[bytes, pb.Operation] = {}
         # The deleted ranges. A write of one of their keys is always a put, and came later.
         self._deleted = Ranges()
+        self._appends: list[tuple[pb.AppendRequest, PendingKey]] = []
 
     @during_run
     async def get(self, key: str | bytes) -> bytes | None:
@@ -121,6 +141,15 @@ class AsyncScope:
             self.put(key, str(delta), ttl=ttl)
 
     @during_run
+    def append(self, prefix: str | bytes, value: str | bytes, *, ttl: float | None = None) -> PendingKey:
+        """Appends at the commit, so this transaction's reads do not see it. Appends keep their order."""
+        if not prefix:
+            raise ValueError("an append needs a prefix")
+        request = pb.AppendRequest(prefix=encode(prefix), value=encode(value), ttl_ms=ttl_ms(ttl))
+        self._appends.append((request, pending := PendingKey()))
+        return pending
+
+    @during_run
     def delete(self, key: str | bytes) -> None:
         """Removes a key at the commit."""
         if encode(key) in self._deleted:
@@ -140,6 +169,7 @@ class AsyncScope:
             self._deleted.add(*bounds)
             keys = pb.Unchanged(start=bounds[0], end=bounds[1])
             self._writes = {key: write for key, write in self._writes.items() if not _contains(keys, key)}
+            self._appends = [it for it in self._appends if not _contains(keys, it[0].prefix + LAST_APPENDED)]
 
     def _pieces(self, prefix: str | bytes, start: str | bytes, end: str | bytes) -> list[pb.Unchanged]:
         """The selected keys in ascending parts, each wholly deleted or not at all. None is empty."""
@@ -238,11 +268,12 @@ class AsyncScope:
     def _add_writes(self, request: pb.EntityTxnRequest) -> None:
         # A Txn may change each key only once.
         deletions = (delete_range_operation(*bounds) for bounds in self._deleted.without(self._writes))
-        for write in *deletions, *self._writes.values():
+        appends = (pb.Operation(append=append) for append, _ in self._appends)
+        for write in *deletions, *self._writes.values(), *appends:
             request.success.add(entity=self._name, operation=write)
 
     def _discard_writes(self) -> None:
-        self._writes, self._deleted = {}, Ranges()
+        self._writes, self._deleted, self._appends = {}, Ranges(), []
 
 
 class AsyncEntityScope(AsyncScope):
@@ -253,7 +284,7 @@ class AsyncEntityScope(AsyncScope):
 
     @during_run
     def destroy(self) -> None:
-        """Removes the entity with its keys at the commit. After a later put or add, only those keys go."""
+        """Removes the entity with its keys at the commit. If it gets a key afterwards, only its earlier keys go."""
         self.delete_range()
         self._is_destroyed = True
 
@@ -265,7 +296,7 @@ class AsyncEntityScope(AsyncScope):
         self._is_destroyed = False
 
     def _add_writes(self, request: pb.EntityTxnRequest) -> None:
-        if self._is_destroyed:
+        if self._is_destroyed and not self._appends:
             request.destroy.append(self._name)
         else:
             super()._add_writes(request)
@@ -388,6 +419,10 @@ class AsyncTransaction(AsyncScope):
     async def _send(self, request: pb.EntityTxnRequest) -> bool:
         """Returns whether the comparisons held."""
         response = await self._client.txn(request if self._entities else _without_entities(request))
+        if response.succeeded:
+            appends = (append for scope in self._scopes() for append in scope._appends)
+            for (_, pending), key in zip(appends, response.appended_keys, strict=True):
+                pending._key = key
         return response.succeeded
 
 

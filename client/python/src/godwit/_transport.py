@@ -64,6 +64,7 @@ READS = (
 WRITE_METHODS: dict[type[Message], str] = {
     pb.PutRequest: "`put`",
     pb.AddRequest: "`add`",
+    pb.AppendRequest: "`append`",
     pb.DeleteRequest: "`delete`",
     pb.TxnRequest: "`txn`",
     pb.LeaseGrantRequest: "`grant`",
@@ -71,6 +72,7 @@ WRITE_METHODS: dict[type[Message], str] = {
     pb.ProclaimRequest: "`proclaim`",
     pb.EntityPutRequest: "an entity's `put`",
     pb.EntityAddRequest: "an entity's `add`",
+    pb.EntityAppendRequest: "an entity's `append`",
     pb.EntityDeleteRequest: "an entity's `delete`",
     pb.EntityDestroyRequest: "an entity's `destroy`",
     pb.EntityTxnRequest: "`txn` or an entity's `delete_range`",

@@ -12,6 +12,7 @@ use futures_util::future::{BoxFuture, join_all, try_join_all};
 use super::layout::Marker;
 use super::tx::check_plain_write;
 use super::{Entity, EntityError, EntityTransaction, Outcome, TxEntity};
+use crate::append::{self, as_append};
 use crate::error::Failure;
 use crate::own_leases::lease_use;
 use crate::proto::action::Act;
@@ -50,7 +51,9 @@ impl Client {
         }
         let leased = Vec::from_iter(transaction.acts().filter_map(|(_, act)| lease_use(act)));
         self.grant_own(leased).await?;
-        let first_write = transaction.acts().find(|(_, act)| written_by(act).is_some());
+        let first_append = transaction.acts().find(|(_, act)| as_append(act).is_some());
+        let first_write =
+            first_append.or_else(|| transaction.acts().find(|(_, act)| written_by(act).is_some()));
         let owner = first_write.map(|(index, _)| index);
         let owner = owner.or(transaction.destroyed.first().copied().map(Some));
         // Reads can run again, and a replay would lack their results.
@@ -76,7 +79,7 @@ struct Execution {
     budget: Budget,
     /// Each with the client's own slot in its collection.
     entities: Vec<(Entity, u32)>,
-    /// The entity that keeps the request id: that of the first write in either branch, unless that is a plain one.
+    /// The entity that keeps the request id: that of the first append or else write in either branch, unless that is a plain one.
     owner: Option<usize>,
 }
 
@@ -94,7 +97,7 @@ impl Execution {
         })
     }
 
-    /// `None`: nothing was done.
+    /// `None`: nothing was done, or the request id answers for it.
     fn in_one_shard(&self) -> BoxFuture<'_, Result<Option<Outcome>, Failure>> {
         Box::pin(async move {
             if !self.transaction.ranges.is_empty() || !self.transaction.destroyed.is_empty() {
@@ -107,7 +110,8 @@ impl Execution {
             let checked = join_all(Vec::from_iter(checks)).await;
             let guesses = Vec::from_iter(self.entities.iter().map(|(entity, _)| entity).zip(checked));
             let markers = Vec::from_iter(guesses.iter().map(|(entity, guess)| entity.marker(guess.best())));
-            let stored = self.transaction.stored(&markers);
+            let mut stored = self.transaction.stored(&markers);
+            append::prepare(&mut stored, &self.transaction.request_id)?;
             if stored.compares.iter().any(is_range) || stored.has_client_scans() {
                 return Ok(None);
             }
@@ -119,6 +123,7 @@ impl Execution {
                 ..EntityWrite::default()
             });
             let counts = Counts::of(&stored);
+            let appends = [false, true].map(|succeeded| append::taken_appends(&stored, succeeded));
             let whole = Operation::Mutation(mutation::Op::Transaction(stored));
             let answer = budget.send_as(whole, self.transaction.request_id.clone()).await;
             if answer.is_err() {
@@ -127,7 +132,13 @@ impl Execution {
                     .for_each(|(entity, guess)| entity.remember(*guess, None));
             }
             match answer?.result {
-                reply::Result::Transaction(result) => {
+                reply::Result::Transaction(mut result) => {
+                    let appends = appends[usize::from(result.succeeded)].clone();
+                    // A replay has checked no marker, so the receipts may lie in other slots.
+                    if result.replayed && appends.iter().any(|put| put.receipt().is_some()) {
+                        return Ok(None);
+                    }
+                    append::add_keys(&budget, appends, &mut result).await?;
                     Ok(Some(self.transaction.outcome(&markers, counts, result)))
                 }
                 reply::Result::Step(_) => Ok(None),
@@ -145,7 +156,8 @@ impl Execution {
                 let attempt = retries.begin().await?;
                 let entities = self.open(&attempt).await?;
                 let markers = Vec::from_iter(entities.iter().map(|entity| entity.marker.clone()));
-                let stored = transaction.stored(&markers);
+                let mut stored = transaction.stored(&markers);
+                append::prepare(&mut stored, &transaction.request_id)?;
                 let plan = Plan::new(&stored, transaction.request_id.clone(), Wait::Commit)?;
                 let mut ranges = Vec::from_iter(compared_ranges(budget, &stored.compares)?.iter().cloned());
                 let may_hold = self.add_ranges(&attempt, &markers, &mut ranges).await?;
@@ -183,7 +195,8 @@ impl Execution {
                         (earlier_outcome(&budget, request, failure).await?, Vec::new())
                     }
                 };
-                return Ok(transaction.outcome(&markers, Counts::of(&stored), plan.result(&mut done, read)));
+                let result = plan.result(budget, &mut done, read).await?;
+                return Ok(transaction.outcome(&markers, Counts::of(&stored), result));
             }
         })
     }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::handle::check_key;
 use super::layout::{Marker, own_key};
 use super::{Entity, EntityError, Token};
+use crate::append::as_append;
 use crate::proto::action::Act;
 use crate::proto::action_result::Result as Acted;
 use crate::proto::compare::Operand;
@@ -14,7 +15,7 @@ use crate::proto::{self, DeleteRange, Scan, TransactionResult};
 use crate::transaction::Counts;
 use crate::{Action, ActionResult, Compare, KeyRange, KeyValue, Property, Relation, Transacted, seeded_bug};
 
-/// Like a [`Transaction`](crate::Transaction), with parts in entities. A put or add in the branch that is taken
+/// Like a [`Transaction`](crate::Transaction), with parts in entities. A put, add or append in the branch that is taken
 /// creates its entity.
 ///
 /// ```
@@ -226,6 +227,13 @@ impl EntityTransaction {
             };
             pairs.iter_mut().for_each(|pair| pair.key = own_key(&pair.key));
         }
+        let taken = self.branch(result.succeeded).iter();
+        let appends = taken.filter(|(_, action)| action.act.as_ref().and_then(as_append).is_some());
+        for ((index, _), key) in appends.zip(&mut result.appended_keys) {
+            if index.is_some() {
+                *key = own_key(key);
+            }
+        }
         Outcome {
             result,
             slots,
@@ -247,7 +255,13 @@ impl Outcome {
         Transacted::of(0, self.result.clone(), &self.counts)?.results
     }
 
-    /// The same in the protocol's types.
+    /// The key of each append of the branch that was taken, even where the results are lost.
+    #[must_use]
+    pub fn appended_keys(&self) -> &[Bytes] {
+        &self.result.appended_keys
+    }
+
+    /// The outcome in the protocol's types.
     #[must_use]
     pub fn as_proto(&self) -> &TransactionResult {
         &self.result
@@ -269,7 +283,11 @@ pub(super) fn check_act(act: &Act) -> Result<(), EntityError> {
         Act::Put(put) if put.lease != 0 => {
             Err(EntityError::invalid("an entity's key takes a TTL, not a lease"))
         }
-        Act::Put(put) => check_key(&put.key),
+        Act::Put(put) => {
+            put.check_prefix()
+                .map_err(|refusal| EntityError::invalid(refusal.cause))?;
+            check_key(&put.key)
+        }
         Act::Delete(delete) => check_key(&delete.key),
         Act::Get(get) => check_key(&get.key),
         Act::Scan(_) | Act::DeleteRange(_) => Ok(()),

@@ -20,12 +20,12 @@ use crate::proto::action::Act;
 use crate::proto::{Delete, DeleteRange};
 use crate::setback::Refusal;
 use crate::txn::{Attempt, Terms};
-use crate::{Client, Expiry, KeyRange, Tx, TxError};
+use crate::{Client, Expiry, KeyRange, PendingKey, Tx, TxError};
 
 /// Longer than a shard remembers a request id.
 const TOMBSTONE_TTL: Duration = Duration::from_secs(6 * 60);
 
-/// An entity within a [`Tx`], whose methods these mirror. A put or add creates it.
+/// An entity within a [`Tx`], whose methods these mirror. A put, add or append creates it.
 ///
 /// # Panics
 /// Like the `Tx`, it ends with the transaction's function.
@@ -125,6 +125,30 @@ impl TxEntity {
         let Attempt { function, .. } = &*self.attempt;
         let stored = function.read(self.attempt.stored(key.clone())).await?;
         Ok(function.step(|| self.attempt.add(key, stored, delta).inspect(|_| self.create()))?)
+    }
+
+    /// Stores a value under a key that sorts after all earlier appends to `prefix`. Fails if that is empty.
+    pub fn append(&self, prefix: impl Into<Bytes>, value: impl Into<Bytes>) -> Result<PendingKey, TxError> {
+        self.append_with_ttl(prefix, value, Expiry::Never)
+    }
+
+    /// The same for a key that expires.
+    pub fn append_with_ttl(
+        &self,
+        prefix: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: impl Into<Expiry>,
+    ) -> Result<PendingKey, TxError> {
+        let mut put = ttl.into().put(prefix.into(), value.into()).into_append();
+        put.check_prefix()?;
+        put.key = self.marker.stored(&put.key);
+        let pending = PendingKey::behind(self.marker.stored(b"").len());
+        self.attempt.function.step(|| {
+            self.create();
+            self.attempt.append(put, pending.clone());
+            Ok(())
+        })?;
+        Ok(pending)
     }
 
     /// Removes a key.

@@ -79,6 +79,28 @@ impl Entity {
             .ok_or_else(|| EntityError::Write(self.client.misanswered("an add").into()))
     }
 
+    /// See [`Client::append`]. The order holds wherever the entity moves.
+    pub async fn append(
+        &self,
+        prefix: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+    ) -> Result<Bytes, EntityError> {
+        self.append_with_ttl(prefix, value, Expiry::Never).await
+    }
+
+    /// See [`Client::append_with_ttl`].
+    pub async fn append_with_ttl(
+        &self,
+        prefix: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: impl Into<Expiry>,
+    ) -> Result<Bytes, EntityError> {
+        let append = EntityTransaction::new().then_in(self, Action::append_with_ttl(prefix, value, ttl));
+        let outcome = self.client.transact_entities(append).await?;
+        let key = outcome.appended_keys().first().cloned();
+        key.ok_or_else(|| EntityError::Write(self.client.misanswered("an append").into()))
+    }
+
     /// Removes a key; true if it existed.
     pub async fn delete(&self, key: impl Into<Bytes>) -> Result<bool, EntityError> {
         self.client.shared().counters.deletes.add(1);

@@ -18,14 +18,15 @@ use super::renewal::Renewal;
 use super::revisions::{Revisions, Wait};
 use super::spans::{RangeMap, between, pieces, reads_by_shard, single, written_by};
 use super::tx::Attempt;
+use crate::append::{PendingKey, keys_of};
 use crate::entity::{StagedCopy, carry_request_ids};
 use crate::error::{End, Failure};
 use crate::operation::KeyRange;
 use crate::proto::action::Act;
 use crate::proto::txn_step::Kind;
 use crate::proto::{
-    Action, ActionResult, DeleteRange, EntityWrite, KeyRun, StepStatus, TransactionResult, TxnCommit, TxnId,
-    TxnPart, TxnStep, Unit, mutation, reply,
+    Action, ActionResult, DeleteRange, EntityWrite, KeyRun, Put, StepStatus, TransactionResult, TxnCommit,
+    TxnId, TxnPart, TxnStep, Unit, mutation, reply,
 };
 use crate::request::Operation;
 use crate::routes::{RoutingTable, Shard};
@@ -82,6 +83,10 @@ pub(crate) struct Committed {
     pub(crate) succeeded: bool,
     /// The result of each write, by its first key; `None` if a shard answered from memory.
     pub(crate) results: Option<BTreeMap<Bytes, ActionResult>>,
+    /// The number of the appends in the anchor's shard.
+    pub(crate) append_number: u64,
+    /// `None` if this is the outcome of an earlier request.
+    pub(super) appended_keys: Option<Vec<Bytes>>,
 }
 
 /// `None`: the attempt conflicts, and has no effect.
@@ -91,13 +96,19 @@ pub(super) fn commit(
     gate: u64,
 ) -> BoxFuture<'_, Result<Option<Committed>, Failure>> {
     Box::pin(async move {
-        let (budget, reads, writes) = (&attempt.budget, attempt.reads(), attempt.writes());
+        let (budget, reads, mut writes) = (&attempt.budget, attempt.reads(), attempt.writes());
+        let (mut appends, pending_keys): (Vec<Put>, Vec<PendingKey>) = attempt.appends().into_iter().unzip();
         let mut done = Committed {
             revisions: Revisions::of_reads(&reads),
             succeeded: terms.succeeded,
             results: Some(BTreeMap::new()),
+            append_number: 0,
+            appended_keys: None,
         };
-        let first_written = writes.first().map(|(range, _)| (Bytes::new(), anchor_in(range)));
+        // An append in the anchor's shard takes no lock, and gets its key with the commit.
+        let first_append = appends.first().map(|put| put.key.clone());
+        let first_written = first_append.or_else(|| writes.first().map(|(range, _)| anchor_in(range)));
+        let first_written = first_written.map(|anchor| (Bytes::new(), anchor));
         let Some((request_id, anchor)) = terms.request.or(first_written) else {
             return Ok(attempt.is_consistent().await?.then_some(done));
         };
@@ -114,8 +125,6 @@ pub(super) fn commit(
         let budget = marked.as_ref().unwrap_or(budget);
         let cluster = &budget.client.cluster;
         let table = cluster.routes.table();
-        let mut parts = divide(&table, &reads, writes)?;
-        let mut own = parts.remove(&table.shard_of(&anchor).id).unwrap_or_default();
         let id = TxnId {
             fence: cluster.coordinator.fence(table.shard_of(&anchor)),
             nonce: [cluster.shared.random(), cluster.shared.random()]
@@ -125,6 +134,21 @@ pub(super) fn commit(
             anchor,
             owner: 0,
         };
+        let anchor_shard = table.shard_of(&id.anchor).id;
+        let mut receipts = BTreeMap::new();
+        for put in &mut appends {
+            let is_prepared = table.shard_of(&put.key).id != anchor_shard;
+            if is_prepared && put.receipt().is_none() {
+                let next = receipts.len();
+                let index = *receipts.entry(put.key.clone()).or_insert(next);
+                put.set_receipt(&id.nonce, index);
+            }
+            writes.push((single(&put.key), Act::Put(put.clone())));
+            // The commit reports its number, so its receipt need not be fetched.
+            put.append.take_if(|_| !is_prepared);
+        }
+        let mut parts = divide(&table, &reads, writes)?;
+        let mut own = parts.remove(&anchor_shard).unwrap_or_default();
         let ranges = Vec::from_iter(parts.values().map(hull).map(widen));
         let others = ranges
             .iter()
@@ -177,13 +201,21 @@ pub(super) fn commit(
             reply::Result::Transaction(result) => {
                 done.revisions.applied = Some(prepared.finish(terms.wait));
                 done.revisions.note_commit(&id.anchor, &own, answer.revision);
+                done.append_number = result.append_number;
                 done.add(&own, result);
+                drop(renewal);
+                let keys = keys_of(budget, appends, done.append_number).await?;
+                for (pending, key) in pending_keys.iter().zip(&keys) {
+                    pending.set(key);
+                }
+                done.appended_keys = Some(keys);
                 Ok(Some(done))
             }
             reply::Result::Step(result) => {
                 prepared.abort();
                 cluster.coordinator.learn(&answer.shard, result.fence);
                 (done.succeeded, done.results) = (result.succeeded, None);
+                done.append_number = result.append_number;
                 done.revisions = Revisions::of_duplicate(&id.anchor, answer.revision);
                 Ok((result.status() == StepStatus::Duplicate).then_some(done))
             }

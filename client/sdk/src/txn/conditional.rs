@@ -18,6 +18,7 @@ use super::run::{Contender, Retries};
 use super::spans::{RangeMap, between, has_keys, single, written_by};
 use super::tx::{Attempt, bytes_of};
 use super::unchanged::{are_unchanged, compared_ranges, is_range};
+use crate::append::{self, as_append};
 use crate::client::Client;
 use crate::dispatch::Answer;
 use crate::error::{End, Failure};
@@ -46,18 +47,21 @@ const GETS_AT_ONCE: usize = 32;
 impl Client {
     pub(crate) fn transact_anywhere(
         &self,
-        transaction: Transaction,
+        mut transaction: Transaction,
         request_id: Bytes,
         wait: Wait,
     ) -> BoxFuture<'_, Result<Executed, Failure>> {
         Box::pin(async move {
             check_ranges(&transaction)?;
+            append::prepare(&mut transaction, &request_id)?;
             let budget = Budget::new(self);
             if !transaction.compares.iter().any(is_range) && !transaction.has_client_scans() {
                 let whole = Operation::Mutation(mutation::Op::Transaction(transaction.clone()));
                 let answer = budget.send_as(whole, request_id.clone()).await?;
                 match answer.result {
-                    reply::Result::Transaction(result) => {
+                    reply::Result::Transaction(mut result) => {
+                        let appends = append::taken_appends(&transaction, result.succeeded);
+                        append::add_keys(&budget, appends, &mut result).await?;
                         return Ok(Executed::in_one_shard(answer.revision, result));
                     }
                     reply::Result::Step(_) => {}
@@ -88,7 +92,7 @@ fn over_shards<'f>(
         if wait == Wait::Revisions {
             done.revisions.complete(budget, acts).await;
         }
-        let result = plan.result(&mut done, read);
+        let result = plan.result(budget, &mut done, read).await?;
         Ok(done.revisions.attach(result, acts, &plan.first_key))
     })
 }
@@ -101,7 +105,7 @@ pub(crate) struct Plan<'a> {
     compares: &'a [Compare],
     then: Vec<Act>,
     otherwise: Vec<Act>,
-    /// The first that it may write, or else its first.
+    /// Its first append, or the first key that it may write, or else its first.
     first_key: Bytes,
     pub(crate) request: Option<(Bytes, Bytes)>,
     wait: Wait,
@@ -113,8 +117,10 @@ impl<'a> Plan<'a> {
         check_count("comparisons and actions", actions, ACTIONS_MAX)?;
         let (then, otherwise) = (checked(&transaction.then)?, checked(&transaction.otherwise)?);
         // A retry must find its request id whichever list it takes, and however the shards have changed.
-        let anchor = then
-            .iter()
+        let first_append = then.iter().chain(&otherwise).find(|act| as_append(act).is_some());
+        let anchor = first_append
+            .into_iter()
+            .chain(&then)
             .chain(&otherwise)
             .find_map(written_by)
             .as_ref()
@@ -142,6 +148,13 @@ impl<'a> Plan<'a> {
         footprint(self.compares, &[&self.then[..], &self.otherwise].concat())
     }
 
+    /// Appends do not queue behind each other.
+    fn queued_keys(&self) -> Footprint {
+        let acts = self.then.iter().chain(&self.otherwise);
+        let acts = Vec::from_iter(acts.filter(|act| as_append(act).is_none()).cloned());
+        footprint(self.compares, &acts)
+    }
+
     /// As within one shard, the caller also needs the rights for what is not executed.
     pub(crate) fn unchecked_keys(&self) -> Option<Footprint> {
         (!self.compares.is_empty() || !self.otherwise.is_empty()).then(|| self.keys())
@@ -163,8 +176,20 @@ impl<'a> Plan<'a> {
     }
 
     /// Joins the results of the reads with those of the writes.
-    pub(crate) fn result(&self, done: &mut Committed, read: Vec<Option<Acted>>) -> TransactionResult {
+    pub(crate) async fn result(
+        &self,
+        budget: &Budget,
+        done: &mut Committed,
+        read: Vec<Option<Acted>>,
+    ) -> Result<TransactionResult, Failure> {
         let acts = self.branch(done.succeeded);
+        let appended_keys = match done.appended_keys.take() {
+            Some(keys) => keys,
+            None => {
+                let appends = Vec::from_iter(acts.iter().filter_map(as_append).cloned());
+                append::keys_of(budget, appends, done.append_number).await?
+            }
+        };
         let results = done.results.take().map(|written| {
             let results = acts
                 .iter()
@@ -172,11 +197,13 @@ impl<'a> Plan<'a> {
                 .map(|(act, read)| read.or_else(|| result_of(act, &written)));
             Vec::from_iter(results.map(|result| ActionResult { result }))
         });
-        TransactionResult {
+        Ok(TransactionResult {
             succeeded: done.succeeded,
             replayed: results.is_none(),
             results: results.unwrap_or_default(),
-        }
+            append_number: done.append_number,
+            appended_keys,
+        })
     }
 
     /// Retries until an attempt commits. Also returns the results of that attempt's reads.
@@ -190,7 +217,7 @@ impl<'a> Plan<'a> {
         let (ranges, mut has_changed) = (compared_ranges(budget, compares)?, false);
         let mut retries = Retries::new(budget.clone(), contender(compares, then));
         let may_write = then.iter().chain(otherwise).any(|act| written_by(act).is_some());
-        let has_waited = may_write && retries.queue_if_busy(|| self.keys()).await?;
+        let has_waited = may_write && retries.queue_if_busy(|| self.queued_keys()).await?;
         // Queues check the rights too.
         let mut unchecked = self.unchecked_keys().filter(|_| !has_waited);
         loop {
@@ -283,6 +310,8 @@ pub(crate) async fn recorded_outcome(
         reply::Result::Step(found) if found.status() == StepStatus::Duplicate => Some(Committed {
             revisions: Revisions::of_duplicate(anchor, revision),
             succeeded: found.succeeded,
+            append_number: found.append_number,
+            appended_keys: None,
             results: None,
         }),
         _ => None,
@@ -317,7 +346,11 @@ fn checked(list: &[Action]) -> Result<Vec<Act>, Failure> {
     let scans = acts.iter().filter(|act| matches!(act, Act::Scan(_)));
     check_count("scans in one branch", scans.count(), SCANS_MAX)?;
     let mut changed = RangeMap::default();
-    for range in acts.iter().filter_map(written_by) {
+    for range in acts
+        .iter()
+        .filter(|act| as_append(act).is_none())
+        .filter_map(written_by)
+    {
         if !has_keys(&range) {
             return Err(invalid("a deleted range must end after its start"));
         }

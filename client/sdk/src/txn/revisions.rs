@@ -42,7 +42,7 @@ pub struct Executed {
     pub result: TransactionResult,
     /// For each result, the revision of its keys.
     pub revisions: Vec<Option<u64>>,
-    /// Of the first key that either branch writes, or else of the first key. Shards remember it for retries.
+    /// Of the first append of either branch, or the first key that one writes, or else the first key. Shards remember it for retries.
     pub first_revision: Option<u64>,
     /// Of all writes; of all reads if there are no writes.
     pub(crate) common_revision: Option<u64>,
@@ -136,7 +136,8 @@ impl Revisions {
                     .insert(range.clone(), applied.get(&write.shard).copied());
             }
         }
-        let unknown = BTreeMap::from_iter(acts.iter().filter_map(|act| {
+        let named = acts.iter().filter(|act| crate::append::as_append(act).is_none());
+        let unknown = BTreeMap::from_iter(named.filter_map(|act| {
             let range =
                 keys_of(act).filter(|keys| *keys == single(&keys.start) && self.of(keys).is_none())?;
             let (_, write) = self.prepared.at(&range.start)?;

@@ -15,6 +15,7 @@ use super::predict::Prediction;
 use super::queue::Footprint;
 use super::spans::{RangeMap, single, written_by};
 use crate::add::{adding, checked_sum, sum};
+use crate::append::PendingKey;
 use crate::entity::Visited;
 use crate::error::{End, Failure};
 use crate::expiry::Expiry;
@@ -55,6 +56,8 @@ struct Log {
     reads_at_cut: usize,
     /// The bounds of a range delete are those of its entry, which later writes may have narrowed.
     writes: RangeMap<Act>,
+    /// In their order.
+    appends: Vec<(Put, PendingKey)>,
 }
 
 impl Tx {
@@ -112,6 +115,30 @@ impl Tx {
         Ok(self.0.function.step(|| self.0.add(key, stored, delta))?)
     }
 
+    /// Like [`Client::append`](crate::Client::append). The key is chosen at the commit, so this attempt's reads do not
+    /// see it. Several appends to one prefix keep their order.
+    pub fn append(&self, prefix: impl Into<Bytes>, value: impl Into<Bytes>) -> PendingKey {
+        self.append_with_ttl(prefix, value, Expiry::Never)
+    }
+
+    /// The same for a key that expires.
+    pub fn append_with_ttl(
+        &self,
+        prefix: impl Into<Bytes>,
+        value: impl Into<Bytes>,
+        ttl: impl Into<Expiry>,
+    ) -> PendingKey {
+        let put = ttl.into().put(prefix.into(), value.into()).into_append();
+        let pending = PendingKey::default();
+        self.0.function.step_or_panic(|| {
+            put.check_prefix()?;
+            self.0.entities.note_plain_write(&self.0.budget.client, &put.key);
+            self.0.append(put, pending.clone());
+            Ok(())
+        });
+        pending
+    }
+
     /// Removes a key.
     pub fn delete(&self, key: impl Into<Bytes>) {
         self.write(Act::Delete(Delete {
@@ -132,7 +159,7 @@ impl Tx {
                 self.0
                     .entities
                     .note_plain_write(&self.0.budget.client, &range.start);
-                self.0.log().writes.insert(range, act);
+                self.0.write(act);
             }
             Ok(())
         });
@@ -272,9 +299,25 @@ impl Attempt {
     }
 
     pub(crate) fn write(&self, act: Act) {
-        if let Some(range) = written_by(&act) {
-            self.log().writes.insert(range, act);
+        match (written_by(&act), act) {
+            (_, Act::Put(put)) if put.append.is_some() => self.append(put, PendingKey::default()),
+            (Some(range), act) => {
+                let mut log = self.log();
+                if matches!(act, Act::DeleteRange(_)) {
+                    log.appends.retain(|(put, _)| !range.contains(&put.key));
+                }
+                log.writes.insert(range, act);
+            }
+            (None, _) => {}
         }
+    }
+
+    pub(crate) fn append(&self, put: Put, pending: PendingKey) {
+        self.log().appends.push((put, pending));
+    }
+
+    pub(super) fn appends(&self) -> Vec<(Put, PendingKey)> {
+        self.log().appends.clone()
     }
 
     /// Records ranges that are unchanged since before this attempt, and so were the same at its cut.
@@ -296,7 +339,7 @@ impl Attempt {
         reads.into_iter().collect()
     }
 
-    /// In key order.
+    /// In key order, without the appends.
     pub(super) fn writes(&self) -> Vec<(KeyRange, Act)> {
         self.log().writes.iter().cloned().collect()
     }
@@ -306,14 +349,20 @@ impl Attempt {
     }
 
     pub(super) fn has_writes(&self) -> bool {
-        self.log().writes.iter().next().is_some()
+        let log = self.log();
+        log.writes.iter().next().is_some() || !log.appends.is_empty()
     }
 
     pub(super) fn footprint(&self) -> Footprint {
         let log = self.log();
+        let reads: RangeMap<()> = log.reads.iter().map(|(range, _)| (range.clone(), ())).collect();
+        // Appends queue only if they follow a scan of their prefix, which makes them conflict.
+        let appended = log.appends.iter().filter(|(put, _)| reads.at(&put.key).is_some());
+        let written = log.writes.iter().map(|(range, _)| range.clone());
+        let written = appended.map(|(put, _)| single(&put.key)).chain(written);
         Footprint {
-            reads: log.reads.iter().map(|(range, _)| (range.clone(), ())).collect(),
-            writes: log.writes.iter().map(|(range, _)| (range.clone(), ())).collect(),
+            writes: written.map(|range| (range, ())).collect(),
+            reads,
         }
     }
 

@@ -86,7 +86,7 @@ impl Field {
             Self::Reads => limits.transaction_pairs_max,
             Self::Shards => SHARDS_MAX as u64,
             Self::Unwritable => UNWRITABLE_MAX as u64,
-            Self::RequestIds => (EXPORTED_IDS_MAX * EXPORTED_ID_BYTES) as u64,
+            Self::RequestIds => ((EXPORTED_IDS_MAX + 1) * EXPORTED_ID_BYTES) as u64,
             Self::Other => OTHER_BYTES_MAX,
         }
     }
@@ -278,6 +278,10 @@ impl Check<'_> {
 
     fn put(&mut self, put: &Put) -> Result<(), Rejection> {
         self.pair(&put.key, &put.value)?;
+        if put.is_malformed_append() {
+            return Err(Rejection::Malformed);
+        }
+        self.accounted_bytes += put.append.as_ref().map_or(0, |_| ELEMENT_BYTES);
         match (put.lease, put.ttl_ms, put.expires_at_ms) {
             (_, 0, 0) | (0, ..=TTL_MS_MAX, _) => Ok(()),
             (0, ttl_ms, _) => Err(Rejection::Ttl(ttl_ms)),

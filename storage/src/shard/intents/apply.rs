@@ -5,7 +5,8 @@ use prost::Message;
 use super::read::Validity;
 use super::step::{Commit, Part, Step, StepKind, StepOutcome, TxnId};
 use crate::seeded_bug;
-use crate::shard::command::{Act, Action, KeyRun, Operation};
+use crate::shard::append::appends;
+use crate::shard::command::{Act, Action, KeyRun, Operation, Put};
 use crate::shard::machine::{OutcomeKind, Refusal, State};
 use crate::shard::mvcc::listed::Target;
 use crate::shard::mvcc::values::StoredValues;
@@ -34,7 +35,7 @@ impl State {
             StepKind::Resolve(is_committed) => {
                 let part = self.intents.take_part(id).filter(|_| *is_committed);
                 let written_at = part.map(|part| {
-                    self.write_part(&part.writes);
+                    self.write_prepared(&part);
                     self.revision
                 });
                 for (lease, renewals) in std::mem::take(&mut self.intents.ending) {
@@ -66,8 +67,13 @@ impl State {
     pub(in crate::shard) fn is_blocked(&self, operation: &Operation) -> bool {
         self.intents.locks().is_some_and(|locks| match operation {
             Operation::RevokeLease(revoke) => self.is_lease_locked(revoke.lease),
-            other => locks.block(&self.footprint(other)),
+            other => locks.block(&self.footprint(other)) || other.puts().any(|put| self.blocks_append(put)),
         })
+    }
+
+    fn blocks_append(&self, put: &Put) -> bool {
+        let locks = self.intents.locks();
+        locks.is_some_and(|locks| self.keys_ahead(put).is_some_and(|keys| locks.block_append(&keys)))
     }
 
     pub(in crate::shard) fn blocks_write(&self, key: &[u8]) -> bool {
@@ -113,9 +119,11 @@ impl State {
         {
             return Ok(self.conflict());
         }
+        let mut writes = self.with_sums(&part.writes, stored)?.into_owned();
+        self.prepare_appends(&mut writes);
         let part = &Part {
             reads: part.reads.clone(),
-            writes: self.with_sums(&part.writes, stored)?.into_owned(),
+            writes,
         };
         self.intents.add_part(copied(id), copied(part));
         let acted = Some(part.acts().map(|act| self.foresee(act)).collect());
@@ -156,6 +164,7 @@ impl State {
         if !footprint
             .spans()
             .all(|span| self.range.covers(&span.start, span.limit()))
+            || appends(&part.writes).any(|put| !self.range.contains(&put.key))
         {
             return Ok(false);
         }
@@ -165,7 +174,8 @@ impl State {
         {
             return Err(Refusal::TooLarge);
         }
-        let is_locked = self.intents.locks().is_some_and(|locks| locks.block(&footprint));
+        let is_locked = self.intents.locks().is_some_and(|locks| locks.block(&footprint))
+            || appends(&part.writes).any(|put| self.blocks_append(put));
         match self.validity(&part.reads) {
             Validity::Malformed => return Err(Refusal::Invalid),
             Validity::Current if !is_locked => {}
@@ -191,7 +201,9 @@ impl State {
     fn foresee(&self, act: &Act) -> Acted {
         let span = act.keys();
         let is_visible = |key: &[u8]| !crate::shard::is_hidden(key);
-        let keys = if span.is_single() {
+        let keys = if act.is_append() {
+            0
+        } else if span.is_single() {
             u64::from(self.keys.live(&span.start).is_some() && is_visible(&span.start))
         } else if let Some(list) = self.keys.lists.get(&Target::Range(span.clone())) {
             list.visible()
@@ -213,6 +225,13 @@ impl State {
         }
     }
 
+    fn write_prepared(&mut self, part: &Part) {
+        let before = self.revision;
+        self.write_part(&part.writes);
+        self.append(&part.writes, before);
+    }
+
+    /// Leaves out the appends.
     fn write_part(&mut self, writes: &[Action]) -> Vec<Acted> {
         let revision = self.revision + 1;
         writes
@@ -234,7 +253,7 @@ impl ShardStore {
     pub fn apply_prepared(&self, id: &TxnId) {
         let state = &mut self.shared.write().state;
         if let Some(part) = state.intents.take_part(id) {
-            state.write_part(&part.writes);
+            state.write_prepared(&part);
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::shard::bounds;
 use crate::shard::command::{Act, KeyRun, Operation};
 use crate::shard::machine::State;
 
-/// The keys that an operation may read and write.
+/// The keys that an operation may read and write. It lacks those of appends, which do not conflict with each other.
 #[derive(Debug, Clone, Default)]
 pub struct Footprint {
     /// These conflict with write locks.
@@ -25,6 +25,7 @@ impl Footprint {
     fn add(&mut self, act: &Act) {
         match act {
             Act::Get(_) | Act::Scan(_) => self.reads.push(act.keys()),
+            _ if act.is_append() => {}
             Act::Put(_) | Act::Delete(_) | Act::DeleteRange(_) => self.writes.push(act.keys()),
         }
     }
@@ -80,9 +81,13 @@ impl KeyRun {
 }
 
 impl Act {
+    pub(super) fn is_append(&self) -> bool {
+        matches!(self, Act::Put(put) if put.append.is_some())
+    }
+
     pub(in crate::shard) fn keys(&self) -> KeyRun {
         match self {
-            Act::Put(put) => KeyRun::single(&put.key),
+            Act::Put(put) => put.appended_keys().unwrap_or_else(|| KeyRun::single(&put.key)),
             Act::Delete(delete) => KeyRun::single(&delete.key),
             Act::Get(get) => KeyRun::single(&get.key),
             Act::Scan(scan) => KeyRun::new(&scan.start, &scan.end),
@@ -96,8 +101,17 @@ impl Part {
     pub fn footprint(&self) -> Footprint {
         Footprint {
             reads: self.reads.iter().map(|read| read.keys()).collect(),
-            writes: self.acts().map(Act::keys).collect(),
+            writes: self
+                .acts()
+                .filter(|act| !act.is_append())
+                .map(Act::keys)
+                .collect(),
         }
+    }
+
+    /// The keys that each of its appends can get.
+    pub(super) fn appended_keys(&self) -> impl Iterator<Item = KeyRun> {
+        self.acts().filter(|act| act.is_append()).map(Act::keys)
     }
 }
 
@@ -127,6 +141,14 @@ impl State {
             | Operation::GrantLease(_)
             | Operation::KeepLease(_) => {}
         }
+        footprint
+    }
+
+    /// The footprint, with the keys that the operation's appends can get among the writes.
+    pub(super) fn footprint_with_appends(&self, operation: &Operation) -> Footprint {
+        let mut footprint = self.footprint(operation);
+        let appended = operation.puts().filter_map(|put| self.keys_ahead(put));
+        footprint.writes.extend(appended);
         footprint
     }
 

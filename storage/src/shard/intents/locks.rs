@@ -18,6 +18,8 @@ pub(super) struct Locks {
     /// Shared locks, with the number of their holders.
     read_keys: BTreeMap<Bytes, usize>,
     read_ranges: BTreeMap<KeyRun, usize>,
+    /// The keys that prepared appends can get. These locks stop everything but other appends.
+    appended: BTreeMap<KeyRun, usize>,
     /// The leases that prepared puts name.
     leases: BTreeMap<u64, usize>,
 }
@@ -33,6 +35,8 @@ impl Locks {
                 false => *self.read_ranges.entry(span).or_default() += 1,
             }
         }
+        part.appended_keys()
+            .for_each(|span| *self.appended.entry(span).or_default() += 1);
         part.leases()
             .for_each(|lease| *self.leases.entry(lease).or_default() += 1);
     }
@@ -48,6 +52,8 @@ impl Locks {
                 false => decrement(&mut self.read_ranges, span),
             }
         }
+        part.appended_keys()
+            .for_each(|span| decrement(&mut self.appended, span));
         part.leases().for_each(|lease| decrement(&mut self.leases, lease));
     }
 
@@ -57,6 +63,16 @@ impl Locks {
     }
 
     pub(super) fn block_read(&self, span: &KeyRun) -> bool {
+        // Seeded bug B176: a read passes a prepared append.
+        self.is_written(span)
+            || self.appended.keys().any(|lock| lock.overlaps(span)) && !seeded_bug::is_on("B176")
+    }
+
+    pub(super) fn block_append(&self, span: &KeyRun) -> bool {
+        self.is_written(span) || self.is_read(span)
+    }
+
+    fn is_written(&self, span: &KeyRun) -> bool {
         let mut before_end = self
             .written
             .range::<[u8], _>((Unbounded, span.limit().map_or(Unbounded, Excluded)));
@@ -79,7 +95,7 @@ impl Locks {
     }
 
     pub(super) fn range_count(&self) -> usize {
-        self.read_ranges.len()
+        self.read_ranges.len() + self.appended.len()
     }
 
     pub(super) fn is_read(&self, span: &KeyRun) -> bool {

@@ -244,7 +244,7 @@ impl ShardStore {
     pub fn read_locked_write(&self, operation: &Operation) -> Option<KeyRun> {
         let state = &self.shared.read().state;
         let locks = state.intents.locks()?;
-        let mut writes = state.footprint(operation).writes.into_iter();
+        let mut writes = state.footprint_with_appends(operation).writes.into_iter();
         writes.find(|span| locks.is_read(span))
     }
 
@@ -258,9 +258,9 @@ impl ShardStore {
             .collect()
     }
 
-    /// The keys that the operation may read and write.
+    /// The keys that the operation may read and write, with those of its appends.
     pub fn footprint(&self, operation: &Operation) -> Footprint {
-        self.shared.read().state.footprint(operation)
+        self.shared.read().state.footprint_with_appends(operation)
     }
 
     /// Whether there is a prepared part or a commit record.
@@ -275,7 +275,12 @@ impl ShardStore {
         let parts = intents.parts().iter().map(|(id, part)| Intent {
             id: id.clone(),
             stage: Stage::Prepared,
-            spans: part.footprint().spans().cloned().collect(),
+            spans: part
+                .footprint()
+                .spans()
+                .cloned()
+                .chain(part.appended_keys())
+                .collect(),
         });
         let records = intents.records().iter().map(|(id, others)| Intent {
             id: id.clone(),

@@ -17,7 +17,7 @@ const BYTES_MAX: usize = 8 << 20;
 const OVERHEAD_BYTES: usize = 256;
 /// Keys and ranges in all parts and records. A short one takes far more memory than its encoding.
 const SPANS_MAX: usize = 1 << 17;
-/// Every write is compared with each range that is locked for reading.
+/// Every write is compared with each range that is locked for reading or by an append.
 const RANGE_LOCKS_MAX: usize = 4_096;
 /// Bounds the search for the largest user, since anonymous callers can name any owner.
 const OWNERS_SEARCHED_MAX: usize = 256;
@@ -43,7 +43,8 @@ impl Usage {
         Self {
             bytes: OVERHEAD_BYTES + id.encoded_len() + part.encoded_len(),
             spans: part.reads.len() + part.writes.len(),
-            range_locks: part.reads.iter().filter(|read| !read.keys().is_single()).count(),
+            range_locks: part.reads.iter().filter(|read| !read.keys().is_single()).count()
+                + part.appended_keys().count(),
         }
     }
 

@@ -175,6 +175,7 @@ impl Part {
         let writes = self.acts().filter_map(|act| {
             let KeyRun { start, end } = act.keys().intersection(range)?;
             let act = match act {
+                Act::Put(put) if !range.contains(&put.key) => return None,
                 Act::DeleteRange(_) => Act::DeleteRange(DeleteRange { start, end }),
                 single => single.clone(),
             };

@@ -155,6 +155,14 @@ impl KeyIndex {
         (!seeded_bug::is_on("B160")).then(|| if found.is_range { found.keys() } else { &[] })
     }
 
+    /// Call it before a new key is stored within a range that the same mutation has deleted.
+    pub(crate) fn exempt_from_listed(&mut self, key: &[u8]) {
+        for deletion in &mut self.lists.unrecorded {
+            let spans = deletion.spans(key);
+            deletion.is_range &= !spans;
+        }
+    }
+
     /// The revision of a key's unrecorded deletion, if that is at most `revision`.
     #[inline]
     pub(super) fn unrecorded_at(&self, key: &[u8], revision: u64) -> Option<u64> {

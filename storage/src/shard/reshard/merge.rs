@@ -313,6 +313,7 @@ impl State {
             .absorb(&self.range.start, &other.range.start, &other.retention);
         self.rules = self.rules.max(other.rules);
         self.map_version_min = self.map_version_min.max(other.map_version_min);
+        self.append_floor = self.append_floor.max(other.append_floor);
         self.absorb_request_ids(&other);
         self.absorb_erasures(&other.erasures);
         self.keys.absorb(other.keys);

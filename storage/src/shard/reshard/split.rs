@@ -319,7 +319,10 @@ impl State {
         if split.r#gen != self.range.r#gen {
             return Err(Refusal::StaleRange);
         }
-        match self.range.start < split.key && self.range.contains(&split.key) {
+        match self.range.start < split.key
+            && self.range.contains(&split.key)
+            && !self.divides_prepared_append(&split.key)
+        {
             true => Ok(()),
             false => Err(Refusal::OutOfRange),
         }
@@ -336,6 +339,7 @@ impl State {
         State {
             rules: self.rules,
             map_version_min: self.map_version_min,
+            append_floor: self.append_floor,
             keys: self.keys.split_off(&split.key),
             sessions: self.sessions.clone(),
             request_ids: self.request_ids.clone(),

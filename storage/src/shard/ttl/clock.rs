@@ -65,7 +65,7 @@ pub(crate) struct Clock {
     #[prost(uint64, tag = "4")]
     uptime_ms: u64,
     #[prost(uint64, tag = "5")]
-    pub(super) unix_ms: u64,
+    pub(in crate::shard) unix_ms: u64,
     /// Begins at the shard's wall clock, and then advances only by the time that has certainly passed.
     #[prost(uint64, optional, tag = "6")]
     pub(in crate::shard) steady_ms: Option<u64>,

@@ -207,6 +207,7 @@ impl Model {
             revision,
             kind,
             replayed,
+            append_number: 0,
         }
     }
 

@@ -115,6 +115,7 @@ pub(crate) fn delete(session: u64, sequence: u64, key: &str) -> Mutation {
 
 pub(crate) fn compact(session: u64, sequence: u64, key: &str, revision: u64) -> Mutation {
     let compact = Compact {
+        append_floor: 0,
         key: Bytes::copy_from_slice(key.as_bytes()),
         revision,
     };

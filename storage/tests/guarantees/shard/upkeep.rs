@@ -113,6 +113,7 @@ fn skipped_revisions_are_compacted_and_keep_the_data() {
             1,
             sequence,
             Operation::SkipRevisions(Compact {
+                append_floor: 0,
                 key: "k".into(),
                 revision,
             }),

@@ -62,7 +62,18 @@ impl LocalShard {
         stamped_ms: u64,
         mutations: impl IntoIterator<Item = Bytes>,
     ) -> Bytes {
-        self.stamp(host).encode_under(Rules::V8, stamped_ms, mutations)
+        self.stamp(host)
+            .encode_under(self.newest_rules(host), stamped_ms, mutations)
+    }
+
+    /// The rules that all replicas are known to understand. They never fall.
+    pub(crate) fn newest_rules(&self, host: &Host) -> Rules {
+        match self.store.rules() >= Rules::V9
+            || host.cluster_version() >= placement::ClusterVersion::GUARANTEES
+        {
+            true => Rules::V9,
+            false => Rules::V8,
+        }
     }
 
     pub(crate) fn stamp(&self, host: &Host) -> Stamp {

@@ -18,7 +18,7 @@ use super::lane::Lane;
 use super::queues::{Lanes, turns_at_home};
 use super::reads::{applied_snapshot, read_in_turn};
 use super::spread::Part;
-use super::{claims, closure, deletions, entry_limits, holder_reads, markers, reply, stale};
+use super::{appends, claims, closure, deletions, entry_limits, holder_reads, markers, reply, stale};
 use crate::host::{Growth, Host, LocalShard, Shortage, adds_data};
 
 /// Runs a part's guards in their order and queues what passes; the answers go where the part says.
@@ -41,6 +41,7 @@ pub(crate) fn submit(host: &Host, mut part: Part) {
     part.refuse(|request| claims::orphan(host, request).or_else(|| claims::misstaged(host, request)));
     deletions::count_ranges(host, local, &mut part);
     markers::group_request_ids(&mut part);
+    appends::admit(host, local, &mut part);
     refuse_when_full(host, local, &mut part);
     Contention::admit(host, local, part);
 }

@@ -370,7 +370,10 @@ impl<'a> Guard<'a> {
 
     fn actions(&self, actions: &[Action]) -> Result<(), Denied> {
         actions.iter().try_for_each(|action| match &action.act {
-            Some(Act::Put(put)) => self.change(&put.key, put.reads()),
+            Some(Act::Put(put)) => match put.appended_keys() {
+                Some(keys) => self.range(Write, &keys.start, &keys.end),
+                None => self.change(&put.key, put.reads()),
+            },
             Some(Act::Delete(delete)) => self.change(&delete.key, delete.return_previous),
             Some(Act::Get(get)) => self.key(Read, &get.key),
             Some(Act::Scan(scan)) => self.range(Read, &scan.start, &scan.end),
@@ -414,12 +417,14 @@ fn bound_ids(user: &str, mutation: &Mutation, open_session_ms: u64) -> Mutation 
     {
         bound.user = Bytes::copy_from_slice(user.as_bytes());
     }
-    if let Some((name, content)) = mutation.request_id.split_at_checked(REQUEST_NAME_BYTES) {
-        bound.request_id = [&digest(user, name).as_ref()[..REQUEST_NAME_BYTES], content]
-            .concat()
-            .into();
-    }
+    bound.request_id = bound_request_id(user, &mutation.request_id).unwrap_or_default();
     bound
+}
+
+pub(super) fn bound_request_id(user: &str, id: &[u8]) -> Option<Bytes> {
+    let (name, content) = id.split_at_checked(REQUEST_NAME_BYTES)?;
+    let name = digest(user, name);
+    Some([&name.as_ref()[..REQUEST_NAME_BYTES], content].concat().into())
 }
 
 /// Never 0, which would not override the client's value.

@@ -6,10 +6,10 @@ use bytes::Bytes;
 use client::proto::Request;
 use client::proto::request::Op;
 use prost::Message;
-use storage::shard::command::{Mutation, Operation};
+use storage::shard::command::{Mutation, Operation, Put};
 use storage::shard::intents::{Step, StepKind};
 
-/// The encoded mutation is what goes into the log. Change it only through [`Self::amend`].
+/// The encoded mutation is what goes into the log. Change it only through [`Self::amend`] and [`Self::change_puts`].
 #[derive(Clone)]
 pub(crate) struct Decoded {
     pub(super) request: Request,
@@ -64,6 +64,16 @@ impl Decoded {
             let added = &amended[encoded.len()..];
             mutation.merge(added).expect("it was just encoded");
             *encoded = amended.into();
+        }
+    }
+
+    /// Encodes the mutation anew, since an amendment cannot reach into a list.
+    pub(super) fn change_puts(&mut self, change: impl FnMut(&mut Put)) {
+        if let Some(mutation) = &mut self.mutation
+            && let Some(operation) = &mut mutation.operation
+        {
+            operation.change_puts(change);
+            self.request.op = Some(Op::Mutation(mutation.encode_to_vec().into()));
         }
     }
 

@@ -83,7 +83,7 @@ pub(super) fn group_request_ids(part: &mut Part) {
 }
 
 /// Replaces a request's name by the prefix and a digest of the whole name, which may differ from others in any byte.
-fn grouped(prefix: [u8; PREFIX_BYTES], id: &[u8]) -> Option<Vec<u8>> {
+pub(super) fn grouped(prefix: [u8; PREFIX_BYTES], id: &[u8]) -> Option<Vec<u8>> {
     let (name, content) = id.split_at_checked(REQUEST_NAME_BYTES)?;
     let hash = digest(&SHA256, name);
     let shortened = &hash.as_ref()[..REQUEST_NAME_BYTES - PREFIX_BYTES];
@@ -118,7 +118,7 @@ fn owner_prefix(request: &Decoded) -> Option<[u8; PREFIX_BYTES]> {
 }
 
 /// Hosts of all releases must compute the same bytes.
-fn prefix_of(entity: StoredKey<'_>) -> [u8; PREFIX_BYTES] {
+pub(super) fn prefix_of(entity: StoredKey<'_>) -> [u8; PREFIX_BYTES] {
     let hash = digest(
         &SHA256,
         ["entity", entity.collection, entity.id].join("\0").as_bytes(),

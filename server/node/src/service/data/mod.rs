@@ -1,6 +1,7 @@
 //! The data path: client streams, unary calls and watches, batched and executed per shard.
 
 pub(super) mod admission;
+mod appends;
 mod authorize;
 pub(super) mod claims;
 pub(crate) mod closure;

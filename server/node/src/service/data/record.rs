@@ -84,8 +84,20 @@ fn record_actions(
 ) {
     let span = span.as_ref().map(|(first, last)| (&first[..], &last[..]));
     for act in actions.iter().filter_map(|action| action.act.as_ref()) {
+        // All appends to a prefix count as one key, which is never among those that they have yet to get. A split
+        // there would stop them.
+        let appended = match act {
+            Act::Put(put) => put
+                .appended_keys()
+                .map(|keys| keys.start.max(local.store.range().start)),
+            _ => None,
+        };
         let (op, key, bytes) = match act {
-            Act::Put(put) => (profiler::Op::Put, &put.key, put.key.len() + put.value.len()),
+            Act::Put(put) => (
+                profiler::Op::Put,
+                appended.as_ref().unwrap_or(&put.key),
+                put.key.len() + put.value.len(),
+            ),
             Act::Delete(delete) => (profiler::Op::Delete, &delete.key, delete.key.len()),
             Act::Get(get) => (profiler::Op::Get, &get.key, get.key.len()),
             Act::Scan(scan) => (profiler::Op::Scan, &scan.start, scan.start.len()),

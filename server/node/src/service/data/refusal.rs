@@ -37,6 +37,11 @@ enum Cause {
     Range,
     #[error("a transaction cannot read at a past revision")]
     PastRead,
+    #[error(
+        "a shard begins at \"{0}\", among the keys that appends to this prefix have yet to get: merge it with the \
+         shard before it, or use another prefix"
+    )]
+    AppendBoundary(String),
 }
 
 /// The reply to a mutation, with a specific message if it was refused.
@@ -46,7 +51,13 @@ pub(super) fn explained(request: &Decoded, outcome: Outcome, store: &ShardStore)
             Code::TooLarge,
             request.operation().and_then(|op| too_large(op, store)),
         ),
-        OutcomeKind::Refused(Refusal::Invalid) => (Code::Invalid, request.mutation().and_then(invalid)),
+        OutcomeKind::Refused(Refusal::Invalid) => {
+            let cause = request.mutation().and_then(invalid);
+            (
+                Code::Invalid,
+                cause.or_else(|| append_boundary(request.operation()?, store)),
+            )
+        }
         OutcomeKind::Refused(Refusal::TooManyLeases) => {
             (Code::NoSpace, Some(Cause::Leases(store.limits().leases_max)))
         }
@@ -95,10 +106,18 @@ fn invalid(mutation: &Mutation) -> Option<Cause> {
     }
 }
 
+fn append_boundary(op: &Op, store: &ShardStore) -> Option<Cause> {
+    let start = store.range().start;
+    let mut appended = op.puts().filter_map(|put| put.appended_keys());
+    appended
+        .any(|keys| keys.contains(&start))
+        .then(|| Cause::AppendBoundary(start.escape_ascii().to_string()))
+}
+
 fn invalid_branch(actions: &[Action]) -> Option<Cause> {
     let mut changed = BTreeSet::new();
     actions.iter().find_map(|action| match action.act.as_ref()? {
-        Act::Put(put) if !changed.insert(&put.key) => Some(Cause::ChangedTwice),
+        Act::Put(put) if put.append.is_none() && !changed.insert(&put.key) => Some(Cause::ChangedTwice),
         Act::Delete(delete) if !changed.insert(&delete.key) => Some(Cause::ChangedTwice),
         Act::Get(get) if get.revision > 0 => Some(Cause::PastRead),
         Act::Scan(scan) if scan.revision > 0 => Some(Cause::PastRead),

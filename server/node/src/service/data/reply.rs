@@ -132,6 +132,8 @@ pub(crate) fn mutation(id: u64, outcome: Outcome) -> Reply {
             let result = TransactionResult {
                 succeeded,
                 replayed: outcome.replayed,
+                append_number: outcome.append_number,
+                appended_keys: Vec::new(),
                 results: acted.into_iter().flatten().map(acted_result).collect(),
             };
             return Reply {
@@ -147,7 +149,13 @@ pub(crate) fn mutation(id: u64, outcome: Outcome) -> Reply {
                 result: Some(reply::Result::Mutation(added(sum))),
             };
         }
-        OutcomeKind::Step(step) => return super::steps::reply(id, outcome.revision, step),
+        OutcomeKind::Step(step) => {
+            let mut answer = super::steps::reply(id, outcome.revision, step);
+            if let Some(reply::Result::Step(result)) = &mut answer.result {
+                result.append_number = outcome.append_number;
+            }
+            return answer;
+        }
         OutcomeKind::Refused(refusal) => return refused(id, refusal),
     };
     let result = MutationResult {

@@ -56,6 +56,7 @@ pub(super) fn validate(
         keys,
         bytes,
         ttl_ms: ttl_ms.unwrap_or(0),
+        append_floor: local.store.append_floor(),
         current: validity == Validity::Current,
         locked: validity == Validity::Locked,
         undecided: passed.is_some(),
@@ -83,6 +84,7 @@ pub(super) fn reply(id: u64, revision: u64, outcome: StepOutcome) -> Reply {
             status: status.into(),
             fence,
             succeeded,
+            append_number: 0,
         })),
     }
 }

@@ -56,6 +56,7 @@ impl Api {
             (_, Kind::Add(request)) => self.plain("Add", request).await.map(Outcome::Add),
             (_, Kind::Delete(request)) => self.plain("Delete", request).await.map(Outcome::Delete),
             (_, Kind::Scan(request)) => self.plain("Scan", request).await.map(Outcome::Scan),
+            (_, Kind::Append(request)) => self.plain("Append", request).await.map(Outcome::Append),
             (_, Kind::DeleteRange(_)) => unreachable!("only in transactions"),
         }
     }

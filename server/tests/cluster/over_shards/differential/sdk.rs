@@ -37,6 +37,7 @@ pub(super) async fn call(client: &Client, kind: Kind) -> Result<Outcome, Code> {
             return Ok(outcome(&kind, ActionResult::Read(found.pair), found.revision));
         }
         Kind::Scan(request) => return Ok(Outcome::Scan(scan(client, request).await)),
+        Kind::Append(_) => unreachable!("two stores choose different keys"),
         Kind::DeleteRange(_) => unreachable!("only in transactions"),
     };
     let client::Written {
@@ -122,6 +123,7 @@ pub(super) async fn txn(client: &Client, request: plain::TxnRequest) -> Result<p
         revision: done.revision,
         results: results.collect(),
         results_omitted,
+        appended_keys: Vec::new(),
     })
 }
 
@@ -181,6 +183,7 @@ fn action(operation: &plain::Operation) -> Action {
         Kind::Get(get) => Action::get(get.key),
         Kind::Put(put) => Action::put_with_ttl(put.key, put.value, expiry(put.ttl_ms)),
         Kind::Add(add) => Action::add_with_ttl(add.key, add.delta, expiry(add.ttl_ms)),
+        Kind::Append(append) => Action::append_with_ttl(append.prefix, append.value, expiry(append.ttl_ms)),
         Kind::Delete(delete) => Action::delete(delete.key),
         Kind::DeleteRange(keys) => Action::delete_range(KeyRange::of(keys.start..keys.end)),
         Kind::Scan(scan) if scan.count_only => Action::count(KeyRange::of(scan.start..scan.end)),

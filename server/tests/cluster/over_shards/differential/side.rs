@@ -97,7 +97,7 @@ impl Side {
                 Kind::Add(add) => (add.key, true),
                 Kind::Get(get) => (get.key, false),
                 Kind::Delete(delete) => (delete.key, false),
-                Kind::Scan(_) | Kind::DeleteRange(_) => continue,
+                Kind::Scan(_) | Kind::DeleteRange(_) | Kind::Append(_) => continue,
             };
             let (revision, current) = (
                 revision.copied(),
@@ -260,6 +260,7 @@ fn revisions_in(outcome: &mut Outcome) -> (Option<&mut u64>, &mut [KeyValue]) {
         Outcome::Get(get) => (Some(&mut get.revision), get.pair.as_mut_slice()),
         Outcome::Put(put) => (Some(&mut put.revision), &mut []),
         Outcome::Add(add) => (Some(&mut add.revision), &mut []),
+        Outcome::Append(append) => (Some(&mut append.revision), &mut []),
         Outcome::Delete(delete) => (Some(&mut delete.revision), &mut []),
         Outcome::DeleteRange(range) => (Some(&mut range.revision), &mut []),
         Outcome::Scan(page) => (None, &mut page.pairs),
