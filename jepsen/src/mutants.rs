@@ -331,6 +331,7 @@ const MUTANTS: [Mutant; 108] = [
     of("B161", &[Recipe::StorageTests("shard::sliced_entries")]),
     of("B162", &[GREEDY]),
     of("B163", &[GREEDY]),
+    of("B170", &[Recipe::Script("lowered-limits-spare-stored-keys")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

@@ -207,7 +207,8 @@ impl Intent {
             .find(|bound| *bound != range.start && range.contains(bound))
     }
 
-    pub(crate) fn bounds(&self) -> impl Iterator<Item = Vec<u8>> {
+    /// The keys at which the prefixes with a rule begin and end.
+    pub fn bounds(&self) -> impl Iterator<Item = Vec<u8>> {
         self.ruled_prefixes()
             .flat_map(|prefix| std::iter::once(prefix.to_vec()).chain(prefix_end(prefix)))
     }
@@ -232,12 +233,7 @@ impl Intent {
     }
 
     /// The rules after the goal of `prefix` is set or removed. That of the empty prefix is the cluster's, and stays.
-    pub(crate) fn with_goal(
-        &self,
-        prefix: &[u8],
-        goal: Option<Survival>,
-        now_ms: u64,
-    ) -> Result<Self, RulesError> {
+    pub fn with_goal(&self, prefix: &[u8], goal: Option<Survival>, now_ms: u64) -> Result<Self, RulesError> {
         let mut next = Self {
             changed_ms: Some(now_ms),
             ..self.clone()

@@ -114,6 +114,17 @@ impl Partitioner {
         self.term.published().scattered_keys = scattered;
     }
 
+    /// Shows `visit` the key and origin of the accesses to `range` that were sampled in the windows that have ended.
+    /// It shows none during a review.
+    pub(crate) fn visit_sampled(&self, range: &KeyRange, visit: &mut dyn FnMut(&[u8], &Zone)) {
+        if let Ok(loads) = self.loads.try_lock() {
+            let load = loads.of(range);
+            load.sample
+                .iter()
+                .for_each(|access| visit(access.key, load.origins[access.origin]));
+        }
+    }
+
     /// `None` if partitioning by affinity is on, or too little is known yet.
     pub(crate) fn affinity_gain(&self) -> Option<AffinityGain> {
         let gain = *lock(&self.affinity_gain);

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use client::proto::ExposedShard;
 use placement::planner::ServedMix;
-use placement::{KeyRange, Placement, Region, Shard, ShardId, Survival};
+use placement::{KeyRange, Placement, Region, Shard, ShardId, Survival, Zone};
+
+use crate::partitioner::Partitioner;
 
 /// The mean life of an access.
 const LIFE: Duration = Duration::from_secs(600);
@@ -36,8 +38,7 @@ impl Users {
                     .shard(*id)
                     .is_some_and(|it| it.epoch.generation == *generation)
         });
-        let hosts = state.hosts().values().rev();
-        let regions = BTreeMap::from_iter(hosts.map(|host| (&host.zone, &host.region)));
+        let regions = regions_of_zones(state);
         for row in served {
             let Some((shard, region)) = state.shard(row.shard).zip(regions.get(row.origin)) else {
                 continue;
@@ -50,7 +51,7 @@ impl Users {
     }
 
     /// Those with the most accesses from the regions that would be left, and the number of all.
-    pub(super) fn exposed(&self, state: &Placement) -> (Vec<ExposedShard>, u64) {
+    pub(super) fn exposed(&self, state: &Placement, partitioner: &Partitioner) -> (Vec<ExposedShard>, u64) {
         let mut found = Vec::from_iter(self.0.iter().filter_map(|((id, _), counts)| {
             let shard = state.shard(*id)?;
             let (region, total) = (needed_region(state, shard)?, counts.values().sum::<f64>());
@@ -66,7 +67,7 @@ impl Users {
             shard_id: shard.id.0,
             region: region.0.clone(),
             used_from,
-            remedy: remedy(state, shard),
+            remedy: remedy(state, shard, || shared_prefix(state, shard, region, partitioner)),
         });
         (listed.collect(), count)
     }
@@ -83,7 +84,7 @@ fn needed_region<'a>(state: &'a Placement, shard: &Shard) -> Option<&'a Region> 
     regions.iter().copied().max_by_key(votes)
 }
 
-fn remedy(state: &Placement, shard: &Shard) -> String {
+fn remedy(state: &Placement, shard: &Shard, shared_prefix: impl FnOnce() -> Option<String>) -> String {
     let hosts = state.hosts().values().filter(|host| host.stays());
     let mut regions = BTreeSet::from_iter(hosts.map(|host| &host.region));
     if regions.len() < REGIONS_MIN {
@@ -102,32 +103,62 @@ fn remedy(state: &Placement, shard: &Shard) -> String {
         .filter(|_| collections.covers(&shard.range));
     let prefix = owner
         .map(|name| format!("{name}/"))
-        .or_else(|| covering_prefix(&shard.range));
+        .or_else(|| covering_prefix(&shard.range))
+        .or_else(shared_prefix);
     format!(
         "godwit admin rules prefix {} --survive region",
         prefix.as_deref().unwrap_or("PREFIX")
     )
 }
 
-/// The longest prefix of all keys in `range` that ends with a separator, and that a shell takes as it is.
+/// Like the SDK, it takes a zone's region from its first host.
+fn regions_of_zones(state: &Placement) -> BTreeMap<&Zone, &Region> {
+    let hosts = state.hosts().values().rev();
+    hosts.map(|host| (&host.zone, &host.region)).collect()
+}
+
+/// The longest prefix of all keys in `range`.
 fn covering_prefix(range: &KeyRange) -> Option<String> {
-    let is_plain = |byte: &&u8| byte.is_ascii_alphanumeric() || b"/:._-".contains(*byte);
-    let plain = range
-        .start
-        .iter()
-        .take(PREFIX_BYTES_MAX)
-        .take_while(is_plain)
-        .count();
     let end = range.end.as_ref()?;
-    let covers = |prefix: &&[u8]| match prefix.split_last() {
-        Some((last @ (b'/' | b':'), stem)) => *end <= [stem, &[*last + 1][..]].concat(),
-        _ => false,
-    };
-    let prefix = (1..=plain)
-        .rev()
-        .map(|length| &range.start[..length])
-        .find(covers)?;
-    Some(String::from_utf8_lossy(prefix).into_owned())
+    let covers = |prefix: &&str| end.starts_with(prefix.as_bytes()) || is_end_of(prefix.as_bytes(), end);
+    prefixes(&range.start).filter(covers).last().map(str::to_owned)
+}
+
+fn is_end_of(prefix: &[u8], key: &[u8]) -> bool {
+    let parts = prefix.split_last().zip(key.split_last());
+    parts.is_some_and(|((last, stem), (next, other))| stem == other && last + 1 == *next)
+}
+
+/// Of the first parts of keys that several regions use, the one with the most accesses from outside `needed`.
+fn shared_prefix(
+    state: &Placement,
+    shard: &Shard,
+    needed: &Region,
+    partitioner: &Partitioner,
+) -> Option<String> {
+    let (regions, mut uses) = (
+        regions_of_zones(state),
+        BTreeMap::<String, (u64, BTreeSet<&Region>)>::new(),
+    );
+    partitioner.visit_sampled(&shard.range, &mut |key, origin| {
+        if let Some((prefix, region)) = prefixes(key).next().zip(regions.get(origin).copied()) {
+            let (harmed, users) = uses.entry(prefix.to_owned()).or_default();
+            *harmed += u64::from(region != needed);
+            users.insert(region);
+        }
+    });
+    let shared = uses.into_iter().filter(|(_, (_, users))| users.len() > 1);
+    shared
+        .max_by_key(|(_, (harmed, _))| *harmed)
+        .map(|(prefix, _)| prefix)
+}
+
+/// Those that end with a separator, and that a shell takes as they are. The shortest comes first.
+fn prefixes(key: &[u8]) -> impl Iterator<Item = &str> {
+    let is_plain = |byte: &&u8| byte.is_ascii_alphanumeric() || b"/:._".contains(*byte);
+    let length = key.iter().take(PREFIX_BYTES_MAX).take_while(is_plain).count();
+    let plain = str::from_utf8(&key[..length]).unwrap_or_default();
+    plain.match_indices(['/', ':']).map(move |(at, _)| &plain[..=at])
 }
 
 #[cfg(test)]

@@ -64,7 +64,7 @@ impl Rebalancer {
         let served = Vec::from_iter(served);
         let waits = price_waits(&state, &rtt, &served);
         ledger.users.observe(&state, &served, span);
-        let (at_risk, at_risk_count) = ledger.users.exposed(&state);
+        let (at_risk, at_risk_count) = ledger.users.exposed(&state, &self.partitioner);
         let exposed = zone_exposed_shards(&state);
         drop(state);
         let window = Duration::from_millis(self.term.config().profiler.real_window_ms());

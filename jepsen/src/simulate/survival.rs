@@ -27,7 +27,7 @@ pub(super) fn is_at_rest(world: &World<'_>) -> bool {
     newest(world, rests) == Some(true) && !replicas.any(|replicas| replicas.has_damaged_replica())
 }
 
-/// The goal that the cluster claims to meet, and the groups that it holds for.
+/// The strongest goal that the cluster claims to meet, and the groups that it holds for.
 pub(super) fn promise(world: &World<'_>) -> Option<(Survival, BTreeSet<ShardId>)> {
     newest(world, |state| {
         // A host that is down has taken one failure already.
@@ -35,11 +35,23 @@ pub(super) fn promise(world: &World<'_>) -> Option<(Survival, BTreeSet<ShardId>)
             .hosts()
             .values()
             .all(|host| host.accepts() || host.is_lost());
-        let goal = state
-            .intent()
-            .survive()
-            .filter(|_| is_whole && unmet_rules(state).is_empty())?;
-        Some((goal, state.shards().keys().copied().collect()))
+        let goals = state.intent().goals().iter().map(|(_, goal)| *goal);
+        let goal = goals.chain(state.intent().survive()).max();
+        let goal = goal.filter(|_| is_whole && unmet_rules(state).is_empty())?;
+        // The placement group is only spread as far as the hosts allow.
+        let holds = |shard: &&placement::Shard| match shard.id.is_placement() {
+            true => state.intent().survive() == Some(goal) || state.survives(shard, goal),
+            false => state.rule_of(shard).survive >= Some(goal),
+        };
+        Some((
+            goal,
+            state
+                .shards()
+                .values()
+                .filter(holds)
+                .map(|shard| shard.id)
+                .collect(),
+        ))
     })?
 }
 

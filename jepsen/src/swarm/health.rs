@@ -185,6 +185,7 @@ impl Operator {
                 ..Default::default()
             };
             self.admin.change_rules(request).await?;
+            self.lift_prefix_goals().await?;
         }
         let active = self
             .admin

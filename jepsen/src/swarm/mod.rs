@@ -24,6 +24,7 @@ mod model;
 mod operator;
 mod parts;
 mod restore_point;
+mod settings;
 
 pub(crate) use applications::entities::{create_collection, split_key_in_slot};
 pub(crate) use applications::python::has_python_client;

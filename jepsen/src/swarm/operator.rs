@@ -73,6 +73,7 @@ impl Operator {
     pub(crate) async fn interfere(&self, machines: &impl Machines) {
         let others =
             futures_util::future::join3(self.keep_draining(), self.keep_forecasting(), self.keep_erasing());
+        let others = futures_util::future::join(others, Box::pin(self.keep_changing_settings()));
         futures_util::future::join(others, Box::pin(self.keep_confining(machines))).await;
     }
 

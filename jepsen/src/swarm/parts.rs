@@ -96,6 +96,10 @@ pub enum Part {
     /// A tenant of the keyspace writes, lists, hashes, watches and removes hundreds of keys at a time; adds tiny-slices
     /// (simulation only)
     Greedy,
+    /// The retention period and the size limits rise and fall during the faults, and stored keys must not suffer
+    Limits,
+    /// The survival goals of two prefixes change during the faults
+    PrefixGoals,
 }
 
 /// The first needs the second.
@@ -119,6 +123,8 @@ const NEEDS: [(Part, Part); 10] = [
 pub(super) const CONFLICTS: &[(Part, Part)] = &[
     (Part::ReadsLocal, Part::ReadsEverywhere),
     (Part::PreviousRelease, Part::Erasure),
+    (Part::PreviousRelease, Part::Limits),
+    (Part::PreviousRelease, Part::PrefixGoals),
     (Part::PreviousRelease, Part::Restore),
     (Part::Tls, Part::Python),
     (Part::Confinement, Part::FiveVoters),

@@ -188,6 +188,7 @@ fn scripted_swarm_schedules_hold() {
         "lost-hosts-are-kept",
         "a-restore-is-interrupted",
         "a-greedy-tenant-is-sliced",
+        "lowered-limits-spare-stored-keys",
     ] {
         let flags = vec![format!(
             "--script={}/schedules/{name}.json",

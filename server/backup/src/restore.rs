@@ -31,6 +31,7 @@ const BATCH_PAIRS_MAX: usize = 128;
 const BATCH_BYTES_MAX: usize = 256 << 10;
 /// How often a pair is put, at most, while it is not known whether it was.
 const ATTEMPTS_MAX: u32 = 3;
+const KEY_BYTES_SHOWN: usize = 100;
 /// A line of progress after so many pairs.
 const PAIRS_A_LINE: u64 = 100_000;
 /// A key that is absent this long before its time may have expired by a clock that runs a little faster.
@@ -89,6 +90,21 @@ pub enum RestoreError {
         key: String,
         /// Why.
         source: MutationError,
+    },
+    /// A pair is above a limit of the cluster. Others were written.
+    #[error(
+        "cannot write \"{key}\": {message}. Raise that limit with `godwit admin limits --set NAME=VALUE`, and repeat the \
+         restore; this pair needs key_bytes_max={key_bytes} and value_bytes_max={value_bytes}"
+    )]
+    TooLarge {
+        /// The beginning of its key.
+        key: String,
+        /// The size of its key.
+        key_bytes: usize,
+        /// The size of its value.
+        value_bytes: usize,
+        /// The limit.
+        message: String,
     },
     /// An entity cannot be located, moved or written.
     #[error("cannot restore an entity: {0}")]
@@ -317,6 +333,16 @@ impl Restore<'_> {
                 Ok(_) | Err(MutationError::NoLease { .. }) => return Ok(()),
                 // The same once more, or twice, is the same.
                 Err(error) if error.is_outcome_unknown() && attempt < ATTEMPTS_MAX => attempt += 1,
+                Err(MutationError::TooLarge { message }) => {
+                    return Err(RestoreError::TooLarge {
+                        key: pair.key[..pair.key.len().min(KEY_BYTES_SHOWN)]
+                            .escape_ascii()
+                            .to_string(),
+                        key_bytes: pair.key.len(),
+                        value_bytes: pair.value.len(),
+                        message,
+                    });
+                }
                 Err(source) => {
                     let key = pair.key.escape_ascii().to_string();
                     return Err(RestoreError::Write { key, source });

@@ -32,6 +32,8 @@ pub struct Settings<'a> {
     pub rules: Rules,
     /// The survival goal, if one is chosen.
     pub survive: Option<Survival>,
+    /// The goals of the shards that a prefix gives one.
+    pub shard_goals: BTreeMap<ShardId, Survival>,
     /// Rounds of moves that bring a policy to its steady state before the first scored window, at most.
     pub settle_rounds: u32,
     /// How much may move, and how often.
@@ -42,6 +44,12 @@ pub struct Settings<'a> {
     pub lease_reads_ppm: u32,
     /// Where shards lie at first. One that is not named lies where a new cluster has it.
     pub placed: BTreeMap<ShardId, Placed>,
+}
+
+impl Settings<'_> {
+    fn goals(&self) -> Goals<'static> {
+        Goals::surviving(self.survive).with_shard_goals(&self.shard_goals)
+    }
 }
 
 /// Where a shard lies, by zones: in each of them its first host has a voter.
@@ -334,7 +342,7 @@ impl<'a> World<'a> {
             costs: &self.settings.costs,
             options,
         };
-        let (goals, phases) = (&Goals::surviving(self.settings.survive), &self.phases);
+        let (goals, phases) = (&self.settings.goals(), &self.phases);
         planner(&QuorumInput { plan, goals, phases }, &mut self.memory)
     }
 
@@ -423,10 +431,11 @@ impl<'a> World<'a> {
     /// Counts the present placement's violations as lasting for `windows`.
     pub(super) fn count_violations(&mut self, windows: u64) {
         let zones: BTreeSet<&Zone> = self.zones.values().collect();
-        for shard in self.view.shards.values() {
+        let goals = self.settings.goals();
+        for (id, shard) in &self.view.shards {
             let voters: Vec<HostId> = shard.voters().map(|(_, host)| host).collect();
             let apart: BTreeSet<&Zone> = voters.iter().filter_map(|host| self.zones.get(host)).collect();
-            let per_zone = match self.settings.survive {
+            let per_zone = match goals.rule(*id).survive {
                 Some(Survival::Zone) => (voters.len().saturating_sub(1) / 2).max(1),
                 _ => 1,
             };
@@ -560,6 +569,7 @@ mod tests {
             rtt,
             rules: Rules::default(),
             survive: None,
+            shard_goals: BTreeMap::new(),
             settle_rounds: 0,
             limits: Limits::default(),
             costs: PlanCosts::default(),

@@ -129,7 +129,21 @@ type Row = Result<(u64, AccessLogEntry), TraceError>;
 impl TraceFile<'_> {
     /// Checks the trace, and cuts the key space by the accesses in the first `history_percent` of its time.
     pub fn read(&self, shards: usize, history_percent: u64) -> Result<Trace, TraceError> {
-        self.read_with(history_percent, |until_ms| self.cut(until_ms, shards))
+        self.read_bounded(shards, &[], history_percent)
+    }
+
+    /// Like [`Self::read`], with further shards that begin at `bounds`.
+    pub fn read_bounded(
+        &self,
+        shards: usize,
+        bounds: &[Vec<u8>],
+        history_percent: u64,
+    ) -> Result<Trace, TraceError> {
+        self.read_with(history_percent, |until_ms| {
+            Ok(KeyRanges::new(
+                [self.cut(until_ms, shards)?.splits(), bounds].concat(),
+            ))
+        })
     }
 
     /// Like [`Self::read`], with the given shards.

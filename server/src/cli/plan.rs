@@ -78,6 +78,9 @@ pub struct SimulateArgs {
     /// The failure that every shard must stay available through [default: shards stay spread over regions]
     #[arg(long, value_name = "GOAL")]
     pub survive: Option<super::SurviveArg>,
+    /// The survival goal of a prefix, e.g. email/=region; may be repeated
+    #[arg(long, value_name = "PREFIX=GOAL", value_parser = parse_prefix_goal, conflicts_with = "entities")]
+    pub prefix_survive: Vec<(String, super::SurviveArg)>,
     /// Voters per shard
     #[arg(long, value_name = "R", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=7))]
     pub voters: u32,
@@ -106,4 +109,11 @@ pub struct SimulateArgs {
     /// Print one JSON document
     #[arg(long)]
     pub json: bool,
+}
+
+fn parse_prefix_goal(text: &str) -> Result<(String, super::SurviveArg), &'static str> {
+    let parts = text.rsplit_once('=').filter(|(prefix, _)| !prefix.is_empty());
+    let parsed = parts
+        .and_then(|(prefix, goal)| Some((prefix.to_owned(), clap::ValueEnum::from_str(goal, false).ok()?)));
+    parsed.ok_or("expected PREFIX=zone or PREFIX=region")
 }

@@ -16,7 +16,7 @@ use ml::{
     RuleForecaster, TrainedModel, WindowCounts, WindowLength, ZoneFileError, ZoneMap, read_rtt_matrix_for,
 };
 use placement::planner::{Mode, Objective, PlanCosts, PlanOptions, RttMatrix};
-use placement::{Limits, REACTIVE_POLICY, Rules, Survival, WindowId, Zone};
+use placement::{Intent, Limits, REACTIVE_POLICY, Rules, RulesError, Survival, WindowId, Zone};
 use serde_json::{Value, json};
 
 use super::init::read_split_keys;
@@ -74,6 +74,9 @@ pub enum SimulateError {
     /// The model cannot be read.
     #[error(transparent)]
     Model(#[from] ModelFileError),
+    /// The goals of prefixes are beyond a limit.
+    #[error("--prefix-survive: {0}")]
+    Rules(#[from] RulesError),
     /// The answer cannot be printed.
     #[error("the answer cannot be printed: {0}")]
     Print(#[from] io::Error),
@@ -109,13 +112,16 @@ pub fn plan(args: &OfflinePlanArgs, out: &mut dyn Write) -> Result<Exit, Simulat
         }
         return Ok(Exit::Ok);
     }
+    let bounds = Vec::from_iter(stage.intent.bounds());
     let trace = match &args.split_at {
         Some(path) => {
             let keys = read_split_keys(path).map_err(|error| input(path, error))?;
-            let ranges = KeyRanges::new(keys.into_iter().map(Vec::from).collect());
+            let ranges = KeyRanges::new(keys.into_iter().map(Vec::from).chain(bounds).collect());
             stage.file(args).read_split(ranges, args.history)?
         }
-        None => stage.file(args).read(args.shards as usize, args.history)?,
+        None => stage
+            .file(args)
+            .read_bounded(args.shards as usize, &bounds, args.history)?,
     };
     let Comparison { scores, choices } = stage.play(args, &trace)?;
     match args.json {
@@ -145,6 +151,8 @@ struct Stage {
     without_rtt: Vec<Zone>,
     length: WindowLength,
     options: Options,
+    /// The goals of prefixes.
+    intent: Intent,
 }
 
 impl Stage {
@@ -181,7 +189,12 @@ impl Stage {
             Some(path) => (path.clone(), None),
             None => (HOST_LOGS.into(), Some(host_logs(&args.log, &origins, &options)?)),
         };
+        let mut intent = Intent::default();
+        for (prefix, goal) in &args.prefix_survive {
+            intent = intent.with_goal(prefix.as_bytes(), Some((*goal).into()), 0)?;
+        }
         let stage = Self {
+            intent,
             log,
             host_logs,
             sites,
@@ -193,13 +206,18 @@ impl Stage {
             options,
         };
         stage.require_rtt(args, stage.zones.iter())?;
-        if let Some(goal) = args.survive {
-            stage.warn_if_unreachable(args, goal.into());
+        let goals = args
+            .prefix_survive
+            .iter()
+            .map(|(_, goal)| *goal)
+            .chain(args.survive);
+        for goal in BTreeSet::from_iter(goals.map(Survival::from)) {
+            stage.warn_if_unreachable(args, goal);
         }
         Ok(stage)
     }
 
-    /// A cluster accepts such a goal too, and raises an alarm.
+    /// A cluster accepts such a goal for all its keys too, and raises an alarm.
     fn warn_if_unreachable(&self, args: &SimulateArgs, goal: Survival) {
         let domains = BTreeSet::from_iter(self.sites.iter().map(|site| match goal {
             Survival::Zone => &site.zone,
@@ -278,6 +296,9 @@ impl Stage {
                 ..Rules::default()
             },
             survive: args.survive.map(Survival::from),
+            shard_goals: (trace.ranges.splits().iter())
+                .filter_map(|start| Some((trace.ranges.shard_of(start), self.intent.rule_at(start).survive?)))
+                .collect(),
             settle_rounds: 0,
             limits: Limits {
                 moves_in_max: balancer.host_moves_max,
@@ -581,6 +602,7 @@ mod tests {
             shards: 2,
             split_at: None,
             survive: None,
+            prefix_survive: Vec::new(),
             homes_only: false,
             voters: 3,
             window_min: Some(60),

@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use client::proto::ShardStatus;
 
-use super::harness::{Cluster, admin, check_all, eventually, godwit, keys, wait_for_no_alarms, write_all};
+use super::command_line::Shell;
+use super::harness::{
+    Cluster, PATIENCE, admin, check_all, eventually, godwit, keys, wait_for_no_alarms, write_all,
+};
 
 const SHORT_WINDOWS: &str = "profiler.window_ms=1000";
 
@@ -139,6 +142,62 @@ async fn the_survival_goal_decides_where_the_quorum_is_and_what_may_be_lost() {
     cluster.hosts[2..4].iter_mut().for_each(|host| host.kill());
     check_all(&client, &written).await;
     write_all(&client, &keys(8), "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_outlast_a_region_once_the_advised_prefix_has_its_own_goal() {
+    let mut cluster = start(["eu", "eu", "us", "us", "asia", "asia"], 6, 1).await;
+    let sh = Shell::new(&cluster.addresses());
+    sh.run("g admin rules set --survive zone; g collection create users");
+    let near = cluster.client_from("z3").await.with_deadline(PATIENCE);
+    let far = cluster.client_from("z1").await.with_deadline(PATIENCE);
+    far.entity("users", "ann")
+        .unwrap()
+        .put("name", "Ann")
+        .await
+        .unwrap();
+    let at_risk = || admin(&cluster, &["status"])["balancer"]["account"]["at_risk"].take();
+    let remedy = "godwit admin rules prefix email/ --survive region";
+    eventually(
+        "the index has its quorum in one region, and is listed",
+        || async {
+            for _ in 0..10 {
+                near.put("email/ann", "ann").await.unwrap();
+            }
+            far.get("email/ann").await.unwrap();
+            let listed = at_risk();
+            let is_listed = listed[0]["region"] == "us" && listed[0]["remedy"] == remedy;
+            is_listed.then_some(()).ok_or(listed.to_string())
+        },
+    )
+    .await;
+    assert_eq!(at_risk()[0]["used_from"], serde_json::json!(["eu", "us"]));
+    assert!(sh.run("g admin status").contains(remedy));
+
+    sh.run(&remedy.replace("godwit", "g"));
+    let lost = hosts_in(&cluster, "us").await;
+    eventually("the index has a shard of its own, in all regions", || async {
+        near.put("email/ann", "ann").await.unwrap();
+        let shards = cluster.shards().await;
+        let own = shards
+            .iter()
+            .find(|it| it.start == "email/" && it.end == "email0");
+        let is_spread =
+            own.is_some_and(|it| it.migration_id == 0 && voters(it).intersection(&lost).count() == 1);
+        let is_done = is_spread && at_risk() == serde_json::json!([]);
+        is_done.then_some(()).ok_or(format!("{shards:?}"))
+    })
+    .await;
+
+    cluster.hosts[2..4].iter_mut().for_each(|host| host.kill());
+    let cold = cluster.client_from("z5").await.with_deadline(PATIENCE);
+    for client in [far, cold] {
+        let id = client.get("email/ann").await.unwrap().pair.unwrap().value;
+        let user = client.entity("users", str::from_utf8(&id).unwrap()).unwrap();
+        assert_eq!(user.get("name").await.unwrap().unwrap().value, "Ann");
+        user.put("seen", "now").await.unwrap();
+        client.put("email/bob", "bob").await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

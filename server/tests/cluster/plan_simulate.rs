@@ -77,6 +77,19 @@ fn steady(capacity_bytes: u64, [a, b, c]: [&'static str; 3]) -> Files {
 }
 
 #[test]
+fn a_prefix_has_its_own_goal() {
+    let files = steady(1 << 30, ["ap-2", "us-1", "eu-2"]);
+    let mixed = files.simulate(&["--survive=zone", "--prefix-survive=b=region"]);
+    let expected = (2.0 * NEAR_MICROS + FAR_MICROS) / 3.0;
+    assert!((mixed("best-fixed", "mean_micros") - expected).abs() < 1.0);
+    let (code, output, errors) = files.run(&["--policy=static", "--prefix-survive=a=zone"]);
+    assert!(
+        code == Some(0) && output.contains(r#""shards": 4"#),
+        "{output}{errors}"
+    );
+}
+
+#[test]
 fn the_goal_decides_whether_a_quorum_may_follow_its_clients() {
     let files = steady(1 << 30, ["ap-2", "us-1", "eu-2"]);
     let [zone, region] = ["--survive=zone", "--survive=region"].map(|goal| files.simulate(&[goal]));

@@ -80,6 +80,15 @@ impl<'a> Goals<'a> {
         }
     }
 
+    /// The same where these shards have goals of their own.
+    #[must_use]
+    pub fn with_shard_goals(mut self, goals: &BTreeMap<ShardId, Survival>) -> Self {
+        for (shard, goal) in goals {
+            self.rules.entry(*shard).or_default().survive = Some(*goal);
+        }
+        self
+    }
+
     /// The rule that a shard would have if the cluster's goal were `zone`.
     pub(super) fn rule_under_zone(&self, shard: ShardId) -> ShardRule<'a> {
         let rule = self.rule(shard);
@@ -90,7 +99,8 @@ impl<'a> Goals<'a> {
         }
     }
 
-    pub(super) fn rule(&self, shard: ShardId) -> ShardRule<'a> {
+    /// A shard's rule.
+    pub fn rule(&self, shard: ShardId) -> ShardRule<'a> {
         let own = self.rules.get(&shard).copied().unwrap_or_default();
         ShardRule {
             survive: own.survive.or(self.survive),

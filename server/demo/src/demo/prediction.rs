@@ -41,6 +41,7 @@ pub(crate) async fn predict(
             ..Rules::default()
         },
         survive: Some(survive),
+        shard_goals: Default::default(),
         settle_rounds: SETTLE_ROUNDS,
         limits: Limits {
             moves_in_max: HOST_MOVES_MAX,

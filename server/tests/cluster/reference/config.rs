@@ -22,25 +22,19 @@ A bare number is in the unit that the name states; `ppm` is parts per million. D
 | host | Each host uses its own |
 | all hosts | Each host uses its own, and they must be equal |
 | controller | That of the current controller, which can be any host, so keep them equal |
-| init | `godwit init` copies the first host's value into the cluster; `godwit admin limits` changes it |
-| init, fixed | `godwit init` copies the first host's value into the cluster; it cannot be changed |
+| init | `godwit init` copies the first host's value into the cluster, and hosts then ignore their own; `godwit admin limits` changes it |
 ";
 
 /// Name prefixes by scope. The first match applies, and other settings have the scope `host`.
-const SCOPES: [(&str, &[&str]); 5] = [
+const SCOPES: [(&str, &[&str]); 4] = [
     (
-        "init, fixed",
+        "init",
         &[
             "limits.key_",
             "limits.value_",
             "limits.transaction_",
             "limits.lease",
             "limits.retention_ms",
-        ],
-    ),
-    (
-        "init",
-        &[
             "balancer.dwell_windows",
             "balancer.replica_dwell_windows",
             "balancer.host_moves_max",

@@ -107,7 +107,9 @@ impl AdminService {
         // What was stored under an earlier limit must still fit into a request, a page and a transaction's result.
         let stored = set.with_room_for(&highest);
         let pair_bytes = stored.key_bytes_max.saturating_add(stored.value_bytes_max);
-        match objections(&stored).join("; ") {
+        let (mut new, known) = (objections(&stored), objections(&now));
+        new.retain(|objection| !known.contains(objection));
+        match new.join("; ") {
             all if all.is_empty() => Ok(()),
             all => Err(ChangeError::Room(pair_bytes, all)),
         }
