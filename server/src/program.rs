@@ -87,6 +87,7 @@ fn report(error: &(dyn std::error::Error + 'static)) -> u8 {
             | VerbError::NoValue
             | VerbError::DeletesAll
             | VerbError::NotInEntity(_)
+            | VerbError::NeedsEntity(_)
             | VerbError::PassiveWithoutEntity,
         ) => USAGE,
         Some(VerbError::Backup(verbs::BackupError::Interrupted(signal))) => 128 + *signal as u8,
@@ -135,7 +136,12 @@ async fn run(cli: Cli, version: &str) -> Result<u8, Box<dyn std::error::Error>> 
         Command::Init(args) => Ok(verbs::init(&cli.connect, args, &mut out).await?),
         Command::Elect(verb) => return Ok(verbs::elect(&cli.connect, verb, &mut out).await?),
         Command::Lock(args) => return Ok(verbs::lock(&cli.connect, args, &mut out).await?),
-        Command::Kv(args) if matches!(args.verb, KvVerb::Scan(_) | KvVerb::Export(_) | KvVerb::Watch(_)) => {
+        Command::Kv(args)
+            if matches!(
+                args.verb,
+                KvVerb::Scan(_) | KvVerb::Export(_) | KvVerb::Watch(_) | KvVerb::Changes(_)
+            ) =>
+        {
             Ok(verbs::kv(&cli.connect, args, &mut io::stdout()).await?)
         }
         Command::Kv(args) => Ok(verbs::kv(&cli.connect, args, &mut out).await?),

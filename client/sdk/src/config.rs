@@ -197,7 +197,7 @@ pub enum ReadMode {
     /// The shard's home, which trusts a quorum's answer of a moment ago. Linearizable as long as no two hosts' clocks
     /// run at rates more than 10 % apart, and a round trip between hosts cheaper.
     Lease,
-    /// A replica in the client's own zone ([`ClientConfig::origin`]) if there is one, or else each in turn: it asks the
+    /// A replica in the client's own zone ([`ClientConfig::origin`]) or region, or else each in turn: it asks the
     /// home how far it has to have applied, and the home asks a quorum. Assumes nothing of clocks. The value does not
     /// travel between zones, and the home has less to do.
     Follower,

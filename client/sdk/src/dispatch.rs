@@ -335,7 +335,7 @@ impl<'a> Call<'a> {
         !self.needs_home() && self.redirects == 0
     }
 
-    /// A replica in this client's zone, or else each in turn.
+    /// A replica in this client's zone or region, or else each in turn.
     fn nearest_replica<'s>(&self, shard: &'s Shard) -> Option<&'s Arc<str>> {
         shard.near.as_ref().or_else(|| {
             let count = shard.replicas.len().max(1);

@@ -49,6 +49,10 @@ pub enum Feature {
     RetryOutcomes,
     /// Appends.
     Append,
+    /// The changes of a part of an entity, in plain gRPC and JSON.
+    EntityChanges,
+    /// Read modes in plain gRPC and JSON.
+    ReadModes,
 }
 
 impl Feature {
@@ -66,6 +70,8 @@ impl Feature {
         Self::Passive,
         Self::RetryOutcomes,
         Self::Append,
+        Self::EntityChanges,
+        Self::ReadModes,
     ];
 
     /// Its name in errors and in the `Features` call of plain gRPC.
@@ -84,6 +90,8 @@ impl Feature {
             Self::Passive => "passive",
             Self::RetryOutcomes => "retry_outcomes",
             Self::Append => "append",
+            Self::EntityChanges => "entity_changes",
+            Self::ReadModes => "read_modes",
         }
     }
 
@@ -91,7 +99,7 @@ impl Feature {
     #[must_use]
     pub fn cluster_version(self) -> u32 {
         match self {
-            Self::RetryOutcomes | Self::Append => 9,
+            Self::RetryOutcomes | Self::Append | Self::EntityChanges | Self::ReadModes => 9,
             Self::LargeEntities | Self::Passive => 8,
             _ => 7,
         }

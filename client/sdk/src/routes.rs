@@ -76,7 +76,7 @@ pub(crate) struct Shard {
     pub(crate) home: Option<Arc<str>>,
     /// The addresses of the hosts with a voting replica.
     pub(crate) replicas: Vec<Arc<str>>,
-    /// The first of them that lies in the client's zone.
+    /// The first of them that lies in the client's zone, or else in its region.
     pub(crate) near: Option<Arc<str>>,
     /// Whether its read rule allows leases.
     pub(crate) lease_reads: bool,
@@ -378,7 +378,8 @@ impl Shard {
         let holder = nearest
             .filter(|id| **id != route.home)
             .and_then(|id| hosts.get(id).cloned());
-        let near = route.hosts.iter().find(|id| near.contains(id));
+        let regional = route.hosts.iter().filter(|id| in_region.contains(*id));
+        let near = regional.min_by_key(|id| !near.contains(*id));
         Self {
             near: near.and_then(|id| hosts.get(id).cloned()),
             lease_reads: route.lease_reads,
@@ -418,7 +419,7 @@ mod tests {
             host_id,
             address: format!("host{host_id}:1"),
             zone: format!("z{host_id}"),
-            ..HostAddress::default()
+            region: format!("r{host_id}"),
         };
         Fetched::Whole(ShardMapReply {
             collections: Vec::new(),

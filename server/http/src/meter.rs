@@ -21,6 +21,7 @@ use crate::{Response, grpc, http2, lock, with_guard};
 
 /// The task, headers and buffers of a call, roughly.
 const CALL_BYTES: usize = 12 << 10;
+const WATCH_METHODS: [&str; 4] = ["Watch", "EntityWatch", "EntityChanges", "CollectionWatch"];
 /// hyper may copy what it is given, and then the reservation would end too early.
 const PIECE_BYTES: usize = 64 << 10;
 
@@ -76,7 +77,7 @@ impl Meter {
         request: &mut Request<Body>,
     ) -> Result<Arc<Self>, NotAdmitted> {
         let method = request.uri().path().rsplit('/').next().unwrap_or_default();
-        if method.eq_ignore_ascii_case("watch") {
+        if WATCH_METHODS.iter().any(|name| method.eq_ignore_ascii_case(name)) {
             check_watch(&account)?;
         }
         let meter = Arc::new(Self {
@@ -110,6 +111,12 @@ impl Meter {
             })
         })
     }
+}
+
+/// Admits a watch that shares a stream with others as if it were a call, with a request of `bytes`.
+pub fn admit_inner_watch(account: &Account, bytes: usize) -> Result<Reservation, NotAdmitted> {
+    check_watch(account)?;
+    Ok(account.try_reserve(Stage::Call, CALL_BYTES + bytes)?)
 }
 
 /// Watches last, so they must leave streams and spare memory to the connection's other calls.

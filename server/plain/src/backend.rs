@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::{Extensions, Request, Response, Status};
 
 use crate::error::CallError;
+use crate::proto::ReadOptions;
 
 const DEADLINE_DEFAULT: Duration = Duration::from_secs(10);
 /// Shards assume that no write is retried for longer.
@@ -166,12 +167,14 @@ impl Call {
         self.client.with_deadline(self.time_left())
     }
 
-    /// The call, with reads that skip the quorum if the request's flag is set.
-    pub(crate) fn unconfirmed_if(mut self, unconfirmed: bool) -> Self {
-        if unconfirmed {
-            self.client = self.client.with_unconfirmed_reads();
-        }
-        self
+    /// The call, with the reads that the request's fields ask for.
+    pub(crate) fn reading(
+        mut self,
+        options: Option<ReadOptions>,
+        unconfirmed: bool,
+    ) -> Result<Self, CallError> {
+        self.client = crate::read_mode::reader(&self.client, options, unconfirmed)?;
+        Ok(self)
     }
 
     pub(crate) fn time_left(&self) -> Duration {

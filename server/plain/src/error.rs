@@ -75,6 +75,12 @@ pub(crate) enum InvalidRequest {
     TtlAndExpiryTime,
     #[error("revision cannot be combined with snapshot")]
     RevisionAndSnapshot,
+    #[error("read mode {0} is unknown")]
+    ReadMode(i32),
+    #[error("max_staleness_ms needs the read mode STALE")]
+    StalenessWithoutStale,
+    #[error("unconfirmed cannot be combined with a read mode")]
+    UnconfirmedAndReadMode,
     #[error("relation {0} is unknown")]
     Relation(i32),
     #[error("ttl_ms is {ttl_ms}, and must be from 1 to {limit}")]

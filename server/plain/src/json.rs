@@ -63,6 +63,7 @@ async fn dispatch(proxy: &Proxy, request: Request) -> Result<Response, Status> {
         "EntityScan" => call.reply(proxy.entity_scan(call.request()?).await?).await,
         "EntityTxn" => call.reply(proxy.entity_txn(call.request()?).await?).await,
         "EntityWatch" => Ok(call.stream(Box::pin(entity::watch::open(proxy, call.request()?)).await?)),
+        "EntityChanges" => Ok(call.stream(Box::pin(entity::changes::open(proxy, call.request()?)).await?)),
         "EntityCreate" => call.reply(proxy.entity_create(call.request()?).await?).await,
         "EntityDestroy" => call.reply(proxy.entity_destroy(call.request()?).await?).await,
         "EntityLocate" => call.reply(proxy.entity_locate(call.request()?).await?).await,

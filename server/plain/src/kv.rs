@@ -13,7 +13,7 @@ use crate::proto::{
 use crate::{range, request_id};
 
 pub(crate) async fn get(call: Call, request: GetRequest) -> Result<GetResponse, CallError> {
-    let call = call.unconfirmed_if(request.unconfirmed);
+    let call = call.reading(request.read, request.unconfirmed)?;
     let key = range::key(&request.key)?;
     let read = || async {
         let found = match request.revision {

@@ -20,6 +20,7 @@ mod lock;
 mod memory;
 mod outbox;
 mod range;
+mod read_mode;
 mod request_id;
 mod resume_tokens;
 mod scan;

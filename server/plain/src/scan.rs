@@ -17,7 +17,7 @@ const LIMIT_DEFAULT: usize = 1_000;
 const READ_AHEAD_BYTES: usize = 2 << 20;
 
 pub(crate) async fn scan(call: Call, request: ScanRequest) -> Result<ScanResponse, CallError> {
-    let call = call.unconfirmed_if(request.unconfirmed && !request.return_snapshot);
+    let call = call.reading(request.read, request.unconfirmed && !request.return_snapshot)?;
     let range = range::select_within(KeyRange::all(), &request.prefix, &request.start, &request.end)?;
     let (snapshot, token) = if !request.snapshot.is_empty() {
         (

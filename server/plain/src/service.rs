@@ -61,6 +61,8 @@ type Reply<T> = Result<Response<T>, Status>;
 #[godwit_rpc::service]
 impl Store for Proxy {
     type CollectionWatchStream = Messages<proto::CollectionWatchResponse>;
+    type EntityChangesManyStream = Messages<proto::EntityChangesReplies>;
+    type EntityChangesStream = Messages<proto::EntityChangesResponse>;
     type EntityWatchStream = Messages<proto::EntityWatchResponse>;
     type ObserveStream = Messages<proto::LeaderResponse>;
     type WatchStream = Messages<proto::WatchResponse>;
@@ -207,6 +209,20 @@ impl Store for Proxy {
         request: Request<proto::EntityRequest>,
     ) -> Reply<Messages<proto::EntityWatchResponse>> {
         Ok(stream_response(entity::watch::open(self, request).await?))
+    }
+
+    async fn entity_changes(
+        &self,
+        request: Request<proto::EntityChangesRequest>,
+    ) -> Reply<Messages<proto::EntityChangesResponse>> {
+        Ok(stream_response(entity::changes::open(self, request).await?))
+    }
+
+    async fn entity_changes_many(
+        &self,
+        request: Request<tonic::Streaming<proto::EntityChangesCall>>,
+    ) -> Reply<Messages<proto::EntityChangesReplies>> {
+        Ok(stream_response(entity::changes::open_many(self, request)?))
     }
 
     async fn entity_create(

@@ -214,6 +214,8 @@ pub(crate) fn action(operation: &Operation) -> Result<wire::Action, InvalidReque
         Kind::Get(get) if get.revision > 0 => return Err(InTransaction("revision")),
         Kind::Get(get) if !get.snapshot.is_empty() => return Err(InTransaction("snapshot")),
         Kind::Scan(scan) if !scan.snapshot.is_empty() => return Err(InTransaction("snapshot")),
+        Kind::Get(get) if get.read.is_some() => return Err(InTransaction("read")),
+        Kind::Scan(scan) if scan.read.is_some() => return Err(InTransaction("read")),
         Kind::Scan(scan) if scan.return_snapshot => return Err(InTransaction("return_snapshot")),
         Kind::Put(put) if !put.request_id.is_empty() => return Err(InTransaction("request_id")),
         Kind::Delete(delete) if !delete.request_id.is_empty() => return Err(InTransaction("request_id")),

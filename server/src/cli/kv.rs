@@ -70,9 +70,9 @@ pub enum ReadChoice {
     Index,
     /// Read at the home under its leader lease; clock rates may differ by at most 10%
     Lease,
-    /// Read at a replica in the caller's zone, which gets the read index from the home
+    /// Read at a replica in the caller's zone or region, which gets the read index from the home
     Follower,
-    /// Read at a replica in the caller's zone, at most --staleness-ms behind; not linearizable
+    /// Read at a replica in the caller's zone or region, at most --staleness-ms behind; not linearizable
     Stale,
 }
 
@@ -112,6 +112,8 @@ pub enum KvVerb {
     Lease(LeaseArgs),
     /// Print changes as they are made, until interrupted or --count is reached
     Watch(WatchArgs),
+    /// Print the changes of an entity's keys, without its state and across its moves; needs --entity
+    Changes(ChangesArgs),
     /// Discard versions superseded at or before a revision, in the whole shard that holds the key
     Compact(CompactArgs),
 }
@@ -290,6 +292,24 @@ pub struct WatchArgs {
     pub count: Option<u64>,
 }
 
+/// Flags of `kv changes`.
+#[derive(Debug, Clone, PartialEq, Eq, Args)]
+#[command(after_help = "The line `reset` means that changes were missed: scan the keys again.")]
+pub struct ChangesArgs {
+    /// Only keys that begin with this [default: all keys]
+    #[arg(default_value = "", hide_default_value = true)]
+    pub prefix: String,
+    /// Start after this token, from `kv scan --print-token` or --print-tokens [default: now]
+    #[arg(long, value_name = "TOKEN")]
+    pub resume: Option<client::entity::ResumeToken>,
+    /// Print a resume token at the start and after each batch of changes; JSON always has them
+    #[arg(long)]
+    pub print_tokens: bool,
+    /// Exit after this many changes and resets, and the rest of their batch
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    pub count: Option<u64>,
+}
+
 fn parse_position(text: &str) -> Result<Bytes, &'static str> {
     let token = BASE64_STANDARD.decode(text).ok().map(Bytes::from);
     let token = token.filter(|token| client::WatchPosition::from_bytes(token).is_some());
@@ -352,6 +372,9 @@ pub struct ScanArgs {
     /// Read one instant, and print its token to standard error, or in the JSON document
     #[arg(long, conflicts_with = "revision")]
     pub print_snapshot: bool,
+    /// With --entity, print a token for `kv changes` to standard error, or in the JSON document
+    #[arg(long)]
+    pub print_token: bool,
     /// Read in the snapshot with this token, from `kv scan --print-snapshot`
     #[arg(long, value_name = "TOKEN", conflicts_with = "revision")]
     pub snapshot: Option<client::SnapshotToken>,
@@ -499,6 +522,7 @@ mod tests {
             keys_only: false,
             reverse: false,
             print_snapshot: false,
+            print_token: false,
             snapshot: None,
             revision: None,
         };

@@ -51,8 +51,8 @@ pub(crate) use hints::with_hint;
 pub(crate) use host_names::HostNames;
 pub use keyspace::{KeyspaceArgs, KeyspaceImportArgs, KeyspaceSettings, KeyspaceVerb};
 pub use kv::{
-    AddArgs, AppendArgs, CasArgs, CasExpect, CompactArgs, DeleteArgs, GetArgs, KeyHistoryArgs, KvArgs,
-    KvVerb, LeaseArgs, LeaseOf, LeaseVerb, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
+    AddArgs, AppendArgs, CasArgs, CasExpect, ChangesArgs, CompactArgs, DeleteArgs, GetArgs, KeyHistoryArgs,
+    KvArgs, KvVerb, LeaseArgs, LeaseOf, LeaseVerb, PutArgs, ReadChoice, ScanArgs, TxnArgs, WatchArgs,
 };
 pub use model::{
     ClusterModelVerb, ModelActivateArgs, ModelArgs, ModelEvalArgs, ModelKeepArgs, ModelListArgs,

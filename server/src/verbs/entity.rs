@@ -1,7 +1,9 @@
 //! `godwit kv --entity`: the key commands within one entity. Their output has no revisions.
 
-use client::entity::{Change, Entity, EntityError, EntityTransaction, EntityUpdate, Outcome, Pair};
-use client::{Action, ActionResult, Client, Compare, Expiry, KeyRange, KeyValue, Transacted};
+use client::entity::{
+    Change, Entity, EntityError, EntityTransaction, EntityUpdate, Outcome, Page, Pair, ResumeToken,
+};
+use client::{Action, ActionResult, Client, Compare, Expiry, KeyRange, KeyValue, ReadMode, Transacted};
 use futures_util::stream::{self, LocalBoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::json;
@@ -10,7 +12,7 @@ use super::kv::{Verb, exit, range_of};
 use super::pairs::pair_document;
 use super::text::{counted, escaped, octets};
 use super::{Exit, VerbError, bulk, watch};
-use crate::cli::{AddArgs, CasArgs, DeleteArgs, GetArgs, KvVerb, PutArgs, RangeArgs, WatchArgs};
+use crate::cli::{AddArgs, CasArgs, ChangesArgs, DeleteArgs, GetArgs, KvVerb, PutArgs, RangeArgs, WatchArgs};
 use crate::output::notice;
 
 /// Whether accesses count as the use of an entity, which can make it move.
@@ -33,8 +35,8 @@ impl Access {
 /// Refuses what rests on a shard's revisions or leases, or on previous values.
 pub(super) fn check(verb: &KvVerb) -> Result<(), VerbError> {
     use KvVerb::{
-        Add, Append, Cas, Compact, Count, Delete, Export, Get, History, Import, Lease, Locate, Put, Scan,
-        Txn, Watch,
+        Add, Append, Cas, Changes, Compact, Count, Delete, Export, Get, History, Import, Lease, Locate, Put,
+        Scan, Txn, Watch,
     };
     Err(VerbError::NotInEntity(match verb {
         Put(put) if put.lease.is_some() => "--lease",
@@ -56,7 +58,7 @@ pub(super) fn check(verb: &KvVerb) -> Result<(), VerbError> {
         Lease(_) => "`kv lease`",
         Compact(_) => "`kv compact`",
         Put(_) | Add(_) | Append(_) | Get(_) | Delete(_) | Scan(_) | Count(_) | Export(_) | Import(_)
-        | Cas(_) | Txn(_) | Watch(_) => return Ok(()),
+        | Cas(_) | Txn(_) | Watch(_) | Changes(_) => return Ok(()),
     }))
 }
 
@@ -176,26 +178,56 @@ impl Verb<'_> {
                 }
             };
             for change in changes {
-                let (event, fields, pair) = match change {
-                    Change::Put(pair) if range.contains(&pair.key) => {
-                        let fields = format!("{}\t{}", escaped(&pair.key), escaped(&pair.value));
-                        ("put", fields, pair_document(&unversioned(pair)))
-                    }
-                    Change::Delete(key) if range.contains(&key) => {
-                        ("delete", escaped(&key), json!({ "key": octets(&key) }))
-                    }
-                    _ => continue,
-                };
-                self.print_either(
-                    &json!({ "event": event, "pair": pair }),
-                    &format!("{event}\t{fields}"),
-                )?;
-                printed += 1;
+                let (Change::Put(Pair { key, .. }) | Change::Delete(key)) = &change;
+                if range.contains(key) {
+                    self.print_change(change)?;
+                    printed += 1;
+                }
             }
             if args.count.is_some_and(|count| printed >= count) {
                 return Ok(Exit::Ok);
             }
         }
+    }
+
+    /// Ends only after a whole batch, where its token resumes.
+    pub(super) async fn changes_in(&mut self, name: &str, args: ChangesArgs) -> Result<Exit, VerbError> {
+        let (prefix, mut printed) = (self.encoding.decode(&args.prefix)?, 0);
+        let mut batches = self
+            .with_entity(name, async |_, it| it.changes(prefix, args.resume).await)
+            .await?;
+        loop {
+            if args.print_tokens || self.json {
+                let token = batches.resume_token().to_string();
+                let document = json!({ "event": "token", "resume_token": token });
+                self.print_either(&document, &format!("token\t{token}"))?;
+            }
+            if args.count.is_some_and(|count| printed >= count) {
+                return Ok(Exit::Ok);
+            }
+            let batch = batches.next().await?;
+            printed += u64::from(batch.reset) + batch.changes.len() as u64;
+            if batch.reset {
+                self.print_either(&json!({ "event": "reset" }), "reset")?;
+            }
+            for change in batch.changes {
+                self.print_change(change)?;
+            }
+        }
+    }
+
+    fn print_change(&mut self, change: Change) -> Result<Exit, VerbError> {
+        let (event, fields, pair) = match change {
+            Change::Put(pair) => {
+                let fields = format!("{}\t{}", escaped(&pair.key), escaped(&pair.value));
+                ("put", fields, pair_document(&unversioned(pair)))
+            }
+            Change::Delete(key) => ("delete", escaped(&key), json!({ "key": octets(&key) })),
+        };
+        self.print_either(
+            &json!({ "event": event, "pair": pair }),
+            &format!("{event}\t{fields}"),
+        )
     }
 }
 
@@ -205,26 +237,47 @@ pub(super) enum Order {
     Descending,
 }
 
+type Pairs = LocalBoxStream<'static, Result<KeyValue, VerbError>>;
+
 /// The pairs of all pages.
-pub(super) fn scan(
-    entity: Entity,
-    range: KeyRange,
-    order: Order,
-) -> LocalBoxStream<'static, Result<KeyValue, VerbError>> {
+pub(super) fn scan(entity: Entity, range: KeyRange, order: Order) -> Pairs {
     let pages = stream::try_unfold((entity, Some(range)), move |(entity, rest)| async move {
         let Some(range) = rest else { return Ok(None) };
-        let page = match order {
-            Order::Ascending => entity.scan(range.clone(), 0).await?,
-            Order::Descending => entity.scan_reverse(range.clone(), 0).await?,
-        };
-        let rest = page.next.map(|next| match order {
-            Order::Ascending => KeyRange { start: next, ..range },
-            Order::Descending => KeyRange { end: next, ..range },
-        });
+        let (page, rest) = page(&entity, range, order).await?;
         let pairs = stream::iter(page.pairs).map(|pair| Ok(unversioned(pair)));
         Ok::<_, VerbError>(Some((pairs, (entity, rest))))
     });
     pages.try_flatten().boxed_local()
+}
+
+/// The same with the token for the changes that they may lack. So no page may be staler than the first.
+pub(super) async fn scan_with_token(
+    client: &Client,
+    (name, access): (&str, Access),
+    range: KeyRange,
+    order: Order,
+) -> Result<(Pairs, ResumeToken), VerbError> {
+    let (first, rest) = page(&access.entity(client, name)?, range, order).await?;
+    let later = match client.read_mode() {
+        ReadMode::Stale(_) => access.entity(&client.with_read_mode(ReadMode::Follower), name)?,
+        _ => access.entity(client, name)?,
+    };
+    let rest = stream::iter(rest.map(|rest| scan(later, rest, order))).flatten();
+    let pairs = stream::iter(first.pairs).map(|pair| Ok::<_, VerbError>(unversioned(pair)));
+    Ok((pairs.chain(rest).boxed_local(), first.resume_token))
+}
+
+/// The first page, and the rest of the range.
+async fn page(entity: &Entity, range: KeyRange, order: Order) -> Result<(Page, Option<KeyRange>), VerbError> {
+    let page = match order {
+        Order::Ascending => entity.scan(range.clone(), 0).await?,
+        Order::Descending => entity.scan_reverse(range.clone(), 0).await?,
+    };
+    let rest = page.next.clone().map(|next| match order {
+        Order::Ascending => KeyRange { start: next, ..range },
+        Order::Descending => KeyRange { end: next, ..range },
+    });
+    Ok((page, rest))
 }
 
 /// The outcome in the form that plain transactions print, without the revisions of entities' keys.

@@ -84,6 +84,9 @@ pub async fn kv(connect: &ConnectArgs, args: KvArgs, out: &mut dyn Write) -> Res
         (KvVerb::Cas(cas), Some(name)) => verb.compare_and_set_in(name, cas).await,
         (KvVerb::Watch(watch), None) => verb.watch(watch).await,
         (KvVerb::Watch(watch), Some(name)) => verb.watch_in(name, watch).await,
+        (KvVerb::Changes(_), None) => Err(VerbError::NeedsEntity("`kv changes`")),
+        (KvVerb::Changes(changes), Some(name)) => Box::pin(verb.changes_in(name, changes)).await,
+        (KvVerb::Scan(scan), None) if scan.print_token => Err(VerbError::NeedsEntity("--print-token")),
         (KvVerb::Scan(scan), entity) => verb.scan(entity, scan).await,
         (KvVerb::Import(import), entity) => verb.import(entity, import).await,
         (KvVerb::Txn(txn), entity) => Box::pin(verb.transact(entity, txn)).await,
@@ -98,7 +101,7 @@ pub async fn kv(connect: &ConnectArgs, args: KvArgs, out: &mut dyn Write) -> Res
 pub(super) struct Verb<'a> {
     connect: &'a ConnectArgs,
     caller: Caller,
-    json: bool,
+    pub(super) json: bool,
     pub(super) encoding: Encoding,
     pub(super) access: Access,
     pub(super) out: &'a mut dyn Write,

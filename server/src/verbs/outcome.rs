@@ -290,6 +290,9 @@ pub enum VerbError {
     /// A flag or subcommand is for plain keys only.
     #[error("--entity cannot be used with {0}")]
     NotInEntity(&'static str),
+    /// A flag or subcommand is for entities only.
+    #[error("{0} needs --entity; for plain keys, use `kv scan --print-snapshot` and `kv watch`")]
+    NeedsEntity(&'static str),
     /// Plain keys do not move by themselves.
     #[error("--passive needs --entity, except in `kv txn` and `kv import`")]
     PassiveWithoutEntity,

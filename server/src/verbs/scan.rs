@@ -62,10 +62,10 @@ impl Scanner {
             }
         };
         if self.json {
-            let token = token.map_or_else(String::new, |token| format!(",\"snapshot\":\"{token}\""));
+            let token = token.map_or_else(String::new, |(name, token)| format!(",\"{name}\":\"{token}\""));
             buffer += &format!("],\"more\":{}{token}}}\n", next.is_some());
-        } else if let Some(token) = token {
-            to_stderr(&format!("snapshot {token}"));
+        } else if let Some((name, token)) = token {
+            to_stderr(&format!("{name} {token}"));
         }
         out.write_all(buffer.as_bytes())?;
         if let Some(next) = next.filter(|_| !self.json) {
@@ -77,12 +77,12 @@ impl Scanner {
         Ok(())
     }
 
-    /// The scan, and the token to print.
+    /// The scan, and the token to print with its name.
     async fn begin(
         &self,
         client: &Client,
         limit: usize,
-    ) -> Result<(Pairs<'_>, Option<SnapshotToken>), VerbError> {
+    ) -> Result<(Pairs<'_>, Option<(&'static str, String)>), VerbError> {
         let Self { args, range, .. } = self;
         if let Some(name) = &self.entity {
             let order = if args.reverse {
@@ -90,6 +90,12 @@ impl Scanner {
             } else {
                 Order::Ascending
             };
+            if args.print_token {
+                let listing =
+                    entity::scan_with_token(client, (name.as_str(), self.access), range.clone(), order);
+                let (pairs, token) = Box::pin(listing).await?;
+                return Ok((pairs, Some(("resume_token", token.to_string()))));
+            }
             return Ok((
                 entity::scan(self.access.entity(client, name)?, range.clone(), order),
                 None,
@@ -110,7 +116,9 @@ impl Scanner {
         let scan = if args.reverse { scan.reverse() } else { scan };
         Ok((
             scan.map_err(unread).boxed_local(),
-            snapshot.filter(|_| args.print_snapshot).map(|it| it.token()),
+            snapshot
+                .filter(|_| args.print_snapshot)
+                .map(|it| ("snapshot", it.token().to_string())),
         ))
     }
 

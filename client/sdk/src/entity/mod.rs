@@ -12,6 +12,7 @@
 pub mod layout;
 
 mod carry;
+mod changes;
 mod collection;
 mod conditional;
 mod error;
@@ -23,18 +24,22 @@ mod passive;
 mod read;
 mod reconcile;
 mod reorder;
+mod resume_token;
 mod slot_cache;
 mod snapshot;
 mod staged;
+mod stay;
 mod table;
 mod token;
 mod tombstone;
+mod trail;
 mod transaction;
 mod tx;
 mod watch;
 mod write;
 
 pub(crate) use carry::carry_request_ids;
+pub use changes::{Batch, EntityChanges};
 pub use collection::{Collection, Listing, Location};
 pub use error::EntityError;
 pub use feed::{CollectionFrom, CollectionWatch};
@@ -43,6 +48,7 @@ pub use moves::Moved;
 pub(crate) use passive::Passive;
 pub use read::{Page, Pair};
 pub use reconcile::{Checked, Mismatch, Repair};
+pub use resume_token::ResumeToken;
 pub(crate) use slot_cache::SlotCache;
 pub(crate) use staged::{CopyPermits, StagedCopy};
 pub use table::CollectionPage;

@@ -5,7 +5,8 @@ use futures_util::future::{Either, select};
 
 use super::handle::{Guess, check_key};
 use super::layout::{Locator, Marker, own_key};
-use super::{Entity, EntityError, Token};
+use super::resume_token::Position;
+use super::{Entity, EntityError, ResumeToken, Token};
 use crate::client::misread;
 use crate::error::{End, Failure};
 use crate::paging::Order;
@@ -39,10 +40,14 @@ pub struct Page {
     pub next: Option<Bytes>,
     /// For [`when_unchanged`](super::EntityTransaction::when_unchanged).
     pub token: Token,
+    /// For [`Entity::changes`]: those that the page lacks.
+    pub resume_token: ResumeToken,
 }
 
 /// A slot's answer, and the state that it was read from.
 type Found = Option<(Token, reply::Result)>;
+/// The same or, if the entity does not exist, the locator's revision at which that was so.
+type Located = Result<(Token, reply::Result), u64>;
 
 impl Pair {
     pub(super) fn of(slot: u32, stored: KeyValue) -> Self {
@@ -71,10 +76,21 @@ impl Entity {
             })
         };
         match self.read(get).await? {
-            Some((at, reply::Result::Get(found))) => Ok(found.pair.map(|pair| Pair::of(at.slot, pair))),
-            Some(_) => Err(self.client.read_failed(misread())),
-            None => Ok(None),
+            Ok((at, reply::Result::Get(found))) => Ok(found.pair.map(|pair| Pair::of(at.slot, pair))),
+            Ok(_) => Err(self.client.read_failed(misread())),
+            Err(_) => Ok(None),
         }
+    }
+
+    /// The present position, found as by any read.
+    pub(super) async fn looked_up(&self) -> Result<Position, EntityError> {
+        let get = |marker: Marker| {
+            Operation::Get(Get {
+                key: marker.key,
+                revision: 0,
+            })
+        };
+        Ok(position_of(&self.read(get).await?))
     }
 
     /// Reads one page of up to `limit` pairs in key order; 0: the host's limit.
@@ -110,7 +126,7 @@ impl Entity {
 
     async fn page(&self, range: &KeyRange, limit: u32, order: Order) -> Result<Page, EntityError> {
         let reverse = order == Order::Descending;
-        let (token, page) = self
+        let (at, page) = self
             .scan_like(
                 range,
                 Scan {
@@ -120,7 +136,10 @@ impl Entity {
                 },
             )
             .await?;
+        let revision = at.revision;
+        let token = at.slot.map_or(Token::EMPTY, |slot| Token { slot, revision });
         Ok(Page {
+            resume_token: self.token_at(at),
             pairs: page
                 .pairs
                 .into_iter()
@@ -135,12 +154,12 @@ impl Entity {
         &self,
         range: &KeyRange,
         template: Scan,
-    ) -> Result<(Token, ScanResult), EntityError> {
+    ) -> Result<(Position, ScanResult), EntityError> {
         range
             .check_order()
             .map_err(|failure| self.client.read_failed(failure))?;
         if !range.contains(&range.start) {
-            return Ok((Token::EMPTY, ScanResult::default()));
+            return Ok((position_of(&Err(0)), ScanResult::default()));
         }
         self.client.shared().counters.scan_pages.add(1);
         let scan = |marker: Marker| {
@@ -151,22 +170,23 @@ impl Entity {
                 ..template
             })
         };
-        match self.read(scan).await? {
-            Some((token, reply::Result::Scan(page))) => Ok((token, page)),
-            Some(_) => Err(self.client.read_failed(misread())),
-            None => Ok((Token::EMPTY, ScanResult::default())),
+        let found = self.read(scan).await?;
+        match (position_of(&found), found) {
+            (at, Ok((_, reply::Result::Scan(page)))) => Ok((at, page)),
+            (_, Ok(_)) => Err(self.client.read_failed(misread())),
+            (at, Err(_)) => Ok((at, ScanResult::default())),
         }
     }
 
-    /// `None`: the entity does not exist.
-    async fn read(&self, operation: impl Fn(Marker) -> Operation) -> Result<Found, EntityError> {
+    async fn read(&self, operation: impl Fn(Marker) -> Operation) -> Result<Located, EntityError> {
         let (budget, guess) = (Budget::new(&self.client), self.checked(self.guess().await?).await);
         let found = match self
             .read_at(&self.client, Some(guess), guess.best(), &operation)
             .await
         {
             Ok(None) => Box::pin(self.search(&budget, guess, &operation)).await,
-            first => first,
+            Ok(Some(found)) => Ok(Ok(found)),
+            Err(failure) => Err(failure),
         };
         self.remember(guess, found.iter().flatten().next().map(|(at, _)| at.slot));
         found.map_err(|failure| self.client.read_failed(failure))
@@ -178,7 +198,7 @@ impl Entity {
         budget: &Budget,
         guess: Guess,
         operation: &impl Fn(Marker) -> Operation,
-    ) -> Result<Found, Failure> {
+    ) -> Result<Located, Failure> {
         let (mut backoff, mut attempts) = (Backoff::new(self.client.shared()), 0);
         // A replica that lags behind a move would give the same answer again, so retries avoid it.
         let reader = |attempts| match attempts {
@@ -190,14 +210,15 @@ impl Entity {
                 .read_at(&reader(0), Some(guess), guess.own, operation)
                 .await?
         {
-            return Ok(Some(found));
+            return Ok(Ok(found));
         }
         while !budget.left().is_zero() {
-            let Some(slot) = self.listed_slot(&reader(attempts), attempts == 0).await? else {
-                return Ok(None);
+            let (listed, revision) = self.listed_slot(&reader(attempts), attempts == 0).await?;
+            let Some(slot) = listed else {
+                return Ok(Err(revision));
             };
             if let Some(found) = self.read_at(&reader(attempts), None, slot, operation).await? {
-                return Ok(Some(found));
+                return Ok(Ok(found));
             }
             attempts += 1;
             budget.sleep(backoff.next().min(budget.left())).await;
@@ -210,24 +231,26 @@ impl Entity {
         })
     }
 
-    /// The slot that the locator names. Only its absence must be confirmed, so a hint need not wait for the quorum.
-    async fn listed_slot(&self, client: &Client, takes_hint: bool) -> Result<Option<u32>, Failure> {
+    /// The slot that the locator names, and the revision read. Only its absence must be confirmed, so a hint need not wait for the quorum.
+    async fn listed_slot(&self, client: &Client, takes_hint: bool) -> Result<(Option<u32>, u64), Failure> {
         let read = async |client: Client| {
             let get = Operation::Get(Get {
                 key: self.locator_key(),
                 revision: 0,
             });
-            let reply::Result::Get(stored) = client.call(get).run().await?.result else {
+            let answer = client.call(get).run().await?;
+            let reply::Result::Get(stored) = answer.result else {
                 return Err(misread());
             };
-            Ok(stored.pair.as_ref().and_then(Locator::live).map(|it| it.slot))
+            let locator = stored.pair.as_ref().and_then(Locator::live);
+            Ok((locator.map(|it| it.slot), answer.revision))
         };
         let confirmed = Box::pin(read(client.clone()));
         if !takes_hint || client.is_unconfirmed {
             return confirmed.await;
         }
         match select(confirmed, Box::pin(read(client.with_unconfirmed_reads()))).await {
-            Either::Right((Ok(None) | Err(_), confirmed)) => confirmed.await,
+            Either::Right((Ok((None, _)) | Err(_), confirmed)) => confirmed.await,
             Either::Left((slot, _)) | Either::Right((slot, _)) => slot,
         }
     }
@@ -256,4 +279,12 @@ impl Entity {
             )),
         })
     }
+}
+
+fn position_of(found: &Located) -> Position {
+    let (slot, revision) = match found {
+        Ok((at, _)) => (Some(at.slot), at.revision),
+        Err(revision) => (None, *revision),
+    };
+    Position { slot, revision }
 }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::Change;
 use super::layout::{self, KeyKind, Locator, State, marker_of};
-use super::watch::change;
+use super::stay::change;
 use crate::txn::bytes_of;
 use crate::{Event, seeded_bug};
 

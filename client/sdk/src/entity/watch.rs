@@ -1,18 +1,18 @@
-//! Watching an entity across moves.
+//! Watching an entity's whole state.
 //!
-//! The watch reads the entity at one revision, and follows its slot from there until the marker changes. Then it
-//! starts again. While the entity does not exist, it follows the locator.
+//! The watch reads the entity at one revision, and follows that [stay](super::stay). Then it starts again, also after
+//! a move, which gives every pair another token.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 
-use super::layout::{Locator, Marker, own_key};
 use super::staged::size_of;
-use super::{Entity, EntityError, Page, Pair, Token};
+use super::stay::{Stay, Step};
+use super::{Entity, EntityError, Page, Pair};
 use crate::proto::Scan;
-use crate::txn::{Budget, single};
-use crate::{Event, KeyRange, ReadError, Watch, WatchError, WatchFrom, WatchOptions};
+use crate::txn::Budget;
+use crate::{KeyRange, ReadError};
 
 const STATE_BYTES_MAX: usize = 48 << 20;
 /// A shard measures only so many keys of a range.
@@ -42,20 +42,20 @@ pub struct EntityWatch(BoxStream<'static, Result<Option<EntityUpdate>, EntityErr
 
 struct Watcher {
     entity: Entity,
-    /// The watch of a slot, or without a marker of the locator. `None`: the state must be read first.
-    source: Option<(Watch, Option<Marker>)>,
+    /// `None`: the state must be read first.
+    stay: Option<Stay>,
     /// The caller knows that the state comes next.
     has_lapsed: bool,
 }
 
 impl Entity {
-    /// Watches an entity of at most 48 MiB, which need not exist.
+    /// Watches an entity of at most 48 MiB, which need not exist. [`changes`](Self::changes) has no such limit.
     pub async fn watch(&self) -> Result<EntityWatch, EntityError> {
         // A stale read could deliver a state from before earlier updates.
         let entity = self.through(&Budget::new(&self.client).caller());
         let mut watcher = Watcher {
             entity,
-            source: None,
+            stay: None,
             has_lapsed: true,
         };
         let first = watcher.next().await?;
@@ -73,11 +73,9 @@ impl Entity {
             ..Scan::default()
         };
         // Any key will do to find the slot.
-        let (token, _) = entity.scan_like(&KeyRange::of("k"..="k"), count).await?;
-        if token == Token::EMPTY {
-            return Ok(0);
-        }
-        let measured = size_of(&entity.client, &entity.marker(token.slot)).await;
+        let (at, _) = entity.scan_like(&KeyRange::of("k"..="k"), count).await?;
+        let Some(slot) = at.slot else { return Ok(0) };
+        let measured = size_of(&entity.client, &entity.marker(slot)).await;
         let (size, _) = measured.map_err(|failure| entity.client.read_failed(failure))?;
         let bytes = match size.keys < MEASURED_KEYS_MAX {
             true => size.bytes.min(STATE_BYTES_MAX as u64) as usize,
@@ -110,26 +108,16 @@ impl std::fmt::Debug for EntityWatch {
 }
 
 impl Watcher {
-    /// `None`: the source has ended, and the next call reads the state.
+    /// `None`: the stay has ended, and the next call reads the state.
     async fn next(&mut self) -> Result<Option<EntityUpdate>, EntityError> {
         if std::mem::take(&mut self.has_lapsed) {
             return Ok(Some(EntityUpdate::State(self.restart().await?)));
         }
-        while let Some((mut watch, marker)) = self.source.take() {
-            let events = match watch.next().await {
-                // A revision may be too large for the host. Any other refusal recurs when the state is read.
-                Err(WatchError::Compacted { .. } | WatchError::Invalid { .. }) => break,
-                update => update?.events,
+        while let Some(mut stay) = self.stay.take() {
+            let Step::Changes(changes, _) = stay.next().await? else {
+                break;
             };
-            // A marker is the first key of its revision.
-            let end = events.iter().position(|event| match &marker {
-                Some(marker) => event.pair.key == marker.key,
-                None => Locator::live(&event.pair).is_some(),
-            });
-            let before = events.into_iter().take(end.unwrap_or(usize::MAX));
-            let changes =
-                Vec::from_iter(before.filter_map(|event| Some(change(marker.as_ref()?.slot, event))));
-            self.source = end.is_none().then_some((watch, marker));
+            self.stay = Some(stay);
             if !changes.is_empty() {
                 return Ok(Some(EntityUpdate::Changes(changes)));
             }
@@ -141,28 +129,10 @@ impl Watcher {
     fn restart(&mut self) -> BoxFuture<'_, Result<Vec<Pair>, EntityError>> {
         Box::pin(async move {
             let entity = &self.entity;
-            let (marker, revision, pairs) = loop {
-                let page = entity.scan(KeyRange::all(), 0).await?;
-                if page.token != Token::EMPTY {
-                    break (
-                        Some(entity.marker(page.token.slot)),
-                        page.token.revision,
-                        complete(entity, page).await?,
-                    );
-                }
-                let locator = entity.client.get(entity.locator_key()).await?;
-                if locator.pair.as_ref().and_then(Locator::live).is_none() {
-                    break (None, locator.revision, Vec::new());
-                }
-            };
-            let range = marker
-                .as_ref()
-                .map_or_else(|| single(&entity.locator_key()), Marker::whole);
-            let options = WatchOptions {
-                from: WatchFrom::After(revision),
-                previous: false,
-            };
-            self.source = Some((entity.client.watch(range, options).await?, marker));
+            let page = entity.scan(KeyRange::all(), 0).await?;
+            let position = page.resume_token.position;
+            let pairs = complete(entity, page).await?;
+            self.stay = Stay::open(entity, &KeyRange::all(), position).await?;
             Ok(pairs)
         })
     }
@@ -175,6 +145,7 @@ async fn complete(
         mut pairs,
         next,
         token,
+        ..
     }: Page,
 ) -> Result<Vec<Pair>, ReadError> {
     let Some(next) = next else { return Ok(pairs) };
@@ -192,11 +163,4 @@ async fn complete(
         pairs.push(pair);
     }
     Ok(pairs)
-}
-
-pub(super) fn change(slot: u32, event: Event) -> Change {
-    match event.is_deletion() {
-        true => Change::Delete(own_key(&event.pair.key)),
-        false => Change::Put(Pair::of(slot, event.pair)),
-    }
 }

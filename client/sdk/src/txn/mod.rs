@@ -38,6 +38,7 @@ pub(crate) use revisions::Wait;
 pub(crate) use run::{Contender, Retries};
 pub use snapshot::Snapshot;
 pub(crate) use spans::{between, single, written_by};
+pub(crate) use token::cluster_of;
 pub use token::{SnapshotToken, TokenError};
 pub use tx::Tx;
 pub(crate) use tx::{Attempt, bytes_of};

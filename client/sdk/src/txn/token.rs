@@ -157,7 +157,7 @@ fn read_key(body: &mut Bytes) -> Option<Bytes> {
     (length <= body.len()).then(|| body.split_to(length))
 }
 
-fn cluster_of(shared: &Shared) -> u32 {
+pub(crate) fn cluster_of(shared: &Shared) -> u32 {
     crc32c::crc32c(shared.hello().cluster_id.as_bytes())
 }
 

@@ -48,6 +48,8 @@ pub(crate) const OUTAGE_MIN: Duration = Duration::from_secs(5);
 pub struct Watch {
     cluster: Arc<Cluster>,
     with_previous: bool,
+    /// See [`Watch::skipping_to`].
+    skip_to: Bytes,
     /// By their first keys; together they are the watched range.
     parts: BTreeMap<Bytes, Part>,
     /// The first key of the part that an attempt is for.
@@ -109,6 +111,7 @@ impl Watch {
         };
         Ok(Self {
             with_previous: options.previous,
+            skip_to: Bytes::new(),
             parts: parts.into_iter().map(part).collect(),
             attempts: BTreeMap::new(),
             next_attempt: 0,
@@ -124,6 +127,12 @@ impl Watch {
             last_cause: "no host has answered".to_owned(),
             cluster: Arc::clone(cluster),
         })
+    }
+
+    /// Lets hosts leave out the keys between the range's first and this one.
+    pub(crate) fn skipping_to(mut self, key: Bytes) -> Self {
+        self.skip_to = key;
+        self
     }
 
     pub(super) fn with_points(mut self, points: Points) -> Self {
@@ -402,6 +411,7 @@ impl Watch {
             start: part.range.start.clone(),
             end: part.range.end.clone(),
             previous: self.with_previous,
+            skip_to: self.skip_to.clone(),
             from: Some(part.after.map_or(From::Now(true), From::After)),
         };
         let id = stream.start(call, listener)?;

@@ -56,7 +56,7 @@ const TABLE: &[(&str, Need, &[&str])] = &[
         "Lock", "LockKeepAlive", "Unlock", "Campaign", "Proclaim", "Resign", "Leader", "Observe",
         "EntityGet", "EntityPut", "EntityAdd", "EntityDelete", "EntityScan", "EntityTxn", "EntityWatch",
         "EntityCreate", "EntityDestroy", "EntityLocate", "EntityMove", "EntityPin", "EntityUnpin", "EntityList",
-        "EntityAppend", "CollectionScan", "CollectionWatch",
+        "EntityAppend", "CollectionScan", "CollectionWatch", "EntityChanges", "EntityChangesMany",
     ]),
     ("godwit.v1.Admin", Need::AdminUser, &["Init"]),
     ("godwit.v1.Admin", Need::JoiningHost, &["Join"]),

@@ -31,7 +31,7 @@ impl Call {
 }
 
 pub(crate) async fn get(call: Call, request: EntityGetRequest) -> Result<EntityGetResponse, CallError> {
-    let call = call.unconfirmed_if(request.unconfirmed);
+    let call = call.reading(request.read, request.unconfirmed)?;
     let read = || async {
         let pair = call
             .entity_for(&request.entity, request.passive)?
@@ -97,7 +97,7 @@ pub(crate) async fn delete(
 }
 
 pub(crate) async fn scan(call: Call, request: EntityScanRequest) -> Result<EntityScanResponse, CallError> {
-    let call = call.unconfirmed_if(request.unconfirmed);
+    let call = call.reading(request.read, request.unconfirmed)?;
     Ok(call
         .read(|| read_page(&call, &request), Message::encoded_len)
         .await?
@@ -119,6 +119,7 @@ async fn read_page(call: &Call, request: &EntityScanRequest) -> Result<EntitySca
         false => entity.scan(range, request.limit).await?,
     };
     (response.next, response.token) = (page.next.unwrap_or_default(), page.token.to_bytes());
+    response.resume_token = page.resume_token.to_bytes();
     let mut budget = PageBudget::default();
     for mut pair in page.pairs.into_iter().map(KeyValue::from) {
         if request.keys_only {

@@ -1,5 +1,6 @@
 //! The calls on entities. The SDK finds an entity and follows its moves.
 
+pub(crate) mod changes;
 pub(crate) mod collection;
 pub(crate) mod keys;
 pub(crate) mod manage;

@@ -24,6 +24,8 @@ pub(crate) struct Watch {
     /// The client's number for it.
     pub(crate) id: u64,
     pub(crate) range: KeyRange,
+    /// A key within the range. Those between the range's first and this one are left out.
+    pub(crate) skip_to: Option<bytes::Bytes>,
     pub(crate) with_previous: bool,
     pub(crate) outbox: Outbox,
     /// Told up to here, or nothing before.
@@ -308,6 +310,17 @@ pub(crate) fn range_changed() -> Error {
 }
 
 impl Watch {
+    /// The parts of the range that are not left out.
+    fn wanted(&self) -> impl Iterator<Item = KeyRange> {
+        let KeyRange { start, end } = self.range.clone();
+        let first = self
+            .skip_to
+            .as_ref()
+            .map(|_| KeyRange::of(start.clone()..=start.clone()));
+        let start = self.skip_to.clone().unwrap_or(start);
+        first.into_iter().chain([KeyRange { start, end }])
+    }
+
     /// Whether a range holds all that is watched.
     pub(crate) fn is_within(&self, range: &ShardRange) -> bool {
         let end = (!self.range.end.is_empty()).then_some(&self.range.end[..]);
@@ -333,7 +346,7 @@ impl Inner {
         if !has_arrived || !self.behind.remove(&number) {
             return false;
         }
-        self.ranges.insert(number, &watch.range);
+        watch.wanted().for_each(|keys| self.ranges.insert(number, &keys));
         self.with_previous += usize::from(watch.with_previous);
         self.watches.insert(number, watch.clone());
         true
@@ -350,7 +363,7 @@ impl Inner {
 
     fn remove(&mut self, number: u64) -> Option<Watch> {
         let watch = self.watches.remove(&number)?;
-        self.ranges.remove(number, &watch.range);
+        watch.wanted().for_each(|keys| self.ranges.remove(number, &keys));
         self.with_previous -= usize::from(watch.with_previous);
         Some(watch)
     }
@@ -382,6 +395,7 @@ mod tests {
         Watch {
             id: 1,
             range: KeyRange::all(),
+            skip_to: None,
             with_previous: false,
             outbox: outbox.clone(),
             after,

@@ -71,7 +71,8 @@ async fn step(
         wanted,
         watch.with_previous,
         room_bytes,
-    );
+    )
+    .skipping(&watch.range.start, watch.skip_to.as_ref());
     let read = match is_near {
         true => reading.at_once(),
         false => reading.in_turns(host, account).await.map_err(end)?,

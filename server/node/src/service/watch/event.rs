@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use bytes::Bytes;
 use client::KeyRange;
 use client::proto::Event;
 use godwit_http::budget::Account;
@@ -27,6 +28,8 @@ pub(super) struct Reading {
     store: ShardStore,
     changes: ChangeWalk,
     with_previous: bool,
+    /// The keys between these two are left out.
+    skipped: Option<(Bytes, Bytes)>,
     /// The page ends with the revision in which it reaches this size.
     bytes_max: usize,
     /// It ends before a revision that exceeds this one.
@@ -58,6 +61,7 @@ impl Reading {
                 bytes_max,
             }),
             with_previous,
+            skipped: None,
             bytes_max,
             room_bytes,
             page: Page::default(),
@@ -65,6 +69,12 @@ impl Reading {
             revision_bytes: 0,
             previous_bytes: 0,
         }
+    }
+
+    /// Leaves out the keys between `first` and `next`.
+    pub(super) fn skipping(mut self, first: &Bytes, next: Option<&Bytes>) -> Self {
+        self.skipped = next.map(|next| (first.clone(), next.clone()));
+        self
     }
 
     /// The page, if it lies in memory and takes one slice.
@@ -97,6 +107,13 @@ impl Reading {
                 Walked::Paused => return Ok(None),
                 Walked::End(end) => return Ok(Some(end)),
             };
+            if let Some((first, next)) = &self.skipped
+                && first[..] < change.key[..]
+                && change.key[..] < next[..]
+            {
+                slice.visit(change.key.len() + change.value.len());
+                continue;
+            }
             if change.mod_revision != self.revision {
                 if self.page.memory_bytes() >= self.bytes_max {
                     return Ok(Some(self.changes.end_at(self.revision)));

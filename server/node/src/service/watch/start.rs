@@ -64,8 +64,11 @@ pub(crate) fn start(host: &Host, outbox: &Outbox, id: u64, call: StartWatch) -> 
         let message = "the shard is about to be merged with the one before it";
         return Err(NotStarted::new(problem(Code::StaleRoute, message)));
     }
+    let skip_to = Some(&call.skip_to).filter(|key| **key > range.start && range.contains(key));
+    let skip_to = skip_to.map(|key| bytes::Bytes::copy_from_slice(key));
+    let key_bytes = range.start.len() + range.end.len() + skip_to.as_ref().map_or(0, |key| key.len());
     let slot = host
-        .watch_slot(outbox.account(), range.start.len() + range.end.len())
+        .watch_slot(outbox.account(), key_bytes)
         .map_err(|full| NotStarted::new(problem(Code::Overloaded, full.to_string())))?;
     let watch = Watch {
         _slot: Some(slot),
@@ -75,6 +78,7 @@ pub(crate) fn start(host: &Host, outbox: &Outbox, id: u64, call: StartWatch) -> 
         outbox: outbox.clone(),
         after: after_of(&local, &range, call.from)?,
         range,
+        skip_to,
     };
     let feed = local.feed.clone();
     let (number, must_pump) = feed.join(&watch, local.store.revision());

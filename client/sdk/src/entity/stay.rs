@@ -1,0 +1,133 @@
+//! The changes of an entity during one *stay*: while it is in one slot, or does not exist.
+//!
+//! One watch covers the marker and the keys, so the revision that ends a stay is known before any later one is
+//! delivered. A deletion that takes several revisions removes the marker in the last.
+
+use futures_util::future::BoxFuture;
+
+use super::layout::{Locator, own_key};
+use super::resume_token::Position;
+use super::{Change, Entity, Pair};
+use crate::txn::{between, single};
+use crate::{Event, KeyRange, Watch, WatchError, WatchFrom, WatchOptions};
+
+/// A watched stay.
+pub(super) struct Stay {
+    watch: Watch,
+    /// Of the entity's own keys.
+    range: KeyRange,
+    slot: Option<u32>,
+    end: Option<End>,
+}
+
+/// The revision that deletes the marker, or that creates the entity in the directory.
+pub(super) struct End {
+    pub(super) revision: u64,
+    /// The keys that went with the marker.
+    pub(super) deletions: Vec<Change>,
+}
+
+/// What happens next in a stay.
+pub(super) enum Step {
+    /// All changes up to the position; possibly none.
+    Changes(Vec<Change>, Position),
+    /// The stay is over, and all changes before its end were delivered.
+    Ended(End),
+    /// The changes are compacted, or one revision is too large for its host.
+    Lost,
+}
+
+impl Stay {
+    /// `None`: as [`Step::Lost`].
+    pub(super) fn open<'f>(
+        entity: &'f Entity,
+        range: &'f KeyRange,
+        Position { slot, revision }: Position,
+    ) -> BoxFuture<'f, Result<Option<Self>, WatchError>> {
+        Box::pin(async move {
+            let options = WatchOptions {
+                from: WatchFrom::After(revision),
+                previous: false,
+            };
+            let cluster = &entity.client.cluster;
+            let watch = match slot.map(|slot| entity.marker(slot)) {
+                Some(marker) => {
+                    let keys = marker.stored_range(&range.start, &range.end);
+                    Watch::new(cluster, between(&marker.key, &keys.end), options)?.skipping_to(keys.start)
+                }
+                None => Watch::new(cluster, single(&entity.locator_key()), options)?,
+            };
+            let watch = unless_lost(watch.begin(entity.client.deadline()).await)?;
+            Ok(watch.map(|watch| Self {
+                watch,
+                range: range.clone(),
+                slot,
+                end: None,
+            }))
+        })
+    }
+
+    /// Giving up waiting loses nothing. Only [`Step::Changes`] has a successor.
+    pub(super) async fn next(&mut self) -> Result<Step, WatchError> {
+        if let Some(end) = self.end.take() {
+            return Ok(Step::Ended(end));
+        }
+        let Some(update) = unless_lost(self.watch.next().await)? else {
+            return Ok(Step::Lost);
+        };
+        let (mut events, mut revision) = (update.events, update.revision);
+        if let Some(last) = events.iter().find(|event| self.is_end(event)) {
+            let last = last.pair.mod_revision;
+            events.retain(|event| event.pair.mod_revision <= last);
+            let ending = events.split_off(events.partition_point(|event| event.pair.mod_revision < last));
+            let end = End {
+                revision: last,
+                deletions: self.changes(ending),
+            };
+            if events.is_empty() {
+                return Ok(Step::Ended(end));
+            }
+            (self.end, revision) = (Some(end), last - 1);
+        }
+        let slot = self.slot;
+        Ok(Step::Changes(self.changes(events), Position { slot, revision }))
+    }
+
+    /// Whether no host serves it at the moment.
+    pub(super) fn is_interrupted(&self) -> bool {
+        self.watch.interruption().is_some()
+    }
+
+    fn is_end(&self, event: &Event) -> bool {
+        match self.slot {
+            Some(_) => event.is_deletion() && !event.pair.key.contains(&0),
+            None => Locator::live(&event.pair).is_some(),
+        }
+    }
+
+    /// A host of release 0.5 also sends the keys between the marker and the range.
+    fn changes(&self, events: Vec<Event>) -> Vec<Change> {
+        let Some(slot) = self.slot else { return Vec::new() };
+        let is_wanted = |event: &Event| {
+            let key = own_key(&event.pair.key);
+            !key.is_empty() && self.range.contains(&key)
+        };
+        let wanted = events.into_iter().filter(is_wanted);
+        wanted.map(|event| change(slot, event)).collect()
+    }
+}
+
+fn unless_lost<T>(result: Result<T, WatchError>) -> Result<Option<T>, WatchError> {
+    match result {
+        // Any refusal other than a revision's size recurs when the entity is read again.
+        Err(WatchError::Compacted { .. } | WatchError::Invalid { .. }) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+pub(super) fn change(slot: u32, event: Event) -> Change {
+    match event.is_deletion() {
+        true => Change::Delete(own_key(&event.pair.key)),
+        false => Change::Put(Pair::of(slot, event.pair)),
+    }
+}

@@ -1,0 +1,220 @@
+//! The changes of entities, in a stream each or many in one. A watch whose queue is full resumes later from its token.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Poll;
+
+use bytes::Bytes;
+use client::entity::{Batch, Entity, EntityChanges, ResumeToken};
+use futures_util::stream::{self, AbortHandle, BoxStream, SelectAll};
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use godwit_http::budget::{Account, Reservation, Stage, Window};
+use godwit_http::grpc::Messages;
+use godwit_http::meter::admit_inner_watch;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+use tonic::{Request, Status, Streaming};
+
+use super::watch::{change_bytes, event_of};
+use crate::backend::{Call, Proxy};
+use crate::error::CallError;
+use crate::outbox::{Outbox, RESPONSE_EVENTS_MAX};
+use crate::proto::{
+    EntityChangesCall, EntityChangesReply, EntityChangesRequest, EntityChangesResponse, Event,
+};
+
+/// A token and the lengths of fields.
+const RESPONSE_BYTES: usize = 64;
+/// Replies that are ready share a message up to this size. One more response still fits a client's limit.
+const REPLIES_BYTES: usize = 64 << 10;
+/// The numbers of `EntityChangesReplies.replies` and `EntityChangesReply.response`.
+const REPLIES_FIELD: u32 = 1;
+const RESPONSE_FIELD: u32 = 2;
+
+struct Relay {
+    entity: Entity,
+    prefix: Bytes,
+    window: Window,
+    outbox: Outbox,
+}
+
+/// The encoded responses of a watch.
+pub(crate) async fn open(proxy: &Proxy, request: Request<EntityChangesRequest>) -> Result<Messages, Status> {
+    let bytes_max = proxy.backend.watch_bytes_max;
+    let opened = proxy.serve(request, |call, request| watch(call, request, bytes_max));
+    Ok(opened.await?.into_inner())
+}
+
+async fn watch(call: Call, request: EntityChangesRequest, bytes_max: u64) -> Result<Messages, CallError> {
+    let token = Some(&request.resume_token).filter(|token| !token.is_empty());
+    let from = token.map(|token| ResumeToken::from_bytes(token)).transpose()?;
+    let (outbox, responses) = Outbox::new();
+    let relay = Relay {
+        entity: call.entity(&request.entity)?,
+        // A slice would keep the request's frame in memory.
+        prefix: Bytes::copy_from_slice(&request.prefix),
+        window: Window::new(call.account, Stage::Response, bytes_max),
+        outbox,
+    };
+    let changes = relay.entity.changes(relay.prefix.clone(), from).await?;
+    let created = EntityChangesResponse {
+        created: true,
+        resume_token: changes.resume_token().to_bytes(),
+        ..EntityChangesResponse::default()
+    };
+    relay.outbox.push(&created, None);
+    tokio::spawn(async move { relay.outbox.fill(relay.forward(changes)).await });
+    Ok(responses)
+}
+
+impl Relay {
+    async fn forward(&self, mut changes: EntityChanges) -> Result<Infallible, CallError> {
+        let mut reserved = None;
+        loop {
+            let sent = changes.resume_token();
+            let batch = changes.next().await?;
+            let bytes = RESPONSE_BYTES + batch.changes.iter().map(change_bytes).sum::<usize>();
+            // What was reserved is for the batch that did not fit.
+            let Some(room) = reserved.take().or_else(|| self.window.try_reserve(bytes)) else {
+                drop((batch, changes));
+                self.window.drained().await;
+                reserved = Some(self.window.reserve(bytes).await);
+                changes = self.entity.changes(self.prefix.clone(), Some(sent)).await?;
+                continue;
+            };
+            let Batch {
+                reset, resume_token, ..
+            } = batch;
+            let response_of = move |events: Vec<Event>, fragment: bool| EntityChangesResponse {
+                created: false,
+                reset,
+                events,
+                resume_token: if fragment {
+                    Bytes::new()
+                } else {
+                    resume_token.to_bytes()
+                },
+                fragment,
+            };
+            self.outbox
+                .send(batch.changes, event_of, response_of, RESPONSE_EVENTS_MAX, room)
+                .await;
+        }
+    }
+}
+
+/// The watches that share a stream. They are read only as fast as the stream, so each keeps its own backlog.
+struct Shared {
+    proxy: Proxy,
+    /// The stream's headers and caller.
+    head: Request<()>,
+    account: Account,
+    replies: SelectAll<BoxStream<'static, Vec<u8>>>,
+    running: Running,
+}
+
+#[derive(Clone, Default)]
+struct Running(Arc<Mutex<BTreeMap<u64, AbortHandle>>>);
+
+/// The encoded replies of many watches. The stream ends when its requests and all watches have.
+pub(crate) fn open_many(
+    proxy: &Proxy,
+    request: Request<Streaming<EntityChangesCall>>,
+) -> Result<Messages, Status> {
+    let (metadata, extensions, calls) = request.into_parts();
+    let mut shared = Shared {
+        proxy: proxy.clone(),
+        account: Account::of(&extensions)?,
+        head: Request::from_parts(metadata, extensions, ()),
+        replies: SelectAll::new(),
+        running: Running::default(),
+    };
+    let mut calls = calls.fuse();
+    let messages = stream::poll_fn(move |context| -> Poll<Option<Result<Bytes, Status>>> {
+        let mut message = Vec::new();
+        while message.len() < REPLIES_BYTES {
+            // Replies go first, so that refusals cannot pile up.
+            if let Poll::Ready(Some(reply)) = shared.replies.poll_next_unpin(context) {
+                append_field(REPLIES_FIELD, &reply, &mut message);
+                continue;
+            }
+            match calls.poll_next_unpin(context) {
+                Poll::Ready(Some(call)) => shared.answer(call?)?,
+                Poll::Ready(None) if shared.replies.is_empty() && message.is_empty() => {
+                    return Poll::Ready(None);
+                }
+                _ if message.is_empty() => return Poll::Pending,
+                _ => break,
+            }
+        }
+        Poll::Ready(Some(Ok(Bytes::from(message))))
+    });
+    Ok(messages.boxed())
+}
+
+impl Shared {
+    fn answer(&mut self, EntityChangesCall { id, start }: EntityChangesCall) -> Result<(), Status> {
+        let earlier = self.running.lock().remove(&id);
+        let Some(start) = start else {
+            earlier.iter().for_each(AbortHandle::abort);
+            return Ok(());
+        };
+        if earlier.is_some() {
+            return Err(Status::invalid_argument(format!("watch {id} runs already")));
+        }
+        let room = admit_inner_watch(&self.account, start.encoded_len()).map_err(Status::from);
+        let request = Request::from_parts(
+            self.head.metadata().clone(),
+            self.head.extensions().clone(),
+            start,
+        );
+        let (proxy, running) = (self.proxy.clone(), self.running.clone());
+        let opening = async move {
+            let room: Reservation = room?;
+            let responses = open(&proxy, request).await?;
+            Ok::<_, Status>(responses.inspect(move |_| {
+                let _held = &room;
+            }))
+        };
+        // An error is a watch's last item.
+        let replies = opening.boxed().try_flatten_stream().map(move |response| {
+            if response.is_err() {
+                running.lock().remove(&id);
+            }
+            reply(id, response)
+        });
+        let (replies, handle) = stream::abortable(replies);
+        self.running.lock().insert(id, handle);
+        self.replies.push(replies.boxed());
+        Ok(())
+    }
+}
+
+impl Running {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, AbortHandle>> {
+        self.0.lock().expect("no panic under this lock")
+    }
+}
+
+fn reply(id: u64, response: Result<Bytes, Status>) -> Vec<u8> {
+    let mut reply = EntityChangesReply {
+        id,
+        ..EntityChangesReply::default()
+    };
+    if let Err(status) = &response {
+        (reply.code, reply.message) = (status.code().into(), status.message().to_owned());
+    }
+    let mut encoded = reply.encode_to_vec();
+    if let Ok(response) = response {
+        append_field(RESPONSE_FIELD, &response, &mut encoded);
+    }
+    encoded
+}
+
+/// Adds a message that is encoded already.
+fn append_field(number: u32, message: &[u8], buffer: &mut Vec<u8>) {
+    encode_key(number, WireType::LengthDelimited, buffer);
+    encode_varint(message.len() as u64, buffer);
+    buffer.extend_from_slice(message);
+}
