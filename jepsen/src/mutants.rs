@@ -769,7 +769,7 @@ mod tests {
     #[test]
     fn every_bug_has_a_recipe_and_a_name_of_its_own() {
         // A host ends of a name that it does not know, and that would pass for a catch.
-        assert!(Hunting::bugs().eq(storage::seeded_bug::ALL));
+        assert!(Hunting::bugs().eq(storage::seeded_bug::ALL.iter().copied()));
         assert!(MUTANTS.iter().all(|mutant| !mutant.recipes.is_empty()));
     }
 }

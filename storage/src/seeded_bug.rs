@@ -15,7 +15,7 @@ compile_error!(
 pub const VARIABLE: &str = "GODWIT_BUG";
 
 /// Every bug that some crate holds, in a build that holds them.
-pub const ALL: [&str; 108] = [
+pub const ALL: &[&str] = &[
     "B1", "B2", "B3", "B4", "B5", "B6", "B7", "B8", "B9", "B10", "B11", "B12", "B13", "B14", "B15", "B16",
     "B17", "B18", "B19", "B20", "B21", "B23", "B24", "B25", "B26", "B27", "B28", "B29", "B30", "B31", "B32",
     "B33", "B34", "B35", "B36", "B40", "B41", "B42", "B50", "B51", "B52", "B53", "B54", "B55", "B56", "B57",

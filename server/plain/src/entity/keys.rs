@@ -24,7 +24,7 @@ impl Call {
     }
 
     /// A handle that is passive if the request's flag is set.
-    pub(super) fn entity_for(&self, name: &str, passive: bool) -> Result<Entity, CallError> {
+    pub(crate) fn entity_for(&self, name: &str, passive: bool) -> Result<Entity, CallError> {
         let entity = self.entity(name)?;
         Ok(if passive { entity.passive() } else { entity })
     }
