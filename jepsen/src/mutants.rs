@@ -123,7 +123,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 108] = [
+const MUTANTS: [Mutant; 110] = [
     of(
         "B1",
         &[
@@ -332,6 +332,10 @@ const MUTANTS: [Mutant; 108] = [
     of("B162", &[GREEDY]),
     of("B163", &[GREEDY]),
     of("B170", &[Recipe::Script("lowered-limits-spare-stored-keys")]),
+    of(
+        "B173",
+        &[Recipe::ClusterTests("continuous::outages::a_lost_region")],
+    ),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

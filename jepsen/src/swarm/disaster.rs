@@ -375,7 +375,7 @@ async fn decommission(admin: &AdminClient, ids: &[u64]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn voters(group: &ShardStatus) -> Vec<u64> {
+pub(super) fn voters(group: &ShardStatus) -> Vec<u64> {
     group
         .replicas
         .iter()

@@ -3,6 +3,9 @@
 //! Afterwards some of its points are restored, each into a new cluster, and checked by [`restore_point`]. A point's
 //! instant lies between the time of the previous point and its own. The follower's clock is the harness's.
 //!
+//! Few faults last long enough for a partial point. So if the voters allow it, some shards lose their quorum after the run,
+//! while others keep theirs.
+//!
 //! Then random times are restored from [harmed](Harmed) copies of the destination. Each must bring the right point, or be
 //! refused before any write.
 
@@ -13,15 +16,17 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 use client::proto::InitRequest;
 use client::{Client, KeyRange, KeyValue};
+use godwit_backup::Unavailable;
 use godwit_bucket::Repository;
 use godwit_localcluster::{HostSpec, LocalCluster, Process, free_address};
 use serde::Deserialize;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::disaster::voters;
 use super::harm::{Harmed, pruning_retentions};
 use super::operator::retry;
-use super::{KEYSPACE_PREFIX, Machines, Operator, Part, restore_point};
+use super::{KEYSPACE_PREFIX, Machines, Operator, Order, Part, restore_point};
 use crate::history::Operation;
 use crate::process::Cluster;
 use crate::record::Recorder;
@@ -48,8 +53,14 @@ struct Restore {
 
 /// How a restore has ended.
 enum Outcome {
-    /// With the number of its point, and what the cluster then holds.
-    Restored(u64, Vec<KeyValue>),
+    Restored {
+        /// Of its point.
+        number: u64,
+        /// What the cluster then holds.
+        pairs: Vec<KeyValue>,
+        /// It was refused without `--allow-partial`.
+        is_partial: bool,
+    },
     /// With this message, and without a write.
     Refused(anyhow::Error),
 }
@@ -59,6 +70,9 @@ struct Point {
     time: String,
     time_ms: u64,
     number: u64,
+    partial: bool,
+    #[serde(default)]
+    unavailable: Unavailable,
 }
 
 pub(crate) struct FollowDrill<'a> {
@@ -106,6 +120,11 @@ impl<'a> FollowDrill<'a> {
     /// Checks points against the complete history.
     pub(crate) async fn restore(&self, history: &[Operation]) {
         if self.operator.parts.has(Part::BackupFollow) {
+            self.report(
+                Box::pin(self.follow_through_outage())
+                    .await
+                    .context("in an outage"),
+            );
             self.report(Box::pin(self.check_points(history)).await);
         }
     }
@@ -146,12 +165,59 @@ impl<'a> FollowDrill<'a> {
         .await
     }
 
-    /// Waits for a point from now on.
+    /// Kills the hosts of a partial outage, starts a follower, and waits for a partial point and then for a whole one.
+    async fn follow_through_outage(&self) -> anyhow::Result<()> {
+        let Some(victims) = retry(async || self.outage_victims().await).await? else {
+            return Ok(());
+        };
+        self.cluster.order(Order::Kill, &victims).await?;
+        let partial = async {
+            let mut follower = Process::start(self.follower()?, &self.directory.join("outage.log"))?;
+            self.await_matching(&mut follower, |point| point.partial).await?;
+            anyhow::Ok(follower)
+        };
+        let follower = Box::pin(partial).await;
+        self.cluster.order(Order::Start, &victims).await?;
+        self.await_point(&mut follower?).await.context("after it")
+    }
+
+    /// A smallest set of machines whose loss stops some shards and not all.
+    async fn outage_victims(&self) -> anyhow::Result<Option<Vec<usize>>> {
+        let hosts = self.operator.admin.hosts().await?.hosts;
+        let groups = Vec::from_iter(self.operator.shards().await?.iter().map(voters));
+        let machines = hosts
+            .iter()
+            .filter_map(|it| Some((it.host_id, self.operator.machine_of(it)?)));
+        let machines = Vec::from_iter(machines);
+        let members = |set: u32| (0..machines.len()).filter(move |index| (set >> index) & 1 == 1);
+        let is_partial = |set: &u32| {
+            let is_lost = |id: &&u64| members(*set).any(|index| machines[index].0 == **id);
+            let stopped = groups
+                .iter()
+                .filter(|ids| 2 * ids.iter().filter(is_lost).count() >= ids.len());
+            (1..groups.len()).contains(&stopped.count())
+        };
+        let set = (0..1_u32 << machines.len())
+            .filter(is_partial)
+            .min_by_key(|set| set.count_ones());
+        Ok(set.map(|set| members(set).map(|index| machines[index].1).collect()))
+    }
+
+    /// Waits for a whole point from now on.
     async fn await_point(&self, follower: &mut Process) -> anyhow::Result<()> {
+        self.await_matching(follower, |point| !point.partial).await
+    }
+
+    async fn await_matching(
+        &self,
+        follower: &mut Process,
+        matches: fn(&Point) -> bool,
+    ) -> anyhow::Result<()> {
         let began_ns = self.recorder.now_ns();
         let found = retry(async || {
-            let last_ns = self.points().await?.last().map(|point| self.time_ns(point));
-            ensure!(last_ns > Some(began_ns), "no point was added");
+            let last = self.points().await?.pop().filter(matches);
+            let last_ns = last.map(|point| self.time_ns(&point));
+            ensure!(last_ns > Some(began_ns), "no such point was added");
             Ok(())
         })
         .await;
@@ -176,6 +242,9 @@ impl<'a> FollowDrill<'a> {
         // The first point is older than the clients, and so is empty.
         let mut left = Vec::from_iter(1..points.len());
         let mut chosen = vec![left.pop().context("there is no second point")?];
+        // The first partial point is the likeliest to have had clients.
+        let partial = left.iter().position(|index| points[*index].partial);
+        chosen.extend(partial.map(|at| left.swap_remove(at)));
         for _ in 0..RANDOM_POINTS.min(left.len()) {
             chosen.push(left.swap_remove(self.operator.below(left.len() as u64) as usize));
         }
@@ -186,6 +255,7 @@ impl<'a> FollowDrill<'a> {
                 .await;
             let checked = outcome.and_then(|outcome| self.check(history, &points, index, outcome));
             checked.with_context(|| format!("the restore of {time}"))?;
+            self.count("partial points", points[index].partial.into());
             // The last point is of the idle cluster, which shows little.
             if index + 1 < points.len() {
                 self.operator.count(Part::BackupFollow);
@@ -241,8 +311,12 @@ impl<'a> FollowDrill<'a> {
         index: usize,
         outcome: Outcome,
     ) -> anyhow::Result<()> {
-        let (number, pairs) = match outcome {
-            Outcome::Restored(number, pairs) => (number, pairs),
+        let (number, pairs, is_partial) = match outcome {
+            Outcome::Restored {
+                number,
+                pairs,
+                is_partial,
+            } => (number, pairs, is_partial),
             Outcome::Refused(error) => return Err(error),
         };
         let point = &points[index];
@@ -251,9 +325,14 @@ impl<'a> FollowDrill<'a> {
             "it took point {number} instead of {}",
             point.number
         );
+        ensure!(
+            is_partial == point.partial && is_partial != point.unavailable.is_empty(),
+            "it needed --allow-partial: {is_partial}; the listing says that it lacks {:?}",
+            point.unavailable
+        );
         // Times are rounded to milliseconds.
         let window_ns = self.time_ns(&points[index - 1])..=self.time_ns(point) + NS_PER_MS;
-        let violations = restore_point::violations(history, &pairs, &window_ns);
+        let violations = restore_point::violations(history, &pairs, &window_ns, &point.unavailable);
         if let Some(first) = violations.first() {
             let count = violations.len();
             anyhow::bail!("the point, of {window_ns:?} ns, has {count} violations, such as {first}");
@@ -281,9 +360,20 @@ impl<'a> FollowDrill<'a> {
         };
         target.init(&init).await?;
         target.wait_until_served(1).await?;
-        let mut restore = self.backup("restore", source)?;
-        restore.args(["--at", time, "--connect", &address, "--allow-insecure", "--json"]);
-        let output = output_of(restore).await;
+        let restore = async |flag: Option<&str>| {
+            let mut restore = self.backup("restore", source)?;
+            restore.args(["--at", time, "--connect", &address, "--allow-insecure", "--json"]);
+            restore.args(flag);
+            output_of(restore).await
+        };
+        let mut output = restore(None).await;
+        let is_partial = output
+            .as_ref()
+            .is_err_and(|it| it.to_string().contains("--allow-partial"));
+        if is_partial {
+            // It would refuse a cluster that the first attempt has written to.
+            output = restore(Some("--allow-partial")).await;
+        }
 
         let client = Client::connect(target.config(&[address])).await?;
         let mut pairs = retry(async || Ok(client.scan(KeyRange::all(), usize::MAX).collect().await?)).await?;
@@ -296,10 +386,11 @@ impl<'a> FollowDrill<'a> {
             pairs.extend(retry(async || Ok(keyspace.scan(KeyRange::prefix(KEYSPACE_PREFIX)).await?)).await?);
         }
         match output {
-            Ok(output) => Ok(Outcome::Restored(
-                serde_json::from_slice::<Restore>(&output)?.point.number,
+            Ok(output) => Ok(Outcome::Restored {
+                number: serde_json::from_slice::<Restore>(&output)?.point.number,
                 pairs,
-            )),
+                is_partial,
+            }),
             Err(error) if pairs.is_empty() => Ok(Outcome::Refused(error)),
             Err(error) => Err(error.context("it failed after a write")),
         }

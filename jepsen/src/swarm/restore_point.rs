@@ -3,11 +3,14 @@
 //! The state joins the history as one read of every key, and the usual checkers decide. The read begins no earlier than
 //! the last write that it shows, so a state that lacks an earlier write to another key fails too. The native keys and the
 //! keyspace are two such reads, since each is saved at an instant of its own.
+//!
+//! A partial point must have no key that it says it lacks, and is checked on the keys that it vouches for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 
 use client::KeyValue;
+use godwit_backup::Unavailable;
 
 use super::{KEYSPACE_PREFIX, is_unrecorded};
 use crate::history::{Action, Operation, Outcome, Read};
@@ -26,8 +29,27 @@ pub(super) fn violations(
     history: &[Operation],
     pairs: &[KeyValue],
     window_ns: &RangeInclusive<u64>,
+    unavailable: &Unavailable,
 ) -> Vec<String> {
+    let is_lacking = |key: &str| match key.starts_with(KEYSPACE_PREFIX) {
+        true => !unavailable.keyspaces.is_empty(),
+        false => unavailable.ranges.contains(key.as_bytes()),
+    };
+    let is_vouched_for = |key: &str| {
+        !is_lacking(key)
+            && (key.starts_with(KEYSPACE_PREFIX) || !unavailable.undecided.contains(key.as_bytes()))
+    };
     let mut state = State::from_iter(pairs.iter().map(|pair| (text(&pair.key), text(&pair.value))));
+    if let Some(key) = state.keys().find(|key| is_lacking(key)) {
+        return vec![format!("it has the key {key:?}, which it says it lacks")];
+    }
+    let bank = |key: &str| {
+        key.trim_end_matches(|last: char| last.is_ascii_digit())
+            .to_owned()
+    };
+    let gaps = history.iter().filter(|it| !is_vouched_for(it.key()));
+    let broken_banks = BTreeSet::from_iter(gaps.map(|it| bank(it.key())));
+    let is_checked = |key: &str| is_checked(key) && is_vouched_for(key);
     state.retain(|key, _| is_checked(key));
     let mut history = Vec::from_iter(history.iter().filter(|it| is_checked(it.key())).cloned());
     let (keyspace, native): (BTreeSet<_>, BTreeSet<_>) =
@@ -45,8 +67,12 @@ pub(super) fn violations(
         Verdict::Unknown(why) => vec![format!("it cannot be checked: {why}")],
         verdict => Vec::from_iter(verdict.violations().iter().map(|it| describe(it, &state))),
     };
+    state.retain(|key, _| !broken_banks.contains(&bank(key)));
     found.extend(unbalanced_banks(&state));
-    found.extend(transactions::ledger_violations(pairs));
+    // The ledger's keys lie all over the key space.
+    if unavailable.ranges.iter().next().is_none() {
+        found.extend(transactions::ledger_violations(pairs));
+    }
     found
 }
 
@@ -116,12 +142,32 @@ mod tests {
     const B: &str = "b/register-2";
 
     fn allows(history: &[Operation], state: &[(&str, &str)], window_ns: RangeInclusive<u64>) -> bool {
+        allows_without(&Unavailable::default(), history, state, window_ns)
+    }
+
+    fn allows_without(
+        unavailable: &Unavailable,
+        history: &[Operation],
+        state: &[(&str, &str)],
+        window_ns: RangeInclusive<u64>,
+    ) -> bool {
         let pairs = state.iter().map(|(key, value)| KeyValue {
             key: key.to_string().into(),
             value: value.to_string().into(),
             ..KeyValue::default()
         });
-        violations(history, &Vec::from_iter(pairs), &window_ns).is_empty()
+        violations(history, &Vec::from_iter(pairs), &window_ns, unavailable).is_empty()
+    }
+
+    #[test]
+    fn a_partial_point_lacks_just_what_it_says() {
+        let history = [put(A, "1", 10, 20), put(B, "1", 10, 20)];
+        let unavailable = Unavailable {
+            ranges: [client::KeyRange::prefix("b/")].into_iter().collect(),
+            ..Unavailable::default()
+        };
+        let allows = |state: &[(&str, &str)]| allows_without(&unavailable, &history, state, 30..=40);
+        assert!(allows(&[(A, "1")]) && !allows(&[]) && !allows(&[(A, "1"), (B, "1")]));
     }
 
     #[test]

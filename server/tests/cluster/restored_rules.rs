@@ -8,7 +8,7 @@ use crate::harness::{Cluster, contents};
 const SECRET: &str = "passport-4711";
 
 /// One host in each region, and one replica of each shard, which starts in the first.
-async fn hosts_in(regions: &[&'static str]) -> Cluster {
+pub(crate) async fn hosts_in(regions: &[&'static str]) -> Cluster {
     let mut cluster = Cluster::processes(regions.len());
     for (host, region) in cluster.hosts.iter_mut().zip(regions) {
         host.region = region;

@@ -2,6 +2,7 @@
 
 mod bucket;
 mod chains;
+mod outages;
 mod parts;
 mod points;
 mod s3;
