@@ -46,7 +46,7 @@ pub fn chosen() -> Option<&'static str> {
     static CHOSEN: std::sync::OnceLock<Option<&'static str>> = std::sync::OnceLock::new();
     *CHOSEN.get_or_init(|| {
         let wanted = std::env::var(VARIABLE).ok().filter(|wanted| !wanted.is_empty())?;
-        let known = ALL.into_iter().find(|known| *known == wanted);
+        let known = ALL.iter().copied().find(|known| *known == wanted);
         assert!(
             known.is_some(),
             "{VARIABLE}={wanted} is no seeded bug; there are {ALL:?}"
