@@ -123,7 +123,7 @@ const fn secure(nemesis: &'static str) -> Recipe {
 }
 
 /// Every bug, cheapest recipe first.
-const MUTANTS: [Mutant; 110] = [
+const MUTANTS: [Mutant; 112] = [
     of(
         "B1",
         &[
@@ -336,6 +336,8 @@ const MUTANTS: [Mutant; 110] = [
         "B173",
         &[Recipe::ClusterTests("continuous::outages::a_lost_region")],
     ),
+    of("B176", &[Recipe::Script("appends-keep-their-order")]),
+    of("B177", &[Recipe::Script("appends-keep-their-order")]),
 ];
 
 const fn of(bug: &'static str, recipes: &'static [Recipe]) -> Mutant {

@@ -76,6 +76,25 @@ impl Client {
         let (_, mut keys) = self.transact_with_keys(transaction).await?;
         keys.pop().ok_or_else(|| self.misanswered("an append").into())
     }
+
+    /// Whether this is a client of that cluster.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_of_cluster(&self, cluster_id: &str) -> bool {
+        self.shared().belongs_to(cluster_id).is_ok()
+    }
+
+    /// For a restore: later appends in the key's shard get numbers above an
+    /// [`append_floor`](crate::AvailableCut::append_floor) of another cluster.
+    #[doc(hidden)]
+    pub async fn raise_append_floor(&self, key: Bytes, append_floor: u64) -> Result<(), MutationError> {
+        let skip = proto::Compact {
+            key,
+            revision: 0,
+            append_floor,
+        };
+        self.mutate(mutation::Op::SkipRevisions(skip)).await.map(drop)
+    }
 }
 
 impl Action {

@@ -181,7 +181,7 @@ impl<'a> World<'a> {
                 config: config(plan, &host.name, join),
                 has_keyspace: plan.parts.has_keyspace(),
                 tiny_slices: plan.parts.has(Part::TinySlices).then_some(place),
-                has_json: plan.parts.has(Part::EntityRetries),
+                has_json: plan.parts.has(Part::EntityRetries) || plan.parts.has(Part::EntityAppends),
                 skew,
                 seed: chance.draw(),
                 sync_max: plan.sync_max,

@@ -74,6 +74,7 @@ impl Load<'_> {
             Part::EntityLarge => Run::complete(self, part, entities::large::work).boxed_local(),
             Part::EntityWatch => Run::complete(self, part, entities::watch::work).boxed_local(),
             Part::EntityLearning => Run::complete(self, part, entities::learning::work).boxed_local(),
+            Part::EntityAppends => Run::complete(self, part, entities::appends::work).boxed_local(),
             Part::Python => Run::complete(self, part, python::work).boxed_local(),
             Part::Greedy => Run::complete(self, part, greedy::work).boxed_local(),
             _ => return None,

@@ -100,6 +100,8 @@ pub enum Part {
     Limits,
     /// The survival goals of two prefixes change during the faults
     PrefixGoals,
+    /// Appends to plain keys and to moving entities, alone, in transactions and retried, with readers that follow them
+    EntityAppends,
 }
 
 /// The first needs the second.
@@ -126,6 +128,7 @@ pub(super) const CONFLICTS: &[(Part, Part)] = &[
     (Part::PreviousRelease, Part::Limits),
     (Part::PreviousRelease, Part::PrefixGoals),
     (Part::PreviousRelease, Part::Restore),
+    (Part::PreviousRelease, Part::EntityAppends),
     (Part::Tls, Part::Python),
     (Part::Confinement, Part::FiveVoters),
     (Part::Tenants, Part::EntityLearning),
@@ -273,7 +276,7 @@ impl Parts {
     }
 
     pub(crate) fn has_entities(&self) -> bool {
-        Part::ENTITIES.iter().any(|part| self.has(*part))
+        Part::ENTITIES.iter().any(|part| self.has(*part)) || self.has(Part::EntityAppends)
     }
 
     /// The same with one more.

@@ -181,6 +181,7 @@ fn scripted_swarm_schedules_hold() {
         "leases-across-splits-and-merges",
         "backup-after-a-missed-split",
         "applications",
+        "appends-keep-their-order",
         "entities-in-a-disaster",
         "deleted-values-are-erased",
         "confined-keys-stay",

@@ -291,6 +291,7 @@ pub async fn create_timed<E: From<CreateError>>(
             ..unavailable.clone()
         });
     }
+    manifest.raise_append_floor(cut.append_floor());
     manifest.keyspaces = keyspaces.await?;
     let base_parent = order.base.as_ref().and_then(|base| parent_of(&base.folder));
     manifest.base_parent = base_parent

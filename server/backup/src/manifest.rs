@@ -21,7 +21,8 @@ use super::unavailable::Unavailable;
 pub(super) const NAME: &str = "manifest.json";
 pub(super) const TEMPORARY_NAME: &str = "manifest.json.tmp";
 const FORMAT: u64 = 1;
-/// Of a manifest that is [sparse](Manifest::sparse) or has [`Manifest::begun_after`]. Release 0.5 does not read it.
+/// Of a manifest that is [sparse](Manifest::sparse) or has [`Manifest::begun_after`] or [`Manifest::append_floor`].
+/// Release 0.5 does not read it.
 pub(super) const FORMAT_SPARSE: u64 = 2;
 /// Of one that has [`Manifest::unavailable`], so that no older reader takes it for whole.
 pub(super) const FORMAT_PARTIAL: u64 = 3;
@@ -75,6 +76,9 @@ pub struct Manifest {
     /// [missing](Content::Missing).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unavailable: Option<Unavailable>,
+    /// The highest number of any appended key, deleted ones included.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub append_floor: Option<u64>,
     /// CRC-32C of this document with 0 here.
     pub checksum: u32,
 }
@@ -215,7 +219,16 @@ impl Manifest {
             missing_keyspaces: Vec::new(),
             missing_writes: Vec::new(),
             unavailable: None,
+            append_floor: None,
             checksum: 0,
+        }
+    }
+
+    /// Records a shard's append floor. Release 0.5 does not know the field.
+    pub(super) fn raise_append_floor(&mut self, floor: u64) {
+        if floor > 0 {
+            self.append_floor = self.append_floor.max(Some(floor));
+            self.format = self.format.max(FORMAT_SPARSE);
         }
     }
 

@@ -58,6 +58,11 @@ impl OfflineBackup {
         Ok(())
     }
 
+    /// Records the append floor of a shard that was added.
+    pub fn add_append_floor(&mut self, floor: u64) {
+        self.manifest.raise_append_floor(floor);
+    }
+
     /// Records that the keys of `range` could not be read.
     pub fn add_missing(&mut self, range: &KeyRange) -> Result<(), CreateError> {
         self.add(0, range, 0, [])?;

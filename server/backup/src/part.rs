@@ -125,6 +125,11 @@ pub fn restore_part<'a>(
         if let Part::Entity(name) = &selection.part {
             SavedEntity::find(chain, &client.entity_named(name)?)?;
         }
+        let prefix = match &selection.part {
+            Part::Prefix(prefix) => prefix.clone(),
+            Part::Entity(name) => format!("{}/at/", client.entity_named(name)?.collection()).into(),
+        };
+        crate::revisions::carry_append_floor(client, chain, &KeyRange::prefix(prefix)).await?;
         closure.note_writes();
         let writer = Restore {
             client: &client.for_restore(),

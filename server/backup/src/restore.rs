@@ -178,6 +178,7 @@ pub async fn restore_with<E: From<RestoreError>>(
         refuse_keys(client).await?;
     }
     crate::revisions::skip_ahead(client, chain, options, progress).await?;
+    crate::revisions::carry_append_floor(client, chain, &KeyRange::all()).await?;
     prepare.await?;
     let outdated = match options.into_non_empty {
         true => Box::pin(crate::entities::reconcile(client, chain, &KeyRange::all())).await?,

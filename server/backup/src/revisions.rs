@@ -1,8 +1,9 @@
-//! Revisions after a restore.
+//! Revisions and appended keys after a restore.
 //!
 //! Clients of the lost cluster remember its revisions, including some from after the backup. If the new cluster
 //! used them again, a resumed watch would wait in silence and a fencing token would go back. So every shard skips
 //! far ahead and compacts there, as etcd's `--bump-revision` and `--mark-compacted` do.
+//! Likewise, a reader that continues after its last appended key would miss the new ones if they sorted before it.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -49,16 +50,9 @@ pub(crate) async fn skip_ahead(
         if options.into_non_empty && client.get(key.clone()).await?.revision >= backed_up(chain, &range) {
             return Ok(());
         }
-        skip(client, &key, target)
-            .await
-            .map_err(|source| RestoreError::Write {
-                key: key.escape_ascii().to_string(),
-                source,
-            })
+        once_adopted(&key, || client.skip_revisions(key.clone(), target)).await
     };
-    let next = |range: &KeyRange| (!range.end.is_empty()).then(|| client.locate(&range.end).range);
-    let ranges: Vec<KeyRange> = std::iter::successors(Some(client.locate(b"").range), next).collect();
-    match stream::iter(ranges)
+    match stream::iter(shards_of(client, &KeyRange::all()))
         .map(Ok)
         .try_for_each_concurrent(SHARDS_AT_ONCE, raise)
         .await
@@ -77,20 +71,63 @@ pub(crate) async fn skip_ahead(
     }
 }
 
+/// Raises the append floors of the shards that hold `keys`, unless they are of the cluster that the backup is of.
+pub(crate) async fn carry_append_floor(
+    client: &Client,
+    chain: &Chain,
+    keys: &KeyRange,
+) -> Result<(), RestoreError> {
+    let floor = chain
+        .backups()
+        .iter()
+        .filter_map(|it| it.manifest.append_floor)
+        .max();
+    let Some(floor) = floor.filter(|_| !client.is_of_cluster(&chain.latest().manifest.cluster_id)) else {
+        return Ok(());
+    };
+    let raise = |range: KeyRange| async move {
+        let key = range.start.max(Bytes::from_static(&[0]));
+        once_adopted(&key, || {
+            client.raise_append_floor(key.clone(), floor.saturating_add(GAP_MIN))
+        })
+        .await
+    };
+    stream::iter(shards_of(client, keys))
+        .map(Ok)
+        .try_for_each_concurrent(SHARDS_AT_ONCE, raise)
+        .await
+}
+
+/// The whole range of each shard that holds some of `keys`.
+fn shards_of(client: &Client, keys: &KeyRange) -> Vec<KeyRange> {
+    let next = |range: &KeyRange| {
+        (!range.end.is_empty() && keys.contains(&range.end)).then(|| client.locate(&range.end).range)
+    };
+    std::iter::successors(Some(client.locate(&keys.start).range), next).collect()
+}
+
 /// The highest revision that the backup has for any key of `range`.
 fn backed_up(chain: &Chain, range: &KeyRange) -> u64 {
     let overlapping = chain.overlapping(range);
     overlapping.map(|shard| shard.revision).max().unwrap_or(0)
 }
 
-async fn skip(client: &Client, key: &Bytes, revision: u64) -> Result<(), MutationError> {
+async fn once_adopted<T, F: Future<Output = Result<T, MutationError>>>(
+    key: &Bytes,
+    write: impl Fn() -> F,
+) -> Result<(), RestoreError> {
     let started = Instant::now();
     loop {
-        match client.skip_revisions(key.clone(), revision).await {
+        match write().await {
             Err(MutationError::Invalid { .. }) if started.elapsed() < ADOPTION_TIMEOUT => {
                 tokio::time::sleep(RETRY_PAUSE).await
             }
-            done => return done.map(drop),
+            done => {
+                let key = key.escape_ascii().to_string();
+                return done
+                    .map(drop)
+                    .map_err(|source| RestoreError::Write { key, source });
+            }
         }
     }
 }

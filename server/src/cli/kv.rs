@@ -203,6 +203,7 @@ pub struct KeyHistoryArgs {
                   and lease; \"is\" may be =, !=, < or >. Or it has unchanged, the token of a scan, and \
                   optionally start and end. The actions are put (with value, and optionally lease or \
                   ttl_ms), add (with delta, and optionally ttl_ms), \
+                  append (a prefix, with value, and optionally ttl_ms), \
                   get, delete, scan (with end, limit and reverse), count and delete_range (with end). \
                   Each comparison and action may name an entity. \
                   \"then\" may end with actions such as {\"destroy\": \"users/ann\"}, which delete an entity."

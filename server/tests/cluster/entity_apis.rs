@@ -7,7 +7,7 @@ use crate::harness::{Cluster, eventually};
 use crate::http::fetch;
 
 /// A host in `us`, one in `eu`, and the collection `users`. Nothing moves by itself.
-async fn two_regions() -> (Cluster, Shell) {
+pub(crate) async fn two_regions() -> (Cluster, Shell) {
     let mut cluster = Cluster::processes(2);
     (cluster.hosts[0].region, cluster.hosts[1].region) = ("us", "eu");
     cluster.launch().await;

@@ -10,6 +10,7 @@ mod account;
 mod affinity;
 mod alarm_advice;
 mod alarms;
+mod appends;
 mod arrows;
 mod backups;
 mod bad_input;

@@ -23,7 +23,6 @@ use super::request_ids::without_appends;
 use super::rules::Rules;
 use super::session::{Effect, Remembered};
 use super::store::ShardStore;
-use crate::seeded_bug;
 
 /// What follows the prefix in the key of an append. The SDK has the same bytes.
 const PLACEHOLDER: &[u8] = b"~ffffffffffffffff";
@@ -161,9 +160,7 @@ impl State {
     }
 
     pub(super) fn raise_append_floor(&mut self, number: u64) {
-        // Seeded bug B177: a shard ignores the numbers that other shards have given out.
-        if self.rules >= Rules::V9 && number <= self.clock_number() + AHEAD_MAX && !seeded_bug::is_on("B177")
-        {
+        if self.rules >= Rules::V9 && number <= self.clock_number() + AHEAD_MAX {
             self.append_floor = self.append_floor.max(number);
         }
     }

@@ -124,7 +124,8 @@ impl ShardStore {
     pub fn export_request_ids(&self, prefix: [u8; 8]) -> Option<Bytes> {
         let state = &self.shared.read().state;
         let mut exported = state.request_ids.export(prefix, state.request_clock_ms())?;
-        if state.append_floor > 0 {
+        // Seeded bug B177: a move leaves the append floor behind.
+        if state.append_floor > 0 && !crate::seeded_bug::is_on("B177") {
             exported.extend(super::request_ids::floor_record(prefix, state.append_floor));
         }
         Some(exported.into())

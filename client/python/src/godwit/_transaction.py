@@ -284,7 +284,7 @@ class AsyncEntityScope(AsyncScope):
 
     @during_run
     def destroy(self) -> None:
-        """Removes the entity with its keys at the commit. If it gets a key afterwards, only its earlier keys go."""
+        """Removes the entity with its keys at the commit. After a later put, add or append, only those go."""
         self.delete_range()
         self._is_destroyed = True
 

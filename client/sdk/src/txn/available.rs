@@ -18,6 +18,7 @@ use crate::proto::Hold;
 pub struct AvailableCut {
     cut: Cut,
     undecided: Vec<KeyRange>,
+    append_floor: u64,
 }
 
 impl Client {
@@ -29,6 +30,7 @@ impl Client {
             Ok(AvailableCut {
                 cut: cut.map_err(|failure| self.failed(failure))?,
                 undecided: std::mem::take(&mut gates.undecided),
+                append_floor: gates.append_floor,
             })
         })
     }
@@ -54,6 +56,12 @@ impl AvailableCut {
         let (_, revision) = self.cut.0.at(&range.start)?;
         let mut pieces = self.cut.0.overlapping(range);
         pieces.all(|(_, other)| other == revision).then_some(*revision)
+    }
+
+    /// No key that was appended in the available shards before the cut has a higher number, not even a deleted one.
+    #[must_use]
+    pub fn append_floor(&self) -> u64 {
+        self.append_floor
     }
 
     /// The shards with prepared writes whose outcome only a lost shard knows. The cut is without those writes.

@@ -57,6 +57,8 @@ pub(super) struct Gates {
     lost: Lost,
     /// As in the last pass.
     pub(super) undecided: Vec<KeyRange>,
+    /// The highest of the last pass.
+    pub(super) append_floor: u64,
 }
 
 /// Ranges that a cut leaves out. It passes the locks of the transactions that have their anchors there.
@@ -75,6 +77,7 @@ pub(super) struct Pass {
     /// The pieces in which locks were passed.
     undecided: Vec<KeyRange>,
     pub(super) revisions: RangeMap<u64>,
+    append_floor: u64,
     round_trips: ByShard,
 }
 
@@ -105,6 +108,7 @@ impl Gates {
             timed_closings_left: TIMED_CLOSINGS_MAX,
             round_trips: BTreeMap::new(),
             lost: Lost::default(),
+            append_floor: 0,
             undecided: Vec::new(),
         }
     }
@@ -140,6 +144,7 @@ impl Gates {
                 _ => self.set(budget, &revisions, hold, Pace::AtOnce).await?,
             };
             let is_locked = found.is_locked();
+            self.append_floor = found.append_floor;
             (revisions, self.undecided) = (found.revisions, found.undecided);
             attempts += 1;
             // Seeded bug B60: a cut from one pass.
@@ -275,6 +280,7 @@ async fn delayed_pass(
         locked: Vec::new(),
         undecided: Vec::new(),
         revisions: RangeMap::default(),
+        append_floor: 0,
         round_trips: BTreeMap::new(),
     };
     for ((answer, took), (shard, part)) in try_join_all(calls).await?.into_iter().zip(parts) {
@@ -290,6 +296,7 @@ async fn delayed_pass(
             (result.current, result.locked) = (true, false);
         }
         pass.is_current &= result.current;
+        pass.append_floor = pass.append_floor.max(result.append_floor);
         pass.locked.extend(result.locked.then_some(shard));
         pass.round_trips.insert(shard, took);
         for ReadSpan { start, end, .. } in part.reads {

@@ -47,6 +47,7 @@ pub(super) async fn create(
             Some(store) => backup.add(store.shard_id(), range, store.revision(), pages(store, range))?,
             None => backup.add_missing(range)?,
         }
+        backup.add_append_floor(store.as_ref().map_or(0, |store| store.append_floor()));
         // Lets a signal end the backup.
         tokio::task::yield_now().await;
     }

@@ -101,3 +101,27 @@ async fn a_reader_that_keeps_abandoning_locks_does_not_starve_a_writer() {
     }
     writer.await.unwrap().unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_append_needs_write_access_to_its_prefix_and_no_more() {
+    let secure = Secure::describe(1).start().await;
+    secure.add_user(
+        "ann",
+        &["write a/ a0", "write z/ z0", "read r/ r0", "write s/~f s0"],
+    );
+    let ann = secure.client(secure.tls("client.ann")).await;
+    let appends = |other| {
+        Transaction::new()
+            .then(Action::append("a/a/", ""))
+            .then(Action::append(other, ""))
+    };
+    assert_ne!(ann.locate(b"a/").range, ann.locate(b"z/").range);
+    let (_, keys) = ann.transact_with_keys(appends("z/")).await.unwrap();
+    let root = secure.client(secure.tls("client.root")).await;
+    for key in keys {
+        assert!(root.get(key).await.unwrap().pair.is_some());
+    }
+    for prefix in ["r/", "s/"] {
+        refused(ann.transact(appends(prefix)).await, "no write access");
+    }
+}

@@ -1,5 +1,6 @@
 //! A replica's state and its file.
 
+mod appends;
 mod batches;
 mod bit_flips;
 mod changes;

@@ -68,6 +68,7 @@ fn united(passes: &[Pass]) -> Pass {
         is_current: passes.iter().all(|it| it.is_current),
         locked: passes.iter().flat_map(|it| it.locked.clone()).collect(),
         undecided: Vec::new(),
+        append_floor: 0,
         revisions: passes
             .iter()
             .flat_map(|it| it.revisions.iter().cloned())

@@ -1,5 +1,6 @@
 //! The workloads of entities. Each has a client in every region, and moves its entities all the time.
 
+pub(in crate::swarm) mod appends;
 mod history;
 pub(in crate::swarm) mod large;
 pub(in crate::swarm) mod learning;
