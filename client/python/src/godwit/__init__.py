@@ -1,6 +1,8 @@
 """Godwit's Python client: `Client` blocks, and `AsyncClient` is for asyncio. Durations are in seconds."""
 
 from ._blocking import (
+    ChangeGroup,
+    Changes,
     Client,
     Collection,
     CollectionWatch,
@@ -12,6 +14,7 @@ from ._blocking import (
     Watch,
 )
 from ._cache import Cache
+from ._changes import AsyncChangeGroup, AsyncChanges
 from ._client import AsyncClient
 from ._collection import AsyncCollection, AsyncCollectionWatch
 from ._credentials import Credentials
@@ -34,11 +37,24 @@ from ._errors import (
 from ._held import Lock
 from ._stream import AsyncStream
 from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction, PendingKey
-from ._types import CollectionEvent, CollectionPair, Event, KeyValue, Leader, Lease, Location
+from ._types import (
+    Batch,
+    CollectionEvent,
+    CollectionPair,
+    Event,
+    KeyValue,
+    Leader,
+    Lease,
+    Location,
+    ReadMode,
+    Stale,
+)
 from ._watch import AsyncWatch
 
 __all__ = [
     "AccessError",
+    "AsyncChangeGroup",
+    "AsyncChanges",
     "AsyncClient",
     "AsyncCollection",
     "AsyncCollectionWatch",
@@ -48,7 +64,10 @@ __all__ = [
     "AsyncStream",
     "AsyncTransaction",
     "AsyncWatch",
+    "Batch",
     "Cache",
+    "ChangeGroup",
+    "Changes",
     "Client",
     "ClosedError",
     "Collection",
@@ -72,7 +91,9 @@ __all__ = [
     "OutOfRangeError",
     "PendingKey",
     "PreconditionError",
+    "ReadMode",
     "Scope",
+    "Stale",
     "Stream",
     "Transaction",
     "UnavailableError",

@@ -3,13 +3,14 @@ updates caches. Transaction functions run in the caller's thread."""
 
 import copy
 import functools
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Generic, ParamSpec, Self, TypeVar
+from typing import Any, Generic, ParamSpec, Self, TypeVar
 
 from ._attempts import Attempts
 from ._background import Block, run
 from ._cache import Cache
+from ._changes import AsyncChangeGroup, AsyncChanges
 from ._client import AsyncClient
 from ._collection import AsyncCollection, AsyncCollectionWatch
 from ._credentials import Credentials
@@ -17,10 +18,20 @@ from ._entity import AsyncEntity
 from ._held import Lock
 from ._lock import DEFAULT_TTL_S
 from ._paging import collection_pages, location_pages, pages
-from ._stream import AsyncStream
 from ._transaction import AsyncEntityScope, AsyncScope, AsyncTransaction, listed
 from ._transport import DEFAULT_TIMEOUT_S
-from ._types import CollectionEvent, CollectionPair, Event, KeyValue, Leader, Lease, Location, scan_request
+from ._types import (
+    Batch,
+    CollectionEvent,
+    CollectionPair,
+    Event,
+    KeyValue,
+    Leader,
+    Lease,
+    Location,
+    ReadMode,
+    scan_request,
+)
 from ._watch import AsyncWatch
 from .store.v1 import store_pb2 as pb
 
@@ -87,7 +98,7 @@ class Transaction(Scope):
 class Stream(Generic[T]):
     """The blocking form of `AsyncStream`."""
 
-    def __init__(self, stream: AsyncStream[T]) -> None:
+    def __init__(self, stream: AsyncIterator[T]) -> None:
         self._stream = stream
 
     def __iter__(self) -> Self:
@@ -124,6 +135,35 @@ class CollectionWatch(Stream[list[CollectionEvent]]):
         return self._stream.resume_token
 
 
+class Changes(Stream[Batch]):
+    """The blocking form of `AsyncChanges`."""
+
+    _stream: AsyncChanges
+
+    @property
+    def resume_token(self) -> bytes:
+        return self._stream.resume_token
+
+
+class ChangeGroup(Stream[tuple[Any, Batch]]):
+    """The blocking form of `AsyncChangeGroup`. Other threads may add and remove while one reads."""
+
+    _stream: AsyncChangeGroup
+
+    def add(
+        self,
+        name: Hashable,
+        entity: "Entity",
+        prefix: str | bytes = b"",
+        *,
+        resume_token: bytes | None = None,
+    ) -> None:
+        run(self._stream.add(name, entity._entity, prefix, resume_token=resume_token))
+
+    def remove(self, name: Hashable) -> None:
+        run(self._stream.remove(name))
+
+
 class Entity:
     """The blocking form of `AsyncEntity`."""
 
@@ -136,6 +176,7 @@ class Entity:
         self.append = _blocking(entity.append)
         self.delete = _blocking(entity.delete)
         self.delete_range = _blocking(entity.delete_range)
+        self.scan_with_token = _blocking(entity.scan_with_token)
         self.count = _blocking(entity.count)
         self.create = _blocking(entity.create)
         self.destroy = _blocking(entity.destroy)
@@ -152,10 +193,16 @@ class Entity:
         end: str | bytes = b"",
         limit: int | None = None,
         reverse: bool = False,
+        read: ReadMode | None = None,
     ) -> Iterator[KeyValue]:
-        request = self._entity._scan_request(prefix, start, end, reverse=reverse)
+        request = self._entity._scan_request(prefix, start, end, reverse=reverse, read=read)
         for page in _iterate(pages(self._entity._transport, request, limit)):
             yield from page.pairs
+
+    def changes(
+        self, prefix: str | bytes = b"", *, resume_token: bytes | None = None
+    ) -> AbstractContextManager[Changes]:
+        return Block(self._entity.changes(prefix, resume_token=resume_token), Changes)
 
     def watch(self) -> AbstractContextManager[Stream[dict[bytes, bytes]]]:
         return Block(self._entity.watch(), Stream)
@@ -209,8 +256,10 @@ class Client:
     def close(self) -> None:
         run(self._client.close())
 
-    def get(self, key: str | bytes, *, snapshot: bytes | None = None) -> KeyValue | None:
-        return run(self._client.get(key, snapshot=snapshot))
+    def get(
+        self, key: str | bytes, *, snapshot: bytes | None = None, read: ReadMode | None = None
+    ) -> KeyValue | None:
+        return run(self._client.get(key, snapshot=snapshot, read=read))
 
     def put(
         self, key: str | bytes, value: str | bytes, *, ttl: float | None = None, lease: Lease | None = None
@@ -235,8 +284,9 @@ class Client:
         limit: int | None = None,
         reverse: bool = False,
         snapshot: bytes | None = None,
+        read: ReadMode | None = None,
     ) -> Iterator[KeyValue]:
-        request = scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot)
+        request = scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot, read=read)
         for page in _iterate(pages(self._client._transport, request, limit)):
             yield from page.pairs
 
@@ -247,8 +297,9 @@ class Client:
         start: str | bytes = b"",
         end: str | bytes = b"",
         snapshot: bytes | None = None,
+        read: ReadMode | None = None,
     ) -> int:
-        return run(self._client.count(prefix, start=start, end=end, snapshot=snapshot))
+        return run(self._client.count(prefix, start=start, end=end, snapshot=snapshot, read=read))
 
     def snapshot(
         self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
@@ -316,6 +367,9 @@ class Client:
 
     def entity(self, collection: str, id: str, *, passive: bool = False) -> Entity:
         return Entity(self._client.entity(collection, id, passive=passive))
+
+    def change_group(self) -> AbstractContextManager[ChangeGroup]:
+        return Block(self._client.change_group(), ChangeGroup)
 
     def collection(self, name: str) -> Collection:
         return Collection(self._client.collection(name))

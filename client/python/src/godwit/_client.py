@@ -8,6 +8,7 @@ from typing import Self, TypeVar
 from ._attempts import Attempts
 from ._block import AsyncBlock
 from ._cache import Cache, Mirror
+from ._changes import AsyncChangeGroup
 from ._collection import AsyncCollection
 from ._credentials import Credentials
 from ._entity import AsyncEntity
@@ -24,10 +25,13 @@ from ._types import (
     Leader,
     Lease,
     Location,
+    ReadMode,
+    Stale,
     decode_leader,
     decode_pair,
     encode,
     put_request,
+    read_options,
     scan_request,
     snapshot_token,
     ttl_ms,
@@ -71,10 +75,12 @@ class AsyncClient:
         """Waits up to 5 s for releases of locks, and disconnects. Other calls raise `ClosedError`."""
         await self._transport.close()
 
-    async def get(self, key: str | bytes, *, snapshot: bytes | None = None) -> KeyValue | None:
-        """Reads a key, linearizably or in a snapshot."""
-        request = pb.GetRequest(key=encode(key), snapshot=snapshot_token(snapshot))
-        lock = None if snapshot else self._transport.locks.find(request.key)
+    async def get(
+        self, key: str | bytes, *, snapshot: bytes | None = None, read: ReadMode | None = None
+    ) -> KeyValue | None:
+        """Reads a key, linearizably or in a snapshot. Without a mode, `read` follows the read rules."""
+        request = pb.GetRequest(key=encode(key), snapshot=snapshot_token(snapshot), read=read_options(read))
+        lock = None if snapshot or isinstance(read, Stale) else self._transport.locks.find(request.key)
         found = await self._transport.call(lambda stub: stub.Get, request)
         pair = decode_pair(found.pair) if found.HasField("pair") else None
         if lock:
@@ -120,10 +126,13 @@ class AsyncClient:
         limit: int | None = None,
         reverse: bool = False,
         snapshot: bytes | None = None,
+        read: ReadMode | None = None,
     ) -> AsyncIterator[KeyValue]:
         """The pairs that begin with `prefix` and lie in [start, end), in key order."""
         async for page in pages(
-            self._transport, scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot), limit
+            self._transport,
+            scan_request(prefix, start, end, reverse=reverse, snapshot=snapshot, read=read),
+            limit,
         ):
             for pair in page.pairs:
                 yield pair
@@ -135,9 +144,10 @@ class AsyncClient:
         start: str | bytes = b"",
         end: str | bytes = b"",
         snapshot: bytes | None = None,
+        read: ReadMode | None = None,
     ) -> int:
         """The number of pairs that `scan` would return."""
-        request = scan_request(prefix, start, end, snapshot=snapshot)
+        request = scan_request(prefix, start, end, snapshot=snapshot, read=read)
         request.count_only = True
         return (await self._transport.call(lambda stub: stub.Scan, request)).count
 
@@ -257,6 +267,10 @@ class AsyncClient:
         A `passive` handle's reads and writes of keys do not count as uses, so they cannot make it move.
         """
         return AsyncEntity(self._transport, collection, id, passive=passive)
+
+    def change_group(self) -> AbstractAsyncContextManager[AsyncChangeGroup]:
+        """One iterator over the `changes` of many entities, which end with the block."""
+        return AsyncChangeGroup()
 
     def collection(self, name: str) -> AsyncCollection:
         """All entities of a collection. Its calls raise `PreconditionError` unless it exists."""

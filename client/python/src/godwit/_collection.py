@@ -4,14 +4,14 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager
 
 from ._paging import collection_pages
-from ._stream import AsyncStream
+from ._stream import SingleStream
 from ._transport import Transport
 from ._types import CollectionEvent, CollectionPair, decode_collection_event
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
 
 
-class AsyncCollectionWatch(AsyncStream[list[CollectionEvent]]):
+class AsyncCollectionWatch(SingleStream[list[CollectionEvent]]):
     """Every change once, in batches that are never empty, in order for each entity. A move is no change."""
 
     _request: pb.CollectionWatchRequest

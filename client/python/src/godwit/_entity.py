@@ -4,12 +4,23 @@ import math
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager
 
-from ._errors import UnknownOutcomeError
+from ._changes import AsyncChanges
+from ._errors import UnknownOutcomeError, UnsupportedError
 from ._paging import pages
 from ._ranges import bounds_of
-from ._stream import AsyncStream
+from ._stream import AsyncStream, SingleStream
 from ._transport import Transport
-from ._types import KeyValue, Location, decode_location, decode_pair, delete_range_operation, encode, ttl_ms
+from ._types import (
+    KeyValue,
+    Location,
+    ReadMode,
+    decode_location,
+    decode_pair,
+    delete_range_operation,
+    encode,
+    read_options,
+    ttl_ms,
+)
 from .store.v1 import store_pb2 as pb
 from .store.v1.store_pb2_grpc import StoreStub
 
@@ -25,8 +36,10 @@ class AsyncEntity:
         self._transport = transport
         self._passive = passive
 
-    async def get(self, key: str | bytes) -> KeyValue | None:
-        request = pb.EntityGetRequest(entity=self.name, key=encode(key), passive=self._passive)
+    async def get(self, key: str | bytes, *, read: ReadMode | None = None) -> KeyValue | None:
+        request = pb.EntityGetRequest(
+            entity=self.name, key=encode(key), passive=self._passive, read=read_options(read)
+        )
         found = await self._transport.call(lambda stub: stub.EntityGet, request)
         return decode_pair(found.pair) if found.HasField("pair") else None
 
@@ -80,19 +93,59 @@ class AsyncEntity:
         end: str | bytes = b"",
         limit: int | None = None,
         reverse: bool = False,
+        read: ReadMode | None = None,
     ) -> AsyncIterator[KeyValue]:
         async for page in pages(
-            self._transport, self._scan_request(prefix, start, end, reverse=reverse), limit
+            self._transport, self._scan_request(prefix, start, end, reverse=reverse, read=read), limit
         ):
             for pair in page.pairs:
                 yield pair
 
+    async def scan_with_token(
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        limit: int | None = None,
+        reverse: bool = False,
+        read: ReadMode | None = None,
+    ) -> tuple[list[KeyValue], bytes]:
+        """The pairs of `scan`, and a token from which `changes` misses nothing.
+
+        Changes during a scan of several pages may come again.
+        """
+        request = self._scan_request(prefix, start, end, reverse=reverse, read=read)
+        pairs: list[KeyValue] = []
+        token = b""
+        async for page in pages(self._transport, request, 1 if limit == 0 else limit):
+            if not (token := token or page.resume_token):
+                raise UnsupportedError("the cluster lacks entity_changes: finish its upgrade")
+            pairs += page.pairs
+            if request.read.mode == pb.ReadOptions.STALE:  # No page may be older than the token.
+                request.read.CopyFrom(pb.ReadOptions(mode=pb.ReadOptions.FOLLOWER))
+        return pairs[:limit], token
+
     async def count(
-        self, prefix: str | bytes = b"", *, start: str | bytes = b"", end: str | bytes = b""
+        self,
+        prefix: str | bytes = b"",
+        *,
+        start: str | bytes = b"",
+        end: str | bytes = b"",
+        read: ReadMode | None = None,
     ) -> int:
-        request = self._scan_request(prefix, start, end)
+        request = self._scan_request(prefix, start, end, read=read)
         request.count_only = True
         return (await self._transport.call(lambda stub: stub.EntityScan, request)).count
+
+    def changes(
+        self, prefix: str | bytes = b"", *, resume_token: bytes | None = None
+    ) -> AbstractAsyncContextManager[AsyncChanges]:
+        """The changes of the keys with `prefix`, from `resume_token` or from when the block is entered.
+
+        The entity may have any size, and need not exist. A move is no change.
+        """
+        return AsyncChanges(self._transport, self.name, prefix, resume_token)
 
     def watch(self) -> AbstractAsyncContextManager[AsyncStream[dict[bytes, bytes]]]:
         """All values, now and after changes. After a move or reconnection it skips to the current ones."""
@@ -141,7 +194,13 @@ class AsyncEntity:
         await self._transport.call(lambda stub: stub.EntityUnpin, pb.EntityRequest(entity=self.name))
 
     def _scan_request(
-        self, prefix: str | bytes, start: str | bytes, end: str | bytes, *, reverse: bool = False
+        self,
+        prefix: str | bytes,
+        start: str | bytes,
+        end: str | bytes,
+        *,
+        reverse: bool = False,
+        read: ReadMode | None = None,
     ) -> pb.EntityScanRequest:
         return pb.EntityScanRequest(
             entity=self.name,
@@ -149,11 +208,12 @@ class AsyncEntity:
             start=encode(start),
             end=encode(end),
             reverse=reverse,
+            read=read_options(read),
             passive=self._passive,
         )
 
 
-class _States(AsyncStream[dict[bytes, bytes]]):
+class _States(SingleStream[dict[bytes, bytes]]):
     _request: pb.EntityRequest
     _values: dict[bytes, bytes]
 

@@ -81,8 +81,14 @@ _BY_CODE: dict[StatusCode, type[GodwitError]] = {
 
 
 def from_status(status: RpcError) -> GodwitError:
-    error = _BY_CODE.get(status.code(), GodwitError)(
-        status.details() or f"the host answered {status.code().name}"
-    )
-    error.code = status.code()
+    return _of(status.code(), status.details())
+
+
+def from_code(number: int, message: str) -> GodwitError:
+    return _of(next((code for code in StatusCode if code.value[0] == number), StatusCode.UNKNOWN), message)
+
+
+def _of(code: StatusCode, message: str | None) -> GodwitError:
+    error = _BY_CODE.get(code, GodwitError)(message or f"the host answered {code.name}")
+    error.code = code
     return error

@@ -12,11 +12,18 @@ VERSION_8 = "passive"
 """The last feature of cluster version 8, below which this client does not work."""
 RETRY_OUTCOMES = "retry_outcomes"
 APPEND = "append"
+ENTITY_CHANGES = "entity_changes"
+READ_MODES = "read_modes"
+READS = pb.GetRequest, pb.ScanRequest, pb.EntityGetRequest, pb.EntityScanRequest
 
 
 def needed_by(request: Message) -> set[str]:
     if isinstance(request, pb.EntityRequest | pb.EntityMoveRequest) and request.request_id:
         return {VERSION_8, RETRY_OUTCOMES}
+    if isinstance(request, pb.EntityChangesRequest):
+        return {VERSION_8, ENTITY_CHANGES}
+    if isinstance(request, READS) and request.HasField("read"):
+        return {VERSION_8, READ_MODES}
     if _appends(request):
         return {VERSION_8, APPEND}
     return {VERSION_8}

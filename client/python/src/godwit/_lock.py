@@ -15,7 +15,7 @@ from ._connection import Connection
 from ._errors import GodwitError, InvalidError, LockLostError, UnavailableError, UsageError
 from ._function import refuse_within_function
 from ._held import Lock
-from ._stream import AsyncStream
+from ._stream import SingleStream
 from ._transport import TIMEOUT_MAX_S, Answer, Transport
 from ._types import Leader, decode_leader, ttl_ms
 from .store.v1 import store_pb2 as pb
@@ -25,7 +25,7 @@ DEFAULT_TTL_S = 15.0
 QUEUE_INFIX = b"\0waiter/"
 
 
-class Observer(AsyncStream[Leader | None]):
+class Observer(SingleStream[Leader | None]):
     _request: pb.LeaderRequest
     _last: pb.LeaderResponse | None = None
 

@@ -15,6 +15,8 @@ class Page(NamedTuple):
     pairs: list[KeyValue]
     token: bytes
     """Of the snapshot, or of the entity's state."""
+    resume_token: bytes
+    """For an entity's `changes`."""
 
 
 async def pages(
@@ -26,15 +28,15 @@ async def pages(
         request.limit = int(min(wanted, PAGE_PAIRS_MAX))
         if isinstance(request, pb.ScanRequest):
             plain = await transport.call(lambda stub: stub.Scan, request)
-            pairs, bound, token = plain.pairs, plain.next, plain.snapshot
+            pairs, bound, token, resume_token = plain.pairs, plain.next, plain.snapshot, b""
             request.snapshot = token
         else:
             own = await transport.call(lambda stub: stub.EntityScan, request)
-            pairs, bound, token = own.pairs, own.next, own.token
+            pairs, bound, token, resume_token = own.pairs, own.next, own.token, own.resume_token
         # The first page's token stands for all pages, so none may be older than it.
         request.unconfirmed = False
         wanted -= len(pairs)
-        yield Page([decode_pair(pair) for pair in pairs], token)
+        yield Page([decode_pair(pair) for pair in pairs], token, resume_token)
         if not bound:
             return
         if request.reverse:

@@ -33,7 +33,7 @@ class AsyncStream(ABC, Generic[T]):
     def __init__(self, transport: Transport, request: Message) -> None:
         self._transport = transport
         self._request = request
-        self._call: _Call | None = None
+        self._call: Inbox | None = None
         self._resuming: asyncio.Task[None] | None = None
         self._items: Iterator[T] = iter(())
         self._closed = False
@@ -43,10 +43,7 @@ class AsyncStream(ABC, Generic[T]):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self._closed = True
-        if self._resuming:
-            self._resuming.cancel()
-        self._disconnect()
+        self._close()
 
     def __aiter__(self) -> Self:
         return self
@@ -73,14 +70,20 @@ class AsyncStream(ABC, Generic[T]):
         raise StopAsyncIteration
 
     @abstractmethod
-    def _start(self, stub: StoreStub) -> Iterator[Message]:
+    def _connect(self, connection: Connection) -> "Inbox":
         """Makes the call that continues after the items so far."""
 
     @abstractmethod
     def _decode(self, response: Any) -> Iterator[T]:
         """The response's items. They are all read before the next response or call."""
 
-    def _take(self, call: "_Call") -> None:
+    def _close(self) -> None:
+        self._closed = True
+        if self._resuming:
+            self._resuming.cancel()
+        self._disconnect()
+
+    def _take(self, call: "Inbox") -> None:
         try:
             self._items = self._decode(call.take())
         except GodwitError as error:
@@ -94,7 +97,7 @@ class AsyncStream(ABC, Generic[T]):
         await self._transport.retry(self._open, self._request)
 
     async def _open(self, connection: Connection, timeout: float) -> None:
-        call = _Call(connection, self._start(connection.stub))
+        call = self._connect(connection)
         try:
             async with asyncio.timeout(timeout):
                 await call.wait()
@@ -112,33 +115,67 @@ class AsyncStream(ABC, Generic[T]):
         self._call = None
 
 
-class _Call:
-    """Receives each response in a thread, and queues it. An error follows the responses before it."""
+class SingleStream(AsyncStream[T]):
+    """One that has a gRPC stream of its own."""
 
-    def __init__(self, connection: Connection, responses: Any) -> None:
-        connection.calls.add(self)
+    @abstractmethod
+    def _start(self, stub: StoreStub) -> Iterator[Message]:
+        """Makes the call that continues after the items so far."""
+
+    def _connect(self, connection: Connection) -> "Inbox":
+        return Call(connection, self._start(connection.stub))
+
+
+class Inbox(ABC):
+    """The responses of a call that have arrived. An error follows the responses before it."""
+
+    def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self._responses = responses
         self._queue: deque[Message] = deque()
         self._queued_bytes = 0
         self._end: BaseException | None = None
-        self._pending: asyncio.Future[Message | None] | None = None
-        self._receive()
 
     @property
     def is_readable(self) -> bool:
         return bool(self._queue) or self._end is not None
 
+    @abstractmethod
     async def wait(self) -> None:
-        while self._pending and not self.is_readable:
-            await asyncio.wait([self._pending])
+        """Until it is readable."""
 
-    def take(self) -> Message:
-        """The call must be readable."""
+    @abstractmethod
+    def close(self) -> None:
+        """Ends the call."""
+
+    def take(self) -> Any:
+        """It must be readable."""
         if self._end and not self._queue:
             raise self._end
         response = self._queue.popleft()
         self._queued_bytes -= _size_of(response)
+        return response
+
+    def _push(self, response: Message) -> None:
+        self._queue.append(response)
+        self._queued_bytes += _size_of(response)
+
+
+class Call(Inbox):
+    """Receives each response in a thread."""
+
+    def __init__(self, connection: Connection, responses: Any) -> None:
+        super().__init__(connection)
+        connection.calls.add(self)
+        self._responses = responses
+        self._pending: asyncio.Future[Message | None] | None = None
+        self._receive()
+
+    async def wait(self) -> None:
+        while self._pending and not self.is_readable:
+            await asyncio.wait([self._pending])
+
+    def take(self) -> Any:
+        response = super().take()
         self._receive()
         return response
 
@@ -165,8 +202,7 @@ class _Call:
         elif done.cancelled() or (response := done.result()) is None:
             self._end = UnavailableError("the stream has ended")
         else:
-            self._queue.append(response)
-            self._queued_bytes += _size_of(response)
+            self._push(response)
             self._receive()
 
 

@@ -2,7 +2,9 @@
 
 import math
 from dataclasses import dataclass
+from typing import Literal
 
+from ._errors import GodwitError
 from .store.v1 import store_pb2 as pb
 
 
@@ -24,11 +26,33 @@ class KeyValue:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change of a key. `pair` is None for a deletion."""
+    """A change of a key. `pair` is None for a deletion. In an entity, `revision` is 0."""
 
     key: bytes
     revision: int
     pair: KeyValue | None
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Changes of an entity, of whole transactions. There are none if only the token advances."""
+
+    reset: bool
+    """Changes were missed, so scan again. The following batches have all that a new scan lacks."""
+    events: list[Event]
+    resume_token: bytes
+    error: GodwitError | None = None
+    """Only in a group, which does not raise the errors of its watches."""
+
+
+@dataclass(frozen=True, slots=True)
+class Stale:
+    """The read mode in which a near replica answers with a state that is at most `seconds` old."""
+
+    seconds: float = 5.0
+
+
+ReadMode = Literal["index", "lease", "follower"] | Stale
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,6 +118,21 @@ def snapshot_token(snapshot: bytes | None) -> bytes:
     return snapshot or b""
 
 
+def read_options(read: ReadMode | None) -> pb.ReadOptions | None:
+    if isinstance(read, Stale):
+        if not 0 <= read.seconds * 1_000 < 2**32:
+            raise ValueError(f"the staleness must be from 0 seconds to 49 days, not {read.seconds}")
+        return pb.ReadOptions(mode=pb.ReadOptions.STALE, max_staleness_ms=int(read.seconds * 1_000))
+    modes = {
+        "index": pb.ReadOptions.INDEX,
+        "lease": pb.ReadOptions.LEASE,
+        "follower": pb.ReadOptions.FOLLOWER,
+    }
+    if read is not None and read not in modes:
+        raise ValueError(f'read must be "index", "lease", "follower" or Stale(seconds), not {read!r}')
+    return None if read is None else pb.ReadOptions(mode=modes[read])
+
+
 def decode_pair(pair: pb.KeyValue) -> KeyValue:
     expires_at = pair.expires_at_ms / 1_000 or None
     return KeyValue(
@@ -146,6 +185,7 @@ def scan_request(
     *,
     reverse: bool = False,
     snapshot: bytes | None = None,
+    read: ReadMode | None = None,
 ) -> pb.ScanRequest:
     return pb.ScanRequest(
         prefix=encode(prefix),
@@ -153,4 +193,5 @@ def scan_request(
         end=encode(end),
         reverse=reverse,
         snapshot=snapshot_token(snapshot),
+        read=read_options(read),
     )

@@ -5,7 +5,7 @@ from typing import TypeVar
 
 from ._held import token_of
 from ._position import Position
-from ._stream import AsyncStream
+from ._stream import SingleStream
 from ._transport import Transport
 from ._types import Event, decode_event
 from .store.v1 import store_pb2 as pb
@@ -14,7 +14,7 @@ from .store.v1.store_pb2_grpc import StoreStub
 T = TypeVar("T")
 
 
-class _Watch(AsyncStream[T]):
+class _Watch(SingleStream[T]):
     _request: pb.WatchRequest
 
     def __init__(self, transport: Transport, request: pb.WatchRequest, position: Position) -> None:
