@@ -8,12 +8,12 @@ use client::entity::{Change, Collection, CollectionFrom, CollectionPage, Collect
 use client::grpc::PageBudget;
 use godwit_http::budget::{Stage, Window};
 use godwit_http::grpc::Messages;
-use prost::Message;
 use tonic::{Request, Status};
 
 use super::watch::{change_bytes, event_of};
 use crate::backend::{Call, Proxy};
 use crate::error::{CallError, InvalidRequest};
+use crate::memory::page_values;
 use crate::outbox::Outbox;
 use crate::proto::collection_watch_request::Position;
 use crate::proto::{
@@ -40,7 +40,7 @@ pub(crate) async fn scan(
             ..fitted(page.await?)
         })
     };
-    Ok(call.read(read, Message::encoded_len).await?.0)
+    call.read_values(page_values(request.limit), read).await
 }
 
 fn parse(token: &[u8]) -> Result<SnapshotToken, InvalidRequest> {

@@ -5,10 +5,10 @@ use client::KeyRange;
 use client::entity::{Entity, Pair};
 use client::grpc::PageBudget;
 use client::proto::{self as wire, mutation::Op};
-use prost::Message;
 
 use crate::backend::Call;
 use crate::error::{CallError, InvalidRequest};
+use crate::memory::page_values;
 use crate::proto::{
     EntityAddRequest, EntityAddResponse, EntityDeleteRequest, EntityGetRequest, EntityGetResponse,
     EntityPutRequest, EntityScanRequest, EntityScanResponse, EntityWriteResponse, KeyValue, PutRequest,
@@ -41,7 +41,7 @@ pub(crate) async fn get(call: Call, request: EntityGetRequest) -> Result<EntityG
             pair: pair.map(Into::into),
         })
     };
-    Ok(call.read(read, Message::encoded_len).await?.0)
+    call.read_values(1, read).await
 }
 
 pub(crate) async fn put(call: Call, request: EntityPutRequest) -> Result<EntityWriteResponse, CallError> {
@@ -98,10 +98,10 @@ pub(crate) async fn delete(
 
 pub(crate) async fn scan(call: Call, request: EntityScanRequest) -> Result<EntityScanResponse, CallError> {
     let call = call.reading(request.read, request.unconfirmed)?;
-    Ok(call
-        .read(|| read_page(&call, &request), Message::encoded_len)
-        .await?
-        .0)
+    if request.count_only {
+        return read_page(&call, &request).await;
+    }
+    call.read_values(page_values(request.limit), || read_page(&call, &request)).await
 }
 
 async fn read_page(call: &Call, request: &EntityScanRequest) -> Result<EntityScanResponse, CallError> {
