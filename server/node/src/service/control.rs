@@ -9,7 +9,7 @@ use godwit_control::proto::change_members_order::Change;
 use godwit_control::proto::control_server::{Control, ControlServer};
 use godwit_control::proto::{
     AccessTotal, AccessTotalsReply, AccessTotalsRequest, ChangeMembersOrder, ClaimReply, ClaimRequest,
-    CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DestroyReplicaOrder, EraReply, EraRequest,
+    CopyWindowsReply, CopyWindowsRequest, CreateReplicaOrder, DeletionNotice, DeletionVerdict, DestroyReplicaOrder, EraReply, EraRequest,
     EraseOrder, EraseProgress, FenceReplicaOrder, GroupView, IdentifyReply, IdentifyRequest,
     InitializeGroupOrder, InventoryReply, InventoryRequest, ListWindowsReply, ListWindowsRequest, MapUpdate,
     MiddleKeyReply, MiddleKeyRequest, MoverAck, MoverNotice, ObserveReply, ObserveRequest, Order, OrderReply,
@@ -586,6 +586,13 @@ impl Control for ControlService {
         };
         resource.note_other(from, notice.is_short, self.host.uptime());
         Ok(Response::new(SpaceNoticeReply {}))
+    }
+
+    async fn reserve_deletion(&self, request: Request<DeletionNotice>) -> Result<Response<DeletionVerdict>, Status> {
+        let notice = request.into_inner();
+        self.check_cluster(&notice.cluster_id)?;
+        self.check_host(notice.to_host)?;
+        Ok(Response::new(super::data::deletions::reserve_for_home(&self.host, notice)))
     }
 
     async fn erase(&self, request: Request<EraseOrder>) -> Result<Response<EraseProgress>, Status> {

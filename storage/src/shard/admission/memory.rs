@@ -11,6 +11,20 @@ use crate::slice::Slice;
 /// What the deletion of a folded key takes in the index and the memtable.
 const UNFOLDED_KEY_BYTES: u64 = 512;
 
+/// So many keys take under 1 MiB, however long they are.
+const FEW_KEYS: usize = 128;
+
+/// The keys that a deletion removes, by which any replica can tell what it needs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DeletedKeys {
+    /// Their number.
+    pub count: u64,
+    /// The memory that they take if all are folded.
+    pub bytes: u64,
+    /// One of them.
+    pub witness: Bytes,
+}
+
 /// The memory that a replica keeps, roughly.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MemoryUse {
@@ -32,6 +46,7 @@ pub struct RangeDeletions {
     keys: u64,
     key_bytes: u64,
     bytes: u64,
+    last: Bytes,
 }
 
 impl ShardStore {
@@ -68,18 +83,50 @@ impl ShardStore {
         keys * UNFOLDED_KEY_BYTES
     }
 
-    /// `None` if the shard is whole or the operation deletes no range. Both branches of a transaction count.
+    /// The memory that deleting these keys takes here at most. Another replica has counted them.
+    pub fn unfolding_bytes(&self, deleted: &DeletedKeys) -> u64 {
+        let inner = self.shared.read();
+        let folded = deleted.count.min(inner.state.keys.live_keys());
+        u64::from(inner.is_folded()) * folded * (deleted.bytes / deleted.count.max(1))
+    }
+
+    /// Whether a key's deletion is in memory, with all others of its entry.
+    pub fn has_deleted(&self, key: &[u8]) -> bool {
+        let inner = self.shared.read();
+        !inner.is_amid_entry && inner.state.keys.head(key).is_some_and(|head| !head.is_live())
+    }
+
+    /// Whether an entry is being applied in slices, or a prepared transaction may still delete the key.
+    pub fn may_delete(&self, key: &Bytes) -> bool {
+        let is_locked = self.is_write_locked(key);
+        is_locked || self.shared.read().is_amid_entry
+    }
+
+    /// `None` if the operation deletes no range, or few keys of a whole shard: another replica may be folded. Both
+    /// branches of a transaction count.
     pub fn range_deletions(&self, operation: &Operation) -> Option<RangeDeletions> {
         let left = Vec::from_iter(acts_of(operation).filter_map(|act| match act {
             Act::DeleteRange(range) => Some((range.clone(), 0)),
             _ => None,
         }));
-        (!left.is_empty() && self.shared.read().is_folded()).then(|| RangeDeletions {
+        let must_count = || {
+            let inner = self.shared.read();
+            if inner.is_folded() {
+                return true;
+            }
+            let unlimited = left.iter().filter(|(range, _)| inner.state.is_in_entity(range));
+            let index = &inner.state.keys;
+            let mut keys = unlimited.flat_map(|(range, _)| index.heads(&range.start, bounds::end(&range.end)));
+            keys.nth(FEW_KEYS).is_some()
+        };
+        let is_counted = !left.is_empty() && must_count();
+        is_counted.then(|| RangeDeletions {
             store: self.clone(),
             left,
             keys: 0,
             key_bytes: 0,
             bytes: 0,
+            last: Bytes::new(),
         })
     }
 
@@ -120,6 +167,9 @@ impl RangeDeletions {
             self.key_bytes += key.len() as u64;
             self.bytes += u64::from(*is_folded) * (UNFOLDED_KEY_BYTES + key.len() as u64);
         }
+        if let Some((last, _)) = keys.last() {
+            self.last = Bytes::copy_from_slice(last);
+        }
         // A longer range outside an entity is refused.
         let passed = passed + keys.len() as u64;
         if let Some((last, _)) = keys.last()
@@ -139,14 +189,27 @@ impl RangeDeletions {
 
     /// The same if all other keys of the shard were folded, in the ranges, and as long as the counted ones.
     pub fn bytes_at_worst(&self) -> u64 {
-        let others = self
-            .store
-            .shared
-            .read()
-            .state
-            .keys
-            .live_keys()
-            .saturating_sub(self.keys);
-        self.bytes + others * (UNFOLDED_KEY_BYTES + self.key_bytes / self.keys.max(1))
+        let is_folded = self.store.shared.read().is_folded();
+        self.bytes + u64::from(is_folded) * (self.keys_at_worst().bytes - self.keys().bytes)
+    }
+
+    /// The keys that were counted so far.
+    pub fn keys(&self) -> DeletedKeys {
+        self.with_others(0)
+    }
+
+    /// The same if all other keys of the shard were in the ranges, and as long as the counted ones.
+    pub fn keys_at_worst(&self) -> DeletedKeys {
+        let all = self.store.shared.read().state.keys.live_keys();
+        self.with_others(all.saturating_sub(self.keys))
+    }
+
+    fn with_others(&self, others: u64) -> DeletedKeys {
+        let count = self.keys + others;
+        DeletedKeys {
+            count,
+            bytes: count * UNFOLDED_KEY_BYTES + self.key_bytes + others * (self.key_bytes / self.keys.max(1)),
+            witness: self.last.clone(),
+        }
     }
 }

@@ -14,7 +14,7 @@ mod sizes;
 mod walks;
 mod workload;
 
-pub use memory::{MemoryUse, RangeDeletions};
+pub use memory::{DeletedKeys, MemoryUse, RangeDeletions};
 pub use sizes::{Field, Rejection, SHARDS_MAX, WRITE_BYTES_MAX, check_command};
 pub use walks::Walks;
 pub(super) use workload::{Pending, estimate_read};

@@ -4,15 +4,20 @@
 //! It is the last resort: the shares of `stored` refuse the largest holder before.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use bytes::Bytes;
 use godwit_control::proto::Headroom;
 use placement::{HostId, ShardId};
+use tokio::time::sleep;
 
 use super::stored::{Growth, Shortage};
 use crate::host::{Host, LocalShard};
 
 /// The rest is for requests in flight, checkpoints, sockets and the program's code.
 const ALARM_PERCENT: u64 = 75;
+/// Longer than the time between two samples of the memory.
+const DELETION_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Host {
     /// Admits writes to a shard if each of its voters has the memory, and charges them to the shard's holder.
@@ -29,10 +34,43 @@ impl Host {
         stored.admit(self.id(), &voters, keyspace, growth)
     }
 
-    /// The same for one deletion of native keys, all of which must fit.
-    pub(crate) fn admit_large_deletion(&self, local: &LocalShard, bytes: u64) -> Result<(), Shortage> {
-        let voters = self.tight_voters(local.group.id());
-        self.stored().admit_large_deletion(self.id(), &voters, bytes)
+    /// Sets memory aside for one deletion of native keys, which the key `witness` names, in place of what it had.
+    ///
+    /// The memory is held until the deletion is applied here and sampled. Otherwise it is given up after `life`, or once
+    /// no transaction has the key locked.
+    pub(crate) fn reserve_deletion(
+        &self,
+        local: &LocalShard,
+        witness: Bytes,
+        bytes: u64,
+        life: Duration,
+    ) -> Result<(), Shortage> {
+        let (shard, until) = (local.group.id(), self.uptime() + life);
+        let name = (shard, witness);
+        let Some(number) = self.stored().reserve_deletion(self.id(), &name, bytes)? else {
+            return Ok(());
+        };
+        let host = self.clone();
+        self.spawn(async move {
+            let is_pending = |local: LocalShard| {
+                !local.store.has_deleted(&name.1) && (host.uptime() < until || local.store.may_delete(&name.1))
+            };
+            while host.native_shard(shard).is_some_and(is_pending) {
+                sleep(DELETION_POLL_INTERVAL).await;
+            }
+            sleep(DELETION_POLL_INTERVAL).await;
+            host.stored().release_deletion(&name, number);
+        });
+        Ok(())
+    }
+
+    /// The other voters of a shard, and their addresses.
+    pub(crate) fn other_voters(&self, shard: ShardId) -> Vec<(HostId, String)> {
+        let map = self.map();
+        self.with_voters(shard, |voters| {
+            let others = voters.iter().map(|voter| HostId(*voter)).filter(|voter| *voter != self.id());
+            Vec::from_iter(others.filter_map(|voter| Some((voter, map.hosts.get(&voter)?.address.clone()))))
+        })
     }
 
     /// A deletion that takes more would not fit even if this host were empty.

@@ -13,9 +13,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use bytes::Bytes;
 use godwit_control::proto::Headroom;
 use godwit_http::budget::Share;
-use placement::HostId;
+use placement::{HostId, ShardId};
 
 use super::space::NOTICE_LIFE;
 use crate::sync;
@@ -109,7 +110,13 @@ pub(crate) struct Stored {
     /// Each with the time until which it counts, on this host's clock.
     others: Mutex<BTreeMap<HostId, (Headroom, Duration)>>,
     has_others: AtomicBool,
+    /// The large deletions that no sample shows yet: the number of each one's reservation, and its bytes.
+    deletions: Mutex<BTreeMap<DeletionName, (u64, u64)>>,
+    reservations: AtomicU64,
 }
+
+/// A deletion's shard, and one of its keys. A retry has the same name.
+pub(super) type DeletionName = (ShardId, Bytes);
 
 impl std::ops::AddAssign for Kept {
     fn add_assign(&mut self, other: Self) {
@@ -213,25 +220,32 @@ impl Stored {
         }
     }
 
-    /// Admits and charges a deletion of native keys if all of it fits into a share of what is free.
-    pub(super) fn admit_large_deletion(
+    /// Sets memory aside for a deletion of native keys, if it and the others together fit into a share of what is free.
+    /// Returns the number of the reservation, if it needs one. An earlier one of this name ends in any case.
+    pub(super) fn reserve_deletion(
         &self,
         here: HostId,
-        voters: &[(HostId, Headroom)],
+        name: &DeletionName,
         bytes: u64,
-    ) -> Result<(), Shortage> {
-        self.admit(here, voters, None, Growth::Deletion(0))?;
-        let (own, admitted) = (self.claimable_bytes(), self.admitted_bytes.load(Relaxed));
-        let others = voters.iter().map(|(host, headroom)| (*host, headroom.free_bytes));
-        for (host, free) in others.chain(own.map(|free| (here, free))) {
-            if bytes > Share::Memory.room(0, free.saturating_sub(admitted)) {
-                return Err(Shortage::Share(host.0));
-            }
+    ) -> Result<Option<u64>, Shortage> {
+        let mut deletions = sync::lock(&self.deletions);
+        deletions.remove(name);
+        let Some(free) = self.claimable_bytes().filter(|_| bytes > 0) else {
+            return Ok(None);
+        };
+        self.admit(here, &[], None, Growth::Deletion(0))?;
+        let reserved: u64 = deletions.values().map(|(_, bytes)| bytes).sum();
+        let free = free.saturating_sub(self.admitted_bytes.load(Relaxed));
+        if reserved.saturating_add(bytes) > Share::Memory.room(0, free) {
+            return Err(Shortage::Share(here.0));
         }
-        if own.is_some() {
-            self.admitted_bytes.fetch_add(bytes, Relaxed);
-        }
-        Ok(())
+        let number = self.reservations.fetch_add(1, Relaxed);
+        deletions.insert(name.clone(), (number, bytes));
+        Ok(Some(number))
+    }
+
+    pub(super) fn release_deletion(&self, name: &DeletionName, number: u64) {
+        sync::lock(&self.deletions).retain(|own, (reservation, _)| (own, *reservation) != (name, number));
     }
 
     /// Admits and charges the growth of a keyspace, or without one that of the native keys.
@@ -379,21 +393,22 @@ mod tests {
     }
 
     #[test]
-    fn a_large_deletion_must_fit_as_a_whole_on_every_voter() {
+    fn large_deletions_must_fit_together_until_they_are_released() {
         assert_eq!(Stored::default().deletion_bytes_max(), u64::MAX);
         let stored = stored();
-        let delete = |mebibytes: u64| stored.admit_large_deletion(HERE, &[], mebibytes * MIB);
+        let name = |shard: u64| (ShardId(shard), Bytes::from_static(b"k"));
+        let delete = |shard, mebibytes: u64| stored.reserve_deletion(HERE, &name(shard), mebibytes * MIB);
         assert_eq!(stored.deletion_bytes_max() / MIB, 133);
-        assert_eq!(delete(40), Err(Shortage::Share(1)));
-        assert_eq!((delete(30), delete(30)), (Ok(()), Err(Shortage::Share(1))));
-        stored.note_sample(200 * MIB, 50 * MIB, 0);
-        let tight = Headroom {
-            free_bytes: 10 * MIB,
-            native_bytes: 0,
-            is_native_index_large: false,
-        };
-        let refused = stored.admit_large_deletion(HERE, &[(HostId(2), tight)], 40 * MIB);
-        assert_eq!((refused, delete(40)), (Err(Shortage::Share(2)), Ok(())));
+        assert_eq!(delete(1, 40), Err(Shortage::Share(1)));
+        let first = delete(1, 30).unwrap().unwrap();
+        let retry = delete(1, 30).unwrap().unwrap();
+        stored.note_sample(200 * MIB, 150 * MIB, 0);
+        stored.release_deletion(&name(1), first);
+        assert_eq!(delete(2, 10), Err(Shortage::Share(1)));
+        stored.release_deletion(&name(1), retry);
+        assert!(delete(2, 30).is_ok() && delete(3, 30).is_err());
+        assert_eq!(delete(2, 0), Ok(None));
+        assert!(delete(3, 30).is_ok());
     }
 
     #[test]

@@ -71,7 +71,6 @@ fn refuse_when_full(host: &Host, local: &LocalShard, part: &mut Part) {
     admit_growth(host, local, part, Growth::Deletion, |it| {
         deletions::small_bytes(local, it)
     });
-    deletions::admit_large(host, local, part);
     admit_grants(host, local, part);
     // `closure` has refused the requests of restores that are not running.
     let added =

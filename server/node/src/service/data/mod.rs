@@ -8,7 +8,7 @@ pub(crate) mod closure;
 pub(super) mod commit;
 mod contention;
 mod decoded;
-mod deletions;
+pub(super) mod deletions;
 mod entity_limits;
 mod entry_limits;
 pub(super) mod exchange;
